@@ -7,6 +7,7 @@ started it ends by process id, also when the caller fails.
 from __future__ import annotations
 
 import atexit
+import fcntl
 import http.client
 import json
 import os
@@ -16,10 +17,12 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
@@ -71,8 +74,15 @@ _drawn: set[int] = set()
 """Ports that somebody here was given, who may not listen yet."""
 
 
+@cache
+def _claims() -> int:
+    """A file in which each of our processes locks one byte for each port that it has drawn."""
+    path = Path(tempfile.gettempdir()) / f"lictor-ports-{os.getuid()}"
+    return os.open(path, os.O_CREAT | os.O_RDWR | os.O_NOFOLLOW, 0o600)
+
+
 def free_port() -> int:
-    """A port that is free for TCP and UDP on loopback right now, and was not drawn before."""
+    """A port that is free for TCP and UDP on loopback, and that no living process has drawn."""
     chooser = random.SystemRandom()
     for _ in range(200):
         port = chooser.randrange(FIRST_PORT, LAST_PORT)
@@ -81,6 +91,7 @@ def free_port() -> int:
         with socket.socket() as stream, socket.socket(type=socket.SOCK_DGRAM) as datagrams:
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
+                fcntl.lockf(_claims(), fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
                 stream.bind(("127.0.0.1", port))
                 datagrams.bind(("127.0.0.1", port))
             except OSError:
