@@ -26,13 +26,14 @@ from bench.load import Measured
 SIZE = 3
 
 PUT = """
-local value = string.rep("v", 64)
 local number = 0
 request = function()
-  number = (number + 1) % 1000
-  return wrk.format("PUT", "/v1/kv/bench/put/" .. number, nil, value)
+  number = number + 1
+  local value = string.format("%064d", number)
+  return wrk.format("PUT", "/v1/kv/bench/put/" .. number % 1000, nil, value)
 end
 """
+"""Each value is new: to write what a key holds already changes nothing, for Consul and for us."""
 
 # base64 of "bench/put/" and three digits' worth of key, and of 64 letters
 ETCD_PUT = """

@@ -110,10 +110,16 @@ def get_requests(path: str) -> Callable[[], bytes]:
 
 
 def put_requests(path: str, value: bytes) -> Callable[[], bytes]:
+    """Writes of 1,000 keys in turn. Each changes its key: ``value`` ends with a new number."""
     numbers = itertools.count()
-    tail = b" HTTP/1.1\r\nHost: bench\r\nContent-Length: %d\r\n\r\n%b" % (len(value), value)
-    head = b"PUT " + path.encode()
-    return lambda: head + b"%d" % (next(numbers) % 1000) + tail
+    head = b"PUT %b%%d HTTP/1.1\r\nHost: bench\r\nContent-Length: %d\r\n\r\n"
+    head %= (path.encode(), len(value))
+
+    def request() -> bytes:
+        number = next(numbers)
+        return head % (number % 1000) + (value + b"%d" % number)[-len(value) :]
+
+    return request
 
 
 def transactions(path: str) -> Callable[[], bytes]:

@@ -13,11 +13,10 @@ from pathlib import Path
 from bench.load import Measured
 
 PUT_SCRIPT = """
-local value = string.rep("v", 64)
 local number = 0
 request = function()
-  number = (number + 1) % 1000
-  return wrk.format("PUT", wrk.path .. number, nil, value)
+  number = number + 1
+  return wrk.format("PUT", wrk.path .. number % 1000, nil, string.format("%064d", number))
 end
 """
 
