@@ -184,13 +184,13 @@ class Answers:
     def touch(self, topics: set[Topic]) -> None:
         """Drop every answer that rests on one of ``topics``; wake its watchers."""
         by_topic = self._by_topic
-        if not by_topic:
-            return
-        for topic in topics:
+        for topic in by_topic.keys() & topics:
             for answer in tuple(by_topic.get(topic, ())):
                 self._forget(answer)
-            if len(topic) == 3 and topic[1] == "key" and topic[0] in self._prefix_lengths:
-                self._touch_prefixes(str(topic[0]), str(topic[2]))
+        for table, lengths in tuple(self._prefix_lengths.items()):
+            for topic in topics if lengths else ():
+                if len(topic) == 3 and topic[1] == "key" and topic[0] == table:
+                    self._touch_prefixes(table, str(topic[2]))
 
     def reset(self, state: State) -> None:
         """Answer from ``state``, another one, from here on; everybody is woken."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 import structlog
@@ -84,32 +84,33 @@ APPLY: Final[dict[type[commands.Command], Callable[[Transaction, Any], object]]]
 """One row per command; ``tests/registry/test_apply.py`` proves that none is missing."""
 
 
-def apply(state: State, data: bytes, index: int) -> tuple[object, set[Topic]]:
-    """Apply the entry in ``data``, committed at ``index``.
+def apply(state: State, entries: Iterable[tuple[int, bytes]]) -> tuple[list[object], set[Topic]]:
+    """Apply committed entries, each an index and its bytes, ascending.
 
-    Returns its result and the topics it touched. A command that the state forbids changes nothing;
-    its result is the error. So is the result of one that broke in apply: it breaks on every server
-    alike, and must not end them one by one.
+    Returns the result of each and the topics that they touched. A command that the state forbids
+    changes nothing; its result is the error. So is the result of one that broke in apply: it breaks
+    on every server alike, and must not end them one by one.
 
     Raises:
         msgspec.DecodeError: a newer server wrote a command this one does not know. The process
             must stop: to skip it would let the state diverge.
         MemoryError: likewise.
     """
-    entry = commands.decode(data)
-    index += state.offset
-    state.index = index
-    state.time = max(state.time, entry.time)
-    tx = state.transaction(index=index, time=entry.time)
-    try:
-        result = APPLY[type(entry.command)](tx, entry.command)
-    except RegistryError as error:
-        tx.rollback()
-        return error, set()
-    except MemoryError:
-        raise  # the others may have had enough
-    except Exception as error:
-        tx.rollback()
-        log.exception("command broke in apply", index=index, command=type(entry.command).__name__)
-        return RegistryError(f"internal error: {error}"), set()
-    return result, tx.commit()
+    tx = Transaction(state)
+    results: list[object] = []
+    for index, data in entries:
+        entry = commands.decode(data)
+        command = entry.command
+        tx.begin(index, entry.time)
+        try:
+            results.append(APPLY[type(command)](tx, command))
+        except RegistryError as error:
+            tx.rollback()
+            results.append(error)
+        except MemoryError:
+            raise  # the others may have had enough
+        except Exception as error:
+            tx.rollback()
+            log.exception("command broke in apply", index=tx.index, command=type(command).__name__)
+            results.append(RegistryError(f"internal error: {error}"))
+    return results, tx.commit()

@@ -552,7 +552,7 @@ def encode(entry: Entry) -> bytes:
         RecursionError: they are nested too deeply; likewise.
     """
     data = _encoder.encode(entry)
-    if _has_records(entry.command):
+    if type(entry.command) not in _PLAIN and not _is_of_keys(entry.command):
         _try(data)
     return data
 
@@ -565,10 +565,9 @@ def _try(data: bytes, spare: int = SPARE_CALLS) -> None:
         _decoder.decode(data)
 
 
-def _has_records(command: AnyCommand) -> bool:
-    if isinstance(command, ApplyOperations):
-        return any(type(step) is not KeyOperation for step in command.operations)
-    return type(command) not in _PLAIN
+def _is_of_keys(command: AnyCommand) -> bool:
+    """Whether it is a transaction of keys alone."""
+    return type(command) is ApplyOperations and set(map(type, command.operations)) <= {KeyOperation}
 
 
 _PLAIN: Final = frozenset(

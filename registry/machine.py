@@ -28,12 +28,7 @@ class Machine:
     def apply(self, entries: Sequence[tuple[int, bytes]]) -> Sequence[object]:
         """Apply committed entries, ascending by index; one result each, errors included."""
         restored_at = self.state.restored_at
-        results: list[object] = []
-        touched: set[Topic] = set()
-        for index, data in entries:
-            result, topics = apply(self.state, data, index)
-            results.append(result)
-            touched |= topics
+        results, touched = apply(self.state, entries)
         if self.state.restored_at != restored_at:
             self._replaced()
         elif touched:

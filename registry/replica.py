@@ -52,7 +52,7 @@ class Replica:
 
     def propose(self, command: AnyCommand, origin: Origin) -> asyncio.Future[object] | None:
         """See :class:`~.access.ServerAccess`."""
-        if takes_steps(self.machine.state, command):
+        if takes_steps(self._machine.state, command):
             return None
         return self._propose(command, origin)
 

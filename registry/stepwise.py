@@ -20,7 +20,7 @@ AT_ONCE: Final = 1_024
 
 def takes_steps(state: State, command: AnyCommand) -> bool:
     """Whether :func:`steps` makes more than one of ``command``."""
-    return isinstance(command, DeleteTree) and bool(state.kv.prefix_cuts(command.prefix, AT_ONCE))
+    return type(command) is DeleteTree and bool(state.kv.prefix_cuts(command.prefix, AT_ONCE))
 
 
 def steps(state: State, command: AnyCommand) -> Iterator[AnyCommand]:

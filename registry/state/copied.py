@@ -35,4 +35,4 @@ def _copy(
         tx.delete(table, key)
     for record in command.written:
         tx.put(table, record)
-    return bool(tx.touched)
+    return tx.has_changed

@@ -7,7 +7,7 @@ kept in memory: a restart begins it anew, and it is not part of a snapshot.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -46,24 +46,27 @@ class History:
         self._max_bytes = max_bytes
         self._max_age = max_age
         self._queue: deque[Superseded] = deque()
+        self._costs: deque[int] = deque()
+        """Bytes reckoned for each of them."""
         self._bytes = 0
 
-    def extend(self, items: Iterable[Superseded], *, time: int) -> None:
-        """Remember ``items``, superseded at ``time``; forget what is beyond the bounds.
+    def extend(self, items: Sequence[Superseded], *, time: int) -> None:
+        """Remember ``items``, superseded by ``time``; forget what is beyond the bounds.
 
         Every write comes here, and few readers do: so nothing is kept in order for them.
         """
-        queue = self._queue
-        for item in items:
-            queue.append(item)
-            self._bytes += _cost(item.record)
+        queue, costs = self._queue, self._costs
+        added = [RECORD_COST + len(getattr(item.record, "value", None) or b"") for item in items]
+        queue += items
+        costs += added
+        size = self._bytes + sum(added)
         eldest = time - self._max_age
         while queue and (
-            len(queue) > self._max_records
-            or self._bytes > self._max_bytes
-            or queue[0].time < eldest
+            len(queue) > self._max_records or size > self._max_bytes or queue[0].time < eldest
         ):
-            self._bytes -= _cost(queue.popleft().record)
+            queue.popleft()
+            size -= costs.popleft()
+        self._bytes = size
 
     def of(self, table: str, key: Hashable) -> list[Superseded]:
         """What is remembered of one key, oldest first. All that is remembered is looked at."""
@@ -71,8 +74,3 @@ class History:
 
     def __len__(self) -> int:
         return len(self._queue)
-
-
-def _cost(record: Any) -> int:
-    value = getattr(record, "value", None)
-    return RECORD_COST + (len(value) if value else 0)

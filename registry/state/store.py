@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Collection, Hashable, Iterable
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 from lictor.connect.entries import KIND_OF, AnyEntry, links
 from lictor.connect.flows import Flow
@@ -258,10 +258,6 @@ class State:
             self.bootstrap,
         )
 
-    def transaction(self, *, index: int, time: int) -> Transaction:
-        """Begin the change of the log entry at ``index``; ``time`` is the entry's."""
-        return Transaction(self, index=index, time=time)
-
     # -- snapshots --------------------------------------------------------------------------------
 
     def snapshot(self) -> Copied:
@@ -314,18 +310,46 @@ def _session_checks(session: Session) -> Collection[tuple[str, str]]:
     return [(node, name) for name in session.check_ids]
 
 
-class Transaction:
-    """The change that one log entry makes."""
+_Change: TypeAlias = tuple[Table[Any], Hashable, Any, int | None, int, int, int]
+"""Table and key; the key's record, its grave and the table's index before; the entry's index and
+time."""
 
-    def __init__(self, state: State, *, index: int, time: int) -> None:
+
+class Transaction:
+    """The changes of log entries that are applied together; each can be taken back by itself."""
+
+    __slots__ = (
+        "_changes", "_changes_before", "_lock_delays", "_topics", "_topics_before", "index",
+        "state", "time",
+    )  # fmt: skip
+
+    def __init__(self, state: State) -> None:
         self.state = state
-        self.index = index
-        self.time = time
-        """Nanoseconds since the Unix epoch, from the log entry."""
-        self.touched: set[Topic] = set()
-        self._undo: list[tuple[Table[Any], Hashable, Any, int | None]] = []
-        self._table_indexes: dict[str, int] = {}
+        self.index = state.index
+        """Of the entry under way."""
+        self.time = state.time
+        """Nanoseconds since the Unix epoch, from that entry."""
+        self._changes: list[_Change] = []
+        self._topics: list[Topic] = []
+        self._changes_before = self._topics_before = 0
+        """How many of both are of earlier entries."""
         self._lock_delays: dict[str, int] | None = None
+
+    def begin(self, index: int, time: int) -> None:
+        """Turn to the entry that Raft has at ``index``; what earlier ones did stays."""
+        state = self.state
+        self.index = state.index = index + state.offset
+        self.time = time
+        if time > state.time:
+            state.time = time
+        self._changes_before = len(self._changes)
+        self._topics_before = len(self._topics)
+        self._lock_delays = None
+
+    @property
+    def has_changed(self) -> bool:
+        """Whether the entry under way has changed a record."""
+        return len(self._changes) > self._changes_before
 
     def put(self, table: Table[R], record: R, *, anew: bool = False) -> R:
         """Store ``record`` under its key, with indexes set; return what is stored.
@@ -346,15 +370,16 @@ class Transaction:
 
     def replace(self, table: Table[R], key: Hashable, old: R | None, new: R) -> None:
         """Store ``new``, which has its indexes, where ``key`` holds ``old`` now."""
-        self._remember(table, key, old)
-        self.touched.update(table.put(new, index=self.index))
+        grave = table.grave_of(key) if old is None else None  # who is there has none
+        self._changes.append((table, key, old, grave, table.index, self.index, self.time))
+        self._topics += table.put(new, index=self.index)
 
     def delete(self, table: Table[R], key: Hashable) -> R | None:
         """Remove the record under ``key`` and return it; ``None`` when there was none."""
         old = table.rows.get(key)
         if old is not None:
-            self._remember(table, key, old)
-            self.touched.update(table.delete(key, index=self.index))
+            self._changes.append((table, key, old, None, table.index, self.index, self.time))
+            self._topics += table.delete(key, index=self.index)
         return old
 
     def delay_lock(self, key: str, *, until: int) -> None:
@@ -364,29 +389,24 @@ class Transaction:
             self.state.lock_delays = {name: end for name, end in before.items() if end > self.time}
         self.state.lock_delays[key] = until
 
-    def _remember(self, table: Table[R], key: Hashable, old: R | None) -> None:
-        if table.name not in self._table_indexes:
-            self._table_indexes[table.name] = table.index
-        grave = table.grave_of(key) if old is None else None  # who is there has none
-        self._undo.append((table, key, old, grave))
-
-    def commit(self) -> set[Topic]:
-        """Keep the change; return the topics it touched."""
-        index, time = self.index, self.time
-        superseded = [
-            Superseded(table.name, key, old, index, time)
-            for table, key, old, _ in self._undo
-            if old is not None and table.remembered
-        ]
-        if superseded:
-            self.state.history.extend(superseded, time=time)
-        return self.touched
-
     def rollback(self) -> None:
-        """Leave the state as it was before the transaction."""
-        for table, key, old, grave in reversed(self._undo):
-            table.revert(key, old, index=self._table_indexes[table.name], grave=grave)
+        """Leave the state as it was before the entry under way."""
+        changes = self._changes[self._changes_before :][::-1]
+        indexes = {table: index for table, _, _, _, index, _, _ in changes}  # the earliest stays
+        for table, key, old, grave, *_ in changes:
+            table.revert(key, old, index=indexes[table], grave=grave)
         if self._lock_delays is not None:
             self.state.lock_delays = self._lock_delays
-        self._undo.clear()
-        self.touched.clear()
+        del self._changes[self._changes_before :], self._topics[self._topics_before :]
+
+    def commit(self) -> set[Topic]:
+        """Keep what all entries have changed; return the topics that they touched."""
+        restored_at = self.state.restored_at  # what happened before that is another state's past
+        superseded = [
+            Superseded(table.name, key, old, index, time)
+            for table, key, old, _, _, index, time in self._changes
+            if old is not None and table.remembered and index > restored_at
+        ]
+        if superseded:
+            self.state.history.extend(superseded, time=self.time)
+        return set(self._topics)

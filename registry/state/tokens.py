@@ -70,7 +70,7 @@ def found(tx: Transaction, command: FoundACL) -> bool:
     first = command.management
     if first is not None and not _holders(tx, first.secret_id):
         _make_first(tx, first)
-    return bool(tx.touched)
+    return tx.has_changed
 
 
 def bootstrap(tx: Transaction, command: BootstrapACL) -> str:

@@ -64,7 +64,8 @@ class Log:
 
     def do(self, command):
         self.index += 1
-        result, topics = apply(self.state, encode(Entry(self.time, SERVER, command)), self.index)
+        entry = encode(Entry(self.time, SERVER, command))
+        (result,), topics = apply(self.state, [(self.index, entry)])
         self.answers.touch(topics)
         self.touched = topics
         return result
@@ -499,7 +500,7 @@ def test_half_a_snapshot_is_refused(live):
 def test_an_unknown_command_stops_the_process(log):
     newer = msgspec.msgpack.encode([0, ["", "", ""], {"type": "from-the-future"}])
     with pytest.raises(msgspec.DecodeError):
-        apply(log.state, newer, 1)
+        apply(log.state, [(1, newer)])
 
 
 def test_history_keeps_what_was_superseded(log):
@@ -523,3 +524,28 @@ def test_autopilot_is_set_by_whoever_knows_the_index():
     )
     assert log.do(SetAutopilot(changed)) is True
     assert log.answers.get(ReadAutopilot()).value.modify_index == 5  # a write is a write
+
+
+KEYS = st.sampled_from("abc")
+STEPS = st.builds(
+    commands.KeyOperation,
+    st.sampled_from(["set", "delete", "check-not-exists"]),
+    KEYS,
+    st.binary(max_size=1),
+)
+
+
+@given(st.lists(st.lists(STEPS, min_size=1, max_size=3), max_size=8))
+def test_entries_applied_together_do_what_they_do_one_by_one(transactions):
+    entries = [
+        (index, encode(Entry(index, SERVER, commands.ApplyOperations(tuple(steps)))))
+        for index, steps in enumerate(transactions, 1)
+    ]
+    together, apart = State(), State()
+    results, touched = apply(together, entries)
+    each = [apply(apart, [entry]) for entry in entries]
+    assert results == [result for (result,), _ in each]
+    assert touched == set().union(*(topics for _, topics in each))
+    assert (together.kv.rows, together.kv.memory()) == (apart.kv.rows, apart.kv.memory())
+    for key in "abc":
+        assert together.history.of("kv", key) == apart.history.of("kv", key)

@@ -19,7 +19,8 @@ def state_of(keys):
 
 
 def carry_out(state, command, index):
-    return apply(state, encode(Entry(0, SERVER, command)), index)
+    (result,), topics = apply(state, [(index, encode(Entry(0, SERVER, command)))])
+    return result, topics
 
 
 @pytest.fixture(autouse=True)

@@ -244,4 +244,5 @@ def test_answers_after_a_restore_are_those_of_the_state_that_was_saved(log):
     frames = log.frames()
     log.do(DeleteKey("a"), *restoring(frames))
     assert Answers(log.state).get(ListKeys("a")).value == wanted
-    assert apply(log.state, encode(Entry(0, SERVER, DeleteKey("a"))), log.index + 1)[0] is True
+    entry = encode(Entry(0, SERVER, DeleteKey("a")))
+    assert apply(log.state, [(log.index + 1, entry)])[0] == [True]
