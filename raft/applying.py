@@ -8,7 +8,7 @@ from math import inf
 from .config import RaftConfig
 from .core import Core
 from .machine import StateMachine
-from .messages import Entry, EntryKind
+from .messages import Entry, EntryKind, size_of
 from .metrics import RaftMetrics
 from .office import Office
 from .runtime import Clock
@@ -64,14 +64,16 @@ class Applying:
                 [(entry.index, entry.data) for entry in entries if entry.kind == command]
             )
         )
+        is_awaited = bool(self._proposals)
         for entry in entries:
             result: object = None
             if entry.kind == command:
                 result = next(results)
             elif entry.kind == EntryKind.CHANGE:
                 result = core.apply_change(entry)
-            self.index = entry.index
-            self._proposals.resolve(entry.index, entry.term, result, core.leader)
+            if is_awaited:
+                self._proposals.resolve(entry.index, entry.term, result, core.leader)
+        self.index = entries[-1].index
         if not self._office.is_held and core.leadership and entries[-1].term == core.term:
             self._office.take(core.term)
         self._appliers.applied(self.index)
@@ -93,6 +95,9 @@ class Applying:
 
 def _slices(entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
     """``entries`` in pieces that are neither long nor large."""
+    if 0 < len(entries) <= APPLY_AT_ONCE and size_of(entries) <= APPLY_BYTES:
+        yield entries
+        return
     start = size = 0
     for at, entry in enumerate(entries):
         size += len(entry.data)

@@ -284,9 +284,9 @@ class Driving(Standing):
     async def _apply(self, entries: Sequence[Entry]) -> None:
         done = self._applying.index
         if entries and entries[0].index <= done:
-            entries = [entry for entry in entries if entry.index > done]
-        await self._applying.apply(self._core, entries)
+            entries = entries[done + 1 - entries[0].index :]
         if entries:
+            await self._applying.apply(self._core, entries)
             self._maybe_snapshot()
 
     def _maybe_snapshot(self) -> None:

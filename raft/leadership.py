@@ -180,7 +180,9 @@ class Leadership:
         if previous_term is None:
             return self._offer_snapshot(member, progress)
         entries = []
-        if progress.state is not ProgressState.REPLICATE or not progress.inflights.full:
+        if previous < log.last_index and (
+            progress.state is not ProgressState.REPLICATE or not progress.inflights.full
+        ):
             entries = log.slice(
                 progress.next,
                 log.last_index + 1,

@@ -99,6 +99,8 @@ class Log:
             raise IndexError(f"[{low}, {high}) is not in the log")
         start = low - self.base_index - 1
         chosen = self._entries[start : min(high - self.base_index - 1, start + max_entries)]
+        if size_of(chosen) <= max_bytes:
+            return chosen
         size = 0
         for count, entry in enumerate(chosen):
             size += len(entry.data) + ENTRY_OVERHEAD

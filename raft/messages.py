@@ -7,8 +7,9 @@ length first.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from enum import IntEnum
+from operator import attrgetter
 from struct import Struct
 from typing import TypeAlias
 from zlib import crc32
@@ -45,6 +46,7 @@ ENTRY_OVERHEAD = 32
 """Bytes counted for an entry besides its data: about what its place in the log costs."""
 
 _ENTRY_HEADER = Struct(">QQB")
+_DATA = attrgetter("data")
 
 
 def entry_crc(index: int, term: int, kind: int, data: bytes) -> int:
@@ -62,9 +64,9 @@ def is_intact(entry: Entry) -> bool:
     return entry.crc == entry_crc(entry.index, entry.term, entry.kind, entry.data)
 
 
-def size_of(entries: Iterable[Entry]) -> int:
+def size_of(entries: Sequence[Entry]) -> int:
     """Bytes that ``entries`` count for in every limit."""
-    return sum([len(entry.data) + ENTRY_OVERHEAD for entry in entries])
+    return sum(map(len, map(_DATA, entries)), ENTRY_OVERHEAD * len(entries))
 
 
 class HardState(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -155,7 +155,7 @@ class Disk(Protocol):
     def free_bytes(self, path: Path) -> int:
         """Bytes that can still be written below ``path``."""
 
-    async def run(self, action: Callable[[], T]) -> T:
+    def run(self, action: Callable[[], T]) -> asyncio.Future[T]:
         """Run ``action``, which blocks, on the storage thread; calls run in the order made."""
 
     async def run_aside(self, action: Callable[[], T]) -> T:

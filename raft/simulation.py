@@ -191,12 +191,12 @@ class SimulatedDisk:
         del path
         return self._check(0)
 
-    async def run(self, action: Callable[[], T]) -> T:
+    def run(self, action: Callable[[], T]) -> asyncio.Future[T]:
         """Run ``action``; calls run in the order made, and are synced when they complete."""
         done: asyncio.Future[T] = self._loop.create_future()
         self._queue.append(lambda: self._start(action, done))
         self._next()
-        return await done
+        return done
 
     async def run_aside(self, action: Callable[[], T]) -> T:
         """Run ``action`` beside the others."""

@@ -64,7 +64,7 @@ class _Worker:
         self._queue: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._thread: Thread | None = None
 
-    async def run(self, action: Callable[[], T]) -> T:
+    def run(self, action: Callable[[], T]) -> asyncio.Future[T]:
         if self._thread is None:
             self._thread = Thread(target=self._work, name=self._name, daemon=True)
             self._thread.start()
@@ -80,7 +80,7 @@ class _Worker:
                 _tell(loop, _resolve, done, result)
 
         self._queue.put(job)
-        return await done
+        return done
 
     def close(self) -> None:
         thread, self._thread = self._thread, None
@@ -186,9 +186,9 @@ class SystemDisk:
         status = os.statvfs(path)
         return status.f_bavail * status.f_frsize
 
-    async def run(self, action: Callable[[], T]) -> T:
+    def run(self, action: Callable[[], T]) -> asyncio.Future[T]:
         """Run ``action``, which blocks, on the storage thread; calls run in the order made."""
-        return await self._storage.run(action)
+        return self._storage.run(action)
 
     async def run_aside(self, action: Callable[[], T]) -> T:
         """Run ``action``, which takes long, beside what :meth:`run` does; in the order made."""

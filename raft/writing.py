@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from .core import Ready
@@ -48,7 +49,10 @@ class Writing:
         self._on_full = on_full
         self._ends = asyncio.Event()
         self._future: asyncio.Future[None] | None = None
+        self._retry: asyncio.Task[None] | None = None
         self._ready: Ready | None = None
+        self.is_under_way = False
+        """Whether a write has begun and :meth:`finish` has not seen its end."""
         self._began = 0.0
         self._kept = HardState()
         self.waiting: HardState | None = None
@@ -57,11 +61,6 @@ class Writing:
         """Whether the write under way waits for space. What is not on disk is not applied."""
         self.last = 0.0
         """When the last one ended."""
-
-    @property
-    def is_under_way(self) -> bool:
-        """Whether a write has begun and :meth:`finish` has not seen its end."""
-        return self._future is not None
 
     @property
     def is_done(self) -> bool:
@@ -96,29 +95,38 @@ class Writing:
 
         self._ready = ready
         self._began = self._clock.now()
-        loop = asyncio.get_running_loop()
+        self._future = asyncio.get_running_loop().create_future()
+        self.is_under_way = True
         if storage.inline:
-            self._future = loop.create_future()
             write()
             self._future.set_result(None)
         else:
-            self._future = loop.create_task(self._persist(write))
-            self._future.add_done_callback(lambda _: done())
+            self._disk.run(write).add_done_callback(partial(self._attempted, write, done))
 
-    async def _persist(self, write: Callable[[], None]) -> None:
-        while True:
-            try:
-                await self._disk.run(write)
-            except DiskFull as error:
-                self.lacks_space = True
-                if self._ends.is_set():
-                    self.waiting = None  # what it says is committed may be what was not written
-                    raise
-                self._on_full(error)
-                await self._clock.wait(self._ends, until=self._clock.now() + FULL_RETRY)  # W2
-            else:
-                self.lacks_space = False
-                return
+    def _attempted(
+        self, write: Callable[[], None], done: Callable[[], None], attempt: asyncio.Future[None]
+    ) -> None:
+        """An attempt to ``write`` is over: so is the write, unless it has to wait for space."""
+        future = self._future
+        if future is None or future.cancelled() or attempt.cancelled():
+            return  # the member's tasks were ended
+        error = attempt.exception()
+        self.lacks_space = isinstance(error, DiskFull)
+        if error is None:
+            future.set_result(None)
+        elif isinstance(error, DiskFull) and not self._ends.is_set():
+            self._retry = asyncio.create_task(self._attempt_again(write, error))
+            self._retry.add_done_callback(partial(self._attempted, write, done))
+            return
+        else:
+            self.waiting = None  # what it says is committed may be what was not written
+            future.set_exception(error)
+        done()
+
+    async def _attempt_again(self, write: Callable[[], None], error: DiskFull) -> None:
+        self._on_full(error)
+        await self._clock.wait(self._ends, until=self._clock.now() + FULL_RETRY)  # W2
+        await self._disk.run(write)
 
     def end(self) -> None:
         """Wait for no more space: the next attempt is the last."""
@@ -129,7 +137,7 @@ class Writing:
         return (
             (hard.term, hard.vote) != (kept.term, kept.vote)
             or hard.commit - kept.commit >= COMMIT_LAG
-            or any(entry.kind == EntryKind.CHANGE for entry in entries)  # W1
+            or EntryKind.CHANGE in [entry.kind for entry in entries]  # W1
         )
 
     async def finish(self) -> Ready:
@@ -143,6 +151,7 @@ class Writing:
         await self._future
         ready = self._ready
         self._future = self._ready = None
+        self.is_under_way = False
         self.last = self._clock.now()
         self._metrics.write_seconds.observe(self.last - self._began)
         self._metrics.write_entries.observe(len(ready.entries))

@@ -251,7 +251,7 @@ def test_a_crash_loses_what_is_not_synced():
         async def story():
             await a.disk.run(lambda: storage.open(new_node_id=3))
             await a.disk.run(lambda: storage.save(HardState(1, 0, 0), entries(1, [1])))
-            a.spawn(a.disk.run(lambda: storage.save(None, entries(2, [1]))))
+            a.disk.run(lambda: storage.save(None, entries(2, [1])))
             await a.clock.sleep(0.5)
             a.disk._rng.seed(1)  # chance keeps nothing
             world.crash(a)

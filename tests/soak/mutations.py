@@ -71,7 +71,7 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     fault(
         "a change of the membership is written without the commit index before it",
-        "or any(entry.kind == EntryKind.CHANGE for entry in entries)",
+        "or EntryKind.CHANGE in [entry.kind for entry in entries]",
         "or False",
         "test_writing.py::test_a_change_of_the_membership_takes_along_what_is_committed_before_it",
     ),
