@@ -93,8 +93,8 @@ class Connection(asyncio.Protocol):
     __slots__ = (
         "_address", "_beginning", "_confirming", "_direct", "_door", "_drained", "_ended",
         "_fallback", "_handle", "_held", "_is_last", "_lane", "_library", "_open", "_owed", "_path",
-        "_paused", "_refused", "_transport", "_unread", "_used_at", "_writes", "body_since", "head",
-        "head_since",
+        "_paused", "_refused", "_then", "_transport", "_unread", "_used_at", "_write_head",
+        "_writes", "body_since", "head", "head_since",
     )  # fmt: skip
 
     def __init__(
@@ -122,12 +122,16 @@ class Connection(asyncio.Protocol):
         self._owed = 0
         self._beginning: Beginning | None = None
         """What is here of a head that is not whole."""
+        self._write_head = b""
+        """The head of a plain write whose value is still to come."""
         self._refused = False
         """Whether nothing is made of what comes, while the client takes in why."""
         self._unread = 0
         """Bytes that aiohttp has and has made no request of."""
         self._direct: asyncio.Future[Any] | None = None
         """What the request waits for that is answered without aiohttp now."""
+        self._then: Callable[[Any], Work] | None = None
+        """What follows when that is done."""
         self._path = ""
         """What that request is for."""
         self._is_last = False
@@ -177,6 +181,8 @@ class Connection(asyncio.Protocol):
         Many close their half behind the last request, such as ``nc``. Who waits for news has gone.
         """
         self._is_last = True
+        if self._write_head:
+            self._keep(b"")
         if self._direct is not None:
             return not awaits_news(self._path)
         return self._confirming or (self._fallback is not None and self._fallback.end())
@@ -214,7 +220,7 @@ class Connection(asyncio.Protocol):
         transport = self._transport
         if transport is None:
             return
-        if self._direct is not None or self._confirming or self._beginning is not None:
+        if self._direct is not None or self._confirming or self._beginning or self._write_head:
             self._keep(data)
             return
         lane = self._lane
@@ -308,10 +314,13 @@ class Connection(asyncio.Protocol):
         if self._writes is not None and data.startswith(b"PUT "):
             write = self._writes.begin(data, self._address)
             if write is not None:
-                self.head = None
-                self.head_since = None
+                self.head = self.head_since = None
                 self._path = ""
-                self._proceed(write)
+                self._await(write.future, write.finish)
+                return True
+            if not self._is_last and self._writes.awaits_value(data):
+                self.head = self.head_since = None
+                self._write_head, self.body_since = data, self._door.clock.now()
                 return True
         if len(data) <= MAX_KEY and lane.confirm_soon(data, self.confirmed):
             self._confirming = True
@@ -362,14 +371,18 @@ class Connection(asyncio.Protocol):
         if isinstance(work, Response):
             self._respond(work)
         elif isinstance(work, Pending):
-            self._direct = work.future
-            work.future.add_done_callback(partial(self._go_on, work.finish))
+            self._await(work.future, work.finish)
         else:
-            self._direct = task = asyncio.get_running_loop().create_task(finished(work))
-            task.add_done_callback(partial(self._go_on, asyncio.Task.result))
+            self._await(asyncio.get_running_loop().create_task(finished(work)), asyncio.Task.result)
 
-    def _go_on(self, then: Callable[[Any], Work], future: asyncio.Future[Any]) -> None:
-        self._direct = None
+    def _await(self, future: asyncio.Future[Any], then: Callable[[Any], Work]) -> None:
+        self._direct, self._then = future, then
+        future.add_done_callback(self._go_on)
+
+    def _go_on(self, future: asyncio.Future[Any]) -> None:
+        then = self._then
+        assert then is not None
+        self._direct = self._then = None
         if future.cancelled():
             return
         try:
@@ -417,7 +430,11 @@ class Connection(asyncio.Protocol):
             self.data_received(held)
 
     def _keep(self, data: bytes) -> None:
-        """Put a head together; or keep what comes before its turn, and read no more (I3)."""
+        """Put a request together; or keep what comes before its turn, and read no more (I3)."""
+        if self._write_head:
+            head, self._write_head, self.body_since = self._write_head, b"", None
+            self.data_received(head + data)
+            return
         if self._beginning is not None:
             self._go_on_reading(self._beginning, data)
             return

@@ -20,6 +20,7 @@ from typing import Final, cast
 
 from aiohttp import web
 
+from lictor.raft.errors import RaftError
 from lictor.raft.runtime import Runtime
 from lictor.registry.access import ServerAccess
 from lictor.registry.commands import Origin, SetKey
@@ -38,8 +39,11 @@ _REQUEST: Final = re.compile(
 )
 """The key is itself in the path: nothing is escaped, and nothing to be cleaned."""
 
-_SILENT: Final = frozenset({"host", "user-agent", "accept", "content-type", "content-length"})
-"""Headers that make no difference to a write, or to the bytes of its answer."""
+_SILENT: Final = frozenset({
+    "accept", "accept-encoding", "accept-language", "connection", "content-length", "content-type",
+    "host", "sec-fetch-mode", "user-agent",
+})  # fmt: skip
+"""Headers that make no difference to a write: those that HTTP libraries send by themselves."""
 
 MAX_LINES: Final = 1024
 """Bytes of headers that are remembered."""
@@ -65,6 +69,7 @@ class _Form:
 
 
 _ODD: Final = _Form(0, None)
+_LENGTH: Final = re.compile(rb"^content-length: *([0-9]{1,5})\r$", re.IGNORECASE | re.MULTILINE)
 
 
 class PlainWrites:
@@ -107,7 +112,7 @@ class PlainWrites:
         if form.wire is None or len(data) - body != form.length:
             return None
         command = SetKey(found[1].decode(), data[body:])
-        origin = Origin("", remote, f"{self._rng.getrandbits(64):016x}")
+        origin = Origin("", remote, self._rng.getrandbits(64).to_bytes(8).hex())
         try:
             future = self._server.propose(command, origin)
         except RegistryError:  # it is refused again on the long way, which has the words
@@ -115,6 +120,17 @@ class PlainWrites:
         if future is None:
             return None
         return Pending(future, partial(self._done, form, form.wire, command, data, remote))
+
+    def awaits_value(self, head: bytes) -> bool:
+        """Whether ``head`` is all of a plain write but its value, which some clients send apart."""
+        found = _REQUEST.match(head)
+        if found is None or head.find(b"\r\n\r\n") + 4 != len(head):
+            return False
+        lines = head[found.end() :]
+        form = self._forms.get(lines)
+        if form is None and (length := _LENGTH.search(lines)) is not None:
+            form = self._learn(lines, head + bytes(int(length[1])))
+        return form is not None and form.length > 0
 
     def _learn(self, lines: bytes, data: bytes) -> _Form:
         """Find out what ``lines`` lead to, from the whole request that they are part of."""
@@ -124,7 +140,7 @@ class PlainWrites:
         form = _ODD
         length = request.content_length
         silent = all(name.lower() in _SILENT for name in request.headers)
-        if silent and length is not None and length <= self._limit:
+        if silent and request.keep_alive and length is not None and length <= self._limit:
             done = Reply.of(value=True)
             form = _Form(length, self._wire(cast(web.BaseRequest, request), done))
         if len(self._forms) >= MAX_FORMS:
@@ -141,7 +157,11 @@ class PlainWrites:
         remote: str,
         future: asyncio.Future[object],
     ) -> Work:
-        if future.cancelled() or future.exception() is not None or future.result() is not True:
+        try:
+            is_done = future.result() is True or self._server.outcome(future) is True
+        except (RaftError, RegistryError):  # the long way has the words
+            is_done = False
+        if not is_done:
             request = cast(DirectRequest, read_direct(data))
             request.remote = remote
             return self._conclude(cast(web.BaseRequest, request), command, future)  # I2

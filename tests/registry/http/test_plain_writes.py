@@ -34,13 +34,14 @@ async def answer(client, *pieces):
 
 
 @pytest.mark.parametrize("body", [b"one", b"", b"\r\n\r\n\x00"])
-async def test_it_is_answered_as_it_is_by_the_way_of_all_others(body):
+@pytest.mark.parametrize("headers", [b"", b"Accept-Encoding: gzip\r\nConnection: keep-alive\r\n"])
+async def test_it_is_answered_as_it_is_by_the_way_of_all_others(body, headers):
     async with MemoryAgent() as agent:
         client = await agent.connect()
-        request = put(body=body)
+        request = put(body=body, headers=headers)
         assert await taken(agent, request)
         plain = [await answer(client, request) for _ in range(3)]
-        odd = await answer(client, put(body=body, headers=b"X-Other: 1\r\n"))
+        odd = await answer(client, put(body=body, headers=headers + b"X-Other: 1\r\n"))
         cut = await answer(client, request[:20], request[20:])
         assert plain == [odd] * 3
         assert cut == odd
@@ -62,7 +63,6 @@ async def test_it_is_answered_as_it_is_by_the_way_of_all_others(body):
         put(b"/v1/txn"),
         put(headers=b"X-Consul-Token: t\r\n"),
         put(headers=b"X-Consul-Namespace: n\r\n"),
-        put(headers=b"Accept-Encoding: gzip\r\n"),
         put(headers=b"Connection: close\r\n"),
         put(headers=b"Host: y\r\n"),
         put(headers=b"Content-Length: 3\r\n"),
@@ -124,4 +124,47 @@ async def test_a_write_that_surely_was_not_done_is_handed_to_the_leader(monkeypa
         status, _, body = await answer(client, put(body=b"two"))
         assert (status, body) == (200, b"true")
         assert agent.server.machine.state.kv.rows["a/b"].value == b"two"
+        await client.close()
+
+
+async def send_head(agent, client):
+    """Send all of :func:`put` but its value; the connection, once it waits for that."""
+    client.send(put()[:-3])
+    for _ in range(100):
+        await asyncio.sleep(0)
+    (connection,) = agent.http.door._connections
+    assert connection.body_since is not None
+    return connection
+
+
+async def test_a_value_that_comes_behind_its_head_needs_no_aiohttp():
+    async with MemoryAgent() as agent:
+        client = await agent.connect()
+        for value in (b"one", b"two"):
+            connection = await send_head(agent, client)
+            assert (await answer(client, value))[::2] == (200, b"true")
+            assert agent.server.machine.state.kv.rows["a/b"].value == value
+        assert (connection._fallback, connection.body_since) == (None, None)
+        await client.close()
+
+
+@pytest.mark.parametrize("rest", [(b"o", b"n", b"e"), (b"one" + put(b"/v1/kv/c"),)])
+async def test_a_value_may_come_in_pieces_or_with_the_next_request(rest):
+    async with MemoryAgent() as agent:
+        client = await agent.connect()
+        await send_head(agent, client)
+        assert (await answer(client, *rest))[::2] == (200, b"true")
+        assert agent.server.machine.state.kv.rows["a/b"].value == b"one"
+        await client.close()
+
+
+async def test_nothing_is_written_for_who_never_sends_the_value():
+    async with MemoryAgent() as agent:
+        client = await agent.connect()
+        connection = await send_head(agent, client)
+        late = connection.body_since + 2
+        assert connection.stalled(late, head_timeout=9, body_timeout=1, idle_timeout=9)
+        client.writer.write_eof()
+        assert b"true" not in await client.reader.read()
+        assert "a/b" not in agent.server.machine.state.kv.rows
         await client.close()
