@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -20,8 +19,8 @@ from lictor.registry.membership.keyring import Keyring
 from lictor.registry.rpc.callers import Callers
 from lictor.registry.rpc.connection import Callee
 from lictor.registry.rpc.port import Gate
-from lictor.registry.rpc.subscriber import Watched
-from lictor.registry.rpc.wire import VERSIONS, Call, Outcome
+from lictor.registry.rpc.wire import VERSIONS
+from lictor.registry.server import Server
 from lictor.registry.tls import Security
 
 RAFT: Final = "raft"
@@ -74,20 +73,12 @@ class AgentPort:
         network = SecuredNetwork(self._plain, clock, secured)
         return Callers(network, clock, greeter, self._refusals)
 
-    def open(
-        self,
-        transport: PeerTransport,
-        handle: Callable[[Call], Awaitable[Outcome]],
-        watched: Watched,
-    ) -> None:
-        """Let others in: Raft's streams to ``transport``, and calls to ``handle``.
-
-        Answers of ``watched`` can be watched.
-        """
+    def open(self, transport: PeerTransport, server: Server) -> None:
+        """Let others in: Raft's streams to ``transport``, and calls to ``server``."""
         greeter = self._greeter(RPC)
 
         def calls(arrival: Arrival) -> Callee:
-            return Callee(handle, greeter, arrival, watched)
+            return Callee(server.handle, greeter, arrival, server, server.begin)
 
         self.gate.open(raft=transport.accept, calls=calls)
 

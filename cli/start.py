@@ -219,7 +219,7 @@ def _assemble(
         stop=stop,
         read_config=read_config,
     )
-    port.open(transport, server.handle, server)
+    port.open(transport, server)
     return running
 
 

@@ -32,7 +32,7 @@ class ServerAccess(Protocol):
     def propose(self, command: AnyCommand, origin: Origin) -> asyncio.Future[object] | None:
         """Replicate ``command`` without a task to wait for it; ``None`` where :meth:`write` must.
 
-        That is where another leads, and where it takes several steps.
+        That is where there is no connection to the leader yet, and where it takes several steps.
 
         Raises:
             RegistryError: refused at once, or overloaded.

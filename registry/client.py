@@ -45,6 +45,7 @@ from .rpc.wire import (
     Failed,
     Fire,
     Operate,
+    Outcome,
     Place,
     Read,
     Reading,
@@ -57,6 +58,7 @@ from .rpc.wire import (
     Write,
     can_ask,
     is_repeatable,
+    leaders_result,
     plain_call,
     raised,
     reading_call,
@@ -172,9 +174,8 @@ class RemoteServers:
     def propose_for(
         self, secret: str, command: AnyCommand, origin: Origin
     ) -> asyncio.Future[object] | None:
-        """Never: no client leads."""
-        del secret
-        return self.propose(command, origin)
+        """:meth:`propose` for the bearer of ``secret``."""
+        return self._begin(Bearing(secret, Write(command, origin)))
 
     # -- the interface ----------------------------------------------------------------------------
 
@@ -183,13 +184,18 @@ class RemoteServers:
         return result_of(await self._call(Write(command, origin)))
 
     def propose(self, command: AnyCommand, origin: Origin) -> asyncio.Future[object] | None:
-        """Never: no client leads."""
-        del command, origin
-        return None
+        """See :class:`~.access.ServerAccess`."""
+        return self._begin(Write(command, origin))
+
+    def _begin(self, call: Call) -> asyncio.Future[object] | None:
+        """Send ``call`` to who carried out the last change, while it lives and is connected."""
+        if self._leader not in self._addresses():
+            return None
+        return self._callers.begin(self._leader, call)
 
     def outcome(self, proposed: asyncio.Future[object]) -> object:
         """See :class:`~.access.ServerAccess`."""
-        return proposed.result()
+        return leaders_result(cast(Outcome, proposed.result()))
 
     def ask(self, question: Question) -> Answer:
         """No copy is known to be fresh without asking.
@@ -623,6 +629,10 @@ class DistantServers(RemoteServers):
     def known_servers(self) -> int:
         """Unknown here."""
         return 0
+
+    @override
+    def _begin(self, call: Call) -> None:
+        """Who leads there is not known here."""
 
     @override
     async def _call(self, call: Call) -> Returned:

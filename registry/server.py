@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
@@ -70,6 +71,7 @@ from .rpc.wire import (
     Watch,
     Write,
     failed,
+    leaders_result,
     question_of,
     reading_call,
     result_of,
@@ -242,6 +244,19 @@ class Server(Replica):
             return result_of(await self._leader.ask(Write(command, origin)))
 
     @override
+    def propose(self, command: AnyCommand, origin: Origin) -> asyncio.Future[object] | None:
+        """See :class:`~.access.ServerAccess`. Where another server leads, it is sent there."""
+        if self._node.is_leader:
+            return super().propose(command, origin)
+        return self._callers.begin(self.leader_address, Write(command, origin))
+
+    @override
+    def outcome(self, proposed: asyncio.Future[object]) -> object:
+        """See :class:`~.access.ServerAccess`."""
+        result = super().outcome(proposed)
+        return leaders_result(result) if isinstance(result, Outcome) else result
+
+    @override
     async def read(
         self,
         question: Question,
@@ -267,6 +282,30 @@ class Server(Replica):
     async def handle(self, call: Call) -> Outcome:
         """Carry out a call that came over RPC."""
         return await self._carry_out(self._borne(call))
+
+    def begin(self, call: Call, tell: Callable[[Outcome], None]) -> bool:
+        """:meth:`handle` without a task, for a write that can be proposed now; whether it was."""
+        secret, write = (call.secret, call.call) if type(call) is Bearing else ("", call)
+        if type(write) is not Write or not self._node.is_leader:
+            return False
+        try:
+            proposed = self.propose_for(secret, write.command, write.origin)
+        except Exception as error:  # noqa: BLE001 - it is the caller's to see
+            tell(failed(error))
+            return True
+        if proposed is not None:
+            proposed.add_done_callback(partial(self._tell, tell))
+        return proposed is not None
+
+    def _tell(self, tell: Callable[[Outcome], None], proposed: asyncio.Future[object]) -> None:
+        outcome: Outcome
+        try:
+            outcome = returned(super().outcome(proposed))
+        except NotLeader:
+            outcome = Elsewhere(self.leader_address)
+        except Exception as error:  # noqa: BLE001 - likewise
+            outcome = failed(error)
+        tell(outcome)
 
     def _borne(self, call: Call) -> Call:
         """``call``, of outside, with a token where tokens count: without any it is nobody's."""

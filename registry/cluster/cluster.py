@@ -114,6 +114,8 @@ class Cluster:
             server.servers_of = self.federation.servers
         self._node_id = node_id
         self._changed = asyncio.Event()
+        self._servers: list[ServerInfo] | None = None
+        """Those that are alive; ``None`` when a member has changed since they were looked for."""
         self._gone: dict[str, PoolMember] = {}
         """Members that left or were forgotten, until the catalogue has forgotten them too."""
         self._touched: set[str] = set()
@@ -142,6 +144,7 @@ class Cluster:
             return
         if isinstance(event, MemberEvent):
             member = event.member
+            self._servers = None
             if self._server is not None:
                 self._note(event)
             self._resized(self._pool.size)
@@ -274,9 +277,11 @@ class Cluster:
         return self._pool
 
     def servers(self) -> list[ServerInfo]:
-        """The servers that are alive, this one included if it is one."""
-        found = [self._info(each) for each in self._pool.members() if each.status in ALIVE]
-        return [server for server in found if server is not None]
+        """The servers that are alive, this one included if it is one. Every call to one asks."""
+        if self._servers is None:
+            found = [self._info(each) for each in self._pool.members() if each.status in ALIVE]
+            self._servers = [server for server in found if server is not None]
+        return list(self._servers)
 
     @staticmethod
     def _info(member: PoolMember) -> ServerInfo | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import structlog
 
@@ -50,10 +50,27 @@ class Callers:
             RegistryError: see :meth:`Caller.call`.
         """
         caller = await self.connected(address)
+        self._watch(address, caller)
+        return await caller.call(call)
+
+    def begin(self, address: str, call: Call) -> asyncio.Future[Any] | None:
+        """:meth:`call` without a task: where its :data:`Outcome` will be, which nobody may cancel.
+
+        ``None``, and nothing sent, while there is no connection to ``address``.
+
+        Raises:
+            RegistryError: see :meth:`Caller.begin`.
+        """
+        caller = self._callers.get(address)
+        if caller is None or not caller.is_open:
+            return None
+        self._watch(address, caller)
+        return caller.begin(call)[1]
+
+    def _watch(self, address: str, caller: Caller) -> None:
         if caller not in self._watches:
             watching = self._look_after(address, caller)
             self._watches[caller] = asyncio.get_running_loop().create_task(watching)
-        return await caller.call(call)
 
     async def _look_after(self, address: str, caller: Caller) -> None:
         """End the connection if its server falls silent while somebody waits for an outcome.

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Final, cast
+from functools import partial
+from typing import Final, TypeAlias, cast
 
 from typing_extensions import override
 
@@ -53,6 +54,12 @@ MAX_QUEUED: Final = 16 * 1024 * 1024
 MAX_UNREAD: Final = RESULT_LIMIT
 """Bytes of outcomes that may wait for a slow peer; beyond it the connection ends."""
 
+GATHERED: Final = 32 * 1024
+"""Bytes of frames that may wait for the end of the loop's turn, to leave in one write."""
+
+Begin: TypeAlias = Callable[[Call, Callable[[Outcome], None]], bool]
+"""Begins a call that needs no task, and tells its outcome when there is one; whether it did."""
+
 
 class _Framed(asyncio.Protocol):
     """Frames off a stream, each handed to ``take``.
@@ -69,6 +76,8 @@ class _Framed(asyncio.Protocol):
         self.transport: asyncio.Transport | None = None
         self.greeted = False
         self._buffer = bytearray()
+        self._gathered: list[bytes] = []
+        self._gathered_bytes = 0
         self._take = take
         self._refuse = refuse
 
@@ -91,6 +100,20 @@ class _Framed(asyncio.Protocol):
         except NotWelcome as error:
             self._end(error)
 
+    def _send(self, framed: bytes) -> None:
+        """Have a frame leave with the others of this turn: each write wakes the other end."""
+        if not self._gathered:
+            asyncio.get_running_loop().call_soon(self._flush)
+        self._gathered.append(framed)
+        self._gathered_bytes += len(framed)
+        if self._gathered_bytes > GATHERED:
+            self._flush()
+
+    def _flush(self) -> None:
+        gathered, self._gathered, self._gathered_bytes = self._gathered, [], 0
+        if gathered and self.transport is not None and not self.transport.is_closing():
+            self.transport.write(b"".join(gathered))
+
     def _hold(self, size: int) -> None:
         """Keep ``size`` bytes for later.
 
@@ -100,6 +123,7 @@ class _Framed(asyncio.Protocol):
 
     def _end(self, refusal: NotWelcome) -> None:
         self._buffer.clear()
+        self._flush()
         self._refuse(refusal)
 
     def abort(self) -> None:
@@ -196,21 +220,21 @@ class Caller(_Framed):
         sent = frame(call_id, call)
         done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         self._calls[call_id] = done
-        transport.write(sent)
+        self._send(sent)
         return call_id, done
 
     def ping(self) -> None:
         """Have the server say something, whatever it is."""
-        if not self.lost and self.transport is not None and not self.transport.is_closing():
+        if self.is_open:
             self._next = self._next % 0xFFFFFFFF + 1
-            self.transport.write(frame(self._next, Status()))  # nobody waits for the outcome
+            self._send(frame(self._next, Status()))  # nobody waits for the outcome
 
     def unwatch(self, call_ids: tuple[int, ...]) -> None:
         """Have watches forgotten; they get no outcome."""
         for call_id in call_ids:
             self.forget(call_id)
-        if not self.lost and self.transport is not None and not self.transport.is_closing():
-            self.transport.write(frame(0, Unwatch(call_ids)))
+        if self.is_open:
+            self._send(frame(0, Unwatch(call_ids)))
 
     def forget(self, call_id: int) -> None:
         """Nobody waits for the outcome of ``call_id`` any more."""
@@ -247,10 +271,11 @@ class Caller(_Framed):
         for done in self._calls.values():
             if not done.done():
                 done.set_exception(Unavailable("rpc error making call: EOF"))
+                done.exception()  # heard, also where whoever asked is gone and will not look
 
 
 class Callee(_Framed):
-    """The end that is called. Each call runs as a task of its own; watches need none.
+    """The end that is called. Each call runs as a task, but for watches and what ``begin`` takes.
 
     A read ends when its caller does not wait for it any more.
 
@@ -263,9 +288,11 @@ class Callee(_Framed):
         greeter: Greeter,
         arrival: Arrival,
         watched: Watched | None = None,
+        begin: Begin = lambda *_: False,
     ) -> None:
         super().__init__(self._received, self._turn_away)
         self._handle = handle
+        self._begin = begin
         self._accepting = greeter.accept()
         self._arrival = arrival
         self._tasks: set[asyncio.Task[None]] = set()
@@ -291,12 +318,13 @@ class Callee(_Framed):
             if self._subscriber is not None:
                 self._subscriber.receive(call_id, call)
             return
-        self._begin(call_id, call, transport)
+        if not self._begin(call, partial(self._reply, call_id)):
+            self._spawn(call_id, call)
 
-    def _begin(self, call_id: int, call: Call, transport: asyncio.Transport) -> None:
+    def _spawn(self, call_id: int, call: Call) -> None:
         """Carry out ``call`` in a task of its own."""
         if len(self._tasks) >= MAX_CALLS:
-            transport.write(frame(call_id, Failed("Overloaded", "too many calls are under way")))
+            self._send(frame(call_id, Failed("Overloaded", "too many calls are under way")))
             return
         task = asyncio.get_running_loop().create_task(self._carry_out(call_id, call))
         self._tasks.add(task)
@@ -333,7 +361,7 @@ class Callee(_Framed):
             sent = frame(call_id, outcome, version=self._accepting.version)
         except TooLarge as error:
             sent = frame(call_id, failed(error))
-        transport.write(sent)
+        self._send(sent)
 
     @override
     def _hold(self, size: int) -> None:

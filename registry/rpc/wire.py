@@ -18,6 +18,7 @@ import msgspec
 from typing_extensions import override
 
 from lictor.connect.flows import Flow
+from lictor.raft.errors import NotLeader
 from lictor.raft.frames import CONTROL, Control, decode_control, encode_control
 from lictor.raft.greeting import Versions
 from lictor.registry import errors
@@ -649,3 +650,15 @@ def result_of(outcome: Returned, kind: Any = Any) -> Any:
         return msgspec.msgpack.decode(outcome.value, type=kind)
     except _UNREADABLE as error:
         raise Unavailable(f"rpc error making call: {error}") from error
+
+
+def leaders_result(outcome: Outcome) -> object:
+    """What came of a write that was sent to who was taken for the leader.
+
+    Raises:
+        NotLeader: it was not, and did nothing.
+        RegistryError: what it answered.
+    """
+    if isinstance(outcome, Returned):
+        return result_of(outcome)
+    raise raised(outcome) if isinstance(outcome, Failed) else NotLeader(None)
