@@ -111,6 +111,9 @@ class Door(Private, Protocol):
     def abandon(self, belongs: Callable[[object], bool]) -> None:
         """Call nothing any more that ``belongs`` says yes to, and reset what that was watching."""
 
+    def last(self, action: Callable[[], None]) -> None:
+        """Call ``action`` when everybody who is ready in this turn has been told."""
+
     def at(self, when: float, action: Callable[[], None]) -> Timer:
         """Call ``action`` at the instant ``when``."""
 

@@ -135,6 +135,8 @@ class Inbound:
             self._refuse(error)
             return
         standing.tally.count(HANDSHAKES, DIRECTION, OK)
+        if standing.contexts is not None:
+            standing.contexts.accepted(self._stream.tls)
         source = self._identity.service
         self._account.peer = self._account.source = source
         public = standing.public
@@ -229,7 +231,11 @@ class Inbound:
         assert self._app is not None
         self._account.opened()
         self._relay = Relay(
-            self._door, self._stream, PlainStream(self._app), self._standing.bounds, self._relayed
+            self._standing.convoy,
+            self._stream,
+            PlainStream(self._app),
+            self._standing.bounds,
+            self._relayed,
         )
         self._relay.start(near_mask=READ if app_mask is None else 0, far_mask=app_mask)
 

@@ -97,7 +97,11 @@ class Outbound:
         self._latency = self._door.now - self._begun
         self._account.opened()
         self._relay = Relay(
-            self._door, PlainStream(self._app), stream, self._standing.bounds, self._relayed
+            self._standing.convoy,
+            PlainStream(self._app),
+            stream,
+            self._standing.bounds,
+            self._relayed,
         )
         self._relay.start()
 

@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from .door import BROKEN, HUNG_UP, READ, WRITE, Door, Timer
+from .door import BROKEN, HUNG_UP, READ, WRITE, Timer
 from .snapshot import Bounds
-from .straight import PLAIN, between
-from .streams import PlainStream, SecureStream
+from .straight import Convoy
+from .streams import PLAIN, PlainStream, SecureStream
 from .tls import say
 
 
@@ -23,7 +23,7 @@ class _End:
     """One end of a relay, and the way from it to the other."""
 
     __slots__ = (
-        "carried", "ends", "mask", "move", "other", "relay", "said_end", "stream", "target",
+        "carried", "ends", "is_bulky", "mask", "other", "relay", "said_end", "stream", "target",
         "watched",
     )  # fmt: skip
 
@@ -36,7 +36,7 @@ class _End:
         self.stream = stream
         self.target = target
         """The stream of the other end."""
-        self.move = between(stream, target)
+        self.is_bulky = False
         self.mask = 0
         self.watched = False
         self.ends = False
@@ -55,19 +55,19 @@ class _End:
         """Something happened at this end. Nearly always there are bytes, and the other has room."""
         relay = self.relay
         relay.last = relay.door.now
-        if events != READ:
-            relay.happened(self, events)
-            return
-        try:
-            moved = self.move()
-        except OSError as error:
-            relay.abort(say(error))
-            return
-        if moved >= 0:  # and everything is watched as it was
-            self.carried += moved
+        if events == READ:
+            relay.convoy.join(self)
         else:
-            self.carried += ~moved
-            relay.go_on(self)
+            relay.happened(self, events)
+
+    def go_on(self, error: Exception | None = None) -> None:
+        """Its bytes were moved and that was not all, or it failed with ``error``."""
+        if error is None:
+            self.relay.go_on(self)
+        elif isinstance(error, OSError):
+            self.relay.abort(say(error))
+        else:
+            raise error
 
 
 class Relay:
@@ -79,13 +79,14 @@ class Relay:
 
     def __init__(
         self,
-        door: Door,
+        convoy: Convoy,
         near: PlainStream | SecureStream,
         far: PlainStream | SecureStream,
         bounds: Bounds,
         over: Callable[[str], None],
     ) -> None:
-        self.door = door
+        self.convoy = convoy
+        self.door = door = convoy.door
         self._bounds = bounds
         self._over = over
         self._near, self._far = _End(self, near, far), _End(self, far, near)
@@ -145,6 +146,8 @@ class Relay:
 
     def go_on(self, end: _End) -> None:
         """Bytes of ``end`` were moved, and that was not all."""
+        if self._ended:
+            return
         if end.stream.more and not end.target.pending:
             self._carry(end)
         else:

@@ -83,6 +83,7 @@ class System:
         self._left: set[int] = set()
         """Numbers that were forgotten since the system was last asked; others may have them now."""
         self._timers: list[tuple[float, int, _Timer]] = []
+        self._last: list[Callable[[], None]] = []
         self._made = 0
         self.cancelled = 0
         """Timers that only take up room."""
@@ -142,6 +143,10 @@ class System:
             if timer.action is not None and belongs(timer.action):
                 timer.cancel()
 
+    def last(self, action: Callable[[], None]) -> None:
+        """Call ``action`` when everybody who is ready in this turn has been told."""
+        self._last.append(action)
+
     def at(self, when: float, action: Callable[[], None]) -> _Timer:
         """Call ``action`` at the instant ``when``."""
         if self.cancelled > ROOM_FOR_CANCELLED and self.cancelled > len(self._timers) // 2:
@@ -174,6 +179,13 @@ class System:
                     told(event)
                 except Exception as error:  # noqa: BLE001 - costs nothing unless there is one
                     self.caught(told, error)
+        while self._last:
+            self._last.pop(0)()
+        if self._timers and self._timers[0][0] <= self.now:
+            self._ring()
+
+    def _ring(self) -> None:
+        """Do what is due."""
         while self._timers and self._timers[0][0] <= self.now:
             timer = heappop(self._timers)[2]
             if (action := timer.action) is None:

@@ -14,6 +14,7 @@ from .gate import Admission, Gate
 from .limits import Meter
 from .sharing import Together
 from .snapshot import TCP, Bounds, Policy, Public, Snapshot
+from .straight import Convoy
 from .telemetry import BYTES, CONNECT_SECONDS, CONNECTIONS, OPEN, Tally
 from .tls import Contexts, Sessions
 
@@ -54,6 +55,7 @@ class Standing:
         self, door: Door, tell: Callable[[Access], None], together: Together | None = None
     ) -> None:
         self.door = door
+        self.convoy = Convoy(door)
         self.together = together
         """What other workers use of the limits; ``None`` where there are none."""
         self.admitted = Meter("connections")

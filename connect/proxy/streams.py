@@ -40,6 +40,8 @@ def room(size: int) -> memoryview:
     return memoryview(mmap.mmap(-1, size + OFFSET, flags=private))[OFFSET:]
 
 
+PLAIN: Final = room(BUFFER_BYTES)
+"""What is being moved; shared, as nothing of it outlives a call."""
 CIPHER: Final = room(BUFFER_BYTES // RECORD_BYTES * (RECORD_BYTES + SEALING_BYTES))
 """What comes in on its way to OpenSSL; shared, as nothing of it outlives a call. Whole records fit:
 to ask OpenSSL for half of one costs an exception."""
@@ -112,12 +114,12 @@ class PlainStream:
             sent = 0
         if sent == len(content):
             return True
-        self.keep(content[sent:])
+        self.keep(content, sent)
         return False
 
-    def keep(self, rest: memoryview) -> None:
-        """Have a copy of ``rest`` go as soon as there is room."""
-        self._rest = memoryview(bytes(rest))
+    def keep(self, content: bytes | memoryview, sent: int) -> None:
+        """A copy of what is left of ``content`` goes as soon as there is room."""
+        self._rest = memoryview(bytes(content[sent:]))
         self.pending = True
 
     def flush(self) -> bool:
@@ -225,11 +227,27 @@ class SecureStream:
 
     def read(self, buffer: memoryview) -> int:
         """Read and decrypt what is there."""
-        incoming, read = self.incoming, self.decrypt
         if self.more:
             self.more = False
         elif not self._take_in():
             return 0
+        total = self._decrypt(buffer)
+        if self.outgoing.pending and not self.pending:
+            self._send_out()  # an answer of OpenSSL's own, such as to a change of keys
+        return total
+
+    def open(self, buffer: memoryview, count: int) -> int:
+        """:meth:`read`, where ``count`` bytes were received into ``buffer``; nothing is sent."""
+        if not count:
+            raise Truncated
+        self.incoming.write(buffer[:count])
+        total = self._decrypt(buffer)
+        if self.outgoing.pending:
+            self.more = True  # the next read sends it
+        return total
+
+    def _decrypt(self, buffer: memoryview) -> int:
+        incoming, read = self.incoming, self.decrypt
         total = 0
         try:
             count = total = read(RECORD_BYTES, buffer)
@@ -244,8 +262,6 @@ class SecureStream:
             pass  # the rest of a record has not come yet
         except ssl.SSLZeroReturnError:  # the same as 0, where we have said goodbye before
             self.ended = True
-        if self.outgoing.pending and not self.pending:
-            self._send_out()  # an answer of OpenSSL's own, such as to a change of keys
         return total
 
     def write(self, content: memoryview) -> bool:
@@ -302,7 +318,7 @@ class SecureStream:
         self.keep(content, sent)
         return False
 
-    def keep(self, content: bytes, sent: int) -> None:
+    def keep(self, content: bytes | memoryview, sent: int) -> None:
         """What is left of ``content`` goes as soon as there is room."""
         self._rest = memoryview(content)[sent:]
         self.pending = True

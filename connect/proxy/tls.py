@@ -19,6 +19,8 @@ from .snapshot import Endpoint, Leaf
 
 TICKETS: Final = 1
 """That a server hands out; a client of ours keeps one."""
+RESUMED: Final = 64
+"""After so many resumed handshakes in a row, whoever calls has a ticket that it uses again."""
 FRESH: Final = 5.0
 """Seconds for which a session is good enough: to take a newer one costs 120 us."""
 MAX_SESSIONS: Final = 4096
@@ -39,12 +41,18 @@ class BadCredentials(ValueError):
     """The agent's certificates cannot be used; the text says why."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Contexts:
     """How to secure connections with one leaf and one set of roots."""
 
     server: ssl.SSLContext
     client: ssl.SSLContext
+    _resumed: int = 0
+
+    def accepted(self, tls: ssl.SSLObject) -> None:
+        """Hand out tickets only while somebody lacks one: each costs a fifth of a handshake."""
+        self._resumed = self._resumed + 1 if tls.session_reused else 0
+        self.server.num_tickets = TICKETS if self._resumed < RESUMED else 0
 
 
 def contexts(private: Private, leaf: Leaf, roots: Sequence[str]) -> Contexts:

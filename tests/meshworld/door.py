@@ -142,6 +142,7 @@ class MemoryDoor:
         self._numbers = 100
         self.watched: dict[int, tuple[End | Place, Callable[[int], None], int]] = {}
         self._timers: list[tuple[float, int, Timer]] = []
+        self._last: list[Callable[[], None]] = []
         self.places: dict[Address, Place] = {}
         self.outside: dict[Address, Callable[[End], None]] = {}
         """What listens elsewhere: told its end of each connection; ``None`` in its place is a
@@ -179,6 +180,9 @@ class MemoryDoor:
     def forget(self, one) -> None:
         del self.watched[one.fileno()]
 
+    def last(self, action) -> None:
+        self._last.append(action)
+
     def at(self, when, action) -> Timer:
         timer = Timer(action)
         self._timers.append((when, len(self._timers), timer))
@@ -197,6 +201,8 @@ class MemoryDoor:
             for number, happened in events:
                 if number in self.watched:
                     self._call(self.watched[number][1], happened)
+            while self._last:
+                self._last.pop(0)()
         raise AssertionError(f"never settles: {events}")
 
     def _call(self, called, *args) -> None:

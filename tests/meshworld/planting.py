@@ -8,9 +8,11 @@ from typing import Self
 
 PROXY = "/connect/proxy/"
 OF_A_CONNECTION = (
-    "/inbound.py", "/outbound.py", "/dialling.py", "/relay.py", "/straight.py",
+    "/inbound.py", "/outbound.py", "/dialling.py", "/relay.py",
     "/http/session.py", "/http/exchange.py", "/http/channel.py",
 )  # fmt: skip
+OF_SEVERAL = "/straight.py"
+"""The worker's own; but what it calls elsewhere, it calls for one connection."""
 
 
 class Planted(Exception):
@@ -48,6 +50,8 @@ def _is_for_one(frame: FrameType) -> bool:
     up: FrameType | None = frame
     while up is not None and "meshworld" not in up.f_code.co_filename:
         if up.f_code.co_filename.endswith(OF_A_CONNECTION) and up.f_code.co_name != "__init__":
+            return True
+        if up.f_code.co_filename.endswith(OF_SEVERAL) and up.f_globals is not frame.f_globals:
             return True
         up = up.f_back
     return False

@@ -169,6 +169,23 @@ def test_a_resumed_session_is_judged_like_a_new_one(later):
         assert outcome(world) == ("handshake", "the certificate is not valid now")
 
 
+def test_tickets_are_handed_out_while_somebody_lacks_one(monkeypatch):
+    monkeypatch.setattr("lictor.connect.proxy.tls.RESUMED", 2)
+    world = World()
+    context = client_context(authority().leaf(uri("web")))
+
+    def call(session=None):
+        peer = Peer(world, world.door.call(PUBLIC), context, session=session).go_on()
+        world.applications[-1].send(b"with the ticket, if there is one")
+        return peer.go_on().tls
+
+    last = call()
+    for _ in range(4):
+        last = call(last.session)
+        assert last.session_reused
+    assert [call().session.has_ticket for _ in range(2)] == [False, True]
+
+
 def test_a_resumed_session_is_judged_by_the_newest_policy():
     world = World()
     context = client_context(authority().leaf(uri("web")))

@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 from meshworld.authority import authority, uri
 from meshworld.world import World
 
+from lictor.connect.proxy.straight import TOGETHER
 from lictor.connect.proxy.streams import BUFFER_BYTES, OFFSET, room
 
 CONTENT = Random(3).randbytes(700_000)
@@ -69,6 +70,53 @@ def test_everything_arrives_in_order_whatever_fits(capacity, seed):
     chooser = Random(seed)
     up, down = CONTENT[: capacity * 3], CONTENT[-capacity * 3 :]
     assert pump(world, peer, app, upward=up, downward=down, chooser=chooser) == (up, down)
+
+
+def speak_at_once(world, peers):
+    """Each connection says its number, both ways, before the worker has its turn."""
+    for number, (peer, app) in enumerate(zip(peers, world.applications, strict=True)):
+        peer.tls.write(b"up %d" % number)
+        peer.end.send(peer.outgoing.read())
+        app.send(b"down %d" % number)
+
+
+@pytest.mark.slow
+def test_what_many_say_at_once_reaches_whom_it_is_for():
+    world = World()
+    peers = [world.web() for _ in range(TOGETHER // 2 + 3)]
+    speak_at_once(world, peers)
+    world.settle()
+    for number, (peer, app) in enumerate(zip(peers, world.applications, strict=True)):
+        assert (app.read(), peer.go_on(1).received) == (b"up %d" % number, b"down %d" % number)
+
+
+@pytest.mark.parametrize("step", ["receive", "decrypt", "encrypt", "send"])
+@pytest.mark.parametrize("error", [ConnectionResetError, ZeroDivisionError])
+def test_who_fails_among_several_fails_alone(step, error):
+    def fail(*_):
+        raise error
+
+    world = World()
+    world.door.contains = True
+    peers = [world.web()]
+    (failing,) = world.worker.standing.inbound
+    peers.append(world.web())
+    setattr(failing._stream, step, fail)
+    speak_at_once(world, peers)
+    world.settle()
+    assert [app.was_reset for app in world.applications] == [True, False]
+    assert (world.applications[1].read(), peers[1].go_on().received) == (b"up 1", b"down 1")
+    assert world.worker.standing.crowd == 1
+
+
+def test_nothing_is_moved_for_who_was_cut_off_in_the_same_turn():
+    world = World()
+    speak_at_once(world, [world.web()])
+    (connection,) = world.worker.standing.inbound
+    world.door.last(lambda: connection.abort("a new rule", "denied"))
+    connection._stream.receive = lambda _: pytest.fail("it was read")
+    world.settle()
+    assert not world.applications[0].arrived
 
 
 def test_who_does_not_read_is_not_read_for():
