@@ -162,6 +162,16 @@ class Disk(Protocol):
         """Run ``action``, which takes long, beside what :meth:`run` does; in the order made."""
 
 
+class Pinned(Protocol):
+    """Bytes that are kept where sending them again costs least."""
+
+    def write_to(self, transport: asyncio.WriteTransport) -> None:
+        """Send them, as ``transport.write`` would."""
+
+    def close(self) -> None:
+        """Let go of them; what was sent still arrives."""
+
+
 @dataclass(frozen=True, slots=True)
 class Runtime:
     """What a process is handed to live on."""
@@ -170,6 +180,8 @@ class Runtime:
     rng: Random
     disk: Disk
     network: Network
+    pin: Callable[[bytes], Pinned | None] = lambda _: None
+    """Pins bytes, where the machine has a way to."""
 
 
 def uuid4(rng: Random) -> str:
@@ -186,6 +198,7 @@ __all__ = [
     "Disk",
     "Listener",
     "Network",
+    "Pinned",
     "Prompter",
     "Replacement",
     "Runtime",

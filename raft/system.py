@@ -18,6 +18,7 @@ from typing import Any, BinaryIO, TypeVar, cast
 
 from .runtime import Listener, Runtime
 from .system_datagrams import BatchedNetwork
+from .system_pins import pin
 
 KEEPALIVE_IDLE = 30
 """Seconds of silence after which the other end is asked whether it is there."""
@@ -310,4 +311,5 @@ def system_runtime() -> Runtime:
         rng=Random(int.from_bytes(os.urandom(32), "big")),  # noqa: S311 - keys use `secrets`
         disk=SystemDisk(),
         network=BatchedNetwork(SystemNetwork()),
+        pin=pin,
     )

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Final
 
 from prometheus_client.registry import CollectorRegistry
@@ -57,8 +58,9 @@ from .fallback import FallbackServer
 from .heads import MAX_HEAD
 from .interfaces import AgentAccess, HTTPConfig, NameAccess, ProcessAccess
 from .kept import Lane
-from .lane import Connections
+from .lane import Connection
 from .request import Surroundings
+from .rounds import Rounds
 from .routes import Router, RouteTable
 from .secured import SecuredConnections
 
@@ -127,6 +129,7 @@ class HTTPServer:
         self._config = config
         self._runtime = runtime
         self.lane = Lane(server, runtime.clock) if config.answer_lane else None
+        self._rounds = None if self.lane is None else Rounds(self.lane, runtime)
         self.router = Router(groups)
         self.door = Door(runtime.clock, max_per_client=config.max_connections_per_client)
         self.metrics = HTTPMetrics(
@@ -155,7 +158,7 @@ class HTTPServer:
         self._listeners: list[Listener] = []
         self._arrivals: Arrivals | None = None
         self._library: FallbackServer | None = None
-        self._connections: Connections | None = None
+        self._connections: Callable[[], Connection] | None = None
         self._duties: tuple[asyncio.Task[None], ...] = ()
 
     def _token_changed(self, name: str) -> None:
@@ -199,7 +202,7 @@ class HTTPServer:
             )
         return self._arrivals
 
-    def _prepare(self) -> Connections:
+    def _prepare(self) -> Callable[[], Connection]:
         if self._connections is None:
             self._library = FallbackServer(
                 self._dispatcher,
@@ -210,12 +213,14 @@ class HTTPServer:
                 max_headers=MAX_HEADERS,
                 auto_decompress=False,
             )
-            self._connections = Connections(
+            self._connections = partial(
+                Connection,
                 self._library,
-                self._dispatcher.begin,
                 self.lane,
                 self.door,
+                self._dispatcher.begin,
                 self._dispatcher.writes,
+                self._rounds,
             )
             stalled = self.door.end_stalled(
                 head_timeout=self._config.head_timeout,
@@ -237,6 +242,8 @@ class HTTPServer:
         self._duties = ()
         if self.lane is not None:
             await self.lane.close()
+        if self._rounds is not None:
+            self._rounds.close()
         await self.cache.close()
         if self._library is not None:
             self._library.pre_shutdown()

@@ -120,6 +120,9 @@ class Lane:
     def __len__(self) -> int:
         return len(self._entries)
 
+    def __contains__(self, head: bytes) -> bool:
+        return head in self._entries
+
     @property
     def size_bytes(self) -> int:
         """Bytes of heads and answers kept."""

@@ -30,6 +30,7 @@ from .heads import Beginning, HeadRefused, begins, straightened
 from .kept import MAX_KEY, Lane
 from .plain_writes import PlainWrites
 from .respond import Response
+from .rounds import Rounds, Send
 from .streams import Streamed
 from .turns import Pending, Work, finished, forsake
 
@@ -93,8 +94,8 @@ class Connection(asyncio.Protocol):
     __slots__ = (
         "_address", "_beginning", "_confirming", "_direct", "_door", "_drained", "_ended",
         "_fallback", "_handle", "_held", "_is_last", "_lane", "_library", "_open", "_owed", "_path",
-        "_paused", "_refused", "_then", "_transport", "_unread", "_used_at", "_write_head",
-        "_writes", "body_since", "head", "head_since",
+        "_paused", "_refused", "_repeats", "_rounds", "_then", "_transport", "_unread", "_used_at",
+        "_write_head", "_writes", "body_since", "head", "head_since",
     )  # fmt: skip
 
     def __init__(
@@ -104,12 +105,17 @@ class Connection(asyncio.Protocol):
         door: Door,
         handle: Handle,
         writes: PlainWrites | None,
+        rounds: Rounds | None,
     ) -> None:
+        """``handle`` is for what does not go through ``library``, nor is one of the ``writes``."""
         self._library = library
         self._lane = lane
         self._door = door
         self._handle = handle
         self._writes = writes
+        self._rounds = rounds
+        self._repeats: Rounds | None = None
+        """The same, while the last request got a kept answer and nothing has happened since."""
         self._address = ""
         self._transport: asyncio.Transport | None = None
         """``None`` before the connection is made, after it is lost, and when it is refused."""
@@ -190,6 +196,7 @@ class Connection(asyncio.Protocol):
     @override
     def pause_writing(self) -> None:
         self._paused = True
+        self._repeats = None
         if self._fallback is not None:
             self._fallback.pause_writing()
 
@@ -217,6 +224,13 @@ class Connection(asyncio.Protocol):
 
     @override
     def data_received(self, data: bytes) -> None:
+        rounds, self._repeats = self._repeats, None
+        if rounds is not None and rounds.join(data, self):
+            self._confirming = True
+        else:
+            self._receive(data)
+
+    def _receive(self, data: bytes) -> None:
         transport = self._transport
         if transport is None:
             return
@@ -234,6 +248,7 @@ class Connection(asyncio.Protocol):
                 if not self._paused:
                     response = lane.find(data) if len(data) <= MAX_KEY else None
                     if response is not None:
+                        self._repeats = self._rounds
                         response.write_to(transport)
                         self._used_at = self._door.clock.now()
                         self.head_since = None
@@ -333,6 +348,17 @@ class Connection(asyncio.Protocol):
         return True
 
     # -- answering directly -----------------------------------------------------------------------
+
+    def repeat(self, head: bytes, response: Response, send: Send, now: float) -> None:
+        """Its round has come: answer ``head`` with ``response``, which ``send`` does best."""
+        transport = self._transport
+        if self._held or self._is_last or transport is None or transport.is_closing():
+            self.confirmed(head, response)
+            return
+        self._confirming = False
+        self._repeats = self._rounds
+        self._used_at = now
+        send(transport)
 
     def confirmed(self, head: bytes, response: Response | None) -> None:
         """The kept answer to ``head``, which is true now; ``None`` when there is none any more."""
@@ -473,29 +499,6 @@ class Connection(asyncio.Protocol):
         """End the connection once what was written has left."""
         if self._transport is not None:
             self._transport.close()
-
-
-class Connections:
-    """Makes the protocols of connections."""
-
-    def __init__(
-        self,
-        library: FallbackServer,
-        handle: Handle,
-        lane: Lane | None,
-        door: Door,
-        writes: PlainWrites | None = None,
-    ) -> None:
-        """``handle`` is for what does not go through ``library``, nor is one of the ``writes``."""
-        self._library = library
-        self._handle = handle
-        self._lane = lane
-        self._door = door
-        self._writes = writes
-
-    def __call__(self) -> Connection:
-        """The protocol of a new connection."""
-        return Connection(self._library, self._lane, self._door, self._handle, self._writes)
 
 
 def connection_of(request: web.BaseRequest) -> Connection:

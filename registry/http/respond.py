@@ -196,7 +196,7 @@ def one_line(value: str) -> str:
 class Response:
     """A whole response, as bytes."""
 
-    __slots__ = ("body", "data", "ends_connection")
+    __slots__ = ("body", "data", "ends_connection", "rounds")
 
     def __init__(self, data: bytes, body: bytes = b"", *, keep_alive: bool) -> None:
         self.data = data
@@ -204,6 +204,8 @@ class Response:
         """What follows ``data``: a large body."""
         self.ends_connection = not keep_alive
         """Whether nothing follows it."""
+        self.rounds = 0
+        """In how many it was sent, if it is large."""
 
     def write_to(self, transport: asyncio.WriteTransport) -> None:
         """Send it."""
