@@ -46,6 +46,8 @@ STEP_AT_ONCE = 1_024
 """Messages stepped in one turn."""
 NEWS_DELAY = 0.002
 """Seconds for which followers may not hear that more is committed, while nothing else is said."""
+BRIEF_WRITE = 0.005
+"""Seconds after which a follower's write is slow: its next turn applies what is committed."""
 
 STALLED = 5.0
 """Seconds that a write may take before a leader has another one lead."""
@@ -128,7 +130,7 @@ class Driving(Standing):
                 if not self._writing.is_under_way:
                     self._take_proposals()
                     await self._work()
-                else:
+                elif self._applies_meanwhile():
                     await self._apply_meanwhile()
                 self._outbox.add(self._core.take_messages())
                 self._send()
@@ -161,8 +163,8 @@ class Driving(Standing):
             stable = core.log.stable
             self._send()
             writing.begin(ready, core.hard, self._wake.set)
-            # what is on our disk already need not wait for this write to be applied
-            await self._apply([entry for entry in ready.committed if entry.index <= stable])
+            if self._applies_meanwhile():
+                await self._apply([entry for entry in ready.committed if entry.index <= stable])
             if writing.is_done:
                 await self._finish_write()
 
@@ -171,6 +173,8 @@ class Driving(Standing):
         self._outbox.add(ready.after_persist)
         if ready.snapshot is not None:
             await self._install(ready.snapshot)
+        if ready.after_persist:
+            self._send()  # the leader waits for this, and not for our state
         await self._apply(ready.committed)
         self._core.advance(ready)
         self._follow_leadership()
@@ -269,6 +273,18 @@ class Driving(Standing):
         return leadership.successor if leadership is not None else None
 
     # -- applying and snapshots ------------------------------------------------------------------
+
+    def _applies_meanwhile(self) -> bool:
+        """Whether what is committed and on our disk is applied while a write is under way.
+
+        That takes the interpreter from the thread that writes: a follower does it only for readers,
+        or once the write proves slow.
+        """
+        return (
+            self._core.leadership is not None
+            or bool(self._reads or self._appliers)
+            or self._writing.lasts(self._clock.now()) > BRIEF_WRITE
+        )
 
     async def _apply_meanwhile(self) -> None:
         """Apply what was committed since the write under way began."""

@@ -368,6 +368,21 @@ def test_a_leader_whose_disk_is_slow_does_not_read_less_than_its_followers():
     story(17, tell)
 
 
+def test_a_follower_whose_disk_hangs_applies_what_it_has():
+    async def tell(cluster, world):
+        leader, follower = cluster.leader(), cluster.nodes["n2"]
+        world.host("n2").disk.delay = (0.0001, 0.0001)
+        world.host("n3").disk.delay = (0.1, 0.1)
+        await leader.propose(b"x")  # n2 has it, and hears with the next that it is committed
+        world.host("n2").disk.delay = (3.0, 3.0)
+        await leader.propose(b"y")
+        await asyncio.sleep(0.2)
+        assert cluster.ledgers["n2"].commands[-1][1] == b"x"
+        assert follower.applied_index == leader.applied_index - 1
+
+    story(17, tell)
+
+
 def test_a_leader_whose_disk_is_full_has_another_lead_and_is_back_when_there_is_space():
     async def tell(cluster, world):
         old, disk = cluster.leader(), world.host("n1").disk
