@@ -21,6 +21,7 @@ from lictor.registry.commands import (
     SetPolicy,
     SetQuery,
     SetToken,
+    decode,
 )
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.operating import ListPeers
@@ -386,18 +387,11 @@ def test_an_agent_says_which_rule_decides():
 def test_a_change_is_noted_with_who_asked_for_it():
     async def story(cluster, _):
         leader = await cluster.leader()
-        await cluster.bearing(WRITER, "c", "PUT", "/v1/kv/a/x", b"1")
-        seen = []
-        server = cluster.agents[leader].server
-        written = server._write_here
-
-        async def write(command, origin):
-            seen.append(origin.accessor)
-            return await written(command, origin)
-
-        server._write_here = write
-        await cluster.bearing(WRITER, "c", "PUT", "/v1/kv/a/x", b"2")
-        assert accessor(WRITER) in seen
+        for name in ("c", "c", leader):
+            await cluster.bearing(WRITER, name, "PUT", "/v1/kv/a/noted", b"1")
+        log = cluster.agents[leader].server.raft._core.log._entries
+        noted = [decode(entry.data).origin.accessor for entry in log if b"a/noted" in entry.data]
+        assert noted == [accessor(WRITER)] * 3
 
     play(story, size=1)
 

@@ -111,6 +111,33 @@ def test_three_servers_and_a_client_form_a_cluster_in_virtual_time():
         world.run(story(world))
 
 
+def test_writes_that_are_passed_on_are_made_once_while_leadership_moves():
+    async def story(world):
+        agents = await formed(world)
+        client = await start(world, "c", server=False)
+        await eventually(lambda: put(client_of(world, "c"), "first", b""))
+
+        async def write(name):
+            for number in range(30):
+                path = f"/v1/kv/{name}/{number}" + "?cas=0" * (number % 2)
+                assert (await client_of(world, name).http("PUT", path, b"once!"))[1] == b"true"
+
+        writing = asyncio.gather(*map(write, (*SEEDS, "c")))
+        for _ in range(3):
+            await asyncio.sleep(0.02)
+            await agents[await leader_of(agents)].server.hand_over()
+        await writing
+        log = agents[await leader_of(agents)].server.raft._core.log._entries
+        terms = [entry.term for entry in log if b"once!" in entry.data]
+        assert len(terms) == 4 * 30
+        assert len(set(terms)) > 1
+        for agent in (client, *agents.values()):
+            await agent.close()
+
+    with World(seed=1) as world:
+        world.run(story(world))
+
+
 def test_servers_that_were_too_early_for_each_other_soon_meet():
     async def story(world):
         for name in SEEDS:
