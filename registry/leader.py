@@ -1,147 +1,258 @@
-"""What only a leader does: end sessions whose TTL has passed.
-
-Follows the state through the topics of each batch; starts anew with each term.
-"""
+"""What a server does only while it leads: its duties, and the calls that nobody else can serve."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any
+from abc import ABC, abstractmethod
+from collections.abc import Coroutine, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import structlog
 
-from lictor.raft.runtime import Clock
+from lictor.connect.flows import Flow
+from lictor.raft.errors import NotLeader
+from lictor.raft.node import Node
+from lictor.raft.runtime import Runtime
 
-from .commands import AnyCommand, DestroySession
-from .durations import InvalidDuration, parse
-from .duty import Duty
-from .errors import RegistryError
-from .leases import Leases
+from .commands import SERVER, AnyCommand, Origin
+from .config import Listen
+from .errors import NotFound, Refused, RegistryError
+from .expiry import SessionKeeper
+from .flows import FlowKeeper, Retention
 from .machine import Machine
-from .records import Session
+from .operating import AnyOrder, ReadReplication, Replication, TokenOrder
+from .placing import PlaceKeeper, PlacingLimits
+from .reconcile import Member, registrations
+from .records import NodeCoordinate, Session
+from .replica import Replica
+from .snapshots.schedule import Keeper, Schedule
+from .snapshots.service import Snapshots
 from .state.table import Topic
 
-log = structlog.get_logger("leader")
+if TYPE_CHECKING:
+    from .acl.following import Primary
+    from .acl.keeping import TokenKeeper
+    from .authority.keeper import AuthorityKeeper
 
-RETRY: float = 1.0
-"""Seconds until a session that could not be ended is tried again."""
+log = structlog.get_logger("server")
 
-AT_ONCE: int = 256
-"""Sessions that are ended together, with one write to disk."""
-
-NAP: float = 2.0
-"""Seconds between two looks at the clock while there are leases.
-
-Who wakes so much too late stood still, and heard no renewal meanwhile.
-"""
+RECONCILE_RETRY: Final = 1.0
+CONNECT_OFF: Final = "Connect must be enabled in order to use this endpoint"
 
 
-class SessionKeeper:
-    """The leases of this server's leadership. Idle while another server leads."""
+class Operator(Protocol):
+    """What carries out operators' orders, once the agent has met others."""
+
+    async def carry_out(self, order: AnyOrder) -> object:
+        """Do it.
+
+        Raises:
+            NotLeader: only the leader can.
+            RegistryError: it cannot be done.
+        """
+
+
+class Keeping(Protocol):
+    """What has a duty for as long as this server leads."""
+
+    def lead(self) -> None:
+        """Take it up."""
+
+    async def step_down(self) -> None:
+        """Lay it down."""
+
+
+class Leading(Replica, ABC):
+    """A replica with the duties of a leader. Who asks for one elsewhere is told ``NotLeader``."""
 
     def __init__(
         self,
+        *,
+        node: Node,
         machine: Machine,
-        clock: Clock,
-        submit: Callable[[AnyCommand], Awaitable[object]],
+        runtime: Runtime,
+        member: Member,
+        scratch: Path | None,
+        schedule: Schedule | None,
+        placing: PlacingLimits,
+        flows: Retention,
     ) -> None:
-        self._machine = machine
-        self._clock = clock
-        self._submit = submit
-        self._leases = Leases()
-        self._ending: dict[str, asyncio.Task[None]] = {}
-        """The sessions that were ended last, and whether that is done."""
-        self._changed = asyncio.Event()
-        self._duty = Duty("sessions")
+        super().__init__(
+            node=node,
+            machine=machine,
+            runtime=runtime,
+            address=Listen(member.address, member.server_port).text,
+        )
+        self._member = member
+        self._operator: Operator | None = None
+        self.sessions = SessionKeeper(machine, runtime.clock, self.write)
+        self.snapshots = Snapshots(
+            node=node,
+            machine=machine,
+            runtime=runtime,
+            freshen=lambda: self.confirm("consistent"),
+            propose=self._write_here,
+            directory=scratch,
+        )
+        self._keeper: Keeper | None = None
+        if schedule is not None:
+            self._keeper = Keeper(
+                schedule,
+                runtime,
+                export=self.snapshots.lead_export,
+                leads=lambda: node.is_leader,
+            )
+        self.places = PlaceKeeper(runtime.clock, self.write, placing)
+        self.flows = FlowKeeper(machine, runtime.clock, self.write, flows)
+        self._duties: set[asyncio.Task[None]] = set()
         machine.listen(self._follow)
+        self.founding: tuple[AnyCommand, ...] = ()
+        """What a leader proposes when it takes office; each does nothing where it is done."""
+        self.authority: AuthorityKeeper | None = None
+        """The mesh's authority; set before the start, ``None`` where there is no mesh."""
+        self.tokens: TokenKeeper | None = None
+        """What looks after tokens; set likewise, ``None`` where there are no ACLs."""
+        self.primary: Primary | None = None
+        """Where the tokens come from; set likewise, ``None`` where they are this data centre's."""
 
-    @property
-    def active(self) -> int:
-        """Sessions under a lease now."""
-        return len(self._leases)
+    @abstractmethod
+    async def write(self, command: AnyCommand, origin: Origin = SERVER) -> object:
+        """Have ``command`` carried out, whoever leads."""
 
-    def lead(self) -> None:
-        """Take office: every session gets a whole lease from now."""
-        self._renew_all()
-        self._duty.begin(self._expire_leases)
+    # -- taking office, and leaving it ------------------------------------------------------------
 
-    def step_down(self) -> Coroutine[Any, Any, None]:
-        """Leave office, as :meth:`Duty.end`; the next leader starts every lease anew."""
-        self._leases.clear()
-        return self._duty.end()
+    async def start(self) -> None:
+        """Recover, and take part; a single voter leads when this returns."""
+        self._node.on_leadership(self._leadership)
+        await self._node.start()
+        if self._keeper is not None:
+            self._begin(self._keeper.keep())
 
-    def renew(self, session: Session) -> None:
-        """Start the lease of ``session`` again."""
-        ttl = ttl_of(session)
-        if self._duty.is_held and ttl:
-            self._leases.renew(session.id, ttl=ttl, now=self._clock.now())
-            self._changed.set()
+    async def hand_over(self) -> None:
+        """Let another server lead, if this one does and there is another."""
+        await self._node.hand_over()
 
-    async def settle(self, session: str) -> None:
-        """Wait until it is known whether ``session`` has ended, if its lease has run out."""
-        if (ending := self._ending.get(session)) is not None:
-            await asyncio.wait((ending,))
+    def _keepers(self) -> list[Keeping]:
+        keepers = (
+            self.sessions,
+            self.authority,
+            self.tokens,
+            self.primary,
+            self.places,
+            self.flows,
+        )
+        return [keeper for keeper in keepers if keeper is not None]
 
-    def _renew_all(self) -> None:
-        self._leases.clear()
-        for session in self._machine.state.sessions.rows.values():
-            ttl = ttl_of(session)
-            if ttl:
-                self._leases.renew(session.id, ttl=ttl, now=self._clock.now())
-        self._changed.set()
+    def _leadership(self, leads: bool) -> None:  # noqa: FBT001  # the callback's whole content
+        if leads:
+            log.info("became leader", term=self._node.term)
+            for keeper in self._keepers():
+                keeper.lead()
+            self._begin(self._reconcile())
+            self._begin(self.snapshots.tidy())
+            if self.founding:
+                self._begin(self._found())
+        else:
+            log.warning("lost leadership", term=self._node.term)
+            for keeper in self._keepers():
+                self._begin(keeper.step_down())
+
+    async def _end_duties(self) -> None:
+        for duty in tuple(self._duties):
+            duty.cancel()
+        await asyncio.gather(*self._duties, return_exceptions=True)
+        for keeper in self._keepers():
+            await keeper.step_down()
+        await self.snapshots.close()
 
     def _follow(self, topics: set[Topic]) -> None:
-        if not self._duty.is_held:
-            return
-        if not topics:
-            self._renew_all()
-            return
-        if ("sessions",) not in topics:
-            return
-        rows = self._machine.state.sessions.rows
-        for topic in topics:
-            if topic[:2] == ("sessions", "key"):
-                session = rows.get(topic[2])
-                if session is None:
-                    self._leases.cancel(str(topic[2]))
-                elif not self._leases.holds(session.id):
-                    self.renew(session)
+        """The whole state was replaced: it gets again what a leader that takes office writes."""
+        if not topics and self._node.is_leader:
+            self._begin(self._reconcile())
+            if self.founding:
+                self._begin(self._found())
+            if self.primary is not None:
+                self._begin(self.primary.copy_all())
 
-    async def _expire_leases(self) -> None:
-        clock, begin = self._clock, asyncio.get_running_loop().create_task
-        while True:
-            self._changed.clear()
-            until = self._leases.next_deadline()
-            if until is not None:
-                until = min(until, clock.now() + NAP)
-            await clock.wait(self._changed, until=until)
-            if until is not None and clock.now() - until > NAP:
-                log.warning("sessions renewed", reason="this server stood still")
-                self._renew_all()
-            due = self._leases.expire(now=clock.now())
-            for start in range(0, len(due), AT_ONCE):
-                self._ending = {one: begin(self._end(one)) for one in due[start : start + AT_ONCE]}
-                await asyncio.gather(*self._ending.values())
+    def _begin(self, duty: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.get_running_loop().create_task(duty)
+        self._duties.add(task)
+        task.add_done_callback(self._duties.discard)
 
-    async def _end(self, session: str) -> None:
-        if self._leases.holds(session):
-            return  # renewed while others were ended
-        try:
-            await self._submit(DestroySession(session))
-            log.info("session expired", session=session)
-        except RegistryError as error:
-            log.warning("session not ended", session=session, error=str(error))
-            if not self._leases.holds(session):
-                self._leases.renew(session, ttl=RETRY / 2, now=self._clock.now())
+    def found(self, commands: tuple[AnyCommand, ...]) -> None:
+        """Have ``commands`` proposed whenever this server takes office, and now if it leads."""
+        is_new, self.founding = commands != self.founding, commands
+        if is_new and commands and self._node.is_leader:
+            self._begin(self._found())
 
+    async def _found(self) -> None:
+        """Propose what a new cluster begins with."""
+        for command in self.founding:
+            try:
+                if await self.write(command):
+                    log.info("config entry written", command=type(command).__name__)
+            except RegistryError as error:
+                log.warning("config entry not written", error=str(error))
 
-def ttl_of(session: Session) -> float:
-    """The TTL in seconds; 0 for a session that lives until it is ended.
+    async def _reconcile(self) -> None:
+        """Make the catalogue know this server."""
+        while self._node.is_leader:
+            try:
+                for command in registrations(self._member, self._machine.state):
+                    await self.write(command)
+            except RegistryError as error:
+                log.warning("server not registered", error=str(error))
+                await self._runtime.clock.sleep(RECONCILE_RETRY)
+            else:
+                return
 
-    So does one whose TTL cannot be read: sessions are made with care, and restored as they were.
-    """
-    try:
-        return parse(session.ttl) if session.ttl else 0.0
-    except InvalidDuration:
-        return 0.0
+    # -- what only a leader can -------------------------------------------------------------------
+
+    def _must_lead(self) -> None:
+        if not self._node.is_leader:
+            raise NotLeader(self._node.leader_id)
+
+    def _note_place(self, place: NodeCoordinate) -> None:
+        self._must_lead()
+        self.places.note(place)
+
+    def _note_flows(self, flows: Sequence[Flow]) -> None:
+        self._must_lead()
+        self.flows.note(flows)
+
+    async def _renew(self, session: str) -> Session:
+        if self._node.is_leader:
+            await self.confirm()  # whoever was cut off knows nothing of newer sessions
+            await self.sessions.settle(session)
+        self._must_lead()
+        found = self._machine.state.sessions.rows.get(session)
+        if found is None:
+            message = f"Session id '{session}' not found"
+            raise NotFound(message)
+        self.sessions.renew(found)
+        return found
+
+    def employ(self, operator: Operator) -> None:
+        """Have ``operator`` carry out operators' orders from now on."""
+        self._operator = operator
+
+    async def _operate_here(self, order: AnyOrder) -> object:
+        if isinstance(order, TokenOrder):
+            if self.tokens is None:
+                raise Refused("ACL support disabled")
+            self._must_lead()
+            return await self.tokens.carry_out(order)
+        if isinstance(order, ReadReplication):
+            self._must_lead()
+            return Replication() if self.primary is None else self.primary.status
+        if self._operator is None:
+            raise NotLeader(None)
+        return await self._operator.carry_out(order)
+
+    def _authority(self) -> AuthorityKeeper:
+        """The authority, which only a leader runs."""
+        if self.authority is None:
+            raise Refused(CONNECT_OFF)
+        self._must_lead()
+        return self.authority

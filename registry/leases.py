@@ -1,6 +1,6 @@
 """Session leases: which sessions have outlived their TTL.
 
-Sans-IO: time comes in as ``now``, the sessions that are due go out. ``leader.py`` runs it;
+Sans-IO: time comes in as ``now``, the sessions that are due go out. ``expiry.py`` runs it;
 ``tests/registry/test_leases.py`` holds it against a model that is only a dict.
 
 Invariants

@@ -6,13 +6,12 @@ Agent, HTTP and DNS know a server by this interface; a client agent offers the s
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
-import structlog
 from msgspec.structs import replace
 from typing_extensions import override
 
@@ -29,18 +28,16 @@ from .bearer import Bearer
 from .client import RemoteServers
 from .cluster.tags import ServerInfo
 from .commands import SERVER, AnyCommand, ApplyOperations, Origin
-from .config import Listen
-from .errors import NoLeader, NotFound, Refused, RegistryError, Unavailable
-from .flows import DEFAULT_RETENTION, FlowKeeper, Retention
+from .errors import NoLeader, Refused, RegistryError, Unavailable
+from .flows import DEFAULT_RETENTION, Retention
 from .guard import Guard
-from .leader import SessionKeeper
+from .leader import Leading
 from .machine import Machine
-from .operating import RESULTS, AnyOrder, ReadReplication, Replication, TokenOrder
-from .placing import DEFAULT_LIMITS, PlaceKeeper, PlacingLimits
+from .operating import RESULTS, AnyOrder
+from .placing import DEFAULT_LIMITS, PlacingLimits
 from .queries import Mode, Question, Seen
-from .reconcile import Member, registrations
+from .reconcile import Member
 from .records import CAConfiguration, NodeCoordinate, Session
-from .replica import Replica
 from .rpc.callers import Callers
 from .rpc.wire import (
     Across,
@@ -82,36 +79,14 @@ from .shapes import IssuedLeaf
 from .snapshots.exporting import Pieces
 from .snapshots.importing import LeftOut
 from .snapshots.remote import open_remote, restore_remote
-from .snapshots.schedule import Keeper, Schedule
-from .snapshots.service import Snapshots
-from .state.table import Topic
+from .snapshots.schedule import Schedule
 from .to_leader import ToLeader
 
 if TYPE_CHECKING:
     from .access import ServerAccess
-    from .acl.following import Primary
-    from .acl.keeping import TokenKeeper
-    from .authority.keeper import AuthorityKeeper
-
-log = structlog.get_logger("server")
-
-RECONCILE_RETRY: Final = 1.0
-CONNECT_OFF: Final = "Connect must be enabled in order to use this endpoint"
 
 
-class Operator(Protocol):
-    """What carries out operators' orders, once the agent has met others."""
-
-    async def carry_out(self, order: AnyOrder) -> object:
-        """Do it.
-
-        Raises:
-            NotLeader: only the leader can.
-            RegistryError: it cannot be done.
-        """
-
-
-class Server(Replica):
+class Server(Leading):
     """One server: a Raft member, the state it replicates, and the leader's duties."""
 
     def __init__(
@@ -142,9 +117,12 @@ class Server(Replica):
             node=node,
             machine=machine,
             runtime=runtime,
-            address=Listen(member.address, member.server_port).text,
+            member=member,
+            scratch=scratch,
+            schedule=schedule,
+            placing=placing,
+            flows=flows,
         )
-        self._member = member
         self._hold = hold
         self.founders: tuple[int, ...] = ()
         """Raft ids of the servers, this one among them, that would begin a cluster with it."""
@@ -172,70 +150,18 @@ class Server(Replica):
         self._callers_to = callers_to
         self.all_watches = 0
         """Answers that other agents have watched here."""
-        self._operator: Operator | None = None
-        self.sessions = SessionKeeper(machine, runtime.clock, self.write)
-        self.snapshots = Snapshots(
-            node=node,
-            machine=machine,
-            runtime=runtime,
-            freshen=lambda: self.confirm("consistent"),
-            propose=self._write_here,
-            directory=scratch,
-        )
-        self._keeper: Keeper | None = None
-        if schedule is not None:
-            self._keeper = Keeper(
-                schedule,
-                runtime,
-                export=self.snapshots.lead_export,
-                leads=lambda: node.is_leader,
-            )
-        self.places = PlaceKeeper(runtime.clock, self.write, placing)
-        self.flows = FlowKeeper(machine, runtime.clock, self.write, flows)
-        self._duties: set[asyncio.Task[None]] = set()
-        machine.listen(self._follow)
-        self.founding: tuple[AnyCommand, ...] = ()
-        """What a leader proposes when it takes office; each does nothing where it is done."""
-        self.authority: AuthorityKeeper | None = None
-        """The mesh's authority; set before the start, ``None`` where there is no mesh."""
-        self.tokens: TokenKeeper | None = None
-        """What looks after tokens; set likewise, ``None`` where there are no ACLs."""
-        self.primary: Primary | None = None
-        """Where the tokens come from; set likewise, ``None`` where they are this data centre's."""
-
-    async def start(self) -> None:
-        """Recover, and take part; a single voter leads when this returns."""
-        self._node.on_leadership(self._leadership)
-        await self._node.start()
-        if self._keeper is not None:
-            self._begin(self._keeper.keep())
 
     async def close(self) -> None:
         """Leave office and stop. What was acknowledged is on disk."""
-        for duty in tuple(self._duties):
-            duty.cancel()
-        await asyncio.gather(*self._duties, return_exceptions=True)
-        await self.sessions.step_down()
-        await self.snapshots.close()
-        if self.authority is not None:
-            await self.authority.step_down()
-        if self.tokens is not None:
-            await self.tokens.step_down()
-        if self.primary is not None:
-            await self.primary.step_down()
-        await self.places.step_down()
-        await self.flows.step_down()
+        await self._end_duties()
         await self._callers.close()
         for servers in self._distant.values():
             await servers.close()
         await self._node.close()
 
-    async def hand_over(self) -> None:
-        """Let another server lead, if this one does and there is another."""
-        await self._node.hand_over()
-
     # -- what everybody asks ---------------------------------------------------------------------
 
+    @override
     async def write(self, command: AnyCommand, origin: Origin = SERVER) -> object:
         """See :class:`~.access.ServerAccess`. Where another server leads, it is asked to."""
         try:
@@ -430,8 +356,7 @@ class Server(Replica):
         if self._guard is None:
             return await self._do(call)
         if self.primary is not None and self.primary.decides(call):
-            if not self._node.is_leader:
-                raise NotLeader(self._node.leader_id)
+            self._must_lead()
             return await self.primary.have_done(Bearing(self.abroad(bearing.secret), call))
         granted = await self._guard.admit(bearing.secret, call)
         if not isinstance(call, Write):
@@ -524,15 +449,6 @@ class Server(Replica):
         if self._guard is not None and secret is not None:
             await self._guard.admit(secret, call)
 
-    def _follow(self, topics: set[Topic]) -> None:
-        """The whole state was replaced: it gets again what a leader that takes office writes."""
-        if not topics and self._node.is_leader:
-            self._begin(self._reconcile())
-            if self.founding:
-                self._begin(self._found())
-            if self.primary is not None:
-                self._begin(self.primary.copy_all())
-
     # -- about the cluster ------------------------------------------------------------------------
 
     async def renew_session(self, session: str) -> Session:
@@ -589,39 +505,12 @@ class Server(Replica):
         except NotLeader:
             await self._leader.ask(Place(place))
 
-    def _note_place(self, place: NodeCoordinate) -> None:
-        if not self._node.is_leader:
-            raise NotLeader(self._node.leader_id)
-        self.places.note(place)
-
     async def report(self, flows: Sequence[Flow]) -> None:
         """See :class:`~.access.ServerAccess`."""
         try:
             self._note_flows(flows)
         except NotLeader:
             await self._leader.ask(Report(tuple(flows)))
-
-    def _note_flows(self, flows: Sequence[Flow]) -> None:
-        if not self._node.is_leader:
-            raise NotLeader(self._node.leader_id)
-        self.flows.note(flows)
-
-    async def _renew(self, session: str) -> Session:
-        if self._node.is_leader:
-            await self.confirm()  # whoever was cut off knows nothing of newer sessions
-            await self.sessions.settle(session)
-        if not self._node.is_leader:
-            raise NotLeader(self._node.leader_id)
-        found = self._machine.state.sessions.rows.get(session)
-        if found is None:
-            message = f"Session id '{session}' not found"
-            raise NotFound(message)
-        self.sessions.renew(found)
-        return found
-
-    def employ(self, operator: Operator) -> None:
-        """Have ``operator`` carry out operators' orders from now on."""
-        self._operator = operator
 
     async def operate(self, order: AnyOrder) -> Any:
         """Carry out an operator's order, or have the leader do it.
@@ -634,21 +523,6 @@ class Server(Replica):
             return await self._operate_here(order)
         except (NotLeader, HandingOver):
             return result_of(await self._leader.ask(Operate(order)), RESULTS[type(order)])
-
-    async def _operate_here(self, order: AnyOrder) -> object:
-        if isinstance(order, TokenOrder):
-            if self.tokens is None:
-                raise Refused("ACL support disabled")
-            if not self._node.is_leader:
-                raise NotLeader(self._node.leader_id)
-            return await self.tokens.carry_out(order)
-        if isinstance(order, ReadReplication):
-            if not self._node.is_leader:
-                raise NotLeader(self._node.leader_id)
-            return Replication() if self.primary is None else self.primary.status
-        if self._operator is None:
-            raise NotLeader(None)
-        return await self._operator.carry_out(order)
 
     async def sign_leaf(self, request: str, *, token: str = "") -> IssuedLeaf:
         """Have the mesh's authority sign a certificate request (PEM).
@@ -675,71 +549,3 @@ class Server(Replica):
             await self._authority().configure(config, origin)
         except NotLeader:
             await self._leader.ask(ConfigureAuthority(config, origin))
-
-    def _authority(self) -> AuthorityKeeper:
-        """The authority, which only a leader runs."""
-        if self.authority is None:
-            raise Refused(CONNECT_OFF)
-        if not self._node.is_leader:
-            raise NotLeader(self._node.leader_id)
-        return self.authority
-
-    def _leadership(self, leads: bool) -> None:  # noqa: FBT001  # the callback's whole content
-        if leads:
-            log.info("became leader", term=self._node.term)
-            self.sessions.lead()
-            if self.authority is not None:
-                self.authority.lead()
-            if self.tokens is not None:
-                self.tokens.lead()
-            if self.primary is not None:
-                self.primary.lead()
-            self.places.lead()
-            self.flows.lead()
-            self._begin(self._reconcile())
-            self._begin(self.snapshots.tidy())
-            if self.founding:
-                self._begin(self._found())
-        else:
-            log.warning("lost leadership", term=self._node.term)
-            self._begin(self.sessions.step_down())
-            if self.authority is not None:
-                self._begin(self.authority.step_down())
-            if self.tokens is not None:
-                self._begin(self.tokens.step_down())
-            if self.primary is not None:
-                self._begin(self.primary.step_down())
-            self._begin(self.places.step_down())
-            self._begin(self.flows.step_down())
-
-    def _begin(self, duty: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.get_running_loop().create_task(duty)
-        self._duties.add(task)
-        task.add_done_callback(self._duties.discard)
-
-    def found(self, commands: tuple[AnyCommand, ...]) -> None:
-        """Have ``commands`` proposed whenever this server takes office, and now if it leads."""
-        is_new, self.founding = commands != self.founding, commands
-        if is_new and commands and self._node.is_leader:
-            self._begin(self._found())
-
-    async def _found(self) -> None:
-        """Propose what a new cluster begins with."""
-        for command in self.founding:
-            try:
-                if await self.write(command):
-                    log.info("config entry written", command=type(command).__name__)
-            except RegistryError as error:
-                log.warning("config entry not written", error=str(error))
-
-    async def _reconcile(self) -> None:
-        """Make the catalogue know this server."""
-        while self._node.is_leader:
-            try:
-                for command in registrations(self._member, self._machine.state):
-                    await self.write(command)
-            except RegistryError as error:
-                log.warning("server not registered", error=str(error))
-                await self._runtime.clock.sleep(RECONCILE_RETRY)
-            else:
-                return

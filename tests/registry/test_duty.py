@@ -4,7 +4,7 @@ from lictor.raft.simulation import World
 from lictor.registry.commands import DestroySession, UpdateCoordinates
 from lictor.registry.duty import Duty
 from lictor.registry.errors import Overloaded
-from lictor.registry.leader import SessionKeeper
+from lictor.registry.expiry import SessionKeeper
 from lictor.registry.machine import Machine
 from lictor.registry.membership.coordinates import Coordinate
 from lictor.registry.placing import PlaceKeeper, PlacingLimits
