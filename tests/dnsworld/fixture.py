@@ -203,7 +203,8 @@ def register(state, body):
 
 def _apply(state, command_):
     entry = commands.Entry(time=0, origin=commands.SERVER, command=command_)
-    return applying.apply(state, commands.encode(entry), state.index + 1)
+    (result,), topics = applying.apply(state, [(state.index + 1, commands.encode(entry))])
+    return result, topics
 
 
 def save_query(state, query):
