@@ -26,6 +26,9 @@ SIDES: dict[str, Callable[..., Agent]] = {"lictor": processes.lictor, "consul": 
 PATIENCE = 150.0
 """Seconds that each step may take; an unconfirmed suspicion of a hundred members lasts 48."""
 
+AT_ONCE = 10
+"""Agents that start together; more would keep the processors from those that gossip already."""
+
 SLACK = 1.25
 """How much later than Consul's, by the median, our detection may be: it is drawn by lot."""
 
@@ -115,18 +118,19 @@ def measure(
         try:
             server.start()
             began = time.monotonic()
-            clients += [client(server, number, services) for number in range(agents)]
-            for each in clients:
-                each.launch()
 
             def complete() -> bool:
                 revive(clients)
                 return all(
-                    len(server.get(f"/v1/catalog/service/s{number}")) == agents
+                    len(server.get(f"/v1/catalog/service/s{number}")) == len(clients)
                     for number in reversed(range(services))
                 )
 
-            wait("a complete catalogue", complete)
+            for number in range(agents):
+                clients.append(client(server, number, services))
+                clients[-1].launch()
+                if len(clients) % AT_ONCE == 0 or len(clients) == agents:
+                    wait("a complete catalogue", complete)
             took = time.monotonic() - began
             seen: list[float] = []
             for _ in range(rounds):
