@@ -1,11 +1,14 @@
-"""``lictor operator``: Raft peers and autopilot."""
+"""``lictor operator``: Raft peers, autopilot and usage."""
 
 from __future__ import annotations
+
+from collections import Counter
 
 import click
 import msgspec
 
 from lictor.registry import durations
+from lictor.registry.shapes import Usage
 
 from .client import Client
 from .columns import columns
@@ -48,6 +51,17 @@ autopilot = Group(
 
     $ lictor operator autopilot get-config
     $ lictor operator autopilot set-config -cleanup-dead-servers=false
+    """,
+)
+
+usage = Group(
+    "usage",
+    parent=operator,
+    summary="Count what the catalogue holds",
+    help="""
+    Counts services and their instances.
+
+    $ lictor operator usage instances
     """,
 )
 
@@ -295,3 +309,42 @@ def _show_server(server: ServerState) -> None:
         click.echo("      Meta")
         for key, value in sorted(server.meta.items()):
             click.echo(f'         "{key}": "{value}"')
+
+
+class Usages(msgspec.Struct, frozen=True, rename="pascal"):
+    """What each data centre holds."""
+
+    usage: dict[str, Usage]
+
+
+@usage.command("instances", http=Http.SERVER, summary="Count services and their instances")
+@flag("-billable", SWITCH, "Only those that are neither proxies, gateways nor servers.")
+@flag("-connect", SWITCH, "Only those of the mesh, by kind.")
+@flag("-all-datacenters", SWITCH, "Of every data centre together.")
+def count_instances(
+    agent: Client, args: tuple[str, ...], billable: bool, connect: bool, all_datacenters: bool
+) -> None:
+    """Counts the instances of services, and those of proxies and gateways.
+
+    $ lictor operator usage instances -all-datacenters
+    """
+    if billable and connect:
+        raise Failure("Cannot specify both -billable and -connect flags")
+    with saying("Error fetching usage information"):
+        query = {"global": "true" if all_datacenters else None}
+        found = agent.get("/v1/operator/usage", query).decode(Usages).usage
+    parts = []
+    if not connect:
+        counts = {name: each.billable_service_instances for name, each in found.items()}
+        total, services = sum(counts.values()), sum(each.services for each in found.values())
+        lines = [f"{name} Billable Service Instances: {count}" for name, count in counts.items()]
+        parts.append("\n".join([f"Billable Service Instances Total: {total}", *lines]))
+        table = columns([("Services", "Service instances"), (str(services), str(total))])
+        parts.append(f"Billable Services\n{table}")
+    if not billable:
+        kinds: Counter[str] = Counter()
+        for each in found.values():
+            kinds.update(each.connect_service_instances)
+        rows = [(kind, str(count)) for kind, count in sorted(kinds.items())]
+        parts.append("Connect Services\n" + columns([("Type", "Service instances"), *rows]))
+    click.echo("\n\n".join(parts))

@@ -6,6 +6,7 @@ Pure but for what it is handed: the registry's answers, an order for instances, 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from ipaddress import IPv4Address
 from typing import Any, Final
 
 import msgspec
@@ -17,6 +18,7 @@ from lictor.registry.queries import (
     FindAddress,
     Question,
     ReadNode,
+    ReadVirtualAddress,
     ServiceHealth,
 )
 from lictor.registry.records import CheckServiceNode, Node
@@ -46,6 +48,7 @@ MAX_CHASED: Final = 5
 
 NO_INSTANCE: Final = "no service of this name has instances"
 NO_TAGGED: Final = "no instance of the service has the tags"
+NO_VIRTUAL: Final = 'only services of the mesh with Mode = "transparent" have a virtual address'
 NO_GATEWAY: Final = "no ingress gateway lets traffic in to the service"
 
 _ADDRESS_TYPES: Final = frozenset({A, AAAA, ANY, TXT})
@@ -166,9 +169,17 @@ class Resolver:
         if answer is not None:
             self._services(answer.value, lookup, asked, context, reply, nobody=NO_GATEWAY)
 
-    def virtual(self, _: Lookup, __: Asked, context: Context, reply: Reply) -> None:
-        """No service has a virtual address."""
-        self._deny(reply, context, "no service has a virtual address")
+    def virtual(
+        self, lookup: zones.VirtualLookup, asked: Asked, context: Context, reply: Reply
+    ) -> None:
+        """The address that stands for a service in a transparent mesh, whatever the type."""
+        answer = context.ask(ReadVirtualAddress(lookup.name))
+        reply.rests_on.append(answer)
+        if answer.value:
+            ttl = self._lives(self._ttls.node, context)
+            reply.answers.append(address(asked.name.lower(), ttl, IPv4Address(answer.value)))
+        else:
+            self._deny(reply, context, NO_VIRTUAL)
 
     def query(
         self, lookup: zones.QueryLookup, asked: Asked, context: Context, reply: Reply

@@ -244,6 +244,8 @@ class KeyOperation(msgspec.Struct, frozen=True, omit_defaults=True, tag="kv"):
     flags: int = 0
     index: int = 0
     session: str = ""
+    or_empty: bool = False
+    """Of ``get``: a missing key is an empty one. Not a verb: old logs have that one, failing."""
 
 
 class NodeOperation(msgspec.Struct, frozen=True, omit_defaults=True, tag="node"):

@@ -197,6 +197,15 @@ class CheckServiceNode(Record, frozen=True, kw_only=True):
     checks: tuple[HealthCheck, ...]
 
 
+class VirtualAddress(Record, frozen=True, kw_only=True):
+    """The address that stands for a service, whose name is lower-cased, in a transparent mesh."""
+
+    service: str
+    address: str
+    create_index: int = 0
+    modify_index: int = 0
+
+
 class KVEntry(Record, frozen=True, kw_only=True):
     """One key. JSON shows the value in base64, ``null`` when empty."""
 

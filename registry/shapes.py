@@ -91,6 +91,18 @@ class NodeServiceList(Record, frozen=True, kw_only=True):
     services: tuple[NodeService, ...] | None
 
 
+class Usage(Record, frozen=True, kw_only=True):
+    """How much one data centre's catalogue holds."""
+
+    nodes: int
+    services: int
+    service_instances: int
+    connect_service_instances: dict[str, int]
+    """By kind."""
+    billable_service_instances: int
+    """Consul's word for those that are neither proxies, nor gateways, nor the servers."""
+
+
 class NodeDump(Record, frozen=True, kw_only=True):
     """A node with all that is on it (``/v1/internal/ui/nodes``)."""
 

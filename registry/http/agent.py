@@ -61,6 +61,12 @@ def read_self(request: Request) -> Reply:
     )
 
 
+@route("GET", "/v1/agent/version", namespaced=False, since="1.16")
+def read_build(_: Request) -> Reply:
+    """The release of Consul that this agent answers as."""
+    return Reply.of({"SHA": "", "BuildDate": "", "HumanVersion": COMPATIBLE_VERSION, "FIPS": ""})
+
+
 @route("GET", "/v1/agent/members", acl="node:read", judges=True, namespaced=False)
 def list_members(request: Request) -> Reply:
     """The members of the cluster that this agent knows; ``?wan`` those of all data centres."""

@@ -63,6 +63,7 @@ class Details(msgspec.Struct, frozen=True):
 
 PARAMETERS: Final[Mapping[str, tuple[str, str]]] = {
     "dc": ("string", "The data centre to ask; the agent's own by default."),
+    "global": ("", "Of every data centre."),
     "pretty": ("", "Indent the answer."),
     "index": ("integer", "Wait until the answer's `X-Consul-Index` exceeds this."),
     "wait": ("duration", "How long to wait at most: 5m by default, 10m at most."),
@@ -194,6 +195,7 @@ DETAILS: Final[Mapping[str, Details]] = {
     "PUT /v1/coordinate/update": Details(body=UpdateBody),
     "PUT /v1/event/fire/{name}": Details(("node", "service", "tag"), bytes),
     "GET /v1/event/list": Details(("name", "index", "wait")),
+    "GET /v1/operator/usage": Details(("global",)),
     "GET /v1/operator/keyring": Details(("relay-factor", "local-only")),
     "POST /v1/operator/keyring": _KEY,
     "PUT /v1/operator/keyring": _KEY,

@@ -1,12 +1,13 @@
-"""``/v1/operator``: Raft's peers and autopilot."""
+"""``/v1/operator``: Raft's peers, autopilot, and how much the catalogue holds."""
 
 from __future__ import annotations
 
 from lictor.registry import durations
-from lictor.registry.answers import encode_json
+from lictor.registry.answers import Answer, encode_json
 from lictor.registry.autopilot import DEFAULTS
 from lictor.registry.commands import SetAutopilot
 from lictor.registry.durations import InvalidDuration
+from lictor.registry.errors import Refused
 from lictor.registry.operating import (
     ListPeers,
     ReadHealth,
@@ -14,7 +15,7 @@ from lictor.registry.operating import (
     RemovePeer,
     TransferLeader,
 )
-from lictor.registry.queries import ReadAutopilot
+from lictor.registry.queries import ReadAutopilot, ReadUsage
 from lictor.registry.records import AutopilotSettings, Record
 
 from .errors import bad_request
@@ -22,7 +23,7 @@ from .gojson import ReadableDuration, Shape, Uint, declare, decode
 from .gosyntax import InvalidJson
 from .gourl import BadNumber
 from .options import check_datacenter
-from .outcomes import Propose, Reply
+from .outcomes import Ask, Propose, Reply
 from .request import Request
 from .routes import RouteTable
 
@@ -215,6 +216,27 @@ async def read_autopilot_health(request: Request) -> Reply:
 async def read_autopilot_state(request: Request) -> Reply:
     """The same in the shape of later versions; always 200."""
     return await _ordered(request, ReadState())
+
+
+@route(
+    "GET", "/v1/operator/usage", acl="operator:read", blocking=True, namespaced=False, since="1.15"
+)
+async def read_usage(request: Request) -> Ask:
+    """How many nodes, services and instances there are; with ``?global`` in each data centre."""
+    here, server = request.config.datacenter, request.server
+    others = {}
+    for area in await server.areas() if "global" in request.query else ():
+        if area.datacenter != here:
+            there = server.across(area.datacenter)
+            if there is None:
+                raise Refused("No path to datacenter")
+            others[area.datacenter] = (await there.read(ReadUsage())).value
+
+    def present(answer: Answer) -> Reply:
+        usage = {here: answer.value, **others}
+        return Reply.of({"Usage": usage, "Index": answer.index, "KnownLeader": server.known_leader})
+
+    return Ask(ReadUsage(), present, kept=False)
 
 
 async def _ordered(request: Request, order: ListPeers | ReadState) -> Reply:

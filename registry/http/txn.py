@@ -330,6 +330,8 @@ def _operation(step: StepBody, datacenter: str) -> Operation:
 
 
 def _key(body: KeyBody) -> KeyOperation:
+    if body.verb == "get-or-empty":
+        return KeyOperation("get", body.key, or_empty=True)
     return KeyOperation(
         body.verb, body.key, body.value or b"", body.flags, body.index, body.session
     )

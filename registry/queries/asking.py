@@ -60,6 +60,7 @@ from lictor.registry.shapes import (
     NodeServiceList,
     NodeWithServices,
     Settled,
+    Usage,
 )
 from lictor.registry.state import prepared
 from lictor.registry.state.operations import read, settle
@@ -94,6 +95,8 @@ from .catalog import (
     node_checks,
     node_services,
     read_node,
+    read_usage,
+    read_virtual_address,
     service_checks,
     service_health,
     service_instances,
@@ -154,6 +157,8 @@ from .questions import (
     ReadRole,
     ReadSession,
     ReadToken,
+    ReadUsage,
+    ReadVirtualAddress,
     Seen,
     ServiceChecks,
     ServiceHealth,
@@ -459,6 +464,8 @@ ASK: Final[dict[type[Question], Callable[[View, Any], object]]] = {
     ServiceHealth: service_health,
     ListNodes: list_nodes,
     ReadNode: read_node,
+    ReadUsage: read_usage,
+    ReadVirtualAddress: read_virtual_address,
     NodeServices: node_services,
     ListNodeServices: list_node_services,
     NodeChecks: node_checks,
@@ -520,6 +527,8 @@ RESULTS: Final[dict[type[Question], Any]] = {
     ServiceHealth: list[CheckServiceNode],
     ListNodes: list[Node],
     ReadNode: Node | None,
+    ReadUsage: Usage,
+    ReadVirtualAddress: str,
     NodeServices: NodeWithServices | None,
     ListNodeServices: NodeServiceList,
     NodeChecks: list[HealthCheck],

@@ -5,6 +5,7 @@ Lists are ordered by node name, then instance or check id, unless said otherwise
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable
 from ipaddress import ip_address
 
@@ -23,6 +24,7 @@ from lictor.registry.shapes import (
     NodeDump,
     NodeServiceList,
     NodeWithServices,
+    Usage,
     catalog_service,
     listed_check,
     listed_service,
@@ -44,6 +46,8 @@ from .questions import (
     NodeChecks,
     NodeServices,
     ReadNode,
+    ReadUsage,
+    ReadVirtualAddress,
     ServiceChecks,
     ServiceHealth,
     ServiceInstances,
@@ -65,7 +69,7 @@ def missing_tags(service: NodeService, wanted: frozenset[str]) -> frozenset[str]
 def name_services(
     view: View, question: NameServices, matches: Callable[[CatalogService], bool] | None = None
 ) -> dict[str, list[str]]:
-    """See :class:`~.questions.NameServices`~.questions."""
+    """See :class:`~.questions.NameServices`."""
     names: dict[str, dict[str, None]] = {}
     for row in view.all(view.state.services):
         if question.node_meta or matches:
@@ -117,12 +121,12 @@ def _gateways(view: View, service: str, kind: str) -> list[ServiceInstance]:
 
 
 def service_instances(view: View, question: ServiceInstances) -> list[CatalogService]:
-    """See :class:`~.questions.ServiceInstances`~.questions."""
+    """See :class:`~.questions.ServiceInstances`."""
     return [catalog_service(node, row.service) for node, row in instances(view, question)]
 
 
 def service_health(view: View, question: ServiceHealth) -> list[CheckServiceNode]:
-    """See :class:`~.questions.ServiceHealth`~.questions."""
+    """See :class:`~.questions.ServiceHealth`."""
     result: list[CheckServiceNode] = []
     for node, row in instances(view, question):
         checks = _checks_of(view, node, row)
@@ -150,14 +154,36 @@ def checks_on(view: View, node: Node, instance: str) -> list[HealthCheck]:
 
 
 def list_nodes(view: View, question: ListNodes) -> list[Node]:
-    """See :class:`~.questions.ListNodes`~.questions."""
+    """See :class:`~.questions.ListNodes`."""
     nodes = [n for n in view.all(view.state.nodes) if _has_meta(n, question.node_meta)]
     return sorted(nodes, key=lambda node: node.name.lower())
 
 
 def read_node(view: View, question: ReadNode) -> Node | None:
-    """See :class:`~.questions.ReadNode`~.questions."""
+    """See :class:`~.questions.ReadNode`."""
     return view.get(view.state.nodes, question.node.lower())
+
+
+def read_virtual_address(view: View, question: ReadVirtualAddress) -> str:
+    """See :class:`~.questions.ReadVirtualAddress`."""
+    found = view.get(view.state.virtual_addresses, question.service.lower())
+    return found.address if found else ""
+
+
+def read_usage(view: View, _: ReadUsage) -> Usage:
+    """See :class:`~.questions.ReadUsage`."""
+    services = [row.service for row in view.all(view.state.services)]
+    kinds = Counter("connect-native" if each.connect.native else each.kind for each in services)
+    told = ("connect-native", "connect-proxy", mesh.INGRESS, "mesh-gateway", mesh.TERMINATING)
+    return Usage(
+        nodes=len(view.all(view.state.nodes)),
+        services=len({each.name.lower() for each in services}),
+        service_instances=len(services),
+        connect_service_instances={kind: kinds[kind] for kind in told},
+        billable_service_instances=sum(
+            not each.kind and each.name != "consul" for each in services
+        ),
+    )
 
 
 def _services_of(view: View, wanted: str) -> tuple[Node | None, list[ServiceInstance]]:
@@ -172,7 +198,7 @@ def _services_of(view: View, wanted: str) -> tuple[Node | None, list[ServiceInst
 
 
 def node_services(view: View, question: NodeServices) -> NodeWithServices | None:
-    """See :class:`~.questions.NodeServices`~.questions."""
+    """See :class:`~.questions.NodeServices`."""
     node, rows = _services_of(view, question.node)
     if node is None:
         return None
@@ -182,7 +208,7 @@ def node_services(view: View, question: NodeServices) -> NodeWithServices | None
 
 
 def list_node_services(view: View, question: ListNodeServices) -> NodeServiceList:
-    """See :class:`~.questions.ListNodeServices`~.questions."""
+    """See :class:`~.questions.ListNodeServices`."""
     node, rows = _services_of(view, question.node)
     if node is None:
         return NodeServiceList(node=None, services=None)
@@ -202,20 +228,20 @@ def _listed_checks(
 
 
 def node_checks(view: View, question: NodeChecks) -> list[HealthCheck]:
-    """See :class:`~.questions.NodeChecks`~.questions."""
+    """See :class:`~.questions.NodeChecks`."""
     view.at_least(view.state.checks.index)
     return _listed_checks(view, view.by(view.state.checks, "node", question.node.lower()))
 
 
 def service_checks(view: View, question: ServiceChecks) -> list[HealthCheck]:
-    """See :class:`~.questions.ServiceChecks`~.questions."""
+    """See :class:`~.questions.ServiceChecks`."""
     view.at_least(view.state.checks.index)
     found = view.by(view.state.checks, "service", question.name.lower())
     return _listed_checks(view, found, question.node_meta)
 
 
 def checks_in_state(view: View, question: ChecksInState) -> list[HealthCheck]:
-    """See :class:`~.questions.ChecksInState`~.questions."""
+    """See :class:`~.questions.ChecksInState`."""
     checks = view.state.checks
     view.at_least(checks.index)
     if question.state == "any":
@@ -224,12 +250,12 @@ def checks_in_state(view: View, question: ChecksInState) -> list[HealthCheck]:
 
 
 def dump_nodes(view: View, _: DumpNodes) -> list[NodeDump]:
-    """See :class:`~.questions.DumpNodes`~.questions."""
+    """See :class:`~.questions.DumpNodes`."""
     return [_dumped(view, node) for node in list_nodes(view, ListNodes())]
 
 
 def dump_node(view: View, question: DumpNode) -> NodeDump | None:
-    """See :class:`~.questions.DumpNode`~.questions."""
+    """See :class:`~.questions.DumpNode`."""
     for table in (view.state.nodes, view.state.services, view.state.checks):
         view.at_least(table.index)
     node = view.get(view.state.nodes, question.node.lower())
@@ -254,14 +280,14 @@ def _dumped(view: View, node: Node) -> NodeDump:
 
 
 def dump_services(view: View, _: DumpServices) -> list[CheckServiceNode]:
-    """See :class:`~.questions.DumpServices`~.questions."""
+    """See :class:`~.questions.DumpServices`."""
     view.watch(view.state.nodes)
     view.watch(view.state.checks)
     return _with_checks(view, view.all(view.state.services))
 
 
 def kind_instances(view: View, question: KindInstances) -> list[CheckServiceNode]:
-    """See :class:`~.questions.KindInstances`~.questions."""
+    """See :class:`~.questions.KindInstances`."""
     return _with_checks(view, view.by(view.state.services, "kind", question.kind))
 
 
@@ -276,7 +302,7 @@ def _with_checks(view: View, rows: Iterable[ServiceInstance]) -> list[CheckServi
 
 
 def find_address(view: View, question: FindAddress) -> AddressOwner | None:
-    """See :class:`~.questions.FindAddress`~.questions."""
+    """See :class:`~.questions.FindAddress`."""
     wanted = ip_address(question.address)
     for node in list_nodes(view, ListNodes()):
         if _is_address(node.address, wanted):

@@ -90,6 +90,8 @@ from .questions import (
     ReadRole,
     ReadSession,
     ReadToken,
+    ReadUsage,
+    ReadVirtualAddress,
     ServiceChecks,
     ServiceHealth,
     ServiceInstances,
@@ -208,6 +210,10 @@ def _names(reader: Reader, _: NameServices, value: dict[str, list[str]]) -> obje
 
 def _read_node(reader: Reader, _: ReadNode, node: Node | None) -> Node | None:
     return node if reader.rights.allows("node", node.name if node else "", "read") else None
+
+
+def _virtual_address(reader: Reader, question: ReadVirtualAddress, address: str) -> str:
+    return address if reader.rights.allows("service", question.service.lower(), "read") else ""
 
 
 def _node_services(
@@ -447,6 +453,8 @@ CENSORS: Final[dict[type[Question], Censor]] = {
     ServiceHealth: _rows(_healthy),
     ListNodes: _rows(_node),
     ReadNode: _read_node,
+    ReadUsage: _given("operator", _unnamed),
+    ReadVirtualAddress: _virtual_address,
     NodeServices: _node_services,
     ListNodeServices: _node_list,
     NodeChecks: _rows(_check),

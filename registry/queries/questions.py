@@ -79,6 +79,16 @@ class ListNodes(Question, frozen=True):
     node_meta: Meta = ()
 
 
+class ReadVirtualAddress(Question, frozen=True):
+    """That of a service in any letter case. Value: its text, empty where it has none."""
+
+    service: str
+
+
+class ReadUsage(Question, frozen=True):
+    """How much the catalogue holds. Value: ``Usage``."""
+
+
 class ReadNode(Question, frozen=True):
     """One node by name in any letter case. Value: ``Node`` or ``None``."""
 

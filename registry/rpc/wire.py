@@ -53,17 +53,20 @@ from lictor.registry.queries import (
     ReadRights,
     ReadRole,
     ReadToken,
+    ReadUsage,
+    ReadVirtualAddress,
     Seen,
     plain_question,
 )
 from lictor.registry.records import CAConfiguration, NodeCoordinate
 
 PREFACE: Final = b"LRPC\x01"
-VERSIONS: Final = Versions(1, 2)
+VERSIONS: Final = Versions(1, 3)
 """What this release speaks after the greeting.
 
 Since 2 a result may be longer than a call, a server passes calls on to its own leader, and there is
-what :data:`SINCE_2` lists. Who speaks 1 ends the connection over what it does not know.
+what :data:`SINCE_2` lists; since 3, :data:`SINCE_3`. Who speaks an older one ends the connection
+over what it does not know.
 """
 
 FRAME_LIMIT: Final = 8 * 1024 * 1024
@@ -431,9 +434,17 @@ SINCE_2: Final = (
 )
 """Orders, commands and questions that who speaks version 1 does not know."""
 
+SINCE_3: Final = (ReadUsage, ReadVirtualAddress)
+"""Questions that who speaks version 2 does not know either."""
+
 
 def is_known(call: Call, version: int) -> bool:
     """Whether a server that speaks ``version`` knows ``call``."""
+    if version > 2:
+        return True
+    asked = plain_call(call)
+    if isinstance(asked, Read | Watch) and isinstance(asked.question, SINCE_3):
+        return False
     if version > 1:
         return True
     if isinstance(call, Bearing):

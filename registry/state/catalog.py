@@ -18,9 +18,9 @@ from lictor.registry.records import (
     ServiceInstance,
 )
 
-from . import coordinates
+from . import coordinates, virtual
 from .sessions import invalidate
-from .store import Transaction
+from .store import Transaction, mesh_names
 
 
 def register(tx: Transaction, command: RegisterEntity) -> bool:
@@ -31,7 +31,7 @@ def register(tx: Transaction, command: RegisterEntity) -> bool:
     """
     node = ensure_node(tx, command)
     if command.service is not None:
-        tx.put(tx.state.services, ServiceInstance(node=node.name, service=command.service))
+        ensure_service(tx, node, command.service)
     for check in command.checks:
         ensure_check(tx, node, check)
     return True
@@ -87,6 +87,13 @@ def _claim_name(tx: Transaction, wanted: Node, existing: Node | None) -> None:
         raise Refused(message)
 
 
+def ensure_service(tx: Transaction, node: Node, service: NodeService) -> None:
+    """Put the instance in place."""
+    old = tx.state.services.rows.get((node.name.lower(), service.id))
+    new = tx.put(tx.state.services, ServiceInstance(node=node.name, service=service))
+    virtual.follow(tx, {*mesh_names(new), *(mesh_names(old) if old else ())})
+
+
 def ensure_check(tx: Transaction, node: Node, check: HealthCheck) -> None:
     """Put the check in place, with what it takes from its instance.
 
@@ -111,7 +118,8 @@ def remove_service(tx: Transaction, node: str, service_id: str) -> None:
     state = tx.state
     for check in list(state.checks.by("instance", (node, service_id))):
         remove_check(tx, node, check.check_id)
-    tx.delete(state.services, (node, service_id))
+    if (old := tx.delete(state.services, (node, service_id))) is not None:
+        virtual.follow(tx, mesh_names(old))
 
 
 def remove_check(tx: Transaction, node: str, check_id: str) -> None:

@@ -14,6 +14,7 @@ from lictor.registry.errors import Refused
 from lictor.registry.mesh import INGRESS, INTENTIONS, TERMINATING, chain_of
 from lictor.registry.records import AnyConfigEntry, SourceIntention
 
+from . import virtual
 from .store import Transaction
 from .view import View
 
@@ -41,6 +42,7 @@ def set_entry(tx: Transaction, command: SetConfigEntry) -> bool:
     _check_name(tx, key[0], entry.name)
     tx.put(tx.state.config_entries, entry)
     _check(tx, key, entry)
+    virtual.follow_entry(tx, entry)
     return True
 
 
@@ -62,6 +64,7 @@ def delete_entry(tx: Transaction, command: DeleteConfigEntry) -> bool:
     if old is not None:
         tx.delete(tx.state.config_entries, key)
         _check(tx, key, old)
+        virtual.follow_entry(tx, old)
     return True
 
 

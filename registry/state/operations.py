@@ -141,16 +141,21 @@ def bare(entry: KVEntry) -> Found:
     return {"KV": msgspec.structs.replace(entry, value=None)}
 
 
+def _missing(step: KeyOperation) -> KVEntry:
+    """What ``get`` finds of a key that is not there."""
+    if not step.or_empty:
+        message = f'key "{step.key}" doesn\'t exist'
+        raise Refused(message)
+    return KVEntry(lock_index=0, key=step.key, flags=0, value=None, create_index=0, modify_index=0)
+
+
 def _read_key(view: View, step: KeyOperation) -> list[Found]:
     key = step.key
     if step.verb == "get-tree":
         return [{"KV": entry} for entry in view.prefix(view.state.kv, key)]
     entry = view.get(view.state.kv, key)
     if step.verb == "get":
-        if entry is None:
-            message = f'key "{key}" doesn\'t exist'
-            raise Refused(message)
-        return [{"KV": entry}]
+        return [{"KV": entry or _missing(step)}]
     if step.verb == "check-not-exists":
         if entry is not None:
             message = f'key "{key}" exists'

@@ -39,6 +39,7 @@ from lictor.registry.records import (
     ServiceInstance,
     ServiceIntentions,
     Session,
+    VirtualAddress,
     destination_key,
 )
 
@@ -96,7 +97,7 @@ class State:
             indexes={
                 "name": lambda row: (row.service.name.lower(),),
                 "node": lambda row: (row.node.lower(),),
-                "connect": _connect_entries,
+                "connect": mesh_names,
                 "kind": lambda row: (row.service.kind,) if row.service.kind else (),
             },
         )
@@ -227,6 +228,13 @@ class State:
         self.bootstrap: Table[Bootstrap] = Table(
             "acl-bootstrap", record=Bootstrap, key_of=lambda _: ONLY
         )
+        self.virtual_addresses: Table[VirtualAddress] = Table(
+            "virtual-addresses",
+            record=VirtualAddress,
+            key_of=attrgetter("service"),
+            indexes={"address": lambda row: (row.address,)},
+            private={"address"},
+        )
         self.lock_delays: dict[str, int] = {}
         """Until when a key cannot be locked, by the log's own time (nanoseconds)."""
         self.history = History()
@@ -256,6 +264,7 @@ class State:
             self.auth_methods,
             self.binding_rules,
             self.bootstrap,
+            self.virtual_addresses,
         )
 
     # -- snapshots --------------------------------------------------------------------------------
@@ -296,7 +305,7 @@ class State:
             table.forget(at)
 
 
-def _connect_entries(row: ServiceInstance) -> Collection[str]:
+def mesh_names(row: ServiceInstance) -> Collection[str]:
     """The service names whose mesh traffic this instance can take, lower-cased."""
     service = row.service
     if service.kind == "connect-proxy":

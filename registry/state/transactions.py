@@ -16,7 +16,6 @@ from lictor.registry.commands import (
     ServiceOperation,
 )
 from lictor.registry.errors import Refused
-from lictor.registry.records import ServiceInstance
 from lictor.registry.shapes import OperationFailed, Settled
 
 from . import catalog, kv
@@ -152,7 +151,7 @@ def _service_step(tx: Transaction, step: ServiceOperation) -> list[Found]:
             raise Refused("Missing node registration")
         if not service.id:
             raise Refused("failed inserting service: object missing primary index")
-        tx.put(tx.state.services, ServiceInstance(node=node.name, service=service))
+        catalog.ensure_service(tx, node, service)
         return read(view, wanted)
     catalog.remove_service(tx, step.node.lower(), service.id)
     return []

@@ -67,7 +67,7 @@ STORIES = [
         txn(kv("cas", "d-t2", Index=0, Value="Yg==")),
         txn(kv("get-tree", "d-t")),
         txn(kv("get-tree", "d-tnone")),
-        txn(kv("get-or-empty", "d-t1")),
+        txn(kv("get-or-else", "d-t1")),
         txn(kv("bogus", "d-t1")),
         txn(kv("bogus", "d-t1"), kv("set", "d-t3")),
         ("GET", "/v1/kv/d-t3"),

@@ -286,7 +286,7 @@ VERBS = ["set", "get", "cas", "delete", "delete-cas"]
 KV_OP = record(
     {
         "Verb": odd([*VERBS, "lock", "unlock", "get-tree", "check-index", "check-session",
-                     "check-not-exists", "delete-tree"], ["", "x", "GET", "get-or-empty", 5]),
+                     "check-not-exists", "delete-tree"], ["", "x", "GET", "get-or-else", 5]),
         "Key": odd(KEYS, TEXTS),
         "Value": odd(["eA==", "", None], ["%", "eA", 5, "eA=\n=", "_-=="]),
         "Flags": odd([0, 7], NUMBERS),

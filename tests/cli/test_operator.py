@@ -146,3 +146,20 @@ def test_autopilot_state(lictor, agent):
         '         "rack": "a"\n'
     )
     assert json.loads(lictor("operator", "autopilot", "state", "-format=json").stdout) == STATE
+
+
+def test_usage_is_summed_over_data_centres(lictor, agent):
+    usage = {
+        "Nodes": 1,
+        "Services": 2,
+        "ServiceInstances": 5,
+        "ConnectServiceInstances": {"connect-proxy": 1, "mesh-gateway": 0},
+        "BillableServiceInstances": 3,
+    }
+    agent.answers["GET /v1/operator/usage"] = {"Usage": {"dc1": usage, "dc2": usage}}
+    command = ("operator", "usage", "instances", "-all-datacenters")
+    assert lictor(*command, "-billable").stdout.startswith("Billable Service Instances Total: 6\n")
+    assert lictor(*command, "-connect").stdout == (
+        "Connect Services\nType           Service instances\nconnect-proxy  2\nmesh-gateway   0\n"
+    )
+    assert "Cannot specify both" in lictor(*command, "-billable", "-connect").stderr

@@ -15,7 +15,7 @@ from lictor.raft.simulation import World
 from lictor.registry.commands import SERVER, ReplaceIntention, SetKey
 from lictor.registry.errors import NotFound, Overloaded, Refused, Unavailable
 from lictor.registry.operating import ListRings
-from lictor.registry.queries import DumpGateway, Filtered, ReadKey, ServiceHealth
+from lictor.registry.queries import DumpGateway, Filtered, ReadKey, ReadUsage, ServiceHealth
 from lictor.registry.records import KVEntry
 from lictor.registry.rpc import connection
 from lictor.registry.rpc.callers import PING, SILENCE
@@ -38,6 +38,7 @@ from lictor.registry.rpc.wire import (
     encoded,
     failed,
     frame,
+    is_known,
     question_of,
     raised,
     reading_call,
@@ -237,6 +238,11 @@ def test_an_older_release_is_not_asked_what_it_does_not_know(call):
     with World(seed=1) as world:
         address, _ = served(world, handle, versions=Versions(1, 1))
         world.run(story(world, address))
+
+
+def test_each_release_knows_what_came_with_it():
+    call = Across("dc2", reading_call(ReadUsage(), mode="default", index=0, wait=0.0))
+    assert [is_known(call, version) for version in (1, 2, 3)] == [False, False, True]
 
 
 def test_a_connection_that_is_about_to_end_is_not_called_on():
