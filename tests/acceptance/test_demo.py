@@ -45,6 +45,7 @@ ELSEWHERE = {
 
 def demo(tmp_path: Path, *arguments: str) -> subprocess.Popen[str]:
     binary = os.environ.get("ACCEPTANCE_AGENT") == "consul" and processes.consul_binary()
+    shell = {k: v for k, v in os.environ.items() if not k.startswith(("CONSUL_", "LICTOR_"))}
     return subprocess.Popen(
         [
             *processes.lictor_command(),
@@ -52,7 +53,7 @@ def demo(tmp_path: Path, *arguments: str) -> subprocess.Popen[str]:
             *arguments,
             *([f"-agent-binary={binary}"] if binary else []),
         ],
-        env={**os.environ, **ELSEWHERE, "PYTHONSAFEPATH": "1", "TMPDIR": str(tmp_path)},
+        env={**shell, **ELSEWHERE, "PYTHONSAFEPATH": "1", "TMPDIR": str(tmp_path)},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
@@ -67,6 +68,7 @@ def end(process: subprocess.Popen[str]) -> None:
             process.wait(timeout=20)
         finally:
             process.kill()
+    process.stdout.close()
 
 
 def children_with(text: str) -> list[int]:
