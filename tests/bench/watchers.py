@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import os
 import resource
 import sys
 import tempfile
@@ -22,11 +21,16 @@ import msgspec
 from acceptance import processes
 from acceptance.processes import Agent
 
+from lictor.cli.file_limit import raise_file_limit
+
 WITHIN = 1.5
 """Seconds in which all of 10,000 watchers should be answered on two cores."""
 
 MAX_BYTES = 8 * 1024
 """Of the agent's memory, for one watcher."""
+
+SPARE_FILES = 50
+"""That an agent needs for itself."""
 
 BATCH = 250
 """Connections opened at once."""
@@ -167,6 +171,12 @@ class ClientAgent(Agent):
         return [each for each in super().command_line() if each not in server]
 
 
+def connections_allowed() -> int:
+    """Take all open files that the machine gives a process; how many may be watchers."""
+    raise_file_limit()
+    return resource.getrlimit(resource.RLIMIT_NOFILE)[0] - SPARE_FILES
+
+
 def main() -> None:
     """Run, print, and fail where a target was missed."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -175,11 +185,12 @@ def main() -> None:
     parser.add_argument("--client", action="store_true", help="wait at a client agent")
     parser.add_argument("--json", type=Path)
     given = parser.parse_args()
-    files = 2 * (given.watchers + given.others) + 1000
-    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    if os.geteuid() == 0:
-        hard = max(files, hard)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (min(files, hard), hard))
+    room = connections_allowed()
+    if given.watchers > room:
+        sys.exit(f"bench.watchers: the limit of open files allows {room:,} (ulimit -Hn)")
+    if given.watchers + given.others > room:
+        given.others = room - given.watchers
+        print(f"the limit of open files leaves room for {given.others:,} others", file=sys.stderr)
     with tempfile.TemporaryDirectory() as directory:
         options = ("-hcl", "limits { http_max_conns_per_client = 100000 }")
         command = processes.lictor_command()
