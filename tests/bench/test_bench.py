@@ -261,3 +261,13 @@ def test_sidecars_are_judged_by_consuls():
     assert "| no proxy | 900 |  |" in lines
     assert "| lictor : Consul 1.8.7 | 1.00x | 2.00x |" in lines
     assert lines[-1] == "| Consul 1.8.7 | 7 |"
+
+
+def test_a_question_is_not_lost_whose_answer_dnsperf_has_overlooked():
+    quiet = (
+        "[Timeout] Query timed out: msg id 7\n[Timeout] Query timed out: msg id 8\n"
+        "Queries lost: 2\nResponse codes: NOERROR 9 (100%)\nQueries per second: 9\n"
+        "Warning: received a response with an unexpected (maybe timed out) id: 7\n"
+        "Warning: received a response with an unexpected (maybe timed out) id: 9\n"
+    )
+    assert tools.read_dnsperf(quiet, "> NOERROR a A 0.001").errors == 1

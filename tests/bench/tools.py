@@ -53,7 +53,7 @@ def run(command: list[str], *, seconds: float) -> str:
     )
     if done.returncode != 0:
         raise ToolFailed(f"{' '.join(command)}: {done.stdout}{done.stderr}")
-    return done.stdout
+    return done.stdout + done.stderr
 
 
 def wrk(url: str, *, connections: int, seconds: float, kind: str = "http") -> Measured:
@@ -134,7 +134,11 @@ def read_dnsperf(quiet: str, talking: str) -> Measured:
     if rate is None or lost is None or codes is None:
         raise ToolFailed(quiet)
     counts = dict(re.findall(r"(\w+) (\d+) \(", codes[1]))
-    errors = int(lost[1]) + sum(int(n) for code, n in counts.items() if code != "NOERROR")
+    # dnsperf calls a question lost whose answer came before it had noted that it was sent
+    overlooked = set(re.findall(r"unexpected \(maybe timed out\) id: (\d+)", quiet))
+    overlooked &= set(re.findall(r"Query timed out: msg id (\d+)", quiet))
+    errors = int(lost[1]) - len(overlooked)
+    errors += sum(int(n) for code, n in counts.items() if code != "NOERROR")
     answered = re.findall(r"^> \w+ \S+ \S+ ([\d.]+)$", talking, re.MULTILINE)
     latencies = [float(each) for each in answered]
     measured = Measured.of(latencies, 1.0, errors)

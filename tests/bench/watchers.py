@@ -125,7 +125,7 @@ async def measure(agent: Agent, server: Agent, count: int, others: int) -> Outco
     seen = {
         name: index_of(agent, name) for name in ("hot", *(f"cold{number}" for number in range(10)))
     }
-    await asyncio.sleep(1.0)
+    await asyncio.sleep(5.0)  # a client agent's first sync may subscribe to its own node
     before = agent.resident_bytes()
     watched_before = counted(server, "lictor_registry_watches")
     told, never = asyncio.Semaphore(0), asyncio.Semaphore(0)
