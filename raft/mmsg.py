@@ -39,9 +39,9 @@ def _functions() -> tuple[Any, Any] | None:
     """``recvmmsg`` and ``sendmmsg``; ``None`` where they or their ABI are unknown."""
     if sys.platform != "linux" or ctypes.sizeof(ctypes.c_void_p) != 8 or sys.byteorder != "little":
         return None
-    # PyDLL keeps Python's lock: no call waits for anything, and to give the lock away each time
-    # is to wait for whichever thread took it
-    library = ctypes.PyDLL(None, use_errno=True)
+    # Python's lock is let go during each call: in a flood of packets the thread that writes
+    # Raft's log would else hardly ever get it
+    library = ctypes.CDLL(None, use_errno=True)
     try:
         receive, send = library.recvmmsg, library.sendmmsg
     except AttributeError:

@@ -15,6 +15,7 @@ import errno
 import os
 import socket
 import sys
+import time
 from array import array
 from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeVar, cast
@@ -49,8 +50,11 @@ log = structlog.get_logger("network")
 ProtocolT = TypeVar("ProtocolT", bound=asyncio.BaseProtocol)
 Address = tuple[Any, ...]
 
-BATCHES: Final = 4
-"""Batches until other work of the loop has its turn."""
+CROWD: Final = 4
+"""Packets in one batch after which more are likely to be there."""
+
+STAY: Final = 0.008
+"""Seconds for which crowds are served until other work of the loop has its turn."""
 
 SOCKET_BUFFER: Final = 4 * 1024 * 1024
 """Bytes asked of the kernel for packets that wait; it grants what its limits allow."""
@@ -252,7 +256,8 @@ class BatchedTransport(asyncio.DatagramTransport):
         payload, names, halves = memoryview(batch.payload), batch.names, batch.halves
         addresses = self._addresses
         length = self._name_length
-        for _ in range(BATCHES):
+        until = time.perf_counter() + STAY
+        while True:
             if self._arrivals:  # the kernel reads how much room there is, and writes what it used
                 batch.control_sizes[:] = _CONTROL_ROOM
             count = self._receive(self._fd, batch.address, BATCH, socket.MSG_DONTWAIT, None)
@@ -280,7 +285,7 @@ class BatchedTransport(asyncio.DatagramTransport):
                 # a queued reply points to its peer's address in this batch
                 self._current = None
                 self._flush()
-            if count < BATCH:
+            if count < CROWD or time.perf_counter() > until:
                 return
 
     def _reply(self, prompt: Prompt, count: int) -> Sequence[int]:
