@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import errno
 import os
 import socket
@@ -51,9 +50,11 @@ class SystemClock:
         if until is None:
             await event.wait()
         elif not event.is_set():
-            with contextlib.suppress(TimeoutError):
+            try:
                 async with asyncio.timeout(max(0.0, until - self.now())):
                     await event.wait()
+            except TimeoutError:
+                return event.is_set()
         return event.is_set()
 
 

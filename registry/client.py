@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -233,10 +234,7 @@ class RemoteServers:
             return await self._read_once(question, mode=mode, index=index, wait=wait)
         if not index or is_news(answer, index):
             return answer
-
-        async def current() -> Answer:
-            return await self._current(question, mode)
-
+        current = partial(self._current, question, mode)
         return await wait_beyond(index, answer, current, wait=wait, runtime=self._runtime)
 
     async def _read_nothing(self, question: Question, *, index: int, wait: float) -> Answer:
