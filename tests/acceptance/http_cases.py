@@ -1120,7 +1120,7 @@ AGENT = [
         ("PUT", _A + "/force-leave/", b""),
         ("PUT", _A + "/token/default", b""),
         ("PUT", _A + "/token/bogus", b'{"Token":"x"}'),
-        ("GET", _A + "/version"),
+        ("GET", _A + "/versions"),
         ("PUT", _R + "?ns=a", b""),
         ("PUT", _C + "?ns=a", b"{}"),
         ("PUT", _A + "/service/deregister/x?ns=a", b""),

@@ -76,6 +76,10 @@ def lived(agent: Agent, url: str, news: list[list[object]], log: Path) -> list[o
     agent.start()
     try:
         found = [until(news, "/key", "null"), until(news, "/service", "[]")]
+        with bounded("the script's first run", seconds=40) as attempts:
+            for _ in attempts:
+                if log.exists():
+                    break
         agent.put("/v1/kv/w/one", b"1")
         agent.put(
             "/v1/agent/service/register",
