@@ -20,6 +20,7 @@ Parameters: TypeAlias = Mapping[str, Any]
 SERVICE: Final[tuple[str, ...]] = (
     *("Kind", "ID", "Service", "Tags", "Meta", "Port", "Address", "TaggedAddresses", "Weights"),
     *("EnableTagOverride", "CreateIndex", "ModifyIndex", "ContentHash", "Proxy", "Connect"),
+    "Locality",
 )
 """The members of an instance, in order."""
 UPSTREAM: Final = ("DestinationType", "DestinationNamespace", "Datacenter", "LocalBindAddress")

@@ -62,6 +62,7 @@ def registration(member: Member, state: State) -> RegisterEntity:
             datacenter=member.datacenter,
             tagged_addresses=existing.tagged_addresses if existing else None,
             meta=existing.meta if existing else None,
+            locality=existing.locality if existing else None,
             create_index=0,
             modify_index=0,
         ),

@@ -18,6 +18,7 @@ import msgspec
 from typing_extensions import override
 
 from lictor.connect.entries import AnyEntry
+from lictor.connect.entries import TransparentProxy as TransparentProxy
 from lictor.connect.intentions import DEFAULT_NS
 from lictor.connect.permissions import Permission
 from lictor.connect.shapes import Expose as Expose
@@ -41,6 +42,17 @@ SERVICE_MAINTENANCE_PREFIX: Final = "_service_maintenance:"
 SERF_HEALTH: Final = "serfHealth"
 
 
+class Locality(Record, frozen=True, kw_only=True):
+    """Where a node or an instance runs, in the words of its cloud. Since Consul 1.17."""
+
+    region: str = ""
+    zone: str = ""
+
+    def __bool__(self) -> bool:
+        """Whether it says anything; records have ``None`` for one that does not."""
+        return bool(self.region or self.zone)
+
+
 class Node(Record, frozen=True, kw_only=True):
     """A host. Primary key: the lower-cased name."""
 
@@ -51,6 +63,7 @@ class Node(Record, frozen=True, kw_only=True):
     datacenter: str
     tagged_addresses: dict[str, str] | None
     meta: dict[str, str] | None
+    locality: Locality | None = None
     create_index: int
     modify_index: int
 
@@ -93,6 +106,7 @@ class Proxy(Record, frozen=True, kw_only=True):
     local_service_address: str = ""
     local_service_port: int = 0
     mode: str = ""
+    transparent_proxy: TransparentProxy | None = None
     config: dict[str, Any] | None = None
     upstreams: tuple[Upstream, ...] = ()
     mesh_gateway: MeshGateway
@@ -127,6 +141,7 @@ class NodeService(Record, frozen=True, kw_only=True):
     enable_tag_override: bool
     proxy: Proxy
     connect: Connect
+    locality: Locality | None = None
     create_index: int
     modify_index: int
 

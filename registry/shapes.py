@@ -11,6 +11,7 @@ from .records import (
     CheckServiceNode,
     Connect,
     HealthCheck,
+    Locality,
     Node,
     NodeService,
     Proxy,
@@ -73,6 +74,7 @@ class CatalogService(Record, frozen=True, kw_only=True):
     service_enable_tag_override: bool
     service_proxy: Proxy
     service_connect: Connect
+    service_locality: Locality | None = None
     create_index: int
     modify_index: int
 
@@ -111,6 +113,7 @@ class NodeDump(Record, frozen=True, kw_only=True):
     address: str
     tagged_addresses: dict[str, str] | None
     meta: dict[str, str] | None
+    locality: Locality | None = None
     services: tuple[NodeService, ...]
     checks: tuple[HealthCheck, ...]
 
@@ -151,6 +154,7 @@ def catalog_service(node: Node, service: NodeService) -> CatalogService:
         service_enable_tag_override=service.enable_tag_override,
         service_proxy=service.proxy,
         service_connect=service.connect,
+        service_locality=service.locality,
         create_index=service.create_index,
         modify_index=service.modify_index,
     )

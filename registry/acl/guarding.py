@@ -161,7 +161,7 @@ def _is_same(node: Node, known: Node) -> bool:
         known.address,
         known.tagged_addresses,
         known.meta,
-    )
+    ) and node.locality == known.locality
 
 
 def _write_check(judge: Judge, check: HealthCheck, allowed: str = "") -> None:

@@ -23,11 +23,13 @@ from lictor.registry.records import (
     Duration,
     Expose,
     HealthCheck,
+    Locality,
     MeshGateway,
     NodeService,
     Proxy,
     Record,
     ServiceAddress,
+    TransparentProxy,
     Upstream,
     Weights,
 )
@@ -137,6 +139,8 @@ class ProxyDefinition(Record, frozen=True, kw_only=True):
     destination_service_id: str = ""
     local_service_address: str = ""
     local_service_port: int = 0
+    mode: str = ""
+    transparent_proxy: TransparentProxy | None = None
     config: dict[str, Any] | None = None
     upstreams: tuple[UpstreamDefinition, ...] | None = None
     mesh_gateway: MeshGateway = MeshGateway()
@@ -171,6 +175,7 @@ class ServiceDefinition(Record, frozen=True, kw_only=True):
     enable_tag_override: bool = False
     proxy: ProxyDefinition | None = None
     connect: ConnectDefinition | None = None
+    locality: Locality | None = None
 
     @property
     def instance_id(self) -> str:
@@ -235,6 +240,7 @@ def node_service(definition: ServiceDefinition) -> NodeService:
         enable_tag_override=definition.enable_tag_override,
         proxy=proxy_record(definition.proxy or ProxyDefinition()),
         connect=Connect(native=bool(definition.connect and definition.connect.native)),
+        locality=definition.locality or None,
         create_index=0,
         modify_index=0,
     )
@@ -262,11 +268,14 @@ def _tagged_addresses(definition: ServiceDefinition) -> dict[str, ServiceAddress
 
 def proxy_record(said: ProxyDefinition) -> Proxy:
     """What a proxy stands for, with upstreams of the usual type where none is said."""
+    transparent = said.transparent_proxy
     return Proxy(
         destination_service_name=said.destination_service_name,
         destination_service_id=said.destination_service_id,
         local_service_address=said.local_service_address,
         local_service_port=said.local_service_port,
+        mode=said.mode,
+        transparent_proxy=None if transparent == TransparentProxy() else transparent,
         config=said.config or None,
         upstreams=tuple(_upstream(each) for each in said.upstreams or ()),
         mesh_gateway=said.mesh_gateway,

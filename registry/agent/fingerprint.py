@@ -49,6 +49,9 @@ def fingerprint(service: AgentService) -> str:
     }
     if service.socket_path:
         fields["SocketPath"] = service.socket_path
+    if service.locality:
+        where = {"Region": service.locality.region, "Zone": service.locality.zone}
+        fields["Locality"] = GoStruct("Locality", where)
     return struct_hash(GoStruct("AgentService", fields))
 
 
@@ -65,6 +68,14 @@ def _proxy(proxy: AgentProxy) -> GoStruct:
     }
     if proxy.mode:
         fields["Mode"] = proxy.mode
+    if (said := proxy.transparent_proxy) is not None:
+        fields["TransparentProxy"] = GoStruct(
+            "TransparentProxyConfig",
+            {
+                "OutboundListenerPort": said.outbound_listener_port,
+                "DialedDirectly": said.dialed_directly,
+            },
+        )
     return GoStruct("AgentServiceConnectProxyConfig", fields)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from lictor.registry.config.agent import AgentConfig
-from lictor.registry.records import Node
+from lictor.registry.records import Locality, Node
 
 from .definitions import CheckDefinition, ServiceDefinition, from_file
 from .sidecar import FIRST_PORT, LAST_PORT
@@ -21,6 +21,7 @@ class AgentIdentity(msgspec.Struct, frozen=True, kw_only=True):
     tagged_addresses: dict[str, str] = {}
     meta: dict[str, str] = {}
     """As configured; the network segment's entry is added."""
+    locality: Locality | None = None
 
     check_update_interval: float = 300.0
     """How long a change of a check's output alone may wait; 0 publishes at once."""
@@ -44,6 +45,7 @@ class AgentIdentity(msgspec.Struct, frozen=True, kw_only=True):
             datacenter=self.datacenter,
             tagged_addresses=self.tagged_addresses or None,
             meta={"consul-network-segment": "", **self.meta},
+            locality=self.locality,
             create_index=0,
             modify_index=0,
         )
@@ -58,6 +60,7 @@ def configured_identity(config: AgentConfig, *, node_id: str) -> AgentIdentity:
         datacenter=config.datacenter,
         tagged_addresses=config.tagged_addresses,
         meta=config.node_meta,
+        locality=Locality(region=config.locality.region, zone=config.locality.zone) or None,
         check_update_interval=config.check_update_interval,
         check_output_max_size=config.check_output_max_size,
         discard_check_output=config.discard_check_output,

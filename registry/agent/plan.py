@@ -100,11 +100,9 @@ def _stale_checks(
 
 
 def _same_node(ours: Node, known: Node) -> bool:
-    return ours is known or (ours.id, ours.address, ours.tagged_addresses, ours.meta) == (
-        known.id,
-        known.address,
-        known.tagged_addresses,
-        known.meta,
+    return ours is known or (
+        (ours.id, ours.address, ours.tagged_addresses, ours.meta, ours.locality)
+        == (known.id, known.address, known.tagged_addresses, known.meta, known.locality)
     )
 
 

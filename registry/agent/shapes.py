@@ -13,11 +13,13 @@ from typing_extensions import override
 from lictor.registry.records import (
     Connect,
     HealthCheck,
+    Locality,
     MeshGateway,
     NodeService,
     Proxy,
     Record,
     ServiceAddress,
+    TransparentProxy,
     Upstream,
     Weights,
 )
@@ -63,6 +65,7 @@ class AgentProxy(Record, frozen=True, kw_only=True):
     local_service_address: str = ""
     local_service_port: int = 0
     mode: str = ""
+    transparent_proxy: TransparentProxy | None = None
     config: dict[str, Any] | None = None
     upstreams: tuple[AgentUpstream, ...] = ()
     mesh_gateway: MeshGateway
@@ -87,6 +90,7 @@ class AgentService(Record, frozen=True, kw_only=True):
     """Only where one instance is asked for; see :mod:`.fingerprint`."""
     proxy: AgentProxy | None = None
     connect: Connect | None = None
+    locality: Locality | None = None
 
 
 class ZeroDefinition(Record, frozen=True, kw_only=True):
@@ -158,6 +162,7 @@ def agent_service(record: NodeService) -> AgentService:
         enable_tag_override=record.enable_tag_override,
         proxy=_proxy(record.proxy) if record.kind in PROXY_KINDS else None,
         connect=record.connect if record.connect.native else None,
+        locality=record.locality,
     )
 
 
@@ -181,6 +186,7 @@ def _proxy(proxy: Proxy) -> AgentProxy:
         local_service_address=proxy.local_service_address,
         local_service_port=proxy.local_service_port,
         mode=proxy.mode,
+        transparent_proxy=proxy.transparent_proxy,
         config=proxy.config,
         upstreams=tuple(_upstream(each) for each in proxy.upstreams),
         mesh_gateway=proxy.mesh_gateway,

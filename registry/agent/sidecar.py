@@ -64,6 +64,7 @@ def sidecar_of(
         address=said.address or definition.address,
         port=port,
         token=said.token or definition.token,
+        locality=said.locality or definition.locality,
         proxy=_proxy(said.proxy or ProxyDefinition(), definition),
         connect=ConnectDefinition(native=bool(said.connect and said.connect.native)),
     )

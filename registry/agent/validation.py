@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from ipaddress import IPv6Address, ip_address
 from typing import Final
 
+from lictor.registry.entries.newer import MAX_PORT, MODES
 from lictor.registry.errors import InvalidRequest, Refused
 from lictor.registry.records import CRITICAL, PASSING, WARNING, Expose
 
@@ -218,7 +219,7 @@ def kind_problems(definition: ServiceDefinition) -> list[str]:
     """What the kind of a service forbids or wants, and what a sidecar may not say."""
     proxy = definition.proxy or ProxyDefinition()
     connect = definition.connect or ConnectDefinition()
-    problems: list[str] = []
+    problems = _mode_problems(proxy)
     if definition.kind == CONNECT_PROXY:
         problems += _proxy_problems(definition, proxy, connect)
     elif definition.kind in GATEWAYS:
@@ -229,6 +230,16 @@ def kind_problems(definition: ServiceDefinition) -> list[str]:
             problems.append("A SidecarService cannot specify an ID as this is managed by the agent")
         if sidecar.connect is not None and sidecar.connect.sidecar_service is not None:
             problems.append("A SidecarService cannot have a nested SidecarService")
+        if sidecar.proxy is not None:
+            problems += _mode_problems(sidecar.proxy)
+    return problems
+
+
+def _mode_problems(proxy: ProxyDefinition) -> list[str]:
+    problems = [] if proxy.mode in MODES else [f'invalid proxy mode: "{proxy.mode}"']
+    said = proxy.transparent_proxy
+    if said is not None and not 0 <= said.outbound_listener_port <= MAX_PORT:
+        problems.append(f"invalid outbound listener port: {said.outbound_listener_port}")
     return problems
 
 

@@ -293,8 +293,8 @@ class Peering(Section, frozen=True):
 class Locality(Section, frozen=True):
     """Where the agent runs."""
 
-    region: Annotated[str, Key("The cloud's region.", acts=False)] = ""
-    zone: Annotated[str, Key("The zone within it.", acts=False)] = ""
+    region: Annotated[str, Key("The cloud's region.")] = ""
+    zone: Annotated[str, Key("The zone within it.")] = ""
 
 
 class RaftLogStoreVerification(Section, frozen=True):

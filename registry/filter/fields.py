@@ -55,7 +55,17 @@ Field: TypeAlias = Scalar | Members | Keyed | Repeated
 Fields: TypeAlias = Members
 """All that can be selected in one kind of row. Compared by identity; may be kept."""
 
-NODE_SELECTORS: Final = ("ID", "Node", "Address", "Datacenter", "TaggedAddresses", "Meta")
+_LOCALITY: Final = ("Locality.Region", "Locality.Zone")
+
+NODE_SELECTORS: Final = (
+    "ID",
+    "Node",
+    "Address",
+    "Datacenter",
+    "TaggedAddresses",
+    "Meta",
+    *_LOCALITY,
+)
 
 CHECK_SELECTORS: Final = (
     "Node",
@@ -88,6 +98,8 @@ SERVICE_SELECTORS: Final = (
     "Proxy.LocalServiceAddress",
     "Proxy.LocalServicePort",
     "Proxy.Mode",
+    "Proxy.TransparentProxy.OutboundListenerPort",
+    "Proxy.TransparentProxy.DialedDirectly",
     "Proxy.MeshGateway.Mode",
     "Proxy.Expose.Checks",
     "Proxy.Expose.Paths.ListenerPort",
@@ -103,6 +115,7 @@ SERVICE_SELECTORS: Final = (
     "Proxy.Upstreams.LocalBindPort",
     "Proxy.Upstreams.MeshGateway.Mode",
     "Connect.Native",
+    *_LOCALITY,
 )
 """Below a map (``TaggedAddresses``) the key is left out; it is any name."""
 
@@ -198,7 +211,7 @@ HEALTH_FIELDS: Final = fields_of(
 DUMP_FIELDS: Final = fields_of(
     NodeDump,
     (
-        *("ID", "Node", "Address", "TaggedAddresses", "Meta"),
+        *("ID", "Node", "Address", "TaggedAddresses", "Meta", *_LOCALITY),
         *_below("Services", SERVICE_SELECTORS),
         *_below("Checks", CHECK_SELECTORS),
     ),

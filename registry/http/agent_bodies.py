@@ -85,6 +85,7 @@ _PROXY_SNAKE: Final = (
     "destination_service_id",
     "local_service_address",
     "local_service_port",
+    "transparent_proxy",
 )
 _PATH_SNAKE: Final = ("listener_port", "local_path_port")
 
@@ -156,6 +157,13 @@ declare(
 declare(
     records.MeshGateway,
     Shape(name="MeshGatewayConfig", member_types={"mode": "structs.MeshGatewayMode"}),
+)
+declare(records.Locality, Shape(name="Locality"))
+declare(
+    records.TransparentProxy,
+    Shape(
+        name="TransparentProxyConfig", aliases=_same(("outbound_listener_port", "dialed_directly"))
+    ),
 )
 declare(records.Expose, Shape(name="ExposeConfig"))
 declare(

@@ -73,6 +73,7 @@ class ServiceBody(Record, frozen=True, kw_only=True):
     enable_tag_override: bool = False
     proxy: ProxyDefinition | None = None
     connect: records.Connect
+    locality: records.Locality | None = None
     create_index: Uint = Uint(0)
     modify_index: Uint = Uint(0)
 
@@ -86,6 +87,7 @@ class RegisterBody(Record, frozen=True, kw_only=True):
     address: str = ""
     tagged_addresses: dict[str, str] | None = None
     node_meta: dict[str, str] | None = None
+    locality: records.Locality | None = None
     service: ServiceBody | None = None
     check: CheckBody | None = None
     checks: tuple[CheckBody, ...] = ()

@@ -65,6 +65,7 @@ def registration(body: RegisterBody, datacenter: str) -> RegisterEntity:
             datacenter=datacenter,
             tagged_addresses=body.tagged_addresses,
             meta=body.node_meta,
+            locality=body.locality or None,
             create_index=0,
             modify_index=0,
         ),
@@ -109,7 +110,7 @@ def service_of(body: ServiceBody, node: str) -> NodeService:
     Raises:
         Refused: it breaks a rule.
     """
-    if body.kind:  # a plain service has no rules of its kind
+    if body.kind or body.proxy is not None:  # a plain service has no rules of its kind
         _check_kind(body)
     if body.id and not body.service:
         raise Refused("Must provide service name with ID")
@@ -136,6 +137,7 @@ def service_of(body: ServiceBody, node: str) -> NodeService:
         enable_tag_override=body.enable_tag_override,
         proxy=_proxy(body.proxy) if body.proxy is not None else NO_PROXY,
         connect=body.connect,
+        locality=body.locality or None,
         create_index=0,
         modify_index=0,
     )

@@ -24,6 +24,7 @@ from lictor.registry.records import (
     NO_PROXY,
     HealthCheck,
     KVEntry,
+    Locality,
     Node,
     NodeService,
     Record,
@@ -88,6 +89,7 @@ class NodeBody(Record, frozen=True, kw_only=True):
     datacenter: str = ""
     tagged_addresses: dict[str, str] | None = None
     meta: dict[str, str] | None = None
+    locality: Locality | None = None
     create_index: Uint = Uint(0)
     modify_index: Uint = Uint(0)
 
@@ -351,6 +353,7 @@ def _node(step: NodeStep, datacenter: str) -> Node:
         datacenter=body.datacenter or datacenter,
         tagged_addresses=body.tagged_addresses,
         meta=body.meta,
+        locality=body.locality or None,
         create_index=0,
         modify_index=body.modify_index,
     )

@@ -274,6 +274,7 @@ def _dumped(view: View, node: Node) -> NodeDump:
         address=node.address,
         tagged_addresses=node.tagged_addresses,
         meta=node.meta,
+        locality=node.locality,
         services=tuple(row.service for row in sorted(rows, key=_place)),
         checks=tuple(sorted(checks, key=lambda check: check.check_id.lower())),
     )

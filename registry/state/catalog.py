@@ -91,7 +91,9 @@ def ensure_service(tx: Transaction, node: Node, service: NodeService) -> None:
     """Put the instance in place."""
     old = tx.state.services.rows.get((node.name.lower(), service.id))
     new = tx.put(tx.state.services, ServiceInstance(node=node.name, service=service))
-    virtual.follow(tx, {*mesh_names(new), *(mesh_names(old) if old else ())})
+    virtual.follow(
+        tx, {*mesh_names(new), *(mesh_names(old) if old else ())}, mode=service.proxy.mode
+    )
 
 
 def ensure_check(tx: Transaction, node: Node, check: HealthCheck) -> None:

@@ -1,8 +1,8 @@
 """Virtual addresses: one of 240.0.0.0/4 for each service that transparent proxies may be asked for.
 
 Invariants
-    V1  A service has one exactly while an instance takes its mesh traffic, and its own defaults or
-        those of all proxies say ``Mode = "transparent"``.
+    V1  A service has one exactly while an instance takes its mesh traffic, and such an instance,
+        its own defaults or those of all proxies say ``Mode = "transparent"``.
     V2  No two have the same, and none changes while it is had.
 """
 
@@ -22,11 +22,21 @@ NETWORK: Final = IPv4Network("240.0.0.0/4")
 """Reserved, and routed nowhere. Source: Consul since 1.11; RFC 1112, section 4."""
 
 
-def follow(tx: Transaction, services: Iterable[str]) -> None:
-    """Give or take the addresses of ``services``, lower-cased, as they are now (V1)."""
+def follow(tx: Transaction, services: Iterable[str], *, mode: str = "") -> None:
+    """Give or take the addresses of ``services``, lower-cased, as they are now (V1).
+
+    ``mode`` is that of the instance that was just written, if one was.
+    """
     state, table = tx.state, tx.state.virtual_addresses
     for name in sorted(services):
-        if not (_is_transparent(state, name) and any(state.services.by("connect", name))):
+        if _is_transparent(state, name):
+            is_due = any(state.services.by("connect", name))
+        else:  # V1: without an address, none of those that were there before says so
+            is_due = (mode == "transparent" or name in table.rows) and any(
+                row.service.proxy.mode == "transparent"
+                for row in state.services.by("connect", name)
+            )
+        if not is_due:
             tx.delete(table, name)
         elif name not in table.rows:
             tx.put(table, VirtualAddress(service=name, address=_free(state, name)))

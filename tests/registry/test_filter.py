@@ -29,6 +29,7 @@ from lictor.registry.records import (
     CheckServiceNode,
     Connect,
     HealthCheck,
+    Locality,
     Node,
     NodeService,
     Proxy,
@@ -77,7 +78,8 @@ def test_the_recording_has_every_kind_and_both_outcomes():
 
 def test_the_recording_selects_everything_that_can_be_selected():
     asked = " ".join(text for kind, text, _ in ANSWERS if kind in {"health", "checks"})
-    later = {"Proxy.Mode"}
+    newer = ("Proxy.Mode", "Proxy.TransparentProxy.", "Locality.")
+    later = {one for one in SERVICE_SELECTORS if one.startswith(newer)}
     assert [
         one for one in SERVICE_SELECTORS if one not in later and one not in rewritten(asked)
     ] == []
@@ -139,6 +141,7 @@ class LocalService(Record, frozen=True, kw_only=True):
     enable_tag_override: bool
     proxy: Proxy | None = None
     connect: Connect | None = None
+    locality: Locality | None = None
 
 
 def test_another_record_has_the_same_selectors_and_absent_objects_are_zero():

@@ -1,0 +1,100 @@
+"""A server that judges and a client agent, for stories about what is newer than Consul 1.8."""
+
+import asyncio
+import json
+
+import test_simulated_acl as acl
+from aiohttp import ClientSession
+from test_simulated_blocking import Connector
+
+ROOT = "aaaaaaaa-0000-0000-0000-00000000000e"
+GUEST = "aaaaaaaa-0000-0000-0000-00000000000f"
+NODES = 'node_prefix "" { policy = "read" } '
+NODE = {"Node": "n", "Address": "10.1.1.1"}
+
+
+def reading(*services):
+    return " ".join(f'service "{name}" {{ policy = "read" }}' for name in services)
+
+
+class User:
+    """Asks the client agent, as one who may do everything unless a token is given."""
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+
+    async def send(self, method, path, body=b"", *, token=ROOT, at="c"):
+        sent = body if isinstance(body, bytes) else json.dumps(body).encode()
+        return await self.cluster.bearing(token, at, method, f"/v1{path}", sent)
+
+    async def ask(self, method, path, body=b"", **how):
+        status, said = await self.send(method, path, body, **how)
+        assert status == 200, said
+        return json.loads(said or b"null")
+
+    async def get(self, path, **how):
+        return await self.ask("GET", path, **how)
+
+    async def put(self, path, body, **how):
+        return await self.ask("PUT", path, body, **how)
+
+    async def register(self, name, **more):
+        await self.put(
+            "/catalog/register", {**NODE, "Service": {"Service": name, "Port": 1, **more}}
+        )
+
+    async def proxy(self, name, *upstreams, **more):
+        """Register a service and its proxy; an upstream is a name, or all but its port."""
+        called = [
+            {"DestinationName": each} if isinstance(each, str) else each for each in upstreams
+        ]
+        bound = [{**each, "LocalBindPort": port} for port, each in enumerate(called, start=1)]
+        proxy = {"DestinationServiceName": name, "Upstreams": bound, **more}
+        await self.register(name)
+        await self.register(f"{name}-proxy", Kind="connect-proxy", Proxy=proxy)
+
+    async def entry(self, kind, name, **more):
+        await self.put("/config", {"Kind": kind, "Name": name, **more})
+
+    async def guest(self, rules):
+        """The token of somebody who may do what ``rules`` say."""
+        await self.cluster.change(acl.policy(GUEST, rules))
+        await self.cluster.change(acl.token(GUEST, GUEST))
+        await asyncio.sleep(1.0)
+        return GUEST
+
+    async def woken(self, path, change):
+        """What a blocking query is told that waits until ``change`` is awaited, and no longer."""
+        await asyncio.sleep(5.0)
+        await self.put("/kv/now", b"")
+        index = (await self.get("/kv/now"))[0]["ModifyIndex"]
+        await self.ask("DELETE", "/kv/now")
+        waiting = asyncio.ensure_future(
+            self.get(f"{path}{'&' if '?' in path else '?'}index={index}")
+        )
+        await asyncio.sleep(1.0)
+        assert not waiting.done()
+        await change
+        return await asyncio.wait_for(waiting, 1.0)
+
+    async def undone(self, change):
+        """Save a snapshot, await ``change``, and restore it."""
+        async with self.session() as session:
+            async with session.get("/v1/snapshot") as response:
+                archive = await response.read()
+            await change
+            async with session.put("/v1/snapshot", data=archive) as response:
+                assert response.status == 200
+
+    def session(self):
+        world = self.cluster.world
+        return ClientSession(
+            f"http://{world.host('s0').address}:8500",
+            connector=Connector(self.cluster.client("s0").network),
+            headers={"X-Consul-Token": ROOT},
+        )
+
+
+def play(story, **flags):
+    settings = {"acl.tokens.initial_management": ROOT, "connect.enabled": True, **flags}
+    acl.play(lambda cluster, _: story(User(cluster)), size=1, **settings)
