@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from .prepared import PreparedQuery, QueryFailover, QueryMatch, QueryService
+from .prepared import PreparedQuery, QueryFailover, QueryMatch, QueryService, QueryTarget
 from .queries import AddressOwner, ExecuteQuery, FindAddress, FindInstances, Question
 from .records import CheckServiceNode
 
@@ -58,7 +58,7 @@ class Execution(msgspec.Struct, frozen=True, kw_only=True):
     datacenter: str
     """Where it was found, or looked for last."""
     failovers: int
-    """How many other data centres were asked."""
+    """How many other data centres, and peers, were tried."""
 
     def arranged(
         self, order: Callable[[Sequence[CheckServiceNode]], Sequence[CheckServiceNode]]
@@ -99,11 +99,14 @@ def execute(
         )
     datacenter, failovers = caller.datacenter, 0
     nodes: Sequence[CheckServiceNode] = ()
-    if wanted.failover.nearest_n > 0 or wanted.failover.datacenters:
+    if wanted.failover.nearest_n > 0 or wanted.failover.datacenters or wanted.failover.targets:
         question = _sought(wanted, connect=connect)
         known: list[str] = yield NameDatacenters()
-        for datacenter in places_to_look(wanted.failover, known, caller.datacenter):
+        for target in _targets(wanted.failover, known, caller.datacenter):
             failovers += 1
+            if target.peer:  # there is no peering: it cannot be reached
+                continue
+            datacenter = target.datacenter
             nodes = yield Elsewhere(datacenter, question)
             if nodes:
                 break
@@ -117,6 +120,16 @@ def places_to_look(failover: QueryFailover, known: Sequence[str], own: str) -> l
     others = [each for each in known if each != own]
     named = [each for each in failover.datacenters or () if each in others]
     return list(dict.fromkeys([*others[: failover.nearest_n], *named]))
+
+
+def _targets(failover: QueryFailover, known: Sequence[str], own: str) -> list[QueryTarget]:
+    """The same with peers, in whichever way the query says it."""
+    if not failover.targets:
+        return [QueryTarget(datacenter=each) for each in places_to_look(failover, known, own)]
+    others = set(known) - {own}
+    return [
+        each for each in dict.fromkeys(failover.targets) if each.peer or each.datacenter in others
+    ]
 
 
 def _whom_near(near: str, caller: Caller) -> Generator[Step, Any, str]:

@@ -25,11 +25,20 @@ class QueryTemplate(Record, frozen=True, kw_only=True):
     remove_empty_tags: bool
 
 
+class QueryTarget(Record, frozen=True, kw_only=True):
+    """One place to look in: a peer or a data centre, never both."""
+
+    peer: str = ""
+    datacenter: str = ""
+
+
 class QueryFailover(Record, frozen=True, kw_only=True):
     """Where to look when nothing is left here."""
 
     nearest_n: int = msgspec.field(name="NearestN")
     datacenters: tuple[str, ...] | None
+    targets: tuple[QueryTarget, ...] | None = None
+    """Instead of the other two. Since Consul 1.14."""
 
 
 class QueryService(Record, frozen=True, kw_only=True):

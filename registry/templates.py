@@ -21,7 +21,14 @@ import msgspec
 
 from .errors import Refused
 from .filter.patterns import groups
-from .prepared import PREFIX_MATCH, PreparedQuery, QueryFailover, QueryService, is_template
+from .prepared import (
+    PREFIX_MATCH,
+    PreparedQuery,
+    QueryFailover,
+    QueryService,
+    QueryTarget,
+    is_template,
+)
 
 Scope: TypeAlias = Mapping[str, "str | Callable[[int], str]"]
 """Variables, and functions of one number."""
@@ -284,11 +291,19 @@ def _interpolated(query: PreparedQuery, name: str) -> PreparedQuery:
     tags = each(old.tags, "Tags")
     if query.template.remove_empty_tags:
         tags = tuple(tag for tag in tags or () if tag)
+    targets = tuple(
+        QueryTarget(
+            peer=said(target.peer, f"Failover.Targets[{at}].Peer"),
+            datacenter=said(target.datacenter, f"Failover.Targets[{at}].Datacenter"),
+        )
+        for at, target in enumerate(old.failover.targets or ())
+    )
     service = QueryService(
         service=said(old.service, "Service"),
         failover=QueryFailover(
             nearest_n=old.failover.nearest_n,
             datacenters=each(old.failover.datacenters, "Failover.Datacenters"),
+            targets=targets or None,
         ),
         only_passing=old.only_passing,
         ignore_check_ids=each(old.ignore_check_ids, "IgnoreCheckIDs"),

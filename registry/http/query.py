@@ -21,6 +21,7 @@ from lictor.registry.prepared import (
     QueryDNS,
     QueryFailover,
     QueryService,
+    QueryTarget,
     QueryTemplate,
 )
 from lictor.registry.queries import ExplainQuery, ListQueries, Question, ReadQuery
@@ -100,6 +101,7 @@ declare(
     Shape(name="ServiceQuery", member_types={"ignore_check_ids": "[]types.CheckID"}),
 )
 declare(QueryFailover, Shape(name="QueryDatacenterOptions"))
+declare(QueryTarget, Shape(name="QueryFailoverTarget"))
 declare(QueryDNS, Shape(name="QueryDNSOptions"))
 
 
@@ -346,12 +348,22 @@ def _check(body: QueryBody) -> None:
     else:
         wrong = (
             meta_problem(service.node_meta or {}, reserved=True)
+            or _targets_problem(service.failover)
             or _ttl_problem(body.dns.ttl)
             or _filter_problem(service.filter)
         )
     if wrong:
         message = f"Invalid prepared query: {wrong}"
         raise Refused(message)
+
+
+def _targets_problem(failover: QueryFailover) -> str:
+    if failover.targets and (failover.nearest_n or failover.datacenters):
+        return "Targets cannot be set with NearestN or Datacenters"
+    for at, target in enumerate(failover.targets or ()):
+        if bool(target.peer) == bool(target.datacenter):
+            return f"Targets[{at}] must have either a Peer or a Datacenter"
+    return ""
 
 
 def _filter_problem(text: str) -> str:
