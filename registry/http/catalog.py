@@ -115,6 +115,7 @@ def _instances(request: Request, *, connect: bool) -> Question:
         tags=() if connect else tuple(request.query.all("tag")),  # as Consul, which skips them
         node_meta=node_meta(request.query),
         connect=connect,
+        merged="merge-central-config" in request.query,
     )
 
 
@@ -127,7 +128,9 @@ def read_node(request: Request) -> Question:
 @route("GET", "/v1/catalog/node-services/{node}", acl="node:read", blocking=True)
 def list_node_services(request: Request) -> Question:
     """A node, by name or UUID, with its instances as a list."""
-    return ListNodeServices(request.required(MISSING_NODE))
+    return ListNodeServices(
+        request.required(MISSING_NODE), merged="merge-central-config" in request.query
+    )
 
 
 @route("GET", "/v1/catalog/gateway-services/{gateway}", acl="service:read", blocking=True)

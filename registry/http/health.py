@@ -69,6 +69,7 @@ def _service_health(request: Request, *, connect: bool, ingress: bool = False) -
         connect=connect,
         ingress=ingress,
         passing=_wants_passing(request),
+        merged="merge-central-config" in request.query,
     )
 
 

@@ -77,6 +77,7 @@ PARAMETERS: Final[Mapping[str, tuple[str, str]]] = {
     "node-meta": ("string", "Only nodes with this metadata, `key:value`; may be repeated."),
     "tag": ("string", "Only instances with this tag; may be repeated. Of events: an expression."),
     "passing": ("", "Only instances whose every check passes."),
+    "merge-central-config": ("", "Proxies with what the defaults of the mesh say for them."),
     "recurse": ("", "Every key that begins with this one."),
     "keys": ("", "The names of the keys alone."),
     "separator": ("string", "With `keys`: cut names after the first of these."),
@@ -129,8 +130,8 @@ PARAMETERS: Final[Mapping[str, tuple[str, str]]] = {
 }
 """Type and meaning of every parameter; no type for those that count by being there."""
 
-_HEALTH: Final = Details(("near", "node-meta", "tag", "passing"))
-_CATALOG: Final = Details(("near", "node-meta", "tag"))
+_HEALTH: Final = Details(("near", "node-meta", "tag", "passing", "merge-central-config"))
+_CATALOG: Final = Details(("near", "node-meta", "tag", "merge-central-config"))
 _CHECKS: Final = Details(("near", "node-meta"))
 _ENDS: Final = ("source", "destination")
 _KEY: Final = Details(("relay-factor",), KeyBody)
@@ -144,11 +145,14 @@ DETAILS: Final[Mapping[str, Details]] = {
     "GET /v1/catalog/nodes": _CHECKS,
     "GET /v1/catalog/services": Details(("node-meta",)),
     "GET /v1/catalog/service/{service}": _CATALOG,
-    "GET /v1/catalog/connect/{service}": _CHECKS,
+    "GET /v1/catalog/connect/{service}": Details(("near", "node-meta", "merge-central-config")),
+    "GET /v1/catalog/node-services/{node}": Details(("merge-central-config",)),
     "GET /v1/health/checks/{service}": _CHECKS,
     "GET /v1/health/state/{state}": _CHECKS,
     "GET /v1/health/service/{service}": _HEALTH,
-    "GET /v1/health/connect/{service}": Details(("near", "node-meta", "passing")),
+    "GET /v1/health/connect/{service}": Details(
+        ("near", "node-meta", "passing", "merge-central-config")
+    ),
     "GET /v1/health/ingress/{service}": _HEALTH,
     "GET /v1/agent/members": Details(("wan",)),
     "PUT /v1/agent/join/{address}": Details(("wan",)),

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from ipaddress import ip_address
 
-from lictor.registry import mesh
+from lictor.registry import central, mesh
 from lictor.registry.records import (
     CRITICAL,
     PASSING,
@@ -96,6 +96,8 @@ def instances(
         rows += _gateways(view, question.name, mesh.TERMINATING)
     if not rows:
         view.at_least(services.index)
+    if question.merged:
+        rows = _merged(view, rows)
     wanted = frozenset(tag.lower() for tag in question.tags)
     for row in rows:
         node = view.get(view.state.nodes, row.node.lower())
@@ -103,6 +105,13 @@ def instances(
             continue
         if _has_meta(node, question.node_meta):
             yield node, row
+
+
+def _merged(view: View, rows: Iterable[ServiceInstance]) -> list[ServiceInstance]:
+    entries = mesh.ViewEntries(view)
+    return [
+        ServiceInstance(node=row.node, service=central.merged(entries, row.service)) for row in rows
+    ]
 
 
 def _place(row: ServiceInstance) -> tuple[str, str, str]:
@@ -212,6 +221,8 @@ def list_node_services(view: View, question: ListNodeServices) -> NodeServiceLis
     node, rows = _services_of(view, question.node)
     if node is None:
         return NodeServiceList(node=None, services=None)
+    if question.merged:
+        rows = _merged(view, rows)
     services = tuple(listed_service(row.service) for row in rows)
     return NodeServiceList(node=node, services=services or None)
 

@@ -58,6 +58,8 @@ class ServiceInstances(Question, frozen=True):
     node_meta: Meta = ()
     connect: bool = False
     """Instances that take mesh traffic for the service, instead of its own."""
+    merged: bool = False
+    """Proxies with what config entries say for them."""
 
 
 class ServiceHealth(Question, frozen=True):
@@ -71,6 +73,8 @@ class ServiceHealth(Question, frozen=True):
     """The ingress gateways that let traffic in to the service, instead of its own."""
     passing: bool = False
     """Only instances whose every check passes."""
+    merged: bool = False
+    """Proxies with what config entries say for them."""
 
 
 class ListNodes(Question, frozen=True):
@@ -105,6 +109,8 @@ class ListNodeServices(Question, frozen=True):
     """The same as a list. Value: ``NodeServiceList``."""
 
     node: str
+    merged: bool = False
+    """Proxies with what config entries say for them."""
 
 
 class NodeChecks(Question, frozen=True):

@@ -39,6 +39,7 @@ from lictor.registry.queries import (
     KindInstances,
     ListAuthMethods,
     ListBindingRules,
+    ListNodeServices,
     ListPolicies,
     ListRoles,
     ListTokens,
@@ -56,6 +57,8 @@ from lictor.registry.queries import (
     ReadUsage,
     ReadVirtualAddress,
     Seen,
+    ServiceHealth,
+    ServiceInstances,
     plain_question,
 )
 from lictor.registry.records import CAConfiguration, NodeCoordinate
@@ -438,12 +441,18 @@ SINCE_3: Final = (ReadUsage, ReadVirtualAddress)
 """Questions that who speaks version 2 does not know either."""
 
 
+def _is_since_3(question: Question) -> bool:
+    if isinstance(question, ServiceInstances | ServiceHealth | ListNodeServices):
+        return question.merged  # an older one would overlook it, and answer something else
+    return isinstance(question, SINCE_3)
+
+
 def is_known(call: Call, version: int) -> bool:
     """Whether a server that speaks ``version`` knows ``call``."""
     if version > 2:
         return True
     asked = plain_call(call)
-    if isinstance(asked, Read | Watch) and isinstance(asked.question, SINCE_3):
+    if isinstance(asked, Read | Watch) and _is_since_3(asked.question):
         return False
     if version > 1:
         return True

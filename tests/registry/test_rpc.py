@@ -240,8 +240,9 @@ def test_an_older_release_is_not_asked_what_it_does_not_know(call):
         world.run(story(world, address))
 
 
-def test_each_release_knows_what_came_with_it():
-    call = Across("dc2", reading_call(ReadUsage(), mode="default", index=0, wait=0.0))
+@pytest.mark.parametrize("question", [ReadUsage(), ServiceHealth("web", merged=True)])
+def test_each_release_knows_what_came_with_it(question):
+    call = Across("dc2", reading_call(question, mode="default", index=0, wait=0.0))
     assert [is_known(call, version) for version in (1, 2, 3)] == [False, False, True]
 
 
