@@ -14,6 +14,7 @@ from lictor.registry.acl.manner import Manner
 from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.config import AgentConfig, InvalidConfig, Listen
 from lictor.registry.http.interfaces import HTTPConfig
+from lictor.registry.http.metrics_server import MetricsServer
 from lictor.registry.sinks import Sink
 from lictor.registry.snapshots.schedule import Schedule
 from lictor.registry.telemetry import Names, Rules
@@ -110,6 +111,15 @@ def ui_files(config: AgentConfig) -> dict[str, bytes]:
         raise InvalidConfig(f"ui_config.dir: {error.filename}: {reason}") from error
 
 
+def metrics_server(config: AgentConfig) -> MetricsServer | None:
+    """Where the web pages draw graphs from; ``None`` where that is not said."""
+    said = config.ui_config.metrics_proxy
+    if not said.base_url:
+        return None
+    headers = [(each["name"], each["value"]) for each in said.add_headers]
+    return MetricsServer(said.base_url, paths=said.path_allowlist, headers=headers)
+
+
 def http_config(config: AgentConfig, node_id: str, metrics: Names) -> HTTPConfig:
     """The part of the configuration that the HTTP API answers by."""
     return HTTPConfig(
@@ -122,6 +132,7 @@ def http_config(config: AgentConfig, node_id: str, metrics: Names) -> HTTPConfig
         ui=config.ui_config.enabled,
         ui_path=config.ui_config.content_path,
         ui_files=ui_files(config),
+        metrics_server=metrics_server(config),
         acl_enabled=config.acl.enabled,
         down_policy=config.acl.down_policy,
         connect=config.connect.enabled or not config.server,

@@ -47,7 +47,7 @@ def merged(entries: Entries, service: NodeService) -> NodeService:
     transparent = _nearest(*(each.transparent_proxy or TransparentProxy() for each in layers))
     proxy = replace(
         own,
-        mode=next((each.mode for each in layers if each.mode), ""),
+        mode=mode_of(entries, service),
         transparent_proxy=None if transparent == TransparentProxy() else transparent,
         config=(config | (own.config or {})) or None,
         upstreams=tuple(
@@ -58,6 +58,13 @@ def merged(entries: Entries, service: NodeService) -> NodeService:
         expose=_nearest(*(each.expose for each in layers)),
     )
     return replace(service, proxy=proxy)
+
+
+def mode_of(entries: Entries, service: NodeService) -> str:
+    """How the proxy ``service`` takes traffic; empty where nobody says."""
+    name = service.proxy.destination_service_name or service.name
+    layers = (service.proxy, entries.defaults(name), entries.proxy_defaults())
+    return next((each.mode for each in layers if each is not None and each.mode), "")
 
 
 def _upstream(

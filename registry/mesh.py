@@ -16,6 +16,7 @@ from lictor.connect.entries import (
     KINDS,
     WILDCARD,
     AnyEntry,
+    ExportedServices,
     IngressGateway,
     IngressListener,
     IngressService,
@@ -127,6 +128,20 @@ def list_entries(view: View, kind: str) -> list[AnyConfigEntry]:
         entries = view.by(table, "kind", kind) if kind else view.all(table)
         found.extend(entries)
     return sorted(found, key=lambda entry: (kind_of(entry), entry.name.lower()))
+
+
+def exported(view: View, peer: str) -> list[str]:
+    """What is offered to ``peer``, or to anybody where that is empty; a wildcard is spelled out."""
+    names = {
+        service.name
+        for entry in list_entries(view, KIND_OF[ExportedServices])
+        if isinstance(entry, ExportedServices)
+        for service in entry.services or ()
+        if any(peer in {"", consumer.peer} for consumer in service.consumers or ())
+    }
+    if WILDCARD in names:
+        names.update(_typical(view))
+    return sorted(names - {WILDCARD})
 
 
 def trust_domain(view: View) -> str:

@@ -118,6 +118,34 @@ class NodeDump(Record, frozen=True, kw_only=True):
     checks: tuple[HealthCheck, ...]
 
 
+class Neighbour(Record, frozen=True, kw_only=True):
+    """A service that calls another or is called by it, and what intentions say to that."""
+
+    name: str
+    source: str
+    """How that is known, such as ``proxy-registration``."""
+    allowed: bool
+    has_permissions: bool
+    has_exact: bool
+    """Whether the rule that decides names both."""
+    transparent: bool
+    instances: tuple[CheckServiceNode, ...]
+
+
+class Topology(Record, frozen=True, kw_only=True):
+    """The neighbours of a service, by name."""
+
+    service: str
+    """As it spells itself."""
+    protocol: str
+    transparent: bool
+    """Whether it has proxies, and all are transparent."""
+    upstreams: tuple[Neighbour, ...]
+    downstreams: tuple[Neighbour, ...]
+    filtered: bool = False
+    """Whether something was left out that may not be seen."""
+
+
 class OperationFailed(Record, frozen=True, kw_only=True):
     """Why one step of a transaction failed (``/v1/txn``)."""
 

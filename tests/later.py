@@ -22,6 +22,7 @@ class User:
 
     def __init__(self, cluster):
         self.cluster = cluster
+        self.has_guest = False
 
     async def send(self, method, path, body=b"", *, token=ROOT, at="c"):
         sent = body if isinstance(body, bytes) else json.dumps(body).encode()
@@ -59,7 +60,9 @@ class User:
     async def guest(self, rules):
         """The token of somebody who may do what ``rules`` say."""
         await self.cluster.change(acl.policy(GUEST, rules))
-        await self.cluster.change(acl.token(GUEST, GUEST))
+        if not self.has_guest:
+            await self.cluster.change(acl.token(GUEST, GUEST))
+            self.has_guest = True
         await asyncio.sleep(1.0)
         return GUEST
 

@@ -25,6 +25,8 @@ _META_KEY: Final = re.compile(r"[a-zA-Z0-9_-]+")
 _DATACENTER: Final = re.compile(r"[a-z0-9_-]+")
 _CONTENT_PATH: Final = re.compile(r"[A-Za-z0-9/_-]+")
 _VERSION: Final = re.compile(r"v[0-9]")
+_BASE_URL: Final = re.compile(r"https?://[^/?#\s]+(/[^?#\s]*)?")
+_HEADER_NAME: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 
 _CA_PROVIDERS: Final = frozenset({"", "consul", "vault", "aws-pca"})
 
@@ -50,6 +52,21 @@ def _complaints(config: AgentConfig, read: Callable[[Path], bytes]) -> Iterator[
     yield from _encryption(config)
     yield from _definitions(config)
     yield from _listeners(config)
+    yield from (f"ui_config.metrics_proxy.{wrong}" for wrong in _metrics_proxy(config))
+
+
+def _metrics_proxy(config: AgentConfig) -> Iterator[str]:
+    """Nothing that was said is repeated: it may be a secret."""
+    said = config.ui_config.metrics_proxy
+    if said.base_url and not _BASE_URL.fullmatch(said.base_url):
+        yield "base_url must be an http or https URL without a query"
+    if not all(path.startswith("/") for path in said.path_allowlist):
+        yield "path_allowlist takes only paths that begin with a slash"
+    for at, header in enumerate(said.add_headers):
+        name, value = header.get("name"), header.get("value")
+        is_named = isinstance(name, str) and _HEADER_NAME.fullmatch(name)
+        if not (is_named and isinstance(value, str) and value.isprintable()):
+            yield f"add_headers[{at}] must have the name and the value of a header"
 
 
 def _early(config: AgentConfig) -> Iterator[str]:

@@ -216,9 +216,14 @@ class ConfigEntries(Section, frozen=True):
 class MetricsProxy(Section, frozen=True):
     """Where the UI fetches metrics through the agent."""
 
-    base_url: Annotated[str, Key("The metrics server.", acts=False)] = ""
-    path_allowlist: Annotated[tuple[str, ...], Key("Paths let through.", acts=False)] = ()
-    add_headers: Annotated[tuple[dict[str, Any], ...], Key("Headers added.", acts=False)] = ()
+    base_url: Annotated[str, Key("The metrics server, an HTTP or HTTPS URL.")] = ""
+    path_allowlist: Annotated[
+        tuple[str, ...],
+        Key("Paths let through, to the letter.", default="/api/v1/query, /api/v1/query_range"),
+    ] = ()
+    add_headers: Annotated[
+        tuple[dict[str, Any], ...], Key("Headers added, each with `name` and `value`.")
+    ] = ()
 
 
 class UIConfig(Section, frozen=True):

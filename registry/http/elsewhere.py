@@ -49,7 +49,11 @@ LOCAL: Final = frozenset(
 )
 """Routes of theirs that do not heed ``?dc``, as in Consul."""
 
-OWN: Final = ("/v1/agent/connect/ca/leaf/", "/v1/internal/federation-state")
+OWN: Final = (
+    "/v1/agent/connect/ca/leaf/",
+    "/v1/internal/federation-state",
+    "/v1/internal/ui/metrics-proxy/",
+)
 """How routes begin that are about this agent, or about all data centres."""
 
 SERVED: Final = (FORWARDED | READ_THERE) - {"connect", "event", "snapshot"}

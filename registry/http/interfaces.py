@@ -16,6 +16,8 @@ from lictor.registry.queries import Mode
 from lictor.registry.records import HealthCheck
 from lictor.registry.telemetry import Names
 
+from .metrics_server import MetricsServer
+
 
 class AgentAccess(Protocol):
     """The agent's own part: local services and checks. Errors are of ``registry.errors``."""
@@ -201,6 +203,8 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Its files, by their names below that."""
     ui: bool = False
     """Whether ``/`` leads to the UI."""
+    metrics_server: MetricsServer | None = None
+    """Where its graphs come from."""
     default_allow: bool = True
     """What happens where no intention matches."""
     acl_enabled: bool = False

@@ -120,6 +120,7 @@ PARAMETERS: Final[Mapping[str, tuple[str, str]]] = {
     "access": ("string", "`read`, `list` or `write`."),
     "node": ("string", "Only agents whose node's name this expression matches."),
     "service": ("string", "Only agents with a service whose name this expression matches."),
+    "peer": ("string", "Only what is offered to this peer."),
     "pem": ("boolean", "The certificates alone, as a chain of PEM."),
     "compile-dc": ("string", "As seen in this data centre."),
     "relay-factor": ("integer", "How many members pass each answer on: 5 at most."),
@@ -199,6 +200,7 @@ DETAILS: Final[Mapping[str, Details]] = {
     "PUT /v1/coordinate/update": Details(body=UpdateBody),
     "PUT /v1/event/fire/{name}": Details(("node", "service", "tag"), bytes),
     "GET /v1/event/list": Details(("name", "index", "wait")),
+    "GET /v1/internal/ui/exported-services": Details(("peer",)),
     "GET /v1/operator/usage": Details(("global",)),
     "GET /v1/operator/keyring": Details(("relay-factor", "local-only")),
     "POST /v1/operator/keyring": _KEY,
@@ -236,7 +238,13 @@ FILTERED: Final = frozenset(PAGES) - {"/v1/catalog/datacenters"} | {
 }  # fmt: skip
 """What heeds ``?filter``."""
 
-_LOCAL: Final = ("/v1/agent/", "/v1/lictor/", "/debug/", "/v1/acl/")
+_LOCAL: Final = (
+    "/v1/agent/",
+    "/v1/lictor/",
+    "/debug/",
+    "/v1/acl/",
+    "/v1/internal/ui/metrics-proxy/",
+)
 _NOTHING: Final = Details()
 
 

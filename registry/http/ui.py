@@ -2,15 +2,39 @@
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
+import msgspec
+
+from lictor.registry.acl.demands import DENIED
 from lictor.registry.answers import Answer
+from lictor.registry.errors import PermissionDenied
 from lictor.registry.mesh import INGRESS, LinkedInstances
-from lictor.registry.queries import DumpGateway, DumpNode, DumpNodes, DumpServices, Question
-from lictor.registry.records import CheckServiceNode, Record
+from lictor.registry.queries import (
+    DumpGateway,
+    DumpNode,
+    DumpNodes,
+    DumpServices,
+    GatewayIntentions,
+    NameExported,
+    Question,
+    ReadTopology,
+    worst,
+)
+from lictor.registry.records import (
+    CRITICAL,
+    PASSING,
+    WARNING,
+    CheckServiceNode,
+    HealthCheck,
+    Record,
+)
+from lictor.registry.shapes import Neighbour, NodeDump, Topology
 
 from .errors import Stated
+from .intention_shapes import intentions
 from .options import refuse_namespace
 from .outcomes import JSON, Ask, Reply
 from .request import Request
@@ -132,3 +156,152 @@ def _addresses(linked: Iterable[LinkedInstances], datacenter: str, domain: str) 
     for link in (each.link for each in linked if each.link.gateway_kind == INGRESS):
         usual = f"{link.service.name}.ingress.{datacenter}.{domain.strip('.')}."
         yield from (f"{host}:{link.port}" for host in link.hosts or (usual,))
+
+
+# -- newer than Consul 1.8 ------------------------------------------------------------------------
+
+
+class IntentionSummary(Record, frozen=True, kw_only=True):
+    """What intentions say to the calls between two services."""
+
+    default_allow: bool
+    allowed: bool
+    has_permissions: bool
+    has_exact: bool
+
+
+class NeighbourSummary(ServiceSummary, frozen=True, kw_only=True):
+    """A service at the other end of calls, in one line."""
+
+    datacenter: str
+    transparent_proxy: bool
+    source: str
+    intention: IntentionSummary
+
+
+class HealthSummary(Record, frozen=True, kw_only=True):
+    """How many of something there are, by health."""
+
+    name: str = ""
+    total: int
+    passing: int
+    warning: int
+    critical: int
+
+
+@route(
+    "GET",
+    "/v1/internal/ui/gateway-intentions/{gateway}",
+    acl="service:read",
+    blocking=True,
+    since="1.9",
+)
+def list_gateway_intentions(request: Request) -> Ask:
+    """The rules that bear on the services behind a gateway, most specific first."""
+    question = GatewayIntentions(request.required("Missing gateway name"))
+    return Ask(question, lambda answer: Reply.of(intentions(answer.value)))
+
+
+@route(
+    "GET",
+    "/v1/internal/ui/service-topology/{service}",
+    acl="service:read",
+    blocking=True,
+    since="1.9",
+)
+def read_topology(request: Request) -> Ask:
+    """Whom a service calls and who calls it, and what intentions say to that."""
+    name, config = request.required("Missing service name"), request.config
+
+    def line(found: Neighbour) -> NeighbourSummary:
+        return NeighbourSummary(
+            **msgspec.structs.asdict(_summary(found.name, list(found.instances))),
+            datacenter=config.datacenter,
+            transparent_proxy=found.transparent,
+            source=found.source,
+            intention=IntentionSummary(
+                default_allow=config.default_allow,
+                allowed=found.allowed,
+                has_permissions=found.has_permissions,
+                has_exact=found.has_exact,
+            ),
+        )
+
+    def present(answer: Answer) -> Reply:
+        found: Topology = answer.value
+        return Reply.of(
+            {
+                "Protocol": found.protocol,
+                "TransparentProxy": found.transparent,
+                "Upstreams": [line(each) for each in found.upstreams],
+                "Downstreams": [line(each) for each in found.downstreams],
+                "FilteredByACLs": found.filtered,
+            }
+        )
+
+    return Ask(ReadTopology(name, config.datacenter, config.default_allow), present)
+
+
+@route("GET", "/v1/internal/ui/catalog-overview", acl="node:read", blocking=True, since="1.12")
+def read_overview(_: Request) -> Ask:
+    """How many nodes, instances and checks pass, warn and fail."""
+    return Ask(DumpNodes(), lambda answer: Reply.of(_overview(answer.value)))
+
+
+def _overview(dumps: Iterable[NodeDump]) -> dict[str, list[HealthSummary]]:
+    """A node is as well as its own checks; an instance as those and its own."""
+    nodes: Counter[str] = Counter()
+    services: dict[str, Counter[str]] = defaultdict(Counter)
+    checks: dict[str, Counter[str]] = defaultdict(Counter)
+    for dump in dumps:
+        by_instance: dict[str, list[HealthCheck]] = defaultdict(list)
+        for check in dump.checks:
+            by_instance[check.service_id].append(check)
+            checks[check.name][worst([check])] += 1
+        nodes[worst(by_instance[""])] += 1
+        for service in dump.services:
+            services[service.name][worst(by_instance[""] + by_instance[service.id])] += 1
+    return {
+        "Nodes": _counted({"": nodes}),
+        "Services": _counted(services),
+        "Checks": _counted(checks),
+    }
+
+
+def _counted(by_name: dict[str, Counter[str]]) -> list[HealthSummary]:
+    return [
+        HealthSummary(
+            name=name,
+            total=counts.total(),
+            passing=counts[PASSING],
+            warning=counts[WARNING],
+            critical=counts[CRITICAL],
+        )
+        for name, counts in sorted(by_name.items())
+    ]
+
+
+@route("GET", "/v1/internal/ui/exported-services", acl="service:read", blocking=True, since="1.13")
+def list_exported(request: Request) -> Ask:
+    """The services that the config entry ``exported-services`` offers to others."""
+    question = NameExported(request.query.get("peer"))
+    return Ask(question, lambda answer: Reply.of([{"Name": name} for name in answer.value]))
+
+
+@route(
+    "GET",
+    "/v1/internal/ui/metrics-proxy/{path}",
+    acl="service:read",
+    judges=True,
+    since="1.9",
+    namespaced=False,
+)
+async def fetch_metrics(request: Request) -> Reply:
+    """What the metrics server answers, for whoever may read all nodes and services."""
+    server = request.config.metrics_server
+    if server is None:
+        raise Stated(404, "")
+    rights = request.rights
+    if not (rights.allows_all("node", "", "read") and rights.allows_all("service", "", "read")):
+        raise PermissionDenied(DENIED)
+    return await server.fetch(f"/{request.rest}", request.query)

@@ -60,6 +60,7 @@ from lictor.registry.shapes import (
     NodeServiceList,
     NodeWithServices,
     Settled,
+    Topology,
     Usage,
 )
 from lictor.registry.state import prepared
@@ -115,6 +116,7 @@ from .questions import (
     Filtered,
     FindAddress,
     FindInstances,
+    GatewayIntentions,
     KindInstances,
     ListAuthMethods,
     ListBindingRules,
@@ -132,6 +134,7 @@ from .questions import (
     ListSessions,
     ListTokens,
     MatchIntentions,
+    NameExported,
     NameKeys,
     NameServices,
     Near,
@@ -157,6 +160,7 @@ from .questions import (
     ReadRole,
     ReadSession,
     ReadToken,
+    ReadTopology,
     ReadUsage,
     ReadVirtualAddress,
     Seen,
@@ -165,6 +169,7 @@ from .questions import (
     ServiceInstances,
     plain_question,
 )
+from .topology import read_topology
 
 FILTERS: Final[dict[type[Question], Fields]] = {
     ServiceInstances: CATALOG_SERVICE_FIELDS,
@@ -393,6 +398,19 @@ def _dump_gateway(view: View, question: DumpGateway) -> list[mesh.LinkedInstance
     ]
 
 
+def _gateway_intentions(view: View, question: GatewayIntentions) -> list[ServiceIntentions]:
+    found = {
+        (entry.ns, entry.name): entry
+        for link in mesh.gateway_services(view, question.gateway)
+        for entry in _match_intentions(view, MatchIntentions(link.service.name))
+    }
+    return list(found.values())
+
+
+def _name_exported(view: View, question: NameExported) -> list[str]:
+    return mesh.exported(view, question.peer)
+
+
 def _read_ca_roots(view: View, _: ReadCARoots) -> CARoots:
     roots = sorted(view.all(view.state.ca_roots), key=lambda root: root.id)
     active = next((root for root in roots if root.active), None)
@@ -491,6 +509,9 @@ ASK: Final[dict[type[Question], Callable[[View, Any], object]]] = {
     CompileChain: _compile_chain,
     ListGatewayServices: _list_gateway_services,
     DumpGateway: _dump_gateway,
+    GatewayIntentions: _gateway_intentions,
+    ReadTopology: read_topology,
+    NameExported: _name_exported,
     ReadCARoots: _read_ca_roots,
     ReadCAConfiguration: _read_ca_configuration,
     ReadOperations: _read_operations,
@@ -554,6 +575,9 @@ RESULTS: Final[dict[type[Question], Any]] = {
     CompileChain: Chain,
     ListGatewayServices: list[mesh.GatewayService],
     DumpGateway: list[mesh.LinkedInstances],
+    GatewayIntentions: list[ServiceIntentions],
+    ReadTopology: Topology,
+    NameExported: list[str],
     ReadCARoots: CARoots,
     ReadCAConfiguration: CAConfiguration | None,
     ReadOperations: Settled,

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from lictor.connect.entries import ProxyDefaults
+from lictor.connect.entries import WILDCARD, ProxyDefaults
 from lictor.registry.acl.demands import DENIED, demand
 from lictor.registry.acl.manner import Manner
 from lictor.registry.acl.records import ACLToken
@@ -34,7 +34,14 @@ from lictor.registry.records import (
     ServiceIntentions,
     Session,
 )
-from lictor.registry.shapes import NodeDump, NodeServiceList, NodeWithServices, Settled
+from lictor.registry.shapes import (
+    Neighbour,
+    NodeDump,
+    NodeServiceList,
+    NodeWithServices,
+    Settled,
+    Topology,
+)
 from lictor.registry.state.operations import Reading
 from lictor.registry.state.view import View
 
@@ -50,6 +57,7 @@ from .questions import (
     ExplainQuery,
     FindAddress,
     FindInstances,
+    GatewayIntentions,
     KindInstances,
     ListAuthMethods,
     ListBindingRules,
@@ -67,6 +75,7 @@ from .questions import (
     ListSessions,
     ListTokens,
     MatchIntentions,
+    NameExported,
     NameKeys,
     NameServices,
     NodeChecks,
@@ -90,6 +99,7 @@ from .questions import (
     ReadRole,
     ReadSession,
     ReadToken,
+    ReadTopology,
     ReadUsage,
     ReadVirtualAddress,
     ServiceChecks,
@@ -442,6 +452,36 @@ def _dump_gateway(reader: Reader, question: DumpGateway, value: list[Any]) -> li
     ]
 
 
+def _gateway_intentions(
+    reader: Reader, question: GatewayIntentions, value: list[ServiceIntentions]
+) -> list[ServiceIntentions]:
+    """Not those of a service that may not be seen: they would tell that it is linked."""
+    reader.demand("service", question.gateway, "read")
+    allows = reader.rights.allows
+    seen = [each for each in value if each.name == WILDCARD or allows("service", each.name, "read")]
+    return _intentions(reader, ListIntentions(), seen)
+
+
+def _topology(reader: Reader, question: ReadTopology, value: Topology) -> Topology:
+    reader.demand("service", question.service, "read")
+    reader.demand("service", value.service, "read")  # it is found in any letter case
+    seen = msgspec.structs.replace(
+        value,
+        upstreams=_neighbours(reader, value.upstreams),
+        downstreams=_neighbours(reader, value.downstreams),
+    )
+    return msgspec.structs.replace(seen, filtered=seen != value)
+
+
+def _neighbours(reader: Reader, found: Iterable[Neighbour]) -> tuple[Neighbour, ...]:
+    return tuple(
+        msgspec.structs.replace(row, instances=seen)
+        for row in found
+        if reader.rights.allows("service", row.name, "read")
+        and ((seen := tuple(filter(partial(_healthy, reader), row.instances))) or not row.instances)
+    )
+
+
 _acl: Final = _given("acl", _unnamed)
 
 CENSORS: Final[dict[type[Question], Censor]] = {
@@ -480,6 +520,9 @@ CENSORS: Final[dict[type[Question], Censor]] = {
     CompileChain: _given("service", lambda question: question.service),
     ListGatewayServices: _linked,
     DumpGateway: _dump_gateway,
+    GatewayIntentions: _gateway_intentions,
+    ReadTopology: _topology,
+    NameExported: _rows(lambda reader, name: reader.rights.allows("service", name, "read")),
     ReadCARoots: _open,
     ReadToken: _read_token,
     ReadOwnToken: _open,

@@ -230,6 +230,28 @@ class DumpGateway(Question, frozen=True):
     gateway: str
 
 
+class GatewayIntentions(Question, frozen=True):
+    """The rules that bear on a gateway's services. Value: a list of ``ServiceIntentions``."""
+
+    gateway: str
+
+
+class ReadTopology(Question, frozen=True):
+    """Whom a service calls in its data centre, and who calls it. Value: ``Topology``."""
+
+    service: str
+    datacenter: str
+    default_allow: bool
+    """What holds where no intention matches."""
+
+
+class NameExported(Question, frozen=True):
+    """The services that ``exported-services`` offers, ascending. Value: a list of text."""
+
+    peer: str = ""
+    """Only those for this peer; empty for all."""
+
+
 class ReadAutopilot(Question, frozen=True):
     """Autopilot's settings. Value: ``AutopilotSettings``, or ``None`` before there are any."""
 

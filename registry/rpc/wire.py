@@ -36,6 +36,7 @@ from lictor.registry.queries import (
     RESULTS,
     DumpGateway,
     Filtered,
+    GatewayIntentions,
     KindInstances,
     ListAuthMethods,
     ListBindingRules,
@@ -44,6 +45,7 @@ from lictor.registry.queries import (
     ListRoles,
     ListTokens,
     Mode,
+    NameExported,
     Near,
     Question,
     ReadAuthMethod,
@@ -54,6 +56,7 @@ from lictor.registry.queries import (
     ReadRights,
     ReadRole,
     ReadToken,
+    ReadTopology,
     ReadUsage,
     ReadVirtualAddress,
     Seen,
@@ -437,7 +440,7 @@ SINCE_2: Final = (
 )
 """Orders, commands and questions that who speaks version 1 does not know."""
 
-SINCE_3: Final = (ReadUsage, ReadVirtualAddress)
+SINCE_3: Final = (ReadUsage, ReadVirtualAddress, GatewayIntentions, ReadTopology, NameExported)
 """Questions that who speaks version 2 does not know either."""
 
 

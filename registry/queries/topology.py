@@ -1,0 +1,161 @@
+"""Whom a service calls and who calls it, as far as registrations and config entries tell.
+
+A proxy calls its upstreams, an ingress gateway what it lets in, and either ends where the discovery
+chain leads. A transparent proxy may also call whatever intentions let it. Other data centres and
+prepared queries are left out. What really happened is in ``flows.py``.
+
+Invariant
+    B is among the upstreams of A exactly where A is among the downstreams of B, if B is registered.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import NamedTuple
+
+from lictor.connect.compiler import protocol_of
+from lictor.connect.intentions import DEFAULT_NS, WILDCARD, Verdict, decide
+from lictor.connect.permissions import Permission
+from lictor.registry import central, mesh
+from lictor.registry.records import NodeService, destination_key
+from lictor.registry.shapes import Neighbour, Topology
+from lictor.registry.state.store import mesh_names
+from lictor.registry.state.view import View
+
+from .catalog import service_health
+from .questions import ReadTopology, ServiceHealth
+
+
+class _Rule(NamedTuple):
+    """An intention, to decide by."""
+
+    source: str
+    source_ns: str
+    destination: str
+    destination_ns: str
+    action: str
+    permissions: tuple[Permission, ...] | None
+
+
+def read_topology(view: View, question: ReadTopology) -> Topology:
+    """See :class:`~.questions.ReadTopology`."""
+    calls, name = _Calls(view, question), question.service.lower()
+    others = sorted(calls.spelled.keys() - {name})
+    return Topology(
+        service=calls.spelled.get(name, question.service),
+        protocol=_protocol(view, name),
+        transparent=calls.is_transparent(name),
+        upstreams=tuple(filter(None, (calls.between(name, each, shown=each) for each in others))),
+        downstreams=tuple(filter(None, (calls.between(each, name, shown=each) for each in others))),
+    )
+
+
+def _protocol(view: View, name: str) -> str:
+    """What a service speaks; of an ingress gateway what its listeners agree on, or tcp."""
+    spoken = {link.protocol for link in mesh.gateway_services(view, name) if link.protocol}
+    if not spoken:
+        return protocol_of(mesh.ViewEntries(view), name)
+    return spoken.pop() if len(spoken) == 1 else "tcp"
+
+
+class _Calls:
+    """Who calls whom, for one evaluation. Names are lower-cased."""
+
+    def __init__(self, view: View, question: ReadTopology) -> None:
+        self._view = view
+        self._question = question
+        self._entries = mesh.ViewEntries(view)
+        self._targets = cache(self._read_targets)
+        self._rules = cache(self._read_rules)
+        self._declared: dict[str, set[str]] = {}
+        self._modes: dict[str, set[str]] = {}
+        self._in_mesh: set[str] = set()
+        self.spelled: dict[str, str] = {}
+        """Everybody who may be at an end, as they spell themselves: intentions go by the letter."""
+        for row in view.all(view.state.services):
+            self._in_mesh.update(mesh_names(row))
+            self._note(row.service)
+
+    def _note(self, service: NodeService) -> None:
+        is_proxy = service.kind == "connect-proxy"
+        spelled = service.proxy.destination_service_name if is_proxy else service.name
+        name = spelled.lower()
+        self.spelled[name] = min(spelled, self.spelled.get(name, spelled))  # in any order the same
+        called: list[str] = []
+        if is_proxy:
+            self._modes.setdefault(name, set()).add(central.mode_of(self._entries, service))
+            called = [
+                each.destination_name
+                for each in service.proxy.upstreams
+                if each.destination_type != "prepared_query"
+                and each.datacenter in {"", self._question.datacenter}
+            ]
+        elif service.kind in {mesh.INGRESS, mesh.TERMINATING}:
+            for link in mesh.gateway_services(self._view, name):
+                if link.gateway_kind == mesh.INGRESS:
+                    called.append(link.service.name)
+                else:
+                    self._in_mesh.add(link.service.name.lower())
+        for each in called:
+            self._declared.setdefault(name, set()).update(self._targets(each))
+
+    def _read_targets(self, name: str) -> set[str]:
+        """The services of this data centre at which traffic for ``name`` ends."""
+        entries, here = self._entries, self._question.datacenter
+        if not (entries.router(name) or entries.splitter(name) or entries.resolver(name)):
+            return {name.lower()}
+        targets = mesh.chain_of(self._view, name, datacenter=here).targets.values()
+        return {target.service.lower() for target in targets if target.datacenter == here}
+
+    def _read_rules(self, destination: str, namespace: str) -> dict[str, list[_Rule]]:
+        """The rules of exactly this destination, by source."""
+        entry = self._view.get(self._view.state.intentions, destination_key(destination, namespace))
+        rules: dict[str, list[_Rule]] = {}
+        for each in entry.sources if entry else ():
+            rule = _Rule(each.name, each.ns, destination, namespace, each.action, each.permissions)
+            rules.setdefault(each.name, []).append(rule)
+        return rules
+
+    def _verdict(self, caller: str, called: str) -> Verdict:
+        source = self.spelled[caller]
+        rules = [
+            rule
+            for end in ((called, DEFAULT_NS), (WILDCARD, DEFAULT_NS), (WILDCARD, WILDCARD))
+            for name in (source, WILDCARD)
+            for rule in self._rules(*end).get(name, ())
+        ]
+        return decide(
+            rules, source=source, destination=called, default_allow=self._question.default_allow
+        )
+
+    def is_transparent(self, name: str) -> bool:
+        """Whether it has proxies, and all are transparent."""
+        return self._modes.get(name) == {"transparent"}
+
+    def between(self, caller: str, called: str, *, shown: str) -> Neighbour | None:
+        """The end ``shown`` of the calls from ``caller`` to ``called``; ``None`` without any."""
+        is_declared = called in self._declared.get(caller, ())
+        is_caught = called in self._in_mesh and "transparent" in self._modes.get(caller, ())
+        if not (is_declared or is_caught):
+            return None
+        verdict = self._verdict(caller, called)
+        rule = verdict.rule
+        has_permissions = bool(rule and rule.permissions)
+        has_exact = rule is not None and WILDCARD not in {rule.source, rule.destination}
+        if is_declared:
+            source = "proxy-registration"
+        elif not (verdict.allowed or has_permissions):
+            return None
+        elif rule is None:
+            source = "default-allow"
+        else:
+            source = "specific-intention" if has_exact else "wildcard-intention"
+        return Neighbour(
+            name=self.spelled[shown],
+            source=source,
+            allowed=verdict.allowed,
+            has_permissions=has_permissions,
+            has_exact=has_exact,
+            transparent=self.is_transparent(shown),
+            instances=tuple(service_health(self._view, ServiceHealth(shown))),
+        )
