@@ -171,3 +171,20 @@ def test_who_asks_again_for_a_data_centre_that_has_ended_hears_so_at_once():
         assert [await execute() < 1.0 for _ in range(3)] == [True] * 3
 
     play(tell)
+
+
+def test_a_failed_server_of_another_data_centre_is_made_to_leave():
+    async def tell(cluster, world):
+        async def statuses():
+            return [each["Status"] for each in await cluster.get("s0", "/v1/agent/members?wan=1")]
+
+        async def failed():
+            return await statuses() == [1, 4]
+
+        cluster.crash("far")
+        await eventually(failed, within=600.0)
+        for rest, status in (("far.dc2", 500), ("s0?wan", 500), ("far.dc2?wan", 200)):
+            assert (await cluster.ask("s0", "PUT", f"/v1/agent/force-leave/{rest}"))[0] == status
+        assert await statuses() == [1, 3]
+
+    play(tell)

@@ -314,22 +314,24 @@ class HostAgent(Agent):
         except MembershipError as error:
             raise Refused(str(error)) from error
 
-    async def force_leave(self, node: str, *, prune: bool) -> None:
+    async def force_leave(self, node: str, *, prune: bool, wan: bool = False) -> None:
         """Make a failed member leave; one that is alive takes no notice.
+
+        With ``wan`` it is a server of any data centre, as ``name.dc``, and leaves that pool alone.
 
         Raises:
             Refused: there is no such member.
         """
-        pool = self._pool()
+        pool = self._pool(wan=wan)
         if pool is None or all(node != each.name for each in pool.members()):
             raise Refused(f"agent: No node found with name '{node}'")
         try:
             await pool.force_leave(node, prune=prune)
-            wan = self._pool(wan=True)
-            if wan is not None:
+            servers = None if wan else self._pool(wan=True)
+            if servers is not None:
                 name = f"{node}.{self._config.datacenter}"
-                if any(name == each.name for each in wan.members()):
-                    await wan.force_leave(name, prune=prune)
+                if any(name == each.name for each in servers.members()):
+                    await servers.force_leave(name, prune=prune)
         except MembershipError as error:
             raise Refused(str(error)) from error
 

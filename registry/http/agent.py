@@ -102,7 +102,9 @@ async def leave(request: Request) -> Reply:
 async def force_leave(request: Request) -> Reply:
     """Make a failed member leave; ``?prune`` removes it at once."""
     request.demand("operator", "", "write")
-    await request.agent.force_leave(request.rest, prune="prune" in request.query)
+    await request.agent.force_leave(
+        request.rest, prune="prune" in request.query, wan="wan" in request.query
+    )
     return DONE
 
 

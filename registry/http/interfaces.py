@@ -135,8 +135,8 @@ class AgentAccess(Protocol):
     async def join(self, address: str, *, wan: bool) -> None:
         """Join a cluster through the member at ``address``."""
 
-    async def force_leave(self, node: str, *, prune: bool) -> None:
-        """Make a failed member leave."""
+    async def force_leave(self, node: str, *, prune: bool, wan: bool = False) -> None:
+        """Make a failed member leave; with ``wan`` a server of any data centre, as ``name.dc``."""
 
     async def leave(self) -> None:
         """Leave the cluster and stop."""

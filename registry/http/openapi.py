@@ -157,7 +157,7 @@ DETAILS: Final[Mapping[str, Details]] = {
     "GET /v1/health/ingress/{service}": _HEALTH,
     "GET /v1/agent/members": Details(("wan",)),
     "PUT /v1/agent/join/{address}": Details(("wan",)),
-    "PUT /v1/agent/force-leave/{node}": Details(("prune",)),
+    "PUT /v1/agent/force-leave/{node}": Details(("prune", "wan")),
     "PUT /v1/agent/maintenance": Details(("enable", "reason")),
     "GET /v1/agent/service/{service}": Details(("hash", "wait")),
     "PUT /v1/agent/service/register": Details(("replace-existing-checks",), ServiceDefinition),
