@@ -10,6 +10,8 @@ import os
 import sys
 from contextlib import suppress
 
+from .memfd import memory_file
+
 
 class PinnedFile:
     """``content``, and a file in memory that has it too."""
@@ -39,7 +41,7 @@ def pin(content: bytes) -> PinnedFile | None:
     if sys.platform != "linux":
         return None
     try:
-        fd = os.memfd_create("pinned", os.MFD_CLOEXEC)
+        fd = memory_file("pinned")
     except OSError:
         return None
     with suppress(OSError):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import fcntl
 import gc
@@ -18,6 +19,8 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from heapq import heapify, heappop, heappush
 from random import Random
 from typing import Final, cast
+
+from lictor.raft.memfd import memory_file
 
 from .door import Listening, Ready, Socket
 from .names import Names
@@ -99,8 +102,6 @@ class System:
 
     def give_back(self) -> None:
         """Return the memory to the system that nobody here uses any more."""
-        import ctypes  # a megabyte, for who had a crowd
-
         gc.collect()
         trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
         if trim is not None:  # only glibc keeps so much for later
@@ -279,7 +280,7 @@ def _raise(_: object, error: Exception) -> None:
 @contextmanager
 def private_file(content: bytes) -> Iterator[str]:
     """A path at which only this process finds ``content``: a file in memory."""
-    fd = os.memfd_create("leaf", os.MFD_CLOEXEC)
+    fd = memory_file("leaf")
     try:
         rest = memoryview(content)
         while rest:
@@ -291,7 +292,7 @@ def private_file(content: bytes) -> Iterator[str]:
 
 def shared_memory(workers: int) -> int:
     """Memory for so many workers, by which they know what all of them use."""
-    fd = os.memfd_create("limits", os.MFD_CLOEXEC)
+    fd = memory_file("limits")
     os.ftruncate(fd, size_of(workers))
     return fd
 

@@ -210,7 +210,10 @@ def test_an_address_is_shared_only_with_who_shares_it():
     second.close()
 
 
-def test_a_private_file_is_on_no_disk_and_gone_afterwards():
+@pytest.mark.parametrize("python_has_them", [True, False])
+def test_a_private_file_is_on_no_disk_and_gone_afterwards(python_has_them, monkeypatch):
+    if not python_has_them:
+        monkeypatch.delattr("os.memfd_create", raising=False)
     system = System()
     with system.private_file(b"secret" * 1000) as path:
         assert Path(path).read_bytes() == b"secret" * 1000

@@ -1,0 +1,29 @@
+"""Files that are in memory only. Source: memfd_create(2)."""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import os
+from typing import Final
+
+MFD_CLOEXEC: Final = 1
+
+
+def memory_file(name: str) -> int:
+    """The descriptor of a new, empty one; programs that we start do not inherit it.
+
+    Pythons built against an old C library, such as conda's, lack the function on every machine.
+
+    Raises:
+        OSError: there is no descriptor left, or the machine has no such files.
+    """
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name, MFD_CLOEXEC)
+    create = getattr(ctypes.CDLL(None, use_errno=True), "memfd_create", None)
+    if create is None:
+        raise OSError(errno.ENOSYS, "this machine has no files in memory")
+    fd: int = create(name.encode(), MFD_CLOEXEC)
+    if fd < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return fd
