@@ -53,7 +53,11 @@ Address = tuple[Any, ...]
 CROWD: Final = 4
 """Packets in one batch after which more are likely to be there."""
 
-STAY: Final = 0.008
+LULL: Final = 16
+"""How often in a row no crowd may be found before one is taken to be over: some 50 us. To leave at
+each gap would have all other work done in small pieces, each with cold caches."""
+
+STAY: Final = 0.012
 """Seconds for which crowds are served until other work of the loop has its turn."""
 
 SOCKET_BUFFER: Final = 4 * 1024 * 1024
@@ -251,42 +255,46 @@ class BatchedTransport(asyncio.DatagramTransport):
             self.lost += 1
 
     def _readable(self) -> None:
-        received = cast("Callable[[bytes, Address], None]", self._protocol.datagram_received)
         batch = self._in
-        payload, names, halves = memoryview(batch.payload), batch.names, batch.halves
-        addresses = self._addresses
-        length = self._name_length
         until = time.perf_counter() + STAY
-        while True:
+        looks = 1
+        while looks and not self._closing:
             if self._arrivals:  # the kernel reads how much room there is, and writes what it used
                 batch.control_sizes[:] = _CONTROL_ROOM
             count = self._receive(self._fd, batch.address, BATCH, socket.MSG_DONTWAIT, None)
+            looks = LULL if count >= CROWD else looks - 1
             if count < 0:
                 self._failed(ctypes.get_errno())
-                return
+                continue
             if self._arrivals and self._family == socket.AF_INET:
                 batch.interfaces[:] = _ANY_INTERFACE
-            try:
-                left = range(count) if self._prompt is None else self._reply(self._prompt, count)
-                for slot in left:
-                    name = slot * NAME_SIZE
-                    raw = bytes(names[name : name + length])
-                    if self._arrivals:
-                        raw += self._arrival(slot)
-                    address = addresses.get(raw) or self._decode(raw)
-                    start = slot * PACKET_SIZE
-                    end = start + halves[slot * 16 + LENGTH_AT]
-                    self._current = address
-                    self._slot = slot
-                    received(payload[start:end].tobytes(), address)
-                    if self._closing:
-                        return
-            finally:
-                # a queued reply points to its peer's address in this batch
-                self._current = None
-                self._flush()
-            if count < CROWD or time.perf_counter() > until:
+            left = range(count) if self._prompt is None else self._reply(self._prompt, count)
+            if left:
+                self._hand_over(left)
+            if time.perf_counter() > until:
                 return
+
+    def _hand_over(self, slots: Sequence[int]) -> None:
+        """Tell the protocol of the packets in ``slots``, one by one, and send what it says."""
+        received = cast("Callable[[bytes, Address], None]", self._protocol.datagram_received)
+        payload, names = memoryview(self._in.payload), self._in.names
+        try:
+            for slot in slots:
+                name = slot * NAME_SIZE
+                raw = bytes(names[name : name + self._name_length])
+                if self._arrivals:
+                    raw += self._arrival(slot)
+                address = self._addresses.get(raw) or self._decode(raw)
+                start = slot * PACKET_SIZE
+                self._current = address
+                self._slot = slot
+                received(payload[start : start + self._sizes[slot]].tobytes(), address)
+                if self._closing:
+                    return
+        finally:
+            # a queued reply points to its peer's address in this batch
+            self._current = None
+            self._flush()
 
     def _reply(self, prompt: Prompt, count: int) -> Sequence[int]:
         """Send what the protocol replies at once; return the slots of all other packets."""

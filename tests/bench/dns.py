@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import itertools
-import os
 import socket
 import sys
 import tempfile
@@ -17,6 +16,7 @@ from concurrent.futures import ProcessPoolExecutor
 from contextlib import suppress
 from multiprocessing import get_context
 from pathlib import Path
+from statistics import median
 
 import msgspec
 from acceptance import processes
@@ -42,6 +42,11 @@ TICK = 0.01
 
 KEPT = 0.8
 """The part of its rate that DNS must keep meanwhile."""
+
+BRIEF = 1.0
+"""Seconds of each run with and without writes: a machine's speed wanders, so they take turns."""
+LEAD = 0.1
+"""Seconds by which the writes begin before such a run, and end after it."""
 
 BIG = 1000
 """Instances of the largest service."""
@@ -71,7 +76,8 @@ class Round(msgspec.Struct, frozen=True):
     top: Measured
     held: Measured
     """At ``HELD`` of the rate of ``top``."""
-    writing: Measured
+    shares: list[float]
+    """Of its rate that it kept while keys were written, for each pair of runs."""
     written: float
     """Keys a second meanwhile."""
     cpu: float
@@ -104,16 +110,11 @@ def write(port: int, seconds: float) -> float:
             if not busy[connection]:
                 connection.send(requests())
                 busy[connection] = True
-    took = time.perf_counter() - began
     for connection in connections:
-        connection.close()
-    return written / took
-
-
-def cpu_seconds(agent: Agent) -> float:
-    """Processor time of the agent so far."""
-    fields = Path(f"/proc/{agent.process.pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        with connection:
+            connection.settimeout(5.0)
+            written += busy[connection] and connection.recv(4096).startswith(b"HTTP/1.1 200")
+    return written / max(seconds, time.perf_counter() - began)
 
 
 def measure(agent: Agent, question: Question, pool: ProcessPoolExecutor, seconds: float) -> Round:
@@ -124,16 +125,22 @@ def measure(agent: Agent, question: Question, pool: ProcessPoolExecutor, seconds
             agent.ports.dns, question.lines, window=WINDOW, seconds=length, most=most
         )
 
-    perf(1.0)
-    before = cpu_seconds(agent)
-    answers = tools.dnsperf_answers(agent.ports.dns, question.lines, window=WINDOW, seconds=seconds)
-    cpu = (cpu_seconds(agent) - before) / max(answers, 1)
+    def answers() -> int:
+        return tools.dnsperf_answers(agent.ports.dns, question.lines, window=WINDOW, seconds=BRIEF)
+
+    before = agent.processor_time()
+    count = answers()
+    cpu = (agent.processor_time() - before) / max(count, 1)
     top = perf(seconds)
     held = perf(seconds, HELD * top.rate)
-    # as long as both runs of dnsperf
-    writes = pool.submit(write, agent.ports.http, seconds * 4 / 3)
-    writing = perf(seconds)
-    return Round(top, held, writing, writes.result(), cpu)
+    shares, written = [], []
+    for _ in range(max(1, round(seconds / BRIEF))):
+        quiet = answers()
+        writes = pool.submit(write, agent.ports.http, BRIEF + 2 * LEAD)
+        time.sleep(LEAD)
+        shares.append(answers() / max(quiet, 1))
+        written.append(writes.result())
+    return Round(top, held, shares, median(written), cpu)
 
 
 HEAD = ("", "side", "answers/s", "ratio", "p99", "lost", "CPU",
@@ -145,9 +152,8 @@ def cells(question: Question, side: str, rounds: dict[str, list[Round]]) -> list
     mine = rounds[side]
     top = report.middle([each.top for each in mine])
     held = report.middle([each.held for each in mine])
-    writing = report.middle([each.writing for each in mine])
     written = min(each.written for each in mine)
-    share = writing.rate / top.rate
+    share = median(share for each in mine for share in each.shares)
     cpu = sorted(each.cpu for each in mine)[len(mine) // 2]
     ratio, verdict = "", ""
     if side == "lictor" and "consul" in rounds:
@@ -212,6 +218,7 @@ def main(arguments: list[str]) -> int:
                 data.fill(agent)
                 for number in range(BIG):
                     data.register(agent, f"bench-{BIG}", number)
+                pool.submit(write, agent.ports.http, BRIEF).result()  # the writer is up, too
             for question in QUESTIONS:
                 if options.only.lower() in question.name.lower():
                     row(question, agents, pool, options)

@@ -228,7 +228,7 @@ def test_who_does_not_lead_again_after_standing_still_is_started_anew():
 
 def dns_round(rate: float, **changes: object) -> dns.Round:
     top = Measured(rate, 0.001, 0.002)
-    usual = {"held": Measured(0.8 * rate, 0.001, 0.002), "writing": Measured(0.9 * rate, 0.0, 0.0),
+    usual = {"held": Measured(0.8 * rate, 0.001, 0.002), "shares": [0.7, 0.8, 0.9],
              "written": 1000.0, "cpu": 8e-6}  # fmt: skip
     return dns.Round(**{"top": top, **usual, **changes})
 
@@ -240,7 +240,7 @@ def dns_round(rate: float, **changes: object) -> dns.Round:
         (499.0, {}, "short: rate"),
         (500.0, {"top": Measured(500.0, 0.001, 0.0031)}, "short: p99"),
         (500.0, {"held": Measured(400.0, 0.0, 0.0, 1)}, "short: lost"),
-        (500.0, {"writing": Measured(399.0, 0.0, 0.0)}, "short: writes"),
+        (500.0, {"shares": [0.7, 0.79, 1.0]}, "short: writes"),
         (500.0, {"written": 899.0}, "short: writes"),
     ],
 )

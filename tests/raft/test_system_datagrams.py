@@ -80,6 +80,15 @@ async def test_packets_and_peers_are_told_apart(host):
     await listener.close()
 
 
+async def test_a_crowd_without_end_leaves_the_loop_its_turns():
+    listener, transport, _ = await echoing()
+    for _ in range(BATCH):
+        transport.sendto(b"round and round", listener.address)
+    got, _ = await talk(listener.address, [b"between"], 1)
+    assert got == [b"between"]
+    await listener.close()
+
+
 async def test_more_replies_than_a_batch_holds():
     listener, _, _ = await echoing(copies=3)
     packets = [bytes((n,)) * 100 for n in range(30)]
