@@ -33,6 +33,9 @@ class Socket(Protocol):
     def fileno(self) -> int:
         """What the kernel calls it."""
 
+    def recv(self, most: int, /) -> bytes:
+        """What is there, so many bytes at ``most``; none at the end of the stream."""
+
     def recv_into(self, buffer: memoryview, /) -> int:
         """Read what is there; 0 at the end of the stream."""
 

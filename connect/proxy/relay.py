@@ -15,7 +15,7 @@ from functools import partial
 from .door import BROKEN, HUNG_UP, READ, WRITE, Timer
 from .snapshot import Bounds
 from .straight import Convoy
-from .streams import PLAIN, PlainStream, SecureStream
+from .streams import CIPHER, PLAIN, RECORD_BYTES, PlainStream, SecureStream, Truncated
 from .tls import say
 
 
@@ -23,8 +23,8 @@ class _End:
     """One end of a relay, and the way from it to the other."""
 
     __slots__ = (
-        "carried", "ends", "is_bulky", "mask", "other", "relay", "said_end", "stream", "target",
-        "watched",
+        "carried", "ends", "is_bulky", "load", "mask", "other", "receive", "relay", "said_end",
+        "secured", "send", "stream", "target", "watched",
     )  # fmt: skip
 
     other: _End
@@ -36,6 +36,12 @@ class _End:
         self.stream = stream
         self.target = target
         """The stream of the other end."""
+        secured = stream if isinstance(stream, SecureStream) else target
+        assert isinstance(secured, SecureStream)
+        self.secured = secured
+        self.receive: Callable[[int], bytes] = stream.socket.recv
+        self.send: Callable[[bytes], int] = target.send
+        self.load = b""
         self.is_bulky = False
         self.mask = 0
         self.watched = False
@@ -55,10 +61,41 @@ class _End:
         """Something happened at this end. Nearly always there are bytes, and the other has room."""
         relay = self.relay
         relay.last = relay.door.now
-        if events == READ:
-            relay.convoy.join(self)
-        else:
+        if events != READ:
             relay.happened(self, events)
+        elif self.is_bulky:
+            relay.convoy.pouring.join(self)
+        else:
+            convoy = relay.convoy
+            if not convoy.waiting:
+                relay.door.last(convoy.leave)
+            convoy.waiting.append(self)
+
+    def pour(self) -> bool:
+        """Move one buffer; whether another is likely to be there, and to be taken."""
+        if not self.mask & READ:
+            return False
+        stream, target = self.stream, self.target
+        space = CIPHER if stream is self.secured else PLAIN  # opened where it came in
+        try:
+            if count := stream.read(space):
+                self.carried += count
+                self.is_bulky = count >= RECORD_BYTES
+                target.write(space[:count])
+        except OSError as error:
+            self.relay.abort(say(error))
+            return False
+        if stream.more or stream.ended or stream.pending or target.pending:
+            self.relay.go_on(self)
+        return count >= len(PLAIN) - RECORD_BYTES and bool(self.mask & READ)
+
+    def run_dry(self) -> None:
+        """Its socket has come to its end: where that is secured, without a goodbye."""
+        if self.stream is self.secured:
+            self.go_on(Truncated())
+        else:
+            self.stream.ended = True
+            self.go_on()
 
     def go_on(self, error: Exception | None = None) -> None:
         """Its bytes were moved and that was not all, or it failed with ``error``."""
@@ -257,6 +294,7 @@ class Relay:
         self._over(why)
         for end in (self._near, self._far):
             self._unwatch(end)
+            self.convoy.pouring.forget(end)
             if cut_off:
                 self.door.reset(end.stream.socket)
             else:

@@ -1,4 +1,4 @@
-"""The straight way of bytes through relays: all are read, all secured or opened, all sent.
+"""The straight way of short messages through relays: all are read, all secured or opened, all sent.
 
 Every send wakes somebody, who may take the processor and its caches. One who goes from the kernel
 to OpenSSL and back for each message finds nothing of either there: so what several relays have to
@@ -7,78 +7,75 @@ relay, after the last step.
 
 Invariants
     S1  Nothing but the three steps happens between the first read and the last send.
+    S2  No direction has a load outside of those steps.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeAlias
 
 from .door import READ, Door
-from .streams import (
-    CIPHER,
-    OFFSET,
-    PLAIN,
-    RECORD_BYTES,
-    PlainStream,
-    SecureStream,
-    room,
-)
+from .pouring import Pouring
+from .streams import RECORD_BYTES, PlainStream, SecureStream
 
 TOGETHER: Final = 64
 """Directions that are moved together, at most."""
 
-_STRIDE: Final = RECORD_BYTES + 5 * OFFSET  # no power of two: they would share a set of the cache
-_MEMORY: Final = room(TOGETHER * _STRIDE)
-_SLOTS: Final = [_MEMORY[at * _STRIDE :][:RECORD_BYTES] for at in range(TOGETHER)]
-"""Where their bytes lie meanwhile; shared, as nothing of it outlives a call."""
+Left: TypeAlias = list[Callable[[], None]]
+"""What is to be done after the last step."""
 
 
 class Direction(Protocol):
-    """One way through a relay. Of ``stream`` and ``target`` one is secured."""
+    """One way through a relay, into or out of the stream that is ``secured``."""
 
-    stream: PlainStream | SecureStream
     target: PlainStream | SecureStream
+    secured: SecureStream
+    receive: Callable[[int], bytes]
+    send: Callable[[bytes], int]
     mask: int
-    """Has ``READ`` while nothing is pending at the target, nor ``more`` at the stream."""
+    """Has ``READ`` while nothing is pending at the target, nor ``more`` at the source."""
+    load: bytes
+    """What is on its way from one step to the next."""
     carried: int
     """Bytes in the clear."""
     is_bulky: bool
-    """Whether more came last time than one record holds."""
+    """Whether as much came last time as one record holds."""
 
     def go_on(self, error: Exception | None = None) -> None:
         """Something is left to do, or has gone wrong."""
 
+    def run_dry(self) -> None:
+        """The socket of its source has come to its end."""
+
 
 class Convoy:
-    """The directions of one worker that have bytes to be read in this turn."""
+    """The directions of one worker that have bytes to be read in this turn.
+
+    Who has some adds itself to ``waiting``; the first one has the door call :meth:`leave` last.
+    """
 
     def __init__(self, door: Door) -> None:
         self.door = door
-        self._waiting: list[Direction] = []
+        self.waiting: list[Direction] = []
+        self.pouring = Pouring(door)
+        """For those that are bulky."""
 
-    def join(self, one: Direction) -> None:
-        """Move what ``one`` has: at once if that may be much, else with others."""
-        if one.is_bulky:
-            self._move((one,), (CIPHER if type(one.stream) is SecureStream else PLAIN,))
-            return
-        if not self._waiting:
-            self.door.last(self._leave)
-        self._waiting.append(one)
+    def leave(self) -> None:
+        """Move what those have who are waiting."""
+        waiting = self.waiting
+        while waiting:
+            some = waiting[:TOGETHER]
+            del waiting[:TOGETHER]
+            left: Left = []
+            _read(some, left)  # S1
+            _turn(some, left)
+            _send(some, left)
+            if left:
+                self._hand_back(left)
 
-    def _leave(self) -> None:
-        waiting, self._waiting = self._waiting, []
-        for at in range(0, len(waiting), TOGETHER):
-            self._move(waiting[at : at + TOGETHER], _SLOTS)
-
-    def _move(self, directions: Sequence[Direction], rooms: Sequence[memoryview]) -> None:
-        left: list[Callable[[], None]] = []
-        _send(_turn(_read(directions, rooms, left), left), left)  # S1
-        if left:
-            self._hand_back(left)
-
-    def _hand_back(self, left: list[Callable[[], None]]) -> None:
+    def _hand_back(self, left: Left) -> None:
         while left:
             action = left.pop(0)  # an error's traceback leads to the list: no circle must stay
             try:
@@ -87,60 +84,55 @@ class Convoy:
                 self.door.caught(action, error)
 
 
-def _read(
-    directions: Sequence[Direction], rooms: Sequence[memoryview], left: list[Callable[[], None]]
-) -> list[tuple[Direction, memoryview, int]]:
-    """Read each into its room; with how many bytes that were, 0 at the end of a stream."""
-    came = []
-    for one, space in zip(directions, rooms):  # noqa: B905 - there are rooms to spare
+def _read(directions: list[Direction], left: Left) -> None:
+    """Load each with what has come."""
+    for one in directions:
         if one.mask & READ:  # what happened since it joined may have ended it
+            receive = one.receive
             try:
-                came.append((one, space, one.stream.receive(space)))
+                one.load = load = receive(RECORD_BYTES)
             except BlockingIOError:
                 continue
             except Exception as error:  # noqa: BLE001 - handed to whose it is
                 left.append(partial(one.go_on, error))
-    return came
+                continue
+            if not load:
+                left.append(one.run_dry)
+            elif len(load) == RECORD_BYTES:
+                one.is_bulky = True
 
 
-def _turn(
-    came: list[tuple[Direction, memoryview, int]], left: list[Callable[[], None]]
-) -> list[tuple[Direction, bytes | memoryview]]:
+def _turn(directions: list[Direction], left: Left) -> None:
     """Secure what came in the clear, and open the rest."""
-    turned: list[tuple[Direction, bytes | memoryview]] = []
-    for one, space, count in came:
-        stream, target = one.stream, one.target
-        one.is_bulky = count >= RECORD_BYTES
-        try:
-            if type(stream) is SecureStream:
-                if opened := stream.open(space, count):
-                    turned.append((one, space[:opened]))
-                    one.carried += opened
-            elif count and type(target) is SecureStream:
-                target.encrypt(space[:count])
-                turned.append((one, target.outgoing.read()))
-                one.carried += count
-            else:
-                stream.ended = True
-        except Exception as error:  # noqa: BLE001 - likewise
-            left.append(partial(one.go_on, error))
-        if stream.more or stream.ended:
-            left.append(one.go_on)
-    return turned
-
-
-def _send(
-    turned: list[tuple[Direction, bytes | memoryview]], left: list[Callable[[], None]]
-) -> None:
-    """Send each, and have its target keep what does not fit."""
-    for one, content in turned:
-        try:
+    for one in directions:
+        if load := one.load:
+            secured = one.secured
             try:
-                sent = one.target.send(content)
-            except BlockingIOError:
-                sent = 0
-            if sent < len(content):
-                one.target.keep(content, sent)
-                left.append(one.go_on)
-        except Exception as error:  # noqa: BLE001 - likewise
-            left.insert(0, partial(one.go_on, error))  # before its end could be passed on
+                if one.target is secured:
+                    one.load = secured.seal(load)
+                else:
+                    one.load = load = secured.open(load)
+                    if secured.more or secured.ended:
+                        left.append(one.go_on)
+                one.carried += len(load)
+            except Exception as error:  # noqa: BLE001 - likewise
+                one.load = b""
+                left.append(partial(one.go_on, error))
+
+
+def _send(directions: list[Direction], left: Left) -> None:
+    """Send each load, and have its target keep what does not fit."""
+    for one in directions:
+        if load := one.load:
+            one.load = b""  # S2
+            send = one.send
+            try:
+                try:
+                    sent = send(load)
+                except BlockingIOError:
+                    sent = 0
+                if sent < len(load):
+                    one.target.keep(load, sent)
+                    left.append(one.go_on)
+            except Exception as error:  # noqa: BLE001 - likewise
+                left.insert(0, partial(one.go_on, error))  # before its end could be passed on

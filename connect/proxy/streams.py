@@ -11,7 +11,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, Protocol
+from typing import Final, Protocol, overload
 
 from .door import Socket
 from .hello import hear
@@ -138,6 +138,15 @@ class PlainStream:
         return True
 
 
+class _Decrypt(Protocol):
+    """The next record in the clear: itself, or how many bytes of it were put into a buffer."""
+
+    @overload
+    def __call__(self, most: int, /) -> bytes: ...
+    @overload
+    def __call__(self, most: int, buffer: memoryview, /) -> int: ...
+
+
 class SecureStream:
     """A connection secured by OpenSSL working on memory."""
 
@@ -187,8 +196,8 @@ class SecureStream:
             session=session,
         )
         inner = self.tls._sslobj  # type: ignore[attr-defined]  # noqa: SLF001 - SSLObject only adds a call
-        self.decrypt: Callable[[int, memoryview], int] = inner.read
-        self.encrypt: Callable[[memoryview], int] = inner.write
+        self.decrypt: _Decrypt = inner.read
+        self.encrypt: Callable[[bytes | memoryview], int] = inner.write
         self._rest = memoryview(b"")
 
     def shake(self) -> bool:
@@ -236,15 +245,30 @@ class SecureStream:
             self._send_out()  # an answer of OpenSSL's own, such as to a change of keys
         return total
 
-    def open(self, buffer: memoryview, count: int) -> int:
-        """:meth:`read`, where ``count`` bytes were received into ``buffer``; nothing is sent."""
-        if not count:
-            raise Truncated
-        self.incoming.write(buffer[:count])
-        total = self._decrypt(buffer)
+    def seal(self, content: bytes) -> bytes:
+        """What is to be sent for ``content``; nothing may be pending."""
+        encrypt = self.encrypt
+        encrypt(content)
+        return self.outgoing.read()
+
+    def open(self, received: bytes) -> bytes:
+        """:meth:`read` for a little that was ``received`` already; nothing is sent."""
+        incoming, read = self.incoming, self.decrypt
+        incoming.write(received)
+        content = b""
+        try:
+            content = last = read(RECORD_BYTES)
+            while last and incoming.pending:
+                last = read(RECORD_BYTES)
+                content += last
+            self.ended = not last
+        except ssl.SSLWantReadError:
+            pass  # the rest of a record has not come yet
+        except ssl.SSLZeroReturnError:
+            self.ended = True
         if self.outgoing.pending:
             self.more = True  # the next read sends it
-        return total
+        return content
 
     def _decrypt(self, buffer: memoryview) -> int:
         incoming, read = self.incoming, self.decrypt

@@ -16,6 +16,7 @@ from lictor.connect.spiffe import NotAnIdentity, ServiceIdentity, parse
 
 from .door import Private
 from .snapshot import Endpoint, Leaf
+from .suites import prefer_aes_128
 
 TICKETS: Final = 1
 """That a server hands out; a client of ours keeps one."""
@@ -83,6 +84,7 @@ def _context(side: int, path: str, trusted: str) -> ssl.SSLContext:
     context.load_cert_chain(path)
     if side == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = TICKETS
+        prefer_aes_128(context)
     else:
         context.set_ecdh_curve(CURVE)
     return context

@@ -35,6 +35,10 @@ class End:
         assert not self.closed, "a closed socket has no number"
         return self.number
 
+    def recv(self, most: int) -> bytes:
+        buffer = memoryview(bytearray(most))
+        return bytes(buffer[: self.recv_into(buffer)])
+
     def recv_into(self, buffer: memoryview) -> int:
         assert not self.closed
         if not self.arrived:

@@ -101,7 +101,7 @@ def test_who_fails_among_several_fails_alone(step, error):
     peers = [world.web()]
     (failing,) = world.worker.standing.inbound
     peers.append(world.web())
-    setattr(failing._stream, step, fail)
+    setattr(failing._stream if "crypt" in step else failing._relay._near, step, fail)
     speak_at_once(world, peers)
     world.settle()
     assert [app.was_reset for app in world.applications] == [True, False]
@@ -114,7 +114,7 @@ def test_nothing_is_moved_for_who_was_cut_off_in_the_same_turn():
     speak_at_once(world, [world.web()])
     (connection,) = world.worker.standing.inbound
     world.door.last(lambda: connection.abort("a new rule", "denied"))
-    connection._stream.receive = lambda _: pytest.fail("it was read")
+    connection._relay._near.receive = lambda _: pytest.fail("it was read")
     world.settle()
     assert not world.applications[0].arrived
 
