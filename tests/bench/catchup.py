@@ -1,10 +1,14 @@
 """A follower that was down while much was written: how fast it is there again, at what cost.
 
-    python -m bench.catchup [--entries 100000] [--json FILE]
+    python -m bench.catchup [--entries 100000] [--rounds 3] [--json FILE]
 
 Three servers; clients write through the leader without pause. One follower is killed, and started
 again after so many entries. The rate of the writes while it catches up is compared with that before
 it was started.
+
+That is done in two ways. Where all share the processors, the figure is mostly what the follower's
+own work takes from the others. Where it has a processor of its own, as on a machine of its own, it
+is what the leader pays. Disk and caches are shared either way.
 """
 
 from __future__ import annotations
@@ -12,10 +16,12 @@ from __future__ import annotations
 import argparse
 import asyncio
 import itertools
+import os
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
@@ -127,7 +133,19 @@ class Writers:
         return (self.written - before) / (time.perf_counter() - began)
 
 
-async def run(cluster: Cluster, entries: int) -> Outcome:
+@contextmanager
+def on(processors: set[int]) -> Iterator[None]:
+    """Within the block this thread runs on ``processors``, and so does for good what it starts."""
+    before = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, processors)
+    try:
+        yield
+    finally:
+        os.sched_setaffinity(0, before)
+
+
+async def run(cluster: Cluster, entries: int, processors: set[int]) -> Outcome:
+    """One follower goes, and comes back on ``processors``."""
     loop = asyncio.get_running_loop()
     leader = cluster.leader()
     follower = next(server for server in cluster.servers if server is not leader)
@@ -142,7 +160,8 @@ async def run(cluster: Cluster, entries: int) -> Outcome:
     while writers.written - at < entries:
         without.append(await writers.rate(WINDOW))
     missed = await loop.run_in_executor(None, applied, leader) - last
-    follower.launch()
+    with on(processors):
+        follower.launch()
     began = time.perf_counter()
     booting: list[float] = []
     rates: list[float] = []
@@ -170,28 +189,43 @@ async def run(cluster: Cluster, entries: int) -> Outcome:
     )
 
 
-def main(arguments: list[str]) -> int:
-    parser = argparse.ArgumentParser(prog="bench.catchup", description=__doc__)
-    parser.add_argument("--entries", type=int, default=100_000)
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    options = parser.parse_args(arguments)
+def measure(entries: int, *, others: set[int], follower: set[int]) -> Outcome:
+    """One run of a new cluster, on these processors."""
     scratch = processes.REPOSITORY / ".bench"
     scratch.mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=scratch) as directory:
+    with tempfile.TemporaryDirectory(dir=scratch) as directory, on(others):
         cluster = Cluster(Path(directory), 3)
         try:
             for server in cluster.servers:
                 server.launch()
-            cluster.leader()
-            outcome = asyncio.run(run(cluster, options.entries))
+            return asyncio.run(run(cluster, entries, follower))
         except (ProcessFailed, TimeoutError) as error:
-            print(f"bench: {error}\n{cluster.logs()}", file=sys.stderr)
-            return 1
+            raise SystemExit(f"bench: {error}\n{cluster.logs()}") from error
         finally:
             cluster.kill()
-    print(outcome.as_text())
+
+
+def main(arguments: list[str]) -> int:
+    parser = argparse.ArgumentParser(prog="bench.catchup", description=__doc__)
+    parser.add_argument("--entries", type=int, default=100_000)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--json", type=Path, metavar="FILE")
+    options = parser.parse_args(arguments)
+    every = os.sched_getaffinity(0)
+    ways = {"all share the processors": (every, every)}
+    if len(every) > 1:
+        ways["the follower has a processor of its own"] = (every - {max(every)}, {max(every)})
+    middle = {}
+    for way, (others, own) in ways.items():
+        runs = [
+            measure(options.entries, others=others, follower=own) for _ in range(options.rounds)
+        ]
+        runs.sort(key=lambda each: each.share)
+        middle[way] = runs[(len(runs) - 1) // 2]
+        shares = ", ".join(f"{each.share:.2f}" for each in runs)
+        print(f"Where {way}; the median of {shares}:\n{middle[way].as_text()}\n", flush=True)
     if options.json is not None:
-        options.json.write_bytes(msgspec.json.format(msgspec.json.encode(outcome)) + b"\n")
+        options.json.write_bytes(msgspec.json.format(msgspec.json.encode(middle)) + b"\n")
     return 0
 
 
