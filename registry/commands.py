@@ -7,7 +7,9 @@ are never reused; a server that meets a tag it does not know must stop (``apply.
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from functools import reduce
+from types import GenericAlias
+from typing import Any, Final, TypeAlias, cast
 
 import msgspec
 
@@ -536,8 +538,13 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     command: AnyCommand
 
 
-SPARE_CALLS: Final = 32
-"""What is nested as deeply as the stack allows must not fail a few calls further down."""
+SPARE_LEVELS: Final = 32
+"""What is nested as deeply as the stack allows must not fail a little further down. They are levels
+of the data and not calls: since Python 3.12 its own calls do not count against a decoder."""
+_WRAPPING: Final = b"\x91" * SPARE_LEVELS  # arrays of one
+_wrapped: msgspec.msgpack.Decoder[object] = msgspec.msgpack.Decoder(
+    reduce(lambda inner, _: GenericAlias(list, inner), range(SPARE_LEVELS), cast("Any", Entry))
+)
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Entry] = msgspec.msgpack.Decoder(Entry)
@@ -555,16 +562,8 @@ def encode(entry: Entry) -> bytes:
     """
     data = _encoder.encode(entry)
     if type(entry.command) not in _PLAIN and not _is_of_keys(entry.command):
-        _try(data)
+        _wrapped.decode(_WRAPPING + data)
     return data
-
-
-def _try(data: bytes, spare: int = SPARE_CALLS) -> None:
-    """Read ``data`` from as far down the stack as nobody will be who applies it."""
-    if spare:
-        _try(data, spare - 1)
-    else:
-        _decoder.decode(data)
 
 
 def _is_of_keys(command: AnyCommand) -> bool:

@@ -2,6 +2,7 @@
 
 import typing
 from contextlib import suppress
+from functools import reduce
 
 import msgspec
 import pytest
@@ -142,11 +143,15 @@ def test_what_is_nested_too_deeply_to_be_applied_is_not_proposed():
         proxy = msgspec.structs.replace(NO_PROXY, config=config)
         return encode(Entry(0, SERVER, RegisterEntity(node("n"), service("web", proxy=proxy))))
 
-    config = {}
-    with suppress(RecursionError):
-        while True:
-            config = {"a": config}
-            data = register(config)
+    def nested(depth):
+        return reduce(lambda inner, _: {"a": inner}, range(depth), {})
+
+    depth = 0
+    for step in (2**power for power in range(18, -1, -1)):
+        with suppress(RecursionError):
+            data = register(nested(depth + step))
+            depth += step
+    assert msgspec.msgpack.decode(b"\x91" * 20 + data)  # as within a snapshot, or an answer
     assert deeper(20, lambda: decode(data)).command.service.id == "web"
 
 
