@@ -18,6 +18,7 @@ _EXPECTED: Final = {
     "Expecting property name enclosed in double quotes": (
         "looking for beginning of object key string"
     ),
+    "Illegal trailing comma before end of object": "looking for beginning of object key string",
     "Expecting ':' delimiter": "after object key",
     "Extra data": "after top-level value",
     "Invalid control character at": "in string literal",

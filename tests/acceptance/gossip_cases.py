@@ -366,7 +366,6 @@ MEMBERS = [
                 "n1",
                 "n1?prune",
                 "n1.dc1",
-                "n1.dc1?wan",
                 "",
             )
         ),

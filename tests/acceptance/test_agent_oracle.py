@@ -524,5 +524,10 @@ async def test_checks_find_the_same_and_say_it_in_the_same_words(both: Both, tar
     await both.same("PUT", SERVICE, {"Name": "agt-s", "Check": ttl(Status="warning", Name="c")})
     found = await both.ran("/v1/agent/checks")
     for name, theirs in found["theirs"].items():
-        assert (name, *found["ours"][name]) == (name, *theirs)
+        status, output = theirs
+        output = output.replace(  # a listed deviation; which it is depends on Python's own server
+            "http: server gave HTTP response to HTTPS client",
+            "tls: first record does not look like a TLS handshake",
+        )
+        assert (name, *found["ours"][name]) == (name, status, output)
     assert len(found["ours"]) == len(active_checks(target))

@@ -100,7 +100,8 @@ def test_a_single_voter_loses_nothing_acknowledged_to_kill_9(make_member):
 @pytest.mark.skipif(shutil.which("strace") is None, reason="strace makes the fsync fail")
 def test_an_fsync_that_fails_ends_the_member_and_loses_nothing_acknowledged(make_member):
     """The next fsync would succeed, though what the first should have written is gone."""
-    inject = ["-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=60"]
+    syncs = "fsync,fdatasync"  # which of them is up to how SQLite was built
+    inject = ["-e", f"trace={syncs}", "-e", f"inject={syncs}:error=EIO:when=60"]
     strace = ["strace", "-f", "-o", "/dev/null", *inject]
     member = make_member(first=True, under=strace)
     member.tell("load eio")

@@ -64,7 +64,7 @@ def test_what_is_nested_too_deeply_is_refused_like_any_other_junk(read):
     """It may follow what is known, where newer versions have more to say."""
     known = encode(Heartbeat(1, 2, 3, 7)) if read is decode else encode_control(Welcome())
     with pytest.raises(MalformedMessage, match="recursion"):
-        read(bytes([known[0] + 1]) + known[1:] + b"\x91" * 4_000 + b"\xc0")
+        read(bytes([known[0] + 1]) + known[1:] + b"\x91" * 400_000 + b"\xc0")
 
 
 @settings(derandomize=True, max_examples=300, deadline=None)

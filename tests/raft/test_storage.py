@@ -1,6 +1,7 @@
 import shutil
 import sqlite3
 import stat
+from contextlib import closing
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -302,7 +303,8 @@ def test_what_found_no_space_was_never_begun_and_may_be_written_later(directory)
     storage._connection.execute("PRAGMA max_page_count=1000000")
     storage.save(HardState(2, 0, base), large)
     storage.close()
-    recovered = SqliteStorage(directory).open(new_node_id=1)
+    with closing(SqliteStorage(directory)) as again:
+        recovered = again.open(new_node_id=1)
     assert recovered.entries == [*found, *large]
     assert recovered.hard == HardState(2, 0, base)
 
