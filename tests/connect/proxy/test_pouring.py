@@ -7,7 +7,7 @@ import pytest
 from meshworld.door import MemoryDoor
 from meshworld.world import World
 
-from lictor.connect.proxy.pouring import BUFFERS, ROUND, Pouring
+from lictor.connect.proxy.pouring import AT_ONCE, BUFFERS, ROUND, Pouring
 from lictor.connect.proxy.streams import BUFFER_BYTES
 
 
@@ -42,17 +42,18 @@ class Door(MemoryDoor):
 def under_way(count):
     door, poured = Door(), []
     pouring, floods = Pouring(door), [Flood(poured) for _ in range(count)]
-    door.turn(pouring, floods)
+    for _ in range(BUFFERS // AT_ONCE):
+        door.turn(pouring, floods)
     poured.clear()
     return door, pouring, floods, poured
 
 
 @pytest.mark.parametrize(("count", "share"), [(3, BUFFERS), (ROUND // 4, 4), (ROUND * 2, 1)])
-def test_all_get_the_same_and_no_turn_is_long(count, share):
+def test_all_get_the_same_and_sockets_are_looked_at_meanwhile(count, share):
     door, pouring, floods, poured = under_way(count)
-    for turns in range(1, count * share // BUFFERS + 1):
+    for turns in range(1, count * share // AT_ONCE + 1):
         door.turn(pouring, floods)
-        assert len(poured) == turns * BUFFERS
+        assert len(poured) == turns * AT_ONCE
     assert {one: len(list(run)) for one, run in groupby(poured)} == dict.fromkeys(floods, share)
 
 
@@ -78,7 +79,7 @@ def test_who_fails_leaves_its_turn_to_the_next():
     fails.buffers = None
     door.turn(pouring, [stays, fails])
     assert caught == [(fails, TypeError)]
-    assert poured[1:] == [stays] * (BUFFERS - 1)
+    assert poured[1:] == [stays] * (AT_ONCE - 1)
 
 
 def test_floods_arrive_whole_both_ways_and_their_ends_behind_them():
