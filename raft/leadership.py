@@ -121,10 +121,10 @@ class Leadership:
     def append(self, kind: EntryKind, batch: Iterable[bytes]) -> None:
         """Append entries of this term; they count as ours once they are on disk."""
         core = self._core
-        term = core.term
+        term, number = core.term, int(kind)  # an enum is slow to encode, and for SQLite to bind
         first = core.log.last_index + 1
         last = core.log.append(
-            [make_entry(index, term, kind, data) for index, data in enumerate(batch, first)]
+            [make_entry(index, term, number, data) for index, data in enumerate(batch, first)]
         )
         core.send_after_persist(AppendReply(core.id, core.id, term, last))
 
