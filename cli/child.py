@@ -14,6 +14,10 @@ from .errors import Failure, go_error
 KILL_AFTER = 5.0
 """Seconds a child is given to end by itself once it was told to."""
 
+LOOK_UP = 0.25
+"""Seconds of one wait. One without an end would sleep through a signal that came just before it,
+or to another thread."""
+
 
 class CannotStart(Failure):
     """There is no such program, or it may not be run."""
@@ -63,7 +67,9 @@ class Child:
 
     def wait(self) -> str | None:
         """Wait for the end; return what went wrong, in the words of Go, or None."""
-        code = self._process.wait()
+        while (code := self._process.returncode) is None:
+            with suppress(subprocess.TimeoutExpired):
+                self._process.wait(LOOK_UP)
         if code == 0:
             return None
         if code > 0:

@@ -56,3 +56,21 @@ def test_what_it_started_ends_with_it(start):
     os.write(keyboard, b"\n")
     # the end of the output comes when the last that has it is gone
     assert process.communicate(timeout=60)[0] == "signal: terminated\n"
+
+
+TOLD_ELSEWHERE = """
+import signal, threading
+from lictor.cli.child import Child
+from lictor.cli.interrupts import until_interrupted
+child = Child(["sleep", "20"], shell=False, variables={})
+with until_interrupted():
+    threading.Timer(0.2, signal.raise_signal, [signal.SIGTERM]).start()
+    child.wait()
+child.tell(signal.SIGTERM)
+print(child.wait())
+"""
+
+
+def test_who_waits_hears_of_a_signal_that_another_thread_got():
+    said = subprocess.check_output([sys.executable, "-c", TOLD_ELSEWHERE], text=True, timeout=60)
+    assert said == "signal: terminated\n"
