@@ -54,25 +54,20 @@ class Applying:
             if now - began > self._config.apply_slice:
                 await self._clock.sleep(0)
                 began = self._clock.now()
-        if entries:
-            self._metrics.applied.inc(len(entries))
+        self._metrics.applied += len(entries)
 
     def _apply_some(self, core: Core, entries: Sequence[Entry]) -> None:
-        command = EntryKind.COMMAND
-        results = iter(
-            self._machine.apply(
-                [(entry.index, entry.data) for entry in entries if entry.kind == command]
-            )
+        command = int(EntryKind.COMMAND)
+        results = self._machine.apply(
+            [(entry.index, entry.data) for entry in entries if entry.kind == command]
         )
-        is_awaited = bool(self._proposals)
-        for entry in entries:
-            result: object = None
-            if entry.kind == command:
-                result = next(results)
-            elif entry.kind == EntryKind.CHANGE:
-                result = core.apply_change(entry)
-            if is_awaited:
-                self._proposals.resolve(entry.index, entry.term, result, core.leader)
+        if len(results) < len(entries):
+            of_commands = iter(results)
+            results = [
+                next(of_commands) if entry.kind == command else _apply_own(core, entry)
+                for entry in entries
+            ]
+        self._proposals.resolve(entries, results, core.leader)
         self.index = entries[-1].index
         if not self._office.is_held and core.leadership and entries[-1].term == core.term:
             self._office.take(core.term)
@@ -91,6 +86,11 @@ class Applying:
         """
         if index > self.index:
             await self._appliers.wait(index, deadline=self._clock.now() + patience)
+
+
+def _apply_own(core: Core, entry: Entry) -> object:
+    """The result of an entry that is Raft's own."""
+    return core.apply_change(entry) if entry.kind == EntryKind.CHANGE else None
 
 
 def _slices(entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:

@@ -401,7 +401,7 @@ class Core:
         elif message.term < self.term:
             self._meet_older_term(message)
             return
-        if isinstance(message, Vote | PreVote):
+        if isinstance(message, (Vote, PreVote)):
             self.election.consider(message)
             return
         handler = self.STEPS[self.role].get(type(message))

@@ -21,6 +21,7 @@ from contextlib import suppress
 import structlog
 from prometheus_client import CollectorRegistry
 
+from .bell import Bell
 from .config import RaftConfig
 from .errors import DiskFull, OutcomeUnknown, RaftError
 from .lease import Lease
@@ -82,7 +83,7 @@ class Driving(Standing):
         metrics = RaftMetrics(CollectorRegistry() if registry is None else registry)
         self._metrics = metrics
         self._loop: asyncio.AbstractEventLoop
-        self._wake: asyncio.Event
+        self._wake: Bell
         self._tasks: set[asyncio.Task[None]] = set()
         self._driver: asyncio.Task[None] | None = None
         self._closing = False
@@ -106,6 +107,8 @@ class Driving(Standing):
         self._offer: SnapshotOffer | None = None
         """The snapshot that was offered last."""
         self._is_handing_over = False
+        self._has_led = False
+        """Whether there may be an office or a lease to end."""
 
     def transfer(self, to: int) -> None:
         """Hand leadership to ``to``. The lease ends with that, also if nothing comes of it.
@@ -137,7 +140,7 @@ class Driving(Standing):
                 self._reads.answer(self._core.take_reads())
                 if self._proposals.is_queued and not self._writing.is_under_way:
                     self._wake.set()  # more than one batch, or it came during a write that is over
-                await self._wake.wait()
+                await self._wake.rung
             if self._writing.is_under_way and not self.failed.done():
                 with suppress(DiskFull):  # nothing was promised that is not on disk
                     await self._finish_write()
@@ -186,7 +189,7 @@ class Driving(Standing):
         self._ticking.count_quiet(now)  # N5
         for _ in range(min(len(self._inbox), STEP_AT_ONCE)):  # N4
             message = self._inbox.popleft()
-            if isinstance(message, Append | Heartbeat) and message.term >= core.term:
+            if isinstance(message, (Append, Heartbeat)) and message.term >= core.term:
                 self._heard = now
             core.step(message)
         if self._inbox:
@@ -203,9 +206,9 @@ class Driving(Standing):
         self._follow_lease(now)
 
     def _take_proposals(self) -> None:
-        appended = self._proposals.append(self._core, self._config.max_append_entries)
-        if appended:
-            self._metrics.proposals.inc(appended)
+        if self._proposals.is_queued:
+            most = self._config.max_append_entries
+            self._metrics.proposals += self._proposals.append(self._core, most)
 
     def _follow_lease(self, now: float) -> None:
         leadership = self._core.leadership
@@ -215,7 +218,10 @@ class Driving(Standing):
             self._office.lease.follow(leadership.reads, now)
 
     def _follow_leadership(self) -> None:
-        if self._core.leadership is None:
+        if self._core.leadership is not None:
+            self._has_led = True
+        elif self._has_led or self._proposals:
+            self._has_led = False
             self._office.end(self._core.term)
             if self._proposals:
                 self._give_up(OutcomeUnknown("leadership lost while committing log"))
@@ -231,7 +237,7 @@ class Driving(Standing):
 
     def _send_news(self) -> None:
         self._news = None
-        if not self._closing:
+        if not self._closing and not self._writing.is_under_way:  # else its end sees to them
             self._send(all_of_it=True)
 
     def _has_chores(self, now: float) -> bool:

@@ -236,6 +236,8 @@ class Log:
     def trailing(self, index: int, *, entries: int, size_bytes: int) -> int:
         """Where to compact to, so that at most so much stays up to ``index``."""
         low = max(self.base_index, index - entries)
+        if self.size_bytes <= size_bytes:
+            return low
         size = 0
         for position in range(min(index, self.last_index), low, -1):
             size += len(self._entries[position - self.base_index - 1].data) + ENTRY_OVERHEAD

@@ -49,19 +49,15 @@ _ENTRY_HEADER = Struct(">QQB")
 _DATA = attrgetter("data")
 
 
-def entry_crc(index: int, term: int, kind: int, data: bytes) -> int:
-    """CRC-32 over index, term, kind and data."""
-    return crc32(data, crc32(_ENTRY_HEADER.pack(index, term, kind)))
-
-
 def make_entry(index: int, term: int, kind: int, data: bytes) -> Entry:
-    """A new entry with its CRC."""
+    """A new entry with its CRC-32, over index, term, kind and data."""
     return Entry(index, term, kind, data, crc32(data, crc32(_ENTRY_HEADER.pack(index, term, kind))))
 
 
 def is_intact(entry: Entry) -> bool:
     """Whether the entry still has the CRC it was made with."""
-    return entry.crc == entry_crc(entry.index, entry.term, entry.kind, entry.data)
+    header = _ENTRY_HEADER.pack(entry.index, entry.term, entry.kind)
+    return entry.crc == crc32(entry.data, crc32(header))
 
 
 def size_of(entries: Sequence[Entry]) -> int:

@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from collections.abc import Iterable, Sequence
+from itertools import accumulate
 from typing import TYPE_CHECKING
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
+from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.registry import Collector
+from typing_extensions import override
 
 _SECONDS = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5, 1.0, 5.0)
 _ENTRIES = (1, 4, 16, 64, 256, 1024, 4096)
@@ -14,8 +20,32 @@ if TYPE_CHECKING:
     from .standing import Standing
 
 
-class RaftMetrics:
-    """One member's metrics, in the registry it is given: many members fit in one process."""
+class _Buckets:
+    """A histogram in plain numbers."""
+
+    def __init__(self, bounds: Sequence[float]) -> None:
+        self._bounds = bounds
+        self._counts = [0] * (len(bounds) + 1)
+        self._sum = 0.0
+
+    def observe(self, value: float) -> None:
+        """Count ``value``."""
+        self._counts[bisect_left(self._bounds, value)] += 1
+        self._sum += value
+
+    def family(self, name: str, help_: str) -> Metric:
+        """As it is collected."""
+        bounds = [*(str(float(bound)) for bound in self._bounds), "+Inf"]
+        buckets = list(zip(bounds, accumulate(self._counts), strict=True))
+        return HistogramMetricFamily(name, help_, buckets=buckets, sum_value=self._sum)
+
+
+class RaftMetrics(Collector):
+    """One member's metrics, in the registry it is given: many members fit in one process.
+
+    What every batch counts are plain numbers: the library's, with their locks, were a twentieth of
+    a follower's work.
+    """
 
     def __init__(self, registry: CollectorRegistry) -> None:
         self.term = Gauge("lictor_raft_term", "Current term.", registry=registry)
@@ -40,24 +70,11 @@ class RaftMetrics:
             ["change"],
             registry=registry,
         )
-        self.proposals = Counter(
-            "lictor_raft_proposals_total", "Commands appended by this leader.", registry=registry
-        )
-        self.applied = Counter(
-            "lictor_raft_applied_entries_total", "Entries applied.", registry=registry
-        )
-        self.write_seconds = Histogram(
-            "lictor_raft_write_seconds",
-            "Time from handing a batch to the storage thread until it is on disk.",
-            buckets=_SECONDS,
-            registry=registry,
-        )
-        self.write_entries = Histogram(
-            "lictor_raft_write_entries",
-            "Entries in one write.",
-            buckets=_ENTRIES,
-            registry=registry,
-        )
+        self.proposals = 0
+        self.applied = 0
+        self.write_seconds = _Buckets(_SECONDS)
+        self.write_entries = _Buckets(_ENTRIES)
+        registry.register(self)
         self.snapshots = Counter(
             "lictor_raft_snapshots_total",
             "Snapshots taken or installed.",
@@ -75,6 +92,21 @@ class RaftMetrics:
             "Ticks that came more than a heartbeat interval late.",
             registry=registry,
         )
+
+    @override
+    def collect(self) -> Iterable[Metric]:
+        """The plain numbers now."""
+        yield CounterMetricFamily(
+            "lictor_raft_proposals", "Commands appended by this leader.", value=self.proposals
+        )
+        yield CounterMetricFamily(
+            "lictor_raft_applied_entries", "Entries applied.", value=self.applied
+        )
+        yield self.write_seconds.family(
+            "lictor_raft_write_seconds",
+            "Time from handing a batch to the storage thread until it is on disk.",
+        )
+        yield self.write_entries.family("lictor_raft_write_entries", "Entries in one write.")
 
     def follow(self, member: Standing) -> None:
         """Have the gauges say how ``member`` stands whenever they are read."""

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import NoReturn
 
 from .applying import Applying
+from .bell import Bell
 from .driving import NO_SPACE, STEP_AT_ONCE, Driving
 from .errors import (
     Busy,
@@ -48,7 +49,7 @@ class Node(Driving):
             StorageError: what is on disk cannot be used; the sentence says why.
         """
         self._loop = asyncio.get_running_loop()
-        self._wake = asyncio.Event()
+        self._wake = Bell(self._loop)
         self._proposals = Proposals(self._loop)
         self._reads = Reads(self._loop, first=self._rng.getrandbits(62))
         self._appliers = Appliers(self._loop)

@@ -38,6 +38,7 @@ class Ticking:
         wake: Callable[[], None],
     ) -> None:
         self._config = config
+        self._interval = config.tick_interval
         self._clock = clock
         self._metrics = metrics
         self._core = core
@@ -56,7 +57,7 @@ class Ticking:
 
     def count_quiet(self, now: float) -> None:
         """Tell the core of ticks that have passed, of those of which nothing comes (N5)."""
-        interval = self._config.tick_interval
+        interval = self._interval
         while self._quiet and now - self._counted >= interval:
             self._quiet -= 1
             self._counted += interval
@@ -65,7 +66,7 @@ class Ticking:
 
     async def run(self) -> None:
         """Let time pass until cancelled. Lateness counts as one tick: the loop was deaf."""
-        interval = self._config.tick_interval
+        interval = self._interval
         late = interval * self._config.heartbeat_ticks
         self._counted = self._clock.now()
         while True:

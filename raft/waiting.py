@@ -16,6 +16,7 @@ from typing import TypeVar
 from .core import Core
 from .errors import NotLeader, RaftError
 from .membership import ChangeSet
+from .messages import Entry
 from .reads import ReadState
 
 T = TypeVar("T")
@@ -79,18 +80,23 @@ class Proposals:
         """Whether something waits to be appended."""
         return bool(self._commands or self._changes)
 
-    def resolve(self, index: int, term: int, result: object, leader: int | None) -> None:
-        """The entry at ``index`` was applied, and it is of ``term``."""
+    def resolve(
+        self, entries: Iterable[Entry], results: Iterable[object], leader: int | None
+    ) -> None:
+        """``entries`` were applied, each with its result."""
         appended = self._appended
-        if not appended or appended[0][0] != index:
-            return
-        _, proposed_in, future = appended.popleft()
-        if proposed_in != term:
-            _fail(future, NotLeader(leader))  # another took its place: surely not committed
-        elif isinstance(result, Exception):
-            _fail(future, result)
-        elif not future.done():
-            future.set_result(result)
+        for entry, result in zip(entries, results, strict=True):
+            if not appended:
+                return
+            if appended[0][0] != entry.index:
+                continue
+            _, proposed_in, future = appended.popleft()
+            if proposed_in != entry.term:
+                _fail(future, NotLeader(leader))  # another took its place: surely not committed
+            elif isinstance(result, Exception):
+                _fail(future, result)
+            elif not future.done():
+                future.set_result(result)
 
     def give_up(self, error: RaftError, leader: int | None) -> None:
         """``error`` for what was appended (W2); what was not, surely is not committed."""

@@ -106,8 +106,9 @@ class PlainWrites:
         found = _REQUEST.match(data)
         if found is None or len(data) > MAX_SIZE:
             return None
-        body = data.find(b"\r\n\r\n", found.end()) + 4
-        lines = data[found.end() : body]
+        start = found.end()
+        body = data.find(b"\r\n\r\n", start) + 4
+        lines = data[start:body]
         form = self._forms.get(lines) or self._learn(lines, data)
         if form.wire is None or len(data) - body != form.length:
             return None

@@ -381,7 +381,7 @@ class Transaction:
         """Store ``new``, which has its indexes, where ``key`` holds ``old`` now."""
         grave = table.grave_of(key) if old is None else None  # who is there has none
         self._changes.append((table, key, old, grave, table.index, self.index, self.time))
-        self._topics += table.put(new, index=self.index)
+        self._topics += table.replace(key, old, new, self.index)
 
     def delete(self, table: Table[R], key: Hashable) -> R | None:
         """Remove the record under ``key`` and return it; ``None`` when there was none."""

@@ -181,13 +181,17 @@ class Table(Generic[R]):
     def put(self, record: R, *, index: int) -> list[Topic]:
         """Insert or replace ``record``; return the touched topics."""
         key = self.key_of(record)
-        old = self.rows.get(key)
+        return self.replace(key, self.rows.get(key), record, index)
+
+    def replace(self, key: Hashable, old: R | None, record: R, index: int) -> list[Topic]:
+        """:meth:`put`, for who knows the record's ``key`` and that it holds ``old``."""
         self.rows[key] = record
         self.index = index
         if old is None:
             if self.ordered:
                 self.keys.add(key)  # type: ignore[arg-type]  # keys of ordered tables are text
-            self._unbury(key)
+            if key in self._graves:
+                self._unbury(key)
         touched: list[Topic] = [self._topic, (self.name, "key", key)]
         for name, entries_of in self._indexes.items():
             now = entries_of(record)

@@ -19,6 +19,7 @@ from lictor.raft.messages import (
     ReadIndex,
     SnapshotHeader,
     SnapshotOffer,
+    make_entry,
 )
 from lictor.raft.progress import Inflights, Progress
 from lictor.raft.reads import ReadRounds, ReadState
@@ -122,7 +123,8 @@ async def test_the_entry_of_another_leader_at_its_index_tells_that_a_proposal_is
     proposals = Proposals(asyncio.get_running_loop())
     future = proposals.add(b"mine")
     proposals.append(core, 10)
-    proposals.resolve(core.log.last_index, core.term + 1, "theirs", 2)
+    theirs = make_entry(core.log.last_index, core.term + 1, 0, b"theirs")
+    proposals.resolve([theirs], ["theirs"], 2)
     with pytest.raises(NotLeader):
         await future
 

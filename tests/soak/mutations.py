@@ -488,7 +488,7 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     fault(
         "another leader's entry answers a proposal",
-        "if proposed_in != term:",
+        "if proposed_in != entry.term:",
         "if False:",
         "test_faults.py::test_the_entry_of_another_leader_at_its_index_tells_that_a_proposal_is_lost",
     ),
