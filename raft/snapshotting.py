@@ -48,6 +48,17 @@ def _stagger(core: Core, threshold: int) -> int:
     return threshold // 2 * rank // max(1, len(members))
 
 
+def _is_fetched(core: Core) -> bool:
+    """Whether a follower is busy with this leader's snapshot.
+
+    A new one would free no log, as all behind the old one is needed; it would hold up the thread
+    that reads the pieces; and the second would remove the file that is being fetched.
+    """
+    return core.leadership is not None and any(
+        progress.state is ProgressState.SNAPSHOT for progress in core.leadership.progress.values()
+    )
+
+
 class Snapshotting:
     """The snapshots of one member."""
 
@@ -91,7 +102,7 @@ class Snapshotting:
         log_bytes = core.log.size_bytes
         if log_bytes > self._snapshot_bytes:
             return True
-        if entries < config.snapshot_threshold:
+        if entries < config.snapshot_threshold or _is_fetched(core):
             return False
         # a large state is not written anew for a log that is small beside it
         size = self.latest.size if self.latest is not None else 0

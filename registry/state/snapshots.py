@@ -13,8 +13,9 @@ Invariants
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterable, Iterator
-from itertools import islice
+from itertools import accumulate
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -158,7 +159,7 @@ class Copied:
 
     def _heads(self) -> Iterator[Head]:
         """The head; where there are many lock delays, again with more of them each time."""
-        delays = _batches(list(self._head.lock_delays.items()), size_of=_key_size)
+        delays = _batches(list(self._head.lock_delays.items()), sizes_of=_key_sizes)
         yield msgspec.structs.replace(self._head, lock_delays=dict(next(delays, [])))
         for more in delays:
             yield msgspec.structs.replace(self._head, lock_delays=dict(more))
@@ -167,12 +168,12 @@ class Copied:
         yield from self._heads()
         for name, rows, (index, floor, graves, changed) in self._tables:
             yield TableHead(name, index, floor)
-            for some_graves in _batches(list(graves.items()), size_of=_key_size):
+            for some_graves in _batches(list(graves.items()), sizes_of=_key_sizes):
                 yield Graves(name, some_graves)
             entries: list[tuple[str, Any, int]] = [
                 (key, at, when) for (key, at), when in changed.items()
             ]
-            for some_entries in _batches(entries, size_of=_entry_size):
+            for some_entries in _batches(entries, sizes_of=_entry_sizes):
                 yield Changes(name, some_entries)
             for some in _batches(rows):
                 yield from _row_frames(name, some)
@@ -193,34 +194,34 @@ def _row_frames(table: str, rows: list[Any]) -> Iterator[Rows]:
         yield Rows(table, msgspec.Raw(encoded))
 
 
-def _value_size(record: Any) -> int:
-    return len(getattr(record, "value", None) or b"")
+def _value_sizes(records: list[Any]) -> list[int]:
+    if not hasattr(records[0], "value"):
+        return [0] * len(records)
+    return [len(record.value or b"") for record in records]
 
 
-def _key_size(grave: tuple[Any, int]) -> int:
-    return len(str(grave[0]))
+def _key_sizes(graves: list[tuple[Any, int]]) -> list[int]:
+    return [len(str(key)) for key, _ in graves]
 
 
-def _entry_size(change: tuple[str, Any, int]) -> int:
-    return len(str(change[1]))
+def _entry_sizes(changes: list[tuple[str, Any, int]]) -> list[int]:
+    return [len(str(entry)) for _, entry, _ in changes]
 
 
-def _batches(rows: list[T], *, size_of: Callable[[T], int] = _value_size) -> Iterator[list[T]]:
+def _batches(
+    rows: list[T], *, sizes_of: Callable[[list[T]], list[int]] = _value_sizes
+) -> Iterator[list[T]]:
     """``rows`` in lists that are neither long nor large.
 
     Empties it as it goes: to let go of a million records at once would hold the interpreter.
     """
     rows.reverse()
     while rows:
-        count = size = 0
-        for row in islice(reversed(rows), BATCH_RECORDS):
-            count += 1
-            size += size_of(row)
-            if size >= BATCH_BYTES:
-                break
-        batch = rows[-count:]
-        del rows[-count:]
-        batch.reverse()
+        batch = rows[: -BATCH_RECORDS - 1 : -1]
+        sizes = sizes_of(batch)
+        if sum(sizes) > BATCH_BYTES:
+            del batch[bisect_left(list(accumulate(sizes)), BATCH_BYTES) + 1 :]
+        del rows[-len(batch) :]
         yield batch
 
 

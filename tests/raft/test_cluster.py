@@ -654,6 +654,37 @@ def test_a_snapshot_that_found_no_space_is_fetched_as_soon_as_there_is():
     story(7, tell, snapshot_threshold=50, trailing_logs=10)
 
 
+@pytest.mark.parametrize(("snapshot_bytes", "waits"), [(2**20, True), (6_000, False)])
+def test_a_leader_takes_no_snapshot_while_one_is_fetched_unless_its_log_is_full(
+    snapshot_bytes, waits
+):
+    class Slow(PeerTransport):
+        async def fetch_snapshot(self, *arguments):
+            await asyncio.sleep(8.0)
+            await super().fetch_snapshot(*arguments)
+
+    async def tell(cluster, world):
+        world.crash("n3")
+        del cluster.nodes["n3"]
+        await asyncio.sleep(5.0)
+        for number in range(200):
+            await cluster.write(b"%d" % number)
+        await cluster.start("n3", transport=Slow)
+        await asyncio.sleep(2.0)
+        leader = cluster.leader()
+        offered = leader.snapshot_index
+        for number in range(200, 400):
+            await cluster.write(b"%d" % number)
+        assert (leader.snapshot_index == offered) is waits
+        await cluster.settle(limit=30.0)
+        await cluster.write(b"after")
+        await cluster.settle()
+        cluster.check()
+        assert leader.snapshot_index > offered
+
+    story(7, tell, snapshot_threshold=50, trailing_logs=10, snapshot_bytes=snapshot_bytes)
+
+
 def test_the_log_is_kept_for_who_is_there_and_lags():
     async def tell(cluster, world):
         leader = cluster.leader()
