@@ -16,6 +16,8 @@ from dataclasses import dataclass, field
 from math import exp
 from typing import Final, Generic, TypeVar
 
+import msgspec
+
 KeyT = TypeVar("KeyT", bound=Hashable)
 
 DECAY: Final = 10.0
@@ -77,8 +79,7 @@ class Load(Generic[KeyT]):
         return self.outstanding / self.weight if self.weight else float(self.outstanding)
 
 
-@dataclass(frozen=True, slots=True)
-class Choice(Generic[KeyT]):
+class Choice(msgspec.Struct, Generic[KeyT], frozen=True):
     """The endpoint that was chosen, and what spoke for it."""
 
     key: KeyT

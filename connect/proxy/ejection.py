@@ -16,6 +16,8 @@ from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
+import msgspec
+
 KeyT = TypeVar("KeyT", bound=Hashable)
 
 MAX_TIME: Final = 300.0
@@ -51,8 +53,7 @@ class _Record:
     """When it is let in again, or was; 0 for one that never was out."""
 
 
-@dataclass(frozen=True, slots=True)
-class Usable(Generic[KeyT]):
+class Usable(msgspec.Struct, Generic[KeyT], frozen=True):
     """The endpoints that may be chosen."""
 
     keys: frozenset[KeyT]

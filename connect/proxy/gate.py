@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final, TypeAlias
+
+import msgspec
 
 from lictor.connect.intentions import Verdict, decide, destination_of, source_of
 from lictor.connect.permissions import Request
@@ -15,8 +16,7 @@ MAX_KEPT: Final = 4096
 Headers: TypeAlias = tuple[tuple[str, str], ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Admission:
+class Admission(msgspec.Struct, frozen=True):
     """What became of one who knocked."""
 
     allowed: bool

@@ -7,6 +7,7 @@ says there itself is dropped, or anybody could be anybody.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import Final
 
 from .heads import CHUNKED, Framing, Headers, RequestHead, ResponseHead, tokens
@@ -23,6 +24,7 @@ KEPT: Final = frozenset({"host", "content-length", "authorization", "cookie", XF
 """Not dropped because ``Connection`` names them: applications and framing decide by them."""
 
 
+@lru_cache(maxsize=1024)
 def client_certificate(*, by: str, uri: str, digest: str) -> str:
     """What an application is told of who calls: both identities, and the certificate's SHA-256.
 
@@ -40,8 +42,12 @@ def _quoted(value: str) -> str:
 
 def end_to_end(headers: Headers) -> Headers:
     """``headers`` without those that are for one connection."""
-    dropped = HOP_BY_HOP | (frozenset(tokens(headers, "connection")) - KEPT)
-    return tuple((name, value) for name, value in headers if name.lower() not in dropped)
+    left = [field for field in headers if field[0].lower() not in HOP_BY_HOP]
+    if len(left) == len(headers):
+        return headers
+    if named := set(tokens(headers, "connection")) - KEPT - HOP_BY_HOP:
+        left = [field for field in left if field[0].lower() not in named]
+    return tuple(left)
 
 
 def forwarded(
@@ -52,10 +58,10 @@ def forwarded(
     ``client`` is ``None`` where the caller is our own application: what it says of certificates
     is dropped all the same.
     """
-    headers = list(_without(end_to_end(head.headers), {XFCC}))
+    headers = _without(end_to_end(head.headers), XFCC)
     if authority or head.version == "1.0":
         named = authority or next((v for n, v in headers if n.lower() == "host"), "localhost")
-        headers = [("Host", named), *_without(tuple(headers), {"host"})]
+        headers = [("Host", named), *_without(headers, "host")]
     if client is not None:
         headers.append((XFCC, client))
     if head.framing.chunked:
@@ -72,10 +78,10 @@ def returned(head: ResponseHead, *, to: RequestHead, last: bool) -> ResponseHead
         headers += [("Connection", "upgrade"), ("Upgrade", to.upgrade)]
         return ResponseHead(101, head.phrase, tuple(headers))
     if head.status < 200 or head.status == 204:
-        headers = list(_without(tuple(headers), {"content-length"}))
+        headers = _without(headers, "content-length")
     framing = head.framing
     if framing.length is None:
-        headers = list(_without(tuple(headers), {"content-length"}))
+        headers = _without(headers, "content-length")
         framing = CHUNKED if to.version == "1.1" else Framing(None)
     if framing.chunked:
         headers.append(("Transfer-Encoding", "chunked"))
@@ -84,9 +90,6 @@ def returned(head: ResponseHead, *, to: RequestHead, last: bool) -> ResponseHead
     return ResponseHead(head.status, head.phrase, tuple(headers), framing)
 
 
-def _without(headers: Headers, names: Iterable[str]) -> Headers:
-    """``headers`` without ``names``, underscores for hyphens or not: to CGI they are the same."""
-    dropped = frozenset(names)
-    return tuple(
-        (name, value) for name, value in headers if name.lower().replace("_", "-") not in dropped
-    )
+def _without(headers: Iterable[tuple[str, str]], name: str) -> list[tuple[str, str]]:
+    """``headers`` without ``name``, underscores for hyphens or not: to CGI they are the same."""
+    return [field for field in headers if field[0].lower().replace("_", "-") != name]

@@ -9,10 +9,10 @@ Source: RFC 9112; for what is refused, section 11.2 and the lists in ``docs/conn
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
 
 import httptools
+import msgspec
 
 MAX_HEAD: Final = 64 * 1024
 """Bytes of a head, its last empty line included."""
@@ -21,6 +21,7 @@ MAX_HEADERS: Final = 100
 MAX_DIGITS: Final = 20
 """Of a length. llhttp reads any number of noughts before one, and Python raises for thousands."""
 END_OF_HEAD: Final = b"\r\n\r\n"
+_DECIDING: Final = frozenset({"host", "content-length", "transfer-encoding", "upgrade"})
 
 Headers = tuple[tuple[str, str], ...]
 """In the order they came, names as they were written; bytes beyond ASCII as Latin-1."""
@@ -38,8 +39,7 @@ class Malformed(Exception):
         self.status = status
 
 
-@dataclass(frozen=True, slots=True)
-class Framing:
+class Framing(msgspec.Struct, frozen=True):
     """How much of a body follows a head."""
 
     length: int | None = 0
@@ -62,8 +62,7 @@ UNTIL_CLOSE: Final = Framing(None)
 NOTHING: Final = Framing()
 
 
-@dataclass(frozen=True, slots=True)
-class RequestHead:
+class RequestHead(msgspec.Struct, frozen=True):
     """A request, without its body."""
 
     method: str
@@ -85,8 +84,7 @@ class RequestHead:
         return self.version == "1.1" and "close" not in tokens(self.headers, "connection")
 
 
-@dataclass(frozen=True, slots=True)
-class ResponseHead:
+class ResponseHead(msgspec.Struct, frozen=True):
     """An answer, without its body."""
 
     status: int
@@ -110,24 +108,26 @@ class ResponseHead:
         )
 
 
-def values(headers: Headers, name: str) -> list[str]:
-    """All values of ``name`` (in lower case), in order."""
-    return [value for key, value in headers if key.lower() == name]
-
-
 def tokens(headers: Headers, name: str) -> list[str]:
-    """The comma-separated words in all values of ``name``, in lower case."""
-    listed = ",".join(values(headers, name)).lower()
-    return [word for part in listed.split(",") if (word := part.strip(" \t"))]
+    """The comma-separated words in all values of ``name`` (in lower case), in lower case."""
+    words: list[str] = []
+    for key, value in headers:
+        if key.lower() == name:
+            words += [word for part in value.lower().split(",") if (word := part.strip(" \t"))]
+    return words
 
 
 class _Sink:
     """What httptools calls while it reads a head."""
 
+    __slots__ = ("complete", "deciding", "headers", "phrase", "url")
+
     def __init__(self) -> None:
         self.url = b""
         self.phrase = b""
         self.headers: list[tuple[str, str]] = []
+        self.deciding: dict[str, list[str]] = {}
+        """The values of those in ``_DECIDING``, so that nobody has to look for them."""
         self.complete = False
 
     def on_url(self, url: bytes) -> None:
@@ -137,7 +137,10 @@ class _Sink:
         self.phrase += phrase
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        self.headers.append((name.decode("latin-1"), value.decode("latin-1").strip(" \t")))
+        key, text = name.decode("latin-1"), value.decode("latin-1").strip(" \t")
+        self.headers.append((key, text))
+        if (key := key.lower()) in _DECIDING:
+            self.deciding.setdefault(key, []).append(text)
 
     def on_headers_complete(self) -> None:
         self.complete = True
@@ -156,17 +159,17 @@ def parse_request(head: bytes) -> RequestHead:
     method = parser.get_method().decode("ascii")
     if method == "CONNECT":
         raise Malformed("CONNECT is for proxies of another kind", 501)
-    hosts = values(headers, "host")
+    hosts = sink.deciding.get("host", ())
     if len(hosts) > 1 or (version == "1.1" and not hosts):
         raise Malformed("a request has exactly one Host")
-    framing = _length(headers, version) or NOTHING
+    framing = _length(headers, sink.deciding, version) or NOTHING
     return RequestHead(
         method=method,
         target=sink.url.decode("latin-1"),
         headers=headers,
         framing=framing,
         version=version,
-        upgrade=_upgrade(headers, version, framing),
+        upgrade=_upgrade(headers, version, framing) if "upgrade" in sink.deciding else "",
     )
 
 
@@ -183,7 +186,7 @@ def parse_response(head: bytes, *, method: str) -> ResponseHead:
     status = parser.get_status_code()
     if not 100 <= status <= 999:
         raise Malformed(f"no status: {status}")
-    said = _length(headers, version)
+    said = _length(headers, sink.deciding, version)
     if method == "HEAD" or status < 200 or status in {204, 304}:
         said = NOTHING
     return ResponseHead(
@@ -198,7 +201,7 @@ def parse_response(head: bytes, *, method: str) -> ResponseHead:
 def _feed(
     parser: httptools.HttpRequestParser | httptools.HttpResponseParser, sink: _Sink, head: bytes
 ) -> None:
-    if head.count(b"\n") != head.count(b"\r\n") or head.count(b"\r") != head.count(b"\r\n"):
+    if not head.count(b"\n") == head.count(b"\r\n") == head.count(b"\r"):
         raise Malformed("a line ends with CR and LF, and neither stands alone")
     try:
         parser.feed_data(head)
@@ -218,14 +221,14 @@ def _checked(sink: _Sink, version: str) -> tuple[Headers, str]:
     return tuple(sink.headers), version
 
 
-def _length(headers: Headers, version: str) -> Framing | None:
+def _length(headers: Headers, deciding: dict[str, list[str]], version: str) -> Framing | None:
     """What the head says of its body; ``None`` if nothing.
 
     llhttp has refused a length beside an encoding, two lengths, and what is no number.
     """
-    codings = tokens(headers, "transfer-encoding")
-    lengths = values(headers, "content-length")
-    if codings or values(headers, "transfer-encoding"):
+    lengths = deciding.get("content-length")
+    if "transfer-encoding" in deciding:
+        codings = tokens(headers, "transfer-encoding")
         if codings != ["chunked"] or version != "1.1" or lengths:
             raise Malformed("no transfer coding but chunked is taken, and that alone", 501)
         return CHUNKED
@@ -261,5 +264,5 @@ def response_bytes(head: ResponseHead) -> bytes:
 
 
 def _written(first: str, headers: Headers) -> bytes:
-    lines = [first, *(f"{name}: {value}" for name, value in headers), "", ""]
+    lines = [first, *map(": ".join, headers), "", ""]
     return "\r\n".join(lines).encode("latin-1")

@@ -11,13 +11,17 @@ Source: RFC 3986, section 6.2.2; Envoy's normalize_path and merge_slashes.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
 from typing import Final
+
+import msgspec
 
 from .heads import Malformed
 
 _PLAIN: Final = re.compile(r"/[A-Za-z0-9_/-]*")
 """Nothing to do, unless two slashes stand together."""
+
+_UNFIT: Final = re.compile(r'[^!"$-~]')
+"""Whatever is not visible ASCII, and ``#``."""
 
 _ESCAPE: Final = re.compile(r"%(..?)?", re.DOTALL)
 _HEX: Final = frozenset("0123456789abcdefABCDEF")
@@ -32,8 +36,7 @@ _EXCLUDED: Final = re.compile(r'["<>\[\]^`{|}]')
 _AMBIGUOUS: Final = re.compile(r"%2F|%5C|%3B|%25|[\\;]")
 
 
-@dataclass(frozen=True, slots=True)
-class Target:
+class Target(msgspec.Struct, frozen=True):
     """Where a request goes, in the one form."""
 
     path: str
@@ -74,7 +77,7 @@ def read(target: str, *, method: str) -> Target:
             raise Malformed("a target names a host, and nobody else")
         if not target.startswith("/"):
             target = f"/{target}"
-    if any(not "!" <= each <= "~" for each in target) or "#" in target:
+    if _UNFIT.search(target):
         raise Malformed("a target has visible ASCII characters only, and no fragment")
     path, mark, query = target.partition("?")
     if _PLAIN.fullmatch(path) and "//" not in path:

@@ -9,6 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, Protocol
 
+import msgspec
+
 from lictor.connect.proxy.retries import Budget
 
 from .heads import RequestHead
@@ -19,8 +21,7 @@ REQUEST_TIMEOUT: Final = 15.0
 """Seconds from the end of a request until its answer must begin. Source: Envoy's route timeout."""
 
 
-@dataclass(frozen=True, slots=True)
-class Refused:
+class Refused(msgspec.Struct, frozen=True):
     """A request that goes nowhere, and what is answered."""
 
     status: int
@@ -31,8 +32,7 @@ class Refused:
     """The decision, for the log; the caller is told ``body`` only."""
 
 
-@dataclass(frozen=True, slots=True)
-class Way:
+class Way(msgspec.Struct, frozen=True):
     """Where a request goes."""
 
     pool: Pool

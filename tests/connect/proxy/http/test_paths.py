@@ -1,10 +1,9 @@
 """Two spellings of one path are one path."""
 
-from dataclasses import replace
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from lictor.connect.proxy.http.heads import Malformed
 from lictor.connect.proxy.http.paths import read
