@@ -115,7 +115,7 @@ class Door(Private, Protocol):
         """Call nothing any more that ``belongs`` says yes to, and reset what that was watching."""
 
     def last(self, action: Callable[[], None]) -> None:
-        """Call ``action`` when everybody who is ready in this turn has been told."""
+        """Call ``action`` when everybody who is ready, or due, in this turn has been told."""
 
     def at(self, when: float, action: Callable[[], None]) -> Timer:
         """Call ``action`` at the instant ``when``."""

@@ -140,12 +140,13 @@ class System:
             with suppress(OSError):  # it may be closed already
                 self._epoll.unregister(fd)
                 self.reset(cast("Socket", one))
+        self._last[:] = [action for action in self._last if not belongs(action)]
         for _, _, timer in self._timers:
             if timer.action is not None and belongs(timer.action):
                 timer.cancel()
 
     def last(self, action: Callable[[], None]) -> None:
-        """Call ``action`` when everybody who is ready in this turn has been told."""
+        """Call ``action`` when everybody who is ready, or due, in this turn has been told."""
         self._last.append(action)
 
     def at(self, when: float, action: Callable[[], None]) -> _Timer:
@@ -180,10 +181,19 @@ class System:
                     told(event)
                 except Exception as error:  # noqa: BLE001 - costs nothing unless there is one
                     self.caught(told, error)
-        while self._last:
-            self._last.pop(0)()
+        self._finish_turn()
         if self._timers and self._timers[0][0] <= self.now:
             self._ring()
+            self._finish_turn()
+
+    def _finish_turn(self) -> None:
+        """Do what was left for the last."""
+        while self._last:
+            action = self._last.pop(0)
+            try:
+                action()
+            except Exception as error:  # noqa: BLE001 - likewise
+                self.caught(action, error)
 
     def _ring(self) -> None:
         """Do what is due."""

@@ -200,13 +200,13 @@ class MemoryDoor:
                 always = BROKEN | HUNG_UP if isinstance(one, End) else 0
                 if happened := self._state(one) & (mask | always):
                     events.append((number, happened))
-            if not events:
+            if not events and not self._last:
                 return
             for number, happened in events:
                 if number in self.watched:
                     self._call(self.watched[number][1], happened)
             while self._last:
-                self._last.pop(0)()
+                self._call(self._last.pop(0))
         raise AssertionError(f"never settles: {events}")
 
     def _call(self, called, *args) -> None:
@@ -222,6 +222,7 @@ class MemoryDoor:
             if belongs(ready):
                 del self.watched[number]
                 one.reset()
+        self._last[:] = [action for action in self._last if not belongs(action)]
         for _, _, timer in self._timers:
             if timer.action is not None and belongs(timer.action):
                 timer.cancel()

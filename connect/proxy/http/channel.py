@@ -3,6 +3,8 @@
 Invariants
     C1  One that hears is told nothing while it is paused, nor after :meth:`close` or :meth:`reset`.
     C2  A write never calls back: what breaks by it is told from the loop.
+    C3  What is held until the end of the turn is little, and leaves before anything else does: a
+        head and its body are one segment, and nobody is woken while others' requests are read.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from lictor.connect.proxy.door import BROKEN, HUNG_UP, READ, WRITE, Door, Timer
-from lictor.connect.proxy.streams import BUFFER_BYTES, Stream, room
+from lictor.connect.proxy.streams import BUFFER_BYTES, RECORD_BYTES, Stream, room
 
 FAREWELL: Final = 2.0
 """Seconds in which the other end may still take our last words, before the connection is closed."""
@@ -52,6 +54,8 @@ class Channel:
         self._door = door
         self._queue: list[bytes] = []
         """Written while something was pending."""
+        self._held = b""
+        """Written in this turn: C3."""
         self._reading = True
         self._pulling = False
         self._told_end = False
@@ -86,15 +90,12 @@ class Channel:
         if self.closed or self._failed or self._ending:
             return
         self.sent_bytes += len(content)
-        if self.congested:
-            self._queue.append(content)
-            return
-        try:
-            self.stream.write(memoryview(content))
-        except OSError as error:
-            self._fail(error)
-            return
-        self._settle()
+        held = self._held
+        self._held = held + content
+        if len(self._held) >= RECORD_BYTES:
+            self._release()
+        elif not held:
+            self._door.last(self._release)
 
     def pause(self) -> None:
         """Hear nothing for now."""
@@ -118,6 +119,7 @@ class Channel:
             self._left()
         if self.closed or self._ending:
             return
+        self._release()
         self._ending = True
         self._reading = True
         self.hearer = _NOBODY
@@ -182,6 +184,20 @@ class Channel:
             else:
                 self.hearer.ended()
         self._settle()
+
+    def _release(self) -> None:
+        """Send what is held, or have it wait behind what is pending."""
+        content, self._held = self._held, b""
+        if not content:
+            return
+        if self.congested:
+            self._queue.append(content)
+            return
+        try:
+            if not self.stream.write(memoryview(content)):
+                self._settle()
+        except OSError as error:
+            self._fail(error)
 
     def _push(self) -> None:
         """Send what is left over."""
@@ -257,6 +273,7 @@ class Channel:
     def _leave(self, *, cut_off: bool) -> None:
         if self.closed:
             return
+        self._release()
         self._unwatch()
         self.closed = True
         self._queue.clear()

@@ -35,6 +35,20 @@ def test_cancelled_timers_take_up_no_room_for_long():
     assert system.cancelled <= len(system._timers)
 
 
+def test_what_a_timer_leaves_for_the_last_is_done_before_the_loop_sleeps():
+    system, seen = System(), []
+    system.caught = lambda _, error: seen.append(type(error))
+
+    def due():
+        for action in (lambda: 1 / 0, lambda: seen.append("last"), seen.clear):
+            system.last(action)
+        system.abandon(lambda called: called == seen.clear)
+
+    system.at(system.now, due)
+    system.turn()
+    assert seen == [ZeroDivisionError, "last"]
+
+
 def connected(system):
     """A listener, and both ends of a connection to it."""
     listening = system.listen(ANY, shared=False)

@@ -1,0 +1,59 @@
+"""What is written in one turn leaves together, in order, and whatever becomes of the channel."""
+
+from types import SimpleNamespace
+
+import pytest
+from meshworld.door import MemoryDoor
+
+from lictor.connect.proxy.http.channel import Channel
+from lictor.connect.proxy.streams import RECORD_BYTES, PlainStream
+
+
+def opened(capacity=4 * RECORD_BYTES):
+    """A door, a channel in it, its other end, and what it has told."""
+    door, told = MemoryDoor(wall=0.0), []
+    door.capacity = capacity
+    ours, other = door.pair()
+    hearer = SimpleNamespace(drained=lambda: told.append("drained"))
+    channel = Channel(door, PlainStream(ours), hearer)
+    channel.start()
+    return door, channel, other, told
+
+
+def test_a_head_and_its_body_are_one_send():
+    door, channel, _, _ = opened()
+    sent = []
+    channel.stream.send = lambda content: sent.append(bytes(content)) or len(content)
+    channel.write(b"head")
+    channel.write(b"body")
+    door.settle()
+    assert sent == [b"headbody"]
+
+
+def test_much_is_not_held():
+    _, channel, other, _ = opened()
+    channel.write(b"head")
+    channel.write(bytes(RECORD_BYTES))
+    assert other.read() == b"head" + bytes(RECORD_BYTES)
+
+
+@pytest.mark.parametrize("end", [Channel.finish, Channel.close])
+def test_what_is_held_leaves_before_the_end(end):
+    door, channel, other, _ = opened()
+    channel.write(b"last words")
+    end(channel)
+    door.settle()
+    assert other.read() == b"last words"
+
+
+def test_what_is_held_waits_behind_what_did_not_fit():
+    door, channel, other, told = opened(capacity=4)
+    for part in (b"one two", b" three"):
+        channel.write(part)
+        door.settle()
+        assert channel.congested
+    came = b""
+    for _ in range(4):
+        came += other.read()
+        door.settle()
+    assert (came, told) == (b"one two three", ["drained"])
