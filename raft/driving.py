@@ -17,6 +17,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 
 import structlog
 from prometheus_client import CollectorRegistry
@@ -37,6 +38,7 @@ from .space import Space
 from .standing import Standing
 from .storage import Storage
 from .storage_thread import StorageThread
+from .thrift import BEAT, LOAD, Thrift
 from .ticking import Ticking
 from .waiting import Appliers, Proposals, Reads
 from .writing import FULL_RETRY, Writing
@@ -100,9 +102,11 @@ class Driving(Standing):
         self._introduced = {}
         self._heard = 0.0
         self._followed: int | None = None
-        self._outbox = Outbox(
-            max_entries=config.max_append_entries, max_bytes=config.max_append_bytes
+        outbox = partial(
+            Outbox, max_entries=config.max_append_entries, max_bytes=config.max_append_bytes
         )
+        self._outbox = outbox()
+        self._thrift = Thrift(outbox())
         self._news: asyncio.TimerHandle | None = None
         self._offer: SnapshotOffer | None = None
         """The snapshot that was offered last."""
@@ -194,6 +198,8 @@ class Driving(Standing):
             core.step(message)
         if self._inbox:
             self._wake.set()
+        if self._thrift.is_beating:
+            self._thrift.look(core)
         if self._ticking.take():
             core.tick()
             self._keep_house(now)
@@ -206,9 +212,23 @@ class Driving(Standing):
         self._follow_lease(now)
 
     def _take_proposals(self) -> None:
-        if self._proposals.is_queued:
-            most = self._config.max_append_entries
-            self._metrics.proposals += self._proposals.append(self._core, most)
+        if not self._proposals.is_queued:
+            return
+        appended = self._proposals.append(self._core, self._config.max_append_entries)
+        self._metrics.proposals += appended
+        if appended >= LOAD and not self._thrift.is_beating and not self._core.is_sole_voter:
+            self._thrift.begin(self._core, now=self._clock.now(), spent=self._clock.spent())
+            self._loop.call_later(BEAT, self._beat)
+
+    def _beat(self) -> None:
+        if self._closing or self._transport is None:
+            return
+        if messages := self._thrift.beat(
+            self._core, now=self._clock.now(), spent=self._clock.spent()
+        ):
+            self._transport.send(messages)
+        if self._thrift.is_beating:
+            self._loop.call_later(BEAT, self._beat)
 
     def _follow_lease(self, now: float) -> None:
         leadership = self._core.leadership
@@ -231,7 +251,7 @@ class Driving(Standing):
         messages = self._outbox.take(all_of_it=all_of_it)
         if messages:
             if self._transport is not None:
-                self._transport.send(messages)
+                self._transport.send(self._thrift.sift(messages))
         elif self._outbox and not self._writing.is_under_way and self._news is None:
             self._news = self._loop.call_later(NEWS_DELAY, self._send_news)
 

@@ -30,6 +30,9 @@ class Clock(Protocol):
     def wall(self) -> float:
         """Seconds since the Unix epoch, for what people and certificates read. May jump."""
 
+    def spent(self) -> float:
+        """Processor time that this process has used. Only differences mean something."""
+
     async def sleep(self, duration: float) -> None:
         """Let ``duration`` pass."""
 

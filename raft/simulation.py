@@ -44,6 +44,8 @@ class SimulatedClock:
         self.rate = rate
         self.wall_error = 0.0
         """Seconds by which the time of day is wrong beyond that; it may jump, both ways."""
+        self.busy = 0.0
+        """The part of its time that the host says it computes; nothing is slower for it."""
 
     def now(self) -> float:
         """Monotonic time of this host."""
@@ -52,6 +54,10 @@ class SimulatedClock:
     def wall(self) -> float:
         """What this host believes the time of day is."""
         return EPOCH + self.now() + self.wall_error
+
+    def spent(self) -> float:
+        """Processor time, as ``busy`` has it."""
+        return self._loop.time() * self.busy
 
     def drift(self, rate: float) -> None:
         """Run at ``rate`` from now on. Who sleeps already wakes as was planned."""

@@ -40,6 +40,7 @@ class SystemClock:
 
     now = staticmethod(time.monotonic)  # noqa: TID251 - the one place that may ask the machine
     wall = staticmethod(time.time)  # noqa: TID251 - the one place that may ask the machine
+    spent = staticmethod(time.process_time)
 
     async def sleep(self, duration: float) -> None:
         """Let ``duration`` pass."""

@@ -4,6 +4,8 @@ import pytest
 from soak.__main__ import play
 from soak.storm import run_storm
 
+from lictor.raft.thrift import Thrift
+
 FOUND = {
     5: "a leader that was removed kept its lease while it handed over",
     21: "a leader read by its lease what its slow disk had kept it from applying",
@@ -17,6 +19,23 @@ def test_a_storm_breaks_no_promise(seed):
     run = play("storm", seed)
     assert not run.failure, f"{run.failure}\nagain: {run.command}"
     assert run.story.acknowledged > 50
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [0, 1])
+def test_nor_does_one_in_which_leaders_spare_followers_at_the_least_load(seed, monkeypatch):
+    for name, value in {"driving.LOAD": 1, "driving.BEAT": 0.1, "thrift.BUSY": 0.0}.items():
+        monkeypatch.setattr(f"lictor.raft.{name}", value)
+    sift, held = Thrift.sift, []
+
+    def watched(thrift, messages):
+        held.extend(message for message in messages if message.to in thrift.spared)
+        return sift(thrift, messages)
+
+    monkeypatch.setattr(Thrift, "sift", watched)
+    run = play("storm", seed)
+    assert not run.failure
+    assert held
 
 
 @pytest.mark.slow
