@@ -38,7 +38,19 @@ DISK_SHARE = 8
 """The log may take the size of the disk, divided by this, before a snapshot is due."""
 
 LOG_SHARE = 4
-"""A snapshot is worth taking once the log has the last one's size, divided by this."""
+"""A large snapshot is worth taking once the log has the last one's size, divided by this."""
+
+SHORT_LOG = 16 * 1024 * 1024
+"""Bytes of log that a restart applies in a second or two."""
+
+
+def worth_a_snapshot(last_bytes: int) -> int:
+    """Bytes of log for which a state is written anew whose last snapshot had ``last_bytes``.
+
+    As many as that, so that no more is written for snapshots than for the log; unless restarts
+    would take long for it.
+    """
+    return max(min(last_bytes, SHORT_LOG), last_bytes // LOG_SHARE)
 
 
 def _stagger(core: Core, threshold: int) -> int:
@@ -107,7 +119,9 @@ class Snapshotting:
         # a large state is not written anew for a log that is small beside it
         size = self.latest.size if self.latest is not None else 0
         stagger = _stagger(core, config.snapshot_threshold)
-        return log_bytes * LOG_SHARE >= size and entries >= config.snapshot_threshold + stagger
+        return (
+            log_bytes >= worth_a_snapshot(size) and entries >= config.snapshot_threshold + stagger
+        )
 
     def take(self, core: Core, index: int) -> Callable[[], Awaitable[bool]]:
         """Copy the state as it is now, at ``index``; what is returned does the rest.
