@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Iterable, Sequence
-from itertools import accumulate
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 from typing_extensions import override
+
+from .histogram import Buckets, cumulated
 
 _SECONDS = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5, 1.0, 5.0)
 _ENTRIES = (1, 4, 16, 64, 256, 1024, 4096)
@@ -20,24 +20,9 @@ if TYPE_CHECKING:
     from .standing import Standing
 
 
-class _Buckets:
-    """A histogram in plain numbers."""
-
-    def __init__(self, bounds: Sequence[float]) -> None:
-        self._bounds = bounds
-        self._counts = [0] * (len(bounds) + 1)
-        self._sum = 0.0
-
-    def observe(self, value: float) -> None:
-        """Count ``value``."""
-        self._counts[bisect_left(self._bounds, value)] += 1
-        self._sum += value
-
-    def family(self, name: str, help_: str) -> Metric:
-        """As it is collected."""
-        bounds = [*(str(float(bound)) for bound in self._bounds), "+Inf"]
-        buckets = list(zip(bounds, accumulate(self._counts), strict=True))
-        return HistogramMetricFamily(name, help_, buckets=buckets, sum_value=self._sum)
+def _family(name: str, help_: str, counted: Buckets) -> Metric:
+    buckets = cumulated(counted.bounds, counted.counts)
+    return HistogramMetricFamily(name, help_, buckets=buckets, sum_value=counted.total)
 
 
 class RaftMetrics(Collector):
@@ -72,8 +57,8 @@ class RaftMetrics(Collector):
         )
         self.proposals = 0
         self.applied = 0
-        self.write_seconds = _Buckets(_SECONDS)
-        self.write_entries = _Buckets(_ENTRIES)
+        self.write_seconds = Buckets(_SECONDS)
+        self.write_entries = Buckets(_ENTRIES)
         registry.register(self)
         self.snapshots = Counter(
             "lictor_raft_snapshots_total",
@@ -102,11 +87,12 @@ class RaftMetrics(Collector):
         yield CounterMetricFamily(
             "lictor_raft_applied_entries", "Entries applied.", value=self.applied
         )
-        yield self.write_seconds.family(
+        yield _family(
             "lictor_raft_write_seconds",
             "Time from handing a batch to the storage thread until it is on disk.",
+            self.write_seconds,
         )
-        yield self.write_entries.family("lictor_raft_write_entries", "Entries in one write.")
+        yield _family("lictor_raft_write_entries", "Entries in one write.", self.write_entries)
 
     def follow(self, member: Standing) -> None:
         """Have the gauges say how ``member`` stands whenever they are read."""

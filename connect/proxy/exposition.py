@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import accumulate
 
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import (
@@ -14,6 +13,8 @@ from prometheus_client.core import (
 from prometheus_client.metrics_core import Metric as Family
 from prometheus_client.registry import Collector
 from typing_extensions import override
+
+from lictor.raft.histogram import cumulated
 
 from .telemetry import METRICS, Metric, Report, Series
 
@@ -43,10 +44,8 @@ class _Families(Collector):
 def _family(metric: Metric, series: list[Series]) -> Family:
     if metric.kind == "histogram":
         family = HistogramMetricFamily(metric.name, metric.help, labels=metric.labels)
-        bounds = [*(str(bound) for bound in metric.buckets), "+Inf"]
         for each in series:
-            buckets = list(zip(bounds, map(float, accumulate(each.counts)), strict=True))
-            family.add_metric(each.labels, buckets, each.value)
+            family.add_metric(each.labels, cumulated(metric.buckets, each.counts), each.value)
         return family
     kind = CounterMetricFamily if metric.kind == "counter" else GaugeMetricFamily
     plain = kind(metric.name, metric.help, labels=metric.labels)

@@ -10,12 +10,13 @@ Invariants
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
 import msgspec
+
+from lictor.raft.histogram import Buckets
 
 MAX_SERIES: Final = 256
 OTHER: Final = "other"
@@ -133,23 +134,6 @@ class Cell:
         self.value = 0.0
 
 
-class Timing:
-    """One histogram."""
-
-    __slots__ = ("bounds", "counts", "total")
-
-    def __init__(self, bounds: tuple[float, ...]) -> None:
-        self.bounds = bounds
-        self.counts = [0] * (len(bounds) + 1)
-        """By bucket, not cumulated; the last is without a bound."""
-        self.total = 0.0
-
-    def observe(self, value: float) -> None:
-        """Fold in one value, in the metric's unit."""
-        self.counts[bisect_left(self.bounds, value)] += 1
-        self.total += value
-
-
 class Series(msgspec.Struct, frozen=True, array_like=True):
     """One series as it travels: ``value`` of a counter or gauge, or the sum of a histogram."""
 
@@ -170,7 +154,7 @@ class Tally:
 
     def __init__(self) -> None:
         self._cells: dict[tuple[str, Labels], Cell] = {}
-        self._timings: dict[tuple[str, Labels], Timing] = {}
+        self._timings: dict[tuple[str, Labels], Buckets] = {}
         self._sizes: dict[str, int] = {}
 
     def cell(self, metric: Metric, *labels: str) -> Cell:
@@ -185,12 +169,12 @@ class Tally:
         """Add ``by``."""
         self.cell(metric, *labels).value += by
 
-    def timing(self, metric: Metric, *labels: str) -> Timing:
+    def timing(self, metric: Metric, *labels: str) -> Buckets:
         """The histogram of ``metric`` with these labels, to be kept likewise."""
         found = self._timings.get((metric.name, labels))
         if found is None:
             key = self._admitted(metric, labels, self._timings)
-            found = self._timings.setdefault(key, Timing(metric.buckets))
+            found = self._timings.setdefault(key, Buckets(metric.buckets))
         return found
 
     def observe(self, metric: Metric, value: float, *labels: str) -> None:
@@ -210,7 +194,7 @@ class Tally:
         self,
         metric: Metric,
         labels: Labels,
-        known: dict[tuple[str, Labels], Cell] | dict[tuple[str, Labels], Timing],
+        known: dict[tuple[str, Labels], Cell] | dict[tuple[str, Labels], Buckets],
     ) -> tuple[str, Labels]:
         assert len(labels) == len(metric.labels), f"{metric.name} has labels {metric.labels}"
         key = (metric.name, tuple(label[:MAX_LABEL] for label in labels))
