@@ -7,7 +7,7 @@ that work, and tests put one in its place in which nothing is real.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from random import Random
 from typing import Final, Protocol, TypeAlias
@@ -41,6 +41,9 @@ class Socket(Protocol):
 
     def send(self, content: bytes | memoryview, /) -> int:
         """Write as much as fits, and say how much did."""
+
+    def sendmsg(self, pieces: Iterable[bytes], /) -> int:
+        """:meth:`send` for ``pieces`` in a row."""
 
     def shutdown(self, how: int, /) -> None:
         """End a direction."""

@@ -15,7 +15,7 @@ from functools import partial
 from .door import BROKEN, HUNG_UP, READ, WRITE, Timer
 from .snapshot import Bounds
 from .straight import Convoy
-from .streams import CIPHER, PLAIN, RECORD_BYTES, PlainStream, SecureStream, Truncated
+from .streams import PLAIN, RECORD_BYTES, PlainStream, SecureStream, Truncated
 from .tls import say
 
 
@@ -57,6 +57,11 @@ class _End:
         """What it is a part of."""
         return self.relay
 
+    @property
+    def is_held_up(self) -> bool:
+        """Whether some of what it has moved is still in our hands."""
+        return self.target.pending
+
     def ready(self, events: int) -> None:
         """Something happened at this end. Nearly always there are bytes, and the other has room."""
         relay = self.relay
@@ -71,23 +76,23 @@ class _End:
                 relay.door.last(convoy.leave)
             convoy.waiting.append(self)
 
-    def pour(self) -> bool:
-        """Move one buffer; whether another is likely to be there, and to be taken."""
+    def pour(self, most: int) -> bool:
+        """Move about ``most`` bytes; whether more is likely to be there, and to be taken."""
         if not self.mask & READ:
             return False
         stream, target = self.stream, self.target
-        space = CIPHER if stream is self.secured else PLAIN  # opened where it came in
         try:
-            if count := stream.read(space):
+            content = stream.swallow(most)
+            if count := len(content):
                 self.carried += count
                 self.is_bulky = count >= RECORD_BYTES
-                target.write(space[:count])
+                target.write(content)
         except OSError as error:
             self.relay.abort(say(error))
             return False
         if stream.more or stream.ended or stream.pending or target.pending:
             self.relay.go_on(self)
-        return count >= len(PLAIN) - RECORD_BYTES and bool(self.mask & READ)
+        return count >= most - RECORD_BYTES and bool(self.mask & READ)
 
     def run_dry(self) -> None:
         """Its socket has come to its end: where that is secured, without a goodbye."""

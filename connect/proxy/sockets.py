@@ -36,10 +36,10 @@ MOST_EVENTS: Final = 64
 ROOM_FOR_CANCELLED: Final = 1024
 WITHIN: Final = ("127.", "::1")
 """How addresses begin that are on this machine."""
-NEAR_BYTES: Final = 256 * 1024
-"""That may wait in the kernel for us where both ends are on this machine. It would let megabytes
-wait, and those have left the processor's caches when they are read (a third slower with 16
-streams). Between machines the kernel knows better."""
+NEAR_BYTES: Final = 1024 * 1024
+"""That may wait in the kernel for us where both ends are on this machine: two gulps of a flood. It
+would let many megabytes wait, and those have left the processor's caches when they are read.
+Between machines the kernel knows better."""
 NO_PACING: Final = b"reno"
 """How to avoid congestion where there can be none. BBR, which some systems have for all, sets a
 timer for what is sent."""

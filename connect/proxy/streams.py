@@ -18,6 +18,10 @@ from .hello import hear
 
 BUFFER_BYTES: Final = 128 * 1024
 """What is moved at a time. With half of it bulk transfer is a quarter slower (measured)."""
+GULP_BYTES: Final = 512 * 1024
+"""What a flood moves at a time: each call of the kernel wakes somebody and moves a window."""
+PIECE_BYTES: Final = 64 * 1024
+"""Of much, what OpenSSL is given at a time. Each connection keeps room for the most it ever had."""
 RECORD_BYTES: Final = 16 * 1024
 """Of plain text in a TLS record, at most. Source: RFC 8446, section 5.1."""
 SEALING_BYTES: Final = 22
@@ -40,11 +44,21 @@ def room(size: int) -> memoryview:
     return memoryview(mmap.mmap(-1, size + OFFSET, flags=private))[OFFSET:]
 
 
+def _sealed(size: int) -> int:
+    """What ``size`` bytes are as full records."""
+    return size // RECORD_BYTES * (RECORD_BYTES + SEALING_BYTES)
+
+
 PLAIN: Final = room(BUFFER_BYTES)
 """What is being moved; shared, as nothing of it outlives a call."""
-CIPHER: Final = room(BUFFER_BYTES // RECORD_BYTES * (RECORD_BYTES + SEALING_BYTES))
+CIPHER: Final = room(_sealed(BUFFER_BYTES))
 """What comes in on its way to OpenSSL; shared, as nothing of it outlives a call. Whole records fit:
 to ask OpenSSL for half of one costs an exception."""
+HEADROOM: Final = 2 * RECORD_BYTES
+"""Bytes by which what is opened lies before what came in. OpenSSL may hold most of a record from
+before: with less, that would be written over what it has not been given yet."""
+FLOOD: Final = room(HEADROOM + _sealed(GULP_BYTES))
+"""What a flood moves, opened where it came in; shared likewise."""
 
 
 class Truncated(ConnectionError):
@@ -105,6 +119,10 @@ class PlainStream:
         if not count:
             self.ended = True
         return count
+
+    def swallow(self, most: int) -> memoryview:
+        """What is there, up to ``most`` bytes of :data:`GULP_BYTES`, in :data:`FLOOD`."""
+        return FLOOD[: self.read(FLOOD[:most])]
 
     def write(self, content: memoryview) -> bool:
         """Send ``content``, or keep what does not fit."""
@@ -245,7 +263,22 @@ class SecureStream:
             self._send_out()  # an answer of OpenSSL's own, such as to a change of keys
         return total
 
-    def seal(self, content: bytes) -> bytes:
+    def swallow(self, most: int) -> memoryview:
+        """What is there, about ``most`` bytes of :data:`GULP_BYTES`, opened in :data:`FLOOD`."""
+        if self.more:
+            return FLOOD[: self.read(FLOOD[:most])]
+        came = self._receive(FLOOD[HEADROOM : HEADROOM + _sealed(most)])
+        total, step = 0, _sealed(PIECE_BYTES)
+        for at in range(0, len(came), step):
+            self.incoming.write(came[at : at + step])
+            total += self._decrypt(FLOOD[total:])
+            if self.ended:
+                break
+        if self.outgoing.pending and not self.pending:
+            self._send_out()
+        return FLOOD[:total]
+
+    def seal(self, content: bytes | memoryview) -> bytes:
         """What is to be sent for ``content``; nothing may be pending."""
         encrypt = self.encrypt
         encrypt(content)
@@ -290,6 +323,8 @@ class SecureStream:
 
     def write(self, content: memoryview) -> bool:
         """Encrypt and send ``content``, or keep what does not fit."""
+        if len(content) > PIECE_BYTES:
+            return self._write_pieces(content)
         self.encrypt(content)
         encrypted = self.outgoing.read()
         try:
@@ -299,6 +334,18 @@ class SecureStream:
         if sent == len(encrypted):
             return True
         self.keep(encrypted, sent)
+        return False
+
+    def _write_pieces(self, content: memoryview) -> bool:
+        starts = range(0, len(content), PIECE_BYTES)
+        pieces = [self.seal(content[at : at + PIECE_BYTES]) for at in starts]
+        try:
+            sent = self.socket.sendmsg(pieces)
+        except BlockingIOError:
+            sent = 0
+        if sent == sum(map(len, pieces)):
+            return True
+        self.keep(b"".join(pieces), sent)
         return False
 
     def flush(self) -> bool:
@@ -320,14 +367,19 @@ class SecureStream:
         return not self.pending and self._send_out()
 
     def _take_in(self) -> bool:
+        if came := self._receive(CIPHER):
+            self.incoming.write(came)
+        return bool(came)
+
+    def _receive(self, space: memoryview) -> memoryview:
+        """The part of ``space`` that has what the kernel had."""
         try:
-            count = self.receive(CIPHER)
+            count = self.receive(space)
         except BlockingIOError:
-            return False
+            return space[:0]
         if not count:
             raise Truncated
-        self.incoming.write(CIPHER[:count])
-        return True
+        return space[:count]
 
     def _send_out(self) -> bool:
         content = self.outgoing.read()

@@ -64,6 +64,9 @@ class End:
         self.other.arrived += content[:room]
         return min(room, len(content))
 
+    def sendmsg(self, pieces: list[bytes]) -> int:
+        return self.send(b"".join(pieces))
+
     def shutdown(self, how: int) -> None:
         del how
         self.ended = True
