@@ -1,10 +1,13 @@
 """A follower that was down while much was written: how fast it is there again, at what cost.
 
-    python -m bench.catchup [--entries 100000] [--rounds 3] [--json FILE]
+    python -m bench.catchup [--entries 100000] [--rounds 3] [--growing] [--json FILE]
 
 Three servers; clients write through the leader without pause. One follower is killed, and started
 again after so many entries. The rate of the writes while it catches up is compared with that before
-it was started.
+it was started; which is the harder comparison, as two servers write faster than three.
+
+The state has as many keys as entries are missed, all the time. One that grows (``--growing``) has
+ever larger snapshots, and so loses a tenth of its rate in those seconds even if nobody comes back.
 
 That is done in two ways. Where all share the processors, the figure is mostly what the follower's
 own work takes from the others. Where it has a processor of its own, as on a machine of its own, it
@@ -25,6 +28,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
+import uvloop
 from acceptance import processes
 from acceptance.processes import Agent, ProcessFailed
 from acceptance.test_cluster import Cluster
@@ -32,12 +36,14 @@ from acceptance.test_cluster import Cluster
 from bench.load import HTTPLoad
 
 CONNECTIONS = 32
-VALUE = b"v" * 128
+VALUE_BYTES = 128
 SHARE = 0.8
 """The part of its rate that a leader has to keep."""
 
 WINDOW = 0.25
 """Seconds over which a rate is taken."""
+
+PATIENCE = 180.0
 
 LEAST = 2.0
 """Seconds for which the rate is taken at least, from the follower's first answer on."""
@@ -80,6 +86,7 @@ class Outcome(msgspec.Struct, frozen=True):
             f"writes while it catches up     {self.rate_meanwhile:,.0f}/s (lowest quarter second "
             f"{self.lowest_meanwhile:,.0f}/s)\n"
             f"share kept                     {self.share:.2f}  target >= {SHARE:g}  {verdict}\n"
+            f"share of three servers' rate   {self.rate_meanwhile / self.rate_whole:.2f}\n"
             f"caught up on {self.missed:,} entries in {self.seconds:.1f} s"
         )
 
@@ -93,11 +100,16 @@ def applied(agent: Agent) -> int:
     return int(answer.json()["Stats"]["raft"]["applied_index"]) if answer.status == 200 else -1
 
 
-def distinct(value: bytes) -> Callable[[], bytes]:
-    """Requests that each write a key of its own: the state grows with the log."""
+def in_turn(keys: int) -> Callable[[], bytes]:
+    """Requests that write so many keys one after the other, each time with a new value."""
     numbers = itertools.count()
-    tail = b" HTTP/1.1\r\nHost: bench\r\nContent-Length: %d\r\n\r\n%b" % (len(value), value)
-    return lambda: b"PUT /v1/kv/catchup/%d" % next(numbers) + tail
+    head = b"PUT /v1/kv/catchup/%d HTTP/1.1\r\nHost: bench\r\nContent-Length: %d\r\n\r\n"
+
+    def request() -> bytes:
+        number = next(numbers)
+        return head % (number % keys, VALUE_BYTES) + b"%0*d" % (VALUE_BYTES, number)
+
+    return request
 
 
 class Writers:
@@ -107,9 +119,9 @@ class Writers:
         self._latencies: list[float] = []
         self._opened: list[HTTPLoad] = []
 
-    async def begin(self, port: int) -> None:
+    async def begin(self, port: int, keys: int) -> None:
         loop = asyncio.get_running_loop()
-        requests = distinct(VALUE)
+        requests = in_turn(keys)
         for _ in range(CONNECTIONS):
             made = await loop.create_connection(
                 lambda: HTTPLoad(requests, self._latencies), "127.0.0.1", port
@@ -132,6 +144,15 @@ class Writers:
         await asyncio.sleep(seconds)
         return (self.written - before) / (time.perf_counter() - began)
 
+    async def rates_until(self, written: int) -> list[float]:
+        """Of each window, until so many writes were made in all."""
+        rates: list[float] = []
+        while self.written < written:
+            if len(rates) * WINDOW > PATIENCE:
+                raise ProcessFailed("the writes do not get on")
+            rates.append(await self.rate(WINDOW))
+        return rates
+
 
 @contextmanager
 def on(processors: set[int]) -> Iterator[None]:
@@ -144,21 +165,20 @@ def on(processors: set[int]) -> Iterator[None]:
         os.sched_setaffinity(0, before)
 
 
-async def run(cluster: Cluster, entries: int, processors: set[int]) -> Outcome:
+async def run(cluster: Cluster, entries: int, processors: set[int], *, growing: bool) -> Outcome:
     """One follower goes, and comes back on ``processors``."""
     loop = asyncio.get_running_loop()
     leader = cluster.leader()
     follower = next(server for server in cluster.servers if server is not leader)
     writers = Writers()
-    await writers.begin(leader.ports.http)
+    await writers.begin(leader.ports.http, sys.maxsize if growing else entries)
     await writers.rate(2.0)
+    if not growing:
+        await writers.rates_until(entries)
     whole = await writers.rate(5.0)
     last = await loop.run_in_executor(None, applied, follower)
     follower.kill()
-    at = writers.written
-    without: list[float] = []
-    while writers.written - at < entries:
-        without.append(await writers.rate(WINDOW))
+    without = await writers.rates_until(writers.written + entries)
     missed = await loop.run_in_executor(None, applied, leader) - last
     with on(processors):
         follower.launch()
@@ -173,7 +193,7 @@ async def run(cluster: Cluster, entries: int, processors: set[int]) -> Outcome:
         (rates if has >= 0 else booting).append(rate)
         if has >= goal and not seconds:
             seconds = time.perf_counter() - began
-        if time.perf_counter() - began > 180.0:
+        if time.perf_counter() - began > PATIENCE:
             raise ProcessFailed("the follower does not catch up")
     if errors := await writers.end():
         message = f"{errors} writes failed"
@@ -189,7 +209,9 @@ async def run(cluster: Cluster, entries: int, processors: set[int]) -> Outcome:
     )
 
 
-def measure(entries: int, *, others: set[int], follower: set[int]) -> Outcome:
+def measure(
+    entries: int, *, others: set[int], follower: set[int], growing: bool = False
+) -> Outcome:
     """One run of a new cluster, on these processors."""
     scratch = processes.REPOSITORY / ".bench"
     scratch.mkdir(exist_ok=True)
@@ -198,7 +220,7 @@ def measure(entries: int, *, others: set[int], follower: set[int]) -> Outcome:
         try:
             for server in cluster.servers:
                 server.launch()
-            return asyncio.run(run(cluster, entries, follower))
+            return uvloop.run(run(cluster, entries, follower, growing=growing))
         except (ProcessFailed, TimeoutError) as error:
             raise SystemExit(f"bench: {error}\n{cluster.logs()}") from error
         finally:
@@ -209,6 +231,7 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="bench.catchup", description=__doc__)
     parser.add_argument("--entries", type=int, default=100_000)
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--growing", action="store_true", help="every write is of a new key")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args(arguments)
     every = os.sched_getaffinity(0)
@@ -218,7 +241,8 @@ def main(arguments: list[str]) -> int:
     middle = {}
     for way, (others, own) in ways.items():
         runs = [
-            measure(options.entries, others=others, follower=own) for _ in range(options.rounds)
+            measure(options.entries, others=others, follower=own, growing=options.growing)
+            for _ in range(options.rounds)
         ]
         runs.sort(key=lambda each: each.share)
         middle[way] = runs[(len(runs) - 1) // 2]

@@ -9,7 +9,7 @@ import json
 import pytest
 
 from bench.bigstate import Line, filling, key_of, latest
-from bench.catchup import Outcome, distinct
+from bench.catchup import Outcome, in_turn
 
 
 def test_every_key_is_written_once():
@@ -51,7 +51,8 @@ def test_a_leader_is_judged_by_the_share_of_its_rate_that_it_kept():
     assert "0.79  target >= 0.8  short" in outcome.as_text()
 
 
-def test_each_write_is_of_a_key_of_its_own():
-    requests = distinct(b"v")
-    made = [requests().split()[1] for _ in itertools.repeat(None, 100)]
-    assert len(set(made)) == 100
+def test_keys_come_round_and_every_write_changes_one():
+    requests = in_turn(40)
+    made = [requests().split() for _ in itertools.repeat(None, 100)]
+    assert len({words[1] for words in made}) == 40
+    assert len({words[-1] for words in made}) == 100
