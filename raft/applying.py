@@ -11,6 +11,7 @@ from .machine import StateMachine
 from .messages import Entry, EntryKind, size_of
 from .metrics import RaftMetrics
 from .office import Office
+from .pace import Pace
 from .runtime import Clock
 from .waiting import Appliers, Proposals
 
@@ -33,6 +34,7 @@ class Applying:
         proposals: Proposals,
         appliers: Appliers,
         office: Office,
+        pace: Pace,
         metrics: RaftMetrics,
     ) -> None:
         self.index = index
@@ -43,6 +45,7 @@ class Applying:
         self._proposals = proposals
         self._appliers = appliers
         self._office = office
+        self._pace = pace
         self._metrics = metrics
 
     async def apply(self, core: Core, entries: Sequence[Entry]) -> None:
@@ -50,9 +53,9 @@ class Applying:
         began = self._clock.now()
         for some in _slices(entries):
             self._apply_some(core, some)
-            now = self._clock.now()
-            if now - began > self._config.apply_slice:
-                await self._clock.sleep(0)
+            worked = self._clock.now() - began
+            if worked > self._config.apply_slice:
+                await self._clock.sleep(self._pace.rest(worked, index=self.index))
                 began = self._clock.now()
         self._metrics.applied += len(entries)
 

@@ -31,6 +31,7 @@ from .messages import AnyMessage, Append, Entry, Heartbeat, SnapshotHeader, Snap
 from .metrics import RaftMetrics
 from .office import Office
 from .outbox import Outbox
+from .pace import Pace
 from .peers import Transport
 from .runtime import Runtime
 from .snapshotting import Snapshotting
@@ -77,7 +78,8 @@ class Driving(Standing):
         self._config = config
         self._clock = runtime.clock
         self._thread = StorageThread(storage, runtime.disk)
-        self._snapshots = Snapshotting(config, storage, self._thread, machine)
+        self._pace = Pace(config, runtime.clock, is_wanted=self._is_wanted)
+        self._snapshots = Snapshotting(config, storage, self._thread, machine, self._pace)
         self._rng = runtime.rng
         self._storage = storage
         self._machine = machine
@@ -300,17 +302,21 @@ class Driving(Standing):
 
     # -- applying and snapshots ------------------------------------------------------------------
 
+    def _is_wanted(self) -> bool:
+        """Whether somebody waits for what is committed to be applied here."""
+        return (
+            self._core.leadership is not None
+            or bool(self._reads or self._appliers)
+            or self._closing
+        )
+
     def _applies_meanwhile(self) -> bool:
         """Whether what is committed and on our disk is applied while a write is under way.
 
         That takes the interpreter from the thread that writes: a follower does it only for readers,
         or once the write proves slow.
         """
-        return (
-            self._core.leadership is not None
-            or bool(self._reads or self._appliers)
-            or self._writing.lasts(self._clock.now()) > BRIEF_WRITE
-        )
+        return self._is_wanted() or self._writing.lasts(self._clock.now()) > BRIEF_WRITE
 
     async def _apply_meanwhile(self) -> None:
         """Apply what was committed since the write under way began."""

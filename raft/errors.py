@@ -18,6 +18,10 @@ class NotLeader(RaftError):
         self.leader = leader
 
 
+class FarBehind(RaftError):
+    """This member has much to catch up on: the leader would answer sooner."""
+
+
 class Busy(RaftError):
     """Too much is waiting, or leadership is moving: the caller should slow down and try again."""
 

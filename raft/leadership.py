@@ -353,7 +353,7 @@ class Leadership:
         for member in self.followers:
             progress = self.progress[member]
             commit = min(progress.match, core.log.committed)
-            core.send(Heartbeat(core.id, member, core.term, commit, number))
+            core.send(Heartbeat(core.id, member, core.term, commit, number, core.log.committed))
             progress.sent_commit = commit
         if core.is_sole_voter:
             self._acknowledge_round(core.id, number)

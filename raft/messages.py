@@ -143,6 +143,8 @@ class Heartbeat(Message, frozen=True, tag=7):
 
     commit: int
     round: int = 0
+    leader_commit: int = 0
+    """How far the leader is, whatever the receiver holds. Nothing is committed by it."""
 
 
 class HeartbeatReply(Message, frozen=True, tag=8):

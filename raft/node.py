@@ -15,6 +15,7 @@ from .errors import (
     ChangeRefused,
     DiskFull,
     EntryTooLarge,
+    FarBehind,
     HandingOver,
     NoSpace,
     NotLeader,
@@ -67,6 +68,7 @@ class Node(Driving):
             proposals=self._proposals,
             appliers=self._appliers,
             office=self._office,
+            pace=self._pace,
             metrics=self._metrics,
         )
         self._ticking = Ticking(
@@ -230,6 +232,7 @@ class Node(Driving):
         if self._closing:
             return
         for message in messages:
+            self._pace.hear(message, last_index=self._core.log.last_index)
             if isinstance(message, SnapshotOffer):
                 self._consider_offer(message)
             elif len(self._inbox) < INBOX_LIMIT:  # beyond it they are lost, and sent again
@@ -254,16 +257,19 @@ class Node(Driving):
         now = self._clock.now()
         return await self._snapshots.piece(member, header, offset, size, now=now)
 
-    async def read_index(self, *, by_lease: bool = False) -> int:
+    async def read_index(self, *, by_lease: bool = False, patient: bool = True) -> int:
         """An index that every write acknowledged before this call is at or below, applied here.
 
         ``by_lease``: a leader whose lease holds asks nobody.
 
         Raises:
             NotLeader: no quorum confirmed a leader in time.
+            FarBehind: much must be applied first, and the caller is not ``patient``.
         """
         if self._closing:
             raise NotLeader(None)
+        if not patient:
+            self._must_be_near(self._pace.missed, within=0)
         if self._office.is_held and (
             self._core.is_sole_voter or (by_lease and self._lease_holds())
         ):
@@ -271,8 +277,15 @@ class Node(Driving):
         else:
             self._wake.set()
             index = await self._reads.add(self._clock.now() + self._config.read_timeout)
+        if not patient:
+            self._must_be_near(index, within=self._config.max_append_entries)
         await self._applying.reach(index, patience=self._config.read_timeout)
         return index
+
+    def _must_be_near(self, index: int, *, within: int) -> None:
+        lag = index - self._applying.index
+        if lag > within and self._core.leadership is None:
+            raise FarBehind(f"{lag} entries are not applied yet")
 
     def has_lease(self) -> bool:
         """Whether a default read may be answered now: nobody else can lead before it is.

@@ -33,6 +33,12 @@ class Clock(Protocol):
     def spent(self) -> float:
         """Processor time that this process has used. Only differences mean something."""
 
+    def is_crowded(self) -> bool:
+        """Whether more threads of the machine want a processor at this instant than it has."""
+
+    def block(self, duration: float) -> None:
+        """Let ``duration`` pass, within :meth:`Disk.run_aside`."""
+
     async def sleep(self, duration: float) -> None:
         """Let ``duration`` pass."""
 

@@ -46,6 +46,8 @@ class SimulatedClock:
         """Seconds by which the time of day is wrong beyond that; it may jump, both ways."""
         self.busy = 0.0
         """The part of its time that the host says it computes; nothing is slower for it."""
+        self.crowded = False
+        """Whether the host says that its processors are too few."""
 
     def now(self) -> float:
         """Monotonic time of this host."""
@@ -58,6 +60,14 @@ class SimulatedClock:
     def spent(self) -> float:
         """Processor time, as ``busy`` has it."""
         return self._loop.time() * self.busy
+
+    def is_crowded(self) -> bool:
+        """As ``crowded`` has it."""
+        return self.crowded
+
+    def block(self, duration: float) -> None:
+        """Only this clock goes on by ``duration``: the world stands still while a host computes."""
+        self.skew += duration
 
     def drift(self, rate: float) -> None:
         """Run at ``rate`` from now on. Who sleeps already wakes as was planned."""

@@ -19,6 +19,7 @@ from .errors import CorruptStorage, DiskFull
 from .machine import StateMachine
 from .membership import Configuration
 from .messages import SnapshotHeader, SnapshotOffer
+from .pace import Pace
 from .peers import Transport
 from .progress import ProgressState
 from .snapshots import Encoder
@@ -60,14 +61,16 @@ def _stagger(core: Core, threshold: int) -> int:
     return threshold // 2 * rank // max(1, len(members))
 
 
-def _is_fetched(core: Core) -> bool:
-    """Whether a follower is busy with this leader's snapshot.
+def _is_caught_up_on(core: Core, *, lag: int) -> bool:
+    """Whether a follower is busy with this leader's snapshot, or with more than ``lag`` entries.
 
     A new one would free no log, as all behind the old one is needed; it would hold up the thread
     that reads the pieces; and the second would remove the file that is being fetched.
     """
-    return core.leadership is not None and any(
-        progress.state is ProgressState.SNAPSHOT for progress in core.leadership.progress.values()
+    leadership, applied = core.leadership, core.log.applied
+    return leadership is not None and (
+        any(progress.state is ProgressState.SNAPSHOT for progress in leadership.progress.values())
+        or leadership.needed(applied) < applied - lag
     )
 
 
@@ -75,12 +78,18 @@ class Snapshotting:
     """The snapshots of one member."""
 
     def __init__(
-        self, config: RaftConfig, storage: Storage, thread: StorageThread, machine: StateMachine
+        self,
+        config: RaftConfig,
+        storage: Storage,
+        thread: StorageThread,
+        machine: StateMachine,
+        pace: Pace,
     ) -> None:
         self._config = config
         self._storage = storage
         self._thread = thread
         self._machine = machine
+        self._pace = pace
         self.latest: SnapshotHeader | None = None
         """The newest one that counts."""
         self._snapshot_bytes = config.snapshot_bytes
@@ -114,13 +123,15 @@ class Snapshotting:
         log_bytes = core.log.size_bytes
         if log_bytes > self._snapshot_bytes:
             return True
-        if entries < config.snapshot_threshold or _is_fetched(core):
+        if entries < config.snapshot_threshold:
             return False
         # a large state is not written anew for a log that is small beside it
         size = self.latest.size if self.latest is not None else 0
         stagger = _stagger(core, config.snapshot_threshold)
         return (
-            log_bytes >= worth_a_snapshot(size) and entries >= config.snapshot_threshold + stagger
+            log_bytes >= worth_a_snapshot(size)
+            and entries >= config.snapshot_threshold + stagger
+            and not _is_caught_up_on(core, lag=config.trailing_logs)
         )
 
     def take(self, core: Core, index: int) -> Callable[[], Awaitable[bool]]:
@@ -177,7 +188,9 @@ class Snapshotting:
             storage, machine = self._storage, self._machine
             try:
                 swap = await self._thread.aside(
-                    lambda: machine.rebuild(storage.read_snapshot(header))
+                    lambda: machine.rebuild(
+                        self._pace.through(storage.read_snapshot(header), index=header.index)
+                    )
                 )
             except ValueError as error:
                 raise CorruptStorage(f"snapshot at {header.index}: {error}") from error

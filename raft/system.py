@@ -23,6 +23,7 @@ KEEPALIVE_IDLE = 30
 """Seconds of silence after which the other end is asked whether it is there."""
 KEEPALIVE_INTERVAL = 10
 KEEPALIVE_PROBES = 3
+LOAD = Path("/proc/loadavg")
 MAX_PORT = 65535
 UNACKNOWLEDGED = 5.0
 """Seconds after which a stream we opened ends when its other end takes nothing any more.
@@ -41,6 +42,18 @@ class SystemClock:
     now = staticmethod(time.monotonic)  # noqa: TID251 - the one place that may ask the machine
     wall = staticmethod(time.time)  # noqa: TID251 - the one place that may ask the machine
     spent = staticmethod(time.process_time)
+
+    def is_crowded(self) -> bool:
+        """Whether more threads want a processor than there are. Only Linux says: proc(5)."""
+        try:
+            runnable = int(LOAD.read_text().split()[3].partition("/")[0])
+        except (OSError, IndexError, ValueError):
+            return False
+        return runnable > (os.cpu_count() or 1)
+
+    def block(self, duration: float) -> None:
+        """Let ``duration`` pass in this thread."""
+        time.sleep(duration)
 
     async def sleep(self, duration: float) -> None:
         """Let ``duration`` pass."""

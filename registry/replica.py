@@ -116,6 +116,11 @@ class Replica:
     ) -> Answer:
         """See :class:`~.access.ServerAccess`. Not for a server whose state cannot follow."""
         await self.confirm(mode)
+        return await self._read_confirmed(question, mode, index, wait)
+
+    async def _read_confirmed(
+        self, question: Question, mode: Mode, index: int, wait: float
+    ) -> Answer:
         answer = self._machine.answers.get(question)
         if not index or is_news(answer, index):
             return answer
@@ -126,11 +131,12 @@ class Replica:
 
         return await wait_beyond(index, answer, current, wait=wait, runtime=self._runtime)
 
-    async def confirm(self, mode: Mode = "default") -> None:
+    async def confirm(self, mode: Mode = "default", *, patient: bool = True) -> None:
         """Make sure that this server's state is as fresh as ``mode`` promises.
 
         Raises:
             NoLeader: nobody can.
+            FarBehind: that would take long, and the caller is not ``patient``.
         """
         if mode == "stale":
             if not self._machine.state.index and self._node.leader_id is None:
@@ -141,7 +147,7 @@ class Replica:
         if self._node.lacks_space and not self._node.is_leader:
             raise NoLeader("No cluster leader")  # whoever can should ask another server
         try:
-            await self._node.read_index(by_lease=mode == "default")
+            await self._node.read_index(by_lease=mode == "default", patient=patient)
         except (NotLeader, Busy, OutcomeUnknown) as error:
             raise NoLeader("No cluster leader") from error
 

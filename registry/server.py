@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from lictor.connect.flows import Flow
-from lictor.raft.errors import HandingOver, NotLeader
+from lictor.raft.errors import FarBehind, HandingOver, NotLeader
 from lictor.raft.node import Node
 from lictor.raft.runtime import Runtime
 
@@ -67,6 +67,7 @@ from .rpc.wire import (
     Unwatch,
     Watch,
     Write,
+    can_ask,
     failed,
     leaders_result,
     question_of,
@@ -193,12 +194,21 @@ class Server(Leading):
     ) -> Answer:
         """See :class:`~.access.ServerAccess`."""
         if mode != "stale" and self._node.lacks_space and not self._node.is_leader:
-            call = reading_call(question, mode=mode, index=index, wait=wait)
-            return await self._read_at_leader(call, question)
-        return await super().read(question, mode=mode, index=index, wait=wait)
+            return await self._read_at_leader(question, mode, index, wait)
+        try:
+            await self.confirm(mode, patient=False)
+        except FarBehind:
+            # what a server asks without a token, the leader would answer as to a stranger
+            if can_ask(question) and (self._guard is None or isinstance(question, Seen)):
+                return await self._read_at_leader(question, mode, index, wait)
+            await self.confirm(mode)
+        return await self._read_confirmed(question, mode, index, wait)
 
-    async def _read_at_leader(self, call: Read, question: Question) -> Answer:
-        """The leader's answer, while this server's state cannot follow."""
+    async def _read_at_leader(
+        self, question: Question, mode: Mode, index: int, wait: float
+    ) -> Answer:
+        """The leader's answer, while this server's state cannot follow or catches up."""
+        call = reading_call(question, mode=mode, index=index, wait=wait)
         reading: Reading = result_of(await self._leader.ask(call), Reading)
         value = value_of(question, reading)
         answer = Answer(question, value, reading.index, set(), self._machine.answers)

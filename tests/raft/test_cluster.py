@@ -689,8 +689,10 @@ def test_the_log_is_kept_for_who_is_there_and_lags():
     async def tell(cluster, world):
         leader = cluster.leader()
         name = next(name for name, node in cluster.nodes.items() if node is not leader)
+        for number in range(230):  # the log is full while it is away: that waits for nobody
+            await cluster.write(b"%d" % number)
         world.partition([name])
-        for number in range(120):
+        for number in range(230, 350):
             await cluster.write(b"%d" % number)
         match, _ = leader.progress()[cluster.nodes[name].node_id]
         world.heal()
@@ -699,7 +701,7 @@ def test_the_log_is_kept_for_who_is_there_and_lags():
         assert match < leader.snapshot_index - 50
         assert all(ledger.restored == 0 for ledger in cluster.ledgers.values())
 
-    story(9, tell, snapshot_threshold=50, trailing_logs=0)
+    story(9, tell, snapshot_bytes=12_000, trailing_logs=0)
 
 
 def test_a_removed_member_stops_disturbing():

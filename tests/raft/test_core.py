@@ -339,7 +339,7 @@ def test_a_read_needs_a_commit_of_this_term_and_a_round_that_began_after_it():
     core.step(AppendReply(2, 1, core.term, 1))  # the first commit of the term starts round 2
     assert core.take_reads() == []
     (heartbeat,) = [
-        each for each in core.take_messages() if each == Heartbeat(1, 2, core.term, 1, 2)
+        each for each in core.take_messages() if each == Heartbeat(1, 2, core.term, 1, 2, 1)
     ]
     core.step(HeartbeatReply(2, 1, core.term, 1))  # an old answer proves nothing
     assert core.take_reads() == []
