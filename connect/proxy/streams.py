@@ -59,6 +59,8 @@ HEADROOM: Final = 2 * RECORD_BYTES
 before: with less, that would be written over what it has not been given yet."""
 FLOOD: Final = room(HEADROOM + _sealed(GULP_BYTES))
 """What a flood moves, opened where it came in; shared likewise."""
+NOTHING: Final = memoryview(b"")
+"""What is left once all has gone: an empty part of a view would keep all that it was a part of."""
 
 
 class Truncated(ConnectionError):
@@ -108,7 +110,7 @@ class PlainStream:
         self.pending = False
         self.receive = one.recv_into
         self.send = one.send
-        self._rest = memoryview(b"")
+        self._rest = NOTHING
 
     def read(self, buffer: memoryview) -> int:
         """Read what is there."""
@@ -144,7 +146,7 @@ class PlainStream:
         """Send what was kept."""
         if self.pending:
             try:
-                self._rest = self._rest[self.send(self._rest) :]
+                self._rest = self._rest[self.send(self._rest) :] or NOTHING
             except BlockingIOError:
                 return False
             self.pending = bool(self._rest)
@@ -216,7 +218,7 @@ class SecureStream:
         inner = self.tls._sslobj  # type: ignore[attr-defined]  # noqa: SLF001 - SSLObject only adds a call
         self.decrypt: _Decrypt = inner.read
         self.encrypt: Callable[[bytes | memoryview], int] = inner.write
-        self._rest = memoryview(b"")
+        self._rest = NOTHING
 
     def shake(self) -> bool:
         """Go on with the handshake, with what has come; whether it is done.
@@ -352,7 +354,7 @@ class SecureStream:
         """Send what was kept."""
         if self.pending:
             try:
-                self._rest = self._rest[self.send(self._rest) :]
+                self._rest = self._rest[self.send(self._rest) :] or NOTHING
             except BlockingIOError:
                 return False
             self.pending = bool(self._rest)

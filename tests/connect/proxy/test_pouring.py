@@ -1,6 +1,7 @@
 """Who has much takes turns, and keeps nobody waiting who has little."""
 
 import ssl
+import tracemalloc
 from itertools import groupby, pairwise
 from random import Random
 
@@ -163,3 +164,30 @@ def test_a_flood_arrives_whole_at_who_takes_less_than_a_gulp_at_a_time():
         world.settle()
         peer.go_on()
     assert peer.received == content
+
+
+@pytest.mark.parametrize("towards", ["peer", "application"])
+def test_the_rest_of_a_gulp_is_let_go_of_once_it_has_gone(towards):
+    content = bytes(GULP_BYTES + BUFFER_BYTES)
+    world = World(capacity=2 * len(content))
+    peer = world.web()
+    (app,) = world.applications
+    peer.end.other.capacity = app.other.capacity = 2 * BUFFER_BYTES
+    tracemalloc.start()
+    try:
+        if towards == "peer":
+            app.send(content)
+        else:
+            peer.tls.write(content)
+            peer.end.send(peer.outgoing.read())
+        arrived = 0
+        for _ in range(10):
+            world.settle()
+            arrived += len(peer.end.read()) + len(app.read())
+        kept = tracemalloc.take_snapshot().filter_traces(
+            [tracemalloc.Filter(inclusive=True, filename_pattern="*/proxy/streams.py")]
+        )
+    finally:
+        tracemalloc.stop()
+    assert arrived >= len(content)
+    assert sum(trace.size for trace in kept.traces) < RECORD_BYTES
