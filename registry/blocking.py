@@ -18,9 +18,14 @@ JITTER: Final = 16
 """A blocking query may last up to one part in this many longer than asked, so that herds spread."""
 
 
+def patience(wait: float) -> float:
+    """Seconds that a blocking query waits for ``wait``: five minutes for 0, ten at most."""
+    return min(wait, MAX_WAIT) if wait > 0 else DEFAULT_WAIT
+
+
 def deadline(wait: float, runtime: Runtime) -> float:
-    """Until when a blocking query waits. ``wait`` is in seconds (0: five minutes; at most ten)."""
-    limit = min(wait, MAX_WAIT) if wait > 0 else DEFAULT_WAIT
+    """Until when a blocking query waits: its :func:`patience`, and a little by chance."""
+    limit = patience(wait)
     return runtime.clock.now() + limit + runtime.rng.random() * limit / JITTER
 
 

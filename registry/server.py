@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -25,10 +26,11 @@ from .acl.manner import Manner
 from .acl.records import secret_digest
 from .answers import Answer
 from .bearer import Bearer
+from .blocking import is_news, patience
 from .client import RemoteServers
 from .cluster.tags import ServerInfo
 from .commands import SERVER, AnyCommand, ApplyOperations, Origin
-from .errors import NoLeader, Refused, RegistryError, Unavailable
+from .errors import NoLeader, Overloaded, Refused, RegistryError, Unavailable
 from .flows import DEFAULT_RETENTION, Retention
 from .guard import Guard
 from .leader import Leading
@@ -85,6 +87,9 @@ from .to_leader import ToLeader
 
 if TYPE_CHECKING:
     from .access import ServerAccess
+
+BORROWED_WAIT: Final = 1.0
+"""Seconds for which a blocking query waits at the leader, each time that we are far behind."""
 
 
 class Server(Leading):
@@ -195,14 +200,28 @@ class Server(Leading):
         """See :class:`~.access.ServerAccess`."""
         if mode != "stale" and self._node.lacks_space and not self._node.is_leader:
             return await self._read_at_leader(question, mode, index, wait)
-        try:
-            await self.confirm(mode, patient=False)
-        except FarBehind:
-            # what a server asks without a token, the leader would answer as to a stranger
-            if can_ask(question) and (self._guard is None or isinstance(question, Seen)):
+        while True:
+            try:
+                await self.confirm(mode, patient=False)
+                return await self._read_confirmed(question, mode, index, wait)
+            except FarBehind:
+                answer = await self._borrow(question, mode, index, wait)
+            if answer is None:
+                return await super().read(question, mode=mode, index=index, wait=wait)
+            wait = patience(wait) - BORROWED_WAIT
+            if not index or wait <= 0 or is_news(answer, index):
+                return answer
+
+    async def _borrow(
+        self, question: Question, mode: Mode, index: int, wait: float
+    ) -> Answer | None:
+        """The leader's answer after a short wait at most; ``None`` where it is not to be had."""
+        # what a server asks without a token, the leader would answer as to a stranger
+        if can_ask(question) and (self._guard is None or isinstance(question, Seen)):
+            with suppress(Overloaded):
+                wait = min(patience(wait), BORROWED_WAIT)
                 return await self._read_at_leader(question, mode, index, wait)
-            await self.confirm(mode)
-        return await self._read_confirmed(question, mode, index, wait)
+        return None
 
     async def _read_at_leader(
         self, question: Question, mode: Mode, index: int, wait: float

@@ -7,6 +7,8 @@ from test_simulated_acl import READER, WRITER, play
 
 from lictor.raft.config import RaftConfig
 from lictor.registry.commands import SetKey
+from lictor.registry.queries import ReadKey
+from lictor.registry.rpc import connection
 
 
 async def far_behind(cluster, world):
@@ -52,3 +54,31 @@ def test_a_token_sees_no_more_and_no_less_for_it():
         assert world.now - began < 0.5
 
     play(story)
+
+
+def test_more_watchers_than_the_leader_takes_wait_here_and_none_stays_with_the_leader(monkeypatch):
+    monkeypatch.setattr(connection, "MAX_CALLS", 16)
+
+    async def tell(cluster, world):
+        name = await far_behind(cluster, world)
+        (entry,) = await cluster.get(name, "/v1/kv/a/2000")
+        path = f"/v1/kv/a/2000?raw&index={entry['ModifyIndex']}"
+        watching = asyncio.gather(*(cluster.ask(name, "GET", path) for _ in range(20)))
+        world.host(name).disk.delay = (0.001, 0.001)
+        await asyncio.sleep(10.0)
+        assert cluster.agents[name].server.answers.get(ReadKey("a/2000")).watchers == 20
+        assert await cluster.put(name, "a/2000", b"newer") == (200, b"true")
+        assert await watching == [(200, b"newer")] * 20
+
+    told(3, tell)
+
+
+def test_a_watcher_without_news_is_answered_when_its_time_is_up():
+    async def tell(cluster, world):
+        name = await far_behind(cluster, world)
+        (entry,) = await cluster.get(name, "/v1/kv/a/2000")
+        began, path = world.now, f"/v1/kv/a/2000?raw&index={entry['ModifyIndex']}&wait=1500ms"
+        assert await cluster.ask(name, "GET", path) == (200, b"new")
+        assert 1.5 <= world.now - began < 1.7
+
+    told(3, tell)
