@@ -76,8 +76,8 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """The entries of one message to a follower, and of one batch of proposals."""
     max_inflight: int = 64
     """Messages that may be under way to one follower."""
-    max_inflight_bytes: int = MIB
-    """Entries that may be under way to one follower: so many it may have to sync at once."""
+    max_inflight_bytes: int = 8 * MIB
+    """Entries that may be under way to one follower."""
     max_uncommitted_bytes: int = 32 * MIB
     """Beyond this a leader answers Busy."""
     max_apply_lag: int = 16_384

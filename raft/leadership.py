@@ -198,6 +198,8 @@ class Leadership:
         )
         progress.sent_entries(len(entries), size_of(entries))
         progress.sent_commit = log.committed
+        if progress.next + core.config.max_append_entries <= log.committed:
+            progress.hold_back()
         return True
 
     def _offer_snapshot(self, member: int, progress: Progress) -> bool:

@@ -14,6 +14,10 @@ from __future__ import annotations
 from collections import deque
 from enum import Enum
 
+LAGGING_WINDOW = 2
+"""Messages under way to a follower that catches up. It syncs all that it has got in one write, and
+on a shared disk the writes of others wait behind that."""
+
 
 class ProgressState(Enum):
     """How entries flow to a follower."""
@@ -125,6 +129,11 @@ class Progress:
             # an append into a full window is a probe: it may leave once per heartbeat's answer
             self.paused = self.inflights.full
         elif count:
+            self.paused = True
+
+    def hold_back(self) -> None:
+        """It is sent what was committed long ago: nobody waits for that, so its window is small."""
+        if len(self.inflights) >= LAGGING_WINDOW:
             self.paused = True
 
     def can_bump_commit(self, commit: int) -> bool:

@@ -29,6 +29,7 @@ from lictor.raft.messages import (
     VoteReply,
     make_entry,
 )
+from lictor.raft.progress import LAGGING_WINDOW
 
 from .machines import entries
 
@@ -413,3 +414,20 @@ def test_who_was_removed_with_the_longest_log_stands_to_hand_over():
     turn(core)
     core.step(VoteReply(2, 1, core.term))
     assert core.role is Role.LEADER
+
+
+@pytest.mark.parametrize(("is_committed", "window"), [(True, LAGGING_WINDOW), (False, 10)])
+def test_who_catches_up_on_what_is_committed_has_a_small_window(is_committed, window):
+    core = make_core(
+        log=Log(entries=entries(1, [1] * 100)),
+        hard=HardState(term=1, commit=100 if is_committed else 0),
+        max_append_entries=4,
+        max_inflight=10,
+    )
+    elect(core)
+    core.step(AppendReply(3, 1, core.term, 100, reject=True, hint_index=0))
+    turn(core)
+    core.step(AppendReply(3, 1, core.term, 4))
+    assert len([each for each in pick(turn(core), Append, to=3) if each.entries]) == window
+    core.step(AppendReply(3, 1, core.term, 8))
+    assert len([each for each in pick(turn(core), Append, to=3) if each.entries]) == 1
