@@ -24,7 +24,7 @@ import msgspec
 from acceptance import processes
 from acceptance.processes import Agent, ProcessFailed
 
-from bench.load import HTTPLoad, Measured, get_requests, http_load
+from bench.load import HTTPLoad, Measured, get_requests
 
 KEYS_PER_FOLDER = 1000
 AT_ONCE = 64
@@ -36,6 +36,9 @@ RESTART_LIMIT = 20.0
 
 STALL_LIMIT = 0.05
 """Seconds that the loop may stand still while a snapshot is taken."""
+
+FEW_LIMIT = 2.0
+"""Milliseconds for a read that returns a few names: too few to look at a hundredth of the keys."""
 
 
 class Line(msgspec.Struct, frozen=True):
@@ -163,11 +166,13 @@ def save(agent: Agent) -> None:
         raise ProcessFailed(answer.text)
 
 
-async def reading(agent: Agent, path: str) -> float:
-    """The median latency of one connection that reads ``path``, in ms."""
-    return (
-        await http_load(agent.ports.http, get_requests(path), connections=1, seconds=2.0)
-    ).p50 * 1e3
+def names_at_the_top(agent: Agent) -> float:
+    """The median of listing the two names above all keys, each time after a write. In ms."""
+    times = []
+    for number in range(15):
+        agent.put(f"/v1/kv/few/{number}", "x")
+        times.append(asyncio.run(reading_anew(agent, "/v1/kv/?keys&separator=/", range(1))))
+    return median(times)
 
 
 async def reading_anew(agent: Agent, path: str, numbers: range) -> float:
@@ -209,14 +214,12 @@ def measure(agents: dict[str, Agent], keys: int) -> list[Line]:
             note("longest stall of the loop, at most", side, latest(before, lateness(agent)))
         for name, path in (
             ("list a folder of 1000, anew", "/v1/kv/big/{:04d}/?keys"),
+            ("read a folder of 1000, anew", "/v1/kv/big/{:04d}/?recurse"),
             ("list names of a folder of 10, anew", "/v1/kv/big/{:04d}/key-01?keys&separator=/"),
         ):
             folders = range(min(900, keys // KEYS_PER_FOLDER))
             note(name, side, asyncio.run(reading_anew(agent, path, folders)))
-        agent.put("/v1/kv/few/a/b", "x")
-        note(
-            "names at the top", side, asyncio.run(reading(agent, "/v1/kv/?keys&separator=/&stale"))
-        )
+        note("names at the top, anew", side, names_at_the_top(agent))
         agent.stop()
         note("restart to serving", side, agent.restart(seconds=300.0))
         time.sleep(5.0)
@@ -233,6 +236,8 @@ def measure(agents: dict[str, Agent], keys: int) -> list[Line]:
     limits = {
         "longest stall of the loop, at most": STALL_LIMIT,
         "restart to serving": RESTART_LIMIT,
+        "list names of a folder of 10, anew": FEW_LIMIT,
+        "names at the top, anew": FEW_LIMIT,
     }
     return [
         Line(name, units.get(name, "ms"), sides, limits.get(name)) for name, sides in found.items()

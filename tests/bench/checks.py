@@ -23,7 +23,7 @@ from lictor.registry.agent.definitions import CheckDefinition
 from lictor.testing import dev_config
 
 LATE = 0.05
-"""Seconds that the loop may be late by its own work, at the 99th percentile."""
+"""Seconds that the loop may be late, at the 99th percentile."""
 
 STEP = 0.005
 """Seconds between two looks at the loop."""
@@ -154,7 +154,7 @@ def main() -> None:
     )
     if given.json is not None:
         given.json.write_bytes(msgspec.json.encode(outcome))
-    sys.exit(0 if outcome.worked < LATE and outcome.passing == outcome.checks else 1)
+    sys.exit(0 if outcome.slow < LATE and outcome.passing == outcome.checks else 1)
 
 
 if __name__ == "__main__":

@@ -25,6 +25,9 @@ from bench.rows import Row
 LIMIT = 900.0
 """Seconds after which a benchmark is given up."""
 
+RATE, P50, P99 = range(3)
+"""What is told of a kind of read, in this order."""
+
 Sides = dict[str, float]
 """A number for each side that was measured."""
 
@@ -59,9 +62,9 @@ def both(member: str) -> Callable[[Any], Sides]:
     return lambda outcome: {side: told[member] for side, told in outcome.items()}
 
 
-def reads(path: str) -> Callable[[Any], Sides]:
-    """How many reads of ``path`` a second each side answers."""
-    return lambda outcome: {side: told["reads"][path][0] for side, told in outcome.items()}
+def reads(path: str, which: int = RATE) -> Callable[[Any], Sides]:
+    """How many reads of ``path`` a second each side answers, or how long they take."""
+    return lambda outcome: {side: told["reads"][path][which] for side, told in outcome.items()}
 
 
 CROWDS = (
@@ -90,6 +93,8 @@ CROWDS = (
                 reads("health of all services in turn"),
                 target=1.0,
             ),
+            figure("such a read, p50", "s", reads("health of all services in turn", P50)),
+            figure("such a read, p99", "s", reads("health of all services in turn", P99)),
             figure("catalog services among many", "", reads("catalog services"), target=1.0),
         ),
     ),
@@ -97,7 +102,7 @@ CROWDS = (
         module="bench.checks",
         quick=("--checks", "500", "--seconds", "5"),
         figures=(
-            figure("the loop's work under checks, p99", "s", ours("worked"), at_most=LATE),
+            figure("the loop's lateness under checks, p99", "s", ours("slow"), at_most=LATE),
             figure("processor time of the checks", "share", ours("cpu")),
         ),
     ),

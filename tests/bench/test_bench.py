@@ -94,7 +94,7 @@ CATALOG = {
     }
     for side, rate, size in (("lictor", 500.0, 3300.0), ("consul", 1000.0, 13_200.0))
 }
-CHECKS = {"worked": 0.015, "cpu": 0.33}
+CHECKS = {"slow": 0.015, "cpu": 0.33}
 FLEET = {"idle_cpu": 0.0014, "bytes_per_agent": 400_000.0, "all_seen": 15.3}
 
 
@@ -111,7 +111,8 @@ def test_crowds_are_rows_of_the_table():
     assert cells["registrations"][1:8:3] == ["500/s", "1,000/s", "0.50x"]
     assert cells["memory of an instance"][7] == "4.00x"
     assert cells["processor time of an idle agent"][1] == "0.14% of a core"
-    assert cells["the loop's work under checks, p99"][1] == "15.00 ms"
+    assert cells["the loop's lateness under checks, p99"][1] == "15.00 ms"
+    assert cells["such a read, p99"][1] == "200.00 ms"
     assert cells["health among many instances"][7:10] == ["0.50x", ">= 1x", "short"]
 
 

@@ -214,7 +214,9 @@ def main() -> None:
     )
     if given.json is not None:
         given.json.write_bytes(msgspec.json.encode(outcome))
-    missed = outcome.last > WITHIN or outcome.woken_others or outcome.evaluations > 2
+    most = 2 if given.client else 1  # a client agent may watch its own node, which changed too
+    is_repeated = max(outcome.evaluations, outcome.encodings) > most
+    missed = outcome.last > WITHIN or outcome.woken_others or is_repeated
     sys.exit(1 if missed or outcome.bytes_per_watcher > MAX_BYTES else 0)
 
 
