@@ -1,10 +1,14 @@
 """A slice of ``python -m soak.dns``, the same each time, and that it notices what it looks for."""
 
 import asyncio
+from random import Random
 
 import pytest
 import structlog
+from dnsworld.mutation import real
 from dnsworld.world import question
+from hypothesis import given
+from hypothesis import strategies as st
 from soak.dns import Broken, Fuzz, advertised, check_whole, soak
 
 
@@ -22,6 +26,30 @@ def test_twenty_thousand_mutated_packets():
     assert fuzz.counts["from the lane"] > 1000
     assert fuzz.counts["connections"] > 1000
     assert all(fuzz.counts[f"rcode {rcode}"] > 100 for rcode in range(5))
+
+
+@st.composite
+def spliced(draw):
+    """A real question with some of its bytes replaced by any."""
+    packet = real(Random(draw(st.integers(0, 1_000))))
+    for _ in range(draw(st.integers(0, 3))):
+        at = draw(st.integers(0, len(packet)))
+        packet = packet[:at] + draw(st.binary(max_size=8)) + packet[at + draw(st.integers(0, 8)) :]
+    return packet
+
+
+@pytest.mark.slow
+@given(st.lists(spliced() | st.binary(), min_size=1, max_size=8))
+def test_whatever_comes_over_either_transport_is_replied_to_or_dropped(packets):
+    async def throw(fuzz):
+        await fuzz.begin()
+        for packet in packets:
+            await fuzz.udp(packet)
+        await fuzz.tcp(packets)
+        await fuzz.server.close()
+        assert not fuzz.escaped
+
+    asyncio.run(throw(Fuzz(0)))
 
 
 @pytest.mark.parametrize(

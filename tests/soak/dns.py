@@ -200,15 +200,19 @@ class Fuzz:
             metrics=DNSMetrics(CollectorRegistry()), recursors=["192.0.2.53", "192.0.2.54"],
         )  # fmt: skip
 
+    async def begin(self) -> None:
+        """Serve, and note from now on what escapes to the loop."""
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(lambda _, context: self.escaped.append(repr(context)))
+        await self.server.serve("192.0.2.99", 53)
+
     async def run(self, packets: int) -> None:
         """Send ``packets`` packets, about a third of them over TCP.
 
         Raises:
             Broken: and what by.
         """
-        loop = asyncio.get_running_loop()
-        loop.set_exception_handler(lambda _, context: self.escaped.append(repr(context)))
-        await self.server.serve("192.0.2.99", 53)
+        await self.begin()
         sent = 0
         while sent < packets:
             if self.rng.random() < 0.9:

@@ -49,8 +49,7 @@ def main(arguments: list[str]) -> None:
 
     loop = asyncio.new_event_loop()
     fuzz = Fuzz(options.seed)
-    loop.set_exception_handler(lambda _, context: fuzz.escaped.append(repr(context)))
-    loop.run_until_complete(fuzz.server.serve("192.0.2.99", 53))
+    loop.run_until_complete(fuzz.begin())
 
     def one(data: bytes) -> None:
         fuzz.rng.seed(len(data))  # the same packet goes the same way again

@@ -1,0 +1,19 @@
+"""A slice of ``python -m soak.dns_live``, the same each time."""
+
+import pytest
+from soak.dns_live import soak
+
+from acceptance import processes
+
+pytestmark = [pytest.mark.acceptance, pytest.mark.slow]
+
+
+def test_a_real_agent_replies_to_bursts_of_mutated_packets(tmp_path):
+    agent = processes.lictor(tmp_path)
+    agent.start()
+    try:
+        counts = soak(agent, 7, 6_000)
+    finally:
+        agent.kill()
+    assert counts["with records"] > 1_000
+    assert all(counts[f"rcode {rcode}"] > 10 for rcode in range(6))
