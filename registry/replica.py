@@ -1,7 +1,7 @@
 """One server's copy of the state: what is written to it through Raft, and read from it.
 
 Whether this server leads makes a difference to writes alone: who does not lead says so, and whoever
-asked decides what to do then (``server.py`` asks the leader).
+asked decides what to do then (``relaying.py`` asks the leader).
 """
 
 from __future__ import annotations

@@ -7,39 +7,35 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 from msgspec.structs import replace
-from typing_extensions import override
 
 from lictor.connect.flows import Flow
-from lictor.raft.errors import FarBehind, HandingOver, NotLeader
+from lictor.raft.errors import HandingOver, NotLeader
 from lictor.raft.node import Node
 from lictor.raft.runtime import Runtime
 
 from .acl.guarding import CALLS, Judge, denied_steps, visible_results
 from .acl.manner import Manner
 from .acl.records import secret_digest
-from .answers import Answer
 from .bearer import Bearer
-from .blocking import is_news, patience
 from .client import RemoteServers
 from .cluster.tags import ServerInfo
 from .commands import SERVER, AnyCommand, ApplyOperations, Origin
-from .errors import NoLeader, Overloaded, Refused, RegistryError, Unavailable
+from .errors import NoLeader, Refused, RegistryError, Unavailable
 from .flows import DEFAULT_RETENTION, Retention
 from .guard import Guard
-from .leader import Leading
 from .machine import Machine
 from .operating import RESULTS, AnyOrder
 from .placing import DEFAULT_LIMITS, PlacingLimits
-from .queries import Mode, Question, Seen
+from .queries import Question, Seen
 from .reconcile import Member
 from .records import CAConfiguration, NodeCoordinate, Session
+from .relaying import Relaying
 from .rpc.callers import Callers
 from .rpc.wire import (
     Across,
@@ -69,14 +65,10 @@ from .rpc.wire import (
     Unwatch,
     Watch,
     Write,
-    can_ask,
     failed,
-    leaders_result,
     question_of,
-    reading_call,
     result_of,
     returned,
-    value_of,
 )
 from .shapes import IssuedLeaf
 from .snapshots.exporting import Pieces
@@ -88,11 +80,8 @@ from .to_leader import ToLeader
 if TYPE_CHECKING:
     from .access import ServerAccess
 
-BORROWED_WAIT: Final = 1.0
-"""Seconds for which a blocking query waits at the leader, each time that we are far behind."""
 
-
-class Server(Leading):
+class Server(Relaying):
     """One server: a Raft member, the state it replicates, and the leader's duties."""
 
     def __init__(
@@ -165,74 +154,7 @@ class Server(Leading):
             await servers.close()
         await self._node.close()
 
-    # -- what everybody asks ---------------------------------------------------------------------
-
-    @override
-    async def write(self, command: AnyCommand, origin: Origin = SERVER) -> object:
-        """See :class:`~.access.ServerAccess`. Where another server leads, it is asked to."""
-        try:
-            return await self._write_here(command, origin)
-        except NotLeader:
-            return result_of(await self._leader.ask(Write(command, origin)))
-
-    @override
-    def propose(self, command: AnyCommand, origin: Origin) -> asyncio.Future[object] | None:
-        """See :class:`~.access.ServerAccess`. Where another server leads, it is sent there."""
-        if self._node.is_leader:
-            return super().propose(command, origin)
-        return self._callers.begin(self.leader_address, Write(command, origin))
-
-    @override
-    def outcome(self, proposed: asyncio.Future[object]) -> object:
-        """See :class:`~.access.ServerAccess`."""
-        result = super().outcome(proposed)
-        return leaders_result(result) if isinstance(result, Outcome) else result
-
-    @override
-    async def read(
-        self,
-        question: Question,
-        *,
-        mode: Mode = "default",
-        index: int = 0,
-        wait: float = 0.0,
-    ) -> Answer:
-        """See :class:`~.access.ServerAccess`."""
-        if mode != "stale" and self._node.lacks_space and not self._node.is_leader:
-            return await self._read_at_leader(question, mode, index, wait)
-        while True:
-            try:
-                await self.confirm(mode, patient=False)
-                return await self._read_confirmed(question, mode, index, wait)
-            except FarBehind:
-                answer = await self._borrow(question, mode, index, wait)
-            if answer is None:
-                return await super().read(question, mode=mode, index=index, wait=wait)
-            wait = patience(wait) - BORROWED_WAIT
-            if not index or wait <= 0 or is_news(answer, index):
-                return answer
-
-    async def _borrow(
-        self, question: Question, mode: Mode, index: int, wait: float
-    ) -> Answer | None:
-        """The leader's answer after a short wait at most; ``None`` where it is not to be had."""
-        # what a server asks without a token, the leader would answer as to a stranger
-        if can_ask(question) and (self._guard is None or isinstance(question, Seen)):
-            with suppress(Overloaded):
-                wait = min(patience(wait), BORROWED_WAIT)
-                return await self._read_at_leader(question, mode, index, wait)
-        return None
-
-    async def _read_at_leader(
-        self, question: Question, mode: Mode, index: int, wait: float
-    ) -> Answer:
-        """The leader's answer, while this server's state cannot follow or catches up."""
-        call = reading_call(question, mode=mode, index=index, wait=wait)
-        reading: Reading = result_of(await self._leader.ask(call), Reading)
-        value = value_of(question, reading)
-        answer = Answer(question, value, reading.index, set(), self._machine.answers)
-        answer.live = False
-        return answer
+    # -- what comes over RPC ---------------------------------------------------------------------
 
     async def handle(self, call: Call) -> Outcome:
         """Carry out a call that came over RPC."""
@@ -255,7 +177,7 @@ class Server(Leading):
     def _tell(self, tell: Callable[[Outcome], None], proposed: asyncio.Future[object]) -> None:
         outcome: Outcome
         try:
-            outcome = returned(super().outcome(proposed))
+            outcome = returned(self.outcome(proposed))
         except NotLeader:
             outcome = Elsewhere(self.leader_address)
         except Exception as error:  # noqa: BLE001 - likewise
