@@ -17,6 +17,7 @@ from acceptance.processes import bounded, free_port
 from acceptance.sidecars import application, dial, outcome
 from acceptance.test_cluster import formed, wait_for
 from acceptance.test_connect_proxy import MESH, Mesh, ends
+from acceptance.test_operated_cluster import transferred
 from lictor.connect import authority
 
 pytestmark = [
@@ -126,6 +127,16 @@ def root_from_outside():
     return {"PrivateKey": made.private_key, "RootCert": made.certificate}
 
 
+def leader_other_than(cluster, spared):
+    """The leader; ``spared`` hands over if it is that."""
+    with bounded("another leader", seconds=60) as attempts:
+        for _ in attempts:
+            if (leader := cluster.leader()) is not spared:
+                return leader
+            transferred(spared)
+    raise AssertionError("unreachable")
+
+
 def test_nobody_notices_a_root_from_outside_new_leaves_and_a_lost_leader(world):
     def serials():
         sidecars = [one for mesh in world.meshes for one in mesh.sidecars.values()]
@@ -140,11 +151,10 @@ def test_nobody_notices_a_root_from_outside_new_leaves_and_a_lost_leader(world):
         configuration["Config"] |= root_from_outside()
         world.near.put("/v1/connect/ca/configuration", configuration)
         # a sidecar beside the leader would lose its agent, which is another story
-        leader = world.cluster.leader()
-        if leader is not world.cluster.servers[0]:
-            leader.kill()
-            world.cluster.leader()
-            leader.restart()
+        leader = leader_other_than(world.cluster, world.cluster.servers[0])
+        leader.kill()
+        assert world.cluster.leader() is not leader
+        leader.restart()
         with bounded("everybody has a new leaf", seconds=60, interval=0.2) as attempts:
             for _ in attempts:
                 if all(new != old for new, old in zip(serials(), before, strict=True)):
