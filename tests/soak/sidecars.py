@@ -11,6 +11,7 @@ import resource
 import socket
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -20,15 +21,42 @@ from typing import Final
 from acceptance import processes
 from acceptance.beside import has_root
 from acceptance.processes import bounded, free_port
-from acceptance.sidecars import application, dial, outcome
+from acceptance.sidecars import application, dial, outcome, read_all
 from acceptance.test_connect_proxy import MESH, Mesh, eventually
 
-CROWD: Final = 1000
+CROWD: Final = 2000
 LEFT_BEHIND: Final = 16 << 20
 """Bytes that an allocator may keep."""
 REQUEST: Final = b"GET / HTTP/1.1\r\nHost: site\r\n\r\n"
 BEGUN: Final = b"\x16\x03\x01\x02\x00\x01"
 """The first bytes of a hello."""
+CALLER_ENDS: Final = b"I end"
+SERVICE_ENDS: Final = b"you end"
+
+
+class Halves:
+    """An application that echoes, or keeps half of a connection where the first words say so."""
+
+    def __init__(self) -> None:
+        self.kept: list[socket.socket] = []
+        """Those whose caller has ended, and which are not answered."""
+        self._lock = threading.Lock()
+
+    def serve(self, connected: socket.socket) -> None:
+        while content := connected.recv(65536):
+            if content == CALLER_ENDS:
+                read_all(connected)
+                with self._lock:
+                    self.kept.append(connected.dup())
+            elif content == SERVICE_ENDS:
+                connected.shutdown(socket.SHUT_WR)
+            else:
+                connected.sendall(content)
+
+    def let_go(self) -> None:
+        with self._lock:
+            while self.kept:
+                self.kept.pop().close()
 
 
 def answer_requests(connected: socket.socket) -> None:
@@ -88,18 +116,41 @@ def many(count: int, port: int, content: bytes) -> Iterator[list[socket.socket]]
             one.close()
 
 
-def play(mesh: Mesh, tcp: int, http: int) -> bool:
+def hear(held: list[socket.socket], content: bytes) -> bool:
+    """Whether ``content`` has come on every one of ``held``; if it is empty, the end."""
+    try:
+        return all(one.recv(100, socket.MSG_PEEK) == content for one in held)
+    except OSError:
+        return False
+
+
+def play(mesh: Mesh, tcp: int, http: int, halves: Halves) -> bool:
     """Every attack in turn; whether all was well after each."""
     workers, fine = Workers(mesh), True
     print(f"{'at the start':34}{workers}")
 
-    def attack(name: str, port: int, content: bytes, *, count: int = CROWD) -> None:
+    def attack(
+        name: str,
+        port: int,
+        content: bytes,
+        *,
+        count: int = CROWD,
+        arrived: Callable[[list[socket.socket]], bool] = lambda _: True,
+    ) -> None:
+        """``arrived`` says when all connections are as the name has it, through both sidecars."""
         nonlocal fine
-        with many(count, port, content):
+        with many(count, port, content) as held:
+            if content == CALLER_ENDS:
+                for one in held:
+                    one.shutdown(socket.SHUT_WR)
+            if not _within(90, lambda: arrived(held)):
+                print(f"{name:34}NOT CARRIED")
+                fine = False
             began = time.monotonic()
             served = is_served(seconds=30)
             took = time.monotonic() - began
             print(f"{name:34}{workers}   others answered after {took:.1f} s")
+        halves.let_go()
         fine = came_back(name) and served and fine
 
     def is_served(*, seconds: float) -> bool:
@@ -112,8 +163,12 @@ def play(mesh: Mesh, tcp: int, http: int) -> bool:
         print(f"{'  and after':34}{workers}" + ("" if back else f"   NOT AS BEFORE: {name}"))
         return back
 
-    attack("idle connections", tcp, b"x")
-    attack("hellos that never end", mesh.public["echo"], BEGUN)
+    attack("idle connections", tcp, b"x", arrived=lambda held: hear(held, b"x"))
+    attack(
+        "halves that callers ended", tcp, CALLER_ENDS, arrived=lambda _: len(halves.kept) == CROWD
+    )
+    attack("halves that the service ended", tcp, SERVICE_ENDS, arrived=lambda held: hear(held, b""))
+    attack("hellos that never end", mesh.public["echo"], BEGUN, count=1000)
     attack("heads that never end", http, REQUEST[:20], count=500)
     attack("heads without end", http, REQUEST[:20] + b"a" * 500_000, count=200)
     for pid in workers.pids.values():
@@ -134,6 +189,9 @@ def _within(seconds: float, holds: Callable[[], bool]) -> bool:
 
 def main() -> None:
     """Start an agent with three sidecars, and let the attacks begin."""
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # both ends of a crowd are ours
+    halves = Halves()
     with tempfile.TemporaryDirectory() as directory:
         agent = processes.lictor(Path(directory), name="soak", arguments=[MESH])
         agent.start()
@@ -146,14 +204,14 @@ def main() -> None:
             agent.put(
                 "/v1/config", {"Kind": "service-defaults", "Name": "site", "Protocol": "http"}
             )
-            with application() as echo, application(answer_requests) as site:
+            with application(halves.serve) as echo, application(answer_requests) as site:
                 mesh.serve("echo", echo.port)
                 mesh.serve("site", site.port)
                 tcp, http = free_port(), free_port()
                 mesh.serve("web", free_port(), upstreams={"echo": tcp, "site": http})
                 eventually(tcp, "a way through")
                 _within(30, lambda: b" 200 " in (outcome(http, REQUEST) or b""))
-                fine = play(mesh, tcp, http)
+                fine = play(mesh, tcp, http, halves)
         finally:
             mesh.close()
             agent.kill()
