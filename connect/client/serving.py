@@ -11,11 +11,10 @@ from weakref import WeakKeyDictionary
 import structlog
 from prometheus_client.registry import CollectorRegistry
 
+from lictor.connect import paths
 from lictor.connect.flows import TCP, Flows
 from lictor.connect.permissions import Request
 from lictor.connect.proxy.gate import Admission
-from lictor.connect.proxy.http import paths
-from lictor.connect.proxy.http.heads import Malformed
 from lictor.connect.proxy.http.service import AMBIGUOUS, AMBIGUOUS_FIELD
 from lictor.connect.proxy.snapshot import HTTP
 from lictor.connect.spiffe import ServiceIdentity
@@ -139,7 +138,7 @@ class Serving:
         source = _peer(stream).service
         try:
             target = paths.read(path, method=method)
-        except Malformed as error:
+        except paths.BadTarget as error:
             return Admission(allowed=False, reason=str(error))
         gate = self._standing.gate
         if (target.ambiguous or target.moved) and gate.looks_at_paths(source):

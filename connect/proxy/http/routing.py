@@ -11,11 +11,11 @@ from typing import Final
 from urllib.parse import parse_qsl
 
 from lictor.connect.chain import Chain, ChainRoute
+from lictor.connect.paths import Target
 from lictor.connect.permissions import HeaderPermission, HTTPPermission, Request
 from lictor.connect.traffic import HTTPMatch
 
 from .heads import RequestHead
-from .paths import Target
 
 MAX_HOPS: Final = 64
 """Nodes from the start of a chain to a resolver."""

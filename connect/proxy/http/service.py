@@ -6,6 +6,7 @@ import hashlib
 from collections.abc import Callable
 from typing import Final
 
+from lictor.connect.paths import Target
 from lictor.connect.permissions import Request
 from lictor.connect.proxy.balance import Balancer, Candidate
 from lictor.connect.proxy.dialling import Failed, PlainDialling
@@ -21,7 +22,6 @@ from lictor.connect.spiffe import ServiceIdentity
 from . import accounts
 from .fields import client_certificate, forwarded
 from .heads import RequestHead
-from .paths import Target
 from .pool import Attempt, Key, Pool
 from .sides import Refused, Served, Way
 

@@ -16,6 +16,7 @@ from functools import partial
 from http import HTTPStatus
 from typing import Final
 
+from lictor.connect.paths import BadTarget, Target, read
 from lictor.connect.proxy.door import Door, Timer
 from lictor.connect.proxy.streams import Stream
 
@@ -31,7 +32,6 @@ from .heads import (
     parse_request,
     response_bytes,
 )
-from .paths import Target, read
 from .sides import Refused, Served, Side
 
 HEAD_TIMEOUT: Final = 10.0
@@ -250,7 +250,10 @@ class Session:
         self._served = Served(self._door.now)
         head = parse_request(raw)
         self._served.method = head.method
-        target = read(head.target, method=head.method)
+        try:
+            target = read(head.target, method=head.method)
+        except BadTarget as error:
+            raise Malformed(str(error)) from error
         self._served.path = target.path
         self._begin(head, target)
         return True

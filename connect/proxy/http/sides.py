@@ -11,10 +11,10 @@ from typing import Final, Protocol
 
 import msgspec
 
+from lictor.connect.paths import Target
 from lictor.connect.proxy.retries import Budget
 
 from .heads import RequestHead
-from .paths import Target
 from .pool import Pool
 
 REQUEST_TIMEOUT: Final = 15.0

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 
 from msgspec.structs import replace
 
+from lictor.connect.paths import Target
 from lictor.connect.proxy.dialling import Dialling, Failed
 from lictor.connect.proxy.door import Socket
 from lictor.connect.proxy.ejection import Ejected
@@ -21,7 +22,6 @@ from . import accounts, routing
 from .exchange import NO_UPSTREAM, OVERFLOW
 from .fields import forwarded
 from .heads import RequestHead
-from .paths import Target
 from .pool import Attempt, Key, Pool
 from .session import Session
 from .sides import Refused, Served, Way

@@ -15,11 +15,11 @@ from meshworld.world import APP, PUBLIC, World, snapshot
 from msgspec.structs import replace
 
 from lictor.connect.intentions import decide
+from lictor.connect.paths import read
 from lictor.connect.permissions import HeaderPermission, HTTPPermission, Permission, Request
 from lictor.connect.proxy.channel import Drain
 from lictor.connect.proxy.gate import Gate
 from lictor.connect.proxy.http.heads import MAX_HEAD, parse_request
-from lictor.connect.proxy.http.paths import read
 from lictor.connect.proxy.http.session import HEAD_TIMEOUT, IDLE_TIMEOUT
 from lictor.connect.proxy.http.sides import REQUEST_TIMEOUT, Way
 from lictor.connect.proxy.snapshot import Policy, Public, Rule

@@ -15,8 +15,6 @@ from typing import Final
 
 import msgspec
 
-from .heads import Malformed
-
 _PLAIN: Final = re.compile(r"/[A-Za-z0-9_/-]*")
 """Nothing to do, unless two slashes stand together."""
 
@@ -34,6 +32,10 @@ _EXCLUDED: Final = re.compile(r'["<>\[\]^`{|}]')
 """What may stand in a path in its escape only, and some leave as it is."""
 
 _AMBIGUOUS: Final = re.compile(r"%2F|%5C|%3B|%25|[\\;]")
+
+
+class BadTarget(Exception):
+    """No service can be asked for that. Whoever asks has to mend it."""
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -60,25 +62,25 @@ def read(target: str, *, method: str) -> Target:
     """The target of a request line in the one form.
 
     Raises:
-        Malformed: it is none that a service can be asked for.
+        BadTarget: it is none that a service can be asked for.
     """
     if target == "*":
         if method != "OPTIONS":
-            raise Malformed("only OPTIONS asks about everything")
+            raise BadTarget("only OPTIONS asks about everything")
         return Target("*")
     authority = ""
     if not target.startswith("/"):
         scheme, found, rest = target.partition("://")
         if not found or scheme.lower() not in {"http", "https"}:
-            raise Malformed("a target is a path, or http:// and a path")
+            raise BadTarget("a target is a path, or http:// and a path")
         end = min((at for mark in "/?" if (at := rest.find(mark)) >= 0), default=len(rest))
         authority, target = rest[:end], rest[end:]
         if not authority or "@" in authority:
-            raise Malformed("a target names a host, and nobody else")
+            raise BadTarget("a target names a host, and nobody else")
         if not target.startswith("/"):
             target = f"/{target}"
     if _UNFIT.search(target):
-        raise Malformed("a target has visible ASCII characters only, and no fragment")
+        raise BadTarget("a target has visible ASCII characters only, and no fragment")
     path, mark, query = target.partition("?")
     if _PLAIN.fullmatch(path) and "//" not in path:
         return Target(path, mark + query, authority)
@@ -92,10 +94,10 @@ def read(target: str, *, method: str) -> Target:
 def _unescaped(match: re.Match[str]) -> str:
     digits = match[1] or ""
     if len(digits) < 2 or not _HEX.issuperset(digits):
-        raise Malformed("a percent sign comes before two hex digits")
+        raise BadTarget("a percent sign comes before two hex digits")
     code = int(digits, 16)
     if code < 0x20 or code == 0x7F:
-        raise Malformed("an escaped control character")
+        raise BadTarget("an escaped control character")
     return chr(code) if chr(code) in _UNESCAPED else f"%{digits.upper()}"
 
 

@@ -5,8 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from lictor.connect.proxy.http.heads import Malformed
-from lictor.connect.proxy.http.paths import read
+from lictor.connect.paths import BadTarget, read
 
 
 @pytest.mark.parametrize(
@@ -66,7 +65,7 @@ def test_what_some_applications_read_as_another_path_is_said_to_be_so(said):
      "http:///admin", "http://user@web/", "*"],
 )  # fmt: skip
 def test_what_is_no_target(said):
-    with pytest.raises(Malformed):
+    with pytest.raises(BadTarget):
         read(said, method="GET")
 
 
