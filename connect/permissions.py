@@ -7,7 +7,7 @@ the text. Those that cannot be compiled are refused when they are written.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from typing import Final
 
@@ -25,6 +25,10 @@ MAX_SUBJECT: Final = 64 * 1024
 
 As many as a head may have in a proxy: by a longer path nobody must get past what denies it.
 """
+
+AMBIGUOUS: Final = "the path could be read in two ways, and permissions look at it"
+
+AMBIGUOUS_FIELD: Final = "a field could be read as another one, and permissions look at it"
 
 
 class HeaderPermission(Record, frozen=True, kw_only=True):
@@ -118,6 +122,35 @@ def first_match(permissions: tuple[Permission, ...], request: Request) -> int | 
         if permission.http is not None and permission.http.matches(request):
             return place
     return None
+
+
+def look_at_paths(permissions: Iterable[Permission]) -> bool:
+    """Whether the path of a request may decide."""
+    return any(
+        one.http is not None
+        and (one.http.path_exact or one.http.path_prefix or one.http.path_regex)
+        for one in permissions
+    )
+
+
+def fields_of(permissions: Iterable[Permission]) -> dict[str, str]:
+    """The fields that may decide, by their names with hyphens only."""
+    names = [
+        field.name.lower()
+        for one in permissions
+        if one.http is not None
+        for field in one.http.header
+    ]
+    return {name.replace("_", "-"): name for name in names}
+
+
+def has_lookalike(headers: Iterable[tuple[str, str]], fields: Mapping[str, str]) -> bool:
+    """Whether one of ``headers`` is among ``fields`` (:func:`fields_of`) but for an underscore.
+
+    Some applications take ``X_User`` for ``X-User``, as CGI had it, and others do not.
+    """
+    names = (name.lower() for name, _ in headers)
+    return any(fields.get(name.replace("_", "-"), name) != name for name in names)
 
 
 def is_pattern(expression: str) -> bool:

@@ -13,9 +13,8 @@ from prometheus_client.registry import CollectorRegistry
 
 from lictor.connect import paths
 from lictor.connect.flows import TCP, Flows
-from lictor.connect.permissions import Request
+from lictor.connect.permissions import AMBIGUOUS, AMBIGUOUS_FIELD, Request
 from lictor.connect.proxy.gate import Admission
-from lictor.connect.proxy.http.service import AMBIGUOUS, AMBIGUOUS_FIELD
 from lictor.connect.proxy.snapshot import HTTP
 from lictor.connect.spiffe import ServiceIdentity
 from lictor.raft.arrivals import Arrivals

@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from lictor.connect.intentions import Verdict, decide, destination_of, source_of
-from lictor.connect.permissions import Request
+from lictor.connect.permissions import Permission, Request, fields_of, has_lookalike, look_at_paths
 
 from .snapshot import Policy
 
@@ -70,40 +70,22 @@ class Gate:
 
     def looks_at_paths(self, source: str) -> bool:
         """Whether the path of a request of ``source`` may decide."""
-        verdict = self.admit(source).verdict
-        rule = verdict.rule if verdict else None
-        return any(
-            one.http is not None
-            and (one.http.path_exact or one.http.path_prefix or one.http.path_regex)
-            for one in (rule.permissions if rule else None) or ()
-        )
+        return look_at_paths(self._permissions(source))
 
     def reads_otherwise(self, source: str, headers: Headers) -> bool:
-        """Whether a field of ``source`` is one that permissions look at, but for an underscore.
-
-        Some applications take ``X_User`` for ``X-User``, as CGI had it, and others do not.
-        """
+        """Whether a field of ``source`` is one that permissions look at, but for an underscore."""
         fields = self._fields.get(source)
         if fields is None:
             if len(self._fields) >= MAX_KEPT:
                 self._fields.clear()
-            fields = self._fields[source] = self._looked_at(source)
-        if not fields:
-            return False
-        names = (name.lower() for name, _ in headers)
-        return any(fields.get(name.replace("_", "-"), name) != name for name in names)
+            fields = self._fields[source] = fields_of(self._permissions(source))
+        return bool(fields) and has_lookalike(headers, fields)
 
-    def _looked_at(self, source: str) -> dict[str, str]:
-        """The fields that may decide, by their names with hyphens only."""
+    def _permissions(self, source: str) -> tuple[Permission, ...]:
+        """Those of the rule that decides about ``source``."""
         verdict = self.admit(source).verdict
         rule = verdict.rule if verdict else None
-        names = [
-            field.name.lower()
-            for one in (rule.permissions if rule else None) or ()
-            if one.http is not None
-            for field in one.http.header
-        ]
-        return {name.replace("_", "-"): name for name in names}
+        return (rule.permissions if rule else None) or ()
 
     def _decide(self, source: str, request: Request | None) -> Admission:
         policy = self.policy

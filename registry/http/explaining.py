@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from lictor.connect import intentions as rules
+from lictor.connect import paths, permissions
 from lictor.connect.permissions import Request as HTTPAsked
 from lictor.registry.records import Record
 
@@ -58,7 +59,7 @@ async def explain_intention(request: Request) -> Reply:
     request.demand("intentions", about.destination, "read")
     answer = await bearing(request, about.destination, about.destination_ns)
     found = intentions(answer.value)
-    asked = _asked(request)
+    asked, ambiguous = _asked(request)
     verdict = rules.decide(
         found,
         source=about.source,
@@ -69,6 +70,7 @@ async def explain_intention(request: Request) -> Reply:
         source_ns=about.source_ns,
         destination_ns=about.destination_ns,
     )
+    refusal = _refusal(verdict.rule, asked, ambiguous=ambiguous)
     bearing_on = rules.matching(
         found, by="destination", name=about.destination, namespace=about.destination_ns
     )
@@ -85,22 +87,25 @@ async def explain_intention(request: Request) -> Reply:
             source=rules.qualified(about.source, about.source_ns),
             destination=rules.qualified(about.destination, about.destination_ns),
             request=asked,
-            allowed=verdict.allowed,
-            reason=verdict.reason,
+            allowed=verdict.allowed and not refusal,
+            reason=refusal or verdict.reason,
             precedence=verdict.precedence,
             layer=verdict.layer,
-            permission=verdict.permission,
+            permission=None if refusal else verdict.permission,
             index=verdict.index,
             considered=tuple(considered),
         )
     )
 
 
-def _asked(request: Request) -> HTTPAsked | None:
-    """The request that is asked about; ``None`` for a bare connection."""
+def _asked(request: Request) -> tuple[HTTPAsked | None, bool]:
+    """The request as a sidecar would judge it, and whether its path is ambiguous.
+
+    ``None`` for a bare connection.
+    """
     query = request.query
     if not query.any("path", "method", "header"):
-        return None
+        return None, False
     headers = []
     for text in query.all("header"):
         name, colon, value = text.partition(":")
@@ -108,8 +113,21 @@ def _asked(request: Request) -> HTTPAsked | None:
             message = f"header {quoted(text)} is not of the form name:value"
             raise bad_request(message)
         headers.append((name.strip(), value.strip()))
-    return HTTPAsked(
-        method=query.get("method").upper() or "GET",
-        path=query.get("path") or "/",
-        headers=tuple(headers),
-    )
+    method, path = query.get("method").upper() or "GET", query.get("path") or "/"
+    try:
+        target = paths.read(path, method=method)
+    except paths.BadTarget as error:
+        message = f"no sidecar takes the path {quoted(path)}: {error}"
+        raise bad_request(message) from error
+    return HTTPAsked(method=method, path=target.text, headers=tuple(headers)), target.ambiguous
+
+
+def _refusal(rule: rules.Rule | None, asked: HTTPAsked | None, *, ambiguous: bool) -> str:
+    """Why a sidecar refuses ``asked`` before it tries the permissions of ``rule``, if it does."""
+    if rule is None or not rule.permissions or asked is None:
+        return ""
+    if ambiguous and permissions.look_at_paths(rule.permissions):
+        return permissions.AMBIGUOUS
+    if permissions.has_lookalike(asked.headers, permissions.fields_of(rule.permissions)):
+        return permissions.AMBIGUOUS_FIELD
+    return ""

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from lictor.connect.paths import Target
-from lictor.connect.permissions import Request
+from lictor.connect.permissions import AMBIGUOUS, AMBIGUOUS_FIELD, Request
 from lictor.connect.proxy.balance import Balancer, Candidate
 from lictor.connect.proxy.dialling import Failed, PlainDialling
 from lictor.connect.proxy.ejection import Ejector
@@ -29,10 +29,6 @@ FOR_EVER: Final = 365 * 86_400.0
 """Seconds that an application may take that may take as long as it likes."""
 DENIED: Final = "RBAC: access denied"
 """Source: Envoy, whose words callers look for."""
-
-AMBIGUOUS: Final = "the path could be read in two ways, and permissions look at it"
-
-AMBIGUOUS_FIELD: Final = "a field could be read as another one, and permissions look at it"
 
 
 class Application:

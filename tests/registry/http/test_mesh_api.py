@@ -52,6 +52,9 @@ async def test_of_a_resolver_the_timeout_is_printed_first(agent):
     [
         ("", False, None),
         ("&path=/admin/x", False, 0),
+        ("&path=/x/..//%2561dmin", False, 0),
+        ("&path=/x%252Fy&header=x-user:eve", False, None),
+        ("&path=/x&header=x_user:eve", False, None),
         ("&path=/x&header=x-user:eve", True, 1),
         ("&path=/x", True, None),
         ("&method=put&header=X-User:%20eve", True, 1),
@@ -75,6 +78,12 @@ async def test_explain_refuses_what_is_no_header(agent):
     path = "/v1/lictor/intentions/explain?source=a&destination=b&header=x"
     received = await agent.get(path)
     assert (received.status, received.text) == (400, 'header "x" is not of the form name:value')
+
+
+async def test_explain_refuses_a_path_that_no_sidecar_takes(agent):
+    received = await agent.get("/v1/lictor/intentions/explain?source=a&destination=b&path=admin")
+    assert received.status == 400
+    assert received.text.startswith('no sidecar takes the path "admin": ')
 
 
 async def test_permissions_deny_a_bare_connection_and_authorize_says_so(agent):
