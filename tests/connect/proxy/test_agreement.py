@@ -1,234 +1,201 @@
-"""What is enforced, what is explained and what the API answers is one and the same."""
+"""What is enforced, what is explained and what the API answers is one and the same.
+
+Rules are written to the shipped HTTP API and read back as a sidecar reads them; the shipped worker
+then gets a handshake for every connection and the bytes of every request.
+"""
 
 from __future__ import annotations
 
 import json
 import os
+from collections import Counter, defaultdict
+from contextlib import asynccontextmanager
 from functools import cache
 from random import Random
+from urllib.parse import urlencode
 
 import msgspec
 import pytest
 from acceptance.memory_server import MemoryAgent
 from meshworld.authority import authority, uri
-from meshworld.world import World
+from meshworld.policies import a_call, a_policy, by_hand
+from meshworld.world import APP, PUBLIC, Peer, World, client_context, snapshot
 from msgspec.structs import replace
 
-from lictor.connect.intentions import decide
-from lictor.connect.permissions import HTTPPermission, Permission, Request
-from lictor.connect.proxy.gate import Gate
+from lictor.connect.proxy import assembly
 from lictor.connect.proxy.readings import IntentionReading
-from lictor.connect.proxy.snapshot import Policy, Rule
+from lictor.connect.proxy.snapshot import Policy, Public
 
-SOAK = "LICTOR_SOAK" in os.environ
+POLICIES = 250 if "LICTOR_SOAK" in os.environ else 25
+CALLS = 40
+"""For each policy: 10,000 pairs where there is time."""
 
-NAMES = ("web", "api", "batch", "cron", "ops")
-PATHS = ("/", "/admin", "/admin/users", "/api/v1", "/healthz")
-METHODS = ("GET", "POST", "DELETE")
-
-
-def a_permission(rng):
-    http = rng.choice(
-        [
-            HTTPPermission(path_prefix=rng.choice(PATHS)),
-            HTTPPermission(path_exact=rng.choice(PATHS)),
-            HTTPPermission(methods=(rng.choice(METHODS),)),
-        ]
-    )
-    return Permission(action=rng.choice(["allow", "deny"]), http=http)
-
-
-def a_policy(rng):
-    """Rules of ``db`` and of everybody, at most one for each pair."""
-    rules = {}
-    for _ in range(rng.randint(0, 7)):
-        ends = (rng.choice([*NAMES, "*"]), rng.choice(["db", "db", "*"]))
-        if ends[1] == "db" and rng.random() < 0.3:
-            permissions = tuple(a_permission(rng) for _ in range(rng.randint(1, 3)))
-            rules[ends] = Rule(source=ends[0], destination="db", permissions=permissions)
-        else:
-            action = rng.choice(["allow", "deny"])
-            rules[ends] = Rule(source=ends[0], destination=ends[1], action=action)
-    found = list(rules.values())
-    rng.shuffle(found)
-    return Policy(rules=tuple(found), default_allow=rng.random() < 0.5, index=rng.randint(1, 99))
-
-
-def by_hand(policy, source, request=None):
-    """The verdict, worked out in another way: the four places a rule can be in, one by one."""
-    known = {(rule.source, rule.destination): rule for rule in policy.rules}
-    for ends in ((source, "db"), ("*", "db"), (source, "*"), ("*", "*")):
-        if (rule := known.get(ends)) is None:
-            continue
-        if not rule.permissions:
-            return rule.action == "allow"
-        if request is None:
-            return False
-        for permission in rule.permissions:
-            if permission.http.matches(request):
-                return permission.action == "allow"
-        return policy.default_allow
-    return policy.default_allow
-
-
-def assert_it_was_the_named_rule(policy, verdict, source, request):
-    """Without it another verdict is come to, and had it said otherwise, the other one."""
-    if (rule := verdict.rule) is None:
-        return
-    others = [each for each in policy.rules if each is not rule]
-
-    def judged(rules):
-        return decide(
-            rules,
-            source=source,
-            destination="db",
-            default_allow=policy.default_allow,
-            request=request,
-            index=policy.index,
-        )
-
-    assert judged(others) != verdict
-    if (turned := otherwise(rule, verdict.permission)) is not None:
-        assert judged([*others, turned]).allowed != verdict.allowed
-
-
-def otherwise(rule, place):
-    """``rule`` with what decided turned around; ``None`` where the default did, or it had to."""
-    turn = {"allow": "deny", "deny": "allow"}
-    if not rule.permissions:
-        return replace(rule, action=turn[rule.action])
-    if place is None:
-        return None
-    permissions = list(rule.permissions)
-    permissions[place] = replace(permissions[place], action=turn[permissions[place].action])
-    return replace(rule, permissions=tuple(permissions))
-
-
-def a_request(rng):
-    return Request(method=rng.choice(METHODS), path=rng.choice(PATHS))
-
-
-def test_ten_thousand_verdicts_agree():
-    rng = Random(11)
-    seen = {True: 0, False: 0}
-    for _ in range(250):
-        policy = a_policy(rng)
-        gate = Gate(policy, "db")
-        for _ in range(40):
-            source = rng.choice([*NAMES, "stranger"])
-            request = a_request(rng) if rng.random() < 0.5 else None
-            enforced = gate.admit(source) if request is None else gate.permit(source, request)
-            explained = decide(
-                policy.rules,
-                source=source,
-                destination="db",
-                default_allow=policy.default_allow,
-                request=request,
-                index=policy.index,
-            )
-            assert enforced.verdict == explained
-            assert enforced.allowed == explained.allowed == by_hand(policy, source, request)
-            assert_it_was_the_named_rule(policy, explained, source, request)
-            seen[enforced.allowed] += 1
-    assert sum(seen.values()) == 10_000
-    assert min(seen.values()) > 2000
+FINE = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 
 @cache
-def leaf_of(source):
-    return authority().leaf(uri(source))
+def context_of(source):
+    return client_context(authority().leaf(uri(source)))
 
 
-@pytest.mark.slow
-def test_hundreds_of_handshakes_end_as_explained():
-    rng = Random(12)
-    world = World()
-    seen = {True: 0, False: 0}
-    for _ in range(60):
-        policy = a_policy(rng)
-        world.change(policy=policy)
-        for source in (*NAMES, "stranger"):
-            before = len(world.applications)
-            peer = world.peer(leaf_of(source))
-            allowed = len(world.applications) > before
-            assert allowed == (not peer.cut_off) == by_hand(policy, source)
-            assert world.worker.standing.gate.admit(source).allowed == allowed
-            if not allowed:
-                reason = world.told[-1].access.reason
-                assert reason == Gate(policy, "db").admit(source).reason
-            peer.end.close()
-            world.settle()
-            seen[allowed] += 1
-    assert min(seen.values()) > 60
+class Sidecars:
+    """Two workers of ``db``: one judges connections, the other requests."""
+
+    def __init__(self):
+        leaf = authority().leaf(uri("db"))
+        public = Public(bind=PUBLIC, app=APP, protocol="http")
+        self.tcp = World(snapshot(leaf, access_log=True))
+        self.http = World(snapshot(leaf, access_log=True, public=public))
+        self.callers = {}
+        """Kept from one policy to the next, as long as the worker keeps them."""
+
+    def enforce(self, policy):
+        for world in (self.tcp, self.http):
+            world.change(policy=policy)
+
+    def meet(self, call):
+        """Whether ``call`` reaches the application, and the reason in the access log."""
+        world = self.tcp if call.sent is None else self.http
+        reached = self._connect(call.source) if call.sent is None else self._ask(call)
+        protocol = world.snapshot.public.protocol
+        *_, access = (one.access for one in world.told if one.access.protocol == protocol)
+        world.told.clear()
+        return reached, access.reason
+
+    def _connect(self, source):
+        world = self.tcp
+        peer = Peer(world, world.door.call(PUBLIC), context_of(source)).go_on(4)
+        reached = bool(world.applications)
+        assert peer.cut_off != reached
+        if reached:
+            world.applications.pop().close()
+            peer.goodbye()
+        peer.end.close()
+        world.settle()
+        return reached
+
+    def _ask(self, call):
+        world, sent = self.http, call.sent
+        peer = self.callers.get(call.source)
+        if peer is None or peer.go_on(1).closed or peer.cut_off:
+            peer = Peer(world, world.door.call(PUBLIC), context_of(call.source)).go_on(4)
+            self.callers[call.source] = peer
+        fields = "".join(f"{name}: {value}\r\n" for name, value in sent.headers)
+        peer.say(f"{sent.method} {sent.path} HTTP/1.1\r\nHost: db\r\n{fields}\r\n".encode())
+        asked = [(end, head) for end in world.applications if (head := end.read())]
+        for end, head in asked:
+            assert head.decode().split()[1].partition("?")[0] == call.meant
+            end.send(FINE)
+        answer, peer.received = peer.go_on(2).received, b""
+        assert answer == FINE if asked else answer.split()[1] in {b"400", b"403"}
+        return bool(asked)
 
 
-POLICIES = 250 if SOAK else 6
-"""With 40 pairs each: 10,000 where there is time."""
+class API:
+    """An agent's, over one connection."""
 
+    def __init__(self, client):
+        self.client = client
 
-@pytest.mark.slow
-async def test_what_the_api_says_is_what_the_worker_does():
-    rng = Random(13)
-    seen = {True: 0, False: 0}
-    async with MemoryAgent() as agent:
-        for _ in range(POLICIES):
-            policy = a_policy(rng)
-            for destination in ("db", "*"):
-                await written(agent, destination, policy)
-            path = "/v1/connect/intentions/match?by=destination&name=db&index=0"
-            matched = json.loads((await agent.get(path)).body)["db"] or []
-            rules = msgspec.convert(matched, list[IntentionReading])
-            gate = Gate(
-                Policy(
-                    rules=tuple(
-                        Rule(
-                            source=rule.source_name,
-                            destination=rule.destination_name,
-                            action=rule.action,
-                            permissions=rule.permissions,
-                        )
-                        for rule in rules
-                    ),
-                    default_allow=True,  # as that agent has no ACLs
-                ),
-                "db",
+    async def get(self, path, query):
+        answer = await self.client.request("GET", f"{path}?{urlencode(query)}")
+        assert answer.status == 200, answer.text
+        return json.loads(answer.body)
+
+    async def write(self, policy):
+        """Make the rules those of ``policy``; the policy as a sidecar comes to know it."""
+        for destination in ("db", "*"):
+            sources = [
+                {"Name": rule.source, "Action": rule.action, "Permissions": rule.permissions}
+                for rule in policy.rules
+                if rule.destination == destination
+            ]
+            entry = {"Kind": "service-intentions", "Name": destination, "Sources": sources}
+            answer = await (
+                self.client.request("PUT", "/v1/config", msgspec.json.encode(entry))
+                if sources
+                else self.client.request("DELETE", f"/v1/config/service-intentions/{destination}")
             )
-            for _ in range(40):
-                source, request = rng.choice([*NAMES, "stranger"]), a_request(rng)
-                query = f"source={source}&destination=db"
-                bare = gate.admit(source)
-                checked = await agent.get(f"/v1/connect/intentions/check?{query}")
-                assert json.loads(checked.body) == {"Allowed": bare.allowed}
-                asked = rng.random() < 0.5
-                enforced = gate.permit(source, request) if asked else bare
-                query += f"&path={request.path}&method={request.method}" if asked else ""
-                explained = await agent.get(f"/v1/lictor/intentions/explain?{query}")
-                said = json.loads(explained.body)
-                assert (said["Allowed"], said["Reason"]) == (enforced.allowed, enforced.reason)
-                seen[enforced.allowed] += 1
-    assert min(seen.values()) > POLICIES
+            assert answer.status == 200, answer.text
+        found = await self.get("/v1/connect/intentions/match", {"by": "destination", "name": "db"})
+        read = msgspec.convert(found["db"] or [], list[IntentionReading])
+        return Policy(rules=tuple(map(assembly._rule, read)), default_allow=policy.default_allow)
+
+    async def check(self, call):
+        ends = {"source": call.source, "destination": "db"}
+        return (await self.get("/v1/connect/intentions/check", ends))["Allowed"]
+
+    async def explain(self, call):
+        query = [("source", call.source), ("destination", "db")]
+        if sent := call.sent:
+            query += [("path", sent.path), ("method", sent.method)]
+            query += [("header", f"{name}:{value}") for name, value in sent.headers]
+        return await self.get("/v1/lictor/intentions/explain", query)
 
 
-async def written(agent, destination, policy):
-    """Make the rules of ``destination`` those of ``policy``."""
-    path = f"/v1/config/service-intentions/{destination}"
-    assert (await agent.request("DELETE", path)).status == 200
-    rules = [rule for rule in policy.rules if rule.destination == destination]
-    if not rules:
-        return
-    sources = [
-        {"Name": rule.source, "Action": rule.action}
-        if rule.action
-        else {"Name": rule.source, "Permissions": [in_json(each) for each in rule.permissions]}
-        for rule in rules
-    ]
-    body = {"Kind": "service-intentions", "Name": destination, "Sources": sources}
-    assert (await agent.put("/v1/config", json.dumps(body).encode())).body == b"true"
+@asynccontextmanager
+async def api_of(*, default_allow):
+    async with MemoryAgent(default_allow=default_allow) as agent:
+        client = await agent.connect()
+        try:
+            yield API(client)
+        finally:
+            await client.close()
 
 
-def in_json(permission):
-    http = permission.http
-    said = {
-        "PathPrefix": http.path_prefix, "PathExact": http.path_exact, "Methods": list(http.methods)
-    }  # fmt: skip
-    return {"Action": permission.action, "HTTP": {k: v for k, v in said.items() if v}}
+async def agreed(api, sidecars, policy, calls):
+    """Under ``policy``, the verdict on each of ``calls`` that everybody comes to."""
+    sidecars.enforce(await api.write(policy))
+    verdicts = []
+    for call in calls:
+        expected, said = by_hand(policy, call), await api.explain(call)
+        about = (policy, call)
+        assert sidecars.meet(call) == (said["Allowed"], said["Reason"]), about
+        named = [
+            (each["Rule"]["SourceName"], each["Rule"]["DestinationName"])
+            for each in said["Considered"]
+            if each["Decides"]
+        ]
+        rule = expected.rule
+        assert named == ([(rule.source, rule.destination)] if rule else []), about
+        assert said["Allowed"] == expected.allowed, about
+        assert said.get("Permission") == expected.permission, about
+        # check takes no request: to it, as to a connection, a rule with permissions says no
+        assert await api.check(call) == (said["Allowed"] and said["Layer"] == 4), about
+        verdicts.append(expected)
+    return verdicts
+
+
+def kinds(call, verdict):
+    """What a pair is an example of."""
+    yield ("request" if call.sent else "connection", verdict.allowed)
+    if verdict.ambiguous:
+        yield "ambiguous"
+    if verdict.permission is not None:
+        http = verdict.rule.permissions[verdict.permission].http
+        yield from (name for name in http.__struct_fields__ if getattr(http, name))
+        if call.sent.path != call.meant:
+            yield "spelt otherwise"
+
+
+@pytest.mark.slow
+async def test_worker_explanation_and_check_agree_with_the_named_rule_and_without_it():
+    """Without the named rule the verdict is that of the next in line, which may say the same."""
+    rng, sidecars, seen = Random(13), Sidecars(), Counter()
+    async with api_of(default_allow=True) as lenient, api_of(default_allow=False) as strict:
+        for _ in range(POLICIES):
+            policy, calls = a_policy(rng), [a_call(rng) for _ in range(CALLS)]
+            api = lenient if policy.default_allow else strict
+            decided = defaultdict(list)
+            verdicts = await agreed(api, sidecars, policy, calls)
+            for call, verdict in zip(calls, verdicts, strict=True):
+                seen.update(kinds(call, verdict))
+                if verdict.rule is not None:
+                    decided[verdict.rule].append(call)
+            for rule, its in decided.items():
+                others = replace(policy, rules=tuple(one for one in policy.rules if one != rule))
+                for call, now in zip(its, await agreed(api, sidecars, others, its), strict=True):
+                    seen["turned"] += now.allowed != by_hand(policy, call).allowed
+    assert len(seen) == 12, seen
+    assert min(seen.values()) >= POLICIES // 5, seen
+    assert seen["turned"] > POLICIES * CALLS // 5
