@@ -191,6 +191,7 @@ def register(
     name: str,
     port: int,
     *,
+    instance: str = "",
     public: int = 0,
     upstreams: dict[str, int] | None = None,
     config: dict[str, Any] | None = None,
@@ -205,7 +206,12 @@ def register(
     sidecar = {"Port": public, "Address": "127.0.0.1", "Checks": ALWAYS_PASSING, "Proxy": proxy}
     agent.put(
         "/v1/agent/service/register",
-        {"Name": name, "Port": port, "Connect": {"SidecarService": sidecar}},
+        {
+            "Name": name,
+            "ID": instance or name,
+            "Port": port,
+            "Connect": {"SidecarService": sidecar},
+        },
     )
     return public
 

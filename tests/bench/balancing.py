@@ -1,14 +1,15 @@
-"""A slow replica among three, in virtual time: which ways of balancing notice it?
+"""A slow replica among three: which ways of balancing notice it?
 
-``PYTHONPATH=tests python -m bench.balancing --out DIR`` writes ``balancing.json`` and, where
-matplotlib is installed, ``balancing.png``. Requests come at random (Poisson); each replica works on
-a few at a time and lets the others queue.
+``PYTHONPATH=tests python -m bench.balancing --out DIR`` writes numbers and, where matplotlib is
+installed, pictures. First of a model in virtual time: requests come at random (Poisson); each
+replica works on a few at a time and lets the others queue. Then of real sidecars (``replicas.py``).
 """
 
 from __future__ import annotations
 
 import argparse
 import random
+from collections.abc import Mapping
 from dataclasses import dataclass
 from heapq import heappop, heappush
 from pathlib import Path
@@ -16,6 +17,12 @@ from pathlib import Path
 import msgspec
 
 from lictor.connect.proxy.balance import POLICIES, Balancer, Candidate
+
+from .replicas import behind_sidecars
+
+BAR = 1.5
+"""How many times the 99th percentile of all well peak EWMA may come to."""
+WELL = "peak_ewma, all well"
 
 WARM_UP = 0.2
 """The share of requests at the start that is not counted: nobody knows anything yet."""
@@ -102,54 +109,91 @@ def compare(*, slow: float, requests: int, seed: int) -> list[Outcome]:
     ]
 
 
-def plot(*, slow: float, requests: int, seed: int, path: Path) -> bool:
-    """Draw how long requests took; whether there is anything to draw with."""
+def plot(runs: Mapping[str, list[float]], *, title: str, path: Path) -> None:
+    """Draw how long the requests of each run took, if there is anything to draw with."""
     try:
         import matplotlib as mpl
     except ImportError:
-        return False
+        print(f"no {path}: matplotlib is missing")
+        return
     mpl.use("Agg")
     from matplotlib import pyplot as plt
 
     figure, axes = plt.subplots(figsize=(8, 4.5))
-    runs = [(policy, slow) for policy in POLICIES]
-    for policy, factor in [("peak_ewma", 1.0), *runs]:
-        took = sorted(latencies(policy, slow=factor, requests=requests, seed=seed))
+    for label, took in runs.items():
         share = [(number + 1) / len(took) for number in range(len(took))]
-        label = policy if factor != 1.0 else f"{policy}, all well"
-        axes.step(took, share, where="post", label=label)
+        axes.step(sorted(took), share, where="post", label=label)
     axes.set_xscale("log")
     axes.set_xlabel("seconds until the answer")
     axes.set_ylabel("share of requests")
     axes.set_ylim(0.5, 1.0)
-    axes.set_title(f"One of three replicas is {slow:.0f} times as slow")
+    axes.set_title(title)
     axes.legend(loc="lower right")
     figure.tight_layout()
     figure.savefig(path, dpi=120)
-    return True
+    print(f"picture: {path}")
+
+
+def in_the_model(*, slow: float, requests: int, seed: int, out: Path) -> bool:
+    """Run and write; whether peak EWMA keeps clear of the slow one."""
+    outcomes = compare(slow=slow, requests=requests, seed=seed)
+    (out / "balancing.json").write_bytes(msgspec.json.encode(outcomes))
+    print("In the model:")
+    for each in outcomes:
+        print(
+            f"{each.policy:>20}: p99 {each.well * 1000:.1f} ms all well,"
+            f" {each.slow * 1000:.1f} ms with one slow"
+        )
+    runs = {WELL: latencies("peak_ewma", requests=requests, seed=seed)}
+    runs |= {name: latencies(name, slow=slow, requests=requests, seed=seed) for name in POLICIES}
+    title = f"One of three replicas is {slow:.0f} times as slow"
+    plot(runs, title=title, path=out / "balancing.png")
+    ours = next(each for each in outcomes if each.policy == "peak_ewma")
+    return ours.slow <= BAR * ours.well
+
+
+def through_sidecars(*, slow: float, seconds: float, out: Path) -> bool:
+    """Likewise, with processes."""
+    with behind_sidecars() as mesh:
+        runs = {
+            WELL: mesh.run("peak_ewma", slow=1.0, seconds=seconds),
+            "peak_ewma": mesh.run("peak_ewma", slow=slow, seconds=seconds),
+            "round_robin": mesh.run("round_robin", slow=slow, seconds=seconds),
+        }
+    tails = {name: percentile(run.took, 0.99) for name, run in runs.items()}
+    (out / "balancing-sidecars.json").write_bytes(msgspec.json.encode(tails))
+    print("Through sidecars:")
+    for name, run in runs.items():
+        print(
+            f"{name:>20}: p99 {tails[name] * 1000:.1f} ms, {tails[name] / tails[WELL]:.2f}x;"
+            f" {len(run.took)} requests, {run.to_last / len(run.took):.1%} to the last replica,"
+            f" {run.failed} failed"
+        )
+    title = f"Through sidecars: one of three replicas is {slow:.0f} times as slow"
+    took = {name: run.took for name, run in runs.items()}
+    plot(took, title=title, path=out / "balancing-sidecars.png")
+    ratio = tails["peak_ewma"] / tails[WELL]
+    met = ratio <= BAR and not any(run.failed for run in runs.values())
+    verdict = "met" if met else "MISSED"
+    print(f"peak EWMA: {ratio:.2f}x the p99 of all well; at most {BAR}x, none failed: {verdict}")
+    return met
 
 
 def main() -> None:
-    """Run, write, and fail if peak EWMA does not keep clear of the slow one."""
+    """Fail if peak EWMA does not keep clear of the slow one."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--slow", type=float, default=20.0)
-    parser.add_argument("--requests", type=int, default=50_000)
+    parser.add_argument("--requests", type=int, default=50_000, help="of a run in the model")
+    parser.add_argument("--seconds", type=float, default=10.0, help="of a run through sidecars")
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--out", type=Path, default=Path(".bench"))
     given = parser.parse_args()
-    outcomes = compare(slow=given.slow, requests=given.requests, seed=given.seed)
     given.out.mkdir(parents=True, exist_ok=True)
-    (given.out / "balancing.json").write_bytes(msgspec.json.encode(outcomes))
-    picture = given.out / "balancing.png"
-    drawn = plot(slow=given.slow, requests=given.requests, seed=given.seed, path=picture)
-    for each in outcomes:
-        print(
-            f"{each.policy:>14}: p99 {each.well * 1000:.1f} ms all well,"
-            f" {each.slow * 1000:.1f} ms with one slow"
-        )
-    print(f"picture: {picture}" if drawn else f"no {picture}: matplotlib is missing")
-    best = {each.policy: each for each in outcomes}
-    if best["peak_ewma"].slow > 1.5 * best["peak_ewma"].well:
+    met = [
+        in_the_model(slow=given.slow, requests=given.requests, seed=given.seed, out=given.out),
+        through_sidecars(slow=given.slow, seconds=given.seconds, out=given.out),
+    ]
+    if not all(met):
         raise SystemExit(1)
 
 
