@@ -12,6 +12,8 @@ from typing import Final
 
 import click
 
+from lictor.raft.system import SystemClock
+
 from .command import command
 from .errors import Failure
 from .example_service import ExampleService, Sidecar, serving
@@ -70,6 +72,8 @@ def _play(
     """The demo from start to end. Whatever it started has ended when it returns or raises."""
     what = "DNS, a killed leader, and the mesh" if mesh else "DNS, a killed leader, intentions"
     click.echo(f"A tour of Lictor: a cluster, services with health checks, {what}.")
+    clock = SystemClock()
+    began = clock.now()
     with ExitStack() as running:
         directory = Path(running.enter_context(tempfile.TemporaryDirectory(prefix="lictor-demo-")))
         sidecars = choose_sidecars() if mesh else {}
@@ -78,10 +82,11 @@ def _play(
         }
         tour = _started(running, agent_command, directory, services, sidecars)
         _show(tour, plot)
+        took = clock.now() - began
         if stay:
             tour.guide(forgotten)
             tour.scene.cluster.attend(say)
-        click.echo("\nThat was the tour; everything it started ends now.")
+        click.echo(f"\nThat was the tour, in {took:.0f} s; everything it started ends now.")
 
 
 def _show(tour: ClusterTour, plot: str) -> None:

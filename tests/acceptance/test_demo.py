@@ -22,6 +22,7 @@ STEPS = [
     r"Created: web => db \(deny\)",
     r"\nDenied\n",
     r"\nAllowed\n",
+    r"\nThat was the tour, in \d+ s; .*\n$",
 ]
 
 
