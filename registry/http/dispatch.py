@@ -449,7 +449,7 @@ async def _coroutine(change: Awaitable[T]) -> T:
 def _part(turn: Turn, reply: Reply) -> Reply:
     """The part of a list that was asked for; what is no list stays whole."""
     names = paging.PAGES.get(turn.route.path)
-    if names is None or turn.route.method != "GET":
+    if names is None or turn.route.method != "GET" or turn.route.group.name == "kv":
         return reply
     try:
         return paging.part(reply, names, turn.query)

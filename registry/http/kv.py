@@ -5,6 +5,7 @@ Flags are tested by presence: ``?recurse=false`` still recurses, as in Consul.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from functools import partial
 from typing import Final
 
@@ -21,7 +22,9 @@ from lictor.registry.commands import (
 )
 from lictor.registry.errors import Refused
 from lictor.registry.queries import ListKeys, NameKeys, ReadKey
+from lictor.registry.records import KVEntry
 
+from . import paging
 from .errors import Stated
 from .options import check_datacenter, refuse_namespace
 from .outcomes import JSON, Ask, Reply
@@ -40,22 +43,39 @@ route = RouteTable("kv")
 def read_key(request: Request) -> Ask:
     """Read one key; ``?recurse`` all keys with the prefix, ``?keys`` only their names."""
     query = request.query
-    if not query.any("keys", "recurse"):
+    is_list = query.any("keys", "recurse")
+    if not is_list:
         request.required(MISSING_KEY)
     refuse_namespace(query, request.headers)
+    if not is_list:
+        return Ask(ReadKey(request.rest), _present_raw if "raw" in query else _present_entry)
+    limit, after = 0, ""
+    if paging.wanted(query):
+        part = paging.asked(query)
+        limit, after = part.limit, "".join(part.after or ())
+    more = limit + 1 if limit else 0  # the one too many tells that there is another part
+    question: ListKeys | NameKeys = ListKeys(request.rest, after, more)
     if "keys" in query:
         separator = query.get("separator") or query.get("seperator")
-        question = NameKeys(request.rest, separator)
-        return Ask(question, partial(_present_list, found_when_empty=not request.rest))
-    if "recurse" in query:
-        return Ask(ListKeys(request.rest), _present_list)
-    return Ask(ReadKey(request.rest), _present_raw if "raw" in query else _present_entry)
+        question = NameKeys(request.rest, separator, after, more)
+    found_when_empty = bool(after) or ("keys" in query and not request.rest)
+    return Ask(question, partial(_present_list, limit, after, found_when_empty=found_when_empty))
 
 
-def _present_list(answer: Answer, *, found_when_empty: bool = False) -> Reply:
-    if not answer.value and not found_when_empty:
+def _present_list(limit: int, after: str, answer: Answer, *, found_when_empty: bool) -> Reply:
+    rows = answer.value
+    if not rows and not found_when_empty:
         return Reply(404)
-    return Reply(200, answer.body, JSON)
+    if not limit and not after:
+        return Reply(200, answer.body, JSON)
+    begin = bisect_right(rows, after, key=_name)  # an older server has answered all
+    end = begin + limit if limit else len(rows)
+    headers = {paging.NEXT: paging.token((_name(rows[end - 1]),))} if end < len(rows) else {}
+    return Reply.of(rows[begin:end], headers=headers)
+
+
+def _name(row: KVEntry | str) -> str:
+    return row if isinstance(row, str) else row.key
 
 
 def _present_entry(answer: Answer) -> Reply:

@@ -22,7 +22,19 @@ from .outcomes import JSON, Reply
 
 NEXT: Final = "X-Lictor-Next"
 
+MAX_LIMIT: Final = 2**31
+"""More than any list has, and less than any codec takes."""
+
 Key: TypeAlias = tuple[str, ...]
+
+
+class Part(msgspec.Struct, frozen=True):
+    """Which items of a list are wanted."""
+
+    limit: int
+    """How many at most; 0 for all."""
+    after: Key | None
+
 
 PAGES: Final[Mapping[str, tuple[str, ...]]] = {
     "/v1/kv/{key}": ("Key",),
@@ -65,6 +77,15 @@ _encode: Final = msgspec.json.encode
 def wanted(query: Query) -> bool:
     """Whether a part is asked for."""
     return query.any("limit", "after")
+
+
+def asked(query: Query) -> Part:
+    """The part that ``query`` asks for.
+
+    Raises:
+        Stated: 400, a parameter cannot be read.
+    """
+    return Part(min(_limit(query), MAX_LIMIT), _after(query))
 
 
 def part(reply: Reply, names: Sequence[str], query: Query) -> Reply:

@@ -102,7 +102,8 @@ from .catalog import (
     service_health,
     service_instances,
 )
-from .censoring import Reader, censored
+from .censoring import Reader, censored, key_sight
+from .keys import is_part, list_keys, name_keys, select_keys
 from .questions import (
     AddressOwner,
     ChecksInState,
@@ -185,6 +186,7 @@ FILTERS: Final[dict[type[Question], Fields]] = {
     DumpServices: HEALTH_FIELDS,
     NameServices: CATALOG_SERVICE_FIELDS,
     ListKeys: KEY_FIELDS,
+    NameKeys: KEY_FIELDS,
     ListSessions: SESSION_FIELDS,
     NodeSessions: SESSION_FIELDS,
     ListQueries: QUERY_FIELDS,
@@ -232,6 +234,8 @@ def _filtered(view: View, question: Filtered) -> object:
     matches = compile_filter(question.expression, fields)
     if isinstance(question.question, NameServices):
         return name_services(view, question.question, matches)
+    if isinstance(question.question, ListKeys | NameKeys):
+        return select_keys(view, question.question, matches=matches)
     value: Any = ask(view, question.question)
     if isinstance(value, NodeWithServices):
         kept = {name: service for name, service in value.services.items() if matches(service)}
@@ -247,22 +251,6 @@ def _read_key(view: View, question: ReadKey) -> Any:
     if entry is None:
         view.at_least(view.state.kv.index)
     return entry
-
-
-def _list_keys(view: View, question: ListKeys) -> Any:
-    entries = view.prefix(view.state.kv, question.prefix)
-    if view.index <= view.state.restored_at:
-        view.at_least(view.state.kv.index)
-    return entries
-
-
-def _name_keys(view: View, question: NameKeys) -> list[str]:
-    if not question.separator:
-        return [entry.key for entry in _list_keys(view, ListKeys(question.prefix))]
-    names = view.names(view.state.kv, question.prefix, question.separator)
-    if view.index <= view.state.restored_at:
-        view.at_least(view.state.kv.index)
-    return names
 
 
 def _read_session(view: View, question: ReadSession) -> list[Any]:
@@ -457,14 +445,22 @@ def _read_rights(_: View, __: ReadRights) -> Granted:
     return EVERYTHING
 
 
+_FILTERED_WITHIN: Final = (NameServices, ListKeys, NameKeys)
+"""Questions whose answers cannot be filtered afterwards: they are summed up, or cut off."""
+
+
 def _seen(view: View, question: Seen) -> object:
     inner = question.question
     if isinstance(inner, Near) or (
-        isinstance(inner, Filtered) and not isinstance(inner.question, NameServices)
+        isinstance(inner, Filtered) and not isinstance(inner.question, _FILTERED_WITHIN)
     ):  # what may not be seen does not decide what is found
         return ask(view, replace(inner, question=replace(question, question=inner.question)))
     reader = Reader(view, question.secret, question.manner)
     asked = plain_question(question)
+    if isinstance(asked, ListKeys | NameKeys) and (inner is not asked or is_part(asked)):
+        text = inner.expression if isinstance(inner, Filtered) else ""
+        matches = compile_filter(text, KEY_FIELDS) if text else None
+        return select_keys(view, asked, sees=key_sight(reader, asked.prefix), matches=matches)
     if not isinstance(asked, ReadRights):
         return censored(reader, asked, ask(view, inner))
     if not asked.accessor:
@@ -475,8 +471,8 @@ def _seen(view: View, question: Seen) -> object:
 
 ASK: Final[dict[type[Question], Callable[[View, Any], object]]] = {
     ReadKey: _read_key,
-    ListKeys: _list_keys,
-    NameKeys: _name_keys,
+    ListKeys: list_keys,
+    NameKeys: name_keys,
     NameServices: name_services,
     ServiceInstances: service_instances,
     ServiceHealth: service_health,

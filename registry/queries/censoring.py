@@ -271,18 +271,25 @@ def _dump_nodes(reader: Reader, _: DumpNodes, value: list[NodeDump]) -> list[Nod
 # -- keys -----------------------------------------------------------------------------------------
 
 
-def _list_keys(reader: Reader, question: ListKeys, value: list[KVEntry]) -> list[KVEntry]:
+def key_sight(reader: Reader, prefix: str) -> Callable[[str], bool]:
+    """Tells whether a key, or a name, of the list below ``prefix`` may be seen.
+
+    Raises:
+        PermissionDenied: they may not list these keys.
+    """
     if reader.manner.lists_keys:
-        reader.demand("key", question.prefix, "list")
+        reader.demand("key", prefix, "list")
     allows = reader.rights.allows
-    return [entry for entry in value if allows("key", entry.key, "read")]
+    return lambda key: allows("key", key, "read")
+
+
+def _list_keys(reader: Reader, question: ListKeys, value: list[KVEntry]) -> list[KVEntry]:
+    sees = key_sight(reader, question.prefix)
+    return [entry for entry in value if sees(entry.key)]
 
 
 def _name_keys(reader: Reader, question: NameKeys, value: list[str]) -> list[str]:
-    if reader.manner.lists_keys:
-        reader.demand("key", question.prefix, "list")
-    allows = reader.rights.allows
-    return [name for name in value if allows("key", name, "read")]
+    return list(filter(key_sight(reader, question.prefix), value))
 
 
 def _read_step(rights: Rights, step: Reading) -> None:

@@ -34,6 +34,10 @@ class ListKeys(Question, frozen=True):
     """Every key below a prefix, ascending. Value: a list of ``KVEntry``."""
 
     prefix: str
+    after: str = ""
+    """Only what follows this key. An older server overlooks it, and answers more."""
+    limit: int = 0
+    """At most so many of what is seen and filtered; 0 for all. Overlooked likewise."""
 
 
 class NameKeys(Question, frozen=True):
@@ -41,6 +45,9 @@ class NameKeys(Question, frozen=True):
 
     prefix: str
     separator: str = ""
+    after: str = ""
+    limit: int = 0
+    """Both as in :class:`ListKeys`, of names."""
 
 
 class NameServices(Question, frozen=True):

@@ -46,6 +46,7 @@ from lictor.registry.queries import (
     ListTokens,
     Mode,
     NameExported,
+    NameKeys,
     Near,
     Question,
     ReadAuthMethod,
@@ -67,12 +68,12 @@ from lictor.registry.queries import (
 from lictor.registry.records import CAConfiguration, NodeCoordinate
 
 PREFACE: Final = b"LRPC\x01"
-VERSIONS: Final = Versions(1, 3)
+VERSIONS: Final = Versions(1, 4)
 """What this release speaks after the greeting.
 
 Since 2 a result may be longer than a call, a server passes calls on to its own leader, and there is
-what :data:`SINCE_2` lists; since 3, :data:`SINCE_3`. Who speaks an older one ends the connection
-over what it does not know.
+what :data:`SINCE_2` lists; since 3, :data:`SINCE_3`; since 4 the names of keys can be filtered. Who
+speaks an older one ends the connection over what it does not know.
 """
 
 FRAME_LIMIT: Final = 8 * 1024 * 1024
@@ -452,9 +453,13 @@ def _is_since_3(question: Question) -> bool:
 
 def is_known(call: Call, version: int) -> bool:
     """Whether a server that speaks ``version`` knows ``call``."""
-    if version > 2:
+    if version > 3:
         return True
     asked = plain_call(call)
+    if isinstance(asked, Read | Watch) and asked.expression and type(asked.question) is NameKeys:
+        return False
+    if version > 2:
+        return True
     if isinstance(asked, Read | Watch) and _is_since_3(asked.question):
         return False
     if version > 1:

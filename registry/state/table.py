@@ -142,26 +142,21 @@ class Table(Generic[R]):
         """Whether more than :data:`MANY` keys begin with ``prefix`` (ordered tables only)."""
         return len(self.keys) > MANY and _count(self.keys, prefix) > MANY
 
-    def names(self, prefix: str, separator: str) -> list[str]:
+    def names(self, prefix: str, separator: str, *, first: str | None = None) -> Iterator[str]:
         """The keys that begin with ``prefix``, cut after the next ``separator``, each name once.
 
-        Takes time in proportion to the names, not to the keys.
+        Takes time in proportion to the names, not to the keys. ``first`` leaves out keys before it.
         """
-        found: list[str] = []
         end = _past(prefix)
-        start: str | None = prefix
+        start: str | None = prefix if first is None else first
         while start is not None:
             key = next(self.keys.irange(start, end, inclusive=(True, False)), None)
             if key is None:
                 break
             cut = key.find(separator, len(prefix))
-            if cut < 0:
-                found.append(key)
-                start = key + "\0"
-            else:
-                found.append(key[: cut + len(separator)])
-                start = _past(found[-1])
-        return found
+            name = key if cut < 0 else key[: cut + len(separator)]
+            yield name
+            start = key + "\0" if cut < 0 else _past(name)
 
     def graves_index(self, prefix: str) -> int:
         """The highest index of a deletion below ``prefix``; 0 when none is remembered.

@@ -64,18 +64,17 @@ class View:
         self.at_least(max(map(table.modified, rows), default=0))
         return rows
 
-    def names(self, table: Table[R], prefix: str, separator: str) -> list[str]:
-        """The keys below ``prefix``, cut after the next ``separator``, ascending, each once.
+    def watch_prefix(self, table: Table[R], prefix: str) -> None:
+        """Depend on every change below ``prefix``, at a cost that does not grow with its keys.
 
-        Where they stand for many keys, the index of the answer is the table's, which is as good
-        to wait for as the highest of those keys.
+        Where they are many, the index of the answer is the table's, which is as good to wait for
+        as the highest of those keys.
         """
         if not table.has_many(prefix):
             self.prefix(table, prefix)
         else:
             self.topics.add((table.name, "prefix", prefix))
             self.at_least(table.index)
-        return table.names(prefix, separator)
 
     def at_least(self, index: int) -> None:
         """Raise the index of the answer to ``index``."""

@@ -264,7 +264,7 @@ FILTERS = [
                 "health/service/consul?passing=bogus&filter=bogus",
                 "health/connect/consul?filter=Service.Port+==+%22x%22",
                 "session/list?filter=",
-                "kv/?keys&filter=bogus",
+                "kv/?keys&filter=",
             )
         ),
     ),

@@ -59,7 +59,7 @@ class TableMatchesADict(RuleBasedStateMachine):
             if key.startswith(prefix):
                 cut = key.find(separator, len(prefix))
                 names[key if cut < 0 else key[: cut + len(separator)]] = None
-        assert self.table.names(prefix, separator) == list(names)
+        assert list(self.table.names(prefix, separator)) == list(names)
 
     @rule(key=keys)
     def delete(self, key):
