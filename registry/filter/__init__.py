@@ -39,6 +39,7 @@ from .fields import (
     SESSION_FIELDS,
     Fields,
     fields_of,
+    selectors_of,
 )
 from .parsing import Malformed, parse
 
@@ -102,4 +103,5 @@ __all__ = [
     "apply_filter",
     "compile_filter",
     "fields_of",
+    "selectors_of",
 ]

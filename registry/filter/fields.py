@@ -6,7 +6,7 @@ type, and a selector that the type lacks is an error at import.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, Literal, TypeAlias
 
 import msgspec
@@ -136,6 +136,14 @@ def fields_of(record: type[msgspec.Struct], selectors: Iterable[str]) -> Fields:
     return field
 
 
+def selectors_of(fields: Fields) -> Iterator[str]:
+    """The selectors that ``fields`` were made of."""
+    for name, (_, field) in fields.named.items():
+        below = field.value if isinstance(field, Keyed) else field
+        below = below.item if isinstance(below, Repeated) else below
+        yield from _below(name, selectors_of(below)) if isinstance(below, Members) else (name,)
+
+
 class _Names(dict[str, "_Names"]):
     """Names by first part; empty below the last."""
 
@@ -221,7 +229,7 @@ DUMP_FIELDS: Final = fields_of(
 KEY_FIELDS: Final = fields_of(
     KVEntry, ("Key", "Flags", "LockIndex", "Session", "CreateIndex", "ModifyIndex")
 )
-"""``/kv`` with ``recurse``; ours, as all below."""
+"""``/kv`` with ``recurse`` or ``keys``; ours, as all below."""
 
 SESSION_FIELDS: Final = fields_of(
     Session, ("ID", "Name", "Node", "LockDelay", "Behavior", "TTL", "NodeChecks")

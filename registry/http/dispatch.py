@@ -35,6 +35,7 @@ from .finding import Finder, other_method
 from .gourl import BadEscape, decode_path, parse_query
 from .incoming import Bodies
 from .kept import Freshness, Lane
+from .lists import listing_of
 from .options import ReadOptions
 from .outcomes import JSON, Ask, Outcome, Propose, Reply, Stream
 from .outgoing import Outgoing
@@ -82,6 +83,7 @@ class Dispatcher:
         self._bodies = Bodies(config, clock)
         self._outgoing = Outgoing(config, clock, lane)
         self._known = known
+        self._walked = paging.Walked()
         self._writes: set[asyncio.Task[Any]] = set()
         self.waits = Waits(clock)
         """The blocking queries that our own state will answer. Whoever serves runs them."""
@@ -209,7 +211,12 @@ class Dispatcher:
 
     def _carry_out(self, turn: Turn, outcome: Outcome) -> Work:
         """Begin to do what the handler decided."""
+        listing = _reshaped(turn) if turn.query.raw else None
+        if listing is not None:
+            paging.check(listing, turn.query)
         if isinstance(outcome, Reply):
+            if listing is not None:
+                outcome = paging.Whole(outcome, listing, turn.query).part(paging.asked(turn.query))
             return self._answer(turn, outcome)
         if isinstance(outcome, Stream):
             self._metrics.answers[turn.route.group.name, "2xx"] += 1
@@ -219,8 +226,23 @@ class Dispatcher:
         elif isinstance(outcome, Command):
             outcome = Propose(outcome)  # type: ignore[arg-type]  # every Command is one of the union
         if isinstance(outcome, Ask):
+            if listing is not None:
+                outcome = replace(outcome, present=partial(self._part, turn, outcome, listing))
             return self._ask(turn, outcome)
         return self._propose(turn, outcome)
+
+    def _part(self, turn: Turn, ask: Ask, listing: paging.Listing, answer: Answer) -> Reply:
+        """What the request wants of the list that ``ask`` makes of ``answer``."""
+        query = turn.query
+
+        def whole() -> paging.Whole:
+            reply = ask.present(answer) if ask.present else Reply(200, answer.body, JSON)
+            return paging.Whole(reply, listing, query)
+
+        if not (ask.kept and not ask.once and paging.wanted(query)):
+            return whole().part(paging.asked(query))
+        form = (turn.path, query.get("filter"), query.get("near"))
+        return self._walked.whole(answer, form, whole).part(paging.asked(query))
 
     def _ask(self, turn: Turn, ask: Ask) -> Work:
         around = turn.request.around
@@ -394,8 +416,6 @@ class Dispatcher:
         ``answer`` is what it rests on alone, if anything, and ``kept`` how fresh it is then where
         that can be repeated.
         """
-        if turn.query.raw and paging.wanted(turn.query):
-            reply = _part(turn, reply)
         self._metrics.answers[turn.route.group.name, f"{reply.status // 100}xx"] += 1
         sent = turn.sent
         pretty = self._around.config.pretty or "pretty" in turn.query
@@ -446,15 +466,10 @@ async def _coroutine(change: Awaitable[T]) -> T:
     return await change
 
 
-def _part(turn: Turn, reply: Reply) -> Reply:
-    """The part of a list that was asked for; what is no list stays whole."""
-    names = paging.PAGES.get(turn.route.path)
-    if names is None or turn.route.method != "GET" or turn.route.group.name == "kv":
-        return reply
-    try:
-        return paging.part(reply, names, turn.query)
-    except RegistryError as error:
-        return _failure(turn.route, error)
+def _reshaped(turn: Turn) -> paging.Listing | None:
+    """The list of which less is wanted than its handler answers."""
+    listing = listing_of(turn.route)
+    return listing if listing is not None and paging.is_reshaped(listing, turn.query) else None
 
 
 def _failure(route: Route, error: RegistryError) -> Reply:

@@ -26,7 +26,9 @@ INTENTION_FIELDS: Final = fields_of(
     (
         "ID",
         "Description",
+        "SourceNS",
         "SourceName",
+        "DestinationNS",
         "DestinationName",
         "SourceType",
         "Action",

@@ -22,7 +22,6 @@ from lictor.registry.commands import (
 )
 from lictor.registry.entries.intentions import check_permissions
 from lictor.registry.errors import NotFound, Refused
-from lictor.registry.filter import fields_of
 from lictor.registry.queries import ListIntentions, MatchIntentions, ReadIntention, ReadRights
 from lictor.registry.records import SourceIntention
 from lictor.registry.uuids import uuid_problem
@@ -40,13 +39,6 @@ from .routes import RouteTable
 PATH: Final = "/v1/connect/intentions"
 HOME: Final = (rules.DEFAULT_NS, rules.DEFAULT_NS)
 """The namespaces of a rule between services that there can be."""
-
-INTENTION_FIELDS: Final = fields_of(
-    Intention,
-    ("ID", "Description", "SourceNS", "SourceName", "DestinationNS", "DestinationName",
-     "SourceType", "Action", "Meta", "Precedence"),
-)  # fmt: skip
-"""What ``?filter`` may select by; newer than Consul 1.8, which does not look at it."""
 
 route = RouteTable("intentions", index_on_failure=True)
 

@@ -1,7 +1,7 @@
 """The HTTP API described for machines (OpenAPI 3.1), read off the route table.
 
 A row says its method, path, permission and what it heeds; :data:`DETAILS` adds what only its
-handler knows: further parameters and the body.
+handler knows: further parameters and the body. Of lists, :data:`~.lists.LISTS` tells the rest.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import msgspec
 from lictor.connect.flows import Flow
 from lictor.registry.agent.definitions import CheckDefinition, ServiceDefinition
 from lictor.registry.entries.bodies import IntentionsBody
+from lictor.registry.filter import selectors_of
 from lictor.registry.records import Duration
 
 from .acl_bodies import (
@@ -36,9 +37,9 @@ from .coordinate import UpdateBody
 from .gojson import LockDelay, ReadableDuration, Uint
 from .intention_bodies import IntentionBody
 from .keyring import KeyBody
+from .lists import listing_of
 from .operator import AutopilotBody
 from .outcomes import Reply
-from .paging import PAGES
 from .query import QueryBody
 from .request import Request
 from .root import own_version
@@ -233,11 +234,6 @@ DETAILS: Final[Mapping[str, Details]] = {
 }
 """By method and path. ``tests/registry/http/test_openapi.py`` proves that each is a row's."""
 
-FILTERED: Final = frozenset(PAGES) - {"/v1/catalog/datacenters"} | {
-    "/v1/catalog/node/{node}", "/v1/catalog/node-services/{node}",
-}  # fmt: skip
-"""What heeds ``?filter``."""
-
 _LOCAL: Final = (
     "/v1/agent/",
     "/v1/lictor/",
@@ -256,10 +252,8 @@ def details(row: Route) -> Details:
 def parameters(row: Route) -> list[str]:
     """The names of the query parameters that ``row`` heeds."""
     names = list(details(row).query)
-    if row.method == "GET" and row.path in FILTERED:
-        names.append("filter")
-    if row.method == "GET" and row.path in PAGES:
-        names += ["limit", "after"]
+    if listing := listing_of(row):
+        names += ["filter"] if listing.order is None else ["filter", "limit", "after"]
     if row.blocking:
         names += ["index", "wait"]
     if row.blocking or row.reads_options:
@@ -322,6 +316,8 @@ def _operation(row: Route, schemas: _Schemas) -> dict[str, Any]:
         "x-since": row.since,
         "x-blocking": row.blocking,
     }
+    if listing := listing_of(row):
+        operation["x-filter-selectors"] = list(selectors_of(listing.fields))
     if row.acl:
         operation["x-permission"] = row.acl
     if known.body is bytes:

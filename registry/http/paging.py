@@ -1,8 +1,9 @@
 """Long lists in parts: ``?limit`` and ``?after``, which Consul lacks. Pure.
 
 A part ends with the header ``X-Lictor-Next`` while there is more; its value is the next ``after``.
-It names the last item of the part, not a place, so that what comes and goes meanwhile shifts
-nothing. Without these parameters an answer is Consul's, byte for byte.
+It is the key of the part's last item, not a place, and parts come in the order of those keys: so
+what comes and goes meanwhile shifts nothing. Without these parameters an answer is Consul's, byte
+for byte.
 """
 
 from __future__ import annotations
@@ -10,11 +11,16 @@ from __future__ import annotations
 import base64
 import binascii
 from bisect import bisect_right
-from collections.abc import Mapping, Sequence
-from itertools import pairwise
+from collections import OrderedDict
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass
+from operator import itemgetter
 from typing import Any, Final, TypeAlias
 
 import msgspec
+
+from lictor.registry.answers import Answer, encode_json
+from lictor.registry.filter import Fields, compile_filter
 
 from .errors import bad_request
 from .gourl import BadNumber, Query, parse_uint
@@ -25,7 +31,32 @@ NEXT: Final = "X-Lictor-Next"
 MAX_LIMIT: Final = 2**31
 """More than any list has, and less than any codec takes."""
 
+MAX_WALKED: Final = 32
+MAX_WALKED_BYTES: Final = 32 * 1024 * 1024
+"""Lists that are kept taken apart, and bytes of their bodies; the last one is kept in any case."""
+
 Key: TypeAlias = tuple[str, ...]
+Order: TypeAlias = Callable[[Any], Key]
+"""The key of an item as JSON has it, or of a name in a map; no two of a list have the same."""
+
+
+@dataclass(frozen=True, slots=True)
+class Listing:
+    """What is known of one list."""
+
+    order: Order | None
+    """``None`` where it is summed up, and has no parts."""
+    fields: Fields
+    """What ``?filter`` selects by."""
+    read: Callable[[bytes], object] | None = None
+    """From an item or a name in JSON to what has ``fields``; ``None`` where it comes filtered."""
+    within: str = ""
+    """The member of the answer that is the list; empty where that is the answer itself."""
+    is_map: bool = False
+    by_distance: bool = False
+    """Whether it is always as others are with ``?near``: in an order that no key tells."""
+    cut_by_servers: bool = False
+    """Whether its handler asks for the part alone."""
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -35,38 +66,6 @@ class Part(msgspec.Struct, frozen=True):
     """How many at most; 0 for all."""
     after: Key | None
 
-
-PAGES: Final[Mapping[str, tuple[str, ...]]] = {
-    "/v1/kv/{key}": ("Key",),
-    "/v1/catalog/datacenters": (),
-    "/v1/catalog/nodes": ("Node",),
-    "/v1/catalog/services": (),
-    "/v1/catalog/service/{service}": ("Node", "ServiceID"),
-    "/v1/catalog/connect/{service}": ("Node", "ServiceID"),
-    "/v1/health/node/{node}": ("Node", "CheckID"),
-    "/v1/health/checks/{service}": ("Node", "CheckID"),
-    "/v1/health/state/{state}": ("Node", "CheckID"),
-    "/v1/health/service/{service}": ("Node.Node", "Service.ID"),
-    "/v1/health/connect/{service}": ("Node.Node", "Service.ID"),
-    "/v1/health/ingress/{service}": ("Node.Node", "Service.ID"),
-    "/v1/agent/members": ("Name",),
-    "/v1/agent/services": (),
-    "/v1/agent/checks": (),
-    "/v1/session/list": ("ID",),
-    "/v1/session/node/{node}": ("ID",),
-    "/v1/connect/intentions": (
-        *("DestinationNS", "DestinationName"),
-        *("SourceNS", "SourceName"),
-    ),
-    "/v1/query": ("ID",),
-    "/v1/lictor/flows": (
-        *("Source", "Destination", "Protocol"),
-        *("Method", "Path", "Allowed"),
-    ),
-    "/v1/internal/ui/nodes": ("Node",),
-    "/v1/internal/ui/services": ("Name",),
-}
-"""The lists, and which members name an item of each; none for maps and lists of texts."""
 
 _list: Final = msgspec.json.Decoder(list[msgspec.Raw])
 _map: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
@@ -88,30 +87,119 @@ def asked(query: Query) -> Part:
     return Part(min(_limit(query), MAX_LIMIT), _after(query))
 
 
-def part(reply: Reply, names: Sequence[str], query: Query) -> Reply:
-    """The part of ``reply``, a list or a map in JSON, that ``query`` asks for.
+def is_reshaped(listing: Listing, query: Query) -> bool:
+    """Whether ``query`` wants less than the handler of ``listing`` answers."""
+    if listing.order is None or listing.cut_by_servers:
+        return False
+    return wanted(query) or (listing.read is not None and bool(query.get("filter")))
+
+
+def check(listing: Listing, query: Query) -> None:
+    """Refuse at once what would be refused after a wait.
 
     Raises:
-        Stated: 400, a parameter cannot be read, or what it names is nowhere to be found.
+        Stated: 400, a parameter cannot be read.
+        Refused: the filter does not fit.
     """
-    if reply.status != 200 or reply.content_type != JSON or reply.body[:1] not in (b"[", b"{"):
-        return reply
-    limit = _limit(query)
-    after = _after(query)
-    if reply.body.startswith(b"{"):
-        members = list(_map.decode(reply.body).items())
-        keys: list[Key] = [(name,) for name, _ in members]
-        begin, end = _span(keys, after, limit)
-        body = _encode(dict(members[begin:end]))
+    asked(query)
+    if listing.read is not None:
+        compile_filter(query.get("filter"), listing.fields)
+
+
+class Whole:
+    """A reply taken apart once, so that each part costs what it holds.
+
+    What is no such list as ``listing`` says, a refusal or one config entry, stays as it is.
+    """
+
+    def __init__(self, reply: Reply, listing: Listing, query: Query) -> None:
+        self.reply = reply
+        self._listing = listing
+        self._is_ranked = listing.by_distance or bool(query.get("near"))
+        self._around: dict[str, msgspec.Raw] = {}
+        self._rows: list[tuple[Key, msgspec.Raw]] | None = None
+        self._places: dict[Key, int] = {}
+        """Where each row is; only where they are ranked by distance."""
+        body = reply.body if reply.content_type == JSON else b""
+        if listing.within:
+            self._around = _map.decode(body) if body.startswith(b"{") else {}
+            body = bytes(self._around.get(listing.within, b""))
+        if not body.startswith(b"{" if listing.is_map else b"["):
+            return
+        self._rows = _rows(body, listing, query.get("filter"))
+        if self._is_ranked:
+            self._places = {key: place for place, (key, _) in enumerate(self._rows)}
+        elif wanted(query):
+            self._rows.sort(key=itemgetter(0))
+
+    def part(self, part: Part) -> Reply:
+        """The reply with that part alone.
+
+        Raises:
+            Stated: 400, it is to follow what is gone from a list by distance.
+        """
+        reply, listing, rows = self.reply, self._listing, self._rows
+        if rows is None:
+            return reply
+        begin = 0 if part.after is None else self._behind(rows, part.after)
+        end = begin + part.limit if part.limit else len(rows)
+        some = rows[begin:end]
+        shown: object = (
+            {key[0]: item for key, item in some} if listing.is_map else [item for _, item in some]
+        )
+        if listing.within:
+            shown = {**self._around, listing.within: shown}
+        headers = dict(reply.headers)
+        if end < len(rows):
+            headers[NEXT] = token(rows[end - 1][0])
+        return Reply(reply.status, encode_json(shown, sort=False), JSON, headers)
+
+    def _behind(self, rows: list[tuple[Key, msgspec.Raw]], after: Key) -> int:
+        if not self._is_ranked:
+            return bisect_right(rows, after, key=itemgetter(0))
+        if after not in self._places:
+            raise bad_request("Invalid after: what it names is gone")
+        return self._places[after] + 1
+
+
+def _rows(body: bytes, listing: Listing, expression: str) -> list[tuple[Key, msgspec.Raw]]:
+    """The items that ``expression`` leaves, each with its key, in their order."""
+    order, read = listing.order, listing.read
+    assert order is not None
+    if listing.is_map:
+        rows = [(order(name), item) for name, item in _map.decode(body).items()]
     else:
-        items = _list.decode(reply.body)
-        keys = [_key(_item.decode(item), names) for item in items]
-        begin, end = _span(keys, after, limit)
-        body = _encode(items[begin:end])
-    headers = dict(reply.headers)
-    if begin < end < len(keys):
-        headers[NEXT] = token(keys[end - 1])
-    return Reply(reply.status, body, reply.content_type, headers)
+        rows = [(order(_item.decode(item)), item) for item in _list.decode(body)]
+    if read is None or not expression:
+        return rows
+    matches = compile_filter(expression, listing.fields)
+    return [
+        (key, item)
+        for key, item in rows
+        if matches(read(_encode(key[0]) if listing.is_map else bytes(item)))
+    ]
+
+
+class Walked:
+    """The lists that were last read in parts, while the answers that they show are true."""
+
+    def __init__(self) -> None:
+        self._wholes: OrderedDict[tuple[Answer, Hashable], Whole] = OrderedDict()
+
+    def whole(self, answer: Answer, form: Hashable, make: Callable[[], Whole]) -> Whole:
+        """What ``make`` makes of ``answer``; ``form`` is all else that this rests on."""
+        wholes, key = self._wholes, (answer, form)
+        if key in wholes:
+            wholes.move_to_end(key)
+            return wholes[key]
+        made = make()
+        for stale in [each for each in wholes if not each[0].live]:
+            del wholes[stale]
+        size = sum(len(each.reply.body) for each in (made, *wholes.values()))
+        while wholes and (len(wholes) >= MAX_WALKED or size > MAX_WALKED_BYTES):
+            size -= len(wholes.popitem(last=False)[1].reply.body)
+        wholes[key] = made
+        return made
 
 
 def token(key: Key) -> str:
@@ -137,44 +225,3 @@ def _after(query: Query) -> Key | None:
         return tuple(msgspec.json.decode(raw, type=list[str]))
     except (ValueError, binascii.Error, msgspec.DecodeError) as error:
         raise bad_request("Invalid after") from error
-
-
-def _key(item: Any, names: Sequence[str]) -> Key:
-    if isinstance(item, str):
-        return (item,)
-    return tuple(_member(item, name) for name in names)
-
-
-def _member(item: Any, path: str) -> str:
-    for name in path.split("."):
-        item = item.get(name) if isinstance(item, dict) else None
-    return str(item)
-
-
-def _span(keys: list[Key], after: Key | None, limit: int) -> tuple[int, int]:
-    """From where to where the part goes."""
-    begin = 0 if after is None else _place(keys, after)
-    return begin, min(begin + limit, len(keys)) if limit else len(keys)
-
-
-def _place(keys: list[Key], after: Key) -> int:
-    """The place behind ``after``: also where it has gone, if the order tells where it was.
-
-    Raises:
-        Stated: 400, it is gone, and the list is in no order of its names.
-    """
-    if after in keys:
-        return keys.index(after) + 1
-    for fold in (_same, _folded):
-        ordered = [fold(key) for key in keys]
-        if all(one <= other for one, other in pairwise(ordered)):
-            return bisect_right(ordered, fold(after))
-    raise bad_request("Invalid after: what it names is gone")
-
-
-def _same(key: Key) -> Key:
-    return key
-
-
-def _folded(key: Key) -> Key:
-    return tuple(text.lower() for text in key)

@@ -26,12 +26,23 @@ A token goes into the header `X-Consul-Token` or `Authorization: Bearer`. Every 
 until the answer changes, for `?wait` at most.
 
 **Filtering.** `?filter` takes Consul's expressions, such as
-`Service.Meta.env == "prod" and "v2" in Service.Tags`. Lists that Consul does not filter (keys,
-sessions, members, intentions, prepared queries, service names) take it here, too.
+`Service.Meta.env == "prod" and "v2" in Service.Tags`. Every list takes it, also those that Consul
+does not filter; the OpenAPI document has what each selects by as `x-filter-selectors`. The names
+of `?keys` and of `/v1/catalog/services` are those of the keys and instances that it holds true of.
 
 **Parts of lists.** `?limit=100` answers the first hundred items and, while there are more, the
 header `X-Lictor-Next`; `?after=` with its value continues there. What is added or removed meanwhile
-shifts nothing. Without these parameters an answer is Consul's.
+shifts nothing. For that, parts come in the order of their items' names (intentions by precedence,
+events and old tokens by age), also where the whole list has the agent itself first or gateways
+last. Without these parameters an answer is Consul's.
+
+Lists by distance (`?near`, `/v1/catalog/datacenters`) are the exception: they keep that order,
+which changes as nodes move, and a part that is to follow an item that is gone is refused with 400.
+Begin again then. The `?limit` of a prepared query's `execute` is Consul's, and has no next part.
+
+A part of `/v1/kv` costs the keys that it holds, and those that the token or the filter make it
+pass over; who waits for it is told of every change below the prefix. Other lists are read whole
+once, and cut from that while they stay the same.
 """
 
 

@@ -55,7 +55,7 @@ POLICIES = [
         ("GET", "policies?dc=dc1"),
         ("GET", "policies?dc=nope"),
         ("GET", "policies?ns=foo"),
-        ("GET", "policies?filter=Name==x"),
+        ("GET", "policies?filter="),
         ("GET", f"policy/{GLOBAL}"),
         ("GET", "policy/name/global-management"),
         ("GET", "policy/name/nope"),

@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 from acceptance.memory_server import MemoryAgent
 
-from lictor.registry.http import openapi, paging
+from lictor.registry.http import openapi
 from lictor.registry.http.app import GROUPS
-from lictor.registry.http.openapi import DETAILS, FILTERED, PARAMETERS, document, parameters
+from lictor.registry.http.lists import LISTS
+from lictor.registry.http.openapi import DETAILS, PARAMETERS, document, parameters
 from lictor.registry.http.reference import page
 from lictor.registry.http.routes import Router
 
@@ -26,8 +27,7 @@ def test_the_page_is_current():
 def test_what_is_said_of_rows_is_said_of_rows_that_exist():
     assert set(DETAILS) <= {f"{row.method} {row.path}" for row in ROWS}
     paths = {row.path for row in ROWS if row.method == "GET"}
-    assert set(paging.PAGES) <= paths
-    assert paths >= FILTERED
+    assert set(LISTS) <= paths
 
 
 def test_every_parameter_is_explained():
@@ -73,6 +73,7 @@ def test_every_reference_leads_somewhere():
     [
         ("get", "/v1/catalog/nodes", {"filter", "limit", "after", "index", "wait", "dc", "near"}),
         ("get", "/v1/kv/{key}", {"recurse", "keys", "raw", "index", "stale"}),
+        ("get", "/v1/config/{entry}", {"filter", "limit", "after"}),
         ("put", "/v1/kv/{key}", {"cas", "acquire", "release", "flags"}),
     ],
 )

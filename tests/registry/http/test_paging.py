@@ -9,17 +9,26 @@ from acceptance.memory_server import MemoryAgent
 from hypothesis import given
 from hypothesis import strategies as st
 
+from lictor.registry.http import paging, ui
 from lictor.registry.http.errors import Stated
 from lictor.registry.http.gourl import parse_query
+from lictor.registry.http.lists import LISTS
 from lictor.registry.http.outcomes import Reply
-from lictor.registry.http.paging import NEXT, part, token
+from lictor.registry.http.paging import NEXT, Whole, asked, token
+
+QUERIES, SERVICES = "/v1/query", "/v1/catalog/services"
+PEERS, DATACENTERS = "/v1/status/peers", "/v1/catalog/datacenters"
 
 
-def parts(value, names, limit):
+def part(reply, path, query):
+    return Whole(reply, LISTS[path], query).part(asked(query))
+
+
+def parts(value, path, limit):
     """Every part of ``value``, one after the other."""
     after = ""
     while True:
-        reply = part(Reply.of(value), names, parse_query(f"limit={limit}&after={after}"))
+        reply = part(Reply.of(value), path, parse_query(f"limit={limit}&after={after}"))
         yield json.loads(reply.body)
         after = reply.headers.get(NEXT, "")
         if not after:
@@ -28,8 +37,8 @@ def parts(value, names, limit):
 
 @given(st.sets(st.text(max_size=3)), st.integers(1, 5))
 def test_the_parts_of_a_list_are_the_list(names, limit):
-    rows = [{"Key": name} for name in sorted(names)]
-    found = list(parts(rows, ("Key",), limit))
+    rows = [{"ID": name} for name in sorted(names)]
+    found = list(parts(rows, QUERIES, limit))
     assert [row for some in found for row in some] == rows
     assert all(len(some) <= limit for some in found)
 
@@ -37,7 +46,7 @@ def test_the_parts_of_a_list_are_the_list(names, limit):
 @given(st.dictionaries(st.text(max_size=3), st.integers()), st.integers(1, 5))
 def test_the_parts_of_a_map_are_the_map(value, limit):
     whole = {}
-    for some in parts(value, (), limit):
+    for some in parts(value, SERVICES, limit):
         whole |= some
     assert whole == value
 
@@ -47,27 +56,27 @@ def test_what_is_gone_shifts_nothing(names, data):
     ordered = sorted(names)
     gone = data.draw(st.sampled_from(ordered))
     left = [name for name in ordered if name != gone]
-    reply = part(Reply.of(left), (), parse_query(f"after={token((gone,))}"))
+    reply = part(Reply.of(left), PEERS, parse_query(f"after={token((gone,))}"))
     assert json.loads(reply.body) == [name for name in ordered if name > gone]
 
 
-def test_a_list_in_another_order_goes_on_behind_what_was_named():
+def test_a_list_by_distance_goes_on_behind_what_was_named():
     rows = ["c", "a", "b"]
-    reply = part(Reply.of(rows), (), parse_query(f"after={token(('a',))}"))
+    reply = part(Reply.of(rows), DATACENTERS, parse_query(f"after={token(('a',))}"))
     assert json.loads(reply.body) == ["b"]
     with pytest.raises(Stated, match="Invalid after: what it names is gone"):
-        part(Reply.of(rows), (), parse_query(f"after={token(('d',))}"))
+        part(Reply.of(rows), DATACENTERS, parse_query(f"after={token(('d',))}"))
 
 
 @pytest.mark.parametrize("query", ["limit=x", "limit=-1", "after=%21", "after=e30", "after=WzFd"])
 def test_what_cannot_be_read_is_refused(query):
     with pytest.raises(Stated, match=r"Invalid (limit|after)"):
-        part(Reply.of([1]), (), parse_query(query))
+        part(Reply.of(["a"]), PEERS, parse_query(query))
 
 
 def test_numbers_stay_as_they_are_written():
     body = b'[{"ID":"a","x":1e-05,"y":18446744073709551615}]'
-    reply = part(Reply(200, body, "application/json"), ("ID",), parse_query("limit=5"))
+    reply = part(Reply(200, body, "application/json"), QUERIES, parse_query("limit=5"))
     assert reply.body == body
 
 
@@ -124,3 +133,62 @@ async def test_a_filter_that_does_not_fit_is_refused(agent):
     refused = await agent.get("/v1/session/list?filter=Bogus==1")
     assert refused.status == 500
     assert refused.text.endswith('Selector "Bogus" is not valid')
+
+
+async def register(agent, *names):
+    for name in names:
+        body = {"Node": name, "Address": "10.0.0.1", "Service": {"Service": name}}
+        await agent.put("/v1/catalog/register", json.dumps(body).encode())
+
+
+async def test_names_in_mixed_case_are_not_lost_behind_one_that_is_gone(agent):
+    await register(agent, "a", "B", "C")
+    first = await agent.get("/v1/catalog/nodes?limit=1")
+    await agent.put("/v1/catalog/deregister", b'{"Node": "a"}')
+    rest = await agent.get(f"/v1/catalog/nodes?after={first.headers[NEXT]}")
+    assert [row["Node"] for row in json.loads(rest.body)] == ["B", "C", "n1"]
+
+
+async def test_intentions_go_on_behind_one_that_is_gone(agent):
+    exact = "/v1/connect/intentions/exact?source={}&destination={}".format
+    for ends in ("az", "by", "*x", "c*"):
+        await agent.put(exact(*ends), b'{"Action": "allow"}')
+    first = await agent.get("/v1/connect/intentions?limit=1")
+    await agent.request("DELETE", exact(*"az"))
+    rest = await agent.get(f"/v1/connect/intentions?after={first.headers[NEXT]}")
+    assert [row["SourceName"] for row in json.loads(rest.body)] == ["b", "*", "c"]
+
+
+async def test_a_list_is_taken_apart_once_while_it_stays_the_same(agent, monkeypatch):
+    async def names():
+        found, after = [], ""
+        while after is not None:
+            received = await agent.get(f"/v1/internal/ui/services?limit=1&after={after}")
+            found += [row["Name"] for row in json.loads(received.body)]
+            after = received.headers.get(NEXT)
+        return found
+
+    calls, rows, summaries = [], paging._rows, ui.summaries
+    monkeypatch.setattr(paging, "_rows", lambda *given: calls.append("read") or rows(*given))
+    monkeypatch.setattr(ui, "summaries", lambda found: calls.append("shown") or summaries(found))
+    await register(agent, "a", "b")
+    assert (await names(), calls) == (["a", "b", "consul"], ["shown", "read"])
+    await register(agent, "bb")
+    assert await names() == ["a", "b", "bb", "consul"]
+
+
+async def test_one_config_entry_is_no_list(agent):
+    await agent.put("/v1/config", b'{"Kind": "service-defaults", "Name": "web"}')
+    path = "/v1/config/service-defaults/web"
+    assert json.loads((await agent.get(f"{path}?limit=1")).body)["Name"] == "web"
+
+
+async def test_a_bad_limit_is_refused_before_the_wait(agent):
+    assert (await agent.get("/v1/catalog/nodes?limit=x&index=999&wait=5m")).status == 400
+
+
+def test_the_secret_of_an_old_token_does_not_name_the_next_part():
+    rows = [{"ID": f"secret-{number}", "CreateIndex": 1} for number in range(2)]
+    query = parse_query("limit=1")
+    after = part(Reply.of(rows), "/v1/acl/list", query).headers[NEXT]
+    assert "secret" not in "".join(asked(parse_query(f"after={after}")).after)
