@@ -201,3 +201,22 @@ def test_every_list_has_parts_and_a_filter_and_the_table_knows_every_list():
                     await pages(ask, path, listing)
 
     play(story, encrypt=KEY)
+
+
+def test_what_waits_for_an_index_is_said_to_and_nothing_else():
+    async def story(user):
+        await fill(user)
+        clock, waited = asyncio.get_running_loop(), {}
+        async with asking(user) as get:
+            for path in sorted(READS.keys() - NOT_SIMULATED):
+                more = {"by": "destination", "name": "web"} if path.endswith("/match") else {}
+                status, headers, _ = await get(filled(path), index=0, **more)
+                if status != 200:
+                    continue
+                begun, index = clock.time(), headers.get("X-Consul-Index", 1)
+                await get(filled(path), index=index, wait="200ms", **more)
+                waited[path] = clock.time() - begun >= 0.2
+        assert len(waited) > 60
+        assert [path for path in waited if waited[path] != READS[path].waits] == []
+
+    play(story, encrypt=KEY)

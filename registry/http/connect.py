@@ -134,7 +134,7 @@ def read_agent_roots(request: Request) -> Ask:
     return Ask(ReadCARoots(), lambda answer: Reply(200, answer.body, JSON, cache), kept=known)
 
 
-@route("GET", "/v1/agent/connect/ca/leaf/{service}", acl="service:write", judges=True)
+@route("GET", "/v1/agent/connect/ca/leaf/{service}", acl="service:write", waits=True, judges=True)
 async def read_leaf(request: Request) -> Reply:
     """A service's certificate with its key; made when first asked for, renewed in time."""
     read = request.read_options

@@ -37,7 +37,7 @@ async def fire(request: Request) -> Reply:
     return Reply.of(shown(event))
 
 
-@route("GET", "/v1/event/list", acl="event:read", judges=True, namespaced=False)
+@route("GET", "/v1/event/list", acl="event:read", waits=True, judges=True, namespaced=False)
 async def list_events(request: Request) -> Reply:
     """The last events that were meant for this agent; ``?name`` only those called so."""
     wait, index = waiting(request.query)

@@ -149,7 +149,7 @@ def delete_exact(request: Request) -> Command:
 
 
 @route(
-    "GET", PATH + "/match", acl="intentions:read", judges=True, reads_options=True,
+    "GET", PATH + "/match", acl="intentions:read", waits=True, judges=True, reads_options=True,
     namespaced=False,
 )  # fmt: skip
 async def match_intentions(request: Request) -> Reply:

@@ -200,7 +200,7 @@ DETAILS: Final[Mapping[str, Details]] = {
     "POST /v1/agent/connect/authorize": Details(body=AuthorizeBody),
     "PUT /v1/coordinate/update": Details(body=UpdateBody),
     "PUT /v1/event/fire/{name}": Details(("node", "service", "tag"), bytes),
-    "GET /v1/event/list": Details(("name", "index", "wait")),
+    "GET /v1/event/list": Details(("name",)),
     "GET /v1/internal/ui/exported-services": Details(("peer",)),
     "GET /v1/operator/usage": Details(("global",)),
     "GET /v1/operator/keyring": Details(("relay-factor", "local-only")),
@@ -254,7 +254,7 @@ def parameters(row: Route) -> list[str]:
     names = list(details(row).query)
     if listing := listing_of(row):
         names += ["filter"] if listing.order is None else ["filter", "limit", "after"]
-    if row.blocking:
+    if row.waits:
         names += ["index", "wait"]
     if row.blocking or row.reads_options:
         names += ["stale", "consistent"]
@@ -314,7 +314,7 @@ def _operation(row: Route, schemas: _Schemas) -> dict[str, Any]:
             "default": {"description": "Refused, in words.", "content": {"text/plain": {}}},
         },
         "x-since": row.since,
-        "x-blocking": row.blocking,
+        "x-blocking": row.waits,
     }
     if listing := listing_of(row):
         operation["x-filter-selectors"] = list(selectors_of(listing.fields))

@@ -23,7 +23,8 @@ A token goes into the header `X-Consul-Token` or `Authorization: Bearer`. Every 
 `?pretty`. Errors are plain text.
 
 **Waiting.** A row marked *waits* answers with `X-Consul-Index`; `?index` with that number waits
-until the answer changes, for `?wait` at most.
+until the answer changes, for `?wait` at most. `/v1/connect/intentions/match` does both only with
+`?index`, and for one destination.
 
 **Filtering.** `?filter` takes Consul's expressions, such as
 `Service.Meta.env == "prod" and "v2" in Service.Tags`. Every list takes it, also those that Consul
@@ -74,7 +75,7 @@ _COMMON: Final = frozenset({"index", "wait", "stale", "consistent", "dc"})
 
 
 def _marks(row: Route) -> Iterator[str]:
-    if row.blocking:
+    if row.waits:
         yield "waits"
     if row.since == "lictor":
         yield "*lictor*"

@@ -32,6 +32,9 @@ class Route:
     acl: str
     """What the token must be allowed, ``resource:access``; empty for nothing."""
     blocking: bool
+    """Whether it takes all read options, and the dispatcher waits for ``?index``."""
+    waits: bool
+    """Whether ``?index`` is waited for at all: if it is not ``blocking``, by its handler."""
     cacheable: bool
     """Whether ``?cached`` is heeded."""
     reads_options: bool
@@ -85,6 +88,7 @@ class RouteTable:
         *,
         acl: str = "",
         blocking: bool = False,
+        waits: bool = False,
         cacheable: bool = False,
         reads_options: bool = False,
         namespaced: bool = True,
@@ -103,6 +107,7 @@ class RouteTable:
                     handler=handler,
                     acl=acl,
                     blocking=blocking,
+                    waits=waits or blocking,
                     cacheable=cacheable,
                     reads_options=reads_options,
                     namespaced=namespaced,

@@ -82,6 +82,18 @@ def test_some_parameters(method, path, names):
     assert names <= {one["name"] for one in operation["parameters"]}
 
 
+def test_what_waits_by_itself_is_said_to_block():
+    for path in ("/v1/event/list", "/v1/agent/connect/ca/leaf/{service}"):
+        operation = DOCUMENT["paths"][path]["get"]
+        assert operation["x-blocking"]
+        assert {"index", "wait"} <= {one["name"] for one in operation["parameters"]}
+
+
+def test_a_list_names_what_a_filter_selects_by():
+    selectors = DOCUMENT["paths"]["/v1/health/service/{service}"]["get"]["x-filter-selectors"]
+    assert {"Node.Meta", "Service.TaggedAddresses.Port", "Checks.Status"} <= set(selectors)
+
+
 async def test_the_agent_serves_it():
     async with MemoryAgent() as agent:
         shown = json.loads((await agent.get("/v1/lictor/openapi.json")).body)
