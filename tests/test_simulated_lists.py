@@ -220,3 +220,23 @@ def test_what_waits_for_an_index_is_said_to_and_nothing_else():
         assert [path for path in waited if waited[path] != READS[path].waits] == []
 
     play(story, encrypt=KEY)
+
+
+def test_the_health_of_proxies_is_filtered_by_what_they_are_set_up_with():
+    async def story(user):
+        for port in (1, 2):
+            proxy = {
+                "DestinationServiceName": "web",
+                "Config": {"any": [1, {"thing": None}]},
+                "Upstreams": [{"DestinationName": "db", "LocalBindPort": port + 10}],
+                "Expose": {"Paths": [{"Path": "/a", "LocalPathPort": 5, "ListenerPort": 6}]},
+            }
+            service = {"ID": f"p{port}", "Name": "p", "Kind": "connect-proxy", "Port": port}
+            check = {"TTL": "1h"}
+            await user.put("/agent/service/register", {**service, "Proxy": proxy, "Check": check})
+        async with asking(user) as get:
+            wanted = "Service.Proxy.Upstreams.LocalBindPort == 12"
+            status, _, found = await get("/v1/agent/health/service/name/p", filter=wanted)
+        assert (status, [row["Service"]["ID"] for row in found]) == (503, ["p2"])
+
+    play(story)

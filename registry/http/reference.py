@@ -41,6 +41,8 @@ Lists by distance (`?near`, `/v1/catalog/datacenters`) are the exception: they k
 which changes as nodes move, and a part that is to follow an item that is gone is refused with 400.
 Begin again then. The `?limit` of a prepared query's `execute` is Consul's, and has no next part.
 
+The status of `/v1/agent/health/service/name` is that of all instances, whatever is left out.
+
 A part of `/v1/kv` costs the keys that it holds, and those that the token or the filter make it
 pass over; who waits for it is told of every change below the prefix. Other lists are read whole
 once, and cut from that while they stay the same.
