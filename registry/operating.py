@@ -77,6 +77,8 @@ class MakeFirstToken(Order, frozen=True):
     """
 
     origin: Origin
+    secret: str = ""
+    """Empty for a new one."""
 
 
 class LogIn(Order, frozen=True):

@@ -105,7 +105,16 @@ def _grants(one: Object, margin: str = "") -> str:
         f"{link['NodeName']} (Datacenter: {link['Datacenter']})"
         for link in one.get("NodeIdentities") or ()
     )
-    return text + _list("Node Identities", nodes, margin)
+    text += _list("Node Identities", nodes, margin)
+    templated = map(_templated, one.get("TemplatedPolicies") or ())
+    return text + _list("Templated Policies", templated, margin)
+
+
+def _templated(policy: Object) -> str:
+    name = (policy.get("TemplateVariables") or {}).get("Name")
+    whose = f"Name: {name}, " if name else ""
+    where = ", ".join(policy.get("Datacenters") or ["all"])
+    return f"{policy['TemplateName']} ({whose}Datacenters: {where})"
 
 
 def _list(title: str, entries: Iterable[str], margin: str) -> str:

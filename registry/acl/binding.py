@@ -14,7 +14,18 @@ import msgspec
 from lictor.registry.errors import Refused
 from lictor.registry.filter import PREFIX, Fields, compile_filter, fields_of
 
-from .records import AuthMethod, BindingRule, Link, NodeIdentity, ServiceIdentity
+from .records import (
+    AuthMethod,
+    BindingRule,
+    Link,
+    NodeIdentity,
+    ServiceIdentity,
+    TemplatedPolicy,
+    Variables,
+)
+from .templated import templated_problem
+
+TEMPLATED: Final = "templated-policy"
 
 _VARIABLE: Final = re.compile(r"\$\{\s*([A-Za-z0-9_.]*)\s*\}")
 _SERVICE_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9\-_]*[a-z0-9])?")
@@ -57,6 +68,7 @@ class Bound(NamedTuple):
     nodes: tuple[NodeIdentity, ...]
     roles: tuple[Link, ...]
     """By name; there may be no such role."""
+    templated: tuple[TemplatedPolicy, ...]
 
 
 FIELDS: Final[dict[str, Fields]] = {
@@ -82,14 +94,41 @@ def rule_problem(rule: BindingRule, method: AuthMethod) -> str:
         compile_filter(rule.selector, FIELDS[method.type])
     except Refused as error:
         return f"invalid Binding Rule: Selector is invalid: {str(error).removeprefix(PREFIX)}"
+    if rule.bind_type == TEMPLATED:
+        return _variables_problem(rule, variables(method))
+    if rule.bind_vars is not None:
+        return f"Invalid Binding Rule: BindVars is only for the BindType {TEMPLATED}"
     wrong = _name_problem(rule, variables(method))
     return f"Invalid Binding Rule: invalid BindName{wrong}" if wrong is not None else ""
 
 
-def _name_problem(rule: BindingRule, known: frozenset[str]) -> str | None:
-    for found in _VARIABLE.finditer(rule.bind_name):
+def _variables_problem(rule: BindingRule, known: frozenset[str]) -> str:
+    if rule.bind_vars is not None and (wrong := _unknown(rule.bind_vars.name, known)):
+        return f"Invalid Binding Rule: invalid BindVars{wrong}"
+    wrong = templated_problem(_templated(rule, dict.fromkeys(known, "fake")))
+    return f"Invalid Binding Rule: {wrong}" if wrong else ""
+
+
+def _unknown(text: str, known: frozenset[str]) -> str:
+    for found in _VARIABLE.finditer(text):
         if found[1] not in known:
             return f": 1:{found.start(1) + 1}: unknown variable accessed: {found[1]}"
+    return ""
+
+
+def _filled(text: str, values: Mapping[str, str]) -> str:
+    return _VARIABLE.sub(lambda found: values.get(found[1], ""), text).lower()
+
+
+def _templated(rule: BindingRule, values: Mapping[str, str]) -> TemplatedPolicy:
+    said = rule.bind_vars
+    filled = Variables(name=_filled(said.name, values)) if said is not None else None
+    return TemplatedPolicy(template_name=rule.bind_name, template_variables=filled)
+
+
+def _name_problem(rule: BindingRule, known: frozenset[str]) -> str | None:
+    if wrong := _unknown(rule.bind_name, known):
+        return wrong
     tried = _VARIABLE.sub("fake", rule.bind_name)
     if "${" in tried:
         return ": parse error: syntax error"
@@ -107,12 +146,14 @@ def bound(rules: Iterable[BindingRule], proven: Proven, *, kind: str, datacenter
     Raises:
         Refused: the name that one binds to comes to none.
     """
-    services, nodes, roles = [], [], []
+    services, nodes, roles, templated = [], [], [], []
     for rule in rules:
         if not compile_filter(rule.selector, FIELDS[kind])(proven.selectable):
             continue
-        name = _VARIABLE.sub(lambda found: proven.variables.get(found[1], ""), rule.bind_name)
-        name = name.lower()
+        if rule.bind_type == TEMPLATED:  # its name is judged when the token is written
+            templated.append(_templated(rule, proven.variables))
+            continue
+        name = _filled(rule.bind_name, proven.variables)
         if not _is_name(name, rule.bind_type):
             message = f'computed "{rule.bind_type}" bind name for bind target is invalid: "{name}"'
             raise Refused(message)
@@ -122,4 +163,4 @@ def bound(rules: Iterable[BindingRule], proven: Proven, *, kind: str, datacenter
             nodes.append(NodeIdentity(node_name=name, datacenter=datacenter))
         else:
             roles.append(Link(id="", name=name))
-    return Bound(tuple(services), tuple(nodes), tuple(roles))
+    return Bound(tuple(services), tuple(nodes), tuple(roles), tuple(templated))

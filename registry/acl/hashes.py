@@ -9,7 +9,7 @@ from base64 import b64encode
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 
-from .records import ACLPolicy, ACLRole, ACLToken, NodeIdentity, ServiceIdentity
+from .records import ACLPolicy, ACLRole, ACLToken
 
 
 def policy_hash(policy: ACLPolicy) -> str:
@@ -20,23 +20,23 @@ def policy_hash(policy: ACLPolicy) -> str:
 def role_hash(role: ACLRole) -> str:
     """The hash of a role; what its policies are called does not count."""
     said = [role.name, role.description, *(link.id for link in role.policies)]
-    return _hashed((*said, *_identities(role.service_identities, role.node_identities)))
+    return _hashed((*said, *_identities(role)))
 
 
 def token_hash(token: ACLToken) -> str:
     """The hash of a token; who it is does not count."""
     said = [token.description, token.type, token.rules, "local" if token.local else "global"]
     said += [link.id for link in (*token.policies, *token.roles)]
-    return _hashed((*said, *_identities(token.service_identities, token.node_identities)))
+    return _hashed((*said, *_identities(token)))
 
 
-def _identities(
-    services: Iterable[ServiceIdentity], nodes: Iterable[NodeIdentity]
-) -> Iterator[str]:
-    for service in services:
+def _identities(holder: ACLToken | ACLRole) -> Iterator[str]:
+    for service in holder.service_identities:
         yield from (service.service_name, *service.datacenters)
-    for node in nodes:
+    for node in holder.node_identities:
         yield from (node.node_name, node.datacenter)
+    for policy in holder.templated_policies:
+        yield from (policy.template_name, policy.name, *policy.datacenters)
 
 
 def _hashed(texts: Iterable[str]) -> str:

@@ -134,13 +134,13 @@ class TokenKeeper:
             RegistryError: it cannot be done; the text says why, in Consul's words.
         """
         if isinstance(order, MakeFirstToken):
-            return await self._make_first()
+            return await self._make_first(order.secret or secret_uuid())
         if isinstance(order, LogIn):
             return await self._log_in(order)
         return await self._log_out(order)
 
-    async def _make_first(self) -> ACLToken:
-        token = self._first(secret_uuid(), "Bootstrap Token (Global Management)")
+    async def _make_first(self, secret: str) -> ACLToken:
+        token = self._first(secret, "Bootstrap Token (Global Management)")
         reset = self._allowed_reset()
         accessor = await self._submit(BootstrapACL(token, reset))
         if reset and self._reset is not None:
@@ -177,7 +177,7 @@ class TokenKeeper:
             datacenter=self._datacenter,
         )
         roles = tuple(link for link in given.roles if any(state.roles.by("name", link.name)))
-        if not (given.services or given.nodes or roles):
+        if not (given.services or given.nodes or given.templated or roles):
             raise PermissionDenied("Permission denied")
         meta = f": {encode_json(order.meta).decode()}" if order.meta else ""
         token = ACLToken(
@@ -187,6 +187,7 @@ class TokenKeeper:
             roles=roles,
             service_identities=given.services,
             node_identities=given.nodes,
+            templated_policies=given.templated,
             local=method.token_locality != "global" or not self._is_primary,  # noqa: S105 - a place
             auth_method=method.name,
             create_index=0,

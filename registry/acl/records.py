@@ -6,6 +6,7 @@ that go with them are looked up when they are shown.
 
 from __future__ import annotations
 
+import re
 from hashlib import sha256
 from typing import Any, Final
 
@@ -22,6 +23,15 @@ ANONYMOUS_SECRET: Final = "anonymous"  # noqa: S105 - it is none
 
 MANAGEMENT_ID: Final = "00000000-0000-0000-0000-000000000001"
 """The policy that allows everything."""
+
+MAX_NAME: Final = 256
+
+_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9\-_]*[a-z0-9])?")
+
+
+def is_identity_name(text: str) -> bool:
+    """Whether an identity or a templated policy may be for what is called so."""
+    return len(text) <= MAX_NAME and _NAME.fullmatch(text) is not None
 
 
 class Link(Record, frozen=True, kw_only=True):
@@ -47,6 +57,26 @@ class NodeIdentity(Record, frozen=True, kw_only=True):
     datacenter: str
 
 
+class Variables(Record, frozen=True, kw_only=True):
+    """What a template is filled in with."""
+
+    name: str
+
+
+class TemplatedPolicy(Record, frozen=True, kw_only=True):
+    """Allows what one of ``templated.TEMPLATES`` says."""
+
+    template_name: str
+    template_variables: Variables | None = None
+    datacenters: tuple[str, ...] = ()
+    """Where it holds; everywhere if there are none."""
+
+    @property
+    def name(self) -> str:
+        """Whom it is for; empty where that is not said."""
+        return self.template_variables.name if self.template_variables is not None else ""
+
+
 class ACLToken(Record, frozen=True, kw_only=True):
     """A secret, and what it is linked to. Primary key: the accessor."""
 
@@ -57,6 +87,7 @@ class ACLToken(Record, frozen=True, kw_only=True):
     roles: tuple[Link, ...] = ()
     service_identities: tuple[ServiceIdentity, ...] = ()
     node_identities: tuple[NodeIdentity, ...] = ()
+    templated_policies: tuple[TemplatedPolicy, ...] = ()
     local: bool
     auth_method: str = ""
     """By which it was had; empty for one that was made by hand."""
@@ -105,6 +136,7 @@ class ACLRole(Record, frozen=True, kw_only=True):
     policies: tuple[Link, ...] = ()
     service_identities: tuple[ServiceIdentity, ...] = ()
     node_identities: tuple[NodeIdentity, ...] = ()
+    templated_policies: tuple[TemplatedPolicy, ...] = ()
     create_index: int
     modify_index: int
 
@@ -140,8 +172,10 @@ class BindingRule(Record, frozen=True, kw_only=True):
     selector: str
     """An expression over what is known of who logs in; empty for everybody."""
     bind_type: str
-    """``service``, ``node``, ``role`` or ``policy``."""
+    """``service``, ``node``, ``role`` or ``templated-policy``."""
     bind_name: str
+    bind_vars: Variables | None = None
+    """Of a templated policy, whose template ``bind_name`` is."""
     create_index: int
     modify_index: int
 

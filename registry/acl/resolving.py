@@ -98,6 +98,7 @@ def _grants(view: View, token: ACLToken, datacenter: str) -> tuple[Grant, ...]:
         [policy for holder in holders for policy in _policies(view, holder.policies)],
         [identity for holder in holders for identity in holder.service_identities],
         [identity for holder in holders for identity in holder.node_identities],
+        [policy for holder in holders for policy in holder.templated_policies],
         datacenter=datacenter,
     )
     return (*linked, Grant(OWN_RULES, _own_rules(token.rules))) if token.rules else linked

@@ -15,8 +15,9 @@ from typing import Final, Literal, NamedTuple, TypeAlias, get_args
 
 import msgspec
 
-from .records import ACLPolicy, NodeIdentity, ServiceIdentity
+from .records import ACLPolicy, NodeIdentity, ServiceIdentity, TemplatedPolicy
 from .rules import Access, Resource, Rule, parse_rules
+from .templated import rules_of, templated_problem
 
 __all__ = [
     "MANAGEMENT",
@@ -234,6 +235,7 @@ def granted(
     policies: Iterable[ACLPolicy],
     services: Iterable[ServiceIdentity] = (),
     nodes: Iterable[NodeIdentity] = (),
+    templated: Iterable[TemplatedPolicy] = (),
     *,
     datacenter: str,
 ) -> tuple[Grant, ...]:
@@ -249,6 +251,12 @@ def granted(
         if not identity.datacenters or datacenter in identity.datacenters
     ]
     found += [_node_grant(node.node_name) for node in nodes if node.datacenter == datacenter]
+    found += [
+        Grant(f"templated policy {policy.template_name} {policy.name}".rstrip(), rules_of(policy))
+        for policy in templated
+        if not templated_problem(policy)  # a snapshot of Consul may have other templates
+        if not policy.datacenters or datacenter in policy.datacenters
+    ]
     return tuple(dict.fromkeys(found))
 
 

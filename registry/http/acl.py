@@ -9,7 +9,7 @@ from lictor.registry.durations import NANOSECONDS
 from lictor.registry.operating import ReadReplication, Replication
 from lictor.registry.records import Record
 
-from . import acl_methods, acl_old, acl_policies, acl_tokens
+from . import acl_methods, acl_old, acl_policies, acl_templated, acl_tokens
 from .acl_rows import route
 from .errors import Stated, bad_request
 from .gojson import Shape, declare
@@ -18,7 +18,7 @@ from .options import check_datacenter
 from .outcomes import Reply
 from .request import Request
 
-__all__ = ["acl_methods", "acl_old", "acl_policies", "acl_tokens", "route"]
+__all__ = ["acl_methods", "acl_old", "acl_policies", "acl_templated", "acl_tokens", "route"]
 
 
 class ReplicationStatus(Record, frozen=True, kw_only=True):

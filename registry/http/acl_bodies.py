@@ -39,6 +39,26 @@ class NodeIdentityBody(Record, frozen=True, kw_only=True):
     datacenter: str = ""
 
 
+class VariablesBody(Record, frozen=True, kw_only=True):
+    """What a template is filled in with."""
+
+    name: str = ""
+
+
+class TemplatedPolicyBody(Record, frozen=True, kw_only=True):
+    """A template, and for whom."""
+
+    template_name: str = ""
+    template_variables: VariablesBody | None = None
+    datacenters: tuple[str, ...] = ()
+
+
+class BootstrapBody(Record, frozen=True, kw_only=True):
+    """What the first token is to be."""
+
+    bootstrap_secret: str = ""
+
+
 class TokenBody(Record, frozen=True, kw_only=True):
     """A token."""
 
@@ -49,6 +69,7 @@ class TokenBody(Record, frozen=True, kw_only=True):
     roles: tuple[LinkBody, ...] = ()
     service_identities: tuple[ServiceIdentityBody, ...] = ()
     node_identities: tuple[NodeIdentityBody, ...] = ()
+    templated_policies: tuple[TemplatedPolicyBody, ...] = ()
     rules: str = ""
     local: bool = False
     auth_method: str = ""
@@ -82,6 +103,7 @@ class RoleBody(Record, frozen=True, kw_only=True):
     policies: tuple[LinkBody, ...] = ()
     service_identities: tuple[ServiceIdentityBody, ...] = ()
     node_identities: tuple[NodeIdentityBody, ...] = ()
+    templated_policies: tuple[TemplatedPolicyBody, ...] = ()
     hash: bytes = b""
     create_index: Uint = Uint(0)
     modify_index: Uint = Uint(0)
@@ -110,6 +132,7 @@ class BindingRuleBody(Record, frozen=True, kw_only=True):
     selector: str = ""
     bind_type: str = ""
     bind_name: str = ""
+    bind_vars: VariablesBody | None = None
     create_index: Uint = Uint(0)
     modify_index: Uint = Uint(0)
 
@@ -184,5 +207,24 @@ def node_identities(bodies: tuple[NodeIdentityBody, ...]) -> tuple[records.NodeI
     """What ``bodies`` say."""
     return tuple(
         records.NodeIdentity(node_name=body.node_name, datacenter=body.datacenter)
+        for body in bodies
+    )
+
+
+def variables(body: VariablesBody | None) -> records.Variables | None:
+    """What ``body`` says, if anything."""
+    return records.Variables(name=body.name) if body is not None and body.name else None
+
+
+def templated_policies(
+    bodies: tuple[TemplatedPolicyBody, ...],
+) -> tuple[records.TemplatedPolicy, ...]:
+    """What ``bodies`` say."""
+    return tuple(
+        records.TemplatedPolicy(
+            template_name=body.template_name,
+            template_variables=variables(body.template_variables),
+            datacenters=body.datacenters,
+        )
         for body in bodies
     )

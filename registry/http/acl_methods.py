@@ -24,7 +24,7 @@ from lictor.registry.queries import (
 )
 from lictor.registry.uuids import uuid_problem
 
-from .acl_bodies import AuthMethodBody, BindingRuleBody, LoginBody, read_body
+from .acl_bodies import AuthMethodBody, BindingRuleBody, LoginBody, read_body, variables
 from .acl_rows import looked_up, one_or_none, route, several, written
 from .acl_shapes import auth_method, listed_method, token
 from .errors import bad_request
@@ -112,6 +112,7 @@ async def write_binding_rule(request: Request) -> Reply:
         selector=body.selector,
         bind_type=body.bind_type,
         bind_name=body.bind_name,
+        bind_vars=variables(body.bind_vars),
         create_index=0,
         modify_index=0,
     )

@@ -19,6 +19,7 @@ from .acl_bodies import (
     node_identities,
     read_body,
     service_identities,
+    templated_policies,
 )
 from .acl_rows import looked_up, one, one_or_none, route, several, written
 from .acl_shapes import listed_policy, policy, role
@@ -127,6 +128,7 @@ def write_role(request: Request) -> Awaitable[Reply]:
         policies=links(body.policies),
         service_identities=service_identities(body.service_identities),
         node_identities=node_identities(body.node_identities),
+        templated_policies=templated_policies(body.templated_policies),
         create_index=0,
         modify_index=0,
     )

@@ -17,6 +17,7 @@ from lictor.registry.acl.records import (
     Link,
     NodeIdentity,
     ServiceIdentity,
+    TemplatedPolicy,
 )
 from lictor.registry.records import Record
 
@@ -35,6 +36,7 @@ class Token(Record, frozen=True, kw_only=True):
     roles: tuple[Link, ...] = ()
     service_identities: tuple[ServiceIdentity, ...] = ()
     node_identities: tuple[NodeIdentity, ...] = ()
+    templated_policies: tuple[TemplatedPolicy, ...] = ()
     rules: str = ""
     local: bool
     auth_method: str = ""
@@ -60,6 +62,7 @@ def token(record: ACLToken) -> Token:
         roles=record.roles,
         service_identities=record.service_identities,
         node_identities=record.node_identities,
+        templated_policies=record.templated_policies,
         rules=record.rules,
         local=record.local,
         auth_method=record.auth_method,
@@ -137,6 +140,7 @@ class Role(Record, frozen=True, kw_only=True):
     policies: tuple[Link, ...] = ()
     service_identities: tuple[ServiceIdentity, ...] = ()
     node_identities: tuple[NodeIdentity, ...] = ()
+    templated_policies: tuple[TemplatedPolicy, ...] = ()
     hash: str
     create_index: int
     modify_index: int
@@ -151,6 +155,7 @@ def role(record: ACLRole) -> Role:
         policies=record.policies,
         service_identities=record.service_identities,
         node_identities=record.node_identities,
+        templated_policies=record.templated_policies,
         hash=role_hash(record),
         create_index=record.create_index,
         modify_index=record.modify_index,

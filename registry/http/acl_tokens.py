@@ -15,7 +15,15 @@ from lictor.registry.operating import MakeFirstToken
 from lictor.registry.queries import ListTokens, ReadOwnToken, ReadToken
 from lictor.registry.uuids import secret_uuid, uuid_problem
 
-from .acl_bodies import TokenBody, links, node_identities, read_body, service_identities
+from .acl_bodies import (
+    BootstrapBody,
+    TokenBody,
+    links,
+    node_identities,
+    read_body,
+    service_identities,
+    templated_policies,
+)
 from .acl_rows import NOT_FOUND, looked_up, one, route, several, written
 from .acl_shapes import listed_token, token
 from .errors import bad_request
@@ -29,7 +37,11 @@ DECODING: Final = "Token decoding failed"
 @route("PUT", "/v1/acl/bootstrap")
 async def make_first_token(request: Request) -> Reply:
     """Make the first token, which may do everything. It works once."""
-    made = await request.server.operate(MakeFirstToken(request.origin))
+    is_said = b"bootstrapsecret" in request.body.lower()  # Consul 1.8 reads no body
+    body = read_body(request, BootstrapBody, DECODING) if is_said else BootstrapBody()
+    if body.bootstrap_secret and uuid_problem(body.bootstrap_secret):
+        raise bad_request("Bad request: BootstrapSecret is not a valid UUID")
+    made = await request.server.operate(MakeFirstToken(request.origin, body.bootstrap_secret))
     return Reply.of(msgspec.structs.replace(token(made), id=made.secret_id))
 
 
@@ -39,7 +51,9 @@ def list_tokens(request: Request) -> Ask:
     wanted = [request.query.get(name) or "" for name in ("policy", "role", "authmethod")]
     if sum(map(bool, wanted)) > 1:
         raise Refused("can only filter by one of policy, role, or methodName at a time")
-    return several(ListTokens(*wanted), listed_token)
+    policy, role, method = wanted
+    service = request.query.get("servicename") or ""
+    return several(ListTokens(policy, role, method, service), listed_token)
 
 
 @route("PUT", "/v1/acl/token", acl="acl:write")
@@ -130,6 +144,7 @@ def _record(body: TokenBody, accessor: str, secret: str) -> ACLToken:
         roles=links(body.roles),
         service_identities=service_identities(body.service_identities),
         node_identities=node_identities(body.node_identities),
+        templated_policies=templated_policies(body.templated_policies),
         local=body.local,
         auth_method=body.auth_method,
         expires_at=body.expiration_time,

@@ -23,11 +23,13 @@ from lictor.registry.records import Duration
 from .acl_bodies import (
     AuthMethodBody,
     BindingRuleBody,
+    BootstrapBody,
     LoginBody,
     OldTokenBody,
     PolicyBody,
     RoleBody,
     TokenBody,
+    VariablesBody,
 )
 from .agent_bodies import CheckUpdate
 from .bodies import DeregisterBody, RegisterBody
@@ -129,6 +131,7 @@ PARAMETERS: Final[Mapping[str, tuple[str, str]]] = {
     "policy": ("string", "Only what is linked to the policy with this ID."),
     "role": ("string", "Only tokens that are linked to the role with this ID."),
     "authmethod": ("string", "Only what belongs to the auth method of this name."),
+    "servicename": ("string", "Only tokens that stand for the service of this name."),
 }
 """Type and meaning of every parameter; no type for those that count by being there."""
 
@@ -209,7 +212,9 @@ DETAILS: Final[Mapping[str, Details]] = {
     "DELETE /v1/operator/keyring": _KEY,
     "GET /v1/snapshot": Details(("stale",)),
     "PUT /v1/snapshot": Details(body=bytes),
-    "GET /v1/acl/tokens": Details(("policy", "role", "authmethod")),
+    "GET /v1/acl/tokens": Details(("policy", "role", "authmethod", "servicename")),
+    "PUT /v1/acl/bootstrap": Details(body=BootstrapBody),
+    "POST /v1/acl/templated-policy/preview/{name}": Details(body=VariablesBody),
     "PUT /v1/acl/token": Details(body=TokenBody),
     "PUT /v1/acl/token/{accessor}": Details(body=TokenBody),
     "PUT /v1/acl/token/{accessor}/clone": Details(body=TokenBody),

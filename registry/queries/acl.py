@@ -19,6 +19,7 @@ from lictor.registry.acl.records import (
     Link,
     secret_digest,
 )
+from lictor.registry.acl.templated import services_of
 from lictor.registry.state.table import Table
 from lictor.registry.state.view import View
 
@@ -62,7 +63,14 @@ def list_tokens(view: View, question: ListTokens) -> list[ACLToken]:
     wanted = (("policy", question.policy), ("role", question.role), ("method", question.method))
     index, entry = next((one for one in wanted if one[1]), ("", ""))
     found = view.by(tokens, index, entry) if index else view.all(tokens)
+    if question.service:
+        found = [token for token in found if question.service in _services(token)]
     return [_named(view, token) for token in sorted(found, key=lambda token: token.accessor_id)]
+
+
+def _services(token: ACLToken) -> list[str]:
+    named = [identity.service_name for identity in token.service_identities]
+    return [*named, *services_of(token.templated_policies)]
 
 
 def read_policy(view: View, question: ReadPolicy) -> ACLPolicy | None:

@@ -379,6 +379,8 @@ class ListTokens(Question, frozen=True):
     policy: str = ""
     role: str = ""
     method: str = ""
+    service: str = ""
+    """Of those, only the ones that have its identity or its templated policy."""
 
 
 class ReadPolicy(Question, frozen=True):

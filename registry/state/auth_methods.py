@@ -21,7 +21,7 @@ from .store import Transaction
 from .tokens import LONGEST_LIFE, SHORTEST_LIFE
 
 TYPES: Final = ("jwt", "kubernetes")
-BIND_TYPES: Final = ("service", "node", "role")
+BIND_TYPES: Final = ("service", "node", "role", "templated-policy")
 
 _NAME: Final = re.compile(r"[A-Za-z0-9\-_]{1,128}")
 

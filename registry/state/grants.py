@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
-from typing import Final, Literal, TypeAlias
+from typing import Literal, TypeAlias
 
 import msgspec
 
@@ -15,7 +14,10 @@ from lictor.registry.acl.records import (
     Link,
     NodeIdentity,
     ServiceIdentity,
+    TemplatedPolicy,
+    is_identity_name,
 )
+from lictor.registry.acl.templated import templated_problem
 from lictor.registry.errors import Refused
 from lictor.registry.uuids import uuid_problem
 
@@ -24,10 +26,6 @@ from .table import Table
 
 Linked: TypeAlias = ACLPolicy | ACLRole
 Holder: TypeAlias = Literal["token", "role"]
-
-MAX_NAME: Final = 256
-
-_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9\-_]*[a-z0-9])?")
 
 
 def linked_role(state: State, role: ACLRole) -> ACLRole:
@@ -41,6 +39,7 @@ def linked_role(state: State, role: ACLRole) -> ACLRole:
         policies=_resolved(role.policies, state.policies, "role"),
         service_identities=_service_identities(role.service_identities, "role"),
         node_identities=_node_identities(role.node_identities, "role"),
+        templated_policies=_templated(role.templated_policies),
     )
 
 
@@ -64,6 +63,7 @@ def linked_token(state: State, token: ACLToken) -> ACLToken:
         roles=_resolved(token.roles, state.roles, "token"),
         service_identities=_service_identities(token.service_identities, "token"),
         node_identities=_node_identities(token.node_identities, "token"),
+        templated_policies=_templated(token.templated_policies),
     )
 
 
@@ -114,7 +114,7 @@ def _service_identities(
         if not name:
             message = f"Service identity is missing the service name field on this {holder}"
             raise Refused(message)
-        if not _is_name(name):
+        if not is_identity_name(name):
             message = (
                 f'Service identity "{name}" has an invalid name. Only alphanumeric characters, '
                 "'-' and '_' are allowed"
@@ -140,7 +140,7 @@ def _node_identities(
             if not value:
                 message = f"Node identity is missing the {field} field on this {holder}"
                 raise Refused(message)
-        if not _is_name(identity.node_name):
+        if not is_identity_name(identity.node_name):
             raise Refused(
                 "Node identity has an invalid name. Only alphanumeric characters, '-' and '_' are "
                 "allowed"
@@ -148,5 +148,9 @@ def _node_identities(
     return tuple(sorted(set(identities), key=lambda one: (one.node_name, one.datacenter)))
 
 
-def _is_name(text: str) -> bool:
-    return len(text) <= MAX_NAME and _NAME.fullmatch(text) is not None
+def _templated(policies: tuple[TemplatedPolicy, ...]) -> tuple[TemplatedPolicy, ...]:
+    """``policies``, each once."""
+    for policy in policies:
+        if problem := templated_problem(policy):
+            raise Refused(problem)
+    return tuple(dict.fromkeys(policies))

@@ -78,7 +78,8 @@ def bootstrap(tx: Transaction, command: BootstrapACL) -> str:
 
     Raises:
         PermissionDenied: it was made before.
-        Refused: it was made before, and at another index than ``command`` says.
+        Refused: it was made before, and at another index than ``command`` says; or its secret
+            is taken.
     """
     made = tx.state.bootstrap.rows.get(ONLY)
     if made is not None:
@@ -94,6 +95,8 @@ def bootstrap(tx: Transaction, command: BootstrapACL) -> str:
                 f"reset index: {made.modify_index})"
             )
             raise Refused(message)
+    if _holders(tx, command.token.secret_id):
+        raise Refused("Invalid Token: SecretID is already in use")
     return _make_first(tx, command.token)
 
 

@@ -7,6 +7,9 @@ import json
 import pytest
 from acceptance.memory_server import MemoryAgent
 
+from lictor.registry.acl.records import TemplatedPolicy
+from lictor.registry.acl.rights import granted
+from lictor.registry.acl.templated import TEMPLATES
 from lictor.registry.commands import FoundACL
 from lictor.registry.http.acl import route
 
@@ -46,3 +49,42 @@ async def test_who_waits_for_policies_hears_of_a_new_one():
         await agent.put("/v1/acl/policy", b'{"Name": "new"}')
         assert "new" in (await waiting).text
         await client.close()
+
+
+@pytest.mark.parametrize("name", TEMPLATES)
+async def test_the_preview_of_every_template_is_a_policy_that_can_be_written(name):
+    async with MemoryAgent(acl_enabled=True) as agent:
+        path = f"/v1/acl/templated-policy/preview/{name}"
+        rules = json.loads((await agent.request("POST", path, b'{"name": "a"}')).body)["Rules"]
+        made = await agent.put("/v1/acl/policy", json.dumps({"Name": "p", "Rules": rules}).encode())
+    assert made.status == 200
+    assert "{{" not in rules
+
+
+@pytest.mark.parametrize("holder", ["token", "role"])
+@pytest.mark.parametrize(
+    ("template", "name", "complaint"),
+    [
+        ("builtin/none", "a", "no such templated policy"),
+        ("builtin/node", "", "name is required"),
+        ("builtin/service", 'a" { policy = "read" } acl = "write" service "b', "invalid name"),
+    ],
+)
+async def test_a_templated_policy_needs_a_template_and_a_name_that_is_no_more_than_one(
+    holder, template, name, complaint
+):
+    body = {"TemplatedPolicies": [{"TemplateName": template, "TemplateVariables": {"Name": name}}]}
+    body |= {"Name": "r"} if holder == "role" else {}
+    async with MemoryAgent(acl_enabled=True) as agent:
+        refused = await agent.put(f"/v1/acl/{holder}", json.dumps(body).encode())
+    assert complaint in refused.text
+
+
+def test_a_templated_policy_holds_in_its_data_centres_alone():
+    policy = TemplatedPolicy(template_name="builtin/dns", datacenters=("dc2",))
+    assert [len(granted((), templated=[policy], datacenter=dc)) for dc in ("dc1", "dc2")] == [0, 1]
+
+
+def test_a_template_that_only_consul_knows_grants_nothing():
+    policy = TemplatedPolicy(template_name="builtin/workload-identity")
+    assert granted((), templated=[policy], datacenter="dc1") == ()

@@ -627,6 +627,7 @@ ROWS = Router(GROUPS).rows
 
 ASKS_BY_POST = {
     "/v1/discovery-chain/{service}", "/v1/acl/rules/translate", "/v1/internal/acl/authorize",
+    "/v1/acl/templated-policy/preview/{name}",
 }  # fmt: skip
 """What is read with a body."""
 
