@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import time
+from base64 import b64encode
 
 import consul
+import consul.aio
 import pytest
 
-from acceptance.processes import Agent, bounded
+from acceptance.processes import Agent
+from acceptance.py_consul import eventually
 
 PREFIX = "py-consul/"
 
@@ -25,13 +29,6 @@ def client(lictor_agent: Agent):
         if check.startswith("pyc-"):
             client.agent.check.deregister(check)
     client.http.close()
-
-
-def eventually(what: str, holds, *, seconds: float = 10.0) -> None:
-    with bounded(what, seconds=seconds) as attempts:
-        for _ in attempts:
-            if holds():
-                return
 
 
 class TestKV:
@@ -108,6 +105,38 @@ class TestKV:
         assert again == index
         assert entry["Value"] == b"x"
 
+    def test_a_transaction_is_applied_whole_or_not_at_all(self, client):
+        def setting(value: bytes) -> dict:
+            return {"KV": {"Verb": "set", "Key": PREFIX + "t", "Value": b64encode(value).decode()}}
+
+        assert client.txn.put([setting(b"1")])["Results"][0]["KV"]["Key"] == PREFIX + "t"
+        with pytest.raises(consul.exceptions.ClientError, match="409"):
+            client.txn.put([setting(b"2"), {"KV": {"Verb": "get", "Key": PREFIX + "none"}}])
+        assert client.kv.get(PREFIX + "t")[1]["Value"] == b"1"
+
+    @pytest.mark.filterwarnings("ignore::DeprecationWarning:consul.aio", "ignore:ssl_context is")
+    async def test_the_asynchronous_client_waits_and_writes_side_by_side(self, lictor_agent):
+        key = PREFIX + "aio"
+        async with consul.aio.Consul(host="127.0.0.1", port=lictor_agent.ports.http) as client:
+            assert await client.kv.put(key, "before")
+            index, _ = await client.kv.get(key)
+            (_, entry), _ = await asyncio.gather(
+                client.kv.get(key, index=index, wait="20s"), client.kv.put(key, b"\xff")
+            )
+            assert entry["Value"] == b"\xff"
+            made = (await client.query.create("consul"))["ID"]
+            assert await client.query.delete(made)
+            assert (await client.snapshot.save()).startswith(b"\x1f\x8b")
+            assert await client.kv.delete(key)
+
+
+class TestEvents:
+    def test_a_fired_event_is_listed_with_its_payload(self, client):
+        fired = client.event.fire("pyc-deploy", "v2")
+        eventually("heard", lambda: client.event.list(name="pyc-deploy")[1])
+        (event,) = client.event.list(name="pyc-deploy")[1]
+        assert (event["ID"], event["Payload"]) == (fired["ID"], b"v2")
+
 
 class TestSessions:
     def test_a_lock_has_one_holder_at_a_time(self, client):
@@ -137,6 +166,7 @@ class TestSessions:
         try:
             assert client.session.info(session)[1]["Name"] == "pyc"
             assert session in {each["ID"] for each in client.session.list()[1]}
+            assert session in {each["ID"] for each in client.session.node("node-under-test")[1]}
             assert client.session.renew(session)["ID"] == session
         finally:
             client.session.destroy(session)
