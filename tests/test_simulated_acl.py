@@ -422,6 +422,18 @@ async def nothing():
     yield b""
 
 
+def test_dns_names_no_servers_that_its_token_may_not_see():
+    async def story(cluster, _):
+        at = await place(cluster, "leader")
+        reply = await cluster.client(at).dns("consul", "NS")
+        assert (reply.header.rcode, reply.rr, reply.auth, reply.ar) == (0, [], [], [])
+        body = json.dumps({"Token": READER}).encode()
+        assert (await cluster.bearing(RECOVERY, at, "PUT", "/v1/agent/token/dns", body))[0] == 200
+        assert len((await cluster.client(at).dns("consul", "NS")).rr) == 1
+
+    play(story, size=1)
+
+
 def test_dns_answers_what_its_token_may_see():
     async def story(cluster, _):
         at = await place(cluster, "leader")

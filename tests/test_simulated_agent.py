@@ -86,7 +86,7 @@ class Client:
         assert head, "the connection ended without an answer"
         return int(head.split()[1]), payload
 
-    async def dns(self, name):
+    async def dns(self, name, qtype="A"):
         answer = asyncio.get_running_loop().create_future()
 
         class Ask(asyncio.DatagramProtocol):
@@ -94,7 +94,7 @@ class Client:
                 answer.set_result(dnslib.DNSRecord.parse(data))
 
         transport, _ = await self.network.connect_datagrams(Ask, self.address, DNS)
-        question = dnslib.DNSRecord.question(name)
+        question = dnslib.DNSRecord.question(name, qtype)
         question.header.id = 7  # dnslib would draw one
         transport.sendto(question.pack())
         try:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 
+from operated import told
 from test_simulated_agent import living
 
 from lictor.raft.simulation import World
@@ -41,3 +42,21 @@ def test_no_session_ends_for_a_renewal_that_waited_while_its_server_stood_still(
 
     with World(seed=1) as world:
         world.run(story(world))
+
+
+def test_a_session_that_nobody_renews_ends_under_a_new_leader_and_its_lock_is_free():
+    async def story(cluster, _):
+        old, at = await cluster.leader(), await cluster.follower()
+        said = b'{"TTL": "10s", "Checks": [], "LockDelay": "0s"}'  # only its TTL can end it
+        session = json.loads((await cluster.ask(at, "PUT", "/v1/session/create", said))[1])["ID"]
+        assert json.loads((await cluster.put(at, f"lock?acquire={session}"))[1])
+        await asyncio.sleep(15.0)
+        cluster.crash(old)
+        await cluster.leader()
+        await asyncio.sleep(18.0)  # the new leader gives it a whole lease
+        assert (await cluster.get(at, "/v1/kv/lock"))[0]["Session"] == session
+        await asyncio.sleep(4.0)
+        assert await cluster.get(at, f"/v1/session/info/{session}") == []
+        assert "Session" not in (await cluster.get(at, "/v1/kv/lock"))[0]
+
+    told(3, story)

@@ -5,7 +5,8 @@ A row is a question, the rcode, how many records each section has, and the answe
 
 import pytest
 from dnslib import QTYPE
-from dnsworld.world import World, flags, short
+from dnsworld.world import FixtureRegistry, World, flags, short
+from prepared_query import identifier
 
 from lictor.dns.options import DNSOptions, SOAOptions
 
@@ -359,3 +360,12 @@ def test_the_clients_subnet_is_echoed_with_scope_zero():
     assert World().send(packet).endswith(SUBNET)
     packet = question("nosuch.service.consul", edns=1232, options=SUBNET)
     assert World().send(packet).endswith(SUBNET)
+
+
+@pytest.mark.parametrize("name", ["q-web", "Q-WEB", identifier(1)])
+def test_a_prepared_query_is_found_by_its_name_in_any_case_and_by_its_id(name):
+    world = World(registry=FixtureRegistry())
+    world.registry.save_query("q-web", "web", ttl="17s")
+    reply = world.ask(f"{name}.query.consul")
+    assert (reply.header.rcode, short(reply.rr), reply.auth, reply.ar) == (NOERROR, WEB_A, [], [])
+    assert {record.ttl for record in reply.rr} == {17}
