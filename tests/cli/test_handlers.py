@@ -29,6 +29,8 @@ def watches(*said, http=(HTTP,), https=(), **more):
     [
         (RUN, "Watch type must be specified"),
         ({"type": "bogus", **RUN}, "Unsupported watch type: bogus"),
+        ({"type": "connect_roots", **RUN},
+         "Watch type connect_roots is not allowed in agent config"),
         ({"type": "connect_leaf", **RUN}, "Watch type connect_leaf is not allowed in agent config"),
         ({"type": "key", **RUN}, "Must specify a single key to watch"),
         ({"type": "key", "key": 5, **RUN}, "Expecting key to be a string"),
