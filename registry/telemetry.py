@@ -6,8 +6,9 @@ names that Consul gives them, for what was made to watch it.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from math import isnan
+from math import inf, isnan
 from typing import Final, NamedTuple
 
 from prometheus_client import Metric
@@ -21,8 +22,22 @@ CONSUL_NAMES: Final = {
     "lictor_autopilot_healthy": "autopilot.healthy",
     "lictor_autopilot_failure_tolerance": "autopilot.failure_tolerance",
     "lictor_registry_watches": "rpc.queries_blocking",
+    "lictor_registry_cache_entries": "cache.entries_count",
 }
 """Gauges without labels of ours, and what Consul calls them. Source: observed on Consul 1.8."""
+
+CONSUL_COUNTERS: Final = {
+    ("lictor_dns_fast_lane_hits_total", ""): "dns.domain_query",
+    ("lictor_dns_replies_total", ""): "dns.domain_query",
+    ("lictor_dns_stale_total", ""): "dns.stale_queries",
+    ("lictor_membership_flaps_total", ""): "serf.member.flap",
+    ("lictor_raft_leadership_changes_total", "gained"): "raft.state.leader",
+    ("lictor_raft_proposals_total", ""): "raft.apply",
+}
+"""Counters of ours, or their part with one ``change``, and what Consul calls their sum."""
+
+CONSUL_TIMERS: Final = {"lictor_raft_write_seconds": "raft.leader.dispatchLog"}
+"""Distributions of seconds, and what Consul calls them in milliseconds."""
 
 _GROWING: Final = frozenset({"counter", "histogram", "summary"})
 
@@ -56,6 +71,7 @@ class Names:
     def __init__(
         self, *, prefix: str = "consul", host: str = "", rules: Rules = EVERYTHING
     ) -> None:
+        self._prefix = prefix
         self._gauges = f"{prefix}.{host}." if host else f"{prefix}."
         self.rules = rules
         """A reload replaces them."""
@@ -63,6 +79,10 @@ class Names:
     def gauge(self, name: str) -> str:
         """In full, a gauge that Consul has, too: with the host's name, where that is wanted."""
         return self._gauges + name
+
+    def counter(self, name: str) -> str:
+        """In full, a counter or a timer that Consul has, too."""
+        return f"{self._prefix}.{name}"
 
 
 class Measured(NamedTuple):
@@ -73,6 +93,30 @@ class Measured(NamedTuple):
     labels: Mapping[str, str] = {}
     grows: bool = False
     """Whether it counts, from the start of the process."""
+
+
+class Counted(NamedTuple):
+    """A counter or a distribution, from the start of the process."""
+
+    name: str
+    labels: Mapping[str, str]
+    times: float
+    total: float
+    buckets: Mapping[float, float] = {}
+    """How many values were at most each bound; none of a counter."""
+
+
+def _counted(metric: Metric) -> Iterator[Counted]:
+    """One for each set of labels. Of a histogram the buckets come before its count and sum."""
+    buckets: dict[float, float] = {}
+    for name, labels, value, *_ in metric.samples:
+        if metric.type == "counter" and name.endswith("_total"):
+            yield Counted(name, labels, value, value)
+        elif metric.type == "histogram" and name.endswith("_bucket"):
+            buckets[float(labels["le"])] = value
+        elif metric.type == "histogram" and name.endswith("_sum"):
+            yield Counted(metric.name, labels, buckets[inf], value, buckets)
+            buckets = {}
 
 
 class Telemetry:
@@ -102,6 +146,28 @@ class Telemetry:
         process = ((names.gauge(f"runtime.{name}"), fact) for name, fact in self._process().items())
         for each in (found, process):
             yield from ((name, value) for name, value in each if names.rules.keep(name))
+
+    def counted(self) -> Iterator[Counted]:
+        """Counters and distributions that are told: ours, and again what Consul has, too."""
+        keep = self.names.rules.keep
+        everything: list[Counted] = []
+        for metric in self._registry.collect():
+            found = list(_counted(metric))
+            everything += found
+            if keep(metric.name):
+                yield from found
+        yield from (one for one in self._renamed(everything) if keep(one.name))
+
+    def _renamed(self, ours: Iterable[Counted]) -> Iterator[Counted]:
+        sums: defaultdict[str, float] = defaultdict(float)
+        for one in ours:
+            if name := CONSUL_COUNTERS.get((one.name, one.labels.get("change", ""))):
+                sums[name] += one.total
+            elif name := CONSUL_TIMERS.get(one.name):
+                buckets = {bound * 1000: count for bound, count in one.buckets.items()}
+                yield Counted(self.names.counter(name), {}, one.times, one.total * 1000, buckets)
+        for name, total in sums.items():
+            yield Counted(self.names.counter(name), {}, total, total)
 
     def measured(self) -> Iterator[Measured]:
         """Every number that is known, one by one; of a distribution its sum and its count."""

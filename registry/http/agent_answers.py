@@ -45,14 +45,28 @@ class Gauge(Record, frozen=True, kw_only=True):
     labels: dict[str, str]
 
 
+class Sampled(Record, frozen=True, kw_only=True):
+    """What one interval has added to a counter or a distribution."""
+
+    name: str
+    count: int
+    rate: msgspec.Raw
+    sum: msgspec.Raw
+    min: msgspec.Raw
+    max: msgspec.Raw
+    mean: msgspec.Raw
+    stddev: int
+    labels: dict[str, str]
+
+
 class Metrics(Record, frozen=True, kw_only=True):
-    """``/v1/agent/metrics``. Every number is among the gauges."""
+    """``/v1/agent/metrics``."""
 
     timestamp: str
     gauges: tuple[Gauge, ...]
     points: tuple[Gauge, ...]
-    counters: tuple[Gauge, ...]
-    samples: tuple[Gauge, ...]
+    counters: tuple[Sampled, ...]
+    samples: tuple[Sampled, ...]
 
 
 class NoHealth(Record, frozen=True, kw_only=True):

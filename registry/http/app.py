@@ -18,6 +18,7 @@ from lictor.registry.access import ServerAccess
 from lictor.registry.acl.knowing import Known
 from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.cache import Cache
+from lictor.registry.intervals import Intervals
 
 from . import (
     acl,
@@ -142,6 +143,7 @@ class HTTPServer:
             server=server,
             agent=agent,
             metrics=self.metrics.registry,
+            intervals=Intervals(runtime.clock.now()),
             process=process,
             names=names,
             rows=tuple(self.router.rows),

@@ -9,9 +9,10 @@ from typing import Final
 from prometheus_client import CollectorRegistry, generate_latest
 
 from lictor.registry.answers import encode_json
+from lictor.registry.intervals import Grown
 from lictor.registry.telemetry import Collected, Telemetry
 
-from .agent_answers import Gauge, Metrics
+from .agent_answers import Gauge, Metrics, Sampled
 from .errors import Stated
 from .gonumbers import go_float
 from .judging import demand_agent
@@ -81,6 +82,7 @@ def _now(request: Request) -> Metrics:
     ours = (
         Gauge(name=sample.name, value=go_float(sample.value), labels=sample.labels)
         for metric in telemetry.ours()
+        if metric.type == "gauge"
         for sample in metric.samples
         if isfinite(sample.value)  # what this agent does not know; JSON has no word for it
     )
@@ -89,11 +91,27 @@ def _now(request: Request) -> Metrics:
         for name, value in telemetry.theirs()
         if isfinite(value)
     )
-    moment = datetime.fromtimestamp(int(request.around.runtime.clock.wall()), UTC)
+    clock = request.around.runtime.clock
+    grown = request.around.intervals.last(telemetry.counted(), now=clock.now())
+    moment = datetime.fromtimestamp(int(clock.wall()), UTC)
     return Metrics(
         timestamp=f"{moment:%Y-%m-%d %H:%M:%S} +0000 UTC",
         gauges=(*theirs, *ours),
         points=(),
-        counters=(),
-        samples=(),
+        counters=tuple(_sampled(one) for one in grown if not one.is_distribution),
+        samples=tuple(_sampled(one) for one in grown if one.is_distribution),
+    )
+
+
+def _sampled(one: Grown) -> Sampled:
+    return Sampled(
+        name=one.name,
+        count=one.times,
+        rate=go_float(one.rate),
+        sum=go_float(one.total),
+        min=go_float(one.least),
+        max=go_float(one.most),
+        mean=go_float(one.total / one.times),
+        stddev=0,
+        labels=dict(one.labels),
     )

@@ -17,6 +17,7 @@ from lictor.registry.cache import Cache
 from lictor.registry.commands import Origin
 from lictor.registry.durations import InvalidDuration
 from lictor.registry.errors import Refused, RegistryError
+from lictor.registry.intervals import Intervals
 
 from . import options
 from .errors import bad_body, bad_request
@@ -76,6 +77,7 @@ class Surroundings:
     agent: AgentAccess | None
     metrics: CollectorRegistry
     """Everything that this process counts."""
+    intervals: Intervals
     cache: Cache
     asked: Asked = field(default_factory=Asked)
     process: ProcessAccess | None = None

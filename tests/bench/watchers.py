@@ -95,8 +95,8 @@ async def watch(port: int, paths: list[str], tell: asyncio.Semaphore) -> list[Wa
 
 def counted(agent: Agent, name: str) -> float:
     """One number of the agent's metrics."""
-    gauges = agent.get("/v1/agent/metrics")["Gauges"]
-    return next(each["Value"] for each in gauges if each["Name"] == name)
+    lines = agent.request("GET", "/v1/agent/metrics?format=prometheus").text.splitlines()
+    return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))
 
 
 def index_of(agent: Agent, service: str) -> int:
@@ -192,7 +192,7 @@ def main() -> None:
         given.others = room - given.watchers
         print(f"the limit of open files leaves room for {given.others:,} others", file=sys.stderr)
     with tempfile.TemporaryDirectory() as directory:
-        options = ("-hcl", "limits { http_max_conns_per_client = 100000 }")
+        options = ("-hcl", "limits { http_max_conns_per_client = 100000 }", processes.METRICS)
         command = processes.lictor_command()
         agent = server = Agent("watchers", command, Path(directory) / "a", arguments=options)
         server.start()

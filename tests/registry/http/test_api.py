@@ -610,6 +610,17 @@ async def test_metrics_are_json_unless_asked_otherwise(agent):
     assert {"Name": "lictor_http_connections", "Value": 1.0, "Labels": {}} in shown["Gauges"]
 
 
+async def test_what_is_counted_is_among_the_counters_in_consuls_shape(agent):
+    for _ in range(2):
+        await agent.put("/v1/kv/", b"")
+    shown = json.loads((await agent.get("/v1/agent/metrics")).body)
+    assert not [gauge for gauge in shown["Gauges"] if gauge["Name"].endswith("_total")]
+    assert [
+        ("Name", "lictor_http_answers_total"), ("Count", 2), ("Rate", 0.2), ("Sum", 2), ("Min", 1),
+        ("Max", 1), ("Mean", 1), ("Stddev", 0), ("Labels", {"group": "kv", "status": "4xx"}),
+    ] in [list(counter.items()) for counter in shown["Counters"]]  # fmt: skip
+
+
 async def test_what_consul_measures_too_has_its_name_and_the_configured_prefix(runtime):
     process = SimpleNamespace(runtime_facts=lambda: {"alloc_bytes": 5.0})
     settings = {"prometheus_retention": 60.0, "metrics": Names(prefix="own", host="h")}
