@@ -140,6 +140,15 @@ def until_known(agent: Agent, name: str) -> None:
                 return
 
 
+def until_healthy(agent: Agent) -> None:
+    """Wait until autopilot has looked at the server: Consul answers 429 before."""
+    with bounded("autopilot's first look", seconds=40) as attempts:
+        for _ in attempts:
+            headers = {"X-Consul-Token": MANAGEMENT}
+            if agent.request("GET", "/v1/operator/autopilot/health", headers=headers).status == 200:
+                return
+
+
 @contextmanager
 def running(make: Any, directory: Path, policy: str, *, client: bool) -> Iterator[Side]:
     """An agent with ACLs; for a client, one with a server of its own."""
@@ -157,6 +166,7 @@ def running(make: Any, directory: Path, policy: str, *, client: bool) -> Iterato
         agents.append(agent)
         agent.launch()
         until_known(agent, OWN_NODE)
+        until_healthy(agent)
         yield Side(agent)
     finally:
         for agent in agents:
