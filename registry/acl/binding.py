@@ -22,13 +22,13 @@ from .records import (
     ServiceIdentity,
     TemplatedPolicy,
     Variables,
+    is_identity_name,
 )
 from .templated import templated_problem
 
 TEMPLATED: Final = "templated-policy"
 
 _VARIABLE: Final = re.compile(r"\$\{\s*([A-Za-z0-9_.]*)\s*\}")
-_SERVICE_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9\-_]*[a-z0-9])?")
 _ROLE_NAME: Final = re.compile(r"[A-Za-z0-9\-_]{1,256}")
 
 
@@ -136,8 +136,7 @@ def _name_problem(rule: BindingRule, known: frozenset[str]) -> str | None:
 
 
 def _is_name(text: str, bind_type: str) -> bool:
-    wanted = _ROLE_NAME if bind_type == "role" else _SERVICE_NAME
-    return wanted.fullmatch(text) is not None
+    return _ROLE_NAME.fullmatch(text) is not None if bind_type == "role" else is_identity_name(text)
 
 
 def bound(rules: Iterable[BindingRule], proven: Proven, *, kind: str, datacenter: str) -> Bound:

@@ -110,6 +110,7 @@ def test_a_token_is_taken_from_query_then_header_then_bearer(query, headers, tok
         server=server,
         agent=None,
         metrics=None,
+        intervals=None,
         cache=Cache(server, runtime),
     )
     request = Request(
