@@ -21,6 +21,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
+from .untracked import untracked
+
 if TYPE_CHECKING:
     from .store import State
     from .table import Table
@@ -134,7 +136,7 @@ class Copied:
             state.time,
         )
         self._tables = [
-            (table.name, list(table.rows.values()), table.memory()) for table in state.tables
+            (table.name, untracked(table.rows.values()), table.memory()) for table in state.tables
         ]
         staged = state.staged if with_staged else None
         self._staged = staged.loader.progress(staged.id, staged.parts) if staged else None
