@@ -284,6 +284,7 @@ def test_servers_join_and_leave(cluster: Cluster) -> None:
     cluster.clients.append(fourth)
     fourth.launch()
     wait_for("four peers", lambda: len(cluster.servers[0].get("/v1/status/peers")) == 4)
+    fourth.wait_until_leading()  # the others may know of it before it answers HTTP
     assert put(fourth, "from/s3", "hello")
     wait_for(
         "four servers in the catalogue",
