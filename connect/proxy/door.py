@@ -132,6 +132,13 @@ class Door(Private, Protocol):
             OSError: the address cannot be had.
         """
 
+    def check_free(self, address: Address) -> None:
+        """Make sure that nobody listens at ``address``, not even somebody who would share it.
+
+        Raises:
+            OSError: as :meth:`listen`.
+        """
+
     def bound(self, listening: Listening) -> Address:
         """Where it listens, with the port that was chosen for 0."""
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, Protocol, TypeAlias
 
 from .door import READ, Listening, Socket
 from .faults import Faults
+from .sharing import Row
 from .snapshot import Address
 from .standing import Standing
 from .tls import say
@@ -48,6 +50,8 @@ class _Post:
     address: Address
     welcome: Callable[[Socket], Newcomer]
     listening: Listening | None = None
+    listeners: Row | None = None
+    """Which workers listen here, where there are several."""
     watched: bool = False
     paused: bool = False
     """Whether there is no room for who comes here; they wait in the kernel."""
@@ -106,15 +110,32 @@ class Posts:
         if self._posts.get(post.name) is not post:
             return
         try:
-            post.listening = self._door.listen(
-                post.address, shared=self._standing.together is not None
-            )
+            self._listen(post)
         except OSError as error:
             post.failing = f"listen {post.address}: {say(error)}"
             self._door.at(self._door.now + AGAIN, partial(self._occupy_late, post))
             return
         post.failing = ""
         self._open(post)
+
+    def _listen(self, post: _Post) -> None:
+        """Listen beside the other workers of this proxy, and beside nobody else.
+
+        The kernel would let any process of our user share the address, and give it half of who
+        comes. So the first of us makes sure that it is free.
+        """
+        together = self._standing.together
+        if together is None:
+            post.listening = self._door.listen(post.address, shared=False)
+            return
+        row = together.row(f"listeners {post.address}")
+        with together.turn():
+            if row is not None and (row.own or not row.total):
+                self._door.check_free(post.address)
+            post.listening = self._door.listen(post.address, shared=True)
+            if row is not None:
+                row.add(1)
+                post.listeners = row
 
     def _occupy_late(self, post: _Post) -> None:
         self._occupy(post)
@@ -123,9 +144,14 @@ class Posts:
 
     def _leave(self, post: _Post) -> None:
         self._shut(post)
-        if post.listening is not None:
+        if post.listening is None:
+            return
+        together = self._standing.together
+        with nullcontext() if together is None else together.turn():
             post.listening.close()
             post.listening = None
+            if post.listeners is not None:
+                post.listeners.add(-1)
 
     def _open(self, post: _Post) -> None:
         if post.listening is not None and not post.watched and not post.paused:

@@ -1,7 +1,7 @@
-"""What the workers of one proxy use of its limits together. Pure but for the memory they share.
+"""What the workers of one proxy use together. Pure but for the memory they share.
 
-A limit has a row there, with a cell for each worker that nobody else writes, so nobody waits for
-anybody; only to find a row they take turns.
+A limit or an address has a row there, with a cell for each worker that nobody else writes, so
+nobody waits for anybody; only to find a row, and to listen or stop listening, they take turns.
 
 Invariants
     H1  Who takes something writes that down before reading what the others have. So of two that
@@ -26,7 +26,7 @@ def size_of(workers: int) -> int:
 
 
 class Row:
-    """How much is used of one limit."""
+    """How much is used of one limit, or who listens at one address."""
 
     __slots__ = ("_cells", "_own")
 
@@ -39,13 +39,18 @@ class Row:
         """By all workers."""
         return sum(self._cells)
 
+    @property
+    def own(self) -> int:
+        """By this one."""
+        return self._cells[self._own]
+
     def add(self, by: int) -> None:
         """We use so many more."""
         self._cells[self._own] += by
 
 
 class Together:
-    """The rows, as the worker ``own`` of so many sees them. ``turn`` keeps others from finding."""
+    """The rows, as the worker ``own`` of so many sees them. ``turn`` has the others wait."""
 
     def __init__(
         self,
@@ -57,12 +62,12 @@ class Together:
         self._cells = memory.cast("q")
         self._own = own
         self._width = workers + 1
-        self._turn = turn
+        self.turn = turn
 
     def row(self, name: str) -> Row | None:
         """The row of the limit ``name``, which is the same for all workers; ``None``: all taken."""
         key = int.from_bytes(blake2b(name.encode(), digest_size=7).digest(), "big") + 1
-        with self._turn():
+        with self.turn():
             for start in self._starts():
                 if self._cells[start] in {0, key}:
                     self._cells[start] = key

@@ -218,23 +218,15 @@ class System:
 
     def listen(self, address: Address, *, shared: bool) -> Listening:
         """Listen at ``address``, or share that with other workers."""
-        family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-        one = socket.socket(family, socket.SOCK_STREAM)
-        try:
-            one.settimeout(0.0)
-            one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            if shared:
-                one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        with _binding(address, shared=shared) as one:
             _tune(one, address.host)  # what it accepts inherits that
-            one.bind((address.host, address.port))
             one.listen(BACKLOG)
-        except OSError:
-            one.close()
-            raise
-        except (OverflowError, TypeError, ValueError) as error:
-            one.close()
-            raise OSError(errno.EADDRNOTAVAIL, str(error)) from error
         return one
+
+    def check_free(self, address: Address) -> None:
+        """Make sure that nobody listens at ``address``."""
+        with _binding(address, shared=False) as one:
+            one.close()
 
     def bound(self, listening: Listening) -> Address:
         """Where it listens."""
@@ -329,6 +321,26 @@ def stand_apart() -> None:
     """
     with suppress(PermissionError):  # who leads a session stands apart already
         os.setpgid(0, 0)
+
+
+@contextmanager
+def _binding(address: Address, *, shared: bool) -> Iterator[socket.socket]:
+    """A socket that is bound to ``address``, and closed again if the block fails."""
+    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
+    one = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        one.settimeout(0.0)
+        one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if shared:
+            one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        one.bind((address.host, address.port))
+        yield one
+    except OSError:
+        one.close()
+        raise
+    except (OverflowError, TypeError, ValueError) as error:
+        one.close()
+        raise OSError(errno.EADDRNOTAVAIL, str(error)) from error
 
 
 def _tune(one: socket.socket, host: str) -> None:

@@ -261,11 +261,14 @@ class MemoryDoor:
 
     def listen(self, address, *, shared) -> Place:
         del shared
-        if address in self.places and not self.places[address].closed:
-            raise OSError(errno.EADDRINUSE, "Address already in use")
+        self.check_free(address)
         self._numbers += 2
         place = self.places[address] = Place(self._numbers, address)
         return place
+
+    def check_free(self, address) -> None:
+        if address in self.places and not self.places[address].closed:
+            raise OSError(errno.EADDRINUSE, "Address already in use")
 
     def bound(self, listening) -> Address:
         return listening.address

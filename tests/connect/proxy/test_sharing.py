@@ -1,16 +1,20 @@
-"""Limits hold for all workers of a proxy together."""
+"""Limits hold for all workers of a proxy together, and addresses are theirs alone."""
 
 import os
 
 import pytest
+from acceptance.processes import free_port
 from meshworld.authority import authority, uri
 from meshworld.world import APP, PUBLIC, World, endpoint, snapshot, upstream
 
 from lictor.connect.proxy import sharing
+from lictor.connect.proxy.faults import Faults
 from lictor.connect.proxy.limits import Limits
+from lictor.connect.proxy.posts import Posts
 from lictor.connect.proxy.sharing import Together, size_of
-from lictor.connect.proxy.snapshot import Public
-from lictor.connect.proxy.sockets import shared_memory, together
+from lictor.connect.proxy.snapshot import Address, Public
+from lictor.connect.proxy.sockets import System, shared_memory, together
+from lictor.connect.proxy.standing import Standing
 
 CACHE = endpoint(1)
 
@@ -107,3 +111,46 @@ def test_whoever_has_the_memory_sees_the_same():
 @pytest.mark.parametrize("workers", [1, 4, 64])
 def test_it_is_little(workers):
     assert size_of(workers) <= 4 << 20
+
+
+class Listener:
+    """The posts of one real worker, which are to be at ``address`` under some names."""
+
+    def __init__(self, shares, address, *names):
+        standing = Standing(System(), lambda _: None, shares)
+        self.posts = Posts(standing, Faults(standing, lambda _: None), lambda _: 0, lambda: None)
+        self.posts.hold(dict.fromkeys(names or ["db"], (address, None)))
+
+
+@pytest.fixture
+def listeners():
+    """Makes a :class:`Listener` of the proxy that has ``memory``, all at one address."""
+    address, made = Address(host="127.0.0.1", port=free_port()), []
+
+    def make(memory, own, *names):
+        made.append(Listener(Together(memory, own, 2), address, *names))
+        return made[-1].posts
+
+    yield make
+    for each in made:
+        each.posts.hold({})
+
+
+def test_an_address_is_shared_with_workers_of_the_same_proxy_only(listeners):
+    """Else the kernel would give half of the application's calls to another proxy's upstream."""
+    ours, theirs = (memoryview(bytearray(size_of(2))) for _ in range(2))
+    first, second = listeners(ours, 0), listeners(ours, 1)
+    assert first.listening == second.listening != {}
+    assert "already in use" in listeners(theirs, 0).failing["db"]
+    first.hold({})
+    assert "already in use" in listeners(theirs, 1).failing["db"]
+    second.hold({})
+    assert not listeners(theirs, 0).failing
+    assert "already in use" in listeners(ours, 0).failing["db"]
+
+
+def test_two_upstreams_do_not_share_an_address(listeners):
+    memory = memoryview(bytearray(size_of(2)))
+    for own in (0, 1):
+        posts = listeners(memory, own, "db", "cache")
+        assert (list(posts.listening), list(posts.failing)) == (["db"], ["cache"])
