@@ -36,6 +36,7 @@ from lictor.connect.proxy.reporting import report_flows, report_once
 from lictor.connect.proxy.snapshot import Bounds, Snapshot
 from lictor.connect.proxy.sockets import shared_memory, together
 from lictor.connect.proxy.standing import OK, SILENT
+from lictor.connect.proxy.tickets import TicketKeys
 from lictor.raft.runtime import Clock
 from lictor.raft.system import system_runtime
 
@@ -293,9 +294,10 @@ def _access_log(path: str) -> Iterator[BinaryIO | None]:
 
 def _publisher(crew: Crew, *, access_log: bool) -> Callable[[Snapshot], None]:
     """Tells the workers of a snapshot, and whether to tell us of all that ends."""
+    keys = TicketKeys()
 
     def publish(snapshot: Snapshot) -> None:
-        crew.publish(msgspec.structs.replace(snapshot, access_log=access_log))
+        crew.publish(msgspec.structs.replace(keys.put_into(snapshot), access_log=access_log))
 
     return publish
 

@@ -53,6 +53,8 @@ class Leaf(Part, frozen=True):
     valid_after: str
     """RFC 3339, as the agent wrote it."""
     valid_before: str
+    ticket_keys: bytes = b""
+    """What seals the tickets that are given under it; without, whoever shows it draws its own."""
 
     @override
     def __repr__(self) -> str:

@@ -9,15 +9,12 @@ Source: SSL_CTX_set_ciphersuites(3).
 
 from __future__ import annotations
 
-import _ssl
-import ctypes
 import ssl
-import sys
 from typing import Final
 
+from .openssl import tell
+
 FIRST: Final = "TLS_AES_128_GCM_SHA256"
-KNOWN: Final = sys.implementation.name == "cpython" and sys.version_info < (3, 15)
-"""Whether a context is known to begin with OpenSSL's own, behind the head of every object."""
 
 
 def prefer_aes_128(context: ssl.SSLContext) -> None:
@@ -28,9 +25,5 @@ def prefer_aes_128(context: ssl.SSLContext) -> None:
     order = ":".join(sorted(names, key=lambda name: name != FIRST))
     if method := getattr(context, "set_ciphersuites", None):
         method(order)
-    elif KNOWN and (module := getattr(_ssl, "__file__", None)):
-        # through Python's module, so that it is the very OpenSSL that has made the context
-        function = getattr(ctypes.CDLL(module), "SSL_CTX_set_ciphersuites", None)
-        if function is not None:
-            inner = ctypes.c_void_p.from_address(id(context) + object.__basicsize__)
-            function(inner, order.encode())
+    else:
+        tell(context, "SSL_CTX_set_ciphersuites", order.encode())

@@ -17,6 +17,7 @@ from lictor.connect.spiffe import NotAnIdentity, ServiceIdentity, parse
 from .door import Private
 from .snapshot import Endpoint, Leaf
 from .suites import prefer_aes_128
+from .tickets import seal_with
 
 TICKETS: Final = 1
 """That a server hands out; a client of ours keeps one."""
@@ -66,12 +67,12 @@ def contexts(private: Private, leaf: Leaf, roots: Sequence[str]) -> Contexts:
     try:
         trusted = "\n".join(roots)
         with private.private_file(content) as path:
-            return Contexts(
-                server=_context(ssl.PROTOCOL_TLS_SERVER, path, trusted),
-                client=_context(ssl.PROTOCOL_TLS_CLIENT, path, trusted),
-            )
+            server = _context(ssl.PROTOCOL_TLS_SERVER, path, trusted)
+            client = _context(ssl.PROTOCOL_TLS_CLIENT, path, trusted)
     except (OSError, ValueError) as error:
         raise BadCredentials(f"leaf {leaf.serial} cannot be used: {error}") from error
+    seal_with(server, leaf.ticket_keys)
+    return Contexts(server=server, client=client)
 
 
 def _context(side: int, path: str, trusted: str) -> ssl.SSLContext:
