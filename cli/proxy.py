@@ -138,10 +138,10 @@ def plan_of(agent: Client, values: Mapping[str, Any]) -> Plan:
 def usual_workers(cores: int) -> int:
     """How many workers a machine with so many ``cores`` gets; the other half is the application's.
 
-    With as many workers as cores, what a wake-up brings is less and costs as much, and of N workers
-    only every Nth knows a caller's ticket.
+    But two where there are two cores: while a single one has all messages in its hands, the other
+    core has nothing to do.
     """
-    return min(MOST_WORKERS, max(1, cores // 2))
+    return min(MOST_WORKERS, cores, max(2, cores // 2))
 
 
 def _proxy_id(agent: Client, values: Mapping[str, Any]) -> str:
@@ -250,7 +250,7 @@ proxy: Final = Command(
         Flag("-admin-addr", TEXT, "Where to serve /ready and /metrics; not at all by default.",
              default=""),
         Flag("-workers", UINT, "How many processes carry traffic; by default one for every two"
-             " cores, up to four.", default=0),
+             " cores, from two to four.", default=0),
         Flag("-fail-closed-after", DURATION, "Let nobody in once the agent has not confirmed the"
              " intentions for so long; 0 never does that.", default=FAIL_CLOSED_AFTER),
         Flag("-drain-timeout", DURATION, "How long connections may go on when the proxy is told"

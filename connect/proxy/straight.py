@@ -20,8 +20,9 @@ from .door import READ, Door
 from .pouring import Pouring
 from .streams import RECORD_BYTES, PlainStream, SecureStream
 
-TOGETHER: Final = 64
-"""Directions that are moved together, at most."""
+TOGETHER: Final = 16
+"""Directions that are moved together, at most. Until the first of them is sent, whoever is next has
+nothing to do: with 64 a processor stood idle, and a tenth fewer requests got through."""
 
 Left: TypeAlias = list[Callable[[], None]]
 """What is to be done after the last step."""

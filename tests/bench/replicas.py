@@ -115,7 +115,7 @@ def behind_sidecars() -> Iterator[Replicated]:
         register(agent, "web", free_port(), upstreams={"api": mesh.port})
         names = [replica.name for replica in mesh.replicas]
         for name in (*names, "web"):
-            sidecar = Sidecar(agent, [f"-sidecar-for={name}", "-workers=1"], directory)
+            sidecar = Sidecar(agent, [f"-sidecar-for={name}"], directory)
             running.callback(sidecar.stop)
             sidecar.start()
         sidecar.until(lambda: {who for who, _ in mesh.call(0.2)} == set(names), "all replicas")

@@ -52,7 +52,7 @@ def test_a_sidecar_is_found_by_its_service(lictor, agent, plans):
     assert (plans[0].proxy, plans[0].workers, plans[0].registration) == ("p1", 3, None)
 
 
-@pytest.mark.parametrize(("cores", "workers"), [(1, 1), (2, 1), (3, 1), (4, 2), (8, 4), (64, 4)])
+@pytest.mark.parametrize(("cores", "workers"), [(1, 1), (2, 2), (5, 2), (6, 3), (8, 4), (64, 4)])
 def test_half_of_the_machine_is_the_applications(cores, workers):
     assert usual_workers(cores) == workers
 
