@@ -15,7 +15,7 @@ import msgspec
 from acceptance import processes
 from acceptance.processes import Agent, ProcessFailed
 
-from bench import crowds, data, load, report, tools
+from bench import ceiling, crowds, data, load, report, tools
 from bench.load import Measured
 from bench.rows import ROWS, Row
 from bench.turns import alone
@@ -87,7 +87,17 @@ def measure_alternating(agents: dict[str, Agent], row: Row, plan: Plan) -> dict[
                 spent = agent.processor_time() - began
                 cost = spent / (run.rate * plan.seconds) if run.rate else 0.0
                 runs[side].append(msgspec.structs.replace(run, cost=cost))
+        if row.ceiling and plan.external_tools:
+            runs.setdefault(report.CEILING, []).append(measure_ceiling(agents, row, plan))
     return {side: report.middle(each) for side, each in runs.items()}
+
+
+def measure_ceiling(agents: dict[str, Agent], row: Row, plan: Plan) -> Measured:
+    """One run of ``row`` against a server that does nothing but send our answer."""
+    with ceiling.echoing(agents["lictor"], row.query) as port, alone(None, agents.values()):
+        url = f"http://127.0.0.1:{port}{row.query}"
+        tools.wrk(url, connections=row.connections, seconds=plan.warm_up, kind=row.kind)
+        return tools.wrk(url, connections=row.connections, seconds=plan.seconds, kind=row.kind)
 
 
 def start_ups(agents: dict[str, Agent], plan: Plan) -> tuple[dict[str, Measured], ...]:
@@ -157,8 +167,9 @@ them in turns; the one that is not measured stands still. It ends with crowds: 2
 queries, 20,000 instances, 5,000 checks, a hundred agents.
 
 The load generator shares the processors with whom it measures, and takes about as much of them as
-our agent does for a small answer. What the servers themselves need for a request is in the last
-column.
+our agent does for a small answer. "Ceiling" is what it gets out of a server that does nothing but
+send our answer, and that as a ratio: it tells how much of a shortfall is ours. What the servers
+themselves need for a request is in the last column.
 
 {table}
 

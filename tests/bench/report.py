@@ -9,6 +9,9 @@ import msgspec
 from bench.load import Measured
 from bench.rows import Row
 
+CEILING = "ceiling"
+"""The side that is no server, but the most that the load generator takes."""
+
 
 class Line(msgspec.Struct, frozen=True):
     """One row's medians for both sides, by name; a side that was not measured is missing.
@@ -91,7 +94,7 @@ def target_of(row: Row) -> str:
 
 HEAD = [
     "", "lictor", "p50", "p99", "consul", "p50", "p99", "ratio", "target", "verdict",
-    "processor time",
+    CEILING, "processor time",
 ]  # fmt: skip
 WORDS = {0, 8, 9}
 """Columns that are read, not compared."""
@@ -108,6 +111,15 @@ def costs(line: Line) -> str:
     return f"{ours * 1e6:,.0f}{beside}"
 
 
+def most(line: Line) -> str:
+    """The rate and the ratio that a server has which does nothing."""
+    ceiling, theirs = line.sides.get(CEILING), line.sides.get("consul")
+    if ceiling is None:
+        return ""
+    ratio = f", {ceiling.rate / theirs.rate:.2f}x" if theirs and theirs.rate else ""
+    return f"{ceiling.rate:,.0f}/s{ratio}"
+
+
 def table(lines: list[Line]) -> list[list[str]]:
     """The cells, head first."""
     rows = [HEAD]
@@ -121,6 +133,7 @@ def table(lines: list[Line]) -> list[list[str]]:
                 f"{ratio:.2f}x" if ratio is not None else "-",
                 target_of(line.row),
                 line.verdict(),
+                most(line),
                 costs(line),
             ]
         )

@@ -22,6 +22,9 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     target: float | None = None
     """At least so many times the peer's rate; at most so many bytes for ``memory``."""
 
+    ceiling: bool = False
+    """Whether a server that does nothing is measured as well: here wrk may be what is slowest."""
+
     unit: Literal["", "B", "s", "share"] = ""
     """What a ``figure`` is, of which less is better: bytes, seconds, a share of a core. Empty for
     so many a second, of which more is better."""
@@ -39,6 +42,7 @@ ROWS = (
         kind="http",
         query="/v1/kv/bench/many/?recurse",
         target=10.0,
+        ceiling=True,
     ),
     Row(name="KV PUT, 1 connection", kind="put", query="/v1/kv/bench/put/", connections=1),
     Row(name="KV PUT, 64 connections", kind="put", query="/v1/kv/bench/put/", connections=64),
@@ -48,6 +52,7 @@ ROWS = (
         kind="http",
         query="/v1/health/service/bench-3?passing",
         target=10.0,
+        ceiling=True,
     ),
     Row(
         name="health, 50 instances",

@@ -122,6 +122,12 @@ def test_crowds_are_chosen_by_the_names_of_their_rows():
     assert len(crowds.wanted("")) == len(crowds.CROWDS)
 
 
+def test_the_ceiling_is_told_and_excuses_nothing():
+    short = line(10.0, 900, 100)
+    short.sides[report.CEILING] = Measured(950, 0.001, 0.002)
+    assert report.table([short])[1][7:11] == ["9.00x", ">= 10x", "short", "950/s, 9.50x"]
+
+
 def test_what_a_request_costs_is_told_beside_its_rate():
     sides = {"lictor": Measured(1.0, 1.0, 1.0, 0, 12e-6), "consul": Measured(1, 1, 1, 0, 180e-6)}
     row = report.table([Line(Row(name="row", kind="http"), sides)])[1]

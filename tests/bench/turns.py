@@ -12,7 +12,7 @@ PATIENCE = 15.0
 
 
 @contextmanager
-def alone(agent: Agent, agents: Iterable[Agent]) -> Iterator[None]:
+def alone(agent: Agent | None, agents: Iterable[Agent]) -> Iterator[None]:
     """Have all of ``agents`` but ``agent`` stand still."""
     others = [other for other in agents if other is not agent]
     for other in others:
