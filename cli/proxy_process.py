@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import secrets
 import signal
 import socket
 import sys
@@ -294,7 +295,7 @@ def _access_log(path: str) -> Iterator[BinaryIO | None]:
 
 def _publisher(crew: Crew, *, access_log: bool) -> Callable[[Snapshot], None]:
     """Tells the workers of a snapshot, and whether to tell us of all that ends."""
-    keys = TicketKeys()
+    keys = TicketKeys(secrets.token_bytes)
 
     def publish(snapshot: Snapshot) -> None:
         crew.publish(msgspec.structs.replace(keys.put_into(snapshot), access_log=access_log))

@@ -13,8 +13,8 @@ Source: RFC 8446, section 4.6.1; SSL_CTX_ctrl(3).
 from __future__ import annotations
 
 import ctypes
-import secrets
 import ssl
+from collections.abc import Callable
 from typing import Final
 
 from msgspec.structs import replace
@@ -29,9 +29,10 @@ SET_KEYS: Final = 59
 
 
 class TicketKeys:
-    """Those of one proxy, as its parent draws them."""
+    """Those of one proxy, as its parent draws them. ``draw`` gives bytes that nobody can guess."""
 
-    def __init__(self) -> None:
+    def __init__(self, draw: Callable[[int], bytes]) -> None:
+        self._draw = draw
         self._under: tuple[Leaf, tuple[str, ...]] | None = None
         self._keys = b""
 
@@ -39,7 +40,7 @@ class TicketKeys:
         """``snapshot`` with the keys that go with its leaf and roots."""
         under = (snapshot.leaf, snapshot.roots_pem)
         if under != self._under:  # T1
-            self._under, self._keys = under, secrets.token_bytes(KEY_BYTES)
+            self._under, self._keys = under, self._draw(KEY_BYTES)
         return replace(snapshot, leaf=replace(snapshot.leaf, ticket_keys=self._keys))
 
 

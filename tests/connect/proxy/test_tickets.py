@@ -1,6 +1,7 @@
 """A ticket is good with every worker of a proxy, for as long as its leaf and roots are."""
 
 import _ssl
+from secrets import token_bytes
 
 import pytest
 from meshworld.authority import authority, uri
@@ -33,7 +34,7 @@ def call_both(giving, taking):
 
 @in_reach
 def test_a_ticket_of_one_worker_is_good_with_another():
-    keys = TicketKeys()
+    keys = TicketKeys(token_bytes)
     later = replace(SNAPSHOT, version=2)
     peer = call_both(keys.put_into(SNAPSHOT), keys.put_into(later))
     assert peer.tls.session_reused
@@ -42,7 +43,7 @@ def test_a_ticket_of_one_worker_is_good_with_another():
 
 @in_reach
 def test_who_shows_it_is_judged_there():
-    keys = TicketKeys()
+    keys = TicketKeys(token_bytes)
     peer = call_both(keys.put_into(SNAPSHOT), keys.put_into(replace(SNAPSHOT, policy=Policy())))
     assert peer.tls.session_reused
     assert peer.cut_off
@@ -50,7 +51,7 @@ def test_who_shows_it_is_judged_there():
 
 @pytest.mark.parametrize("changes", [[RENEWED], [MORE_ROOTS], [MORE_ROOTS, SNAPSHOT]])
 def test_it_does_not_outlive_leaf_or_roots(changes):
-    keys = TicketKeys()
+    keys = TicketKeys(token_bytes)
     before, *_, after = (keys.put_into(each) for each in (SNAPSHOT, *changes))
     peer = call_both(before, after)
     assert not peer.tls.session_reused
@@ -58,11 +59,11 @@ def test_it_does_not_outlive_leaf_or_roots(changes):
 
 
 def test_it_is_no_good_with_another_proxy_of_the_service():
-    ours, theirs = (TicketKeys().put_into(SNAPSHOT) for _ in range(2))
+    ours, theirs = (TicketKeys(token_bytes).put_into(SNAPSHOT) for _ in range(2))
     assert not call_both(ours, theirs).tls.session_reused
     assert not call_both(SNAPSHOT, SNAPSHOT).tls.session_reused
 
 
 def test_the_keys_are_not_shown():
-    told = TicketKeys().put_into(SNAPSHOT)
+    told = TicketKeys(token_bytes).put_into(SNAPSHOT)
     assert repr(told.leaf.ticket_keys) not in repr(told)
