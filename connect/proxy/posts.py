@@ -51,7 +51,7 @@ class _Post:
     welcome: Callable[[Socket], Newcomer]
     listening: Listening | None = None
     listeners: Row | None = None
-    """Which workers listen here, where there are several."""
+    """At which port each worker listens for it, where there are several; 0 for none."""
     watched: bool = False
     paused: bool = False
     """Whether there is no room for who comes here; they wait in the kernel."""
@@ -112,8 +112,11 @@ class Posts:
         try:
             self._listen(post)
         except OSError as error:
+            # another worker may have it still, by the snapshot before this one
+            soon = self._standing.together is not None and not post.failing
             post.failing = f"listen {post.address}: {say(error)}"
-            self._door.at(self._door.now + AGAIN, partial(self._occupy_late, post))
+            when = self._door.now + (PAUSE if soon else AGAIN)
+            self._door.at(when, partial(self._occupy_late, post))
             return
         post.failing = ""
         self._open(post)
@@ -122,19 +125,23 @@ class Posts:
         """Listen beside the other workers of this proxy, and beside nobody else.
 
         The kernel would let any process of our user share the address, and give it half of who
-        comes. So the first of us makes sure that it is free.
+        comes. So the first of us makes sure that it is free, and the others go where it went for
+        the same name: to its port, if that was left to the kernel, and never to another upstream's.
         """
         together = self._standing.together
         if together is None:
             post.listening = self._door.listen(post.address, shared=False)
             return
-        row = together.row(f"listeners {post.address}")
+        row = together.row(f"listeners {post.name} {post.address}")
         with together.turn():
-            if row is not None and (row.own or not row.total):
-                self._door.check_free(post.address)
-            post.listening = self._door.listen(post.address, shared=True)
+            address = post.address
+            if row is not None and row.total:
+                address = Address(host=address.host, port=max(row.others))
+            elif row is not None:
+                self._door.check_free(address)
+            post.listening = self._door.listen(address, shared=True)
             if row is not None:
-                row.add(1)
+                row.add(self._door.bound(post.listening).port)
                 post.listeners = row
 
     def _occupy_late(self, post: _Post) -> None:
@@ -151,7 +158,7 @@ class Posts:
             post.listening.close()
             post.listening = None
             if post.listeners is not None:
-                post.listeners.add(-1)
+                post.listeners.add(-post.listeners.own)
 
     def _open(self, post: _Post) -> None:
         if post.listening is not None and not post.watched and not post.paused:

@@ -26,7 +26,7 @@ def size_of(workers: int) -> int:
 
 
 class Row:
-    """How much is used of one limit, or who listens at one address."""
+    """How much is used of one limit, or at which port each worker serves one thing."""
 
     __slots__ = ("_cells", "_own")
 
@@ -43,6 +43,11 @@ class Row:
     def own(self) -> int:
         """By this one."""
         return self._cells[self._own]
+
+    @property
+    def others(self) -> list[int]:
+        """By each of the other workers, in the same order in every row."""
+        return [cell for worker, cell in enumerate(self._cells) if worker != self._own]
 
     def add(self, by: int) -> None:
         """We use so many more."""

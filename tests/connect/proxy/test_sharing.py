@@ -127,7 +127,7 @@ def listeners():
     """Makes a :class:`Listener` of the proxy that has ``memory``, all at one address."""
     address, made = Address(host="127.0.0.1", port=free_port()), []
 
-    def make(memory, own, *names):
+    def make(memory, own, *names, address=address):
         made.append(Listener(Together(memory, own, 2), address, *names))
         return made[-1].posts
 
@@ -154,3 +154,30 @@ def test_two_upstreams_do_not_share_an_address(listeners):
     for own in (0, 1):
         posts = listeners(memory, own, "db", "cache")
         assert (list(posts.listening), list(posts.failing)) == (["db"], ["cache"])
+
+
+def test_a_new_worker_serves_the_same_upstream_at_an_address_as_the_others(listeners):
+    """Else half of the calls for one service would go to another."""
+    memory = memoryview(bytearray(size_of(2)))
+    listeners(memory, 0, "cache")
+    posts = listeners(memory, 1, "db", "cache")
+    assert (list(posts.listening), list(posts.failing)) == (["cache"], ["db"])
+
+
+def test_a_port_that_is_left_to_the_kernel_is_the_same_for_all(listeners):
+    memory, anywhere = memoryview(bytearray(size_of(2))), Address(host="127.0.0.1", port=0)
+    first, second = (listeners(memory, own, "db", "cache", address=anywhere) for own in (0, 1))
+    places = first.listening
+    assert second.listening == places
+    assert places["db"] != places["cache"]
+    first.hold({})
+    assert listeners(memory, 0, "db", "cache", address=anywhere).listening == places
+
+
+def test_an_address_that_another_worker_is_about_to_leave_is_soon_tried_again():
+    world = Pair().worlds[0]
+    taken = world.door.listen(Address(host="10.0.0.1", port=1), shared=True)
+    world.change(public=Public(bind=taken.address, app=APP))
+    taken.close()
+    world.pass_time(0.2)
+    assert world.heard[-1].listening == {"public": taken.address}
