@@ -19,6 +19,8 @@ from .way import Key, Way
 DIRECTION: Final = "outbound"
 ATTEMPTS: Final = 3
 """Endpoints that are tried for one connection."""
+GRACE: Final = 0.05
+"""Seconds for another worker to write down an end that the application has seen already."""
 
 
 class Outbound:
@@ -49,7 +51,15 @@ class Outbound:
 
     def start(self) -> None:
         """Begin, unless there are too many."""
-        refusal = self._way.limits.connections.take()
+        self._begin(patient=True)
+
+    def _begin(self, *, patient: bool = False) -> None:
+        self._timer = None
+        connections = self._way.limits.connections
+        refusal = connections.take()
+        if refusal is not None and patient and connections.used < connections.most:
+            self._timer = self._door.at(self._door.now + GRACE, self._begin)
+            return
         if refusal is not None:
             self._standing.tally.count(OVERFLOWS, self._account.peer, refusal.limit)
             self.abort(refusal.reason, "overflow")

@@ -142,7 +142,7 @@ class Worker:
             if name == PUBLIC or name in ways:  # flags may name one twice, at two ports
                 name = f"{name}/{upstream.bind}"
             try:
-                ways[name] = self._way(self._ways.get(name), upstream, renewed=renewed)
+                ways[name] = self._way(name, upstream, renewed=renewed)
             except Exception as error:  # noqa: BLE001 - the others are served all the same
                 self._unfollowed[name] = self._faults.note(error)
                 continue
@@ -155,18 +155,17 @@ class Worker:
         self._ways = ways
         return wanted
 
-    def _way(
-        self, known: Way | Upstreams | None, upstream: Upstream, *, renewed: bool
-    ) -> Way | Upstreams:
-        """How ``upstream`` is reached, with what is ``known`` if that is of its kind."""
+    def _way(self, name: str, upstream: Upstream, *, renewed: bool) -> Way | Upstreams:
+        """How ``upstream`` is reached, with what is known of ``name`` if that is of its kind."""
+        known = self._ways.get(name)
         if upstream.protocol == HTTP:
             if not isinstance(known, Upstreams):
-                return Upstreams(self.standing, upstream)
+                return Upstreams(self.standing, name, upstream)
             known.refresh(upstream, renewed=renewed)
             return known
         if not isinstance(known, Way):
             door = self._door
-            limits = Limits(self.standing.together, str(upstream.bind))
+            limits = Limits(self.standing.together, name)
             return Way(lambda: door.now, door.rng, upstream, limits)
         known.update(upstream)
         return known

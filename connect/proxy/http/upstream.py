@@ -32,8 +32,10 @@ DIRECTION = "outbound"
 class Upstreams:
     """The connections to all that one upstream's chain leads to, of one worker."""
 
-    def __init__(self, standing: Standing, upstream: Upstream) -> None:
+    def __init__(self, standing: Standing, name: str, upstream: Upstream) -> None:
         self.standing = standing
+        self._name = name
+        """Under which all workers count what they use of it."""
         self.budget = Budget()
         self.ways: dict[str, tuple[Endpoints, Pool]] = {}
         """By the name of the chain's resolver; ``""`` where there is no chain."""
@@ -67,7 +69,7 @@ class Upstreams:
 
     def _way(self, name: str, part: Upstream) -> tuple[Endpoints, Pool]:
         door = self.standing.door
-        limits = Limits(self.standing.together, f"{part.bind} {name}")
+        limits = Limits(self.standing.together, f"{self._name} {name}")
         endpoints = Endpoints(lambda: door.now, door.rng, part, limits)
         pool = Pool(
             door=door,

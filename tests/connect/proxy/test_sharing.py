@@ -45,18 +45,54 @@ def test_the_service_gets_so_many_connections_whoever_takes_them():
     assert not staying.cut_off
 
 
+def is_refused(world):
+    calling = world.call()
+    world.pass_time(0.1)
+    return calling.was_reset
+
+
 def test_an_upstream_gets_so_many_connections_whoever_calls():
     pair = Pair(upstreams=(upstream(CACHE, max_connections=2),))
     one, other = pair.worlds
     callers, _ = (each.sidecar(CACHE, authority().leaf(uri("cache"))) for each in pair.worlds)
     calling = one.call()
     callers[0].go_on()
-    assert not other.call().was_reset
-    assert one.call().was_reset
-    assert other.call().was_reset
+    assert not is_refused(other)
+    assert is_refused(one)
+    assert is_refused(other)
     calling.reset()
     one.settle()
-    assert not other.call().was_reset
+    assert not is_refused(other)
+
+
+def test_who_calls_while_another_worker_is_ending_the_last_connection_is_not_refused():
+    """The application sees the end of a connection before its worker has written that down."""
+    pair = Pair(upstreams=(upstream(CACHE, max_connections=1),))
+    one, other = pair.worlds
+    before, after = (each.sidecar(CACHE, authority().leaf(uri("cache"))) for each in pair.worlds)
+    ending = one.call()
+    before[0].go_on()
+    calling = other.call()
+    ending.reset()
+    one.settle()
+    other.pass_time(0.1)
+    assert not calling.was_reset
+    assert len(after) == 1
+
+
+def test_a_limit_stays_with_its_upstream_when_that_moves_to_another_port():
+    """A worker that is started later never knew the port that it had."""
+    memory = memoryview(bytearray(size_of(2)))
+    before = upstream(CACHE, max_connections=1, bind=Address(host="127.0.0.1", port=1))
+    old = World(
+        snapshot(authority().leaf(uri("db")), upstreams=(before,)), together=Together(memory, 0, 2)
+    )
+    old.change(upstreams=(upstream(CACHE, max_connections=1),))
+    new = World(old.snapshot, together=Together(memory, 1, 2))
+    for each in (old, new):
+        each.sidecar(CACHE, authority().leaf(uri("cache")))
+    assert not is_refused(old)
+    assert is_refused(new)
 
 
 def pair_of_limits(name="x"):
