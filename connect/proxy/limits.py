@@ -41,11 +41,15 @@ class Meter:
     used: int = 0
     """By this worker."""
     row: Row | None = None
+    waiting: int = 0
+    """How many wait for one in this worker."""
+    waiters: Row | None = None
+    """And in each."""
 
     def take(self, *, least: int = 0) -> Refusal | None:
         """Use one more, or say why not. A worker may always have ``least``, whoever has others."""
         self._add(1)
-        if self.most and self.used > least and self.total > self.most:
+        if self.most and self.used > least and (self.total > self.most or self.is_owed):
             self._add(-1)
             return Refusal(self.limit, self.most)
         return None
@@ -55,6 +59,25 @@ class Meter:
         assert self.used > 0, f"more {self.limit} given back than were taken"
         self._add(-1)
 
+    def wait(self, by: int) -> None:
+        """So many more wait for one."""
+        self.waiting += by
+        if self.waiters is not None:
+            self.waiters.add(by)
+
+    @property
+    def wanted(self) -> int:
+        """How many wait for one in other workers."""
+        return 0 if self.waiters is None else sum(self.waiters.others)
+
+    @property
+    def is_owed(self) -> bool:
+        """Whether some wait in a worker that has at least two fewer: our last one is its due."""
+        if self.row is None or self.waiters is None:
+            return False
+        others = zip(self.waiters.others, self.row.others, strict=True)
+        return any(waiting and used + 1 < self.used for waiting, used in others)
+
     def update(self, most: int, together: Together | None, name: str) -> None:
         """From now on so many, counted under ``name`` with other workers if there are any."""
         self.most = most
@@ -62,6 +85,10 @@ class Meter:
             self.row = together.row(f"{name} {self.limit}")
             if self.row is not None:
                 self.row.add(self.used)
+        if most and together is not None and self.waiters is None:
+            self.waiters = together.row(f"{name} {self.limit} waiters")
+            if self.waiters is not None:
+                self.waiters.add(self.waiting)
 
     @property
     def total(self) -> int:

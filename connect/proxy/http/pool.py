@@ -7,6 +7,8 @@ Invariants
     P1  A link has one user at a time: idle, lent, or gone.
     P2  One that said anything while idle, or ended, is closed: what it says is nobody's answer.
     P3  Every :class:`Loan` is answered once, later or at once, unless it was cancelled.
+    P4  While requests wait in another worker for the limit of connections, this one gives up those
+        that are idle, and those that it has more than that one as they come back.
 """
 
 from __future__ import annotations
@@ -31,6 +33,9 @@ IDLE_TIMEOUT: Final = 60.0
 
 MAX_IDLE: Final = 64
 """Idle connections to one endpoint."""
+
+LOOK_EVERY: Final = 0.05
+"""Seconds between two looks at what other workers need or have left: nobody wakes us for that."""
 
 Key = tuple[str, int, str]
 """An endpoint: where it is, and whom it must be."""
@@ -93,6 +98,8 @@ class Loan:
     key: Key | None = None
     """Whom the attempt is about."""
     timer: Timer | None = None
+    pending: bool = False
+    """Whether it counts as one that waits: there was no idle connection for it."""
     done: bool = False
 
     @property
@@ -142,6 +149,7 @@ class Pool:
     """The one used last is last, and is used next: the others may time out."""
     _waiting: deque[Loan] = field(default_factory=deque)
     _sweeping: bool = False
+    _looking: bool = False
 
     def refresh(self, *, renewed: bool = False) -> None:
         """The endpoints have changed, or (``renewed``) the certificates."""
@@ -153,10 +161,6 @@ class Pool:
 
     def lend(self, loan: Loan) -> None:
         """Find a connection for a request; ``loan`` is told of it, perhaps at once."""
-        if refusal := self.limits.pending.take():
-            loan.done = True
-            loan.failed(Lack("overflow", refusal.reason, limit=refusal.limit))
-            return
         self._serve(loan)
 
     def cancel(self, loan: Loan) -> None:
@@ -173,7 +177,8 @@ class Pool:
         self.balancer.end(link.key, now=self.door.now, latency=latency)
         known = link.key in self.balancer.loads and link.generation == self.generation
         idle = self._idle.setdefault(link.key, [])
-        if not (reusable and known) or link.channel.closed or len(idle) >= MAX_IDLE:
+        ours = not self.limits.connections.is_owed  # P4
+        if not (reusable and known and ours) or link.channel.closed or len(idle) >= MAX_IDLE:
             self.drop(link)
             return
         link.idle_since = self.door.now
@@ -181,6 +186,7 @@ class Pool:
         link.channel.hearer = _Idle(self, link)
         link.channel.resume()
         self._sweep_later()
+        self._look_later()
         self._serve_next()
 
     def drop(self, link: Link) -> None:
@@ -220,10 +226,16 @@ class Pool:
             link = idle.pop()
             self._hand_over(loan, link, choice)
             return
+        if not loan.pending and (refusal := self.limits.pending.take()):
+            self._refuse(loan, Lack("overflow", refusal.reason, limit=refusal.limit))
+            return
+        loan.pending = True
         # at least one, or those that another worker keeps idle would leave us without any
         if self.limits.connections.take(least=1) and not self._make_room():
             if loan not in self._waiting:
                 self._waiting.append(loan)
+                self.limits.connections.wait(1)
+                self._look_later()
                 late = partial(self._time_out, loan, None)
                 loan.timer = self.door.at(now + self.connect_timeout, late)
             return
@@ -303,11 +315,13 @@ class Pool:
         assert not loan.done, "a request was answered twice"
         loan.done = True
         self._leave_queue(loan)
-        self.limits.pending.give()
+        if loan.pending:
+            self.limits.pending.give()
 
     def _leave_queue(self, loan: Loan) -> None:
         if loan in self._waiting:
             self._waiting.remove(loan)
+            self.limits.connections.wait(-1)
         if loan.timer is not None:
             loan.timer.cancel()
             loan.timer = None
@@ -324,6 +338,21 @@ class Pool:
             self._serve(loan)
             if loan in self._waiting:
                 return  # still no room
+
+    def _look_later(self) -> None:
+        if self.limits.connections.waiters is not None and not self._looking:
+            self._looking = True
+            self.door.at(self.door.now + LOOK_EVERY, self._look)
+
+    def _look(self) -> None:
+        """Take what other workers have left, and leave them what they wait for: P4."""
+        self._looking = False
+        self._serve_next()
+        for _ in range(self.limits.connections.wanted):
+            if self._idle:
+                self.drop(next(iter(self._idle.values()))[0])
+        if self._idle or self._waiting:
+            self._look_later()
 
     def _sweep_later(self) -> None:
         if not self._sweeping:

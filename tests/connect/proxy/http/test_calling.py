@@ -8,6 +8,7 @@ from meshworld.world import LOCAL, World, endpoint, snapshot, upstream
 
 from lictor.connect.chain import Chain, ChainResolver, ChainRoute, ChainSplit, Node
 from lictor.connect.proxy.http.pool import IDLE_TIMEOUT
+from lictor.connect.proxy.sharing import Together, size_of
 from lictor.connect.proxy.snapshot import Address, Cluster
 from lictor.connect.traffic import HTTPMatch, QueryMatch, Route, RouteMatch
 
@@ -22,11 +23,12 @@ def get(path="/", *lines, method="GET"):
 class Calling:
     """The application of ``web``, and sidecars of ``cache`` at some endpoints."""
 
-    def __init__(self, *endpoints, present=None, **changes):
+    def __init__(self, *endpoints, present=None, together=None, **changes):
         self.callers = {}
         news = upstream(*endpoints, protocol="http", **changes)
         leaf = authority().leaf(uri("web"))
-        self.world = World(snapshot(leaf, service="web", public=None, upstreams=(news,)))
+        told = snapshot(leaf, service="web", public=None, upstreams=(news,))
+        self.world = World(told, together=together)
         for one in endpoints if present is None else present:
             self.callers[one] = self.world.sidecar(one, authority().leaf(uri("cache")))
 
@@ -161,6 +163,78 @@ def test_who_waits_for_a_connection_gets_the_next_that_is_free():
         calling.settle()
         assert app.read() == FINE
     assert len(calling.callers[ONE]) == 1
+
+
+class Worker(Calling):
+    """One of several, whose requests go to ``ONE``."""
+
+    def begin(self, count):
+        """So many requests, each on a connection of its own."""
+        for _ in range(count):
+            self.open().send(get())
+        self.settle()
+
+    @property
+    def asked(self):
+        """Who has a request to answer."""
+        return [peer for peer in self.callers[ONE] if peer.received]
+
+    def answer(self):
+        for peer in self.asked:
+            peer.received = b""
+            peer.say(FINE)
+        self.settle()
+
+    def wait(self):
+        self.world.pass_time(0.1)
+        self.settle()
+
+
+def two_workers(**limits):
+    memory = memoryview(bytearray(size_of(2)))
+    return [Worker(ONE, together=Together(memory, own, 2), **limits) for own in (0, 1)]
+
+
+def test_nobody_waits_for_connections_that_another_worker_keeps_idle():
+    one, other = two_workers(max_connections=4)
+    one.begin(4)
+    one.answer()
+    other.begin(4)
+    assert len(other.asked) == 1
+    one.wait()
+    other.wait()
+    assert len(other.asked) == 4
+    assert all(peer.end.other_ended for peer in one.callers[ONE])
+
+
+def test_workers_that_both_lack_connections_come_to_have_as_many():
+    one, other = two_workers(max_connections=4)
+    one.begin(12)
+    other.begin(12)
+    assert (len(one.asked), len(other.asked)) == (4, 1)
+    one.answer()
+    other.wait()
+    assert (len(one.asked), len(other.asked)) == (2, 2)
+
+
+def test_a_worker_keeps_its_connections_while_nobody_waits():
+    one, other = two_workers(max_connections=4)
+    one.begin(3)
+    one.answer()
+    other.begin(1)
+    one.wait()
+    assert not any(peer.end.other_ended for peer in one.callers[ONE])
+
+
+def test_a_request_that_finds_a_connection_is_not_pending():
+    one, other = two_workers(max_pending_requests=1)
+    other.begin(1)
+    other.answer()
+    one.world.door.silent.add(Address(host=ONE.host, port=ONE.port))
+    one.begin(1)
+    other.begin(2)
+    assert len(other.asked) == 1
+    assert other.world.counts("lictor_proxy_overflows_total") == {("cache", "pending"): 1}
 
 
 def test_connections_that_nobody_needs_are_closed():
