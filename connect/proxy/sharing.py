@@ -66,6 +66,7 @@ class Together:
     ) -> None:
         self._cells = memory.cast("q")
         self._own = own
+        self.workers = workers
         self._width = workers + 1
         self.turn = turn
 

@@ -43,7 +43,7 @@ from .tls import BadCredentials, Sessions, contexts
 from .way import Way
 
 MANY: Final = 128
-"""Connections that leave enough memory behind to be worth a look when most of them are gone."""
+"""Connections of all workers that leave enough memory behind to be worth a look once most left."""
 
 
 class Worker:
@@ -212,7 +212,8 @@ class Worker:
 
     def _tidy(self) -> None:
         """After a crowd, have the system back what it took: others on this machine may need it."""
-        if self._posts.most >= MANY and self.standing.crowd < self._posts.most / 4:
+        most, shared = self._posts.most, self.standing.together
+        if most * (shared.workers if shared else 1) >= MANY and self.standing.crowd < most / 4:
             self._posts.most = 0
             self._door.give_back()
 

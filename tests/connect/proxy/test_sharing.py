@@ -5,9 +5,10 @@ import os
 import pytest
 from acceptance.processes import free_port
 from meshworld.authority import authority, uri
-from meshworld.world import APP, PUBLIC, World, endpoint, snapshot, upstream
+from meshworld.world import APP, LOCAL, PUBLIC, World, endpoint, snapshot, upstream
 
 from lictor.connect.proxy import sharing
+from lictor.connect.proxy.channel import NOTED_EVERY
 from lictor.connect.proxy.faults import Faults
 from lictor.connect.proxy.limits import Limits
 from lictor.connect.proxy.posts import Posts
@@ -15,6 +16,7 @@ from lictor.connect.proxy.sharing import Together, size_of
 from lictor.connect.proxy.snapshot import Address, Public
 from lictor.connect.proxy.sockets import System, shared_memory, together
 from lictor.connect.proxy.standing import Standing
+from lictor.connect.proxy.worker import MANY
 
 CACHE = endpoint(1)
 
@@ -93,6 +95,16 @@ def test_a_limit_stays_with_its_upstream_when_that_moves_to_another_port():
         each.sidecar(CACHE, authority().leaf(uri("cache")))
     assert not is_refused(old)
     assert is_refused(new)
+
+
+def test_memory_is_given_back_after_a_crowd_that_was_spread_over_workers():
+    world = Pair(upstreams=(upstream(CACHE),)).worlds[0]
+    world.sidecar(CACHE, authority().leaf(uri("cache")))
+    for _ in range(MANY // 2):
+        world.door.call(LOCAL)
+    world.settle()
+    world.pass_time(4 * NOTED_EVERY)  # nobody has shaken hands with them
+    assert world.door.tidied
 
 
 def pair_of_limits(name="x"):
