@@ -147,9 +147,9 @@ class Crew:
     @property
     def ready(self) -> bool:
         """Whether every worker serves everything."""
-        return len(self._heard) == self._size and not any(
-            heard.failing for heard in self._heard.values()
-        )
+        if self._leaving or len(self._heard) < self._size:
+            return False
+        return not any(heard.failing for heard in self._heard.values())
 
     async def report(self) -> Report:
         """What they have counted; of one that does not answer, what it last said."""
@@ -259,14 +259,15 @@ class Crew:
             if number in self._counted:
                 self._counted[number].set()
         else:
-            before = self._heard.get(number)
+            self._log_places(message)
             self._heard[number] = message
-            self._log_places(number, before, message)
 
-    def _log_places(self, number: int, before: Heard | None, heard: Heard) -> None:
+    def _log_places(self, heard: Heard) -> None:
+        """Log what no worker has said before."""
+        known = self._heard.values()
         for name, address in heard.listening.items():
-            if before is None or before.listening.get(name) != address:
-                log.info("listening", service=name, address=str(address), worker=number)
+            if all(each.listening.get(name) != address for each in known):
+                log.info("listening", service=name, address=str(address))
         for name, why in heard.failing.items():
-            if before is None or before.failing.get(name) != why:
-                log.error("cannot serve", service=name, error=why, worker=number)
+            if all(each.failing.get(name) != why for each in known):
+                log.error("cannot serve", service=name, error=why)

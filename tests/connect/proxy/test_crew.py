@@ -7,8 +7,9 @@ import asyncio
 import pytest
 from meshworld.agent import LoopClock, in_virtual_time
 from meshworld.authority import authority, uri
-from meshworld.world import endpoint, snapshot, upstream
+from meshworld.world import PUBLIC, endpoint, snapshot, upstream
 from msgspec.structs import replace
+from structlog.testing import capture_logs
 
 from lictor.connect.proxy.accesslog import Access
 from lictor.connect.proxy.channel import (
@@ -124,6 +125,19 @@ def test_everyone_hears_the_news_and_who_comes_later_too():
             assert played.crew.restarts == 1
 
     in_virtual_time(main)
+
+
+def test_what_all_say_of_their_places_is_logged_once():
+    async def main():
+        async with PlayedCrew(size=2) as played:
+            for said in (Heard(1, {}, {"public": "in use"}), Heard(1, {"public": PUBLIC})):
+                for worker in played.workers * 2:
+                    worker.say(said)
+
+    with capture_logs() as logs:
+        in_virtual_time(main)
+    told = [each["event"] for each in logs if each["log_level"] != "debug"]
+    assert told == ["cannot serve", "listening"]
 
 
 def test_who_keeps_dying_is_replaced_ever_more_slowly():
@@ -253,6 +267,16 @@ def test_what_became_of_connections_is_passed_on():
         async with PlayedCrew() as played:
             played.workers[0].say(Told(access))
             assert played.told == [access]
+
+    in_virtual_time(main)
+
+
+def test_who_is_drained_is_not_ready():
+    async def main():
+        async with PlayedCrew() as played:
+            played.workers[0].say(Heard(1, {"public": PUBLIC}))
+            played.crew.drain()
+            assert not played.crew.ready
 
     in_virtual_time(main)
 
