@@ -14,6 +14,7 @@ from acceptance import processes
 from acceptance.beside import has_root, running
 from acceptance.processes import bounded, free_port
 from acceptance.sidecars import Sidecar, dial, register
+from acceptance.test_connect_proxy import EACH_WORKER
 
 pytestmark = pytest.mark.acceptance
 
@@ -99,14 +100,14 @@ def local(agent, tmp_path_factory):
     register(agent, "web", free_port(), upstreams={"api": port})
     try:
         for name in ("api", "web"):
-            flags = [f"-sidecar-for={name}", "-workers=1", f"-access-log={directory / name}.jsonl"]
+            flags = [f"-sidecar-for={name}", f"-access-log={directory / name}.jsonl"]
             sidecars.append(Sidecar(agent, flags, directory))
             sidecars[-1].start()
         agent.sidecars = sidecars
         agent.access_log = directory / "api.jsonl"
         with bounded("the first answer", seconds=20) as attempts:
             for _ in attempts:
-                if ask(port, "/")[0] == 200:
+                if all(ask(port, "/")[0] == 200 for _ in range(EACH_WORKER)):
                     break
         yield port
     finally:
@@ -193,9 +194,7 @@ def test_requests_are_split_between_instances(agent, local, tmp_path_factory):
     server = serve("v2")
     register(agent, "api-next", server.server_port)
     write(agent, Kind="service-defaults", Name="api-next", Protocol="http")
-    sidecar = Sidecar(
-        agent, ["-sidecar-for=api-next", "-workers=1"], tmp_path_factory.mktemp("next")
-    )
+    sidecar = Sidecar(agent, ["-sidecar-for=api-next"], tmp_path_factory.mktemp("next"))
     sidecar.start()
     try:
         write(

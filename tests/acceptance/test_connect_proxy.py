@@ -33,6 +33,8 @@ from acceptance.sidecars import (
 )
 
 MESH = "-hcl=connect { enabled = true }"
+EACH_WORKER = 16
+"""Connections in a row that are likely to meet every worker: each hears news in its own time."""
 
 
 class Mesh:
@@ -48,7 +50,7 @@ class Mesh:
     def serve(self, name: str, port: int, *arguments: str, **options: object) -> Sidecar:
         """Start the sidecar of ``name``, whose application is at ``port``."""
         self.public[name] = register(self.agent, name, port, **options)  # type: ignore[arg-type]
-        flags = [f"-sidecar-for={name}", "-workers=1", *arguments]
+        flags = [f"-sidecar-for={name}", *arguments]
         sidecar = Sidecar(self.agent, flags, self.directory)
         self.sidecars[name] = sidecar
         sidecar.start()
@@ -98,7 +100,7 @@ def eventually(local, what, *, seconds=20):
     """Wait until an exchange at ``local`` works."""
     with bounded(what, seconds=seconds) as attempts:
         for _ in attempts:
-            if outcome(local) == b"ping":
+            if all(outcome(local) == b"ping" for _ in range(EACH_WORKER)):
                 return
 
 
@@ -106,7 +108,7 @@ def refused(mesh, way):
     """Wait until ``way`` is closed."""
     with bounded(f"{way} is denied", seconds=10) as attempts:
         for _ in attempts:
-            if outcome(mesh.local[way], b"x") is None:
+            if not any(outcome(mesh.local[way], b"x") for _ in range(EACH_WORKER)):
                 return
 
 
@@ -152,21 +154,22 @@ def test_a_change_of_mind_closes_an_open_connection_within_a_second(mesh):
         intend(mesh.agent, "web", "echo", "deny")
         assert ends(connected)
         assert time.monotonic() - began < 1.0
+    mesh.sidecars["echo"].ask("/metrics")  # a worker that answers has heard all that came before
     assert outcome(mesh.local["web>echo"]) is None
     began = time.monotonic()
     forget_intention(mesh.agent, "web", "echo")
     with bounded("web is allowed again", seconds=1.0) as attempts:
         for _ in attempts:
-            if outcome(mesh.local["web>echo"]) == b"ping":
+            if all(outcome(mesh.local["web>echo"]) for _ in range(EACH_WORKER)):
                 break
 
 
 def test_two_thousand_idle_connections_cost_no_descriptor_once_they_are_gone(mesh):
-    workers = [pid for name in ("web", "echo") for pid in mesh.sidecars[name].workers()]
-    descriptors = [Path(f"/proc/{pid}/fd") for pid in workers]
-
     def opened():
-        return [len(list(each.iterdir())) for each in descriptors]
+        return [
+            sum(len(list(Path(f"/proc/{pid}/fd").iterdir())) for pid in sidecar.workers())
+            for sidecar in (mesh.sidecars["web"], mesh.sidecars["echo"])
+        ]
 
     before = opened()
     held = []
@@ -189,12 +192,15 @@ def test_two_thousand_idle_connections_cost_no_descriptor_once_they_are_gone(mes
     assert exchange(mesh.local["web>echo"], b"still here") == b"still here"
 
 
-def test_a_worker_that_is_killed_is_replaced(mesh):
+def test_workers_that_are_killed_are_replaced(mesh):
     sidecar = mesh.sidecars["echo"]
-    (worker,) = sidecar.workers()
-    os.kill(worker, signal.SIGKILL)
+    before = sidecar.workers()
+    for worker in before:
+        os.kill(worker, signal.SIGKILL)
+    sidecar.until(lambda: sidecar.status()["Restarts"] == len(before), "their end is noticed")
+    sidecar.until(lambda: sidecar.status()["Ready"], "all are replaced")
     eventually(mesh.local["web>echo"], "traffic flows again")
-    assert sidecar.workers() != [worker]
+    assert not set(sidecar.workers()) & set(before)
 
 
 def test_who_is_told_to_end_lets_connections_end_first(mesh):
@@ -214,6 +220,8 @@ def test_who_is_told_to_end_lets_connections_end_first(mesh):
                 dial(mesh.public[name]).close()
             except ConnectionRefusedError:
                 break
+            except ConnectionResetError:
+                continue  # it came to a worker that was just leaving
     connected.sendall(b"2")
     assert connected.recv(1) == b"2"
     connected.close()
@@ -326,7 +334,7 @@ def test_a_prepared_query_is_an_upstream_like_any_other(mesh):
     query = {"Name": "near-echo", "Service": {"Service": "echo"}}
     assert mesh.agent.request("POST", "/v1/query", json.dumps(query)).status == 200
     local = free_port()
-    flags = ["-service=asks", f"-upstream=prepared_query/near-echo:127.0.0.1:{local}", "-workers=1"]
+    flags = ["-service=asks", f"-upstream=prepared_query/near-echo:127.0.0.1:{local}"]
     sidecar = Sidecar(mesh.agent, flags, mesh.directory)
     sidecar.start()
     try:
@@ -374,7 +382,10 @@ def test_an_agent_that_is_away_changes_nothing_until_the_policy_is_too_old(tmp_p
             assert outcome(local) == b"ping"
             sidecar.until(lambda: bool(sidecar.status()["Closed"]), "the policy is too old")
             assert not sidecar.status()["Ready"]
-            sidecar.until(lambda: outcome(local) is None, "its workers have heard of it, too")
+            sidecar.until(
+                lambda: not any(outcome(local) for _ in range(EACH_WORKER)),
+                "all workers have heard of it",
+            )
             agent.restart()
             # the crash has lost what the check was set to
             agent.put("/v1/agent/check/pass/service:echo-sidecar-proxy")
@@ -417,7 +428,7 @@ def test_consuls_proxy_reaches_ours_and_is_denied_by_it(mesh, consul):
         intend(mesh.agent, "from-consul", "echo", "deny")
         with bounded("it is denied", seconds=5) as attempts:
             for _ in attempts:
-                if outcome(local) is None:
+                if not any(outcome(local) for _ in range(EACH_WORKER)):
                     break
         accepted = mesh.apps["echo"].accepted
         assert outcome(local) is None
@@ -462,6 +473,7 @@ def test_ours_serves_under_a_real_consuls_agent(consul, tmp_path):
                     "POST", "/v1/connect/intentions", json.dumps(agent_says)
                 ).json()
                 assert ends(connected)  # Consul's own would let it live on
+            world.sidecars["echo"].ask("/metrics")  # who answers has heard all that came before
             assert outcome(local) is None
             agent.request("DELETE", f"/v1/connect/intentions/{created['ID']}")
             eventually(local, "it is allowed again")

@@ -27,6 +27,8 @@ from acceptance.test_connect_proxy import MESH, Mesh, eventually
 CROWD: Final = 2000
 LEFT_BEHIND: Final = 16 << 20
 """Bytes that an allocator may keep."""
+SPEAK_HTTP: Final = ("web/", "site/")
+"""Whose workers keep a connection for the next request, or not, as the kernel has chosen them."""
 REQUEST: Final = b"GET / HTTP/1.1\r\nHost: site\r\n\r\n"
 BEGUN: Final = b"\x16\x03\x01\x02\x00\x01"
 """The first bytes of a hello."""
@@ -73,8 +75,14 @@ class Workers:
     """The processes that carry traffic, and how they were before anything happened."""
 
     def __init__(self, mesh: Mesh) -> None:
-        self.pids = {name: sidecar.workers()[0] for name, sidecar in mesh.sidecars.items()}
+        self.pids = {
+            f"{name}/{number}": pid
+            for name, sidecar in mesh.sidecars.items()
+            for number, pid in enumerate(sidecar.workers())
+        }
         self.before = self.now()
+        self._kept = len(mesh.sidecars["web"].workers()) + 1
+        """At most: one from each worker that calls, and one to the application."""
 
     def now(self) -> dict[str, tuple[int, int]]:
         """Descriptors and resident bytes of each."""
@@ -83,7 +91,8 @@ class Workers:
     def are_back(self) -> bool:
         """Whether they are as they were."""
         return all(
-            files <= self.before[name][0] and memory <= self.before[name][1] + LEFT_BEHIND
+            files <= self.before[name][0] + (self._kept if name.startswith(SPEAK_HTTP) else 0)
+            and memory <= self.before[name][1] + LEFT_BEHIND
             for name, (files, memory) in self.now().items()
         )
 

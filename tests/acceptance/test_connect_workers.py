@@ -1,0 +1,268 @@
+"""A sidecar with two workers is one sidecar, whichever of them the kernel hands a connection to.
+
+Nothing here depends on the kernel's choice, but that it takes both within :data:`MANY`.
+"""
+
+from __future__ import annotations
+
+import http.client
+import os
+import signal
+import socket
+import threading
+import time
+from collections import Counter
+from contextlib import ExitStack, contextmanager
+from datetime import datetime
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from acceptance import processes
+from acceptance.beside import has_root, running
+from acceptance.processes import bounded, free_port
+from acceptance.sidecars import (
+    Sidecar,
+    application,
+    dial,
+    forget_intention,
+    intend,
+    outcome,
+    register,
+)
+from acceptance.test_connect_proxy import MESH, ends, eventually
+
+pytestmark = pytest.mark.acceptance
+
+WORKERS = 2
+MANY = 40
+"""Connections that all come to one worker once in 2 ** 39 times."""
+INSTANCES = 3
+UPSTREAMS = {
+    "plain": {"protocol": "tcp"},
+    "turns": {},
+    "failing": {"passive_health_check": {"max_failures": 3}},
+    "single": {"limits": {"max_connections": 1}},
+    "few": {"limits": {"max_connections": 6}},
+    "busy": {"limits": {"max_concurrent_requests": 2}},
+    "scarce": {"protocol": "tcp", "limits": {"max_connections": 2}},
+}
+"""With their ``config``; each is redirected to ``api``."""
+
+
+class Instance:
+    """Says its number to each request; holds back ``/held``, and the first fails ``/fail``."""
+
+    def __init__(self, number: int, held: threading.Semaphore, go: threading.Event) -> None:
+        self._number, self._held, self._go = number, held, go
+
+    def serve(self, connected: socket.socket) -> None:
+        while content := connected.recv(65536):
+            if b"/held" in content:
+                self._held.release()
+                self._go.wait(30)
+            status = 500 if b"/fail" in content and not self._number else 200
+            said = b"HTTP/1.1 %d X\r\nContent-Length: 1\r\n\r\n%d" % (status, self._number)
+            connected.sendall(said if content.startswith(b"GET") else content)
+
+
+@pytest.fixture(scope="module")
+def agent(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("agent")
+    yield from running(processes.lictor, directory, MESH, ready=has_root)
+
+
+@pytest.fixture(scope="module")
+def town(agent, tmp_path_factory):
+    """``web`` calls the instances of ``api``."""
+    directory, held, go = tmp_path_factory.mktemp("town"), threading.Semaphore(0), threading.Event()
+    local = {name: free_port() for name in UPSTREAMS}
+    with ExitStack() as stack:
+
+        def start(*flags):
+            sidecar = Sidecar(agent, [*flags, f"-workers={WORKERS}"], directory)
+            stack.callback(sidecar.stop)
+            sidecar.start()
+            return sidecar
+
+        apis, apps = [], []
+        for number in range(INSTANCES):
+            apps.append(stack.enter_context(application(Instance(number, held, go).serve)))
+            register(agent, "api", apps[-1].port, instance=f"api-{number}")
+            apis.append(start(f"-sidecar-for=api-{number}"))
+        for name in UPSTREAMS:
+            redirect = {"Kind": "service-resolver", "Name": name, "Redirect": {"Service": "api"}}
+            agent.put("/v1/config", redirect)
+        upstreams = [
+            {
+                "DestinationName": name,
+                "LocalBindPort": local[name],
+                "Config": {"protocol": "http", **config},
+            }
+            for name, config in UPSTREAMS.items()
+        ]
+        sidecar = {"Port": free_port(), "Proxy": {"Upstreams": upstreams}}
+        sidecar["Proxy"]["Config"] = {"bind_address": "127.0.0.1"}
+        web = {"Name": "web", "Port": free_port(), "Connect": {"SidecarService": sidecar}}
+        agent.put("/v1/agent/service/register", web)
+        web = start("-sidecar-for=web")
+        known = INSTANCES * len(UPSTREAMS)
+        web.until(lambda: web.counted("lictor_proxy_endpoints") == known, "all are known")
+        yield SimpleNamespace(
+            web=web, apis=apis, apps=apps, local=local, held=held, go=go, start=start
+        )
+
+
+def begin(port, path="/"):
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=20)
+    connection.request("GET", path)
+    return connection
+
+
+def finish(connection):
+    try:
+        answer = connection.getresponse()
+        return answer.status, answer.read()
+    finally:
+        connection.close()
+
+
+def ask(port, path="/"):
+    return finish(begin(port, path))
+
+
+def echoes(connected):
+    try:
+        connected.sendall(b"x")
+        return connected.recv(1) == b"x"
+    except ConnectionError:
+        return False
+
+
+@contextmanager
+def connections(port, count=MANY):
+    with ExitStack() as stack:
+        held = [stack.enter_context(dial(port)) for _ in range(count)]
+        assert all(map(echoes, held))
+        yield held
+
+
+@contextmanager
+def holding(town):
+    """Requests for ``/held`` are not answered during the block."""
+    town.go.clear()
+    try:
+        yield
+    finally:
+        town.go.set()
+
+
+@pytest.mark.parametrize("way", ["plain", "turns"])
+def test_turns_come_out_even_but_for_one_of_each_worker(town, way):
+    seen = Counter(ask(town.local[way]) for _ in range(60))
+    assert len(seen) == INSTANCES
+    assert max(seen.values()) - min(seen.values()) <= WORKERS
+
+
+def test_each_worker_leaves_out_who_has_failed_it_so_often(town):
+    seen = Counter(ask(town.local["failing"], "/fail")[0] for _ in range(150))
+    assert seen[500] == 3 * WORKERS
+    assert town.web.counted("lictor_proxy_ejections_total") == WORKERS
+
+
+def test_a_limit_of_one_connection_starves_no_worker(town):
+    begun = [begin(town.local["single"]) for _ in range(MANY)]
+    assert {finish(each)[0] for each in begun} == {200}
+    assert {ask(town.local["single"])[0] for _ in range(MANY)} == {200}
+
+
+def test_a_limit_of_connections_can_be_used_up_whoever_kept_them(town):
+    for _ in range(5):
+        with holding(town):
+            begun = [begin(town.local["few"], "/held") for _ in range(6)]
+            assert all(town.held.acquire(timeout=4) for _ in begun)
+        assert {finish(each)[0] for each in begun} == {200}
+
+
+def test_the_limit_of_requests_is_for_all(town):
+    with holding(town):
+        begun = [begin(town.local["busy"], "/held") for _ in range(2)]
+        assert all(town.held.acquire(timeout=20) for _ in begun)
+        assert {ask(town.local["busy"])[0] for _ in range(MANY)} == {503}
+    assert {finish(each)[0] for each in begun} == {200}
+
+
+def test_the_limit_of_connections_is_for_all(town):
+    with connections(town.local["scarce"], 2):
+        assert {outcome(town.local["scarce"]) for _ in range(10)} == {None}
+
+
+def test_gauges_say_what_is_so_of_the_whole(town):
+    web, status = town.web, town.web.status()
+    end = datetime.fromisoformat(status["Certificate"]["ValidBefore"]).timestamp()
+    assert len(status["Workers"]) == WORKERS
+    assert web.counted("lictor_proxy_certificate_expiry") == end
+    assert web.counted("lictor_proxy_endpoints", 'peer="plain"') == INSTANCES
+    with connections(town.local["plain"]):
+        gauge = "lictor_proxy_connections_open", 'peer="plain"'
+        web.until(lambda: web.counted(*gauge) == MANY, "all are counted, once")
+
+
+def test_where_it_listens_is_said_once(town):
+    assert town.web.log_path.read_text().count("listening") == len(UPSTREAMS) + 1
+
+
+def test_a_denial_ends_the_connections_of_all_within_a_second(agent, town):
+    with connections(town.local["plain"], MANY * 2) as held:
+        intend(agent, "web", "api", "deny")
+        began = time.monotonic()
+        assert all(map(ends, held))
+        assert time.monotonic() - began < 1.0
+    forget_intention(agent, "web", "api")
+    for api in town.apis:
+        api.until(lambda: all(outcome(town.local["plain"]) for _ in range(MANY)), "it is allowed")
+
+
+def test_who_is_killed_takes_only_its_own_connections_along(town):
+    web = town.web
+    with connections(town.local["plain"]) as held:
+        os.kill(web.workers()[0], signal.SIGKILL)
+        web.until(lambda: web.status()["Restarts"] == 1, "its end is noticed")
+        left = [each for each in held if echoes(each)]
+        assert 0 < len(left) < MANY
+        web.until(lambda: web.status()["Ready"], "it is replaced")
+        assert all(map(echoes, left))
+    one, other = web.status()["Workers"].values()
+    assert one["Listening"] == other["Listening"]
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "[::1]"])
+def test_a_port_that_is_left_to_the_kernel_is_one_port(town, host):
+    addresses = Path("/proc/net/if_inet6")
+    if "::" in host and not (addresses.exists() and addresses.read_text()):
+        pytest.skip("no IPv6 on this machine")
+    sidecar = town.start("-service=tool", f"-upstream=api:{host}:0")
+    one, other = sidecar.status()["Workers"].values()
+    assert one["Listening"] == other["Listening"]
+    assert sidecar.stop() == 0
+
+
+def test_all_are_drained_while_the_next_proxy_takes_the_port_and_all_flows_are_told(agent, town):
+    public, local = free_port(), free_port()
+    register(agent, "last", town.apps[0].port, public=public)
+    old = town.start("-sidecar-for=last", "-drain-timeout=60s")
+    caller = town.start("-service=caller", f"-upstream=last:{local}")
+    caller.until(lambda: caller.counted("lictor_proxy_endpoints") == 1, "it is known")
+    with connections(local) as held:
+        old.process.send_signal(signal.SIGTERM)
+        old.until(lambda: not old.status()["Ready"], "it says that it leaves")
+        town.start("-sidecar-for=last")
+        assert all(map(echoes, held))
+    assert old.process.wait(timeout=20) == 0
+    with bounded("the flows are written", seconds=30) as attempts:
+        for _ in attempts:
+            if flows := agent.get("/v1/lictor/flows?destination=last"):
+                break
+    assert [flow["Count"] for flow in flows] == [MANY]
+    eventually(local, "the next one serves")
