@@ -5,9 +5,10 @@ import os
 import pytest
 from acceptance.processes import free_port
 from meshworld.authority import authority, uri
-from meshworld.world import APP, PUBLIC, World, endpoint, snapshot, upstream
+from meshworld.world import APP, LOCAL, PUBLIC, World, endpoint, snapshot, upstream
 
 from lictor.connect.proxy import sharing
+from lictor.connect.proxy.channel import NOTED_EVERY
 from lictor.connect.proxy.faults import Faults
 from lictor.connect.proxy.limits import Limits
 from lictor.connect.proxy.posts import Posts
@@ -15,6 +16,7 @@ from lictor.connect.proxy.sharing import Together, size_of
 from lictor.connect.proxy.snapshot import Address, Public
 from lictor.connect.proxy.sockets import System, shared_memory, together
 from lictor.connect.proxy.standing import Standing
+from lictor.connect.proxy.worker import MANY
 
 CACHE = endpoint(1)
 
@@ -45,18 +47,64 @@ def test_the_service_gets_so_many_connections_whoever_takes_them():
     assert not staying.cut_off
 
 
+def is_refused(world):
+    calling = world.call()
+    world.pass_time(0.1)
+    return calling.was_reset
+
+
 def test_an_upstream_gets_so_many_connections_whoever_calls():
     pair = Pair(upstreams=(upstream(CACHE, max_connections=2),))
     one, other = pair.worlds
     callers, _ = (each.sidecar(CACHE, authority().leaf(uri("cache"))) for each in pair.worlds)
     calling = one.call()
     callers[0].go_on()
-    assert not other.call().was_reset
-    assert one.call().was_reset
-    assert other.call().was_reset
+    assert not is_refused(other)
+    assert is_refused(one)
+    assert is_refused(other)
     calling.reset()
     one.settle()
-    assert not other.call().was_reset
+    assert not is_refused(other)
+
+
+def test_who_calls_while_another_worker_is_ending_the_last_connection_is_not_refused():
+    """The application sees the end of a connection before its worker has written that down."""
+    pair = Pair(upstreams=(upstream(CACHE, max_connections=1),))
+    one, other = pair.worlds
+    before, after = (each.sidecar(CACHE, authority().leaf(uri("cache"))) for each in pair.worlds)
+    ending = one.call()
+    before[0].go_on()
+    calling = other.call()
+    ending.reset()
+    one.settle()
+    other.pass_time(0.1)
+    assert not calling.was_reset
+    assert len(after) == 1
+
+
+def test_a_limit_stays_with_its_upstream_when_that_moves_to_another_port():
+    """A worker that is started later never knew the port that it had."""
+    memory = memoryview(bytearray(size_of(2)))
+    before = upstream(CACHE, max_connections=1, bind=Address(host="127.0.0.1", port=1))
+    old = World(
+        snapshot(authority().leaf(uri("db")), upstreams=(before,)), together=Together(memory, 0, 2)
+    )
+    old.change(upstreams=(upstream(CACHE, max_connections=1),))
+    new = World(old.snapshot, together=Together(memory, 1, 2))
+    for each in (old, new):
+        each.sidecar(CACHE, authority().leaf(uri("cache")))
+    assert not is_refused(old)
+    assert is_refused(new)
+
+
+def test_memory_is_given_back_after_a_crowd_that_was_spread_over_workers():
+    world = Pair(upstreams=(upstream(CACHE),)).worlds[0]
+    world.sidecar(CACHE, authority().leaf(uri("cache")))
+    for _ in range(MANY // 2):
+        world.door.call(LOCAL)
+    world.settle()
+    world.pass_time(4 * NOTED_EVERY)  # nobody has shaken hands with them
+    assert world.door.tidied
 
 
 def pair_of_limits(name="x"):
@@ -127,7 +175,7 @@ def listeners():
     """Makes a :class:`Listener` of the proxy that has ``memory``, all at one address."""
     address, made = Address(host="127.0.0.1", port=free_port()), []
 
-    def make(memory, own, *names):
+    def make(memory, own, *names, address=address):
         made.append(Listener(Together(memory, own, 2), address, *names))
         return made[-1].posts
 
@@ -154,3 +202,30 @@ def test_two_upstreams_do_not_share_an_address(listeners):
     for own in (0, 1):
         posts = listeners(memory, own, "db", "cache")
         assert (list(posts.listening), list(posts.failing)) == (["db"], ["cache"])
+
+
+def test_a_new_worker_serves_the_same_upstream_at_an_address_as_the_others(listeners):
+    """Else half of the calls for one service would go to another."""
+    memory = memoryview(bytearray(size_of(2)))
+    listeners(memory, 0, "cache")
+    posts = listeners(memory, 1, "db", "cache")
+    assert (list(posts.listening), list(posts.failing)) == (["cache"], ["db"])
+
+
+def test_a_port_that_is_left_to_the_kernel_is_the_same_for_all(listeners):
+    memory, anywhere = memoryview(bytearray(size_of(2))), Address(host="127.0.0.1", port=0)
+    first, second = (listeners(memory, own, "db", "cache", address=anywhere) for own in (0, 1))
+    places = first.listening
+    assert second.listening == places
+    assert places["db"] != places["cache"]
+    first.hold({})
+    assert listeners(memory, 0, "db", "cache", address=anywhere).listening == places
+
+
+def test_an_address_that_another_worker_is_about_to_leave_is_soon_tried_again():
+    world = Pair().worlds[0]
+    taken = world.door.listen(Address(host="10.0.0.1", port=1), shared=True)
+    world.change(public=Public(bind=taken.address, app=APP))
+    taken.close()
+    world.pass_time(0.2)
+    assert world.heard[-1].listening == {"public": taken.address}
