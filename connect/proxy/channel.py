@@ -76,8 +76,19 @@ class Faulted(msgspec.Struct, frozen=True, tag="faulted"):
     traceback: str
 
 
-ToWorker: TypeAlias = News | AskReport | Drain
-FromWorker: TypeAlias = Heard | Told | Counted | Noted | Faulted
+class Fared(msgspec.Struct, frozen=True, tag="fared"):
+    """From a worker, and on to the others: an endpoint has failed, or has stopped to."""
+
+    upstream: str
+    resolver: str
+    """Of the upstream's chain, for HTTP."""
+    key: tuple[str, int, str]
+    why: str
+    """Empty where it did what it was asked."""
+
+
+ToWorker: TypeAlias = News | AskReport | Drain | Fared
+FromWorker: TypeAlias = Heard | Told | Counted | Noted | Faulted | Fared
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _to_worker: Final[msgspec.msgpack.Decoder[ToWorker]] = msgspec.msgpack.Decoder(ToWorker)

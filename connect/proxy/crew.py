@@ -19,6 +19,7 @@ from .channel import (
     BadFrame,
     Counted,
     Drain,
+    Fared,
     Faulted,
     Frames,
     FromWorker,
@@ -250,6 +251,9 @@ class Crew:
         elif isinstance(message, Noted):
             for flow in message.flows:
                 self.flows.add(flow)
+        elif isinstance(message, Fared):
+            for other in self._lines.keys() - {number}:
+                self._send(other, frame(message))
         elif isinstance(message, Faulted):
             log.error(
                 "unexpected error", worker=number, error=message.error, exception=message.traceback

@@ -8,6 +8,8 @@ Invariants
     J2  Where more than that are out, because others have left, the proxy panics: it uses them all
         rather than crowd onto the few that remain.
     J3  An endpoint is out for ``base_time`` times the number of its ejections of late.
+    J4  ``witness`` is told what changes a count of failures, up to ``max_failures``; never what was
+        heard from another worker.
 """
 
 from __future__ import annotations
@@ -63,7 +65,7 @@ class Usable(msgspec.Struct, Generic[KeyT], frozen=True):
 
 @dataclass(slots=True)
 class Ejector(Generic[KeyT]):
-    """The failures of one upstream's endpoints, as one worker has seen them."""
+    """The failures of one upstream's endpoints, as one worker has seen them or heard of them."""
 
     max_failures: int = 5
     """In a row; 0: nobody is ever left out."""
@@ -73,6 +75,8 @@ class Ejector(Generic[KeyT]):
     """Per cent of the times that somebody is left out who failed so often."""
     chance: Callable[[], float] = lambda: 0.0
     """A number from 0 up to 1."""
+    witness: Callable[[KeyT, str], None] = lambda _key, _why: None
+    """Passes on to other workers why an endpoint failed; or nothing, where it has stopped to."""
     base_time: float = 30.0
     max_percent: int = 50
     keys: frozenset[KeyT] = frozenset()
@@ -87,17 +91,39 @@ class Ejector(Generic[KeyT]):
 
     def succeed(self, key: KeyT) -> None:
         """``key`` did what it was asked: earlier failures are not in a row with later ones."""
-        if record := self._records.get(key):
+        if (record := self._records.get(key)) and record.failures:
             record.failures = 0
+            self.witness(key, "")
 
     def fail(self, key: KeyT, why: str, *, now: float) -> Ejected[KeyT] | None:
         """``key`` failed; the ejection that follows, if one does."""
+        record = self._count(key, now)
+        if record is None:
+            return None
+        if record.failures <= self.max_failures:  # J4
+            self.witness(key, why or "it failed")
+        return self._judge(key, record, why, now)
+
+    def hear(self, key: KeyT, why: str, *, now: float) -> Ejected[KeyT] | None:
+        """What the ``witness`` of another worker was told; the ejection that follows, if any."""
+        if why:
+            record = self._count(key, now)
+            return None if record is None else self._judge(key, record, why, now)
+        if key in self._records:
+            self._records[key].failures = 0
+        return None
+
+    def _count(self, key: KeyT, now: float) -> _Record | None:
+        """One failure more; ``None`` where they do not count."""
         if key not in self.keys or not self.max_failures:
             return None
         record = self._records.setdefault(key, _Record())
         if not record.failures or 0 < self.interval < now - record.since:
             record.failures, record.since = 0, now
         record.failures += 1
+        return record
+
+    def _judge(self, key: KeyT, record: _Record, why: str, now: float) -> Ejected[KeyT] | None:
         if record.until > now or record.failures < self.max_failures:
             return None
         if len(self.out(now=now)) + 1 > self.most(len(self.keys)):

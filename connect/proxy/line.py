@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from .channel import AskReport, Drain, Frames, FromWorker, News, Told, decode_to_worker, frame
+from .channel import Frames, FromWorker, Told, ToWorker, decode_to_worker, frame
 from .door import READ, WRITE, Door, Socket
 
 MAX_UNSENT: Final = 256 * 1024
@@ -20,7 +20,7 @@ class Line:
         self,
         door: Door,
         parent: Socket,
-        hear: Callable[[News | AskReport | Drain], None],
+        hear: Callable[[ToWorker], None],
         lost: Callable[[], None],
     ) -> None:
         self._door = door

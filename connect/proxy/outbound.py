@@ -13,7 +13,7 @@ from .relay import Relay
 from .snapshot import Address, Endpoint
 from .standing import OK, Account, Standing
 from .streams import PlainStream, SecureStream
-from .telemetry import EJECTIONS, OVERFLOWS
+from .telemetry import OVERFLOWS
 from .way import Key, Way
 
 DIRECTION: Final = "outbound"
@@ -142,7 +142,7 @@ class Outbound:
         self._stop_timer()
         endpoint, self._endpoint = self._endpoint, None
         if endpoint is not None and self._way.failed(endpoint, why):
-            self._standing.tally.count(EJECTIONS, self._account.peer)
+            self._standing.ejected(self._account.peer)
         if self._attempt is not None:
             attempt, self._attempt = self._attempt, None
             attempt.cancel()

@@ -65,7 +65,7 @@ class Together:
         turn: Callable[[], AbstractContextManager[object]] = nullcontext,
     ) -> None:
         self._cells = memory.cast("q")
-        self._own = own
+        self.own = own
         self.workers = workers
         self._width = workers + 1
         self.turn = turn
@@ -77,7 +77,7 @@ class Together:
             for start in self._starts():
                 if self._cells[start] in {0, key}:
                     self._cells[start] = key
-                    return Row(self._cells[start + 1 : start + self._width], self._own)
+                    return Row(self._cells[start + 1 : start + self._width], self.own)
         return None
 
     def forget(self, worker: int) -> None:

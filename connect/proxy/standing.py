@@ -15,7 +15,7 @@ from .limits import Meter
 from .sharing import Together
 from .snapshot import TCP, Bounds, Policy, Public, Snapshot
 from .straight import Convoy
-from .telemetry import BYTES, CONNECT_SECONDS, CONNECTIONS, OPEN, Tally
+from .telemetry import BYTES, CONNECT_SECONDS, CONNECTIONS, EJECTIONS, OPEN, Tally
 from .tls import Contexts, Sessions
 
 SPARE_FILES: Final = 64
@@ -116,6 +116,11 @@ class Standing:
         for known in (self.shaking, self.aside):
             known.pop(one, None)  # type: ignore[call-overload]
         self.relieved()
+
+    def ejected(self, upstream: str) -> None:
+        """An endpoint of ``upstream`` is left out. All workers find that; the first counts it."""
+        if self.together is None or not self.together.own:
+            self.tally.count(EJECTIONS, upstream)
 
     def note(
         self,

@@ -23,10 +23,11 @@ class Way:
         rng: Random,
         upstream: Upstream,
         limits: Limits | None = None,
+        witness: Callable[[Key, str], None] = lambda _key, _why: None,
     ) -> None:
         self._now = now
         self.balancer: Balancer[Key] = Balancer(rng)
-        self.ejector: Ejector[Key] = Ejector(chance=rng.random)
+        self.ejector: Ejector[Key] = Ejector(chance=rng.random, witness=witness)
         self.limits = limits or Limits()
         self.dialling = 0
         """Connections that have no endpoint yet."""

@@ -17,11 +17,12 @@ from .channel import (
     NOTED_EVERY,
     AskReport,
     Counted,
-    Drain,
+    Fared,
     Heard,
     News,
     Noted,
     Told,
+    ToWorker,
 )
 from .door import Door, Socket
 from .faults import Faults
@@ -40,7 +41,7 @@ from .sockets import System, stand_apart, together
 from .standing import Standing
 from .telemetry import CERTIFICATE_EXPIRY, ENDPOINTS
 from .tls import BadCredentials, Sessions, contexts
-from .way import Way
+from .way import Key, Way
 
 MANY: Final = 128
 """Connections of all workers that leave enough memory behind to be worth a look once most left."""
@@ -78,12 +79,14 @@ class Worker:
 
     # -- news -------------------------------------------------------------------------------------
 
-    def hear(self, message: News | AskReport | Drain) -> None:
+    def hear(self, message: ToWorker) -> None:
         """Do what the parent says."""
         if isinstance(message, News):
             self._apply(message.snapshot)
         elif isinstance(message, AskReport):
             self._tell(Counted(self.standing.tally.report(), self._line.untold))
+        elif isinstance(message, Fared):
+            self._hear_of(message)
         else:
             self.drain()
 
@@ -157,16 +160,16 @@ class Worker:
 
     def _way(self, name: str, upstream: Upstream, *, renewed: bool) -> Way | Upstreams:
         """How ``upstream`` is reached, with what is known of ``name`` if that is of its kind."""
-        known = self._ways.get(name)
+        known, witness = self._ways.get(name), partial(self._witness, name)
         if upstream.protocol == HTTP:
             if not isinstance(known, Upstreams):
-                return Upstreams(self.standing, name, upstream)
+                return Upstreams(self.standing, name, upstream, witness)
             known.refresh(upstream, renewed=renewed)
             return known
         if not isinstance(known, Way):
             door = self._door
             limits = Limits(self.standing.together, name)
-            return Way(lambda: door.now, door.rng, upstream, limits)
+            return Way(lambda: door.now, door.rng, upstream, limits, partial(witness, ""))
         known.update(upstream)
         return known
 
@@ -179,6 +182,20 @@ class Worker:
     def _tell_where_now(self) -> None:
         if self.standing.snapshot is not None:
             self._tell_where(self.standing.snapshot)
+
+    # -- how endpoints fare -----------------------------------------------------------------------
+
+    def _witness(self, upstream: str, resolver: str, key: Key, why: str) -> None:
+        """Let the other workers know: so many failures in a row are of the whole proxy."""
+        if self.standing.together is not None and not self._line.is_full:
+            self._tell(Fared(upstream, resolver, key, why))
+
+    def _hear_of(self, fared: Fared) -> None:
+        way = self._ways.get(fared.upstream)
+        if isinstance(way, Upstreams):
+            way = way.ways[fared.resolver][0] if fared.resolver in way.ways else None
+        if way is not None and way.ejector.hear(fared.key, fared.why, now=self._door.now):
+            self.standing.ejected(way.upstream.name)
 
     # -- who comes ---------------------------------------------------------------------------------
 

@@ -165,10 +165,15 @@ def test_turns_come_out_even_but_for_one_of_each_worker(town, way):
     assert max(seen.values()) - min(seen.values()) <= WORKERS
 
 
-def test_each_worker_leaves_out_who_has_failed_it_so_often(town):
-    seen = Counter(ask(town.local["failing"], "/fail")[0] for _ in range(150))
-    assert seen[500] == 3 * WORKERS
-    assert town.web.counted("lictor_proxy_ejections_total") == WORKERS
+def test_who_has_failed_so_often_is_left_out_by_all(town):
+    failures = 0
+    for _ in range(150):
+        if ask(town.local["failing"], "/fail")[0] == 500:
+            failures += 1
+            for _ in range(2):  # the first report comes behind the news, the second after it spread
+                town.web.counted("lictor_proxy_ejections_total")
+    assert failures == 3
+    assert town.web.counted("lictor_proxy_ejections_total") == 1
 
 
 def test_a_limit_of_one_connection_starves_no_worker(town):

@@ -13,13 +13,14 @@ import msgspec
 from lictor.connect.proxy.channel import (
     AskReport,
     Counted,
-    Drain,
+    Fared,
     Faulted,
     Frames,
     Heard,
     News,
     Noted,
     Told,
+    ToWorker,
     decode_from_worker,
     frame,
 )
@@ -98,10 +99,11 @@ class World:
         self.counted: list[Counted] = []
         self.noted: list[Noted] = []
         self.faulted: list[Faulted] = []
+        self.fared: list[Fared] = []
         self.snapshot = news or snapshot(authority().leaf(uri("db")))
         self.tell(News(self.snapshot))
 
-    def tell(self, message: News | AskReport | Drain) -> None:
+    def tell(self, message: ToWorker) -> None:
         """What the parent says."""
         self._parent.send(frame(message))
         self.settle()
@@ -122,6 +124,8 @@ class World:
                 self.told.append(message)
             elif isinstance(message, Noted):
                 self.noted += [message] if message.flows else []
+            elif isinstance(message, Fared):
+                self.fared.append(message)
             elif isinstance(message, Faulted):
                 self.faulted.append(message)
             else:

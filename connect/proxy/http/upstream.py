@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -15,7 +16,7 @@ from lictor.connect.proxy.retries import Budget
 from lictor.connect.proxy.snapshot import Endpoint, Upstream
 from lictor.connect.proxy.standing import OK, Account, Standing
 from lictor.connect.proxy.streams import PlainStream, Stream
-from lictor.connect.proxy.telemetry import EJECTIONS, OVERFLOWS, RETRIES
+from lictor.connect.proxy.telemetry import OVERFLOWS, RETRIES
 from lictor.connect.proxy.way import Way as Endpoints
 
 from . import accounts, routing
@@ -32,8 +33,16 @@ DIRECTION = "outbound"
 class Upstreams:
     """The connections to all that one upstream's chain leads to, of one worker."""
 
-    def __init__(self, standing: Standing, name: str, upstream: Upstream) -> None:
+    def __init__(
+        self,
+        standing: Standing,
+        name: str,
+        upstream: Upstream,
+        witness: Callable[[str, Key, str], None],
+    ) -> None:
+        """``witness`` is that of each ejector, and is told the name of its resolver first."""
         self.standing = standing
+        self._witness = witness
         self._name = name
         """Under which all workers count what they use of it."""
         self.budget = Budget()
@@ -70,7 +79,9 @@ class Upstreams:
     def _way(self, name: str, part: Upstream) -> tuple[Endpoints, Pool]:
         door = self.standing.door
         limits = Limits(self.standing.together, f"{self._name} {name}")
-        endpoints = Endpoints(lambda: door.now, door.rng, part, limits)
+        endpoints = Endpoints(
+            lambda: door.now, door.rng, part, limits, partial(self._witness, name)
+        )
         pool = Pool(
             door=door,
             dial=self._dial,
@@ -87,7 +98,7 @@ class Upstreams:
         return Dialling(self.standing, endpoint, ready, failed)
 
     def _ejected(self, _: Ejected[Key]) -> None:
-        self.standing.tally.count(EJECTIONS, self.upstream.name)
+        self.standing.ejected(self.upstream.name)
 
 
 def _by_resolver(upstream: Upstream) -> list[tuple[str, Upstream]]:

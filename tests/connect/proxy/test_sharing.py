@@ -8,12 +8,12 @@ from meshworld.authority import authority, uri
 from meshworld.world import APP, LOCAL, PUBLIC, World, endpoint, snapshot, upstream
 
 from lictor.connect.proxy import sharing
-from lictor.connect.proxy.channel import NOTED_EVERY
+from lictor.connect.proxy.channel import NOTED_EVERY, Fared
 from lictor.connect.proxy.faults import Faults
 from lictor.connect.proxy.limits import Limits
 from lictor.connect.proxy.posts import Posts
 from lictor.connect.proxy.sharing import Together, size_of
-from lictor.connect.proxy.snapshot import Address, Public
+from lictor.connect.proxy.snapshot import Address, Ejection, Public
 from lictor.connect.proxy.sockets import System, shared_memory, together
 from lictor.connect.proxy.standing import Standing
 from lictor.connect.proxy.worker import MANY
@@ -105,6 +105,74 @@ def test_memory_is_given_back_after_a_crowd_that_was_spread_over_workers():
     world.settle()
     world.pass_time(4 * NOTED_EVERY)  # nobody has shaken hands with them
     assert world.door.tidied
+
+
+def spread(pair):
+    """What the parent does with what workers say of endpoints."""
+    for teller, hearer in (pair.worlds, pair.worlds[::-1]):
+        while teller.fared:
+            hearer.tell(teller.fared.pop(0))
+
+
+def failing_pair():
+    """Two workers whose first endpoint refuses."""
+    failing = upstream(CACHE, endpoint(2), ejection=Ejection(max_failures=2, max_percent=50))
+    pair = Pair(upstreams=(failing,))
+    leaf = authority().leaf(uri("cache"))
+    for each in pair.worlds:
+        each.sidecar(endpoint(2), leaf)
+    return pair
+
+
+def left_out(world):
+    return world.worker._ways["cache"].ejector.out(now=world.door.now)
+
+
+@pytest.mark.parametrize("first", [0, 1])
+def test_failures_count_together_and_their_ejection_once(first):
+    pair = failing_pair()
+    for world in (pair.worlds[first], pair.worlds[1 - first]):
+        assert not left_out(world)
+        world.call()
+        spread(pair)
+    assert [left_out(world) for world in pair.worlds] == [{CACHE.key}] * 2
+    counted = [world.counts("lictor_proxy_ejections_total") for world in pair.worlds]
+    assert counted == [{("cache",): 1}, {}]
+    assert not any(world.fared for world in pair.worlds)
+
+
+def test_a_success_anywhere_ends_a_row_of_failures():
+    pair = failing_pair()
+    one, other = pair.worlds
+    one.call()
+    spread(pair)
+    served = other.sidecar(CACHE, authority().leaf(uri("cache")))
+    other.call()
+    served[0].go_on()
+    spread(pair)
+    for _ in range(2):  # the turn of the second endpoint may be first
+        if not one.fared:
+            one.call()
+    assert [each.key for each in one.fared] == [CACHE.key]
+    spread(pair)
+    assert not left_out(one)
+    assert not left_out(other)
+
+
+def test_who_fails_on_and_on_is_told_of_so_often_only():
+    pair = Pair(upstreams=(upstream(CACHE, ejection=Ejection(max_failures=2)),))
+    for _ in range(10):
+        pair.worlds[0].call()
+    assert len(pair.worlds[0].fared) == 2
+
+
+def test_news_of_what_is_no_upstream_any_more_is_passed_over():
+    pair = failing_pair()
+    world = pair.worlds[0]
+    for fared in (Fared("gone", "", CACHE.key, "no"), Fared("cache", "", ("h", 1, "u"), "no")) * 2:
+        world.tell(fared)
+    assert not left_out(world)
+    assert not world.faulted
 
 
 def pair_of_limits(name="x"):
