@@ -13,7 +13,6 @@ Source: Go, package ``encoding/json``; texts and quirks as a Consul 1.8 answers 
 from __future__ import annotations
 
 import base64
-import binascii
 import re
 import types
 import typing
@@ -271,7 +270,7 @@ def _base64(value: Value, where: _Where) -> bytes | None:
     text = text.replace("\r", "").replace("\n", "")  # which Go passes over
     try:
         return base64.b64decode(text, validate=True)
-    except binascii.Error as error:
+    except ValueError as error:  # not binascii.Error alone: what is no ASCII fails before
         good = next(
             (at for at, char in enumerate(text) if not _is_base64(char)), len(text) // 4 * 4
         )

@@ -179,6 +179,7 @@ def test_what_another_encoder_writes_is_read_back(value):
         (b'{"Bogus":1}', 'json: unknown field "Bogus"'),
         (b'{"Inner":{"Bo\\"gus":1}}', 'json: unknown field "Bo\\"gus"'),
         (b'{"Value":"a!"}', "illegal base64 data at input byte 1"),
+        ('{"Value":"aé"}'.encode(), "illegal base64 data at input byte 1"),
         (
             b'{"Port":"x","Bogus":1}',
             "json: cannot unmarshal string into Go struct field Outer.Port of type int",
