@@ -76,7 +76,7 @@ class TokenBody(Record, frozen=True, kw_only=True):
     expiration_time: Instant = Instant(0)
     expiration_ttl: Duration = Duration(0)
     create_time: Instant = Instant(0)
-    hash: bytes = b""
+    hash: str = ""
     create_index: Uint = Uint(0)
     modify_index: Uint = Uint(0)
 
@@ -89,7 +89,7 @@ class PolicyBody(Record, frozen=True, kw_only=True):
     description: str = ""
     rules: str = ""
     datacenters: tuple[str, ...] = ()
-    hash: bytes = b""
+    hash: str = ""
     create_index: Uint = Uint(0)
     modify_index: Uint = Uint(0)
 
@@ -104,7 +104,7 @@ class RoleBody(Record, frozen=True, kw_only=True):
     service_identities: tuple[ServiceIdentityBody, ...] = ()
     node_identities: tuple[NodeIdentityBody, ...] = ()
     templated_policies: tuple[TemplatedPolicyBody, ...] = ()
-    hash: bytes = b""
+    hash: str = ""
     create_index: Uint = Uint(0)
     modify_index: Uint = Uint(0)
 

@@ -148,7 +148,10 @@ def list_old_tokens(_: Request) -> Ask:
 def translate_rules(request: Request) -> Reply:
     """Rules of before Consul 1.4 in the language of today."""
     request.demand("acl", "", "read")  # it takes the agent's time
-    return Reply(body=translated(request.body.decode("utf-8", "replace")).encode())
+    try:
+        return Reply(body=translated(request.body.decode("utf-8", "replace")).encode())
+    except Refused as error:
+        raise bad_request(f"Bad request: {error}") from error
 
 
 @route("GET", "/v1/acl/rules/translate/{accessor}", acl="acl:read", blocking=True)

@@ -40,6 +40,21 @@ async def test_members_come_in_consuls_order():
     ]  # fmt: skip
 
 
+@pytest.mark.parametrize("kind", ["token", "policy", "role"])
+async def test_a_hash_that_is_sent_may_be_any_text(kind):
+    body = {"Hash": "é!"} | ({} if kind == "token" else {"Name": "n"})
+    async with MemoryAgent(acl_enabled=True) as agent:
+        made = await agent.put(f"/v1/acl/{kind}", json.dumps(body).encode())
+    assert made.status == 200
+
+
+async def test_rules_that_cannot_be_translated_are_a_bad_request():
+    async with MemoryAgent(acl_enabled=True) as agent:
+        refused = await agent.request("POST", "/v1/acl/rules/translate", b"[]")
+    assert refused.status == 400
+    assert refused.text.startswith("Bad request: Failed to parse rules: At 1:1: ")
+
+
 async def test_who_waits_for_policies_hears_of_a_new_one():
     async with MemoryAgent(acl_enabled=True) as agent:
         agent.server.apply(FoundACL())
