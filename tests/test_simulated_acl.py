@@ -369,6 +369,49 @@ def test_rules_are_translated_for_who_may_read_them():
     play(story, size=1)
 
 
+NOBODY = "aaaaaaaa-0000-0000-0000-00000000000f"
+WRONG = [
+    # a request that is refused with 500, and what a reader is told instead. Source: observed
+    ("POST /v1/connect/intentions", b'{"DestinationName": "db"}', 403),
+    ("PUT /v1/connect/intentions/x", b'{"DestinationName": "db"}', 403),
+    ("DELETE /v1/connect/intentions/x", b"", 500),
+    ("POST /v1/query", b'{"Name": "db"}', 403),
+    ("POST /v1/query", b"{}", 500),
+    ("PUT /v1/query/x", b'{"Name": "db"}', 403),
+    ("DELETE /v1/query/x", b"", 500),
+    ("PUT /v1/session/create", b'{"TTL": "1s"}', 403),
+    ("PUT /v1/session/destroy/x", b"", 500),
+    ("PUT /v1/session/renew/x", b"", 500),
+    ("GET /v1/session/info/x", b"", 500),
+    ("PUT /v1/catalog/register", b"{}", 500),
+    ("PUT /v1/config", b'{"Kind": "service-splitter", "Name": "db"}', 500),
+    ("PUT /v1/config", b'{"Kind": "service-defaults"}', 403),
+    ("GET /v1/config/x", b"", 500),
+    ("GET /v1/acl/policy/x", b"", 403),
+    ("PUT /v1/acl/create", b'{"Type": "x"}', 403),
+]
+
+
+@pytest.mark.parametrize("where", ["leader", "client"])
+def test_the_token_is_judged_before_it_is_told_what_else_is_wrong(where):
+    async def story(cluster, _):
+        at = await place(cluster, where)
+        all_ = 'acl = "write" query_prefix "" { policy = "write" } '
+        all_ += 'session_prefix "" { policy = "write" } '
+        all_ += 'service_prefix "" { policy = "write" intentions = "write" }'
+        await cluster.change(policy(WRITER, all_))
+        for request, body, of_reader in WRONG:
+            told = [
+                (await cluster.bearing(secret, at, *request.split(), body))[0]
+                for secret in (NOBODY, READER, WRITER)
+            ]
+            assert told == [403, of_reader, 500], request
+        nowhere = await cluster.bearing(WRITER, at, "POST", "/v1/connect/intentions", b"{}")
+        assert nowhere[0] == 403, "nobody has a right to no destination"
+
+    play(story, size=1)
+
+
 def test_an_agent_says_which_rule_decides():
     async def story(cluster, _):
         path = "/v1/lictor/acl/explain?resource=key&access=read&name="

@@ -63,6 +63,9 @@ MAX_LABEL: Final = 63
 MAX_HOST: Final = 254
 """Of a host's name: what DNS can ask for. What is in its labels does not matter."""
 
+NAMELESS: Final = "serviceName is required"
+"""The one refusal that Consul comes to only after it has judged the token. Source: observed."""
+
 
 def kind_of(document: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
     """The kind that ``document`` says it is, and what else it says.
@@ -142,7 +145,7 @@ def _refuse_first(*problems: Iterator[str]) -> None:
 
 def _service_defaults(entry: ServiceDefaults) -> ServiceDefaults:
     if not entry.name:
-        _refuse("serviceName is required")
+        _refuse(NAMELESS)
     _refuse_first(newer.proxy_problems(entry), newer.service_problems(entry))
     return msgspec.structs.replace(entry, protocol=entry.protocol.lower())
 
@@ -440,7 +443,7 @@ def _terminating(entry: TerminatingGateway) -> TerminatingGateway:
                 " for TLS origination"
             )
     if not entry.name:
-        _refuse("serviceName is required")
+        _refuse(NAMELESS)
     return entry
 
 

@@ -37,6 +37,7 @@ route = RouteTable("catalog", shows_consistency=True, index_on_failure=True)
 @route("PUT", "/v1/catalog/register", acl="node:write")
 def register(request: Request) -> Command:
     """Put a node, and at will an instance and checks of it, into the catalogue."""
+    request.presume_known()
     return registration.registration(_body(request, RegisterBody), request.config.datacenter)
 
 

@@ -23,7 +23,7 @@ from lictor.registry.commands import (
 )
 from lictor.registry.entries.decoding import decode, kind_word
 from lictor.registry.entries.intentions import read_intentions
-from lictor.registry.entries.validation import kind_of, read_entry
+from lictor.registry.entries.validation import NAMELESS, kind_of, read_entry
 from lictor.registry.errors import InvalidRequest, NotFound, Refused
 from lictor.registry.mesh import ALL_KINDS, INTENTIONS
 from lictor.registry.queries import CompileChain, ListConfigEntries, ReadConfigEntry
@@ -61,8 +61,11 @@ async def write_entry(request: Request) -> Reply:
         else:
             try:
                 checked = read_entry(kind, document)
-            except Refused:  # a form that is wrong comes before it, a rule that is broken after
+            except Refused as error:  # a wrong form comes before it, a broken rule after
                 refuse_namespace(request.query, request.headers)
+                request.presume_known()
+                if str(error) == NAMELESS:
+                    request.presume("service" if kind == "service-defaults" else "operator", "")
                 raise
             refuse_namespace(request.query, request.headers)
             cas = _cas(request)
@@ -77,6 +80,7 @@ def read_entries(request: Request) -> Ask:
     refuse_namespace(request.query, request.headers)  # after the options, unlike others
     kind, slash, name = request.rest.partition("/")
     check_datacenter(request.query, request.config.datacenter)
+    request.presume_known()
     if kind and kind not in ALL_KINDS:
         message = f"invalid config entry kind: {kind}"
         raise Refused(message)

@@ -40,6 +40,7 @@ from .options import ReadOptions
 from .outcomes import JSON, Ask, Outcome, Propose, Reply, Stream
 from .outgoing import Outgoing
 from .plain_writes import PlainWrites
+from .premises import decided
 from .request import Request, Surroundings
 from .respond import (
     Response,
@@ -169,7 +170,7 @@ class Dispatcher:
             options.refuse_namespace(turn.query, sent.headers)
         if route.blocking or route.reads_options:
             request.read_options  # noqa: B018 - its errors come before the handler's
-        outcome = route.handler(request)
+        outcome = route.handler(request) if self._known is None else decided(route, request)
         if isinstance(outcome, Awaitable):
             work = outcome if route.method == "GET" else self._shielded(outcome)
             return self._later(turn, work, partial(self._carry_out, turn))

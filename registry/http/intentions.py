@@ -10,6 +10,8 @@ import msgspec
 from lictor.connect import intentions as rules
 from lictor.connect.permissions import Permission
 from lictor.raft.runtime import uuid4
+from lictor.registry.acl.demands import DENIED
+from lictor.registry.acl.rights import Rights
 from lictor.registry.agent.validation import listed
 from lictor.registry.answers import Answer
 from lictor.registry.commands import (
@@ -21,8 +23,8 @@ from lictor.registry.commands import (
     SetIntention,
 )
 from lictor.registry.entries.intentions import check_permissions
-from lictor.registry.errors import NotFound, Refused
-from lictor.registry.queries import ListIntentions, MatchIntentions, ReadIntention, ReadRights
+from lictor.registry.errors import NotFound, PermissionDenied, Refused
+from lictor.registry.queries import ListIntentions, MatchIntentions, ReadIntention
 from lictor.registry.records import SourceIntention
 from lictor.registry.uuids import uuid_problem
 
@@ -53,10 +55,11 @@ def list_intentions(request: Request) -> Ask:
 def create_intention(request: Request) -> Propose:
     """Make a rule and answer its id."""
     body = _decode(request, lambda error: Stated(500, f"Failed to decode request body: {error}"))
+    check_datacenter(request.query, request.config.datacenter)
+    _presume_writer(request, body)
     if body.id:
         raise Refused("ID must be empty when creating a new intention")
     _validate(body)
-    check_datacenter(request.query, request.config.datacenter)
     id_ = uuid4(request.around.runtime.rng)
     now = int(request.around.runtime.clock.wall() * 1e9)
     made = _source(body, id_=id_, created=now, updated=now)
@@ -82,6 +85,7 @@ async def replace_intention(request: Request) -> Reply:
     body = _decode(
         request, lambda error: bad_request(f"Bad request: Request decode failed: {error}")
     )
+    _presume_writer(request, body)
     old = await _existing(request, "modify")
     _validate(body)
     source = _source(
@@ -100,6 +104,7 @@ async def replace_intention(request: Request) -> Reply:
 @route("DELETE", PATH + "/{id}", acl="intentions:write", namespaced=False)
 async def delete_intention(request: Request) -> Reply:
     """Delete the rule with this id."""
+    request.presume_known()
     old: Intention | None = await _existing(request, "delete")
     while old is not None:  # somebody may have given it other ends meanwhile
         await _write(request, _delete(_ends_of(old)))
@@ -216,6 +221,18 @@ def _decode(request: Request, refusal: Callable[[str], Exception]) -> IntentionB
         source_ns=body.source_ns or rules.DEFAULT_NS,
         destination_ns=body.destination_ns or rules.DEFAULT_NS,
     )
+
+
+def _presume_writer(request: Request, body: IntentionBody) -> None:
+    """Who may write rules for the destination; where none is named, that is nobody."""
+
+    def deny(_: Rights) -> None:
+        raise PermissionDenied(DENIED)
+
+    if body.destination_name:
+        request.presume("intentions", body.destination_name)
+    else:
+        request.premise = deny
 
 
 def _validate(body: IntentionBody) -> None:
@@ -353,8 +370,6 @@ async def _existing(request: Request, verb: str) -> Intention:
         raise Refused(message)
     found = await _find(request)
     if found is None:
-        if request.around.tokens is not None:
-            await request.server.read(ReadRights())  # a stranger is told so first
         message = f"Cannot {verb} non-existent intention: '{request.rest}'"
         raise Refused(message)
     return found

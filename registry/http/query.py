@@ -118,6 +118,7 @@ def create_query(request: Request) -> Propose:
     check_datacenter(request.query, request.config.datacenter)
     if body.id:
         raise Refused("ID must be empty when creating a new prepared query")
+    _presume_writer(request, body)
     query = _query(body, uuid4(request.around.runtime.rng))
     command = SetQuery(query, problem=problem(query))
     return Propose(command, lambda made: Reply.of({"ID": made}))
@@ -148,6 +149,7 @@ def _unknown(request: Request) -> Stated:
 async def replace_query(request: Request) -> Reply:
     """Replace a prepared query."""
     body = request.decode(QueryBody, empty_is_null=True)
+    _presume_writer(request, body)
     id_ = await _existing(request)
     query = _query(body, id_)
     command = SetQuery(query, exists=True, problem=problem(query))
@@ -159,6 +161,7 @@ async def replace_query(request: Request) -> Reply:
 def delete_query(request: Request) -> Propose:
     """Delete a prepared query."""
     check_datacenter(request.query, request.config.datacenter)
+    request.presume_known()
     return Propose(DeleteQuery(_id_to_change(request)), lambda _: Reply())
 
 
@@ -296,6 +299,13 @@ def _connect(request: Request) -> bool:
         )
         raise Stated(500, message)
     return flag
+
+
+def _presume_writer(request: Request, body: QueryBody) -> None:
+    if body.name or body.template.type:
+        request.presume("query", body.name)
+    else:
+        request.presume_known()
 
 
 def _id_to_change(request: Request) -> str:

@@ -35,6 +35,7 @@ from lictor.registry.records import (
 )
 
 from .bodies import CheckBody, DefinitionBody, DeregisterBody, RegisterBody, ServiceBody
+from .options import UnknownDatacenter
 
 UUID_LENGTH: Final = 36
 UUID_HYPHENS: Final = (8, 13, 18, 23)
@@ -89,7 +90,7 @@ def deregistration(body: DeregisterBody, datacenter: str) -> DeregisterEntity:
 
 def _check_datacenter(wanted: str, datacenter: str) -> None:
     if wanted and wanted != datacenter:
-        raise Refused("No path to datacenter")
+        raise UnknownDatacenter("No path to datacenter")
 
 
 def check_uuid(text: str) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Hashable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
@@ -98,6 +98,9 @@ class Request:
 
     judged: Rights | RegistryError = MANAGEMENT
     """What whoever asks may do, or why nobody knows; see :attr:`rights`."""
+
+    premise: Callable[[Rights], None] | None = None
+    """What the servers would demand before they refuse this request; see :meth:`presume`."""
 
     def __init__(
         self,
@@ -213,6 +216,18 @@ class Request:
             PermissionDenied: they may not.
         """
         demand(self.rights, resource, name, access)
+
+    def presume(self, resource: Resource, name: str, access: Access = "write") -> None:
+        """From here on, tell what is wrong with the request only to who may do that.
+
+        Consul's servers judge the token first, and so deny what a handler of ours would refuse
+        without having asked them. They are asked only if it comes to a refusal.
+        """
+        self.premise = lambda rights: demand(rights, resource, name, access)
+
+    def presume_known(self) -> None:
+        """The same for whoever has a token that there is."""
+        self.premise = lambda _: None
 
     def decode(self, type_: type[T], *, strict: bool = True, empty_is_null: bool = False) -> T:
         """The JSON body as a ``type_``.

@@ -79,6 +79,7 @@ def create_session(request: Request) -> Propose:
     node = request.config.node_name if body.node is None else body.node
     if not node:
         raise Refused("Must provide Node")
+    request.presume("session", node)
     if body.behavior not in {"", "release", "delete"}:
         message = f"Invalid Behavior setting '{body.behavior}'"
         raise Refused(message)
@@ -135,6 +136,7 @@ def destroy_session(request: Request) -> Command:
     """End a session; an unknown one is fine."""
     session = request.required(MISSING_SESSION)
     check_datacenter(request.query, request.config.datacenter)
+    request.presume_known()
     return DestroySession(_id(session))
 
 
@@ -146,6 +148,7 @@ async def renew_session(request: Request) -> Reply:
     refuse_namespace(request.query, request.headers)  # after the options, unlike others
     session = request.required(MISSING_SESSION)
     check_datacenter(request.query, request.config.datacenter)
+    request.presume_known()
     try:
         return Reply.of([await request.server.renew_session(_id(session))])
     except NotFound as error:
@@ -158,6 +161,7 @@ def read_session(request: Request) -> Question:
     refuse_namespace(request.query, request.headers)  # after the options, unlike others
     session = request.required(MISSING_SESSION)
     check_datacenter(request.query, request.config.datacenter)
+    request.presume_known()
     return ReadSession(_id(session))
 
 
