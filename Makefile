@@ -77,6 +77,8 @@ soak: $(STAMP)  ## Random runs: clusters under every fault, more Hypothesis exam
 		--hypothesis-seed=$(SEED) tests/connect tests/raft tests/registry tests/dns \
 		tests/acceptance/test_dns_beside.py tests/acceptance/test_kill.py tests/acceptance/test_demo.py \
 		tests/acceptance/test_mesh_cluster.py
+	@tests/acceptance/get_peers.sh || true
+	PYTHONPATH=tests $(BIN)/python -m soak.schema --seed $(SEED)
 	PYTHONPATH=tests $(BIN)/python -m soak.sidecars
 	PYTHONPATH=tests $(BIN)/python -m soak.mutants
 	PYTHONPATH=tests $(BIN)/python -m acceptance.nemesis --seed $(SEED) --lives 5 --thorough

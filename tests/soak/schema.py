@@ -1,0 +1,70 @@
+"""Schemathesis over the whole OpenAPI document: no 500 that a real Consul would not give.
+
+PYTHONPATH=tests python -m soak.schema --seed 7 --examples 100
+PYTHONPATH=tests python -m soak.schema --seed 7 --only /v1/acl/ --explained
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+from acceptance import processes
+from acceptance.schema_requests import operations
+from acceptance.schema_state import Furnished
+from acceptance.schema_trial import Trial, Verdict
+
+SHOWN = 3
+"""Remarks of one verdict that are shown for one operation; all are counted."""
+
+
+def show(trial: Trial, label: str, *, explained: bool) -> None:
+    """Print the findings of one operation."""
+    for verdict in Verdict:
+        remarks = [one for one in trial.remarks if (one.operation, one.verdict) == (label, verdict)]
+        for remark in sorted(remarks, key=lambda one: len(str(one.asked)))[:SHOWN]:
+            if explained or remark.is_finding:
+                print(remark, flush=True)
+
+
+def sum_up(trial: Trial, *, seconds: float) -> None:
+    """Print what was asked, and what became of it."""
+    modes = ", ".join(f"{count} {mode}" for mode, count in trial.modes.items())
+    sent, covered = trial.asked.total(), len(trial.asked)
+    print(f"{sent} requests ({modes}), {covered} operations, {seconds:.0f} s")
+    for verdict in Verdict:
+        print(f"{trial.verdicts[verdict]:7}  {verdict.value}")
+    print("never done:", ", ".join(label for label in trial.asked if not trial.done[label]))
+
+
+def main() -> None:
+    """Play the operations that are asked for."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seed", type=int, default=0)
+    parser.add_argument("--examples", type=int, default=50, help="of each operation and mode")
+    parser.add_argument("--only", default="", help="operations with this in method and path")
+    parser.add_argument("--explained", action="store_true", help="show what is no finding, too")
+    arguments = parser.parse_args()
+    began = time.monotonic()
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="schema-")))
+        ours, theirs = Furnished(processes.lictor, directory / "ours"), None
+        stack.callback(ours.close)
+        if processes.consul_binary():
+            theirs = Furnished(processes.consul, directory / "theirs")
+            stack.callback(theirs.close)
+        trial = Trial(ours, theirs)
+        for operation in operations(ours.agent.get("/v1/lictor/openapi.json")):
+            if arguments.only in operation.label:
+                trial.play(operation, seed=arguments.seed, examples=arguments.examples)
+                show(trial, operation.label, explained=arguments.explained)
+    sum_up(trial, seconds=time.monotonic() - began)
+    sys.exit(any(remark.is_finding for remark in trial.remarks))
+
+
+if __name__ == "__main__":
+    main()
