@@ -217,9 +217,10 @@ def _as_of_old(asked: Asked, unheeded: frozenset[str]) -> Asked:
         whole = json.loads(asked.body or b"")
     except ValueError:
         return replace(asked, query=query)
+    newer = NEWER_MEMBERS | ({"Filter"} if asked.path.startswith("/v1/query") else set())
     older = json.loads(
         asked.body or b"",
-        object_pairs_hook=lambda pairs: {k: v for k, v in pairs if k not in NEWER_MEMBERS},
+        object_pairs_hook=lambda pairs: {k: v for k, v in pairs if k not in newer},
     )
     body = asked.body if older == whole else json.dumps(older).encode()
     return replace(asked, query=query, body=body)
