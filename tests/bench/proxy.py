@@ -208,7 +208,8 @@ DOCUMENT = """\
 
 `make bench-proxy` puts two sidecars between a client and a server on one machine: client, proxy,
 mutual TLS, proxy, server. Ours and Consul's do as their agents say; Envoy has a configuration that
-never changes, and one worker thread. "HTTP" is where proxies read requests; Consul's cannot.
+never changes, and one worker thread, where ours have as many workers as they choose: two on two
+cores. "HTTP" is where proxies read requests; Consul's cannot.
 
 {table}
 
