@@ -350,9 +350,14 @@ class Driving(Standing):
             log.warning("snapshot not taken", error=str(error))
 
     def _consider_offer(self, offer: SnapshotOffer) -> None:
-        if self._transport is not None and not self._snapshots.is_fetching:
+        if self._transport is None:
+            return
+        if not self._snapshots.is_fetching:
             self._offer = offer
             self._spawn(self._fetch(self._transport, offer))
+        elif self._offer is not None and offer.term > self._offer.term:
+            self._offer = offer  # the core would not take the older one any more
+            self._snapshots.give_up()
 
     async def _fetch(self, transport: Transport, offer: SnapshotOffer) -> None:
         """Fetch what is offered, as soon as there is space: it is not offered again for long."""
@@ -368,9 +373,12 @@ class Driving(Standing):
                 if not is_told:
                     log.warning("no space for a snapshot", error=str(error))
                 is_told = True
-                await self._clock.sleep(FULL_RETRY)
-            else:
+                if self._offer is offer:
+                    await self._clock.sleep(FULL_RETRY)
+                    continue
+            if self._offer is offer:
                 return
+            offer = self._offer  # of a later leader, which came meanwhile
 
     async def _install(self, header: SnapshotHeader) -> None:
         await self._snapshots.restore(header)

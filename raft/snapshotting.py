@@ -7,6 +7,7 @@ the core hears of the offer.
 
 from __future__ import annotations
 
+import asyncio
 import errno
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -97,6 +98,7 @@ class Snapshotting:
         self.is_taking = False
         self.is_fetching = False
         """Set by who calls :meth:`fetch`, so that a second offer is not taken up meanwhile."""
+        self._pull: asyncio.Future[None] | None = None
         self._asked: dict[int, float] = {}
         self._missed = -MISSED
         """Where one was due last and found no space."""
@@ -218,15 +220,28 @@ class Snapshotting:
             self.is_fetching = False
         return True
 
+    def give_up(self) -> None:
+        """Have :meth:`fetch` wait for no more pieces: who offered them leads no more."""
+        if self._pull is not None:
+            self._pull.cancel()
+
     async def _receive(self, transport: Transport, member: int, header: SnapshotHeader) -> None:
         incoming = await self._thread.aside(lambda: self._storage.receive_snapshot(header))
         whole = False
-        try:
-            await transport.fetch_snapshot(
+        self._pull = pull = asyncio.ensure_future(
+            transport.fetch_snapshot(
                 member, header, lambda piece: self._thread.aside(lambda: incoming.write(piece))
             )
+        )
+        try:
+            await pull
             whole = True
+        except asyncio.CancelledError:
+            if (task := asyncio.current_task()) is None or task.cancelling():
+                raise
+            raise ConnectionError("a later leader offers its own") from None
         finally:
+            self._pull = None
             await self._thread.aside(incoming.finish if whole else incoming.abandon)
 
     async def piece(

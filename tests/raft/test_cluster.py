@@ -654,6 +654,42 @@ def test_a_snapshot_that_found_no_space_is_fetched_as_soon_as_there_is():
     story(7, tell, snapshot_threshold=50, trailing_logs=10)
 
 
+@pytest.mark.parametrize("loss", ["crash", "partition"])
+def test_a_new_leaders_snapshot_is_fetched_at_once_while_the_old_ones_is_under_way(loss):
+    """Nothing is written before that: who fetches is needed for a majority."""
+
+    async def tell(cluster, world):
+        world.crash("n3")
+        del cluster.nodes["n3"]
+        await asyncio.sleep(5.0)
+        for number in range(200):
+            await cluster.write(b"%d" % number)
+        old = next(name for name, node in cluster.nodes.items() if node is cluster.leader())
+        lost, begun = cluster.nodes[old].node_id, asyncio.Event()
+
+        class Late(PeerTransport):
+            async def fetch_snapshot(self, member, *arguments):
+                if member == lost:
+                    begun.set()
+                    await asyncio.sleep(1.0)
+                await super().fetch_snapshot(member, *arguments)
+
+        await cluster.start("n3", transport=Late)
+        await asyncio.wait_for(begun.wait(), 10.0)
+        if loss == "crash":
+            world.crash(old)
+        else:
+            world.partition([old])
+        del cluster.nodes[old], cluster.ledgers[old]
+        await asyncio.sleep(4.0)
+        assert cluster.ledgers["n3"].restored == 1
+        await cluster.write(b"after")
+        await cluster.settle()
+        cluster.check()
+
+    story(7, tell, snapshot_threshold=50, trailing_logs=10)
+
+
 @pytest.mark.parametrize(("snapshot_bytes", "waits"), [(2**20, True), (6_000, False)])
 def test_a_leader_takes_no_snapshot_while_one_is_fetched_unless_its_log_is_full(
     snapshot_bytes, waits
