@@ -108,7 +108,7 @@ def refused(mesh, way):
     """Wait until ``way`` is closed."""
     with bounded(f"{way} is denied", seconds=10) as attempts:
         for _ in attempts:
-            if not any(outcome(mesh.local[way], b"x") for _ in range(EACH_WORKER)):
+            if all(outcome(mesh.local[way], b"x") is None for _ in range(EACH_WORKER)):
                 return
 
 
@@ -153,14 +153,14 @@ def test_a_change_of_mind_closes_an_open_connection_within_a_second(mesh):
         began = time.monotonic()
         intend(mesh.agent, "web", "echo", "deny")
         assert ends(connected)
+        mesh.sidecars["echo"].ask("/metrics")  # who answers has heard all that came before
         assert time.monotonic() - began < 1.0
-    mesh.sidecars["echo"].ask("/metrics")  # a worker that answers has heard all that came before
     assert outcome(mesh.local["web>echo"]) is None
     began = time.monotonic()
     forget_intention(mesh.agent, "web", "echo")
     with bounded("web is allowed again", seconds=1.0) as attempts:
         for _ in attempts:
-            if all(outcome(mesh.local["web>echo"]) for _ in range(EACH_WORKER)):
+            if all(outcome(mesh.local["web>echo"]) == b"ping" for _ in range(EACH_WORKER)):
                 break
 
 
@@ -383,7 +383,7 @@ def test_an_agent_that_is_away_changes_nothing_until_the_policy_is_too_old(tmp_p
             sidecar.until(lambda: bool(sidecar.status()["Closed"]), "the policy is too old")
             assert not sidecar.status()["Ready"]
             sidecar.until(
-                lambda: not any(outcome(local) for _ in range(EACH_WORKER)),
+                lambda: all(outcome(local) is None for _ in range(EACH_WORKER)),
                 "all workers have heard of it",
             )
             agent.restart()
@@ -428,7 +428,7 @@ def test_consuls_proxy_reaches_ours_and_is_denied_by_it(mesh, consul):
         intend(mesh.agent, "from-consul", "echo", "deny")
         with bounded("it is denied", seconds=5) as attempts:
             for _ in attempts:
-                if not any(outcome(local) for _ in range(EACH_WORKER)):
+                if all(outcome(local) is None for _ in range(EACH_WORKER)):
                     break
         accepted = mesh.apps["echo"].accepted
         assert outcome(local) is None

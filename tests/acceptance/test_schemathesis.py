@@ -19,7 +19,7 @@ from acceptance.schema_trial import Trial
 
 pytestmark = pytest.mark.slow
 
-EXAMPLES = 3
+EXAMPLES = 4
 """Of each operation: so many that keep to its description, and so many that do not."""
 
 

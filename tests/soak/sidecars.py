@@ -22,13 +22,11 @@ from acceptance import processes
 from acceptance.beside import has_root
 from acceptance.processes import bounded, free_port
 from acceptance.sidecars import application, dial, outcome, read_all
-from acceptance.test_connect_proxy import MESH, Mesh, eventually
+from acceptance.test_connect_proxy import EACH_WORKER, MESH, Mesh, eventually
 
 CROWD: Final = 2000
 LEFT_BEHIND: Final = 16 << 20
 """Bytes that an allocator may keep."""
-SPEAK_HTTP: Final = ("web/", "site/")
-"""Whose workers keep a connection for the next request, or not, as the kernel has chosen them."""
 REQUEST: Final = b"GET / HTTP/1.1\r\nHost: site\r\n\r\n"
 BEGUN: Final = b"\x16\x03\x01\x02\x00\x01"
 """The first bytes of a hello."""
@@ -62,13 +60,13 @@ class Halves:
 
 
 def answer_requests(connected: socket.socket) -> None:
-    """As little of HTTP as will do."""
+    """As little of HTTP as will do. One request: who would keep the connection is up to chance."""
     said = b""
-    while content := connected.recv(65536):
+    while b"\r\n\r\n" not in said:
+        if not (content := connected.recv(65536)):
+            return
         said += content
-        while b"\r\n\r\n" in said:
-            said = said.partition(b"\r\n\r\n")[2]
-            connected.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
+    connected.sendall(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok")
 
 
 class Workers:
@@ -81,24 +79,31 @@ class Workers:
             for number, pid in enumerate(sidecar.workers())
         }
         self.before = self.now()
-        self._kept = len(mesh.sidecars["web"].workers()) + 1
-        """At most: one from each worker that calls, and one to the application."""
 
     def now(self) -> dict[str, tuple[int, int]]:
         """Descriptors and resident bytes of each."""
         return {name: (_descriptors(pid), _resident(pid)) for name, pid in self.pids.items()}
 
     def are_back(self) -> bool:
-        """Whether they are as they were."""
+        """Whether each sidecar is as it was, whichever of its workers has a kept connection."""
+        before, now = _by_sidecar(self.before), _by_sidecar(self.now())
         return all(
-            files <= self.before[name][0] + (self._kept if name.startswith(SPEAK_HTTP) else 0)
-            and memory <= self.before[name][1] + LEFT_BEHIND
-            for name, (files, memory) in self.now().items()
+            files <= before[name][0] and memory <= before[name][1] + LEFT_BEHIND
+            for name, (files, memory) in now.items()
         )
 
     def __str__(self) -> str:
         said = (f"{name} {files:4} {size >> 20:3} MB" for name, (files, size) in self.now().items())
         return "   ".join(said)
+
+
+def _by_sidecar(workers: dict[str, tuple[int, int]]) -> dict[str, tuple[int, int]]:
+    sums: dict[str, tuple[int, int]] = {}
+    for name, (files, memory) in workers.items():
+        sidecar = name.partition("/")[0]
+        had = sums.get(sidecar, (0, 0))
+        sums[sidecar] = (had[0] + files, had[1] + memory)
+    return sums
 
 
 def _descriptors(pid: int) -> int:
@@ -220,6 +225,9 @@ def main() -> None:
                 mesh.serve("web", free_port(), upstreams={"echo": tcp, "site": http})
                 eventually(tcp, "a way through")
                 _within(30, lambda: b" 200 " in (outcome(http, REQUEST) or b""))
+                for _ in range(4 * EACH_WORKER):  # so that each has the connection that it keeps
+                    outcome(http, REQUEST)
+                time.sleep(1.0)  # until the last of those has ended
                 fine = play(mesh, tcp, http, halves)
         finally:
             mesh.close()
