@@ -54,6 +54,7 @@ DIRECTED = [
     "test_messages.py",
     "test_world_faults.py",
     "test_cluster.py",
+    "test_catching_up.py",
     "test_elections.py",
     "test_faults.py",
 ]
