@@ -15,14 +15,12 @@ KNOWN: Final = sys.implementation.name == "cpython" and sys.version_info < (3, 1
 """Whether a context is known to begin with OpenSSL's own, behind the head of every object."""
 
 
-def tell(context: ssl.SSLContext, name: str, *arguments: bytes | int | ctypes.c_long) -> bool:
-    """Call OpenSSL's function ``name`` for ``context``; whether that could be, and went well."""
+def tell(context: ssl.SSLContext, name: str, *arguments: bytes | int | ctypes.c_long) -> None:
+    """Call OpenSSL's function ``name`` for ``context``, where there is a way to."""
     module = getattr(_ssl, "__file__", None)
     if not KNOWN or module is None:
-        return False
+        return
     # through Python's module, so that it is the very OpenSSL that has made the context
     function = getattr(ctypes.CDLL(module), name, None)
-    if function is None:
-        return False
-    inner = ctypes.c_void_p.from_address(id(context) + object.__basicsize__)
-    return bool(function(inner, *arguments) == 1)
+    if function is not None:
+        function(ctypes.c_void_p.from_address(id(context) + object.__basicsize__), *arguments)

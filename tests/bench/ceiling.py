@@ -10,16 +10,15 @@ from __future__ import annotations
 import os
 import select
 import socket
-import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from acceptance.processes import Agent, free_port
+from acceptance.processes import Agent
 
-from bench.pairs import await_port
+from bench.pairs import serving
 
 LARGE = 32 * 1024
 """Bytes of an answer that is sent from the kernel's own copy."""
@@ -33,14 +32,8 @@ def echoing(agent: Agent, path: str) -> Iterator[int]:
     with tempfile.NamedTemporaryFile() as file:
         file.write(answer_of(agent.ports.http, path))
         file.flush()
-        port = free_port()
-        process = subprocess.Popen([sys.executable, "-m", "bench.ceiling", str(port), file.name])
-        try:
-            await_port(port)
+        with serving("bench.ceiling", file.name) as port:
             yield port
-        finally:
-            process.kill()
-            process.wait()
 
 
 def answer_of(port: int, path: str) -> bytes:

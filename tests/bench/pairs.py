@@ -10,7 +10,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -44,11 +44,16 @@ class Side:
         return total / 1024
 
 
-@contextmanager
-def backend() -> Iterator[int]:
+def backend() -> AbstractContextManager[int]:
     """The server behind the proxies; its port."""
+    return serving("bench.backend")
+
+
+@contextmanager
+def serving(module: str, *arguments: str) -> Iterator[int]:
+    """The port of ``python -m module PORT arguments``, for the block."""
     port = free_port()
-    process = subprocess.Popen([sys.executable, "-m", "bench.backend", str(port)])
+    process = subprocess.Popen([sys.executable, "-m", module, str(port), *arguments])
     try:
         await_port(port)
         yield port
