@@ -63,7 +63,7 @@ class Registry(Protocol):
     def last_contact(self) -> float:
         """Seconds since the last contact with a leader; 0 on the leader."""
 
-    def across(self, datacenter: str) -> RemoteRegistry | None:
+    def for_datacenter(self, datacenter: str) -> RemoteRegistry | None:
         """The servers of another datacenter; ``None`` if there is certainly no route."""
 
     async def areas(self) -> Sequence[Area]:
@@ -142,7 +142,7 @@ class DNSBackend:
         Raises:
             NeedsFetch: there may be a route, so the answer must be fetched.
         """
-        if self._registry.across(datacenter) is not None:
+        if self._registry.for_datacenter(datacenter) is not None:
             raise NeedsAnswer(question, datacenter)
 
     def datacenters(self) -> Sequence[str]:
@@ -166,7 +166,7 @@ class DNSBackend:
         return answer if not options.cache_max_age or age <= options.cache_max_age else None
 
     async def _read_remote(self, question: Question, datacenter: str) -> Answer | None:
-        servers = self._registry.across(datacenter)
+        servers = self._registry.for_datacenter(datacenter)
         if servers is None:
             return None
         try:

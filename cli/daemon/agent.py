@@ -109,7 +109,7 @@ class RunningAgent:
             return self.server.raft.failed
         return self._never
 
-    async def take_over(self, read_again: AgentConfig) -> None:
+    async def apply_config(self, read_again: AgentConfig) -> None:
         """Reload: apply the settings of ``read_again`` that need no restart.
 
         Raises:
@@ -120,8 +120,8 @@ class RunningAgent:
         others = recursors(reloaded.config)
         founding = founding_entries(reloaded.config.config_entries.bootstrap)
         watches = self._watches_of(reloaded.config)
-        self.port.take_over(reloaded.config)
-        await self.host.take_over(reloaded.config)
+        self.port.apply_config(reloaded.config)
+        await self.host.apply_config(reloaded.config)
         self._dns.configure(dns_options(reloaded.config), others)
         self._http.admit(reloaded.config.limits.http_max_conns_per_client)
         if isinstance(self.server, Server):

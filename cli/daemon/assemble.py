@@ -330,7 +330,7 @@ def _assemble_agent(
 
     async def reread() -> None:
         async with reloading:  # the last reload wins
-            await running.take_over(read_config() if read_config else running.config)
+            await running.apply_config(read_config() if read_config else running.config)
 
     async def leave() -> None:
         if not running.leaving:
@@ -355,7 +355,9 @@ def _assemble_agent(
 
     async def cached(question: Question) -> tuple[Answer, float]:
         asked = (
-            dns_backend.seen(question) if isinstance(dns_backend, TokenScopedBackend) else question
+            dns_backend.attach_token(question)
+            if isinstance(dns_backend, TokenScopedBackend)
+            else question
         )
         found = await cache.get(asked)
         return found.answer, found.age

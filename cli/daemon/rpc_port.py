@@ -91,13 +91,13 @@ class RPCPort:
 
         self.gate.open(raft=transport.accept, calls=calls)
 
-    def take_over(self, config: AgentConfig) -> None:
+    def apply_config(self, config: AgentConfig) -> None:
         """Apply a reloaded configuration, and reread its TLS files.
 
         Raises:
             InvalidConfig: a certificate cannot be used; nothing was changed.
         """
-        self.security.take_over(config.tls)
+        self.security.apply_config(config.tls)
         self._config = config
         self.arrivals.per_source = config.limits.rpc_max_conns_per_client
         self.limiter.configure(rate_limits(config))

@@ -12,24 +12,24 @@ DENIED: Final = "Permission denied"
 """Source: Consul."""
 
 
-def demand(rights: Authorizer, resource: Resource, name: str, access: Access) -> None:
+def require(authorizer: Authorizer, resource: Resource, name: str, access: Access) -> None:
     """Require ``access`` to the resource ``name``.
 
     Raises:
-        PermissionDenied: ``rights`` do not allow it.
+        PermissionDenied: ``authorizer`` does not allow it.
     """
-    if not rights.allows(resource, name, access):
+    if not authorizer.allows(resource, name, access):
         raise PermissionDenied(DENIED)
 
 
-def demand_any(rights: Authorizer, access: Access, *resources: Resource) -> None:
+def require_any(authorizer: Authorizer, access: Access, *resources: Resource) -> None:
     """Require ``access`` to at least one name of one of ``resources``.
 
     Call it before reporting that an object does not exist, so that a caller who would be denied
     every such object cannot find out whether it exists.
 
     Raises:
-        PermissionDenied: ``rights`` allow it for no name.
+        PermissionDenied: ``authorizer`` allows it for no name.
     """
-    if not any(rights.allows_any(resource, access) for resource in resources):
+    if not any(authorizer.allows_any(resource, access) for resource in resources):
         raise PermissionDenied(DENIED)

@@ -16,7 +16,7 @@ from lictor.registry.model.commands import KeyOperation, NodeOperation, Operatio
 from lictor.registry.model.responses import OperationFailed, Settled
 
 from .authorizer import Access, Authorizer
-from .permissions import DENIED, demand, demand_any
+from .permissions import DENIED, require, require_any
 
 S = TypeVar("S")
 
@@ -35,52 +35,52 @@ def denied(steps: Sequence[S], authorize: Callable[[S], None]) -> Settled | None
     return Settled(results=None, errors=tuple(errors)) if errors else None
 
 
-def demand_key(rights: Authorizer, step: KeyOperation) -> None:
+def require_key(authorizer: Authorizer, step: KeyOperation) -> None:
     """Authorize a KV operation.
 
     Raises:
-        PermissionDenied: ``rights`` do not allow it.
+        PermissionDenied: ``authorizer`` does not allow it.
     """
     if step.verb == "delete-tree":
-        if not rights.allows_all("key", step.key, "write"):
+        if not authorizer.allows_all("key", step.key, "write"):
             raise PermissionDenied(DENIED)
     elif step.verb == "get":
-        demand_any(rights, "read", "key")  # it fails where the key does not exist
+        require_any(authorizer, "read", "key")  # it fails where the key does not exist
     elif step.verb != "get-tree":
-        demand(rights, "key", step.key, KEY_ACCESS.get(step.verb, "write"))
+        require(authorizer, "key", step.key, KEY_ACCESS.get(step.verb, "write"))
 
 
-def demand_reading(rights: Authorizer, step: Operation) -> None:
+def require_reading(authorizer: Authorizer, step: Operation) -> None:
     """Authorize a read-only operation. Its results are filtered afterwards.
 
     Raises:
-        PermissionDenied: ``rights`` can read no resource of its type.
+        PermissionDenied: ``authorizer`` can read no resource of its type.
     """
     if isinstance(step, KeyOperation):
-        demand_key(rights, step)
+        require_key(authorizer, step)
     elif isinstance(step, NodeOperation):
-        demand_any(rights, "read", "node")
+        require_any(authorizer, "read", "node")
     elif isinstance(step, ServiceOperation):
-        demand_any(rights, "read", "service")
+        require_any(authorizer, "read", "service")
     else:
-        demand_any(rights, "read", "node", "service")
+        require_any(authorizer, "read", "node", "service")
 
 
 def visible_records(
-    rights: Authorizer, found: Iterable[dict[str, Any]]
+    authorizer: Authorizer, found: Iterable[dict[str, Any]]
 ) -> tuple[dict[str, Any], ...]:
-    """Filter a transaction's results, each a record keyed by its kind, by ``rights``."""
-    return tuple(one for one in metered(found) if _may_see(rights, *one.items()))
+    """Filter a transaction's results, each a record keyed by its kind, by ``authorizer``."""
+    return tuple(one for one in metered(found) if _may_see(authorizer, *one.items()))
 
 
-def _may_see(rights: Authorizer, found: tuple[str, Any]) -> bool:
+def _may_see(authorizer: Authorizer, found: tuple[str, Any]) -> bool:
     kind, record = found
     if kind == "KV":
-        return rights.allows("key", record.key, "read")
+        return authorizer.allows("key", record.key, "read")
     if kind == "Node":
-        return rights.allows("node", record.name, "read")
+        return authorizer.allows("node", record.name, "read")
     if kind == "Service":
-        return rights.allows("service", record.name, "read")
+        return authorizer.allows("service", record.name, "read")
     if record.service_name:
-        return rights.allows("service", record.service_name, "read")
-    return rights.allows("node", record.node, "read")
+        return authorizer.allows("service", record.service_name, "read")
+    return authorizer.allows("node", record.node, "read")

@@ -57,7 +57,7 @@ class ACLCache:
         self._retry_at: dict[str, float] = {}
         """By datacenter: until when cached tokens are not resolved again, after a failure."""
 
-    async def rights(self, servers: Backend, secret: str, datacenter: str) -> Authorizer:
+    async def authorizer(self, servers: Backend, secret: str, datacenter: str) -> Authorizer:
         """The authorizer for ``secret`` in ``datacenter``; ``servers`` carry that same token.
 
         Raises:
@@ -70,7 +70,9 @@ class ACLCache:
         if key in self._known and self._clock.now() < self._retry_at.get(datacenter, 0.0):
             return self._apply_down_policy(key)
         try:
-            rights = await (self._read_with_timeout if key in self._known else self._read)(servers)
+            authorizer = await (self._read_with_timeout if key in self._known else self._read)(
+                servers
+            )
         except NoToken as error:
             self._known.pop(key, None)
             raise NoToken(NOT_FOUND) from error  # without the prefix of an RPC error
@@ -79,11 +81,11 @@ class ACLCache:
             if key in self._known:  # callers can name any datacenter: bound the map
                 self._retry_at[datacenter] = self._clock.now() + OUTAGE_BACKOFF
             return self._apply_down_policy(key)
-        self._known[key] = rights
+        self._known[key] = authorizer
         self._known.move_to_end(key)
         if len(self._known) > MAX_CACHED_TOKENS:
             self._known.popitem(last=False)
-        return rights
+        return authorizer
 
     async def _read_with_timeout(self, servers: Backend) -> Authorizer:
         """Resolve a cached token with a short timeout; raises NoLeader when it expires."""
@@ -99,9 +101,9 @@ class ACLCache:
 
     async def _read(self, servers: Backend) -> Authorizer:
         try:
-            found: Authorizer = (await servers.read(ReadRights(), mode="stale")).value.rights
+            found: Authorizer = (await servers.read(ReadRights(), mode="stale")).value.authorizer
         except NoToken:  # it may have just been created
-            found = (await servers.read(ReadRights())).value.rights
+            found = (await servers.read(ReadRights())).value.authorizer
         return found
 
     def _apply_down_policy(self, key: tuple[str, str]) -> Authorizer:

@@ -61,7 +61,7 @@ class Servers(Protocol):
         """Seconds since that server heard from the leader."""
 
     @property
-    def out_of_touch(self) -> float:
+    def disconnected_for(self) -> float:
         """Seconds for which no server has been reachable; 0 while one is."""
 
 
@@ -216,7 +216,7 @@ class Cache:
     def _age(self, entry: _Entry) -> float:
         failing = entry.failing_since
         own = 0.0 if failing is None else self._clock.now() - failing
-        return max(own, self._servers.out_of_touch)
+        return max(own, self._servers.disconnected_for)
 
     def _passing(self, entry: _Entry, question: Question) -> Answer:
         """The entry's result filtered to passing instances; Consul's agent also filters locally."""

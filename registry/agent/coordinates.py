@@ -25,7 +25,7 @@ TARGET_RATE: Final = 64.0
 class Servers(Protocol):
     """The receiver of coordinate updates."""
 
-    async def place(self, place: NodeCoordinate) -> None:
+    async def update_coordinate(self, place: NodeCoordinate) -> None:
         """Send an update to the leader; raises RegistryError on failure."""
 
 
@@ -51,7 +51,7 @@ async def send_coordinates(
         await clock.sleep(pause + rng.uniform(0, pause))
         coordinate, _ = own()
         try:
-            await servers.place(NodeCoordinate(node=name, coord=coordinate))
+            await servers.update_coordinate(NodeCoordinate(node=name, coord=coordinate))
         except PermissionDenied as error:
             log.warning("coordinate update blocked by ACLs", error=str(error))
         except RegistryError as error:

@@ -255,7 +255,9 @@ class AgentFacade(Agent):
         own, server = self._config.datacenter, self._server.with_token(token)
         here = operate_keyrings(self._rings(), order)
         others = [area.datacenter for area in await server.areas() if area.datacenter != own]
-        there = [operate_remote_keyrings(each, server.across(each), order) for each in others]
+        there = [
+            operate_remote_keyrings(each, server.for_datacenter(each), order) for each in others
+        ]
         return united(await asyncio.gather(here, *there))
 
     def _rings(self) -> list[KeyringPool]:
@@ -354,7 +356,7 @@ class AgentFacade(Agent):
         except InvalidConfig as error:
             raise Refused(str(error)) from error
 
-    async def take_over(self, config: AgentConfig) -> None:
+    async def apply_config(self, config: AgentConfig) -> None:
         """Apply the services, checks, metadata and limits of ``config``.
 
         Raises:
@@ -363,6 +365,6 @@ class AgentFacade(Agent):
         definitions = configured_definitions(config)
         identity = configured_identity(config, node_id=self._node_id)
         if self._tokens is not None:
-            self._tokens.take_over(config.acl.tokens)
+            self._tokens.apply_config(config.acl.tokens)
         await self.reload(*definitions, identity=identity)
         self._config = config

@@ -101,7 +101,7 @@ class AgentTokens:
         """For services and checks in configuration files."""
         return self._now("config_file_service_registration")
 
-    def take_over(self, given: ACLTokens) -> None:
+    def apply_config(self, given: ACLTokens) -> None:
         """Apply the tokens of a reloaded configuration; persisted tokens still override them."""
         before = self._given
         self._given = given

@@ -94,7 +94,7 @@ class Backend(Protocol):
         A server does not authorize its own calls on the unscoped backend: those are internal.
         """
 
-    def across(self, datacenter: str) -> Backend | None:
+    def for_datacenter(self, datacenter: str) -> Backend | None:
         """The servers of another datacenter; ``None`` if it is known that there is no route."""
 
     async def fire(self, name: str, payload: bytes) -> None:
@@ -103,7 +103,7 @@ class Backend(Protocol):
     async def areas(self) -> Sequence[Area]:
         """The known datacenters, nearest first; ``NoLeader`` if no server answers."""
 
-    async def place(self, place: NodeCoordinate) -> None:
+    async def update_coordinate(self, place: NodeCoordinate) -> None:
         """Queue a coordinate for the leader's next batch; ``Refused`` if it is invalid."""
 
     async def report(self, flows: Sequence[Flow]) -> None:
@@ -125,7 +125,7 @@ class Backend(Protocol):
         """Seconds since this server heard from the leader; 0 on the leader."""
 
     @property
-    def out_of_touch(self) -> float:
+    def disconnected_for(self) -> float:
         """Seconds for which no server has been reachable; 0 while one is."""
 
     def peers(self) -> list[str]:

@@ -40,7 +40,7 @@ class Servers(Backend, Protocol):
         """Restore a snapshot, for the token ``secret`` if one is given."""
 
     @override
-    def across(self, datacenter: str) -> RemoteDatacenter | None:
+    def for_datacenter(self, datacenter: str) -> RemoteDatacenter | None:
         """The servers of another datacenter; ``None`` if there is no route to it."""
 
 
@@ -51,5 +51,5 @@ class RemoteDatacenter(Servers, Protocol):
     def acl_settings(self) -> ACLSettings:
         """The ACL settings that questions to that datacenter carry."""
 
-    def shown(self, secret: str) -> str:
+    def forwarded_token(self, secret: str) -> str:
         """The token to send to that datacenter in place of ``secret``."""

@@ -35,7 +35,7 @@ class TokenScopedBackend(WriteAPI):
         """The same servers, scoped to another token."""
         return TokenScopedBackend(self._servers, lambda: secret, self._acl_settings)
 
-    def seen(self, question: Question) -> Question:
+    def attach_token(self, question: Question) -> Question:
         """``question`` with this token attached."""
         if isinstance(question, WithToken):
             return question  # re-read of an earlier answer's question
@@ -45,13 +45,15 @@ class TokenScopedBackend(WriteAPI):
 
     def ask(self, question: Question) -> Answer:
         """Read from the local state without waiting."""
-        return self._servers.ask(self.seen(question))
+        return self._servers.ask(self.attach_token(question))
 
     async def read(
         self, question: Question, *, mode: Mode = "default", index: int = 0, wait: float = 0.0
     ) -> Answer:
         """Read in the consistency ``mode``."""
-        return await self._servers.read(self.seen(question), mode=mode, index=index, wait=wait)
+        return await self._servers.read(
+            self.attach_token(question), mode=mode, index=index, wait=wait
+        )
 
     def may_answer(self) -> bool:
         """Whether a default-mode read can be served locally now."""
@@ -92,12 +94,14 @@ class TokenScopedBackend(WriteAPI):
 
     # -- status ------------------------------------------------------------------------------------
 
-    def across(self, datacenter: str) -> Backend | None:
+    def for_datacenter(self, datacenter: str) -> Backend | None:
         """The servers of another datacenter, scoped to the same token."""
-        there = self._servers.across(datacenter)
+        there = self._servers.for_datacenter(datacenter)
         if there is None:
             return None
-        return TokenScopedBackend(there, lambda: there.shown(self._secret()), there.acl_settings)
+        return TokenScopedBackend(
+            there, lambda: there.forwarded_token(self._secret()), there.acl_settings
+        )
 
     async def areas(self) -> Sequence[Area]:
         """The known datacenters, nearest first."""
@@ -119,9 +123,9 @@ class TokenScopedBackend(WriteAPI):
         return self._servers.last_contact
 
     @property
-    def out_of_touch(self) -> float:
+    def disconnected_for(self) -> float:
         """Seconds for which no server has been reachable."""
-        return self._servers.out_of_touch
+        return self._servers.disconnected_for
 
     def peers(self) -> list[str]:
         """``host:port`` of every voter."""

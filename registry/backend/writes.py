@@ -62,7 +62,7 @@ class WriteAPI(ABC):
         """Gossip a user event."""
         await self.execute(FireEvent(name, payload))
 
-    async def place(self, place: NodeCoordinate) -> None:
+    async def update_coordinate(self, place: NodeCoordinate) -> None:
         """Queue a coordinate update on the leader."""
         await self.execute(UpdateCoordinate(place))
 

@@ -116,7 +116,7 @@ class RemoteServers(WriteAPI):
         agents: Callable[[], int] = lambda: 1,
         insists: bool = True,
         judged: bool = False,
-        shown: Callable[[str], str] = lambda secret: secret,
+        forwarded_token: Callable[[str], str] = lambda secret: secret,
         limiter: RateLimiter | None = None,
         node: str = "",
     ) -> None:
@@ -129,7 +129,7 @@ class RemoteServers(WriteAPI):
         self._callers = callers
         self._hold = hold
         self._acls_enabled = judged
-        self.shown = shown
+        self.forwarded_token = forwarded_token
         rng = Random(runtime.rng.getrandbits(64))  # noqa: S311 - spreads load, no secret
         self._rotation = ServerList(rng)
         self.uplink = ServerConnection(
@@ -169,7 +169,7 @@ class RemoteServers(WriteAPI):
     def with_token(self, secret: str) -> Backend:
         """See :class:`~.interface.Backend`."""
         return (
-            TokenScopedBackend(self, lambda: self.shown(secret), self.acl_settings)
+            TokenScopedBackend(self, lambda: self.forwarded_token(secret), self.acl_settings)
             if self._acls_enabled
             else self
         )
@@ -215,7 +215,7 @@ class RemoteServers(WriteAPI):
 
     def may_be_stale(self) -> bool:
         """Whether a server has recently confirmed the age of the copies."""
-        return self.uplink.is_heard
+        return self.uplink.is_responsive
 
     async def confirm(self, mode: q.Mode = "default") -> None:
         """See :class:`~.interface.Backend`; concurrent callers share one RPC."""
@@ -270,14 +270,14 @@ class RemoteServers(WriteAPI):
         """The cached answer if it is as fresh as ``mode`` requires, else one from a server."""
         copies, uplink = self.copies, self.uplink
         until = self._clock.now() + self._hold
-        if mode == "stale" and uplink.is_heard:
+        if mode == "stale" and uplink.is_responsive:
             found = copies.find(question)
             if found is not None:
                 return found
         await uplink.attached()
         await copies.get(question, until=until)
         await uplink.confirm(mode)
-        is_fresh = uplink.is_heard if mode == "stale" else not copies.is_doubtful(question)
+        is_fresh = uplink.is_responsive if mode == "stale" else not copies.is_doubtful(question)
         found = copies.find(question)  # again: the earlier one may be outdated
         if found is not None and is_fresh:
             return found
@@ -307,18 +307,18 @@ class RemoteServers(WriteAPI):
         reading: Reading = result_of(outcome, Reading)
         has_copies = self.uplink.is_attached and len(self.copies) > 0
         if address == self.uplink.address or not has_copies:  # only it knows the copies' age
-            self.uplink.hear(
+            self.uplink.record_status(
                 known_leader=reading.known_leader, last_contact=reading.last_contact, at=at
             )
         answer = answer_of(question, reading, self.copies.owner)
         answer.live = False
         return answer
 
-    def across(self, datacenter: str) -> RemoteServers | None:
+    def for_datacenter(self, datacenter: str) -> RemoteServers | None:
         """The servers of another datacenter, through ours, which know whether it exists."""
         return RelayedServers(self, datacenter)
 
-    async def carry(self, call: Call) -> Returned:
+    async def send_call(self, call: Call) -> Returned:
         """Execute ``call`` on some server and return the encoded result; see :meth:`_call_at`."""
         return await self._call(call)
 
@@ -342,9 +342,9 @@ class RemoteServers(WriteAPI):
         return self.uplink.last_contact
 
     @property
-    def out_of_touch(self) -> float:
+    def disconnected_for(self) -> float:
         """Seconds for which no server has been reachable; 0 while one is, or none is needed."""
-        return self.uplink.out_of_touch
+        return self.uplink.disconnected_for
 
     @property
     def leader_address(self) -> str:
@@ -500,7 +500,7 @@ class RelayedServers(RemoteServers):
     def __init__(self, local: RemoteServers, datacenter: str) -> None:
         self._local = local
         self._acls_enabled = local._acls_enabled  # noqa: SLF001 - the same class
-        self.shown = local.shown  # the local server replaces local tokens
+        self.forwarded_token = local.forwarded_token  # the local server replaces local tokens
         self._datacenter = datacenter
         self._owner = AnswerCache(State())
         self._status = ServerStatus(0, (), ())
@@ -549,9 +549,9 @@ class RelayedServers(RemoteServers):
         raise Refused(LOCAL_ONLY)
 
     @override
-    def across(self, datacenter: str) -> RemoteServers | None:
+    def for_datacenter(self, datacenter: str) -> RemoteServers | None:
         """A third datacenter, again through the local servers."""
-        return self._local.across(datacenter)
+        return self._local.for_datacenter(datacenter)
 
     @override
     async def areas(self) -> list[Area]:
@@ -572,7 +572,7 @@ class RelayedServers(RemoteServers):
 
     @property
     @override
-    def out_of_touch(self) -> float:
+    def disconnected_for(self) -> float:
         """Unknown here."""
         return 0.0
 
@@ -590,7 +590,7 @@ class RelayedServers(RemoteServers):
     async def _call(self, call: Call) -> Returned:
         if not isinstance(plain_call(call), FORWARDABLE):
             raise Refused(LOCAL_ONLY)
-        return await self._local.carry(Forward(self._datacenter, cast(ForwardedCall, call)))
+        return await self._local.send_call(Forward(self._datacenter, cast(ForwardedCall, call)))
 
 
 __all__ = ["NO_SERVERS", "RemoteServers"]

@@ -129,7 +129,7 @@ class ServerConnection:
         return self._contact + max(0.0, self._clock.now() - self._heard_at)
 
     @property
-    def out_of_touch(self) -> float:
+    def disconnected_for(self) -> float:
         """Seconds since the connection was lost; 0 while there is one, or none was needed yet."""
         return self._clock.now() - self._lost_at if self._lost_at is not None else 0.0
 
@@ -139,18 +139,18 @@ class ServerConnection:
         return self._caller is not None and not self._caller.lost
 
     @property
-    def is_heard(self) -> bool:
+    def is_responsive(self) -> bool:
         """Whether :attr:`last_contact` bounds the age of the copies and was recently confirmed."""
         return self.is_attached and self._clock.now() - self._heard_at <= MAX_UNCONFIRMED
 
-    def hear(self, *, known_leader: bool, last_contact: float, at: float) -> None:
+    def record_status(self, *, known_leader: bool, last_contact: float, at: float) -> None:
         """Record the status that a server returned for a request sent at ``at``."""
         self.known_leader = known_leader
         self._contact = last_contact
         self._heard_at = max(self._heard_at, at)
 
     def _read(self, reading: Reading) -> None:
-        self.hear(
+        self.record_status(
             known_leader=reading.known_leader,
             last_contact=reading.last_contact,
             at=self._clock.now(),
@@ -237,7 +237,7 @@ class ServerConnection:
         if not isinstance(outcome, Returned):
             return None
         heard: FenceResult = result_of(outcome, FenceResult)
-        self.hear(known_leader=heard.known_leader, last_contact=heard.last_contact, at=at)
+        self.record_status(known_leader=heard.known_leader, last_contact=heard.last_contact, at=at)
         return heard
 
     # -- the connection ---------------------------------------------------------------------------

@@ -16,8 +16,8 @@ import msgspec
 
 from lictor.connect.discovery.config_entries import WILDCARD, ProxyDefaults
 from lictor.registry.acl.authorizer import Access, Authorizer, Resource
-from lictor.registry.acl.permissions import DENIED, demand, demand_any
-from lictor.registry.acl.txn import demand_reading, denied, visible_records
+from lictor.registry.acl.permissions import DENIED, require, require_any
+from lictor.registry.acl.txn import denied, require_reading, visible_records
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.limits.budget import metered
 from lictor.registry.model import questions as q
@@ -71,21 +71,21 @@ class Caller:
         return resolve(self.view, self._secret, self.settings)
 
     @cached_property
-    def rights(self) -> Authorizer:
+    def authorizer(self) -> Authorizer:
         """The token's authorizer."""
-        return self.granted.rights
+        return self.granted.authorizer
 
-    def demand(self, resource: Resource, name: str, access: Access) -> None:
+    def require(self, resource: Resource, name: str, access: Access) -> None:
         """Require ``access`` to the resource ``name``.
 
         Raises:
             PermissionDenied: the token does not allow it.
         """
-        demand(self.rights, resource, name, access)
+        require(self.authorizer, resource, name, access)
 
     def instance(self, node: str, service: str) -> bool:
         """Whether an instance of ``service`` on ``node`` is readable."""
-        allows = self.rights.allows
+        allows = self.authorizer.allows
         return allows("node", node, "read") and allows("service", service, "read")
 
 
@@ -113,7 +113,7 @@ def _given(resource: Resource, name: Callable[[Any], str], access: Access = "rea
     """A filter that requires access to the resource that the question names."""
 
     def apply(caller: Caller, question: Any, value: object) -> object:
-        caller.demand(resource, name(question), access)
+        caller.require(resource, name(question), access)
         return value
 
     return apply
@@ -127,11 +127,11 @@ def _unnamed(_: q.Question) -> str:
 
 
 def _node(caller: Caller, node: Node) -> bool:
-    return caller.rights.allows("node", node.name, "read")
+    return caller.authorizer.allows("node", node.name, "read")
 
 
 def _check(caller: Caller, check: HealthCheck) -> bool:
-    allows = caller.rights.allows
+    allows = caller.authorizer.allows
     return allows("node", check.node, "read") and (
         not check.service_name or allows("service", check.service_name, "read")
     )
@@ -142,33 +142,35 @@ def _healthy(caller: Caller, found: CheckServiceNode) -> bool:
 
 
 def _owner(caller: Caller, _: q.FindAddress, owner: q.AddressOwner | None) -> q.AddressOwner | None:
-    if owner is None or not caller.rights.allows("node", owner.node, "read"):
+    if owner is None or not caller.authorizer.allows("node", owner.node, "read"):
         return None
-    is_seen = not owner.service or caller.rights.allows("service", owner.service, "read")
+    is_seen = not owner.service or caller.authorizer.allows("service", owner.service, "read")
     return owner if is_seen else None
 
 
 def _services(caller: Caller, services: Iterable[NodeService]) -> tuple[NodeService, ...]:
-    return tuple(each for each in services if caller.rights.allows("service", each.name, "read"))
+    return tuple(
+        each for each in services if caller.authorizer.allows("service", each.name, "read")
+    )
 
 
 def _names(caller: Caller, _: q.NameServices, value: dict[str, list[str]]) -> object:
-    allows = caller.rights.allows
+    allows = caller.authorizer.allows
     return {name: tags for name, tags in value.items() if allows("service", name, "read")}
 
 
 def _read_node(caller: Caller, _: q.ReadNode, node: Node | None) -> Node | None:
-    return node if caller.rights.allows("node", node.name if node else "", "read") else None
+    return node if caller.authorizer.allows("node", node.name if node else "", "read") else None
 
 
 def _virtual_address(caller: Caller, question: q.ReadVirtualAddress, address: str) -> str:
-    return address if caller.rights.allows("service", question.service.lower(), "read") else ""
+    return address if caller.authorizer.allows("service", question.service.lower(), "read") else ""
 
 
 def _node_services(
     caller: Caller, _: q.NodeServices, value: NodeWithServices | None
 ) -> NodeWithServices | None:
-    allows = caller.rights.allows
+    allows = caller.authorizer.allows
     if value is None or not _node(caller, value.node):
         return None
     kept = {
@@ -178,8 +180,8 @@ def _node_services(
 
 
 def _node_list(caller: Caller, _: q.ListNodeServices, value: NodeServiceList) -> NodeServiceList:
-    rights = caller.rights
-    if value.node is None or not rights.allows("node", value.node.name, "read"):
+    authorizer = caller.authorizer
+    if value.node is None or not authorizer.allows("node", value.node.name, "read"):
         return NodeServiceList(node=None, services=None)
     return NodeServiceList(
         node=value.node,
@@ -188,7 +190,7 @@ def _node_list(caller: Caller, _: q.ListNodeServices, value: NodeServiceList) ->
 
 
 def _dumped(caller: Caller, dump: NodeDump) -> NodeDump | None:
-    allows = caller.rights.allows
+    allows = caller.authorizer.allows
     if not allows("node", dump.node, "read"):
         return None
     return msgspec.structs.replace(
@@ -217,8 +219,8 @@ def key_filter(caller: Caller, prefix: str) -> Callable[[str], bool]:
         PermissionDenied: the caller may not list the prefix.
     """
     if caller.settings.lists_keys:
-        caller.demand("key", prefix, "list")
-    allows = caller.rights.allows
+        caller.require("key", prefix, "list")
+    allows = caller.authorizer.allows
     return lambda key: allows("key", key, "read")
 
 
@@ -233,36 +235,36 @@ def _name_keys(caller: Caller, question: q.NameKeys, value: list[str]) -> list[s
 
 def denied_operations(caller: Caller, question: q.ReadOperations) -> Settled | None:
     """The failed result of a read-only transaction if ``caller`` is denied any operation."""
-    return denied(question.operations, partial(demand_reading, caller.rights))
+    return denied(question.operations, partial(require_reading, caller.authorizer))
 
 
 def _settled(caller: Caller, _: q.ReadOperations, value: Settled) -> Settled:
-    rights = caller.rights
+    authorizer = caller.authorizer
     if value.results is None:
         return value
-    return Settled(results=visible_records(rights, value.results), errors=None)
+    return Settled(results=visible_records(authorizer, value.results), errors=None)
 
 
 # -- sessions and queries -------------------------------------------------------------------------
 
 
 def _session(caller: Caller, session: Session) -> bool:
-    return caller.rights.allows("session", session.node, "read")
+    return caller.authorizer.allows("session", session.node, "read")
 
 
 def _may_see_query(caller: Caller, query: PreparedQuery) -> bool:
     """Whether a query is readable: by ACL rule if it is named, otherwise by knowing its ID."""
-    return not is_named(query) or caller.rights.allows("query", query.name, "read")
+    return not is_named(query) or caller.authorizer.allows("query", query.name, "read")
 
 
 def _without_token(caller: Caller, query: PreparedQuery) -> PreparedQuery:
-    if not query.token or caller.rights.allows("acl", "", "write"):
+    if not query.token or caller.authorizer.allows("acl", "", "write"):
         return query
     return msgspec.structs.replace(query, token=HIDDEN)
 
 
 def _queries(caller: Caller, _: q.ListQueries, value: list[PreparedQuery]) -> list[PreparedQuery]:
-    sees_all = caller.rights.allows("acl", "", "write")
+    sees_all = caller.authorizer.allows("acl", "", "write")
     return [
         _without_token(caller, query)
         for query in value
@@ -306,18 +308,18 @@ def _executed(caller: Caller, _: q.ExecuteQuery, match: QueryMatch | None) -> Qu
 
 
 def _read_token(caller: Caller, _: q.ReadToken, token: ACLToken | None) -> ACLToken | None:
-    caller.demand("acl", "", "read")
+    caller.require("acl", "", "read")
     return None if token is None else _without_secret(caller, token)
 
 
 def _list_tokens(caller: Caller, _: q.ListTokens, value: list[ACLToken]) -> list[ACLToken]:
-    caller.demand("acl", "", "read")
+    caller.require("acl", "", "read")
     return [_without_secret(caller, token) for token in metered(value)]
 
 
 def _without_secret(caller: Caller, token: ACLToken) -> ACLToken:
     """``token`` with its secret redacted, unless the caller has ``acl:write``."""
-    if caller.rights.allows("acl", "", "write"):
+    if caller.authorizer.allows("acl", "", "write"):
         return token
     return msgspec.structs.replace(token, secret_id=HIDDEN)
 
@@ -329,24 +331,24 @@ def _intentions(
     caller: Caller, _: q.ListIntentions, value: list[ServiceIntentions]
 ) -> list[ServiceIntentions]:
     """The intentions whose source or destination is readable."""
-    return [shown for entry in value if (shown := visible(caller.rights, entry)) is not None]
+    return [shown for entry in value if (shown := visible(caller.authorizer, entry)) is not None]
 
 
 def _intention(
     caller: Caller, _: q.ReadIntention, value: list[ServiceIntentions]
 ) -> list[ServiceIntentions]:
-    demand_any(caller.rights, "read", "intentions")
-    if any(visible(caller.rights, entry) is None for entry in value):
+    require_any(caller.authorizer, "read", "intentions")
+    if any(visible(caller.authorizer, entry) is None for entry in value):
         raise PermissionDenied(DENIED)
     return value
 
 
-def visible(rights: Authorizer, entry: ServiceIntentions) -> ServiceIntentions | None:
+def visible(authorizer: Authorizer, entry: ServiceIntentions) -> ServiceIntentions | None:
     """The readable intentions of one destination."""
-    if rights.allows("intentions", entry.name, "read"):
+    if authorizer.allows("intentions", entry.name, "read"):
         return entry
     kept = tuple(
-        source for source in entry.sources if rights.allows("intentions", source.name, "read")
+        source for source in entry.sources if authorizer.allows("intentions", source.name, "read")
     )
     return msgspec.structs.replace(entry, sources=kept) if kept else None
 
@@ -355,8 +357,8 @@ def _matching_intentions(
     caller: Caller, question: q.MatchIntentions, value: list[ServiceIntentions]
 ) -> list[ServiceIntentions]:
     """A destination's intentions, for callers who may read them or authorize connections."""
-    if not caller.rights.allows("service", question.destination, "read"):
-        caller.demand("intentions", question.destination, "read")
+    if not caller.authorizer.allows("service", question.destination, "read"):
+        caller.require("intentions", question.destination, "read")
     return value
 
 
@@ -364,8 +366,8 @@ def _may_see_entry(caller: Caller, entry: AnyConfigEntry) -> bool:
     if isinstance(entry, ProxyDefaults):
         return True
     if isinstance(entry, ServiceIntentions):
-        return caller.rights.allows("intentions", entry.name, "read")
-    return caller.rights.allows("service", entry.name, "read")
+        return caller.authorizer.allows("intentions", entry.name, "read")
+    return caller.authorizer.allows("service", entry.name, "read")
 
 
 def _entry(
@@ -373,21 +375,21 @@ def _entry(
 ) -> AnyConfigEntry | None:
     caller.granted  # noqa: B018 - as in _rows
     if question.kind == "service-intentions":
-        caller.demand("intentions", question.name, "read")
+        caller.require("intentions", question.name, "read")
     elif question.kind != "proxy-defaults":
-        caller.demand("service", question.name, "read")
+        caller.require("service", question.name, "read")
     return value
 
 
 def _linked(caller: Caller, question: q.ListGatewayServices, value: list[Any]) -> list[Any]:
-    caller.demand("service", question.gateway, "read")
-    allows = caller.rights.allows
+    caller.require("service", question.gateway, "read")
+    allows = caller.authorizer.allows
     return [row for row in value if allows("service", row.service.name, "read")]
 
 
 def _dump_gateway(caller: Caller, question: q.DumpGateway, value: list[Any]) -> list[Any]:
-    caller.demand("service", question.gateway, "read")
-    allows = caller.rights.allows
+    caller.require("service", question.gateway, "read")
+    allows = caller.authorizer.allows
     return [
         msgspec.structs.replace(row, instances=seen)
         for row in value
@@ -400,15 +402,15 @@ def _gateway_intentions(
     caller: Caller, question: q.GatewayIntentions, value: list[ServiceIntentions]
 ) -> list[ServiceIntentions]:
     """Omits unreadable services, whose intentions would reveal that they are linked."""
-    caller.demand("service", question.gateway, "read")
-    allows = caller.rights.allows
+    caller.require("service", question.gateway, "read")
+    allows = caller.authorizer.allows
     seen = [each for each in value if each.name == WILDCARD or allows("service", each.name, "read")]
     return _intentions(caller, q.ListIntentions(), seen)
 
 
 def _topology(caller: Caller, question: q.ReadTopology, value: Topology) -> Topology:
-    caller.demand("service", question.service, "read")
-    caller.demand("service", value.service, "read")  # the lookup ignores case
+    caller.require("service", question.service, "read")
+    caller.require("service", value.service, "read")  # the lookup ignores case
     seen = msgspec.structs.replace(
         value,
         upstreams=_neighbours(caller, value.upstreams),
@@ -421,7 +423,7 @@ def _neighbours(caller: Caller, found: Iterable[Neighbour]) -> tuple[Neighbour, 
     return tuple(
         msgspec.structs.replace(row, instances=seen)
         for row in found
-        if caller.rights.allows("service", row.name, "read")
+        if caller.authorizer.allows("service", row.name, "read")
         and ((seen := tuple(filter(partial(_healthy, caller), row.instances))) or not row.instances)
     )
 
@@ -466,7 +468,7 @@ ACL_FILTERS: Final[dict[type[q.Question], ACLFilter]] = {
     q.DumpGateway: _dump_gateway,
     q.GatewayIntentions: _gateway_intentions,
     q.ReadTopology: _topology,
-    q.NameExported: _rows(lambda caller, name: caller.rights.allows("service", name, "read")),
+    q.NameExported: _rows(lambda caller, name: caller.authorizer.allows("service", name, "read")),
     q.ReadCARoots: _open,
     q.ReadToken: _read_token,
     q.ReadOwnToken: _open,
@@ -483,12 +485,14 @@ ACL_FILTERS: Final[dict[type[q.Question], ACLFilter]] = {
     q.ReadOperations: _settled,
     q.FindAddress: _owner,
     q.FindInstances: _rows(_healthy),
-    q.ListCoordinates: _rows(lambda caller, row: caller.rights.allows("node", row.node, "read")),
+    q.ListCoordinates: _rows(
+        lambda caller, row: caller.authorizer.allows("node", row.node, "read")
+    ),
     q.ReadCoordinates: _given("node", lambda question: question.node),
     q.ListFlows: _rows(
         lambda caller, flow: (
-            caller.rights.allows("intentions", flow.source, "read")
-            or caller.rights.allows("intentions", flow.destination, "read")
+            caller.authorizer.allows("intentions", flow.source, "read")
+            or caller.authorizer.allows("intentions", flow.destination, "read")
         )
     ),
 }

@@ -406,7 +406,7 @@ def _with_token(view: View, question: q.WithToken) -> object:
         return filter_answer(reader, asked, ask(view, inner))
     if not asked.accessor:
         return reader.granted
-    reader.demand("acl", "", "read")
+    reader.require("acl", "", "read")
     return resolve_accessor(view, asked.accessor, question.manner)
 
 

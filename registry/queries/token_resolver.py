@@ -49,7 +49,7 @@ class Granted(msgspec.Struct, frozen=True):
     default: Default
 
     @property
-    def rights(self) -> Authorizer:
+    def authorizer(self) -> Authorizer:
         """The compiled authorizer."""
         return compile_rights(self.grants, self.default)
 

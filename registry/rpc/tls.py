@@ -68,7 +68,7 @@ class Security:
         self._config = config
         self._contexts = self._read(config)
 
-    def take_over(self, config: TLSConfig) -> None:
+    def apply_config(self, config: TLSConfig) -> None:
         """Reload the files; raises InvalidConfig and changes nothing if one is unusable."""
         self._contexts = self._read(config)
         self._config = config

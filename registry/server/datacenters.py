@@ -48,7 +48,7 @@ class RemoteDatacenters:
                 hold=self._hold,
                 insists=False,  # there may be other datacenters to fail over to
                 judged=self._acls_enabled,
-                shown=self.outbound_token,
+                forwarded_token=self.outbound_token,
             )
         return self._clients[datacenter]
 

@@ -95,7 +95,7 @@ CATCH_UP_WAIT: Final = 1.0
 class Server(WriteAPI):
     """One server. Implements :class:`~.interface.Backend`, which documents the shared methods."""
 
-    out_of_touch: Final = 0.0
+    disconnected_for: Final = 0.0
 
     def __init__(
         self,
@@ -132,7 +132,7 @@ class Server(WriteAPI):
         self.may_answer = replica.may_answer
         self.may_be_stale = replica.may_be_stale
         self.confirm = replica.confirm
-        self.across = datacenters.get
+        self.for_datacenter = datacenters.get
 
     async def start(self) -> None:
         """Recover the state and start Raft. A single voter leads when this returns."""
@@ -383,13 +383,13 @@ class Server(WriteAPI):
         """Forward a call to another datacenter, or to a leader that the caller cannot reach."""
         if call.datacenter == self._datacenter:
             return (await self._forward(self._authenticated(call.call)))[1]
-        remote = self.across(call.datacenter)
+        remote = self.for_datacenter(call.datacenter)
         if remote is None:
             raise Refused("No path to datacenter")
         inner = call.call
         if self._acl is not None and isinstance(inner, Read | AuthenticatedCall):
             inner = replace(inner, secret=self._datacenters.outbound_token(inner.secret))
-        return await remote.carry(inner)
+        return await remote.send_call(inner)
 
     # -- status -----------------------------------------------------------------------------------
 

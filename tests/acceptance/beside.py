@@ -15,7 +15,7 @@ from acceptance.processes import Agent
 
 
 def knows_itself(agent: Agent) -> bool:
-    """Whether the agent's own node is in the catalogue as it always will be."""
+    """Whether the agent's own node is in the catalog as it always will be."""
     (node,) = agent.get("/v1/catalog/nodes")
     return bool(node["TaggedAddresses"] and agent.get(f"/v1/health/node/{OWN_NODE}"))
 

@@ -142,7 +142,7 @@ COORDINATES = [
         ("PUT", "/v1/coordinate/update", place("")),
     ),
     gets(
-        "where data centres are",
+        "where datacenters are",
         "/v1/coordinate/datacenters",
         "/v1/coordinate/datacenters?dc=nope",
         "/v1/coordinate/datacenters?stale&consistent",

@@ -215,7 +215,7 @@ OPTIONS = [
         "/v1/kv/?index=x",
     ),
     gets(
-        "unknown data centre",
+        "unknown datacenter",
         "/v1/kv/x?dc=nope",
         "/v1/kv/?recurse&dc=nope",
         "/v1/kv/?dc=nope",

@@ -112,7 +112,7 @@ STORIES = [
             )
         ),
         ("PUT", "/v1/agent/service/deregister/f-t"),
-        free_indexes="an agent's changes reach the catalogue later",
+        free_indexes="an agent's changes reach the catalog later",
     ),
     story(
         "fine: a node without instances, and filters on no checks",
@@ -135,7 +135,7 @@ STORIES = [
         ("GET", "/v1/agent/checks?filter=ServiceTags+matches+a"),
         ("GET", "/v1/agent/checks?filter=("),
         ("PUT", "/v1/agent/check/deregister/f-c"),
-        free_indexes="an agent's changes reach the catalogue later",
+        free_indexes="an agent's changes reach the catalog later",
     ),
     txn(
         "fine: transactions",
@@ -336,6 +336,6 @@ STORIES = [
         ("GET", "/v1/internal/federation-states?index=x&ns=x"),
         ("OPTIONS", "/v1/internal/federation-states"),
         ("PUT", "/v1/internal/federation-states"),
-        free_indexes="ours begin with the catalogue",
+        free_indexes="ours begin with the catalog",
     ),
 ]  # fmt: skip

@@ -213,7 +213,7 @@ def _story(rng: Random, name: str, steps: int) -> Story:
         Step("PUT", "/v1/agent/service/deregister/mu-local"),
         Step("PUT", "/v1/agent/check/deregister/mu-check"),
     ]
-    return Story(name, tuple(made), free_indexes="an agent's changes reach the catalogue later")
+    return Story(name, tuple(made), free_indexes="an agent's changes reach the catalog later")
 
 
 def _read(rng: Random) -> Step:

@@ -656,7 +656,7 @@ def _story(rng: Random, name: str, steps: int) -> Story:
             made.append(_act(rng, kept))
         else:
             made.append(_read(rng, kept))
-    return Story(name, tuple(made), free_indexes="an agent's changes reach the catalogue later")
+    return Story(name, tuple(made), free_indexes="an agent's changes reach the catalog later")
 
 
 def _weighted(rng: Random, rows: list[Any]) -> Any:

@@ -215,7 +215,7 @@ class MemoryServer:
         return self.contact
 
     @property
-    def out_of_touch(self) -> float:
+    def disconnected_for(self) -> float:
         return self.missing
 
     def peers(self) -> list[str]:

@@ -227,7 +227,7 @@ class Agent:
         atexit.register(self.kill)
 
     def wait_until_leading(self, *, seconds: float = 40.0) -> None:
-        """Wait until the agent leads and its own node is in the catalogue."""
+        """Wait until the agent leads and its own node is in the catalog."""
         try:
             for _ in attempts("a leader", seconds=seconds):
                 self.check_running()

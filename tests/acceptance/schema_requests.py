@@ -1,6 +1,6 @@
 """Requests that schemathesis makes up from the API's own description, bent towards the state.
 
-As they come, nearly all name a data centre or a record that is not there, and are refused at the
+As they come, nearly all name a datacenter or a record that is not there, and are refused at the
 door. So a part of them gets real names, and is mixed with a body that makes sense.
 
 Invariants

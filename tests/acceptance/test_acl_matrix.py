@@ -137,8 +137,8 @@ def settings(policy: str) -> list[str]:
 
 
 def until_known(agent: Agent, name: str) -> None:
-    """Wait until the agent's own node is in the catalogue as it will be."""
-    for _ in attempts(f"{name} in the catalogue", seconds=40):
+    """Wait until the agent's own node is in the catalog as it will be."""
+    for _ in attempts(f"{name} in the catalog", seconds=40):
         agent.check_running()
         try:
             found = agent.request(

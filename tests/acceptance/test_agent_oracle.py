@@ -244,7 +244,7 @@ class Both:
         assert not _difference(answers), (method, path, body)
 
     async def settled(self, path: str) -> None:
-        """The answers become the same soon: changes reach a catalogue in the background."""
+        """The answers become the same soon: changes reach a catalog in the background."""
         difference = [""]
         for _ in range(50):
             difference = _difference(await self.ask("GET", path))
@@ -348,7 +348,7 @@ async def both(consul_agent: Process):
 
 
 async def _synced_node(address: tuple[str, int], name: str) -> dict[str, Any]:
-    """The real one's node, once it has told the catalogue all of it."""
+    """The real one's node, once it has told the catalog all of it."""
     for _ in range(100):
         _, nodes = await asyncio.to_thread(_ask, address, "GET", "/v1/catalog/nodes", None)
         for node in nodes or ():  # other tests may have left some of theirs
@@ -393,7 +393,7 @@ async def test_a_life_of_registrations_goes_alike(both: Both):
 
 
 @pytest.mark.slow
-async def test_the_catalogue_hears_of_it_alike(both: Both, consul_agent: Process):
+async def test_the_catalog_hears_of_it_alike(both: Both, consul_agent: Process):
     bodies = [
         {
             "Name": "agt-a",

@@ -71,7 +71,7 @@ def test_every_server_takes_writes_and_knows_the_others(cluster: Cluster) -> Non
         assert len(server.get("/v1/kv/all/?keys")) == 3
         assert len(server.get("/v1/status/peers")) == 3
     wait_for(
-        "three healthy servers in the catalogue",
+        "three healthy servers in the catalog",
         lambda: len(cluster.servers[0].get("/v1/health/service/consul?passing")) == 3,
     )
     session = (
@@ -155,14 +155,14 @@ def test_servers_join_and_leave(cluster: Cluster) -> None:
     fourth.wait_until_leading()  # the others may know of it before it answers HTTP
     assert put(fourth, "from/s3", "hello")
     wait_for(
-        "four servers in the catalogue",
+        "four servers in the catalog",
         lambda: len(cluster.servers[0].get("/v1/catalog/service/consul")) == 4,
     )
     assert fourth.request("PUT", "/v1/agent/leave", timeout=30.0).status == 200
     fourth.kill()
     wait_for("three peers", lambda: len(cluster.servers[0].get("/v1/status/peers")) == 3)
     wait_for(
-        "three servers in the catalogue",
+        "three servers in the catalog",
         lambda: len(cluster.servers[0].get("/v1/catalog/service/consul")) == 3,
     )
     assert put(cluster.servers[0], "after", "still here")
@@ -203,9 +203,9 @@ def test_client_agents_serve_what_the_servers_hold(cluster: Cluster) -> None:
     client.launch()
     wait_for("its return", lambda: health(cluster.servers[0], "web") == ["c0"])
     assert client.stop() == 0  # a client leaves when it is told to stop
-    wait_for("its departure", lambda: not in_catalogue(cluster, "c0"))
+    wait_for("its departure", lambda: not in_catalog(cluster, "c0"))
 
 
-def in_catalogue(cluster: Cluster, name: str) -> bool:
+def in_catalog(cluster: Cluster, name: str) -> bool:
     answer = cluster.servers[0].request("GET", "/v1/catalog/nodes?stale")
     return answer.status == 200 and name in {node["Node"] for node in answer.json()}

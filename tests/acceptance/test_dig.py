@@ -31,7 +31,7 @@ def services(lictor_agent: Agent):
         service = {"Service": "dig-many", "ID": "dig-many", "Port": 1}
         lictor_agent.put("/v1/catalog/register", node | {"Service": service})
     wait_for(
-        "in the catalogue",
+        "in the catalog",
         lambda: len(lictor_agent.get("/v1/catalog/service/dig-web")) == 3,
         seconds=10,
     )

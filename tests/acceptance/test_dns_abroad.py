@@ -1,4 +1,4 @@
-"""DNS for another data centre: two of ours and two real Consuls, asked the same."""
+"""DNS for another datacenter: two of ours and two real Consuls, asked the same."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def told(agent: Agent, bodies: list[dict], query: dict) -> None:
 
 @contextmanager
 def federation(directory: Path, make) -> Iterator[Agent]:
-    """Two data centres that know each other; the value is the agent of the first."""
+    """Two datacenters that know each other; the value is the agent of the first."""
     settings = "-hcl=translate_wan_addrs = true"
     with ExitStack() as stack:
         first = make(directory / "dc1", name="n1", arguments=[settings])
@@ -86,7 +86,7 @@ def federation(directory: Path, make) -> Iterator[Agent]:
         told(first, HERE, QUERY_HERE)
         told(second, THERE, QUERY_THERE)
         wait_for(
-            "the other data centre in reach",
+            "the other datacenter in reach",
             lambda: first.request("GET", "/v1/catalog/services?dc=dc2").status == 200,
             seconds=30,
             interval=0.1,

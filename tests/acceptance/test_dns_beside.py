@@ -1,6 +1,6 @@
 """Thousands of questions to our agent and to a real Consul beside it, set up alike in several ways.
 
-Both are processes with the same configuration and catalogue. Compared are header flags, rcode and
+Both are processes with the same configuration and catalog. Compared are header flags, rcode and
 every section with its TTLs; where a reply picks some of many, how many and how large it is.
 """
 

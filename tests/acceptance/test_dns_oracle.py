@@ -1,4 +1,4 @@
-"""The same questions to a real Consul and to us, over the same catalogue: what differs is a bug.
+"""The same questions to a real Consul and to us, over the same catalog: what differs is a bug.
 
 Compared are header flags, rcode and each section as a multiset of records with their TTLs; the SOA
 serial, which is the time, is left out. Where a reply picks some of many, only counts are compared.
@@ -111,7 +111,7 @@ def start(directory, *arguments):
 
 
 def our_registry(agent):
-    """Ours with the same catalogue, the server's own entry as the real one has it."""
+    """Ours with the same catalog, the server's own entry as the real one has it."""
     for _ in attempts("the server's own metadata", seconds=10):
         node = next(n for n in agent.get("/v1/catalog/nodes") if n["Node"] == "n1")
         if node["Meta"]:

@@ -26,7 +26,7 @@ ENDPOINTS = {
 
 @pytest.fixture(scope="module")
 def catalog(consul_agent: Agent):
-    """A Consul that has the recorded catalogue."""
+    """A Consul that has the recorded catalog."""
     registrations = json.loads((CASES / "catalog.json").read_text())
     for registration in registrations:
         consul_agent.put("/v1/catalog/register", registration)

@@ -16,7 +16,7 @@ DETECTION = 30.0
 """
 
 
-def test_a_dozen_agents_fill_the_catalogue_cost_little_and_are_missed_when_they_end():
+def test_a_dozen_agents_fill_the_catalog_cost_little_and_are_missed_when_they_end():
     outcome = fleet.run(agents=12, services=20, ended=3, idle=3.0)
     assert outcome.complete < 30.0
     assert outcome.bytes_per_agent < 3e6
@@ -81,7 +81,7 @@ def test_an_agent_that_was_killed_comes_back_with_its_services_checks_and_their_
         wait_for("the fleet", lambda: known() == expected, seconds=20)
         before = agent.get("/v1/agent/checks")
         agent.kill()
-        # while it is gone, somebody takes its service out of the catalogue
+        # while it is gone, somebody takes its service out of the catalog
         server.put("/v1/catalog/deregister", {"Node": "client-node", "ServiceID": "web"})
         assert known() == {}
         agent.restart()

@@ -1,4 +1,4 @@
-"""Real agents of two data centres: events, keys, distances and members, by our own commands."""
+"""Real agents of two datacenters: events, keys, distances and members, by our own commands."""
 
 from __future__ import annotations
 

@@ -174,11 +174,11 @@ class TestSessions:
 
 
 class TestServices:
-    def test_registered_service_is_in_catalogue_and_health(self, client):
+    def test_registered_service_is_in_catalog_and_health(self, client):
         client.agent.service.register(
             "pyc-web", service_id="pyc-web-1", address="127.0.0.9", port=8080, tags=["v1", "eu"]
         )
-        wait_for("in the catalogue", lambda: client.catalog.service("pyc-web")[1], seconds=10)
+        wait_for("in the catalog", lambda: client.catalog.service("pyc-web")[1], seconds=10)
         assert client.catalog.services()[1]["pyc-web"] == ["v1", "eu"]
         (row,) = client.catalog.service("pyc-web")[1]
         assert (row["ServiceID"], row["ServiceAddress"], row["ServicePort"]) == (
@@ -247,9 +247,9 @@ class TestServices:
         ((_, (entry,)),) = answers
         assert {c["CheckID"]: c["Status"] for c in entry["Checks"]}["service:pyc-seen"] == "passing"
 
-    def test_deregistered_service_leaves_the_catalogue(self, client):
+    def test_deregistered_service_leaves_the_catalog(self, client):
         client.agent.service.register("pyc-leaves", service_id="pyc-leaves")
-        wait_for("in the catalogue", lambda: client.catalog.service("pyc-leaves")[1], seconds=10)
+        wait_for("in the catalog", lambda: client.catalog.service("pyc-leaves")[1], seconds=10)
         client.agent.service.deregister("pyc-leaves")
         wait_for("gone", lambda: not client.catalog.service("pyc-leaves")[1], seconds=10)
         assert "pyc-leaves" not in client.catalog.services()[1]

@@ -99,7 +99,7 @@ SUBNET = b"\0\x08\0\x07\0\1\x18\0\1\2\3"
 
 
 def told(agent: Agent) -> Agent:
-    """``agent`` with the catalogue and the queries."""
+    """``agent`` with the catalog and the queries."""
     for body in CATALOGUE:
         agent.put("/v1/catalog/register", body)
     for body in QUERIES:

@@ -128,7 +128,7 @@ def test_a_cluster_that_was_lost_comes_back_as_it_was_saved(clusters, tmp_path):
         found = {row["Node"] for row in new.servers[0].get("/v1/catalog/service/consul")}
         return {server.name for server in new.servers} <= found
 
-    wait_for("the new servers in the catalogue", servers_are_registered)
+    wait_for("the new servers in the catalog", servers_are_registered)
     for server in new.servers:
         server.kill()
     for server in new.servers:

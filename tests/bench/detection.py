@@ -41,7 +41,7 @@ class Outcome(msgspec.Struct):
     agents: int
     services: int
     complete: float
-    """Until the catalogue had every service of every agent."""
+    """Until the catalog had every service of every agent."""
 
     seen: list[float]
     """For each agent that was killed, until the server said so; in order."""
@@ -130,7 +130,7 @@ def measure(
                 clients.append(client(server, number, services))
                 clients[-1].launch()
                 if len(clients) % AT_ONCE == 0 or len(clients) == agents:
-                    wait("a complete catalogue", complete)
+                    wait("a complete catalog", complete)
             took = time.monotonic() - began
             seen: list[float] = []
             for _ in range(rounds):
@@ -164,7 +164,7 @@ def main() -> None:
         )
         outcomes.append(outcome)
         print(
-            f"{side}: {outcome.agents} agents with {outcome.services} services each, catalogue "
+            f"{side}: {outcome.agents} agents with {outcome.services} services each, catalog "
             f"complete after {outcome.complete:.1f} s; {given.rounds} times {given.ended} killed "
             f"at once, seen after {outcome.seen[0]:.1f} to {outcome.seen[-1]:.1f} s, "
             f"median {statistics.median(outcome.seen):.1f} s",

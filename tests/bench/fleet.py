@@ -1,7 +1,7 @@
 """A hundred client agents on one machine, each with services: what they cost, and what is seen.
 
 ``PYTHONPATH=tests python -m bench.fleet`` starts a server in a process of its own and the client
-agents together in this one. It tells how long until the catalogue has everything, the memory and
+agents together in this one. It tells how long until the catalog has everything, the memory and
 the idle CPU of one agent, and how long until the sudden end of some is seen by the server.
 """
 
@@ -179,7 +179,7 @@ def main() -> None:
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
     outcome = run(given.agents, given.services, given.ended, given.idle)
     print(
-        f"{outcome.agents} agents with {outcome.services} services each: catalogue complete after "
+        f"{outcome.agents} agents with {outcome.services} services each: catalog complete after "
         f"{outcome.complete:.1f} s, {outcome.bytes_per_agent / 1e6:.2f} MB and "
         f"{outcome.idle_cpu:.2%} of a core for an idle agent; the end of {outcome.ended} seen "
         f"after {outcome.first_seen:.1f} to {outcome.all_seen:.1f} s"

@@ -1,7 +1,7 @@
 """The fleet of :mod:`bench.fleet` in virtual time: a hundred whole agents, however busy we are.
 
 ``PYTHONPATH=tests python -m bench.virtual_fleet`` runs a server and its client agents, all of them
-shipped code, in one simulated world: how long until the catalogue has every service, whether it
+shipped code, in one simulated world: how long until the catalog has every service, whether it
 stays so, and how long until the sudden end of a fifth is seen. One seed gives one history.
 """
 
@@ -39,7 +39,7 @@ class Outcome(msgspec.Struct):
     services: int
     complete: float
     held: float
-    """How long the catalogue was then watched, and was complete with nobody critical."""
+    """How long the catalog was then watched, and was complete with nobody critical."""
 
     seen: list[float]
     """For each agent that ended, until the server called it critical; in order."""
@@ -119,7 +119,7 @@ async def measure(world: World, agents: int, services: int, ended: int, hold: fl
     until = world.now + hold
     while world.now < until:
         await asyncio.sleep(5.0)
-        assert await fleet.is_complete(services), "the catalogue lost something"
+        assert await fleet.is_complete(services), "the catalog lost something"
         assert not await fleet.critical(), "somebody alive is critical"
     victims, killed_at = set(fleet.names[:ended]), world.now
     for name in victims:
@@ -150,7 +150,7 @@ def main() -> None:
     with World(seed=given.seed) as world:
         outcome = world.run(measure(world, given.agents, given.services, given.ended, given.hold))
     print(
-        f"{outcome.agents} agents with {outcome.services} services each: catalogue complete after "
+        f"{outcome.agents} agents with {outcome.services} services each: catalog complete after "
         f"{outcome.complete:.1f} s, and for {outcome.held:.0f} s; the end of {given.ended} seen "
         f"after {outcome.seen[0]:.1f} to {outcome.seen[-1]:.1f} s; {outcome.cpu:.0f} s CPU"
     )

@@ -105,7 +105,7 @@ def index_of(agent: Agent, service: str) -> int:
 
 
 def register(agent: Agent, service: str, port: int) -> None:
-    """Have the catalogue know one instance of ``service``."""
+    """Have the catalog know one instance of ``service``."""
     body = {
         "Node": "watched",
         "Address": "10.0.0.1",

@@ -161,10 +161,10 @@ class Story:
             self.until("an answer of db", lambda: "hello from db-1" in greeting(), source=greeting)
 
     def check_addresses(self) -> None:
-        """Catalogue, gossip and Raft know every agent by the address that it has."""
+        """Catalog, gossip and Raft know every agent by the address that it has."""
         addresses = self.stack.addresses()
-        with self.steps("catalogue, members and Raft peers have the addresses of today"):
-            for source in (self.catalogue, self.members):
+        with self.steps("catalog, members and Raft peers have the addresses of today"):
+            for source in (self.catalog, self.members):
                 self.until(
                     source.__name__, lambda source=source: source() == addresses, source=source
                 )
@@ -200,8 +200,8 @@ class Story:
         rows = [line.split() for line in words_of(said)[1:]]
         return {row[0]: row[1].partition(":")[0] for row in rows}
 
-    def catalogue(self) -> dict[str, str]:
-        """Every node that the catalogue has."""
+    def catalog(self) -> dict[str, str]:
+        """Every node that the catalog has."""
         said = self.stack.lictor(CLIENTS[1], "catalog", "nodes")
         rows = [line.split() for line in words_of(said)[1:]]
         return {row[0]: row[2] for row in rows}

@@ -1,4 +1,4 @@
-"""Where answers come from: the agent's cache, our servers, those of other data centres."""
+"""Where answers come from: the agent's cache, our servers, those of other datacenters."""
 
 import asyncio
 
@@ -55,7 +55,7 @@ async def test_answers_without_a_leader_are_counted():
     assert source.stale == 2
 
 
-# -- other data centres -----------------------------------------------------------------------
+# -- other datacenters -----------------------------------------------------------------------
 
 
 class Unreachable:

@@ -1,4 +1,4 @@
-"""Questions that no client asks, but anybody may, and a catalogue with names to match.
+"""Questions that no client asks, but anybody may, and a catalog with names to match.
 
 ``stranger`` makes one packet from a seeded hand; ``told`` is what two agents must agree on.
 """
@@ -119,7 +119,7 @@ def stranger(rng: Random) -> bytes:
 
 
 def name(rng: Random) -> bytes:
-    """The name of something in the catalogue, in pieces that may not belong together."""
+    """The name of something in the catalog, in pieces that may not belong together."""
     if rng.random() < 0.1:
         return wire([*reversed(rng.choice(ADDRESSES).split(".")), "in-addr", "arpa"])
     if rng.random() < 0.4:

@@ -45,7 +45,7 @@ class FixtureRegistry:
             raise error
         return self.answers.get(question)
 
-    def across(self, datacenter):
+    def for_datacenter(self, datacenter):
         return self.distant.get(datacenter)
 
     async def areas(self):

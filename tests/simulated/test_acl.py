@@ -46,15 +46,15 @@ async def place(cluster, where):
 def test_a_token_allows_what_its_policy_says_wherever_it_is_sent(where):
     async def story(cluster, _):
         at = await place(cluster, where)
-        assert await cluster.bearing(WRITER, at, "PUT", "/v1/kv/a/x", b"1") == (200, b"true")
-        assert await cluster.bearing(WRITER, at, "PUT", "/v1/kv/b", b"1") == (200, b"true")
-        assert (await cluster.bearing(READER, at, "GET", "/v1/kv/a/x?raw"))[1] == b"1"
-        denied = await cluster.bearing(READER, at, "GET", "/v1/kv/b?raw")
+        assert await cluster.request_as(WRITER, at, "PUT", "/v1/kv/a/x", b"1") == (200, b"true")
+        assert await cluster.request_as(WRITER, at, "PUT", "/v1/kv/b", b"1") == (200, b"true")
+        assert (await cluster.request_as(READER, at, "GET", "/v1/kv/a/x?raw"))[1] == b"1"
+        denied = await cluster.request_as(READER, at, "GET", "/v1/kv/b?raw")
         assert denied[0] == 403
         assert denied[1].endswith(b"Permission denied")
-        assert (await cluster.bearing(READER, at, "PUT", "/v1/kv/a/x", b"2"))[0] == 403
+        assert (await cluster.request_as(READER, at, "PUT", "/v1/kv/a/x", b"2"))[0] == 403
         assert (await cluster.ask(at, "GET", "/v1/kv/a/x"))[0] == 403
-        unknown = await cluster.bearing(READER[:-1] + "e", at, "GET", "/v1/kv/a/x")
+        unknown = await cluster.request_as(READER[:-1] + "e", at, "GET", "/v1/kv/a/x")
         assert unknown[0] == 403
         assert unknown[1].endswith(b"ACL not found")
 
@@ -65,17 +65,17 @@ def test_a_token_allows_what_its_policy_says_wherever_it_is_sent(where):
 def test_what_a_token_may_no_longer_do_is_denied_at_once(where):
     async def story(cluster, _):
         at = await place(cluster, where)
-        await cluster.bearing(WRITER, at, "PUT", "/v1/kv/a/x", b"1")
+        await cluster.request_as(WRITER, at, "PUT", "/v1/kv/a/x", b"1")
         for _ in range(4):  # kept as bytes, and as a copy
-            assert (await cluster.bearing(READER, at, "GET", "/v1/kv/a/x"))[0] == 200
+            assert (await cluster.request_as(READER, at, "GET", "/v1/kv/a/x"))[0] == 200
         await cluster.change(policy(READER, ""))
-        assert (await cluster.bearing(READER, at, "GET", "/v1/kv/a/x"))[0] == 403
+        assert (await cluster.request_as(READER, at, "GET", "/v1/kv/a/x"))[0] == 403
         await cluster.change(policy(READER, RULES[READER]))
-        assert (await cluster.bearing(READER, at, "GET", "/v1/kv/a/x"))[0] == 200
+        assert (await cluster.request_as(READER, at, "GET", "/v1/kv/a/x"))[0] == 200
         await cluster.change(DeleteToken(accessor(READER)))
-        assert (await cluster.bearing(READER, at, "GET", "/v1/kv/a/x"))[0] == 403
+        assert (await cluster.request_as(READER, at, "GET", "/v1/kv/a/x"))[0] == 403
         await cluster.change(DeleteToken(accessor(WRITER)))
-        assert (await cluster.bearing(WRITER, at, "PUT", "/v1/kv/a/x", b"2"))[0] == 403
+        assert (await cluster.request_as(WRITER, at, "PUT", "/v1/kv/a/x", b"2"))[0] == 403
 
     play(story)
 
@@ -84,9 +84,9 @@ def test_what_a_token_may_no_longer_do_is_denied_at_once(where):
 def test_who_waits_for_news_is_told_that_the_token_is_gone(where):
     async def story(cluster, world):
         at = await place(cluster, where)
-        await cluster.bearing(WRITER, at, "PUT", "/v1/kv/a/x", b"1")
+        await cluster.request_as(WRITER, at, "PUT", "/v1/kv/a/x", b"1")
         path = "/v1/kv/a/x?index=1000000&wait=60s"
-        waiting = asyncio.ensure_future(cluster.bearing(READER, at, "GET", path))
+        waiting = asyncio.ensure_future(cluster.request_as(READER, at, "GET", path))
         await asyncio.sleep(2.0)
         assert not waiting.done()
         began = world.now
@@ -99,7 +99,7 @@ def test_who_waits_for_news_is_told_that_the_token_is_gone(where):
 
 def test_other_changes_of_rights_do_not_move_an_index():
     async def story(cluster, _):
-        await cluster.bearing(WRITER, "c", "PUT", "/v1/kv/a/x", b"1")
+        await cluster.request_as(WRITER, "c", "PUT", "/v1/kv/a/x", b"1")
         for at in (await place(cluster, "leader"), "c"):
             before = await cluster.client(at).http("GET", f"/v1/kv/a/x?token={READER}")
             await cluster.change(policy(READER, RULES[READER] + ' key "q" { policy = "read" }'))
@@ -111,12 +111,12 @@ def test_other_changes_of_rights_do_not_move_an_index():
 def test_lists_show_what_may_be_seen_on_every_kind_of_agent():
     async def story(cluster, _):
         for at in (await place(cluster, "leader"), "c"):
-            nodes = await cluster.bearing(READER, at, "GET", "/v1/catalog/nodes")
+            nodes = await cluster.request_as(READER, at, "GET", "/v1/catalog/nodes")
             assert len(json.loads(nodes[1])) == 2
             assert (await cluster.ask(at, "GET", "/v1/catalog/nodes"))[1] == b"[]"
             assert (await cluster.ask(at, "GET", "/v1/agent/members"))[1] == b"[]"
             assert (await cluster.ask(at, "GET", "/v1/agent/self"))[0] == 403
-            assert (await cluster.bearing(READER, at, "GET", "/v1/agent/self"))[0] == 200
+            assert (await cluster.request_as(READER, at, "GET", "/v1/agent/self"))[0] == 200
 
     play(story, size=1)
 
@@ -125,16 +125,16 @@ def test_services_are_registered_in_the_name_of_who_brought_them():
     async def story(cluster, _):
         body = json.dumps({"Name": "web", "Check": {"TTL": "1h"}}).encode()
         path = "/v1/agent/service/register"
-        denied = await cluster.bearing(READER, "c", "PUT", path, body)
+        denied = await cluster.request_as(READER, "c", "PUT", path, body)
         assert denied == (403, b"Permission denied: Missing service:write on web")
-        assert (await cluster.bearing(WRITER, "c", "PUT", path, body))[0] == 200
+        assert (await cluster.request_as(WRITER, "c", "PUT", path, body))[0] == 200
 
         async def is_there():
-            found = await cluster.bearing(READER, "c", "GET", "/v1/health/service/web")
+            found = await cluster.request_as(READER, "c", "GET", "/v1/health/service/web")
             return len(json.loads(found[1])) == 1
 
         await eventually(is_there)
-        gone = await cluster.bearing(WRITER, "c", "PUT", "/v1/agent/service/deregister/web")
+        gone = await cluster.request_as(WRITER, "c", "PUT", "/v1/agent/service/deregister/web")
         assert gone[0] == 200
 
         async def is_gone():
@@ -147,15 +147,15 @@ def test_services_are_registered_in_the_name_of_who_brought_them():
 
 def test_without_servers_what_was_known_of_a_token_stays_in_force():
     async def story(cluster, world):
-        assert (await cluster.bearing(READER, "c", "GET", "/v1/agent/self"))[0] == 200
+        assert (await cluster.request_as(READER, "c", "GET", "/v1/agent/self"))[0] == 200
         cluster.crash("s0")
         for _ in range(20):
             began = world.now
-            assert (await cluster.bearing(READER, "c", "GET", "/v1/agent/self"))[0] == 200
+            assert (await cluster.request_as(READER, "c", "GET", "/v1/agent/self"))[0] == 200
             assert world.now - began < 2.0  # whoever reports that it is well does not wait longer
             await asyncio.sleep(1.0)
-        assert (await cluster.bearing(WRITER, "c", "GET", "/v1/agent/self"))[0] == 403
-        assert (await cluster.bearing(RECOVERY, "c", "GET", "/v1/agent/self"))[0] == 200
+        assert (await cluster.request_as(WRITER, "c", "GET", "/v1/agent/self"))[0] == 403
+        assert (await cluster.request_as(RECOVERY, "c", "GET", "/v1/agent/self"))[0] == 200
 
     play(story, size=1)
 
@@ -163,16 +163,16 @@ def test_without_servers_what_was_known_of_a_token_stays_in_force():
 def test_the_default_token_is_for_requests_that_bring_none():
     async def story(cluster, _):
         for at in (await place(cluster, "leader"), "c"):
-            await cluster.bearing(WRITER, at, "PUT", "/v1/kv/a/x", b"1")
+            await cluster.request_as(WRITER, at, "PUT", "/v1/kv/a/x", b"1")
             assert (await cluster.ask(at, "GET", "/v1/kv/a/x"))[0] == 403
             body = json.dumps({"Token": READER}).encode()
             path = "/v1/agent/token/default"
-            assert (await cluster.bearing(READER, at, "PUT", path, body))[0] == 403
-            assert (await cluster.bearing(RECOVERY, at, "PUT", path, body))[0] == 200
+            assert (await cluster.request_as(READER, at, "PUT", path, body))[0] == 403
+            assert (await cluster.request_as(RECOVERY, at, "PUT", path, body))[0] == 200
             for _ in range(3):
                 assert (await cluster.ask(at, "GET", "/v1/kv/a/x"))[0] == 200
             empty = json.dumps({"Token": ""}).encode()
-            assert (await cluster.bearing(RECOVERY, at, "PUT", path, empty))[0] == 200
+            assert (await cluster.request_as(RECOVERY, at, "PUT", path, empty))[0] == 200
             assert (await cluster.ask(at, "GET", "/v1/kv/a/x"))[0] == 403
 
     play(story, size=1)
@@ -182,7 +182,7 @@ def test_an_answer_under_way_is_not_kept_for_the_next_default_token():
     async def story(cluster, _):
         async def use(secret):
             path, body = "/v1/agent/token/default", json.dumps({"Token": secret}).encode()
-            assert (await cluster.bearing(RECOVERY, "c", "PUT", path, body))[0] == 200
+            assert (await cluster.request_as(RECOVERY, "c", "PUT", path, body))[0] == 200
 
         async def read():
             async with session.get(f"http://{client.address}:8500/v1/kv/a/x") as response:
@@ -190,7 +190,7 @@ def test_an_answer_under_way_is_not_kept_for_the_next_default_token():
 
         client = cluster.client("c")
         session = ClientSession(connector=Connector(client.network))
-        await cluster.bearing(WRITER, "c", "PUT", "/v1/kv/a/x", b"1")
+        await cluster.request_as(WRITER, "c", "PUT", "/v1/kv/a/x", b"1")
         await use(READER)
         assert [await read() for _ in range(3)] == [200] * 3
         await use(READER)  # nothing is kept now, so that the servers are asked how fresh it is
@@ -213,10 +213,10 @@ def test_an_answer_under_way_is_not_kept_for_the_next_default_token():
 @pytest.mark.parametrize(("policy", "status"), [("deny", 403), ("allow", 200)])
 def test_without_servers_it_can_be_said_what_holds(policy, status):
     async def story(cluster, _):
-        assert (await cluster.bearing(READER, "c", "GET", "/v1/agent/self"))[0] == 200
+        assert (await cluster.request_as(READER, "c", "GET", "/v1/agent/self"))[0] == 200
         cluster.crash("s0")
         await asyncio.sleep(20.0)
-        assert (await cluster.bearing(READER, "c", "GET", "/v1/agent/self"))[0] == status
+        assert (await cluster.request_as(READER, "c", "GET", "/v1/agent/self"))[0] == status
 
     play(story, size=1, **{"acl.down_policy": policy})
 
@@ -226,11 +226,11 @@ def test_what_a_cached_query_found_is_for_who_may_still_see_it():
         await cluster.change(SetQuery(query(1, "q")))
         for at in (await place(cluster, "leader"), "c"):
             for _ in range(2):
-                found = await cluster.bearing(READER, at, "GET", "/v1/query/q/execute?cached")
+                found = await cluster.request_as(READER, at, "GET", "/v1/query/q/execute?cached")
                 assert found[0] == 200
         await cluster.change(DeleteToken(accessor(READER)))
         for at in (await place(cluster, "leader"), "c"):
-            found = await cluster.bearing(READER, at, "GET", "/v1/query/q/execute?cached")
+            found = await cluster.request_as(READER, at, "GET", "/v1/query/q/execute?cached")
             assert found[0] == 403
 
     play(story, size=1)
@@ -239,7 +239,7 @@ def test_what_a_cached_query_found_is_for_who_may_still_see_it():
 def test_members_are_seen_by_who_may_see_their_nodes():
     async def story(cluster, _):
         await cluster.change(policy(READER, 'node "c" { policy = "read" }'))
-        found = await cluster.bearing(READER, "c", "GET", "/v1/agent/members")
+        found = await cluster.request_as(READER, "c", "GET", "/v1/agent/members")
         assert [member["Name"] for member in json.loads(found[1])] == ["c"]
         assert (await cluster.ask("c", "GET", "/v1/agent/members")) == (200, b"[]")
 
@@ -253,9 +253,9 @@ def test_a_sidecar_takes_a_right_of_its_own():
         sidecar = {"Name": "db"}
         body = {"Name": "web", "Port": 1, "Connect": {"SidecarService": sidecar}}
         asked = json.dumps(body).encode()
-        denied = await cluster.bearing(READER, at, "PUT", path, asked)
+        denied = await cluster.request_as(READER, at, "PUT", path, asked)
         assert denied == (403, b"Permission denied: Missing service:write on db")
-        assert (await cluster.bearing(WRITER, at, "PUT", path, asked))[0] == 200
+        assert (await cluster.request_as(WRITER, at, "PUT", path, asked))[0] == 200
 
     play(story, size=1)
 
@@ -267,13 +267,13 @@ def test_tokens_of_before_1_4_allow_what_they_say():
 
         async def made(**body):
             path = "/v1/acl/create"
-            answer = await cluster.bearing(READER, at, "PUT", path, json.dumps(body).encode())
+            answer = await cluster.request_as(READER, at, "PUT", path, json.dumps(body).encode())
             return json.loads(answer[1])["ID"]
 
         client = await made(Rules='key "a/" { policy = "write" }')
         manager = await made(Type="management")
         for secret, key, status in ((client, "a/x", 200), (client, "b", 403), (manager, "b", 200)):
-            put = await cluster.bearing(secret, at, "PUT", f"/v1/kv/{key}", b"1")
+            put = await cluster.request_as(secret, at, "PUT", f"/v1/kv/{key}", b"1")
             assert put[0] == status
 
     play(story, size=1)
@@ -284,7 +284,7 @@ def test_rules_are_translated_for_who_may_read_them():
         at, path = await place(cluster, "leader"), "/v1/acl/rules/translate"
         assert (await cluster.ask(at, "POST", path, b'key "" {}'))[0] == 403
         await cluster.change(policy(READER, 'acl = "read"'))
-        assert (await cluster.bearing(READER, at, "POST", path, b'key "" {}'))[0] == 200
+        assert (await cluster.request_as(READER, at, "POST", path, b'key "" {}'))[0] == 200
 
     play(story, size=1)
 
@@ -322,11 +322,11 @@ def test_the_token_is_judged_before_it_is_told_what_else_is_wrong(where):
         await cluster.change(policy(WRITER, all_))
         for request, body, of_reader in WRONG:
             told = [
-                (await cluster.bearing(secret, at, *request.split(), body))[0]
+                (await cluster.request_as(secret, at, *request.split(), body))[0]
                 for secret in (NOBODY, READER, WRITER)
             ]
             assert told == [403, of_reader, 500], request
-        nowhere = await cluster.bearing(WRITER, at, "POST", "/v1/connect/intentions", b"{}")
+        nowhere = await cluster.request_as(WRITER, at, "POST", "/v1/connect/intentions", b"{}")
         assert nowhere[0] == 403, "nobody has a right to no destination"
 
     play(story, size=1)
@@ -336,13 +336,13 @@ def test_an_agent_says_which_rule_decides():
     async def story(cluster, _):
         path = "/v1/lictor/acl/explain?resource=key&access=read&name="
         for at in (await place(cluster, "leader"), "c"):
-            allowed = json.loads((await cluster.bearing(READER, at, "GET", path + "a/x"))[1])
+            allowed = json.loads((await cluster.request_as(READER, at, "GET", path + "a/x"))[1])
             assert (allowed["Allowed"], allowed["Policy"]) == (True, "pa")
             assert allowed["Rule"] == 'key_prefix "a/" read'
-            denied = json.loads((await cluster.bearing(READER, at, "GET", path + "b"))[1])
+            denied = json.loads((await cluster.request_as(READER, at, "GET", path + "b"))[1])
             assert (denied["Allowed"], denied["Rule"]) == (False, "default deny")
             other = f"{path}b&accessor={accessor(WRITER)}"
-            assert (await cluster.bearing(READER, at, "GET", other))[0] == 403
+            assert (await cluster.request_as(READER, at, "GET", other))[0] == 403
 
     play(story, size=1)
 
@@ -351,7 +351,7 @@ def test_a_change_is_noted_with_who_asked_for_it():
     async def story(cluster, _):
         leader = await cluster.leader()
         for name in ("c", "c", leader):
-            await cluster.bearing(WRITER, name, "PUT", "/v1/kv/a/noted", b"1")
+            await cluster.request_as(WRITER, name, "PUT", "/v1/kv/a/noted", b"1")
         log = cluster.agents[leader].server.raft._driver.core.log._entries
         noted = [decode(entry.data).origin.accessor for entry in log if b"a/noted" in entry.data]
         assert noted == [accessor(WRITER)] * 3
@@ -361,13 +361,13 @@ def test_a_change_is_noted_with_who_asked_for_it():
 
 def test_whoever_calls_the_servers_without_a_token_is_nobody():
     async def story(cluster, _):
-        await cluster.bearing(WRITER, "c", "PUT", "/v1/kv/a/x", b"1")
+        await cluster.request_as(WRITER, "c", "PUT", "/v1/kv/a/x", b"1")
         servers = cluster.agents["c"].server
         wanted = Write(SetKey("a/x", b"2"), SERVER)
         calls = (
             servers.write(wanted.command),
-            servers.carry(Forward("dc1", wanted)),
-            servers.carry(Forward("dc1", AuthenticatedCall("", wanted))),
+            servers.send_call(Forward("dc1", wanted)),
+            servers.send_call(Forward("dc1", AuthenticatedCall("", wanted))),
             servers.read(ReadKey("a/x")),
             servers.operate(ListPeers()),
             servers.open_snapshot(),
@@ -376,7 +376,7 @@ def test_whoever_calls_the_servers_without_a_token_is_nobody():
         for call in calls:
             with pytest.raises(PermissionDenied):
                 await call
-        assert (await cluster.bearing(READER, "c", "GET", "/v1/kv/a/x?raw"))[1] == b"1"
+        assert (await cluster.request_as(READER, "c", "GET", "/v1/kv/a/x?raw"))[1] == b"1"
 
     play(story)
 
@@ -391,7 +391,9 @@ def test_dns_names_no_servers_that_its_token_may_not_see():
         reply = await cluster.client(at).dns("consul", "NS")
         assert (reply.header.rcode, reply.rr, reply.auth, reply.ar) == (0, [], [], [])
         body = json.dumps({"Token": READER}).encode()
-        assert (await cluster.bearing(RECOVERY, at, "PUT", "/v1/agent/token/dns", body))[0] == 200
+        assert (await cluster.request_as(RECOVERY, at, "PUT", "/v1/agent/token/dns", body))[
+            0
+        ] == 200
         assert len((await cluster.client(at).dns("consul", "NS")).rr) == 1
 
     play(story, size=1)
@@ -404,7 +406,9 @@ def test_dns_answers_what_its_token_may_see():
         client_dns = client.dns
         assert (await client_dns("c.node.consul")).header.rcode == 3
         body = json.dumps({"Token": READER}).encode()
-        assert (await cluster.bearing(RECOVERY, at, "PUT", "/v1/agent/token/dns", body))[0] == 200
+        assert (await cluster.request_as(RECOVERY, at, "PUT", "/v1/agent/token/dns", body))[
+            0
+        ] == 200
         assert (await client_dns("c.node.consul")).header.rcode == 0
 
     play(story, size=1)

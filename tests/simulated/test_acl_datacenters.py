@@ -1,4 +1,4 @@
-"""Tokens of two data centres in a simulated world: ``s0`` is in the primary, ``far`` is not."""
+"""Tokens of two datacenters in a simulated world: ``s0`` is in the primary, ``far`` is not."""
 
 from __future__ import annotations
 
@@ -36,28 +36,28 @@ class Federated(Operated):
         """Wait until ``name`` can be told what to do."""
 
         async def is_known():
-            return (await self.bearing(ROOT, name, "GET", "/v1/acl/token/self"))[0] == 200
+            return (await self.request_as(ROOT, name, "GET", "/v1/acl/token/self"))[0] == 200
 
         await eventually(is_known)
 
-    async def bearing(self, secret, name, method, path, body=None):
+    async def request_as(self, secret, name, method, path, body=None):
         mark = "&" if "?" in path else "?"
         content = b"" if body is None else json.dumps(body).encode()
         return await self.ask(name, method, f"{path}{mark}token={secret}", content)
 
     async def make(self, name, what, **body):
         """What ``name`` says that it made."""
-        status, text = await self.bearing(ROOT, name, "PUT", f"/v1/acl/{what}", body)
+        status, text = await self.request_as(ROOT, name, "PUT", f"/v1/acl/{what}", body)
         assert status == 200, text
         return json.loads(text)
 
     async def may_read(self, secret, name, path="/v1/kv/a"):
         """404 is what there is to be read."""
-        status, _ = await self.bearing(secret, name, "GET", path)
+        status, _ = await self.request_as(secret, name, "GET", path)
         return {404: True, 403: False}[status]
 
     async def is_unknown(self, secret, name):
-        return b"ACL not found" in (await self.bearing(secret, name, "GET", "/v1/kv/a"))[1]
+        return b"ACL not found" in (await self.request_as(secret, name, "GET", "/v1/kv/a"))[1]
 
 
 def play(tell, *, seed=1, **flags):
@@ -84,7 +84,7 @@ def test_a_token_holds_in_both_wherever_it_is_made(name, other):
         assert await cluster.may_read(secret, name)
 
         async def is_there():
-            return (await cluster.bearing(secret, other, "GET", "/v1/kv/a"))[0] == 404
+            return (await cluster.request_as(secret, other, "GET", "/v1/kv/a"))[0] == 404
 
         await eventually(is_there)
         assert await cluster.may_read(secret, "s0", "/v1/kv/a?dc=dc2")
@@ -98,7 +98,7 @@ def test_a_token_holds_in_both_wherever_it_is_made(name, other):
 
         await eventually(is_denied)
         path = f"/v1/acl/token/{made['AccessorID']}"
-        assert await cluster.bearing(ROOT, name, "DELETE", path) == (200, b"true")
+        assert await cluster.request_as(ROOT, name, "DELETE", path) == (200, b"true")
         await eventually(lambda: cluster.is_unknown(secret, name))
         await eventually(lambda: cluster.is_unknown(secret, other))
 
@@ -116,7 +116,7 @@ def test_a_backup_does_not_bring_back_what_the_primary_has_deleted():
         await eventually(is_there)
         backup = await save(cluster.client("far"), f"?token={ROOT}")
         path = f"/v1/acl/token/{made['AccessorID']}"
-        assert await cluster.bearing(ROOT, "s0", "DELETE", path) == (200, b"true")
+        assert await cluster.request_as(ROOT, "s0", "DELETE", path) == (200, b"true")
         await eventually(lambda: cluster.is_unknown(secret, "far"))
         restored = await cluster.ask("far", "PUT", f"/v1/snapshot?token={ROOT}", backup)
         assert restored == (200, b"")
@@ -132,35 +132,35 @@ def test_a_local_token_holds_where_it_was_made():
         await cluster.make("s0", "token", Description="another")
 
         async def both_are_there():
-            _, body = await cluster.bearing(ROOT, "far", "GET", "/v1/acl/tokens")
+            _, body = await cluster.request_as(ROOT, "far", "GET", "/v1/acl/tokens")
             return {"another", ""} <= {token["Description"] for token in json.loads(body)}
 
         await eventually(both_are_there)
         assert await cluster.may_read(made["SecretID"], "far")
-        status, body = await cluster.bearing(made["SecretID"], "s0", "GET", "/v1/kv/a")
+        status, body = await cluster.request_as(made["SecretID"], "s0", "GET", "/v1/kv/a")
         assert (status, body) == (403, b"ACL not found")
         near = {"server": None, "bootstrap_expect": None, "retry_join": ["far"]}
         await cluster.start("client", datacenter="dc2", **near)
         await cluster.until_known("client")
         for name in ("far", "client"):  # who has it is nobody elsewhere, and no stranger
-            abroad = await cluster.bearing(made["SecretID"], name, "GET", "/v1/kv/a?dc=dc1")
+            abroad = await cluster.request_as(made["SecretID"], name, "GET", "/v1/kv/a?dc=dc1")
             assert abroad[0] == 403
             assert abroad[1].endswith(b"Permission denied")
-            names = await cluster.bearing(
+            names = await cluster.request_as(
                 made["SecretID"], name, "GET", "/v1/catalog/services?dc=dc1"
             )
             assert names == (200, b"{}")
-            changed = await cluster.bearing(
+            changed = await cluster.request_as(
                 made["SecretID"], name, "PUT", "/v1/kv/a?dc=dc1", "value"
             )
             assert changed[1].endswith(b"Permission denied")
         # what is the same everywhere takes a token that the primary knows
-        refused = await cluster.bearing(
+        refused = await cluster.request_as(
             made["SecretID"], "far", "PUT", "/v1/acl/policy", {"Name": "p"}
         )
         assert refused[0] == 403
         path = f"/v1/acl/token/{made['AccessorID']}"
-        assert await cluster.bearing(ROOT, "far", "DELETE", path) == (200, b"true")
+        assert await cluster.request_as(ROOT, "far", "DELETE", path) == (200, b"true")
 
     play(tell)
 
@@ -188,13 +188,13 @@ def test_what_was_copied_is_in_force_while_the_primary_is_out_of_reach():
 
         await eventually(is_noticed, within=900.0)
         assert await cluster.may_read(ROOT, "far")
-        refused = await cluster.bearing(ROOT, "far", "PUT", "/v1/acl/policy", {"Name": "p"})
+        refused = await cluster.request_as(ROOT, "far", "PUT", "/v1/acl/policy", {"Name": "p"})
         assert refused[0] == 500
         world.heal()
         await eventually(lambda: made_again(cluster))
 
     async def made_again(cluster):
-        made = await cluster.bearing(ROOT, "far", "PUT", "/v1/acl/policy", {"Name": "p"})
+        made = await cluster.request_as(ROOT, "far", "PUT", "/v1/acl/policy", {"Name": "p"})
         return made[0] == 200
 
     play(tell)

@@ -53,7 +53,7 @@ def test_what_a_reload_says_to_have_applied_is_applied():
                 **{"config_entries.bootstrap": [entry], "limits.http_max_conns_per_client": 1},
                 node_meta={"rack": "7"},
             )
-            await agent.take_over(config)
+            await agent.apply_config(config)
             await asyncio.sleep(1.0)
             status, _ = await client.http("GET", "/v1/config/service-defaults/web")
             assert status == 200
@@ -79,9 +79,9 @@ def test_a_reload_that_is_refused_leaves_the_watches_alone(monkeypatch):
             watches = [{"type": "nodes", "args": ["cat"]}]
             tag = {"name": "web", "tagged_addresses": {"lan_ipv4": {"address": "::1", "port": 1}}}
             with pytest.raises(RegistryError):
-                await agent.take_over(config_of(host, watches=watches, services=[tag]))
+                await agent.apply_config(config_of(host, watches=watches, services=[tag]))
             assert not started_watches
-            await agent.take_over(config_of(host, watches=watches))
+            await agent.apply_config(config_of(host, watches=watches))
             assert started_watches == [1]
 
     with World(seed=1) as world:
@@ -92,13 +92,13 @@ def test_of_two_reloads_at_once_the_later_counts(monkeypatch):
     async def story(world):
         host = world.host("a")
         waits, racks = iter((1.0, 0.0)), iter("12")
-        take_over = AgentFacade.take_over
+        apply_config = AgentFacade.apply_config
 
         async def slowly(self, config):
             await asyncio.sleep(next(waits))  # for the disk
-            await take_over(self, config)
+            await apply_config(self, config)
 
-        monkeypatch.setattr(AgentFacade, "take_over", slowly)
+        monkeypatch.setattr(AgentFacade, "apply_config", slowly)
         agent = await started(
             host, read_config=lambda: config_of(host, node_meta={"rack": next(racks)})
         )

@@ -48,11 +48,11 @@ def test_reads_and_watches_are_answered_at_once_and_with_what_is_newest():
 @pytest.mark.slow
 def test_a_token_sees_no_more_and_no_less_for_it():
     async def story(cluster, world):
-        await cluster.bearing(WRITER, await cluster.leader(), "PUT", "/v1/kv/b", b"1")
+        await cluster.request_as(WRITER, await cluster.leader(), "PUT", "/v1/kv/b", b"1")
         name = await far_behind(cluster, world)
         began = world.now
-        assert await cluster.bearing(READER, name, "GET", "/v1/kv/a/2000?raw") == (200, b"new")
-        assert (await cluster.bearing(READER, name, "GET", "/v1/kv/b"))[0] == 403
+        assert await cluster.request_as(READER, name, "GET", "/v1/kv/a/2000?raw") == (200, b"new")
+        assert (await cluster.request_as(READER, name, "GET", "/v1/kv/b"))[0] == 403
         assert (await cluster.ask(name, "GET", "/v1/kv/a/2000"))[0] == 403
         assert world.now - began < 0.5
 

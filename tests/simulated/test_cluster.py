@@ -30,11 +30,11 @@ def test_three_servers_and_a_client_form_a_cluster_in_virtual_time():
             client = client_of(world, name)
             assert await put(client, f"from/{name}", name.encode())
 
-        async def all_are_in_the_catalogue():
+        async def all_are_in_the_catalog():
             _, body = await client_of(world, "s0").http("GET", "/v1/catalog/nodes")
             return all(f'"Node":"{name}"'.encode() in body for name in (*SEEDS, "c"))
 
-        await eventually(all_are_in_the_catalogue)
+        await eventually(all_are_in_the_catalog)
         for agent in agents.values():
             await agent.close()
 
@@ -299,7 +299,7 @@ def test_a_leader_that_is_cut_off_knows_nothing_of_newer_sessions():
 
 
 async def check_of(client, node):
-    """The status of a node's membership check; ``None`` while the catalogue has no such node."""
+    """The status of a node's membership check; ``None`` while the catalog has no such node."""
     _, body = await client.http("GET", f"/v1/health/node/{node}")
     return next((each["Status"] for each in json.loads(body)), None)
 
@@ -523,7 +523,7 @@ def test_a_new_leader_leaves_a_node_alone_that_took_the_name_of_a_member_long_go
         world.run(story())
 
 
-def test_an_agent_that_leaves_does_not_bring_itself_back_into_the_catalogue():
+def test_an_agent_that_leaves_does_not_bring_itself_back_into_the_catalog():
     """Its services may be due for a sync just when the leader has taken its node out."""
 
     async def story():
@@ -532,7 +532,7 @@ def test_an_agent_that_leaves_does_not_bring_itself_back_into_the_catalogue():
         body = json.dumps({"Name": "web", "Port": 80}).encode()
         client = client_of(world, "c0")
         assert (await client.http("PUT", "/v1/agent/service/register", body))[0] == 200
-        await eventually(lambda: is_in_catalogue("c0"))
+        await eventually(lambda: is_in_catalog("c0"))
 
         async def sync():
             while True:
@@ -542,9 +542,9 @@ def test_an_agent_that_leaves_does_not_bring_itself_back_into_the_catalogue():
         syncing = asyncio.ensure_future(sync())
         await world.host("c0").spawn(leaving.leave())
         syncing.cancel()
-        assert not await is_in_catalogue("c0")
+        assert not await is_in_catalog("c0")
 
-    async def is_in_catalogue(name):
+    async def is_in_catalog(name):
         _, body = await client_of(world, "s0").http("GET", "/v1/catalog/nodes")
         return name in {row["Node"] for row in json.loads(body)}
 

@@ -1,4 +1,4 @@
-"""Data centres of shipped agents in a simulated world, and what goes on between them."""
+"""Datacenters of shipped agents in a simulated world, and what goes on between them."""
 
 from __future__ import annotations
 

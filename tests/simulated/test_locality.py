@@ -66,7 +66,7 @@ def test_a_configuration_says_it_too_and_a_node_may_move():
 
 
 @pytest.mark.parametrize("path", ["/catalog/register", "/txn"])
-def test_the_catalogue_wakes_for_a_locality_and_a_snapshot_has_it(path):
+def test_the_catalog_wakes_for_a_locality_and_a_snapshot_has_it(path):
     node, service = {**NODE, "Locality": HERE}, {"Service": "web", "Locality": THERE}
     steps = [
         {"Node": {"Verb": "set", "Node": node}},

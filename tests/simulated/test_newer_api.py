@@ -102,7 +102,7 @@ def test_names_that_lead_to_one_virtual_address_keep_one_each():
     play(story)
 
 
-def test_usage_counts_what_the_catalogue_holds():
+def test_usage_counts_what_the_catalog_holds():
     async def story(user):
         await user.register("web", "1")
         await user.register("web", "2", native=False)

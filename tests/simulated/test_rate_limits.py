@@ -82,7 +82,7 @@ async def reload(cluster, name, **request_limits):
     agent = cluster.agents[name]
     limits = agent.config.limits
     limits = replace(limits, request_limits=replace(limits.request_limits, **request_limits))
-    await cluster.world.host(name).spawn(agent.take_over(replace(agent.config, limits=limits)))
+    await cluster.world.host(name).spawn(agent.apply_config(replace(agent.config, limits=limits)))
 
 
 async def with_client(cluster, **flags):

@@ -245,10 +245,10 @@ def test_what_stands_open_over_rpc_is_bounded_in_number_and_time():
 
 @pytest.mark.parametrize("restored", [True, False])
 @pytest.mark.slow
-def test_agents_that_begin_anew_under_their_old_names_are_in_the_catalogue(restored):
+def test_agents_that_begin_anew_under_their_old_names_are_in_the_catalog(restored):
     """A cluster that is made anew from a backup, or a container that is without its volume.
 
-    The catalogue knows their names as those of others, who were alive.
+    The catalog knows their names as those of others, who were alive.
     """
     client = {"server": None, "bootstrap_expect": None}
 

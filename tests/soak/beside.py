@@ -102,10 +102,10 @@ class Broom:
         for kind in [*reversed(KINDS), *reversed(KINDS)]:  # some are held by others
             for entry in self._read(f"/v1/config/{kind}") or ():
                 self._delete(f"/v1/config/{kind}/{quote(entry['Name'], safe='')}")
-        self._sweep_catalogue()
+        self._sweep_catalog()
         self._delete("/v1/kv/?recurse")
 
-    def _sweep_catalogue(self) -> None:
+    def _sweep_catalog(self) -> None:
         place = "/v1/catalog/deregister"
         for node in self._read("/v1/catalog/nodes") or ():
             if node["Node"] != OWN_NODE:

@@ -53,7 +53,7 @@ TYPES = ["A", "AAAA", "SRV", "ANY", "SOA"]
 
 
 def told(agent: Agent) -> None:
-    """Give ``agent`` the catalogue, the entries and the queries."""
+    """Give ``agent`` the catalog, the entries and the queries."""
     for body in (*FIXTURE, *EXTRA, GATEWAY):
         agent.put("/v1/catalog/register", body)
     for body in ENTRIES:

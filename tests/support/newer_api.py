@@ -27,7 +27,7 @@ class User:
 
     async def send(self, method, path, body=b"", *, token=ROOT, at="c"):
         sent = body if isinstance(body, bytes) else json.dumps(body).encode()
-        return await self.cluster.bearing(token, at, method, f"/v1{path}", sent)
+        return await self.cluster.request_as(token, at, method, f"/v1{path}", sent)
 
     async def ask(self, method, path, body=b"", **how):
         status, said = await self.send(method, path, body, **how)

@@ -69,14 +69,14 @@ class Guarded(Operated):
         await self.start("c", server=None, bootstrap_expect=None)
 
         async def found():
-            return (await self.bearing(READER, "c", "GET", "/v1/status/leader"))[1] != b'""'
+            return (await self.request_as(READER, "c", "GET", "/v1/status/leader"))[1] != b'""'
 
         await eventually(found)
 
     async def change(self, command):
         return await self.agents[await self.leader()].server.write(command)
 
-    async def bearing(self, secret, name, method, path, body=b""):
+    async def request_as(self, secret, name, method, path, body=b""):
         mark = "&" if "?" in path else "?"
         return await self.ask(name, method, f"{path}{mark}token={secret}", body)
 

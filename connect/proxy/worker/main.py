@@ -76,7 +76,7 @@ class Worker:
         elif isinstance(message, ipc.StatsRequest):
             self._tell(ipc.StatsReport(self.state.tally.report(), self._line.untold))
         elif isinstance(message, ipc.EndpointResult):
-            self._hear_of(message)
+            self._record_result(message)
         else:
             self.drain()
 
@@ -184,7 +184,7 @@ class Worker:
         if self.state.together is not None and not self._line.is_full:
             self._tell(ipc.EndpointResult(upstream, resolver, key, why))
 
-    def _hear_of(self, result: ipc.EndpointResult) -> None:
+    def _record_result(self, result: ipc.EndpointResult) -> None:
         way = self._ways.get(result.upstream)
         if isinstance(way, Upstreams):
             way = way.ways[result.resolver][0] if result.resolver in way.ways else None

@@ -40,7 +40,7 @@ route = RouteTable("agent")
 @route("GET", "/v1/agent/self", acl="agent:read", local_acl=True, namespaced=False)
 def read_self(request: Request) -> Reply:
     """Read this agent's identity, configuration and statistics."""
-    agent_acl.demand_agent(request, "read")
+    agent_acl.require_agent(request, "read")
     config = request.config
     own = next(iter(request.agent.members() or ()), None)
     return Reply.of(
@@ -88,7 +88,7 @@ def list_members(request: Request) -> Reply | Render:
 @route("PUT", "/v1/agent/join/{address}", acl="agent:write", local_acl=True, namespaced=False)
 async def join(request: Request) -> Reply:
     """Join a cluster through one of its members."""
-    agent_acl.demand_agent(request, "write")
+    agent_acl.require_agent(request, "write")
     await request.agent.join(request.rest, wan=bool(request.query.get("wan")))
     return DONE
 
@@ -96,7 +96,7 @@ async def join(request: Request) -> Reply:
 @route("PUT", "/v1/agent/leave", acl="agent:write", local_acl=True, namespaced=False)
 async def leave(request: Request) -> Reply:
     """Leave the cluster and stop."""
-    agent_acl.demand_agent(request, "write")
+    agent_acl.require_agent(request, "write")
     await request.agent.leave()
     return DONE
 
@@ -106,7 +106,7 @@ async def leave(request: Request) -> Reply:
 )
 async def force_leave(request: Request) -> Reply:
     """Force a failed member to leave; ``?prune`` removes it at once."""
-    request.demand("operator", "", "write")
+    request.require("operator", "", "write")
     await request.agent.force_leave(
         request.rest, prune="prune" in request.query, wan="wan" in request.query
     )
@@ -116,7 +116,7 @@ async def force_leave(request: Request) -> Reply:
 @route("PUT", "/v1/agent/reload", acl="agent:write", local_acl=True, namespaced=False)
 async def reload(request: Request) -> Reply:
     """Reload the configuration."""
-    agent_acl.demand_agent(request, "write")
+    agent_acl.require_agent(request, "write")
     await request.agent.reload_config()
     return DONE
 
@@ -125,7 +125,7 @@ async def reload(request: Request) -> Reply:
 async def maintain_node(request: Request) -> Reply:
     """Enable or disable maintenance mode for the node."""
     enable = _enable(request)
-    request.demand("node", request.config.node_name, "write")
+    request.require("node", request.config.node_name, "write")
     reason = request.query.get("reason")
     await request.agent.node_maintenance(enable=enable, reason=reason, token=request.token)
     return DONE
@@ -137,7 +137,7 @@ async def set_token(request: Request) -> Reply:
     tokens = request.context.tokens
     if tokens is None:
         raise StatusError(401, "ACL support disabled")
-    agent_acl.demand_agent(request, "write")
+    agent_acl.require_agent(request, "write")
     body = await request.process_body(request.decode, TokenBody)
     await tokens.change(request.rest, body.token)
     return DONE
@@ -158,7 +158,7 @@ async def read_service(request: Request) -> Reply:
     """Read a local service; ``?hash`` blocks until its content hash changes."""
     wait, _ = waiting(request.query)
     refuse_namespace(request.query, request.headers)
-    agent_acl.demand_known(request, request.rest)
+    agent_acl.require_known(request, request.rest)
     service = await request.agent.service(request.rest, hash_=request.query.get("hash"), wait=wait)
     return Reply.of(service, headers={"X-Consul-Contenthash": service.content_hash})
 
@@ -169,8 +169,8 @@ async def register_service(request: Request) -> Reply:
     definition = await request.process_body(request.decode, ServiceDefinition)
     for service in with_sidecar(definition):
         input_limits.check_copies(service.tags or definition.tags, len(service.all_checks))
-    sidecar = await agent_acl.sidecar_rights(request, definition)
-    agent_acl.demand_registration(request, definition, sidecar)
+    sidecar = await agent_acl.sidecar_permissions(request, definition)
+    agent_acl.require_registration(request, definition, sidecar)
     await request.agent.register_service(
         definition,
         replace_existing_checks=_is_on(request, "replace-existing-checks"),
@@ -184,7 +184,7 @@ async def deregister_service(request: Request) -> Reply:
     """Deregister a service, its checks and its sidecar."""
     if not request.rest:
         raise Refused("ServiceID missing")
-    agent_acl.demand_service(request, request.rest)
+    agent_acl.require_service(request, request.rest)
     await request.agent.deregister_service(request.rest, token=request.token)
     return DONE
 
@@ -202,7 +202,7 @@ async def maintain_service(request: Request) -> Reply:
     enable = _enable(request)
     refuse_namespace(request.query, request.headers)
     reason = request.query.get("reason")
-    agent_acl.demand_service(request, service)
+    agent_acl.require_service(request, service)
     await request.agent.service_maintenance(
         service, enable=enable, reason=reason, token=request.token
     )
@@ -223,7 +223,7 @@ def list_checks(request: Request) -> Render:
 async def register_check(request: Request) -> Reply:
     """Register or replace a check."""
     definition = await request.process_body(request.decode, CheckDefinition)
-    agent_acl.demand_new_check(request, definition)
+    agent_acl.require_new_check(request, definition)
     await request.agent.register_check(definition, token=request.token)
     return DONE
 
@@ -233,7 +233,7 @@ async def deregister_check(request: Request) -> Reply:
     """Deregister a check."""
     if not request.rest:
         raise Refused("CheckID missing")
-    agent_acl.demand_check(request, request.rest)
+    agent_acl.require_check(request, request.rest)
     await request.agent.deregister_check(request.rest, token=request.token)
     return DONE
 
@@ -267,7 +267,7 @@ async def update_check(request: Request) -> Reply:
 
 
 async def _report(request: Request, status: str, output: str) -> Reply:
-    agent_acl.demand_check(request, request.rest)
+    agent_acl.require_check(request, request.rest)
     await request.agent.update_ttl(request.rest, status, output, token=request.token)
     return DONE
 
@@ -288,7 +288,7 @@ def read_health(request: Request) -> Reply:
         # a quirk of Consul 1.8: this bad request is a 500
         raise Refused("Bad request: Missing serviceID")
     refuse_namespace(request.query, request.headers)
-    agent_acl.demand_known(request, request.rest)
+    agent_acl.require_known(request, request.rest)
     health = request.agent.local_health(request.rest)
     if health is None:
         reason = f"ServiceId {request.rest} not found"
@@ -311,7 +311,7 @@ def list_health(request: Request) -> Reply:
     if not request.rest:
         raise Refused("Bad request: Missing service Name")
     refuse_namespace(request.query, request.headers)
-    request.demand("service", request.rest, "read")
+    request.require("service", request.rest, "read")
     found = request.agent.local_health_by_name(request.rest)
     if not found:
         reason = f"ServiceName {request.rest} Not Found"

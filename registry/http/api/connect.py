@@ -129,7 +129,7 @@ async def read_leaf(request: Request) -> Reply:
     require_connect(request)
     check_datacenter(request.query, request.config.datacenter)
     if request.rest:
-        request.demand("service", request.rest, "write")
+        request.require("service", request.rest, "write")
     request.context.asked.headers(ROOTS)  # fetching a leaf also caches the roots
     leaf, known, age = await request.agent.leaf(
         request.rest, index=read.index, wait=read.wait, token=request.secret
@@ -150,7 +150,7 @@ async def authorize(request: Request) -> Reply:
         raise bad_request("Bad request: ClientCertURI not a valid Connect identifier") from error
     if not isinstance(identity, spiffe.ServiceIdentity):
         raise bad_request("Bad request: ClientCertURI not a valid Service identifier")
-    request.demand("service", body.target, "write")
+    request.require("service", body.target, "write")
     answer = await request.server.read(MatchIntentions(body.target))
     verdict = rules.decide(
         intentions_from(answer.value, identity.service),

@@ -131,7 +131,9 @@ async def update(request: Request) -> Reply:
         raise bad_request("Missing coordinate")  # Consul 1.8 drops the connection
     sent = body.coord
     coord = Coordinate(sent.vec or (), sent.error, sent.adjustment, sent.height)
-    await request.server.place(NodeCoordinate(node=body.node, segment=body.segment, coord=coord))
+    await request.server.update_coordinate(
+        NodeCoordinate(node=body.node, segment=body.segment, coord=coord)
+    )
     return Reply()
 
 

@@ -38,7 +38,7 @@ async def read_profile(request: Request) -> Reply:
             raise StatusError(401, "ACL support disabled")
     else:
         try:
-            request.demand("operator", "", "read")
+            request.require("operator", "", "read")
         except PermissionDenied as error:
             raise StatusError(403, "") from error
     profile = await request.process.profile(request.rest, seconds=_seconds(request))

@@ -10,7 +10,7 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 
-from .agent_acl import demand_agent
+from .agent_acl import require_agent
 
 MAX_SIZE: Final = 65535
 """The largest EDNS buffer size, in bytes. Source: RFC 6891."""
@@ -27,7 +27,7 @@ async def explain_name(request: Request) -> Reply:
     names = request.context.names
     if names is None:
         raise StatusError(404, "DNS is not enabled on this agent")
-    demand_agent(request, "read")
+    require_agent(request, "read")
     name = request.query.get("name")
     if not name:
         raise bad_request("name is required")

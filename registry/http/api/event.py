@@ -29,7 +29,7 @@ async def fire(request: Request) -> Reply:
     )
     check_filters(event)
     check_datacenter(query, request.config.datacenter)
-    request.demand("event", event.name, "write")
+    request.require("event", event.name, "write")
     if request.context.is_remote:
         await request.server.fire(f"{PREFIX}{event.name}", encode(event))
     else:

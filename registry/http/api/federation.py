@@ -90,7 +90,7 @@ async def read_state(request: Request) -> Ask:
     if not request.rest:
         raise bad_request("Bad request: Missing datacenter name")
     check_datacenter(request.query, request.config.datacenter)
-    request.demand("operator", "", "read")
+    request.require("operator", "", "read")
     own, wanted = request.config.datacenter, request.rest
     if wanted == own:
         return Ask(GATEWAYS, lambda answer: _one(request, _state(request, own, answer)), kept=False)
@@ -118,7 +118,7 @@ def _one(request: Request, state: FederationState | None) -> Reply:
 
 async def _ask(request: Request, shown: Callable[[list[FederationState]], object]) -> Ask:
     """Query the gateways of every datacenter; with ``?index``, block until they change."""
-    request.demand("operator", "", "read")
+    request.require("operator", "", "read")
     own = request.config.datacenter
     others = await _others(request)
 
@@ -202,7 +202,7 @@ async def _look(
 def _servers(request: Request, datacenter: str) -> Backend | None:
     if datacenter == request.config.datacenter:
         return request.server
-    return request.server.across(datacenter)
+    return request.server.for_datacenter(datacenter)
 
 
 def _index(request: Request) -> int:

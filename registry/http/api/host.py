@@ -13,5 +13,5 @@ route = RouteTable("agent")
 @route("GET", "/v1/agent/host", acl="operator:read", local_acl=True, namespaced=False)
 def read_host(request: Request) -> Reply:
     """Read host information: memory, CPUs, disk and operating system."""
-    request.demand("operator", "", "read")
+    request.require("operator", "", "read")
     return Reply(200, encode_json(request.process.host_facts(), sort=False), JSON)

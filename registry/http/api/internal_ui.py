@@ -292,7 +292,9 @@ async def fetch_metrics(request: Request) -> Reply:
     server = request.config.metrics_server
     if server is None:
         raise StatusError(404, "")
-    rights = request.rights
-    if not (rights.allows_all("node", "", "read") and rights.allows_all("service", "", "read")):
+    authorizer = request.authorizer
+    if not (
+        authorizer.allows_all("node", "", "read") and authorizer.allows_all("service", "", "read")
+    ):
         raise PermissionDenied(DENIED)
     return await server.fetch(f"/{request.rest}", request.query)

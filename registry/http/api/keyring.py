@@ -36,7 +36,7 @@ async def list_keys(request: Request) -> Reply:
     """List the keys of each gossip pool, and how many members have each."""
     relay_factor = _relay_factor(request)
     local_only = _local_only(request)
-    _demand(request, "read", "Reading keyring denied by ACLs")
+    _require(request, "read", "Reading keyring denied by ACLs")
     found = await request.agent.keys(
         local_only=local_only, relay_factor=relay_factor, token=request.secret
     )
@@ -68,16 +68,16 @@ async def _change(request: Request, operation: str) -> Reply:
         raise bad_request(
             "Bad request: Invalid use of local-only: local-only can only be set for list requests"
         )
-    _demand(request, "write", "Modifying keyring denied due to ACLs")
+    _require(request, "write", "Modifying keyring denied due to ACLs")
     await request.agent.change_keys(
         operation, body.key, relay_factor=relay_factor, token=request.secret
     )
     return Reply()
 
 
-def _demand(request: Request, access: Access, refusal: str) -> None:
+def _require(request: Request, access: Access, refusal: str) -> None:
     """Raise ``Refused`` without ``keyring:<access>``. A client agent rejects the request later."""
-    if request.config.server and not request.rights.allows("keyring", "", access):
+    if request.config.server and not request.authorizer.allows("keyring", "", access):
         raise Refused(refusal)
 
 

@@ -18,7 +18,7 @@ from lictor.registry.queries.answer_cache import encode_json
 from lictor.registry.telemetry.collector import PrometheusCollector, Telemetry
 from lictor.registry.telemetry.intervals import Delta
 
-from .agent_acl import demand_agent
+from .agent_acl import require_agent
 from .agent_responses import Gauge, Metrics, Sampled
 
 STREAM_INTERVAL: Final = 10.0
@@ -32,7 +32,7 @@ route = RouteTable("agent")
 @route("GET", "/v1/agent/metrics", acl="agent:read", local_acl=True, namespaced=False)
 def read_metrics(request: Request) -> Reply:
     """Read the agent's metrics; ``?format=prometheus`` selects the Prometheus format."""
-    demand_agent(request, "read")
+    require_agent(request, "read")
     accepted = request.headers.get("Accept", "")
     if request.query.get("format") == "prometheus" or "openmetrics-text" in accepted:
         if request.config.prometheus_retention <= 0:
@@ -51,7 +51,7 @@ def read_metrics(request: Request) -> Reply:
 )  # fmt: skip
 def follow_metrics(request: Request) -> Stream:
     """Stream the metrics: one indented JSON object per interval."""
-    demand_agent(request, "read")
+    require_agent(request, "read")
     return Stream(Repeated(request), JSON, {})
 
 

@@ -13,7 +13,7 @@ from lictor.registry.http.routing.outcomes import Stream
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 
-from .agent_acl import demand_agent
+from .agent_acl import require_agent
 
 MAX_WAITING: Final = 512
 """Lines buffered for a slow client; beyond this the oldest are dropped."""
@@ -62,7 +62,7 @@ class Tail:
 @route("GET", "/v1/agent/monitor", acl="agent:read", local_acl=True, namespaced=False)
 def follow_log(request: Request) -> Stream:
     """Stream the agent's log at ``?loglevel``; with ``?logjson``, one JSON object per line."""
-    demand_agent(request, "read")
+    require_agent(request, "read")
     level = request.query.get("loglevel") or "INFO"
     json = "logjson" in request.query
     follow = request.process.follow_log

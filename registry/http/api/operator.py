@@ -211,7 +211,7 @@ async def read_usage(request: Request) -> Ask:
     others = {}
     for area in await server.areas() if "global" in request.query else ():
         if area.datacenter != here:
-            there = server.across(area.datacenter)
+            there = server.for_datacenter(area.datacenter)
             if there is None:
                 raise Refused("No path to datacenter")
             others[area.datacenter] = (await there.read(ReadUsage())).value

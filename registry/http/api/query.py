@@ -187,7 +187,7 @@ async def _execute_cached(request: Request, *, connect: bool, limit: int) -> Rep
         return await found if isinstance(found, Awaitable) else found
 
     # the authorizer is part of the key, as the cache is not notified of permission changes
-    key = ("query", request.rest, limit, connect, request.token, request.rights)
+    key = ("query", request.rest, limit, connect, request.token, request.authorizer)
     try:
         fetched = await request.context.cache.fetch(key, fetch, request.read_options.terms)
     except StatusError as error:

@@ -75,7 +75,7 @@ async def _take(request: Request, mode: Mode, step: Step) -> object:
     if isinstance(step, NameDatacenters):
         return [area.datacenter for area in await server.areas()]
     if isinstance(step, Elsewhere):
-        there = server.across(step.datacenter)
+        there = server.for_datacenter(step.datacenter)
         if there is None:
             return UNREACHABLE
         try:

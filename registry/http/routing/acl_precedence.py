@@ -10,7 +10,7 @@ from collections.abc import Awaitable
 from typing import Final, NoReturn
 
 from lictor.registry.acl.authorizer import Access
-from lictor.registry.acl.permissions import demand
+from lictor.registry.acl.permissions import require
 from lictor.registry.errors import PermissionDenied, Refused
 from lictor.registry.model.questions import ReadRights
 
@@ -32,7 +32,7 @@ async def require_acl_at_servers(request: Request, access: Access) -> None:
     Raises:
         PermissionDenied: the token lacks the permission.
     """
-    demand((await request.server.read(ReadRights())).value.rights, "acl", "", access)
+    require((await request.server.read(ReadRights())).value.authorizer, "acl", "", access)
 
 
 def call_with_acls(route: Route, request: Request) -> Outcome | Awaitable[Outcome]:
@@ -57,5 +57,5 @@ async def _refuse(request: Request, refusal: Refused) -> NoReturn:
     """Raise ``refusal``, or the ACL denial that takes precedence."""
     is_first = isinstance(refusal, PermissionDenied | UnknownDatacenter)
     if request.deferred_check is not None and not is_first:
-        request.deferred_check((await request.server.read(ReadRights())).value.rights)
+        request.deferred_check((await request.server.read(ReadRights())).value.authorizer)
     raise refusal

@@ -85,7 +85,7 @@ def context_for(context: ServerContext, route: Route, query: Query) -> ServerCon
         return context
     if route.path in LOCAL or not _is_forwardable(route):
         return context
-    server = context.server.across(wanted)
+    server = context.server.for_datacenter(wanted)
     if server is None:
         return context
     config = structs.replace(context.config, datacenter=wanted)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, ParamSpec, TypeVar
 from prometheus_client.registry import CollectorRegistry
 
 from lictor.registry.acl.authorizer import MANAGEMENT, Access, Authorizer, Resource
-from lictor.registry.acl.permissions import demand
+from lictor.registry.acl.permissions import require
 from lictor.registry.agent.cache import Cache
 from lictor.registry.compat.durations import InvalidDuration
 from lictor.registry.compat.json_decode import decode
@@ -102,8 +102,8 @@ class ServerContext:
 class Request:
     """An HTTP request. ``rest`` is the part of the path that matched the route's ``{name}``."""
 
-    authorizer: Authorizer | RegistryError = MANAGEMENT
-    """The caller's authorizer, or the error from resolving its token; see :attr:`rights`."""
+    resolved: Authorizer | RegistryError = MANAGEMENT
+    """The caller's authorizer, or the error from resolving its token; see :attr:`authorizer`."""
 
     deferred_check: Callable[[Authorizer], None] | None = None
     """The ACL check that precedes a validation error; see :meth:`defer_authorization`."""
@@ -200,19 +200,19 @@ class Request:
         return self.token or (tokens.default if tokens is not None else "")
 
     @property
-    def rights(self) -> Authorizer:
+    def authorizer(self) -> Authorizer:
         """The caller's authorizer, for routes with ``local_acl``.
 
         Raises:
             PermissionDenied: the token does not exist, or cannot be resolved now.
         """
-        if isinstance(self.authorizer, RegistryError):
-            raise self.authorizer
-        return self.authorizer
+        if isinstance(self.resolved, RegistryError):
+            raise self.resolved
+        return self.resolved
 
-    def demand(self, resource: Resource, name: str, access: Access) -> None:
+    def require(self, resource: Resource, name: str, access: Access) -> None:
         """Raise ``PermissionDenied`` unless the caller has this permission."""
-        demand(self.rights, resource, name, access)
+        require(self.authorizer, resource, name, access)
 
     def defer_authorization(self, resource: Resource, name: str, access: Access = "write") -> None:
         """From here on, report validation errors only to a caller with this permission.
@@ -220,7 +220,7 @@ class Request:
         Consul's servers authorize first, and so deny requests that our handlers reject locally.
         The permission is read from the servers only if validation fails.
         """
-        self.deferred_check = lambda rights: demand(rights, resource, name, access)
+        self.deferred_check = lambda authorizer: require(authorizer, resource, name, access)
 
     def defer_token_check(self) -> None:
         """From here on, report validation errors only to a caller whose token exists."""

@@ -217,9 +217,9 @@ class Dispatcher:
         async def resolved() -> Request:
             try:
                 datacenter = request.config.datacenter
-                request.authorizer = await acl_cache.rights(server, request.secret, datacenter)
+                request.resolved = await acl_cache.authorizer(server, request.secret, datacenter)
             except RegistryError as error:  # raised on first use, so that a 400 comes first
-                request.authorizer = error
+                request.resolved = error
             return request
 
         return self._later(exchange, resolved(), partial(self._handle, exchange, body))
@@ -294,7 +294,7 @@ class Dispatcher:
         cacheable = exchange.route.cacheable and config.use_cache and not context.is_remote
         if read.cached and cacheable and not ask.once:
             if isinstance(server, TokenScopedBackend):
-                question = server.seen(question)
+                question = server.attach_token(question)
             found = self._context.cache.get(
                 question, token=exchange.request.token, index=read.index, wait=read.wait
             )

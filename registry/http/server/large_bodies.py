@@ -36,14 +36,14 @@ def is_large(route: Route, body: bytes) -> bool:
     return len(body) > LARGE_BODY and route.body_limit != "kv_max_value_size"
 
 
-def may_be_allowed(route: Route, rights: Authorizer) -> bool:
-    """Whether ``rights`` could allow a request to ``route``, with the right body."""
+def may_be_allowed(route: Route, authorizer: Authorizer) -> bool:
+    """Whether ``authorizer`` could allow a request to ``route``, with the right body."""
     if route.acl in ACL_PERMISSIONS:
-        return rights.allows("acl", "", ACL_PERMISSIONS[route.acl])
+        return authorizer.allows("acl", "", ACL_PERMISSIONS[route.acl])
     if not route.acl.endswith(":write") or route.path in UNCHECKED:
         return True
     # the body decides which resource: a registration may be of a node or of a service
-    return any(rights.allows_any(resource, "write") for resource in get_args(Resource))
+    return any(authorizer.allows_any(resource, "write") for resource in get_args(Resource))
 
 
 async def handled(route: Route, handler: Handler, request: Request) -> Outcome:
@@ -63,16 +63,16 @@ async def handled(route: Route, handler: Handler, request: Request) -> Outcome:
 
 async def _may_pass(route: Route, request: Request) -> bool:
     if route.local_acl:
-        return may_be_allowed(route, request.rights)
-    if route.path in UNCHECKED or may_be_allowed(route, await _rights(request.server)):
+        return may_be_allowed(route, request.authorizer)
+    if route.path in UNCHECKED or may_be_allowed(route, await _authorizer(request.server)):
         return True
     config = request.config
     if route.group.name not in IN_PRIMARY or config.primary_datacenter in {"", config.datacenter}:
         return False
-    primary = request.server.across(config.primary_datacenter)
-    return primary is not None and may_be_allowed(route, await _rights(primary))
+    primary = request.server.for_datacenter(config.primary_datacenter)
+    return primary is not None and may_be_allowed(route, await _authorizer(primary))
 
 
-async def _rights(servers: Backend) -> Authorizer:
-    rights: Authorizer = (await servers.read(ReadRights())).value.rights
-    return rights
+async def _authorizer(servers: Backend) -> Authorizer:
+    authorizer: Authorizer = (await servers.read(ReadRights())).value.authorizer
+    return authorizer

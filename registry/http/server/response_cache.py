@@ -67,7 +67,7 @@ class Servers(Protocol):
         """Seconds since the last contact with a leader."""
 
     @property
-    def out_of_touch(self) -> float:
+    def disconnected_for(self) -> float:
         """Seconds for which no server has been reachable."""
 
 
@@ -144,7 +144,7 @@ class ResponseCache:
         else:
             servers = self._servers
             is_fresh = servers.may_be_stale() and (
-                entry.contact is not None or not servers.out_of_touch
+                entry.contact is not None or not servers.disconnected_for
             )
         if not is_fresh or (self.limiter.enabled and not self.limiter.try_admit("read")):
             return None

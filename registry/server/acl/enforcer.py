@@ -100,11 +100,11 @@ class ACLEnforcer:
     def _decide(self, secret: str, call: AuthenticatableCall) -> Authorized:
         answers = self._replica.machine.answers
         granted: Granted = answers.get(WithToken(ReadRights(), secret, self.settings)).value
-        check = PermissionCheck(answers.state, granted.rights)
+        check = PermissionCheck(answers.state, granted.authorizer)
         CALLS[type(call)](check, call)
         if not isinstance(call, Write):
             return Authorized(call)
         write = Write(call.command, replace(call.origin, accessor=granted.accessor))
         if isinstance(call.command, ApplyOperations):
-            return Authorized(write, granted.rights, denied_steps(check, call.command))
+            return Authorized(write, granted.authorizer, denied_steps(check, call.command))
         return Authorized(write)

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from lictor.connect.discovery.config_entries import ServiceDefaults
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceRouter, ServiceSplitter
 from lictor.registry.acl.authorizer import Access, Authorizer, Resource
-from lictor.registry.acl.permissions import DENIED, demand, demand_any
-from lictor.registry.acl.txn import demand_key, demand_reading, denied, visible_records
+from lictor.registry.acl.permissions import DENIED, require, require_any
+from lictor.registry.acl.txn import denied, require_key, require_reading, visible_records
 from lictor.registry.errors import PermissionDenied, Refused
 from lictor.registry.model.commands import (
     ApplyOperations,
@@ -92,13 +92,13 @@ EVENT_PREFIX: Final = "consul:event:"
 class PermissionCheck:
     """A token's authorizer, with the state that resource names are looked up in."""
 
-    def __init__(self, state: State, rights: Authorizer) -> None:
+    def __init__(self, state: State, authorizer: Authorizer) -> None:
         self.state = state
-        self.rights = rights
+        self.authorizer = authorizer
 
-    def demand(self, resource: Resource, name: str, access: Access = "write") -> None:
+    def require(self, resource: Resource, name: str, access: Access = "write") -> None:
         """Raise ``PermissionDenied`` unless the access is allowed."""
-        demand(self.rights, resource, name, access)
+        require(self.authorizer, resource, name, access)
 
     def service_of(self, node: str, instance: str) -> str | None:
         """The service name of a registered instance."""
@@ -114,11 +114,11 @@ def _requires(
     resource: Resource, name: Callable[[Any], str], access: Access = "write"
 ) -> Requirement:
     """Require ``access`` to the resource that the request names."""
-    return lambda acl, request: acl.demand(resource, name(request), access)
+    return lambda acl, request: acl.require(resource, name(request), access)
 
 
 def _management(acl: PermissionCheck, _: object) -> None:
-    acl.demand("acl", "")
+    acl.require("acl", "")
 
 
 def _public(acl: PermissionCheck, request: object) -> None:
@@ -137,7 +137,7 @@ def _register(acl: PermissionCheck, command: RegisterEntity) -> None:
     """
     known = acl.state.nodes.rows.get(command.node.name.lower())
     if known is None or not (command.skip_node_update or _is_same(command.node, known)):
-        acl.demand("node", command.node.name)
+        acl.require("node", command.node.name)
     service = command.service
     if service is not None:
         _write_service(acl, command.node.name, service)
@@ -150,12 +150,12 @@ def _register(acl: PermissionCheck, command: RegisterEntity) -> None:
 
 def _write_service(acl: PermissionCheck, node: str, service: NodeService) -> None:
     """Require write on the service, the one that it replaces, and a proxy's destination."""
-    acl.demand("service", service.name)
+    acl.require("service", service.name)
     other = acl.service_of(node, service.id)
     if other is not None:
-        acl.demand("service", other)
+        acl.require("service", other)
     if service.kind == "connect-proxy" and service.proxy.destination_service_name:
-        acl.demand("service", service.proxy.destination_service_name)  # receives its traffic
+        acl.require("service", service.proxy.destination_service_name)  # receives its traffic
 
 
 def _is_same(node: Node, known: Node) -> bool:
@@ -173,13 +173,13 @@ def _write_check(acl: PermissionCheck, check: HealthCheck, allowed: str = "") ->
     known = acl.state.checks.rows.get((check.node.lower(), check.check_id))
     for owner in {check.service_id, check.service_id if known is None else known.service_id}:
         if not owner:
-            acl.demand("node", check.node)
+            acl.require("node", check.node)
         elif owner != allowed:
             service = acl.service_of(check.node, owner)
             if service is None:  # rejected later, unless a transaction registers the service
-                demand_any(acl.rights, "write", "service")
+                require_any(acl.authorizer, "write", "service")
             else:
-                acl.demand("service", service)
+                acl.require("service", service)
 
 
 def _deregister(acl: PermissionCheck, command: DeregisterEntity) -> None:
@@ -188,9 +188,9 @@ def _deregister(acl: PermissionCheck, command: DeregisterEntity) -> None:
     Raises:
         Refused: the service or check does not exist, and the node is not writable.
     """
-    if acl.rights.allows("node", command.node, "write"):
+    if acl.authorizer.allows("node", command.node, "write"):
         return
-    demand_any(acl.rights, "write", "service")
+    require_any(acl.authorizer, "write", "service")
     service: str | None = ""
     if command.service_id:
         service = acl.service_of(command.node, command.service_id)
@@ -205,20 +205,20 @@ def _deregister(acl: PermissionCheck, command: DeregisterEntity) -> None:
         service = check.service_name
     if not service:
         raise PermissionDenied(DENIED)
-    acl.demand("service", service)
+    acl.require("service", service)
 
 
 # -- keys, sessions, queries ----------------------------------------------------------------------
 
 
 def _delete_tree(acl: PermissionCheck, command: DeleteTree | DeleteKeys) -> None:
-    if not acl.rights.allows_all("key", command.prefix, "write"):
+    if not acl.authorizer.allows_all("key", command.prefix, "write"):
         raise PermissionDenied(DENIED)
 
 
 def _create_session(acl: PermissionCheck, command: CreateSession) -> None:
     """Require session write on its node, and on that of a session that it would replace."""
-    acl.demand("session", command.session.node)
+    acl.require("session", command.session.node)
     _end_session(acl, DestroySession(command.session.id))
 
 
@@ -226,14 +226,14 @@ def _end_session(acl: PermissionCheck, request: DestroySession | Renew) -> None:
     id_ = request.session if isinstance(request, Renew) else request.id
     session = acl.state.sessions.rows.get(id_)
     if session is None:
-        demand_any(acl.rights, "write", "session")
+        require_any(acl.authorizer, "write", "session")
     else:
-        acl.demand("session", session.node)
+        acl.require("session", session.node)
 
 
 def _set_query(acl: PermissionCheck, command: SetQuery) -> None:
     if is_named(command.query):
-        acl.demand("query", command.query.name)
+        acl.require("query", command.query.name)
     _delete_query(acl, command.query.id)
 
 
@@ -241,7 +241,7 @@ def _delete_query(acl: PermissionCheck, id_: str) -> None:
     """An unnamed query needs no permission: knowing its ID is enough."""
     query = acl.state.queries.rows.get(id_)
     if query is not None and is_named(query):
-        acl.demand("query", query.name)
+        acl.require("query", query.name)
 
 
 # -- the mesh -------------------------------------------------------------------------------------
@@ -249,24 +249,24 @@ def _delete_query(acl: PermissionCheck, id_: str) -> None:
 
 def _replace_intention(acl: PermissionCheck, command: ReplaceIntention) -> None:
     if command.source is not None:
-        acl.demand("intentions", command.destination)
+        acl.require("intentions", command.destination)
     if command.old is not None:
-        acl.demand("intentions", command.old.destination)
+        acl.require("intentions", command.old.destination)
     if command.old_id:
-        demand_any(acl.rights, "write", "intentions")
+        require_any(acl.authorizer, "write", "intentions")
         for entry in acl.state.intentions.rows.values():
             if any(source.legacy_id == command.old_id for source in entry.sources):
-                acl.demand("intentions", entry.name)
+                acl.require("intentions", entry.name)
 
 
 def _set_entry(acl: PermissionCheck, command: SetConfigEntry) -> None:
     entry = command.entry
     if isinstance(entry, ServiceDefaults | ServiceResolver | ServiceRouter | ServiceSplitter):
-        acl.demand("service", entry.name)
+        acl.require("service", entry.name)
         for name in _referred(entry):
-            acl.demand("service", name, "read")
+            acl.require("service", name, "read")
     else:
-        acl.demand("mesh", "")
+        acl.require("mesh", "")
 
 
 def _referred(
@@ -298,11 +298,11 @@ SERVICE_KINDS: Final = frozenset(
 
 def _delete_entry(acl: PermissionCheck, command: DeleteConfigEntry) -> None:
     if command.kind == "service-intentions":
-        acl.demand("intentions", command.name)
+        acl.require("intentions", command.name)
     elif command.kind in SERVICE_KINDS:
-        acl.demand("service", command.name)
+        acl.require("service", command.name)
     else:
-        acl.demand("mesh", "")
+        acl.require("mesh", "")
 
 
 def _sign(acl: PermissionCheck, call: SignLeaf) -> None:
@@ -314,45 +314,45 @@ def _sign(acl: PermissionCheck, call: SignLeaf) -> None:
     except (certificates.Unusable, spiffe.NotAnIdentity):
         return  # the CA rejects it
     if isinstance(identity, spiffe.ServiceIdentity):
-        acl.demand("service", identity.service)
+        acl.require("service", identity.service)
     elif isinstance(identity, spiffe.AgentIdentity):
-        acl.demand("node", identity.agent)
+        acl.require("node", identity.agent)
     else:
-        acl.demand("operator", "")
+        acl.require("operator", "")
 
 
 def _report(acl: PermissionCheck, call: Report) -> None:
     """Require write on either end of each flow: proxies report inbound and outbound traffic."""
-    demand_any(acl.rights, "write", "service")
+    require_any(acl.authorizer, "write", "service")
     for flow in call.flows:
-        if not acl.rights.allows("service", flow.destination, "write"):
-            acl.demand("service", flow.source)
+        if not acl.authorizer.allows("service", flow.destination, "write"):
+            acl.require("service", flow.source)
 
 
 # -- transaction operations ------------------------------------------------------------------------
 
 
 def _key_step(acl: PermissionCheck, step: KeyOperation) -> None:
-    demand_key(acl.rights, step)
+    require_key(acl.authorizer, step)
 
 
 def _node_step(acl: PermissionCheck, step: NodeOperation) -> None:
     if step.verb == "get":
-        demand_reading(acl.rights, step)
+        require_reading(acl.authorizer, step)
     else:
-        acl.demand("node", step.node.name)
+        acl.require("node", step.node.name)
 
 
 def _service_step(acl: PermissionCheck, step: ServiceOperation) -> None:
     if step.verb == "get":
-        demand_reading(acl.rights, step)
+        require_reading(acl.authorizer, step)
     else:
         _write_service(acl, step.node, step.service)
 
 
 def _check_step(acl: PermissionCheck, step: CheckOperation) -> None:
     if step.verb == "get":
-        demand_reading(acl.rights, step)
+        require_reading(acl.authorizer, step)
     else:
         _write_check(acl, step.check)
 
@@ -370,11 +370,11 @@ def denied_steps(acl: PermissionCheck, command: ApplyOperations) -> Settled | No
     return denied(command.operations, lambda step: STEPS[type(step)](acl, step))
 
 
-def visible_results(rights: Authorizer, settled: object) -> object:
+def visible_results(authorizer: Authorizer, settled: object) -> object:
     """A transaction's result without the records that the token may not read."""
     if not isinstance(settled, Settled) or settled.results is None:
         return settled
-    return replace(settled, results=visible_records(rights, settled.results))
+    return replace(settled, results=visible_records(authorizer, settled.results))
 
 
 # -- the tables -----------------------------------------------------------------------------------

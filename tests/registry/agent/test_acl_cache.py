@@ -31,10 +31,12 @@ def test_an_unreachable_datacenter_does_not_affect_another():
         )
         here, there = Servers(), Servers()
         for servers, datacenter in ((here, "dc1"), (there, "dc2")):
-            assert not (await known.rights(servers, "", datacenter)).allows("agent", "a", "write")
+            assert not (await known.authorizer(servers, "", datacenter)).allows(
+                "agent", "a", "write"
+            )
         there.there = False
-        assert (await known.rights(there, "", "dc2")).allows("agent", "a", "write")
-        assert not (await known.rights(here, "", "dc1")).allows("agent", "a", "write")
+        assert (await known.authorizer(there, "", "dc2")).allows("agent", "a", "write")
+        assert not (await known.authorizer(here, "", "dc1")).allows("agent", "a", "write")
 
     with World(seed=1) as world:
         world.run(story(world))

@@ -42,7 +42,7 @@ def test_tokens_set_by_api_survive_a_restart_with_persistence():
         assert kept == {"default": "set", "agent_master": "r"}  # as Consul has it
         again = AgentTokens(ACLTokens(default="configured"), disk, DATA)
         assert (again.default, again.recovery) == ("set", "r")
-        again.take_over(ACLTokens(default="other"))
+        again.apply_config(ACLTokens(default="other"))
         assert again.default == "set"
 
     run(story)
@@ -54,7 +54,7 @@ def test_a_reload_overrides_tokens_that_are_not_persisted():
         heard = []
         tokens.listeners.append(heard.append)
         await tokens.change("default", "set")
-        tokens.take_over(ACLTokens(default="two"))
+        tokens.apply_config(ACLTokens(default="two"))
         assert tokens.default == "two"
         assert heard == ["default", "default"]
         with pytest.raises(NotFound, match='Token "bogus" is unknown'):

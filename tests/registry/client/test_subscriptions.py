@@ -93,7 +93,7 @@ def test_an_impossible_name_is_answered_empty_without_an_rpc():
             assert await value(client, key) is None
         waited = await client.read(ReadKey("\udcff"), index=7, wait=1.0)
         assert (waited.value, farm.servers["s1"].calls) == (None, [])
-        assert (await client.across("dc2").read(ReadKey("\udcff"))).value is None
+        assert (await client.for_datacenter("dc2").read(ReadKey("\udcff"))).value is None
         assert await value(client) == b"1"
 
     play(story)
@@ -653,7 +653,7 @@ def test_a_read_goes_on_at_the_next_server_and_a_change_only_where_it_was_not_ma
 
 
 def test_servers_of_an_older_release_are_not_asked_to_pass_calls_on():
-    """They end the connection, or know no way to their own data centre."""
+    """They end the connection, or know no way to their own datacenter."""
 
     async def story(farm, client):
         calls = []
@@ -684,12 +684,12 @@ def test_a_cross_datacenter_read_is_retried_and_a_write_is_not():
                     callee.transport.abort()
             await asyncio.sleep(1.0)
 
-        async def carry(call):
+        async def send_call(call):
             assert call.datacenter == "dc2"
             return returned(Reading(7, True, 0.0, encoded(None)))
 
-        servers[first].handle, servers[second].handle = cut, carry
-        far = client.across("dc2")
+        servers[first].handle, servers[second].handle = cut, send_call
+        far = client.for_datacenter("dc2")
         with pytest.raises(Unavailable, match="rpc error making call: EOF"):
             await far.write(SetKey("a", b"2"), SERVER)
         client._rotation.failed(second)

@@ -136,9 +136,9 @@ def test_a_reload_that_fails_changes_nothing(server):
     ours = security(config)
     before = ours.incoming()
     with pytest.raises(InvalidConfig):
-        ours.take_over(changed(config, cert_file="/nowhere.pem"))
+        ours.apply_config(changed(config, cert_file="/nowhere.pem"))
     assert ours.incoming() is before
-    ours.take_over(config)
+    ours.apply_config(config)
     assert ours.incoming() is not before
 
 
@@ -345,7 +345,7 @@ def test_a_new_certificate_counts_from_the_next_stream_on(at, authority, foreign
 
     async def tell(port):
         before = await port.call(theirs)
-        ours.take_over(
+        ours.apply_config(
             changed(config, **foreign)  # the operator moved to another authority
         )
         return before, await port.call(theirs)

@@ -1,4 +1,4 @@
-"""What a leader makes of members that come and go, in the catalogue."""
+"""What a leader makes of members that come and go, in the catalog."""
 
 import asyncio
 

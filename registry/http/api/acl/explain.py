@@ -41,7 +41,7 @@ async def explain_access(request: Request) -> Reply:
     name = request.query.get("name")
     answer = await request.server.read(ReadRights(request.query.get("accessor")))
     granted: Granted = answer.value
-    decision = granted.rights.decide(cast(Resource, resource), name, cast(Access, access))
+    decision = granted.authorizer.decide(cast(Resource, resource), name, cast(Access, access))
     return Reply.of(
         Explanation(
             accessor=granted.accessor,

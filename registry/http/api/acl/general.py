@@ -104,5 +104,5 @@ def _answered(request: Request, asked: Asked) -> Answered:
         resource=asked.resource,
         segment=asked.segment,
         access=asked.access,
-        allow=request.rights.allows(resource, asked.segment, access),
+        allow=request.authorizer.allows(resource, asked.segment, access),
     )

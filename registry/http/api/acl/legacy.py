@@ -165,7 +165,7 @@ async def list_old_tokens(request: Request) -> Ask:
 @route("POST", "/v1/acl/rules/translate", acl="acl:read", local_acl=True)
 def translate_rules(request: Request) -> Reply:
     """Translate legacy rules to the current syntax."""
-    request.demand("acl", "", "read")  # translating costs CPU time
+    request.require("acl", "", "read")  # translating costs CPU time
     text = request.body.decode("utf-8", "replace")
     check_legacy_size(text)
     try:

@@ -35,14 +35,14 @@ class ShownTemplate(Record, frozen=True, kw_only=True):
 @route("GET", "/v1/acl/templated-policies", acl="acl:read", local_acl=True, since="1.17")
 def list_templates(request: Request) -> Reply:
     """List templated policies, keyed by name."""
-    request.demand("acl", "", "read")
+    request.require("acl", "", "read")
     return Reply.of({name: _shown(name) for name in TEMPLATES})
 
 
 @route("GET", "/v1/acl/templated-policy/name/{name}", acl="acl:read", local_acl=True, since="1.17")
 def read_template(request: Request) -> Reply:
     """Read a templated policy."""
-    request.demand("acl", "", "read")
+    request.require("acl", "", "read")
     return Reply.of(_shown(_named(request)))
 
 
@@ -51,7 +51,7 @@ def read_template(request: Request) -> Reply:
 )
 def preview_template(request: Request) -> Reply:
     """Render a templated policy with the variables in the body."""
-    request.demand("acl", "", "read")
+    request.require("acl", "", "read")
     name = _named(request)
     failing = "Failed to decode request body"
     said = read_body(request, VariablesBody, failing) if request.body else None

@@ -183,7 +183,7 @@ async def match_intentions(request: Request) -> Reply:
         raise StatusError(500, "required query parameter 'name' not set")
     wanted = {name: _service(name) for name in names}
     for _, name in wanted.values():
-        request.demand("intentions", name, "read")
+        request.require("intentions", name, "read")
     if by == "destination" and len(names) == 1 and "index" in request.query:
         return await _watched(request, names[0], *wanted[names[0]])
     if by == "source":
@@ -203,8 +203,8 @@ async def check_intention(request: Request) -> Reply:
     source_type = request.query.get("source-type")
     if source_type not in {"", CONSUL}:
         raise Refused(f'unsupported SourceType: "{source_type}"')
-    request.demand("service", asked.destination, "read")
-    answer = await bearing(request, asked.destination, asked.destination_ns)
+    request.require("service", asked.destination, "read")
+    answer = await read_matching(request, asked.destination, asked.destination_ns)
     verdict = rules.decide(
         intentions_from(answer.value, asked.source),
         source=asked.source,
@@ -361,7 +361,7 @@ async def matching_intentions(
     return (await _sorted(request, {name: answer.value}, {name: (namespace, name)}))[name]
 
 
-async def bearing(request: Request, destination: str, namespace: str) -> Answer:
+async def read_matching(request: Request, destination: str, namespace: str) -> Answer:
     """Query the intentions that match ``destination``."""
     check_datacenter(request.query, request.config.datacenter)
     question = MatchIntentions(destination, namespace)
@@ -378,7 +378,7 @@ async def _by_destination(
     found: dict[str, list[ServiceIntentions]] = {}
     total = 0
     for text, (space, name) in wanted.items():
-        found[text] = (await bearing(request, name, space)).value
+        found[text] = (await read_matching(request, name, space)).value
         total += sum(len(entry.sources) for entry in found[text])
         if len(wanted) > 1:  # wildcard intentions are repeated for each name
             input_limits.MATCHED.check(total)

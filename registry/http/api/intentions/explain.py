@@ -12,7 +12,7 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.records import Record
 
-from .crud import bearing, ends, matching_intentions
+from .crud import ends, matching_intentions, read_matching
 from .responses import Intention
 
 route = RouteTable("lictor")
@@ -56,8 +56,8 @@ class Explanation(Record, frozen=True, kw_only=True):
 async def explain_intention(request: Request) -> Reply:
     """Explain the decision on a connection, or on a request (``path``, ``method``, ``header``)."""
     about = ends(request)
-    request.demand("intentions", about.destination, "read")
-    answer = await bearing(request, about.destination, about.destination_ns)
+    request.require("intentions", about.destination, "read")
+    answer = await read_matching(request, about.destination, about.destination_ns)
     found = await matching_intentions(request, answer, about.destination_ns, about.destination)
     asked, ambiguous = _asked(request)
     verdict = await request.offload(  # it may compile thousands of regular expressions

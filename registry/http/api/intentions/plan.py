@@ -58,7 +58,7 @@ async def plan_intentions(request: Request) -> Reply:
     standing: list[ServiceIntentions] = answer.value
     drafted = await request.offload(_drafted, request)
     for entry in drafted.values():
-        request.demand("intentions", entry.name, "read")
+        request.require("intentions", entry.name, "read")
     recorded = (await request.server.read(ListFlows(), mode=mode)).value
     flows = await request.offload(_concerned, recorded, drafted, since=_since(request))
     found = await request.offload(

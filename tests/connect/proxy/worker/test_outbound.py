@@ -51,7 +51,7 @@ def test_a_service_that_speaks_first_is_heard():
 
 IMPOSTORS = {
     "another service": (lambda: authority().leaf(uri("other")), "other service"),
-    "another data centre": (
+    "another datacenter": (
         lambda: authority().leaf(uri("cache", datacenter="dc2")), "other service"
     ),
     "another trust domain": (

@@ -225,7 +225,7 @@ async def test_a_new_datacenter_is_listed_at_once(agent, monkeypatch):
     before = [json.loads((await agent.get(path)).body) for path in paths for _ in range(2)]
     assert [len(found) for found in before] == [1, 1, 0, 0]
     monkeypatch.setattr(agent.server, "areas", areas)
-    monkeypatch.setattr(agent.server, "across", lambda _: agent.server, raising=False)
+    monkeypatch.setattr(agent.server, "for_datacenter", lambda _: agent.server, raising=False)
     after = json.loads((await agent.get(paths[0])).body)
     assert [state["Datacenter"] for state in after] == ["dc1", "dc2"]
 
@@ -242,7 +242,7 @@ async def test_gateways_of_every_datacenter_support_blocking_queries(agent, monk
 
     async with MemoryAgent() as far:
         monkeypatch.setattr(agent.server, "areas", areas)
-        monkeypatch.setattr(agent.server, "across", lambda _: far.server, raising=False)
+        monkeypatch.setattr(agent.server, "for_datacenter", lambda _: far.server, raising=False)
         path = "/v1/internal/federation-states"
         for each in (far, agent):
             before = await agent.get(path)

@@ -24,7 +24,7 @@ class Countries:
     def __init__(self, agent, **others):
         self.others = others
         agent.server.areas = self.areas
-        agent.server.across = self.others.get
+        agent.server.for_datacenter = self.others.get
 
     async def areas(self):
         return [Area("dc1"), *map(Area, self.others)]

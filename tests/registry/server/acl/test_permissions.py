@@ -194,10 +194,10 @@ def test_permissions_are_the_tokens_or_anonymous(world):
     world.allow('operator = "read"')
     granted = world.see(q.ReadRights()).value
     assert granted.accessor.startswith("3333")
-    assert granted.rights.allows("operator", "", "read")
+    assert granted.authorizer.allows("operator", "", "read")
     nobody = world.see(q.ReadRights(), secret="").value
     assert nobody.accessor in {"", ANONYMOUS_ID}
-    assert not nobody.rights.allows("operator", "", "read")
+    assert not nobody.authorizer.allows("operator", "", "read")
 
 
 # -- what is to be done ---------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""What one data centre's tokens, policies and roles lack to be those of another."""
+"""What one datacenter's tokens, policies and roles lack to be those of another."""
 
 from __future__ import annotations
 

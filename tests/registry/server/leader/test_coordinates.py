@@ -159,7 +159,7 @@ def test_the_coordinate_update_rate_scales_with_the_cluster():
     told = []
 
     class Servers:
-        async def place(self, place):
+        async def update_coordinate(self, place):
             told.append((host.clock.now(), place.node))
             if len(told) == 2:
                 raise NoLeader("nobody")
