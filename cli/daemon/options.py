@@ -134,7 +134,12 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
         connect=config.connect.enabled or not config.server,
         default_allow=not config.acl.enabled or config.acl.default_policy != "deny",
         disable_coordinates=config.disable_coordinates,
-        response_headers=config.http_config.response_headers,
+        response_headers={
+            "X-Consul-Default-Acl-Policy": (
+                config.acl.default_policy if config.acl.enabled else "allow"
+            ),
+            **config.http_config.response_headers,
+        },
         blocked_prefixes=config.http_config.block_endpoints,
         allow_write_from=config.http_config.allow_write_http_from,
         translate_wan_addrs=config.translate_wan_addrs,

@@ -240,7 +240,9 @@ class Agent:
 
     def services(self) -> dict[str, AgentService]:
         """``GET /v1/agent/services``: every instance by id."""
-        return {name: agent_service(each.record) for name, each in self.local.services.items()}
+        here = self.identity.datacenter
+        services = self.local.services.items()
+        return {name: agent_service(each.record, here) for name, each in services}
 
     def name_of(self, service_id: str) -> str | None:
         """The service name of an instance; ``None`` for an unknown id."""
@@ -277,7 +279,7 @@ class Agent:
             found = self.local.services.get(service_id)
             if found is None:
                 raise NotFound(f"unknown service ID: {service_id}")
-            shown = agent_service(found.record)
+            shown = agent_service(found.record, self.identity.datacenter)
             shown = msgspec.structs.replace(shown, content_hash=fingerprint(shown))
             if not hash_ or shown.content_hash != hash_:
                 return shown
@@ -388,7 +390,7 @@ class Agent:
         status, checks = self.local.health_of(service_id)
         return LocalHealth(
             aggregated_status=status,
-            service=agent_service(found.record),
+            service=agent_service(found.record, self.identity.datacenter),
             checks=tuple(local_health_check(check) for check in checks),
         )
 

@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Any, Final
 
+import msgspec
+
 from lictor.connect.discovery.struct_hash import GoStruct, Value, struct_hash
 from lictor.registry.queries.answer_cache import encode_json
 
@@ -49,6 +51,8 @@ def fingerprint(service: AgentService) -> str:
     }
     if service.socket_path:
         fields["SocketPath"] = service.socket_path
+    if service.ports:
+        fields["Ports"] = _as_json(msgspec.to_builtins(service.ports))
     if service.locality:
         where = {"Region": service.locality.region, "Zone": service.locality.zone}
         fields["Locality"] = GoStruct("Locality", where)
@@ -68,6 +72,10 @@ def _proxy(proxy: AgentProxy) -> GoStruct:
     }
     if proxy.mode:
         fields["Mode"] = proxy.mode
+    if proxy.envoy_extensions:
+        fields["EnvoyExtensions"] = _as_json(msgspec.to_builtins(proxy.envoy_extensions))
+    if proxy.access_logs is not None:
+        fields["AccessLogs"] = _as_json(msgspec.to_builtins(proxy.access_logs))
     if (said := proxy.transparent_proxy) is not None:
         fields["TransparentProxy"] = GoStruct(
             "TransparentProxyConfig",

@@ -20,7 +20,9 @@ from lictor.registry.model.records import (
     CRITICAL,
     DEFAULT_WEIGHTS,
     NO_DEFINITION,
+    AccessLogs,
     Connect,
+    EnvoyExtension,
     Expose,
     HealthCheck,
     Locality,
@@ -29,6 +31,7 @@ from lictor.registry.model.records import (
     Proxy,
     Record,
     ServiceAddress,
+    ServicePort,
     TransparentProxy,
     Upstream,
     Weights,
@@ -145,6 +148,8 @@ class ProxyDefinition(Record, frozen=True, kw_only=True):
     upstreams: tuple[UpstreamDefinition, ...] | None = None
     mesh_gateway: MeshGateway = MeshGateway()
     expose: Expose = Expose()
+    envoy_extensions: tuple[EnvoyExtension, ...] | None = None
+    access_logs: AccessLogs | None = None
 
 
 class ConnectDefinition(Record, frozen=True, kw_only=True):
@@ -176,6 +181,12 @@ class ServiceDefinition(Record, frozen=True, kw_only=True):
     proxy: ProxyDefinition | None = None
     connect: ConnectDefinition | None = None
     locality: Locality | None = None
+    ports: tuple[ServicePort, ...] | None = None
+
+    @property
+    def default_port(self) -> int:
+        """``port``, or else the default one of the named ports."""
+        return self.port or next((each.port for each in self.ports or () if each.default), 0)
 
     @property
     def instance_id(self) -> str:
@@ -234,7 +245,8 @@ def node_service(definition: ServiceDefinition) -> NodeService:
         address=definition.address,
         tagged_addresses=_tagged_addresses(definition),
         meta=definition.meta,
-        port=definition.port,
+        port=definition.default_port,
+        ports=definition.ports or (),
         socket_path=definition.socket_path,
         weights=_weights(definition.weights),
         enable_tag_override=definition.enable_tag_override,
@@ -260,7 +272,7 @@ def _tagged_addresses(definition: ServiceDefinition) -> dict[str, ServiceAddress
         version = ip_address(definition.address).version
     except ValueError:
         return tagged or None
-    own = ServiceAddress(address=definition.address, port=definition.port)
+    own = ServiceAddress(address=definition.address, port=definition.default_port)
     for scope in ("lan", "wan"):
         tagged.setdefault(f"{scope}_ipv{version}", own)
     return tagged
@@ -280,6 +292,8 @@ def proxy_record(spec: ProxyDefinition) -> Proxy:
         upstreams=tuple(_upstream(each) for each in spec.upstreams or ()),
         mesh_gateway=spec.mesh_gateway,
         expose=spec.expose,
+        envoy_extensions=spec.envoy_extensions or (),
+        access_logs=None if spec.access_logs == AccessLogs() else spec.access_logs,
     )
 
 

@@ -11,7 +11,9 @@ import msgspec
 from typing_extensions import override
 
 from lictor.registry.model.records import (
+    AccessLogs,
     Connect,
+    EnvoyExtension,
     HealthCheck,
     Locality,
     MeshGateway,
@@ -19,6 +21,7 @@ from lictor.registry.model.records import (
     Proxy,
     Record,
     ServiceAddress,
+    ServicePort,
     TransparentProxy,
     Upstream,
     Weights,
@@ -70,6 +73,8 @@ class AgentProxy(Record, frozen=True, kw_only=True):
     upstreams: tuple[AgentUpstream, ...] = ()
     mesh_gateway: MeshGateway
     expose: AgentExpose
+    envoy_extensions: tuple[EnvoyExtension, ...] = ()
+    access_logs: AccessLogs | None = None
 
 
 class AgentService(Record, frozen=True, kw_only=True):
@@ -81,6 +86,7 @@ class AgentService(Record, frozen=True, kw_only=True):
     tags: tuple[str, ...]
     meta: dict[str, str]
     port: int
+    ports: tuple[ServicePort, ...] = ()
     address: str
     socket_path: str = ""
     tagged_addresses: dict[str, ServiceAddress] | None = None
@@ -91,6 +97,7 @@ class AgentService(Record, frozen=True, kw_only=True):
     proxy: AgentProxy | None = None
     connect: Connect | None = None
     locality: Locality | None = None
+    datacenter: str = ""
 
 
 class ZeroDefinition(Record, frozen=True, kw_only=True):
@@ -146,7 +153,7 @@ class LocalHealth(Record, frozen=True, kw_only=True):
     checks: tuple[LocalHealthCheck, ...]
 
 
-def agent_service(record: NodeService) -> AgentService:
+def agent_service(record: NodeService, datacenter: str = "") -> AgentService:
     """``record`` as the agent API returns it; only proxies have a ``Proxy`` field."""
     return AgentService(
         kind=record.kind,
@@ -155,6 +162,7 @@ def agent_service(record: NodeService) -> AgentService:
         tags=record.tags or (),
         meta=record.meta or {},
         port=record.port,
+        ports=record.ports,
         address=record.address,
         socket_path=record.socket_path,
         tagged_addresses=record.tagged_addresses or None,
@@ -163,6 +171,7 @@ def agent_service(record: NodeService) -> AgentService:
         proxy=_proxy(record.proxy) if record.kind in PROXY_KINDS else None,
         connect=record.connect if record.connect.native else None,
         locality=record.locality,
+        datacenter=datacenter,
     )
 
 
@@ -191,6 +200,8 @@ def _proxy(proxy: Proxy) -> AgentProxy:
         upstreams=tuple(_upstream(each) for each in proxy.upstreams),
         mesh_gateway=proxy.mesh_gateway,
         expose=expose,
+        envoy_extensions=proxy.envoy_extensions,
+        access_logs=proxy.access_logs,
     )
 
 

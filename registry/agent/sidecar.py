@@ -53,7 +53,7 @@ def sidecar_of(
     problem = meta_problem(spec.meta or {})
     if problem:
         raise Refused(f"Bad request: Invalid SidecarService: {problem}")
-    port = spec.port or _free_port(ports, taken, current)
+    port = spec.default_port or _free_port(ports, taken, current)
     expanded = msgspec.structs.replace(
         spec,
         kind=spec.kind or CONNECT_PROXY,
@@ -99,7 +99,7 @@ def _proxy(spec: ProxyDefinition, parent: ServiceDefinition) -> ProxyDefinition:
         destination_service_name=spec.destination_service_name or parent.name,
         destination_service_id=spec.destination_service_id or parent.instance_id,
         local_service_address=spec.local_service_address or "127.0.0.1",
-        local_service_port=spec.local_service_port or parent.port,
+        local_service_port=spec.local_service_port or parent.default_port,
     )
 
 

@@ -13,7 +13,7 @@ from ipaddress import IPv6Address, ip_address
 from typing import Final
 
 from lictor.registry.compat.error_text import multierror
-from lictor.registry.config_entries.validation_1_9 import MAX_PORT, MODES
+from lictor.registry.config_entries.validation_1_9 import MAX_PORT, MODES, log_problems
 from lictor.registry.errors import InvalidRequest, Refused
 from lictor.registry.model.records import CRITICAL, PASSING, WARNING, Expose
 
@@ -206,7 +206,7 @@ def kind_problems(definition: ServiceDefinition) -> list[str]:
     """Violations of the rules for the service's kind, and for its sidecar."""
     proxy = definition.proxy or ProxyDefinition()
     connect = definition.connect or ConnectDefinition()
-    problems = _mode_problems(proxy)
+    problems = _port_problems(definition) + _mode_problems(proxy)
     if definition.kind == CONNECT_PROXY:
         problems += _proxy_problems(definition, proxy, connect)
     elif definition.kind in GATEWAYS:
@@ -217,8 +217,34 @@ def kind_problems(definition: ServiceDefinition) -> list[str]:
             problems.append("A SidecarService cannot specify an ID as this is managed by the agent")
         if sidecar.connect is not None and sidecar.connect.sidecar_service is not None:
             problems.append("A SidecarService cannot have a nested SidecarService")
+        problems += _port_problems(sidecar)
         if sidecar.proxy is not None:
             problems += _mode_problems(sidecar.proxy)
+    return problems
+
+
+def _port_problems(definition: ServiceDefinition) -> list[str]:
+    """Named ports need distinct names and numbers, and one default; ``Port`` may repeat it."""
+    ports = definition.ports
+    if not ports:
+        return []
+    problems = [
+        f'Ports: "{each.name}" must be from 1 to {MAX_PORT}, not {each.port}'
+        for each in ports
+        if not 0 < each.port <= MAX_PORT
+    ]
+    names = {each.name.lower() for each in ports}
+    if not all(name.strip() for name in names):
+        problems.append("Ports: every port must have a name")
+    elif len(names) < len(ports):
+        problems.append("Ports: port names must be unique")
+    if len({each.port for each in ports}) < len(ports):
+        problems.append("Ports: port numbers must be unique")
+    defaults = [each.port for each in ports if each.default]
+    if len(defaults) != 1:
+        problems.append("Ports: exactly one port must be the default")
+    elif definition.port not in {0, *defaults}:
+        problems.append("Port and Ports cannot both be set, unless Port is the default port")
     return problems
 
 
@@ -227,6 +253,10 @@ def _mode_problems(proxy: ProxyDefinition) -> list[str]:
     spec = proxy.transparent_proxy
     if spec is not None and not 0 <= spec.outbound_listener_port <= MAX_PORT:
         problems.append(f"invalid outbound listener port: {spec.outbound_listener_port}")
+    if proxy.access_logs is not None:
+        problems += log_problems(proxy.access_logs)
+    if not all(each.name for each in proxy.envoy_extensions or ()):
+        problems.append("every one of Proxy.EnvoyExtensions must have a Name")
     return problems
 
 
@@ -236,7 +266,7 @@ def _proxy_problems(
     problems: list[str] = []
     if not proxy.destination_service_name.strip():
         problems.append("Proxy.DestinationServiceName must be non-empty for Connect proxy services")
-    if not definition.port and not definition.socket_path:
+    if not definition.default_port and not definition.socket_path:
         problems.append("Port must be set for a Connect proxy")
     if connect.native:
         problems.append("A Proxy cannot also be Connect Native, only typical services")
@@ -308,7 +338,7 @@ def _gateway_problems(
 ) -> list[str]:
     kind = definition.kind
     problems: list[str] = []
-    if not definition.port and kind in {"mesh-gateway", "terminating-gateway"}:
+    if not definition.default_port and kind in {"mesh-gateway", "terminating-gateway"}:
         problems.append(f"Port must be non-zero for a {kind}")
     if connect.sidecar_service is not None:
         problems.append(f"A {kind} cannot have a sidecar service defined")

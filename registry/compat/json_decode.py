@@ -23,7 +23,7 @@ import msgspec
 from lictor.registry.limits import input_limits
 from lictor.registry.limits.input_limits import Limit
 
-from . import durations, json_fast
+from . import durations, json_fast, unsupported
 from .durations import Duration
 from .json_syntax import InvalidJson, Number, Object, Value, check_structure, parse
 
@@ -375,13 +375,20 @@ class _StructReader:
                 converted = member.read(key, part, strict=strict)
                 if converted is not None or member.nullable:
                     target[member.field] = converted
-            elif strict:
-                quoted = key.replace("\\", "\\\\").replace('"', '\\"')
-                raise InvalidJson(f'json: unknown field "{quoted}"')
+            else:
+                self._check_unknown(key, part, strict=strict)
         for field, aliased_value in aliased.items():
             if not found.get(field):  # a member's own spelling wins, unless it says nothing
                 found[field] = aliased_value
         return self._made(found)
+
+    def _check_unknown(self, key: str, value: Value, *, strict: bool) -> None:
+        feature = unsupported.feature_of(key, self._type.__name__)
+        if feature is not None and feature.is_requested(_plain(value)):
+            raise InvalidJson(f'json: unsupported field "{key}": {feature.reason}')
+        if feature is None and strict:
+            quoted = key.replace("\\", "\\\\").replace('"', '\\"')
+            raise InvalidJson(f'json: unknown field "{quoted}"')
 
     def _made(self, found: dict[str, Any]) -> Any:
         for field, hint in self._required.items():

@@ -20,6 +20,7 @@ import msgspec
 from lictor.connect.records import GoDuration, Uint32
 from lictor.registry.errors import InvalidRequest
 
+from . import unsupported
 from .durations import InvalidDuration, format_ns, parse_ns
 from .error_text import decode_errors, multierror
 from .strconv import boolean
@@ -31,9 +32,6 @@ MAX_FLOAT32: Final = (2 - 2**-23) * 2.0**127
 """The largest 32-bit float."""
 MAX_DEPTH: Final = 32
 """Maximum nesting of an opaque value."""
-
-ENTERPRISE: Final = frozenset({"namespace"})
-"""Consul Enterprise keys. Where a struct lacks one, the error explains why."""
 
 _OCTAL: Final = re.compile("[-+]?0[0-7_]+")
 
@@ -52,16 +50,16 @@ def decode(
     """Converts ``document`` to ``type_``, a msgspec struct.
 
     The top-level keys in ``ignored`` (lower case, no underscores) are skipped. So are unknown keys,
-    unless ``strict``.
+    unless ``strict`` or they ask for a feature in :mod:`.unsupported`.
 
     Raises:
         Undecodable: values have the wrong type, or keys are unknown; all of them are listed.
     """
-    decoder = _Decoder()
+    decoder = _Decoder(strict=strict)
     result = decoder.struct(document, type_, "", ignored)
     if decoder.mismatches:
         raise Undecodable(decode_errors(decoder.mismatches))
-    if strict and decoder.unknown:
+    if decoder.unknown:
         raise Undecodable(multierror(decoder.unknown))
     return typing.cast("T", result)
 
@@ -118,7 +116,8 @@ def zero(hint: Any) -> Any:
 class _Decoder:
     """Decodes one document and collects its errors."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, strict: bool) -> None:
+        self._strict = strict
         self.mismatches: list[str] = []
         self.unknown: list[str] = []
 
@@ -139,7 +138,13 @@ class _Decoder:
                 continue
             field = fields.get(_plain(key))
             if field is None or field.name in found:
-                unknown.append(_unknown(f"{path}.{key}" if path else key))
+                place = f"{path}.{key}" if path else key
+                message = f'invalid config key "{place}"'
+                feature = None if field else unsupported.feature_of(key, type_.__name__)
+                if feature is not None and feature.is_requested(plain(part)):
+                    unknown.append(f"{message}, {feature.reason}")
+                elif feature is None and self._strict:
+                    unknown.append(message)
                 continue
             inside = f"{path}.{field.shown}" if path else field.shown
             read = self.value(part, field.hint, inside) if part is not None else None
@@ -219,13 +224,6 @@ def plain(value: Any, depth: int = 0) -> Any:
     if isinstance(value, list | tuple):
         return [plain(part, depth + 1) for part in value if part is not None]
     return value
-
-
-def _unknown(path: str) -> str:
-    message = f'invalid config key "{path}"'
-    if _plain(path.rpartition(".")[2]) in ENTERPRISE:
-        message += ", namespaces are a consul enterprise feature"
-    return message
 
 
 def _text(value: Any) -> str:

@@ -67,7 +67,7 @@ CHECKS: Final = Limit("List of checks", 1024, "checks")
 CHECK_COPIES: Final = Limit("Service tags times checks", 4 * MIB, "bytes")
 """Every check of a service repeats its tags, in the catalog and in each health response."""
 UPSTREAMS: Final = Limit("List of upstreams", 2048, "upstreams")
-TXN_OPERATIONS: Final = Limit("Transaction", 64, "operations")
+TXN_OPERATIONS: Final = Limit("Transaction", 128, "operations")
 """Source: Consul."""
 
 # -- expressions ----------------------------------------------------------------------------------

@@ -16,7 +16,9 @@ from typing import Any, Final, Literal, TypeAlias
 import msgspec
 from typing_extensions import override
 
+from lictor.connect.discovery.config_entries import AccessLogs as AccessLogs
 from lictor.connect.discovery.config_entries import AnyEntry
+from lictor.connect.discovery.config_entries import EnvoyExtension as EnvoyExtension
 from lictor.connect.discovery.config_entries import TransparentProxy as TransparentProxy
 from lictor.connect.intentions.match import DEFAULT_NS
 from lictor.connect.intentions.permissions import Permission
@@ -38,6 +40,7 @@ MAINTENANCE: Final = "maintenance"
 NODE_MAINTENANCE: Final = "_node_maintenance"
 SERVICE_MAINTENANCE_PREFIX: Final = "_service_maintenance:"
 SERF_HEALTH: Final = "serfHealth"
+SESSION_CHECK: Final = "session"
 
 
 class Locality(Record, frozen=True, kw_only=True):
@@ -83,6 +86,15 @@ class ServiceAddress(Record, frozen=True, kw_only=True):
     port: int
 
 
+class ServicePort(Record, frozen=True, kw_only=True):
+    """One of the named ports of an instance. Since Consul 1.22."""
+
+    name: str
+    port: int
+    default: bool = msgspec.field(default_factory=bool)
+    """Whether it is also the instance's ``Port``. Uses a factory so that it is always printed."""
+
+
 class Upstream(Record, frozen=True, kw_only=True):
     """A service that a sidecar dials on its workload's behalf."""
 
@@ -109,6 +121,8 @@ class Proxy(Record, frozen=True, kw_only=True):
     upstreams: tuple[Upstream, ...] = ()
     mesh_gateway: MeshGateway
     expose: Expose
+    envoy_extensions: tuple[EnvoyExtension, ...] = ()
+    access_logs: AccessLogs | None = None
 
 
 NO_PROXY: Final = Proxy(mesh_gateway=MeshGateway(), expose=Expose())
@@ -142,6 +156,7 @@ class NodeService(Record, frozen=True, kw_only=True):
     locality: Locality | None = None
     create_index: int
     modify_index: int
+    ports: tuple[ServicePort, ...] = ()
 
 
 class ServiceInstance(Record, frozen=True, kw_only=True):
@@ -178,6 +193,14 @@ class CheckDefinition(Record, frozen=True, kw_only=True):
     alias_service: str = ""
     ttl: int = 0
     """Nanoseconds."""
+    tcp_use_tls: bool = False
+    udp: str = ""
+    h2ping: str = msgspec.field(name="H2PING", default="")
+    h2ping_use_tls: bool = msgspec.field(name="H2PingUseTLS", default=False)
+    os_service: str = msgspec.field(name="OSService", default="")
+    disable_redirects: bool = False
+    session_name: str = ""
+    """For a check of the type ``session``: the name of the session that it follows."""
 
 
 NO_DEFINITION: Final = CheckDefinition()
@@ -200,6 +223,16 @@ class HealthCheck(Record, frozen=True, kw_only=True):
     definition: CheckDefinition
     create_index: int
     modify_index: int
+    interval: str = ""
+    """A Go duration, as is ``timeout``. Both only describe how the check is run."""
+    timeout: str = ""
+    exposed_port: int = 0
+    """The port on which the service's sidecar exposes the check."""
+
+    @property
+    def followed_session(self) -> str:
+        """The name of the session whose existence is this check's status; empty for none."""
+        return self.definition.session_name if self.type == SESSION_CHECK else ""
 
 
 class CheckServiceNode(Record, frozen=True, kw_only=True):

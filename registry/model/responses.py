@@ -17,6 +17,7 @@ from .records import (
     Proxy,
     Record,
     ServiceAddress,
+    ServicePort,
     Weights,
 )
 
@@ -70,6 +71,7 @@ class CatalogService(Record, frozen=True, kw_only=True):
     service_weights: Weights
     service_meta: dict[str, str]
     service_port: int
+    service_ports: tuple[ServicePort, ...] = ()
     service_socket_path: str = ""
     service_enable_tag_override: bool
     service_proxy: Proxy
@@ -178,6 +180,7 @@ def catalog_service(node: Node, service: NodeService) -> CatalogService:
         service_weights=service.weights,
         service_meta=service.meta or {},
         service_port=service.port,
+        service_ports=service.ports,
         service_socket_path=service.socket_path,
         service_enable_tag_override=service.enable_tag_override,
         service_proxy=service.proxy,

@@ -1,14 +1,14 @@
 """ACL filtering of answers, with one filter per question type.
 
-Lists silently omit what the token cannot read. A read by name is denied wherever Consul denies it,
-whether or not the record exists.
+Lists omit what the token cannot read, and the view notes that they did. A read by name is denied
+wherever Consul denies it, whether or not the record exists.
 
 Source: observed on Consul 1.8.7.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sized
 from functools import cached_property, partial
 from typing import Any, Final, TypeAlias
 
@@ -21,7 +21,7 @@ from lictor.registry.acl.txn import denied, require_reading, visible_records
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.limits.budget import metered
 from lictor.registry.model import questions as q
-from lictor.registry.model.acl import ACLToken
+from lictor.registry.model.acl import ANONYMOUS_ID, ACLToken
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.prepared_query import PreparedQuery, QueryMatch, is_named
 from lictor.registry.model.records import (
@@ -82,6 +82,11 @@ class Caller:
             PermissionDenied: the token does not allow it.
         """
         require(self.authorizer, resource, name, access)
+
+    def note_filtered(self) -> None:
+        """Note that a result was omitted. As in Consul, an anonymous caller is not told."""
+        if self.granted.accessor not in {"", ANONYMOUS_ID}:
+            self.view.filtered = True
 
     def instance(self, node: str, service: str) -> bool:
         """Whether an instance of ``service`` on ``node`` is readable."""
@@ -221,7 +226,14 @@ def key_filter(caller: Caller, prefix: str) -> Callable[[str], bool]:
     if caller.settings.lists_keys:
         caller.require("key", prefix, "list")
     allows = caller.authorizer.allows
-    return lambda key: allows("key", key, "read")
+
+    def sees(key: str) -> bool:
+        if allows("key", key, "read"):
+            return True
+        caller.note_filtered()
+        return False
+
+    return sees
 
 
 def _list_keys(caller: Caller, question: q.ListKeys, value: list[KVEntry]) -> list[KVEntry]:
@@ -506,3 +518,15 @@ def filter_answer(caller: Caller, question: q.Question, value: object) -> object
         PermissionDenied: the caller may not ask the question.
     """
     return ACL_FILTERS[type(question)](caller, question, value)
+
+
+_NESTED_LISTS: Final = (
+    q.NodeServices, q.ListNodeServices, q.DumpNode, q.DumpNodes, q.DumpGateway, q.ListIntentions,
+)  # fmt: skip
+
+
+def is_filtered(question: q.Question, value: object, shown: object) -> bool:
+    """Whether ``shown``, the result of :func:`filter_answer`, lacks an item of ``value``."""
+    if isinstance(question, _NESTED_LISTS):
+        return shown != value
+    return isinstance(value, list | dict) and isinstance(shown, Sized) and len(shown) < len(value)

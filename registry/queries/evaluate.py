@@ -80,7 +80,7 @@ from .acl import (
     read_role,
     read_token,
 )
-from .acl_filter import Caller, denied_operations, filter_answer, key_filter
+from .acl_filter import Caller, denied_operations, filter_answer, is_filtered, key_filter
 from .catalog import (
     checks_in_state,
     checks_on,
@@ -403,7 +403,12 @@ def _with_token(view: View, question: q.WithToken) -> object:
     if isinstance(asked, q.ReadOperations) and (refused := denied_operations(reader, asked)):
         return refused
     if not isinstance(asked, q.ReadRights):
-        return filter_answer(reader, asked, ask(view, inner))
+        value = ask(view, inner)
+        shown = filter_answer(reader, asked, value)
+        # not after ?filter, which could otherwise probe the content of hidden records
+        if inner is asked and is_filtered(asked, value, shown):
+            reader.note_filtered()
+        return shown
     if not asked.accessor:
         return reader.granted
     reader.require("acl", "", "read")

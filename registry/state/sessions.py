@@ -9,7 +9,7 @@ import msgspec
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import Refused
 from lictor.registry.model.commands import CreateSession, DestroySession
-from lictor.registry.model.records import CRITICAL, Session
+from lictor.registry.model.records import CRITICAL, PASSING, HealthCheck, Session
 
 from .store import Transaction
 
@@ -18,7 +18,7 @@ MAX_LOCK_DELAY: Final = 60 * NANOSECONDS
 
 
 def create(tx: Transaction, command: CreateSession) -> str:
-    """Create the session and return its ID.
+    """Create the session, pass the checks that follow its name, and return its ID.
 
     Raises:
         Refused: its node or one of its checks is missing, or a check is critical.
@@ -28,13 +28,17 @@ def create(tx: Transaction, command: CreateSession) -> str:
     node = state.nodes.rows.get(session.node.lower())
     if node is None:
         raise Refused("Missing node registration")
+    following = _following(tx, session)
     for name in session.check_ids:
         check = state.checks.rows.get((session.node.lower(), name))
         if check is None:
             raise Refused(f"Missing check '{name}' registration")
-        if check.status == CRITICAL:
+        if check.status == CRITICAL and check not in following:
             raise Refused(f"Check '{name}' is in {check.status} state")
     tx.put(state.sessions, session)
+    for check in following:
+        output = f"Session '{session.id}' in force"
+        tx.put(state.checks, msgspec.structs.replace(check, status=PASSING, output=output))
     return session.id
 
 
@@ -46,7 +50,30 @@ def destroy(tx: Transaction, command: DestroySession) -> bool:
     return True
 
 
+def _following(tx: Transaction, session: Session) -> list[HealthCheck]:
+    """The checks of the type ``session`` on its node that name ``session``."""
+    if not session.name:
+        return []
+    checks = tx.state.checks.by("node", session.node.lower())
+    return [check for check in checks if check.followed_session == session.name]
+
+
 def invalidate(tx: Transaction, session: Session) -> None:
+    """End ``session``, fail the checks that follow it, and end the sessions that need those."""
+    state, ending = tx.state, [session]
+    while ending:
+        ended = ending.pop()
+        if ended.id not in state.sessions.rows:
+            continue
+        _end(tx, ended)
+        for check in _following(tx, ended):
+            output = f"Session '{ended.id}' is invalid"
+            tx.put(state.checks, msgspec.structs.replace(check, status=CRITICAL, output=output))
+            dependents = state.sessions.by("check", (ended.node.lower(), check.check_id))
+            ending += sorted(dependents, key=lambda each: each.id)
+
+
+def _end(tx: Transaction, session: Session) -> None:
     """End ``session``: release or delete its keys, delete its queries, start its lock delay.
 
     Source: Consul applies the delay after an invalidation, not after a release.

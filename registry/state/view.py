@@ -22,7 +22,7 @@ R = TypeVar("R")
 class View:
     """Tracks what one evaluation reads from ``state``. All reads must go through it."""
 
-    __slots__ = ("acl_index", "index", "state", "topics")
+    __slots__ = ("acl_index", "filtered", "index", "state", "topics")
 
     def __init__(self, state: State) -> None:
         self.state = state
@@ -30,6 +30,8 @@ class View:
         self.topics: set[Topic] = set()
         self.acl_index = 0
         """The highest index of the ACL records that were read; 0 if none."""
+        self.filtered = False
+        """Whether ACLs removed something from the answer, and the caller may know that."""
 
     def depend_on_acl(self, other: View) -> None:
         """Depend on the ACL records that ``other`` read, without raising the answer's index."""

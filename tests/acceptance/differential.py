@@ -21,6 +21,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from support.error_wording import without_reasons
+from support.newer_fields import NEWER_HEADERS, as_in_1_8
 
 UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}", re.IGNORECASE)
 SAID_INDEX = re.compile(r"(current modify index |reset index: )\d+")
@@ -205,7 +206,7 @@ def shown(received: Received, masks: Masks, *, with_body: bool) -> list[str]:
     """``received`` as comparable lines."""
     lines = [f"status {received.status}"]
     for name, value in received.headers:
-        if name in UNORDERED:
+        if name in UNORDERED or name in NEWER_HEADERS:
             continue
         if name == "X-Consul-Index":
             value = "<index>"
@@ -219,7 +220,7 @@ def shown(received: Received, masks: Masks, *, with_body: bool) -> list[str]:
 
 def _body_lines(received: Received, masks: Masks) -> list[str]:
     try:
-        value = json.loads(received.body)
+        value = as_in_1_8(json.loads(received.body))
     except ValueError:
         text = DECODE_ERROR.sub(r"\1<why>", received.body.decode("utf-8", "backslashreplace"))
         return masks.text(without_reasons(text)).splitlines(True)

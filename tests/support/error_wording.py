@@ -6,6 +6,12 @@ _REGEXP = re.compile(r"(error parsing regexp: ).*")
 _NO_OBJECT = re.compile(r"(?<!\* )'' expected a map, got '\w+'")
 _FIELDS = re.compile(r"(?<=error\(s\) decoding:\n)(?:\n\* .*)+")
 _FIELD = re.compile(r"\* (?:cannot parse )?('[^']*')(?! has invalid keys).*")
+_DENIAL = re.compile(r"(?<=Permission denied): (?:token with|anonymous token).*", re.DOTALL)
+
+
+def without_denial_details(text):
+    """``text`` without the token and the permission that a denial names since Consul 1.12."""
+    return _DENIAL.sub("", text)
 
 
 def without_reasons(text):
@@ -16,4 +22,4 @@ def without_reasons(text):
         return "\n".join(sorted(lines))
 
     text = _NO_OBJECT.sub("expected an object", _REGEXP.sub(r"\1<why>", text))
-    return _FIELDS.sub(paths, text)
+    return _FIELDS.sub(paths, without_denial_details(text))

@@ -57,6 +57,8 @@ _PROXY_SNAKE: Final = (
     "local_service_address",
     "local_service_port",
     "transparent_proxy",
+    "envoy_extensions",
+    "access_logs",
 )
 _PATH_SNAKE: Final = ("listener_port", "local_path_port")
 
@@ -66,5 +68,7 @@ declare(ServiceDefinition, Shape(strict=True, snake=True))
 declare(ProxyDefinition, Shape(strict=True, aliases=_PROXY_SNAKE))
 declare(UpstreamDefinition, Shape(strict=True, aliases=_UPSTREAM_SNAKE))
 declare(records.TransparentProxy, Shape(aliases=("outbound_listener_port", "dialed_directly")))
+declare(records.EnvoyExtension, Shape(snake=True))
+declare(records.AccessLogs, Shape(snake=True))
 declare(records.ExposePath, Shape(strict=True, aliases=_PATH_SNAKE))
 declare(ConnectDefinition, Shape(strict=False, snake=True))

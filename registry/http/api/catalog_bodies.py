@@ -34,6 +34,13 @@ class DefinitionBody(Record, frozen=True, kw_only=True):
     alias_node: str = ""
     alias_service: str = ""
     ttl: Duration = Duration(0)
+    tcp_use_tls: bool = False
+    udp: str = ""
+    h2ping: str = msgspec.field(name="H2PING", default="")
+    h2ping_use_tls: bool = msgspec.field(name="H2PingUseTLS", default=False)
+    os_service: str = msgspec.field(name="OSService", default="")
+    disable_redirects: bool = False
+    session_name: str = ""
 
 
 class CheckBody(Record, frozen=True, kw_only=True):
@@ -49,6 +56,9 @@ class CheckBody(Record, frozen=True, kw_only=True):
     service_name: str = ""
     service_tags: tuple[str, ...] | None = None
     type: str = ""
+    interval: str = ""
+    timeout: str = ""
+    exposed_port: int = 0
     definition: DefinitionBody
     create_index: Uint = Uint(0)
     modify_index: Uint = Uint(0)
@@ -65,12 +75,16 @@ class ServiceBody(Record, frozen=True, kw_only=True):
     tagged_addresses: dict[str, records.ServiceAddress] | None = None
     meta: dict[str, str] | None = None
     port: int = 0
+    ports: tuple[records.ServicePort, ...] | None = None
     socket_path: str = ""
     weights: records.Weights | None = None
     enable_tag_override: bool = False
     proxy: ProxyDefinition | None = None
     connect: records.Connect
     locality: records.Locality | None = None
+    datacenter: str = ""
+    """Ignored, as is ``content_hash``: both come with a service that was read from an agent."""
+    content_hash: str = ""
     create_index: Uint = Uint(0)
     modify_index: Uint = Uint(0)
 

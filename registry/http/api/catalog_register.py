@@ -28,6 +28,7 @@ from lictor.registry.model.records import (
     CRITICAL,
     DEFAULT_WEIGHTS,
     NO_PROXY,
+    SESSION_CHECK,
     UUID_TEXT,
     CheckDefinition,
     HealthCheck,
@@ -101,8 +102,9 @@ def check_uuid(text: str) -> None:
 
 def service_of(body: ServiceBody, node: str) -> NodeService:
     """Validate ``body`` and build the service instance on ``node``."""
-    if body.kind or body.proxy is not None:  # a plain service has no kind-specific rules
-        _check_kind(body)
+    port = body.port
+    if body.kind or body.ports or body.proxy is not None:  # a plain service has no such rules
+        port = _checked_definition(body).default_port
     if body.id and not body.service:
         raise Refused("Must provide service name with ID")
     if body.address in _WILDCARDS:
@@ -122,7 +124,8 @@ def service_of(body: ServiceBody, node: str) -> NodeService:
         address=body.address,
         tagged_addresses=body.tagged_addresses or None,
         meta=body.meta,
-        port=body.port,
+        port=port,
+        ports=body.ports or (),
         socket_path=body.socket_path,
         weights=_weights(body.weights),
         enable_tag_override=body.enable_tag_override,
@@ -150,17 +153,19 @@ def _weights(given: Weights | None) -> Weights:
     return Weights(passing=given.passing, warning=given.warning)
 
 
-def _check_kind(body: ServiceBody) -> None:
+def _checked_definition(body: ServiceBody) -> ServiceDefinition:
     given = ServiceDefinition(
         kind=body.kind,
         name=body.service,
         port=body.port,
+        ports=body.ports,
         socket_path=body.socket_path,
         proxy=body.proxy,
         connect=ConnectDefinition(native=body.connect.native),
     )
     if problems := kind_problems(given):
         raise Refused(multierror(problems))
+    return given
 
 
 def _proxy(given: ProxyDefinition) -> Proxy:
@@ -197,6 +202,9 @@ def check_of(body: CheckBody, node: str) -> HealthCheck:
         service_name=body.service_name,
         service_tags=body.service_tags,
         type=body.type or _type_of(body.definition),
+        interval=body.interval,
+        timeout=body.timeout,
+        exposed_port=body.exposed_port,
         definition=_definition(body.definition),
         create_index=0,
         modify_index=0,
@@ -211,9 +219,13 @@ def _type_of(given: DefinitionBody) -> str:
         "http": given.http and repeated,
         "ttl": given.ttl > 0,
         "tcp": given.tcp and repeated,
+        "udp": given.udp and repeated,
         "alias": given.alias_node or given.alias_service,
         "docker": given.docker_container_id and given.script_args and repeated,
         "script": given.script_args,
+        "h2ping": given.h2ping and repeated,
+        "os_service": given.os_service and repeated,
+        SESSION_CHECK: given.session_name,
     }
     return next((kind for kind, is_so in kinds.items() if is_so), "")
 
@@ -239,6 +251,13 @@ def _definition(body: DefinitionBody) -> CheckDefinition:
         alias_node=body.alias_node,
         alias_service=body.alias_service,
         ttl=body.ttl,
+        tcp_use_tls=body.tcp_use_tls,
+        udp=body.udp,
+        h2ping=body.h2ping,
+        h2ping_use_tls=body.h2ping_use_tls,
+        os_service=body.os_service,
+        disable_redirects=body.disable_redirects,
+        session_name=body.session_name,
     )
 
 

@@ -36,6 +36,7 @@ from lictor.registry.model.records import (
     DEFAULT_WEIGHTS,
     NO_CONNECT,
     NO_PROXY,
+    SESSION_CHECK,
     HealthCheck,
     KVEntry,
     Locality,
@@ -76,7 +77,6 @@ class KeyBody(Record, frozen=True, kw_only=True):
     flags: Uint = Uint(0)
     index: Uint = Uint(0)
     session: str = ""
-    namespace: str = ""
 
 
 class NodeBody(Record, frozen=True, kw_only=True):
@@ -137,7 +137,7 @@ enable_fast_path(
 
 @route("PUT", "/v1/txn", acl="key:write", namespaced=False, body_limit="txn_max_req_len")
 async def apply_transaction(request: Request) -> Reply | Render:
-    """Apply up to 64 KV, node, service and check operations atomically."""
+    """Apply up to 128 KV, node, service and check operations atomically."""
     steps = await request.process_body(_steps, request)
     writes = _key_writes(steps)
     if writes is not None:
@@ -295,9 +295,11 @@ def _operation(step: StepBody, datacenter: str) -> Operation:
     # for a read, the check ID does not default to the name
     check_id = body.check_id or ("" if step.check.verb == "get" else body.name)
     check = check_of(msgspec.structs.replace(body, check_id=check_id or UNNAMED), body.node)
+    # unlike a registration, a transaction does not derive the type from the definition
+    kind = body.type or (SESSION_CHECK if body.definition.session_name else "")
     check = msgspec.structs.replace(
-        check, check_id=check_id, type="", modify_index=body.modify_index
-    )  # transactions do not set a check type
+        check, check_id=check_id, type=kind, modify_index=body.modify_index
+    )
     return CheckOperation(step.check.verb, check)
 
 

@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from lictor.registry.agent.cache import CacheControl
-from lictor.registry.compat import durations
+from lictor.registry.compat import durations, unsupported
 from lictor.registry.compat.url import BadNumber, Query, parse_uint, quoted
 from lictor.registry.errors import Refused
 from lictor.registry.limits import input_limits
@@ -180,7 +180,17 @@ def check_datacenter(query: Query, datacenter: str) -> None:
 
 def refuse_namespace(query: Query, headers: Mapping[str, str]) -> None:
     """Reject with 400 a request that names a namespace, which is a Consul Enterprise feature."""
-    if headers.get("X-Consul-Namespace"):
+    if unsupported.NAMESPACES.is_requested(headers.get("X-Consul-Namespace")):
         raise bad_request(NAMESPACE_HEADER_REFUSED)
-    if query.get("ns"):
+    if unsupported.NAMESPACES.is_requested(query.get("ns")):
         raise bad_request(NAMESPACE_REFUSED)
+
+
+def refuse_unsupported(query: Query, headers: Mapping[str, str]) -> None:
+    """Reject with 400 a request that names a peer, a partition or a sameness group."""
+    if unsupported.PARTITIONS.is_requested(headers.get("X-Consul-Partition")):
+        reason = unsupported.PARTITIONS.reason
+        raise bad_request(f'Bad request: Invalid header: "X-Consul-Partition" - {reason}')
+    for name, feature in unsupported.PARAMETERS.items() if query.raw else ():
+        if name != "ns" and name in query and feature.is_requested(list(query.all(name))):
+            raise bad_request(f'Bad request: Invalid query parameter: "{name}" - {feature.reason}')

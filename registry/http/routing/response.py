@@ -62,13 +62,22 @@ class Dates:
         return self._line
 
 
-def index_headers(index: int, *, known_leader: bool, last_contact: float) -> dict[str, str]:
-    """The response headers of a blocking query. ``last_contact`` is in seconds."""
-    return {
+def index_headers(
+    index: int, *, known_leader: bool, last_contact: float, filtered: bool = False
+) -> dict[str, str]:
+    """The response headers of a blocking query.
+
+    ``last_contact`` is in seconds. ``filtered`` says that ACLs removed part of the result.
+    """
+    headers = {
         "X-Consul-Index": str(max(index, 1)),
         "X-Consul-Knownleader": "true" if known_leader else "false",
         "X-Consul-Lastcontact": str(round(last_contact * 1000)),
+        "X-Consul-Query-Backend": "blocking-query",
     }
+    if filtered:
+        headers["X-Consul-Results-Filtered-By-Acls"] = "true"
+    return headers
 
 
 def cache_headers(*, hit: bool, age: float) -> dict[str, str]:

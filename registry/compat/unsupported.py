@@ -1,0 +1,83 @@
+"""Features of Consul that Lictor lacks, and the fields and query parameters that ask for them.
+
+A name in these tables is accepted with a value that asks for nothing: empty, or ``default`` for a
+namespace or partition. Any other value is refused by name. Both decoders (:mod:`.json_decode`,
+:mod:`.mapstructure`) look up every key that a struct lacks, also where other unknown keys are
+ignored. The HTTP reference lists the tables.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+
+
+@dataclass(frozen=True, slots=True)
+class Feature:
+    """A missing feature."""
+
+    reason: str
+    neutral: str = ""
+    """The one non-empty value that asks for nothing."""
+
+    def is_requested(self, value: object) -> bool:
+        """Whether ``value``, a plain JSON or HCL value, asks for the feature."""
+        if isinstance(value, Mapping):
+            value = list(value.values())
+        if isinstance(value, list):
+            return any(map(self.is_requested, value))
+        return bool(value) and value != self.neutral
+
+
+PEERING: Final = Feature("cluster peering is not built")
+NAMESPACES: Final = Feature("namespaces are a consul enterprise feature", "default")
+PARTITIONS: Final = Feature("admin partitions are a consul enterprise feature", "default")
+SAMENESS_GROUPS: Final = Feature("sameness groups are a consul enterprise feature")
+LOCALITY_ROUTING: Final = Feature("routing by locality is a consul enterprise feature")
+SERVICE_RATE_LIMITS: Final = Feature("rate limits per service are a consul enterprise feature")
+MULTIPORT_MESH: Final = Feature("mesh traffic to a named port is not built")
+RESOURCES: Final = Feature("generic resources are not built")
+AWS_IAM: Final = Feature("login with AWS IAM is not built")
+
+FIELDS: Final[Mapping[str, Feature]] = {
+    "Peer": PEERING,
+    "PeerName": PEERING,
+    "DestinationPeer": PEERING,
+    "SourcePeer": PEERING,
+    "Namespace": NAMESPACES,
+    "NamespaceRules": NAMESPACES,
+    "Partition": PARTITIONS,
+    "DestinationPartition": PARTITIONS,
+    "SourcePartition": PARTITIONS,
+    "SamenessGroup": SAMENESS_GROUPS,
+    "SourceSamenessGroup": SAMENESS_GROUPS,
+    "PrioritizeByLocality": LOCALITY_ROUTING,
+    "FailoverPolicy": LOCALITY_ROUTING,
+    "Failover.Policy": LOCALITY_ROUTING,
+    "RateLimits": SERVICE_RATE_LIMITS,
+    "DestinationPort": MULTIPORT_MESH,
+}
+"""Fields of request bodies and config entries; ``Struct.Field`` counts in that struct only."""
+
+PARAMETERS: Final[Mapping[str, Feature]] = {
+    "peer": PEERING,
+    "ns": NAMESPACES,
+    "partition": PARTITIONS,
+    "ap": PARTITIONS,
+    "sameness-group": SAMENESS_GROUPS,
+    "sg": SAMENESS_GROUPS,
+}
+"""Query parameters, on every route."""
+
+
+def _plain(name: str) -> str:
+    return name.replace("_", "").lower()
+
+
+_BY_PLAIN_NAME: Final = {_plain(name): feature for name, feature in FIELDS.items()}
+
+
+def feature_of(key: str, struct: str = "") -> Feature | None:
+    """The missing feature that the field ``key``, in any spelling, of ``struct`` belongs to."""
+    return _BY_PLAIN_NAME.get(_plain(key)) or _BY_PLAIN_NAME.get(_plain(f"{struct}.{key}"))

@@ -1,0 +1,28 @@
+"""Removes from a response what later versions of Consul added, to compare it with 1.8.7's."""
+
+from support.error_wording import without_denial_details
+
+NEWER_HEADERS = {
+    "X-Consul-Default-Acl-Policy",
+    "X-Consul-Query-Backend",
+    "X-Consul-Results-Filtered-By-Acls",
+}
+
+NEWER_FIELDS = (
+    ({"CheckID", "Definition"}, {"Interval", "Timeout", "ExposedPort"}),
+    ({"Service", "EnableTagOverride"}, {"Datacenter"}),
+    ({"StartNode"}, {"Default", "AutoVirtualIPs", "ManualVirtualIPs"}),
+)
+"""The fields by which an object is recognized, and the fields that it has gained."""
+
+
+def as_in_1_8(value):
+    """The JSON ``value`` without newer fields, and without the details of denials."""
+    if isinstance(value, list):
+        return [as_in_1_8(item) for item in value]
+    if isinstance(value, str):
+        return without_denial_details(value)
+    if not isinstance(value, dict):
+        return value
+    newer = {name for marks, names in NEWER_FIELDS if marks <= value.keys() for name in names}
+    return {key: as_in_1_8(item) for key, item in value.items() if key not in newer}
