@@ -534,13 +534,14 @@ async def test_services_look_as_consul_prints_them():
         assert encode_json(shown["p2"]) == (
             b'{"Kind":"connect-proxy","ID":"p2","Service":"p2","Tags":[],"Meta":{},"Port":5,'
             b'"Address":"","Weights":{"Passing":1,"Warning":1},"EnableTagOverride":false,'
-            b'"Proxy":{"DestinationServiceName":"z","MeshGateway":{},"Expose":{}}}'
+            b'"Proxy":{"DestinationServiceName":"z","MeshGateway":{},"Expose":{}},"Datacenter":"dc1"}'
         )
         assert encode_json(shown["px"]) == (
             b'{"ID":"px","Service":"px","Tags":[],"Meta":{},"Port":0,"Address":"1.2.3.4",'
             b'"TaggedAddresses":{"lan_ipv4":{"Address":"1.2.3.4","Port":0},'
             b'"wan_ipv4":{"Address":"1.2.3.4","Port":0}},'
-            b'"Weights":{"Passing":1,"Warning":1},"EnableTagOverride":false,"Connect":{"Native":true}}'
+            b'"Weights":{"Passing":1,"Warning":1},"EnableTagOverride":false,'
+            b'"Connect":{"Native":true},"Datacenter":"dc1"}'
         )
 
 

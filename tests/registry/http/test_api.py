@@ -43,6 +43,7 @@ async def test_headers_come_in_gos_order_and_spelling(agent):
         "X-Consul-Index: 3",
         "X-Consul-Knownleader: true",
         "X-Consul-Lastcontact: 0",
+        "X-Consul-Query-Backend: blocking-query",
         "Date: Tue, 14 Nov 2023 22:30:00 GMT",
         "Content-Length: 84",
     ]
