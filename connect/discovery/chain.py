@@ -12,7 +12,16 @@ import msgspec
 
 from lictor.connect.records import MeshGateway, Record
 
-from .traffic_entries import HeaderModifiers, LoadBalancer, Route, Split, Subset
+from .config_entries import EnvoyExtension
+from .traffic_entries import (
+    FailoverPolicy,
+    HeaderModifiers,
+    LoadBalancer,
+    PrioritizeByLocality,
+    Route,
+    Split,
+    Subset,
+)
 
 
 class Overrides(Record, frozen=True, kw_only=True):
@@ -39,6 +48,7 @@ class Target(Record, frozen=True, kw_only=True):
     sni: str
     name: str
     """The Envoy cluster name."""
+    prioritize_by_locality: PrioritizeByLocality | None = None
 
 
 class ChainRoute(Record, frozen=True, kw_only=True):
@@ -46,6 +56,8 @@ class ChainRoute(Record, frozen=True, kw_only=True):
 
     definition: Route
     next_node: str
+    mirror_node: str = ""
+    """The resolver node that gets the copies, if the destination has a ``Mirror``."""
 
 
 class ChainSplit(Record, frozen=True, kw_only=True):
@@ -61,6 +73,7 @@ class ChainFailover(Record, frozen=True, kw_only=True):
     """Targets to try in order when there is no healthy instance."""
 
     targets: tuple[str, ...]
+    policy: FailoverPolicy | None = None
 
 
 class ChainResolver(Record, frozen=True, kw_only=True):
@@ -102,6 +115,8 @@ class Chain(Record, frozen=True, kw_only=True):
     start_node: str
     nodes: dict[str, Node] = msgspec.field(default_factory=lambda: dict[str, Node]())
     targets: dict[str, Target] = msgspec.field(default_factory=lambda: dict[str, Target]())
+    envoy_extensions: tuple[EnvoyExtension, ...] = ()
+    """Those of the service's own defaults; some of them apply to its callers."""
 
     @property
     def is_default(self) -> bool:
@@ -167,6 +182,7 @@ def pruned(
         reached[key] = None
         node = nodes[key]
         waiting += [route.next_node for route in node.routes]
+        waiting += [route.mirror_node for route in node.routes if route.mirror_node]
         waiting += [split.next_node for split in node.splits]
     used: set[str] = set()
     for key in reached:

@@ -156,6 +156,7 @@ class _Compiler:
             self.customized.add("protocol")
         self._check_routable()
         nodes, targets = pruned(flattened(self.nodes, self._step), self.targets, start)
+        defaults = self.entries.defaults(self.service)
         return Chain(
             service_name=self.service,
             namespace=NAMESPACE,
@@ -165,6 +166,7 @@ class _Compiler:
             start_node=start,
             nodes=nodes,
             targets=targets,
+            envoy_extensions=defaults.envoy_extensions if defaults else (),
         )
 
     # -- protocols ---------------------------------------------------------------------------------
@@ -209,7 +211,11 @@ class _Compiler:
                 onward = self._resolver(self._place(service, destination.service_subset))
             else:
                 onward = self._splitter_or_resolver(service)
-            routes.append(ChainRoute(definition=route, next_node=onward))
+            mirrored = ""
+            if (mirror := destination.mirror) is not None:
+                place = self._place(mirror.service or self.service, mirror.service_subset)
+                mirrored = self._resolver(place)
+            routes.append(ChainRoute(definition=route, next_node=onward, mirror_node=mirrored))
         return self._add(Node(type="router", name=name, routes=tuple(routes)))
 
     def _splitter_or_resolver(self, service: str) -> str:
@@ -333,8 +339,17 @@ class _Compiler:
             external=bool(external),
             sni=external or sni,
             name=sni,
+            prioritize_by_locality=self._locality(resolver),
         )
         return place.id
+
+    def _locality(
+        self, resolver: traffic.ServiceResolver | None
+    ) -> traffic.PrioritizeByLocality | None:
+        if resolver and resolver.prioritize_by_locality:
+            return resolver.prioritize_by_locality
+        shared = self.entries.proxy_defaults()
+        return shared.prioritize_by_locality if shared else None
 
     def _mesh_gateway(self, place: _Place, defaults: ServiceDefaults | None) -> MeshGateway:
         if place.datacenter == self.home:
@@ -363,7 +378,9 @@ class _Compiler:
             target = self._resolver(onward, is_failover=True)
             if target != place.id:
                 found.append(target)
-        return ChainFailover(targets=tuple(found)) if found else None
+        shared = self.entries.proxy_defaults()
+        policy = given.policy or (shared.failover_policy if shared else None)
+        return ChainFailover(targets=tuple(found), policy=policy) if found else None
 
     # -- finishing ---------------------------------------------------------------------------------
 
@@ -407,6 +424,7 @@ def _is_default(resolver: traffic.ServiceResolver) -> bool:
         or resolver.connect_timeout
         or resolver.request_timeout
         or resolver.load_balancer
+        or resolver.prioritize_by_locality
     )
 
 

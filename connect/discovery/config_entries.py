@@ -12,9 +12,16 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from lictor.connect.records import Entry, Expose, GoDuration, MeshGateway, Record
+from lictor.connect.records import Entry, Expose, GoDuration, MeshGateway, Record, Uint32
 
-from .traffic_entries import HeaderModifiers, ServiceResolver, ServiceRouter, ServiceSplitter
+from .traffic_entries import (
+    FailoverPolicy,
+    HeaderModifiers,
+    PrioritizeByLocality,
+    ServiceResolver,
+    ServiceRouter,
+    ServiceSplitter,
+)
 
 GLOBAL: Final = "global"
 WILDCARD: Final = "*"
@@ -100,6 +107,32 @@ class AccessLogs(Record, frozen=True, kw_only=True):
     text_format: str = ""
 
 
+class RouteRateLimit(Record, frozen=True, kw_only=True):
+    """The rate limit of the requests with a path; exactly one path field is set."""
+
+    path_exact: str = ""
+    path_prefix: str = ""
+    path_regex: str = ""
+    requests_per_second: int = 0
+    requests_max_burst: int = 0
+
+
+class InstanceRateLimits(Record, frozen=True, kw_only=True):
+    """Token buckets of one instance. The first matching route's replaces the general one."""
+
+    requests_per_second: int = 0
+    """0 leaves requests that match no route unlimited."""
+    requests_max_burst: int = 0
+    """The size of the bucket; 0 is ``requests_per_second``."""
+    routes: tuple[RouteRateLimit, ...] = ()
+
+
+class RateLimits(Record, frozen=True, kw_only=True):
+    """Limits on inbound HTTP requests. Since Consul 1.17."""
+
+    instance_level: InstanceRateLimits = InstanceRateLimits()
+
+
 class ServiceDefaults(Entry, frozen=True, kw_only=True, tag="service-defaults"):
     """Defaults for every instance of a service."""
 
@@ -119,6 +152,8 @@ class ServiceDefaults(Entry, frozen=True, kw_only=True, tag="service-defaults"):
     local_request_timeout_ms: int = 0
     balance_inbound_connections: str = ""
     envoy_extensions: tuple[EnvoyExtension, ...] = ()
+    rate_limits: RateLimits | None = None
+    max_request_headers_kb: Uint32 | None = msgspec.field(name="MaxRequestHeadersKB", default=None)
     meta: dict[str, str] | None = None
     create_index: int
     modify_index: int
@@ -136,6 +171,8 @@ class ProxyDefaults(Entry, frozen=True, kw_only=True, tag="proxy-defaults"):
     expose: Expose
     access_logs: AccessLogs = AccessLogs()
     envoy_extensions: tuple[EnvoyExtension, ...] = ()
+    failover_policy: FailoverPolicy | None = None
+    prioritize_by_locality: PrioritizeByLocality | None = None
     meta: dict[str, str] | None = None
     create_index: int
     modify_index: int
@@ -236,8 +273,67 @@ class TransparentMesh(Record, frozen=True, kw_only=True):
     mesh_destinations_only: bool = False
 
 
+class DirectionalTLS(Record, frozen=True, kw_only=True):
+    """The TLS parameters of one direction; versions are written ``TLSv1_2``."""
+
+    tls_min_version: str = ""
+    tls_max_version: str = ""
+    cipher_suites: tuple[str, ...] = ()
+    """IANA names; only for TLS 1.2 and older."""
+
+
+class MeshTLS(Record, frozen=True, kw_only=True):
+    """The ``TLS`` block of the mesh entry."""
+
+    incoming: DirectionalTLS = DirectionalTLS()
+    outgoing: DirectionalTLS = DirectionalTLS()
+
+
+class RequestNormalization(Record, frozen=True, kw_only=True):
+    """How inbound requests are normalized before they are authorized. Since Consul 1.20."""
+
+    insecure_disable_path_normalization: bool = False
+    merge_slashes: bool = False
+    path_with_escaped_slashes_action: str = ""
+    headers_with_underscores_action: str = ""
+
+
+class IncomingHTTP(Record, frozen=True, kw_only=True):
+    """HTTP settings of public listeners."""
+
+    request_normalization: RequestNormalization | None = None
+
+
+class MeshHTTP(Record, frozen=True, kw_only=True):
+    """The ``HTTP`` block of the mesh entry."""
+
+    sanitize_x_forwarded_client_cert: bool = False
+    incoming: IncomingHTTP = IncomingHTTP()
+
+
+class MeshPeering(Record, frozen=True, kw_only=True):
+    """The ``Peering`` block of the mesh entry."""
+
+    peer_through_mesh_gateways: bool = False
+
+
+class MeshSettings(Record, frozen=True, kw_only=True):
+    """The settings of the mesh entry, with types."""
+
+    transparent_proxy: TransparentMesh = TransparentMesh()
+    allow_enabling_permissive_mutual_tls: bool = False
+    validate_clusters: bool = False
+    tls: MeshTLS = MeshTLS()
+    http: MeshHTTP = MeshHTTP()
+    peering: MeshPeering = MeshPeering()
+
+
 class Mesh(Entry, frozen=True, kw_only=True, tag="mesh"):
-    """Mesh-wide settings. Its name is always ``mesh``. Since Consul 1.10."""
+    """Mesh-wide settings. Its name is always ``mesh``. Since Consul 1.10.
+
+    Earlier releases stored the three blocks unchecked, so they stay untyped here. Readers decode
+    them as :class:`MeshSettings`.
+    """
 
     name: str
     transparent_proxy: TransparentMesh
@@ -245,6 +341,7 @@ class Mesh(Entry, frozen=True, kw_only=True, tag="mesh"):
     tls: dict[str, Any] | None = None
     http: dict[str, Any] | None = None
     peering: dict[str, Any] | None = None
+    validate_clusters: bool = False
     meta: dict[str, str] | None = None
     create_index: int
     modify_index: int
@@ -309,8 +406,9 @@ def links(entry: AnyEntry) -> tuple[str, ...]:
     own = entry.name
     named: list[str] = []
     if isinstance(entry, ServiceRouter):
-        routes = entry.routes or ()
-        named = [own, *(route.destination.service for route in routes if route.destination)]
+        destinations = [route.destination for route in entry.routes or () if route.destination]
+        named = [own, *(each.service for each in destinations)]
+        named += [each.mirror.service for each in destinations if each.mirror]
     elif isinstance(entry, ServiceSplitter):
         named = [own, *(split.service for split in entry.splits or ())]
     elif isinstance(entry, ServiceResolver):

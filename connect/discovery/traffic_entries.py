@@ -60,6 +60,36 @@ class RouteMatch(Record, frozen=True, kw_only=True):
     http: HTTPMatch | None = None
 
 
+class Mirror(Record, frozen=True, kw_only=True):
+    """Request mirroring: a copy goes to another service, whose response is discarded. Ours."""
+
+    service: str = ""
+    """Empty is the router's service."""
+    service_subset: str = ""
+    percent: int | float = 100
+
+
+class FaultDelay(Record, frozen=True, kw_only=True):
+    """A fixed delay before a request is forwarded."""
+
+    duration: GoDuration = GoDuration("")
+    percent: int | float = 100
+
+
+class FaultAbort(Record, frozen=True, kw_only=True):
+    """A local reply instead of forwarding the request."""
+
+    status: int = 0
+    percent: int | float = 100
+
+
+class Fault(Record, frozen=True, kw_only=True):
+    """Fault injection; the delay comes first, and the two are drawn independently. Ours."""
+
+    delay: FaultDelay | None = None
+    abort: FaultAbort | None = None
+
+
 class RouteDestination(Record, frozen=True, kw_only=True):
     """The destination of a route, with its rewrite, timeout and retry settings."""
 
@@ -75,6 +105,8 @@ class RouteDestination(Record, frozen=True, kw_only=True):
     retry_on: tuple[str, ...] = ()
     request_headers: HeaderModifiers | None = None
     response_headers: HeaderModifiers | None = None
+    mirror: Mirror | None = None
+    fault: Fault | None = None
 
 
 class Route(Record, frozen=True, kw_only=True):
@@ -147,6 +179,21 @@ class FailoverTarget(Record, frozen=True, kw_only=True):
     datacenter: str = ""
 
 
+class FailoverPolicy(Record, frozen=True, kw_only=True):
+    """The order of failover targets. Since Consul 1.16."""
+
+    mode: str = ""
+    """``sequential`` (also if empty) or ``order-by-locality``."""
+    regions: tuple[str, ...] = ()
+
+
+class PrioritizeByLocality(Record, frozen=True, kw_only=True):
+    """Whether callers prefer instances in their own zone, then region. Since Consul 1.17."""
+
+    mode: str = ""
+    """``none`` (also if empty) or ``failover``."""
+
+
 class Failover(Record, frozen=True, kw_only=True):
     """The targets to use when there is no healthy instance."""
 
@@ -155,6 +202,7 @@ class Failover(Record, frozen=True, kw_only=True):
     namespace: str = ""
     datacenters: tuple[str, ...] = ()
     targets: tuple[FailoverTarget, ...] = ()
+    policy: FailoverPolicy | None = None
 
 
 class RingHash(Record, frozen=True, kw_only=True):
@@ -208,6 +256,7 @@ class ServiceResolver(Entry, frozen=True, kw_only=True, tag="service-resolver"):
     failover: dict[str, Failover] = msgspec.field(default_factory=dict)
     request_timeout: GoDuration = GoDuration("")
     load_balancer: LoadBalancer | None = None
+    prioritize_by_locality: PrioritizeByLocality | None = None
     meta: dict[str, str] | None = None
     create_index: int
     modify_index: int

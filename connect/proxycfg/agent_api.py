@@ -131,7 +131,9 @@ async def _ask(agent: Agent, question: Question, since: str) -> Reply:
             "GET", question.path, _asked(question, since), timeout=WAIT * 17 / 16 + GRACE
         )
     except AgentRefusal as refusal:
-        if question.optional and refusal.status == NOT_FOUND:
+        # Consul 1.8 does not know the newer kinds of config entries
+        missing = refusal.status == NOT_FOUND or "invalid config entry kind" in str(refusal)
+        if question.optional and missing:
             return Reply(b"{}", refusal.index)
         raise
 

@@ -7,9 +7,22 @@ from typing import Any
 import msgspec
 
 from lictor.connect.discovery.chain import Chain
+from lictor.connect.discovery.config_entries import (
+    AccessLogs,
+    EnvoyExtension,
+    RateLimits,
+    TransparentProxy,
+)
 from lictor.connect.intentions.match import DEFAULT_NS
 from lictor.connect.intentions.permissions import Permission
-from lictor.connect.records import Record
+from lictor.connect.records import Expose, MeshGateway, Record
+
+
+class InstanceLocality(Record, frozen=True, kw_only=True):
+    """The locality of a node or an instance."""
+
+    region: str = ""
+    zone: str = ""
 
 
 class AgentUpstream(Record, frozen=True, kw_only=True):
@@ -21,9 +34,22 @@ class AgentUpstream(Record, frozen=True, kw_only=True):
     local_bind_address: str = ""
     local_bind_port: int = 0
     config: dict[str, Any] | None = None
+    mesh_gateway: MeshGateway = MeshGateway()
 
 
-class AgentProxy(Record, frozen=True, kw_only=True):
+class ProxySettings(Record, frozen=True, kw_only=True):
+    """The settings that a registration and the two kinds of defaults have in common."""
+
+    mode: str = ""
+    transparent_proxy: TransparentProxy | None = None
+    mutual_tls_mode: str = ""
+    mesh_gateway: MeshGateway = MeshGateway()
+    expose: Expose = Expose()
+    access_logs: AccessLogs | None = None
+    envoy_extensions: tuple[EnvoyExtension, ...] | None = None
+
+
+class AgentProxy(ProxySettings, frozen=True, kw_only=True):
     """The ``Proxy`` block of a registration."""
 
     destination_service_name: str = ""
@@ -43,9 +69,11 @@ class AgentService(Record, frozen=True, kw_only=True):
     address: str = ""
     port: int = 0
     proxy: AgentProxy | None = None
+    locality: InstanceLocality | None = None
+    node_locality: InstanceLocality | None = None
 
 
-class ServiceDefaultsEntry(Record, frozen=True, kw_only=True):
+class ServiceDefaultsEntry(ProxySettings, frozen=True, kw_only=True):
     """A ``service-defaults`` entry."""
 
     upstream_config: dict[str, Any] | None = None
@@ -53,9 +81,11 @@ class ServiceDefaultsEntry(Record, frozen=True, kw_only=True):
     local_connect_timeout_ms: int = 0
     local_request_timeout_ms: int = 0
     balance_inbound_connections: str = ""
+    rate_limits: RateLimits = RateLimits()
+    max_request_headers_kb: int = msgspec.field(name="MaxRequestHeadersKB", default=0)
 
 
-class ProxyDefaultsEntry(Record, frozen=True, kw_only=True):
+class ProxyDefaultsEntry(ProxySettings, frozen=True, kw_only=True):
     """The ``proxy-defaults`` entry."""
 
     config: dict[str, Any] | None = None
@@ -109,6 +139,7 @@ class InstanceNode(Record, frozen=True, kw_only=True):
     node: str = ""
     address: str = ""
     datacenter: str = ""
+    locality: InstanceLocality | None = None
 
 
 class InstanceWeights(Record, frozen=True, kw_only=True):
@@ -116,6 +147,12 @@ class InstanceWeights(Record, frozen=True, kw_only=True):
 
     passing: int = 1
     warning: int = 1
+
+
+class InstanceProxy(Record, frozen=True, kw_only=True):
+    """The ``Proxy`` block of another instance."""
+
+    destination_service_name: str = ""
 
 
 class InstanceService(Record, frozen=True, kw_only=True):
@@ -126,7 +163,8 @@ class InstanceService(Record, frozen=True, kw_only=True):
     address: str = ""
     port: int = 0
     weights: InstanceWeights = InstanceWeights()
-    proxy: AgentProxy | None = None
+    proxy: InstanceProxy | None = None
+    locality: InstanceLocality | None = None
 
 
 class InstanceCheck(Record, frozen=True, kw_only=True):

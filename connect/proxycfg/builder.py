@@ -12,11 +12,12 @@ from typing import Any, Final
 import msgspec
 
 from lictor.connect.ca.spiffe import ServiceIdentity
-from lictor.connect.discovery.chain import Chain
+from lictor.connect.discovery.chain import Chain, Target
+from lictor.connect.discovery.config_entries import AccessLogs, MeshSettings, TransparentProxy
 
 from . import agent_responses as api
 from .agent_api import AgentFailure, Question
-from .settings import number, of_proxy, of_upstream, seconds, text
+from .settings import block, merged, number, of_proxy, of_upstream, seconds, text
 from .snapshot import (
     RANDOM,
     ROUND_ROBIN,
@@ -27,6 +28,7 @@ from .snapshot import (
     Ejection,
     Endpoint,
     Leaf,
+    Locality,
     Policy,
     Public,
     Rule,
@@ -51,6 +53,7 @@ class UpstreamSpec:
     kind: str = "service"
     datacenter: str = ""
     config: Mapping[str, Any] = field(default_factory=dict)
+    mesh_gateway: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +66,8 @@ class ProxySpec:
     app: Address | None = None
     upstreams: tuple[UpstreamSpec, ...] = ()
     config: Mapping[str, Any] = field(default_factory=dict)
+    settings: api.ProxySettings = field(default_factory=api.ProxySettings)
+    locality: Locality = field(default_factory=Locality)
 
 
 @dataclass(slots=True)
@@ -75,8 +80,9 @@ class AgentResponses:
     rules: tuple[api.IntentionEntry, ...] | None = None
     rules_index: int = 0
     default_allow: bool | None = None
-    service_defaults: api.ServiceDefaultsEntry = field(default_factory=api.ServiceDefaultsEntry)
-    proxy_defaults: api.ProxyDefaultsEntry = field(default_factory=api.ProxyDefaultsEntry)
+    service_defaults: api.ServiceDefaultsEntry | None = None
+    proxy_defaults: api.ProxyDefaultsEntry | None = None
+    mesh: MeshSettings | None = None
     chains: dict[Question, Chain] = field(default_factory=dict)
     instances: dict[Question, tuple[api.ServiceEntry, ...]] = field(default_factory=dict)
     queries: dict[Question, api.QueryResult] = field(default_factory=dict)
@@ -146,7 +152,13 @@ def spec_of(registration: api.AgentService) -> ProxySpec:
         app=app,
         upstreams=tuple(_spec(each) for each in proxy.upstreams or ()),
         config=config,
+        settings=proxy,
+        locality=_locality(registration.locality or registration.node_locality),
     )
+
+
+def _locality(given: api.InstanceLocality | None) -> Locality:
+    return Locality(region=given.region, zone=given.zone) if given else Locality()
 
 
 def _spec(entry: api.AgentUpstream) -> UpstreamSpec:
@@ -156,6 +168,7 @@ def _spec(entry: api.AgentUpstream) -> UpstreamSpec:
         kind=entry.destination_type or "service",
         datacenter=entry.datacenter,
         config=entry.config or {},
+        mesh_gateway=entry.mesh_gateway.mode,
     )
 
 
@@ -167,16 +180,21 @@ def assemble(
 ) -> Snapshot | None:
     """Build the snapshot; ``None`` while a required response is missing.
 
-    An upstream without a response yet has no endpoints.
+    The defaults and the mesh entry are required, since they can restrict access. An upstream
+    without a response yet has no endpoints.
     """
     spec, roots, leaf = responses.spec, responses.roots, responses.leaf
     if spec is None or roots is None or leaf is None:
         return None
     if responses.rules is None or responses.default_allow is None:
         return None
-    spec = with_defaults(spec, responses)
+    service, proxies, mesh = responses.service_defaults, responses.proxy_defaults, responses.mesh
+    if service is None or proxies is None or mesh is None:
+        return None
+    spec = _with_defaults(spec, service, proxies)
     own = responses.chains.get(chain_question(spec.service))
     datacenter = leaf.service_uri.partition("/dc/")[2].partition("/")[0]
+    caller = _Caller(roots.trust_domain, datacenter, spec.locality, spec.settings.mesh_gateway.mode)
     return Snapshot(
         version=version,
         proxy_id=spec.proxy_id,
@@ -199,23 +217,48 @@ def assemble(
             index=responses.rules_index,
             closed=closed,
         ),
-        public=_public(spec, own),
-        upstreams=tuple(_upstream(each, responses, roots) for each in spec.upstreams),
+        public=_public(spec, own, service),
+        upstreams=tuple(_upstream(each, responses, caller) for each in spec.upstreams),
         bounds=bounds,
+        locality=spec.locality,
+        config=dict(spec.config),
+        extensions=spec.settings.envoy_extensions or (),
+        mesh=mesh,
+        mode=spec.settings.mode,
+        transparent_proxy=spec.settings.transparent_proxy or TransparentProxy(),
+        mutual_tls_mode=spec.settings.mutual_tls_mode,
+        expose=spec.settings.expose,
+        access_logs=spec.settings.access_logs or AccessLogs(),
+        max_request_headers_kb=int(number(spec.config, "max_request_headers_kb", 0)),
     )
 
 
-def with_defaults(spec: ProxySpec, responses: AgentResponses) -> ProxySpec:
+@dataclass(frozen=True, slots=True)
+class _Caller:
+    """What the proxy's upstreams need to know about the proxy."""
+
+    trust_domain: str
+    datacenter: str
+    locality: Locality
+    mesh_gateway: str
+
+
+def _with_defaults(
+    spec: ProxySpec, service: api.ServiceDefaultsEntry, proxies: api.ProxyDefaultsEntry
+) -> ProxySpec:
     """``spec`` merged with the ``service-defaults`` and ``proxy-defaults`` entries."""
-    service = responses.service_defaults
-    upstreams = tuple(
-        each
-        if each.kind == QUERY
-        else replace(each, config=of_upstream(each.name, each.config, service))
-        for each in spec.upstreams
+    upstreams = []
+    for each in spec.upstreams:
+        config = each.config if each.kind == QUERY else of_upstream(each.name, each.config, service)
+        central = text(block(config, "mesh_gateway"), "mode", "")
+        gateway = each.mesh_gateway or spec.settings.mesh_gateway.mode or central
+        upstreams.append(replace(each, config=config, mesh_gateway=gateway))
+    return replace(
+        spec,
+        config=of_proxy(spec.config, service, proxies),
+        upstreams=tuple(upstreams),
+        settings=merged(spec.settings, service, proxies),
     )
-    config = of_proxy(spec.config, service, responses.proxy_defaults)
-    return replace(spec, config=config, upstreams=upstreams)
 
 
 def _rule(entry: api.IntentionEntry) -> Rule:
@@ -230,10 +273,11 @@ def _rule(entry: api.IntentionEntry) -> Rule:
     )
 
 
-def _public(spec: ProxySpec, own: Chain | None) -> Public | None:
+def _public(spec: ProxySpec, own: Chain | None, service: api.ServiceDefaultsEntry) -> Public | None:
     if spec.public is None or spec.app is None:
         return None
     config = spec.config
+    idle = number(config, "local_idle_timeout_ms", -1)
     return Public(
         bind=spec.public,
         app=spec.app,
@@ -241,12 +285,13 @@ def _public(spec: ProxySpec, own: Chain | None) -> Public | None:
         connect_timeout=number(config, "local_connect_timeout_ms", 5000) / 1000,
         request_timeout=number(config, "local_request_timeout_ms", 15_000) / 1000,
         max_connections=int(number(config, "max_inbound_connections", 0)),
+        idle_timeout=None if idle < 0 else idle / 1000,
+        rate_limits=service.rate_limits.instance_level,
     )
 
 
-def _upstream(spec: UpstreamSpec, responses: AgentResponses, roots: api.CARoots) -> Upstream:
-    limits = spec.config.get("limits")
-    limits = limits if isinstance(limits, dict) else {}
+def _upstream(spec: UpstreamSpec, responses: AgentResponses, caller: _Caller) -> Upstream:
+    limits = block(spec.config, "limits")
     shared = Upstream(
         name=spec.name,
         bind=spec.bind,
@@ -257,21 +302,23 @@ def _upstream(spec: UpstreamSpec, responses: AgentResponses, roots: api.CARoots)
         max_connections=int(number(limits, "max_connections", 0)),
         max_pending_requests=int(number(limits, "max_pending_requests", 0)),
         max_concurrent_requests=int(number(limits, "max_concurrent_requests", 0)),
+        config=dict(spec.config),
     )
     if spec.kind == QUERY:
-        return _query_upstream(shared, spec, responses, roots)
-    return _chain_upstream(shared, spec, responses, roots)
+        return _query_upstream(shared, spec, responses, caller)
+    return _chain_upstream(shared, spec, responses, caller)
 
 
 def _query_upstream(
-    shared: Upstream, spec: UpstreamSpec, responses: AgentResponses, roots: api.CARoots
+    shared: Upstream, spec: UpstreamSpec, responses: AgentResponses, caller: _Caller
 ) -> Upstream:
     found = responses.queries.get(query_question(spec.name))
     nodes = (found.nodes or ()) if found else ()
+    datacenter = spec.datacenter or caller.datacenter
     cluster = Cluster(
         name=spec.name,
-        sni="",
-        endpoints=_endpoints(nodes, roots.trust_domain, found.datacenter if found else ""),
+        sni=f"{spec.name}.default.{datacenter}.query.{caller.trust_domain}",
+        endpoints=_endpoints(nodes, caller.trust_domain, found.datacenter if found else ""),
         connect_timeout=number(spec.config, "connect_timeout_ms", 5000) / 1000,
     )
     return msgspec.structs.replace(
@@ -280,7 +327,7 @@ def _query_upstream(
 
 
 def _chain_upstream(
-    shared: Upstream, spec: UpstreamSpec, responses: AgentResponses, roots: api.CARoots
+    shared: Upstream, spec: UpstreamSpec, responses: AgentResponses, caller: _Caller
 ) -> Upstream:
     chain = responses.chains.get(chain_question(spec.name, spec.datacenter))
     if chain is None:
@@ -295,16 +342,15 @@ def _chain_upstream(
     clusters = {}
     for name, question in instances_questions(chain).items():
         target = chain.targets[name]
+        instances = responses.instances.get(question, ())
+        endpoints = _endpoints(instances, caller.trust_domain, target.datacenter, target.service)
         clusters[name] = Cluster(
             name=name,
             sni=target.sni,
-            endpoints=_endpoints(
-                responses.instances.get(question, ()),
-                roots.trust_domain,
-                target.datacenter,
-                target.service,
-            ),
+            endpoints=_prioritized(endpoints, target, caller.locality),
             connect_timeout=timeouts.get(name, 5.0),
+            identity=ServiceIdentity(caller.trust_domain, target.datacenter, target.service).uri,
+            mesh_gateway=_mesh_gateway(spec, target, caller),
         )
     start = chain.nodes[chain.start_node]
     policy = start.load_balancer.policy if start.load_balancer else ""
@@ -315,6 +361,29 @@ def _chain_upstream(
         clusters=clusters,
         order=start.resolver.targets if start.resolver else (),
         chain=chain,
+    )
+
+
+def _mesh_gateway(spec: UpstreamSpec, target: Target, caller: _Caller) -> str:
+    if target.datacenter == caller.datacenter or target.external:
+        return ""
+    mode = spec.mesh_gateway or target.mesh_gateway.mode or caller.mesh_gateway
+    return mode if mode in {"local", "remote"} else ""
+
+
+def _prioritized(
+    endpoints: tuple[Endpoint, ...], target: Target, own: Locality
+) -> tuple[Endpoint, ...]:
+    """``endpoints`` with their priority for a caller in ``own``, if the target asks for it."""
+    wanted = target.prioritize_by_locality
+    if wanted is None or wanted.mode != "failover" or own == Locality():
+        return endpoints
+    return tuple(
+        msgspec.structs.replace(
+            each,
+            priority=0 if each.locality == own else 1 if each.locality.region == own.region else 2,
+        )
+        for each in endpoints
     )
 
 
@@ -340,15 +409,14 @@ def _endpoints(
                 node=each.node.node,
                 service_id=each.service.id,
                 weight=weight,
+                locality=_locality(each.service.locality or each.node.locality),
             )
         )
     return tuple(sorted(found, key=lambda endpoint: (endpoint.key, endpoint.service_id)))
 
 
 def _ejection(config: Mapping[str, Any]) -> Ejection:
-    entry = config.get("passive_health_check")
-    if not isinstance(entry, dict):
-        return Ejection()
+    entry = block(config, "passive_health_check")
     usual = Ejection()
     return Ejection(
         max_failures=int(number(entry, "max_failures", usual.max_failures)),

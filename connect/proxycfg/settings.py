@@ -9,13 +9,18 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from math import isfinite
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, TypeVar
 
+from msgspec.structs import asdict, replace
+
+from lictor.connect.discovery.config_entries import TransparentProxy
+from lictor.connect.records import Record
 from lictor.registry.compat import durations
 
-from .agent_responses import ProxyDefaultsEntry, ServiceDefaultsEntry
+from .agent_responses import ProxyDefaultsEntry, ProxySettings, ServiceDefaultsEntry
 
 Config: TypeAlias = Mapping[str, Any]
+R = TypeVar("R", bound=Record)
 
 ENVOY_PREFIXES: Final = ("envoy_", "balance_inbound", "balance_outbound")
 """Prefixes of Envoy-only settings."""
@@ -30,6 +35,7 @@ def of_proxy(own: Config, service: ServiceDefaultsEntry, proxies: ProxyDefaultsE
         "local_connect_timeout_ms": service.local_connect_timeout_ms,
         "local_request_timeout_ms": service.local_request_timeout_ms,
         "balance_inbound_connections": service.balance_inbound_connections,
+        "max_request_headers_kb": service.max_request_headers_kb,
     }
     return usual | _given(of_service) | dict(own)
 
@@ -40,6 +46,36 @@ def of_upstream(name: str, own: Config, service: ServiceDefaultsEntry) -> Config
     others = central.get("overrides") or ()
     of_this: Config = next((each for each in others if each.get("name") == name), {})
     return _given(central.get("defaults") or {}) | _given(of_this) | dict(own)
+
+
+def merged(*layers: ProxySettings) -> ProxySettings:
+    """Each setting from the first of ``layers`` that has it; extensions add up, the last first."""
+    logs = (each.access_logs for each in layers if each.access_logs and each.access_logs.enabled)
+    return ProxySettings(
+        mode=next((each.mode for each in layers if each.mode), ""),
+        transparent_proxy=_nearest(
+            *(each.transparent_proxy or TransparentProxy() for each in layers)
+        ),
+        mutual_tls_mode=next((each.mutual_tls_mode for each in layers if each.mutual_tls_mode), ""),
+        mesh_gateway=_nearest(*(each.mesh_gateway for each in layers)),
+        expose=_nearest(*(each.expose for each in layers)),
+        access_logs=next(logs, None),
+        envoy_extensions=tuple(one for each in layers[::-1] for one in each.envoy_extensions or ()),
+    )
+
+
+def _nearest(*layers: R) -> R:
+    """Each field from the first of ``layers`` that sets it."""
+    values = {name: value for each in layers[::-1] for name, value in asdict(each).items() if value}
+    return replace(layers[0], **values)
+
+
+def block(config: Config, key: str) -> Config:
+    """The object under ``key``, which HCL may have wrapped in a list."""
+    given = config.get(key)
+    if isinstance(given, list) and len(given) == 1:
+        (given,) = given
+    return given if isinstance(given, dict) else {}
 
 
 def without_effect(configs: Iterable[Config]) -> frozenset[str]:

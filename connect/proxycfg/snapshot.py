@@ -1,4 +1,4 @@
-"""The configuration snapshot: everything that a proxy worker needs to serve traffic.
+"""The configuration snapshot: everything that a data plane, built-in or Envoy, needs.
 
 A snapshot is immutable and replaces the previous one whole. Durations are in seconds. It is sent to
 workers as MessagePack over a socket pair, and is never logged or stored: it holds a private key.
@@ -6,14 +6,22 @@ workers as MessagePack over a socket pair, and is never logged or stored: it hol
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 from typing_extensions import override
 
 from lictor.connect.discovery.chain import Chain
+from lictor.connect.discovery.config_entries import (
+    AccessLogs,
+    EnvoyExtension,
+    InstanceRateLimits,
+    MeshSettings,
+    TransparentProxy,
+)
 from lictor.connect.intentions.match import DEFAULT_NS
 from lictor.connect.intentions.permissions import Permission
+from lictor.connect.records import Expose
 
 TCP: Final = "tcp"
 HTTP: Final = "http"
@@ -39,6 +47,13 @@ class Address(Part, frozen=True):
     @override
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+class Locality(Part, frozen=True):
+    """Where an instance runs: its own locality, or else its node's."""
+
+    region: str = ""
+    zone: str = ""
 
 
 class Leaf(Part, frozen=True):
@@ -90,12 +105,16 @@ class Public(Part, frozen=True):
     bind: Address
     app: Address
     protocol: str = TCP
+    """``tcp``, ``http``, ``http2`` or ``grpc``; anything else counts as ``tcp``."""
     connect_timeout: float = 5.0
     """To the application."""
     request_timeout: float = 15.0
     """Until the application starts its HTTP response; 0 is no timeout."""
     max_connections: int = 0
     """0 leaves only the worker's limit."""
+    idle_timeout: float | None = None
+    """For an HTTP request without any bytes; ``None`` is the default, 0 is no timeout."""
+    rate_limits: InstanceRateLimits = InstanceRateLimits()
 
 
 class Endpoint(Part, frozen=True):
@@ -108,6 +127,12 @@ class Endpoint(Part, frozen=True):
     node: str = ""
     service_id: str = ""
     weight: int = 1
+    locality: Locality = Locality()
+    priority: int = 0
+    """With ``PrioritizeByLocality``: 0 in the caller's zone, 1 in its region, else 2.
+
+    The lowest priority that has usable endpoints gets the traffic. There may be gaps.
+    """
 
     @property
     def key(self) -> tuple[str, int, str]:
@@ -123,6 +148,10 @@ class Cluster(Part, frozen=True):
     sni: str
     endpoints: tuple[Endpoint, ...] = ()
     connect_timeout: float = 5.0
+    identity: str = ""
+    """The SPIFFE ID of the target; empty for a query, where only the endpoints have one."""
+    mesh_gateway: str = ""
+    """``local`` or ``remote`` if traffic should leave the datacenter through a mesh gateway."""
 
 
 class Ejection(Part, frozen=True):
@@ -158,6 +187,8 @@ class Upstream(Part, frozen=True):
     """0 leaves only the worker's limit; likewise below."""
     max_pending_requests: int = 0
     max_concurrent_requests: int = 0
+    config: dict[str, Any] = msgspec.field(default_factory=dict)
+    """The upstream's opaque ``Config``, merged with the defaults; has the escape hatches."""
 
     @property
     def endpoints(self) -> tuple[Endpoint, ...]:
@@ -207,3 +238,17 @@ class Snapshot(Part, frozen=True):
     bounds: Bounds = Bounds()
     access_log: bool = False
     """Whether to log every connection and request, not only failed ones."""
+    locality: Locality = Locality()
+    config: dict[str, Any] = msgspec.field(default_factory=dict)
+    """The proxy's opaque ``Config``, merged with the defaults; has the escape hatches."""
+    extensions: tuple[EnvoyExtension, ...] = ()
+    """Those of ``proxy-defaults``, ``service-defaults`` and the registration, in this order."""
+    mesh: MeshSettings = MeshSettings()
+    mode: str = ""
+    """``transparent``, ``direct`` or empty. Merged with the defaults, like the fields below."""
+    transparent_proxy: TransparentProxy = TransparentProxy()
+    mutual_tls_mode: str = ""
+    expose: Expose = Expose()
+    access_logs: AccessLogs = AccessLogs()
+    max_request_headers_kb: int = 0
+    """The limit on the head of an HTTP request, on every listener; 0 is the default."""

@@ -17,6 +17,8 @@ import msgspec
 import structlog
 
 from lictor.connect.ca.spiffe import ServiceIdentity
+from lictor.connect.discovery.config_entries import MeshSettings
+from lictor.registry.compat import mapstructure
 from lictor.runtime.interfaces import Clock, uuid4
 
 from . import agent_responses as api
@@ -46,6 +48,7 @@ DEFAULT_POLICY_INTERVAL: Final = 60.0
 FORBIDDEN: Final = 403
 DEFAULT: Final = "default policy"
 PROXY_DEFAULTS: Final = Question("/v1/config/proxy-defaults/global", optional=True)
+MESH: Final = Question("/v1/config/mesh/mesh", optional=True)
 ROOTS: Final = Question("/v1/agent/connect/ca/roots")
 
 
@@ -171,6 +174,7 @@ class ConfigWatcher:
         defaults = Question(f"/v1/config/service-defaults/{service}", optional=True)
         questions[defaults] = self._on_service_defaults
         questions[PROXY_DEFAULTS] = self._on_proxy_defaults
+        questions[MESH] = self._on_mesh
         own = builder.chain_question(service)
         questions[own] = partial(self._on_chain, own)
         for upstream in wanted.upstreams:
@@ -220,6 +224,13 @@ class ConfigWatcher:
 
     def _on_proxy_defaults(self, reply: Reply) -> None:
         self._responses.proxy_defaults = reply.decode(api.ProxyDefaultsEntry)
+
+    def _on_mesh(self, reply: Reply) -> None:
+        entry = reply.decode(dict[str, Any])
+        try:  # earlier releases stored its blocks as they were written, in any letter case
+            self._responses.mesh = mapstructure.decode(entry, MeshSettings, strict=False)
+        except mapstructure.Undecodable as error:
+            raise AgentFailure(f"the mesh entry is invalid: {error}") from error
 
     def _on_rules(self, reply: Reply) -> None:
         found = reply.decode(dict[str, tuple[api.IntentionEntry, ...] | None])
@@ -287,11 +298,9 @@ class ConfigWatcher:
         # a wildcard rule decided, so the default matters only if HTTP permissions fall through
         return bool(verdict["Authorized"]) and not str(verdict["Reason"]).startswith("Matched")
 
-    def _warn(self) -> None:
+    def _warn(self, made: Snapshot) -> None:
         """Warn once about each Envoy-only setting."""
-        assert self._responses.spec is not None
-        wanted = builder.with_defaults(self._responses.spec, self._responses)
-        ignored = without_effect((wanted.config, *(one.config for one in wanted.upstreams)))
+        ignored = without_effect((made.config, *(one.config for one in made.upstreams)))
         for name in sorted(ignored - self._ignored):
             log.warning("setting has no effect on the built-in proxy", setting=name)
         self._ignored = ignored
@@ -306,7 +315,7 @@ class ConfigWatcher:
         )
         if made is None or made == self._last:
             return
-        self._warn()
+        self._warn(made)
         self._version += 1
         self._last = msgspec.structs.replace(made, version=self._version)
         self._publish(self._last)

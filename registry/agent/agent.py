@@ -280,7 +280,11 @@ class Agent:
             if found is None:
                 raise NotFound(f"unknown service ID: {service_id}")
             shown = agent_service(found.record, self.identity.datacenter)
-            shown = msgspec.structs.replace(shown, content_hash=fingerprint(shown))
+            shown = msgspec.structs.replace(
+                shown,
+                content_hash=fingerprint(shown),
+                node_locality=self.identity.locality if shown.proxy else None,
+            )
             if not hash_ or shown.content_hash != hash_:
                 return shown
             if not await self._clock.wait(self._effects.watch(service_id), until=until):

@@ -97,6 +97,8 @@ class AgentService(Record, frozen=True, kw_only=True):
     proxy: AgentProxy | None = None
     connect: Connect | None = None
     locality: Locality | None = None
+    node_locality: Locality | None = None
+    """Ours. Set only when a single proxy is requested, which inherits it if it has none."""
     datacenter: str = ""
 
 

@@ -34,8 +34,6 @@ PEERING: Final = Feature("cluster peering is not built")
 NAMESPACES: Final = Feature("namespaces are a consul enterprise feature", "default")
 PARTITIONS: Final = Feature("admin partitions are a consul enterprise feature", "default")
 SAMENESS_GROUPS: Final = Feature("sameness groups are a consul enterprise feature")
-LOCALITY_ROUTING: Final = Feature("routing by locality is a consul enterprise feature")
-SERVICE_RATE_LIMITS: Final = Feature("rate limits per service are a consul enterprise feature")
 MULTIPORT_MESH: Final = Feature("mesh traffic to a named port is not built")
 RESOURCES: Final = Feature("generic resources are not built")
 AWS_IAM: Final = Feature("login with AWS IAM is not built")
@@ -52,10 +50,6 @@ FIELDS: Final[Mapping[str, Feature]] = {
     "SourcePartition": PARTITIONS,
     "SamenessGroup": SAMENESS_GROUPS,
     "SourceSamenessGroup": SAMENESS_GROUPS,
-    "PrioritizeByLocality": LOCALITY_ROUTING,
-    "FailoverPolicy": LOCALITY_ROUTING,
-    "Failover.Policy": LOCALITY_ROUTING,
-    "RateLimits": SERVICE_RATE_LIMITS,
     "DestinationPort": MULTIPORT_MESH,
 }
 """Fields of request bodies and config entries; ``Struct.Field`` counts in that struct only."""

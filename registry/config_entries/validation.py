@@ -25,6 +25,7 @@ from lictor.connect.discovery.config_entries import (
     IngressListener,
     IngressService,
     Mesh,
+    MeshSettings,
     ProxyDefaults,
     ServiceDefaults,
     TerminatingGateway,
@@ -40,7 +41,7 @@ from lictor.registry.compat.error_text import multierror
 from lictor.registry.compat.mapstructure import MAX_FLOAT32, MIN_INT64, decode
 from lictor.registry.errors import InvalidRequest, Refused
 
-from . import validation_1_9
+from . import validation_1_9, validation_mesh
 from .bodies import IntentionsBody
 
 TYPES: Final[dict[str, type[Any]]] = {**KINDS, "service-intentions": IntentionsBody}
@@ -151,7 +152,10 @@ def _service_defaults(entry: ServiceDefaults) -> ServiceDefaults:
 
 def _proxy_defaults(entry: ProxyDefaults) -> ProxyDefaults:
     _refuse_first(
-        validation_1_9.proxy_problems(entry), validation_1_9.log_problems(entry.access_logs)
+        validation_1_9.proxy_problems(entry),
+        validation_1_9.log_problems(entry.access_logs),
+        validation_1_9.failover_policy_problems(entry.failover_policy, "FailoverPolicy"),
+        validation_1_9.locality_problems(entry.prioritize_by_locality),
     )
     return msgspec.structs.replace(entry, name=GLOBAL)
 
@@ -248,6 +252,7 @@ def _splitter(entry: ServiceSplitter) -> ServiceSplitter:
     if total != 100 * SCALE:
         shown = _single(sum(_single(split.weight) for split in splits))
         _refuse(f"the sum of all split weights must be 100, not {shown:f}")
+    _refuse_first(validation_1_9.splitter_problems(entry))
     return msgspec.structs.replace(entry, splits=splits)
 
 
@@ -451,7 +456,21 @@ def _terminating(entry: TerminatingGateway) -> TerminatingGateway:
 
 
 def _mesh(entry: Mesh) -> Mesh:
-    return msgspec.structs.replace(entry, name="mesh")
+    blocks = {"TLS": entry.tls, "HTTP": entry.http, "Peering": entry.peering}
+    settings = decode(blocks, MeshSettings)
+    _refuse_first(validation_mesh.mesh_problems(settings))
+    return msgspec.structs.replace(
+        entry,
+        name="mesh",
+        tls=_plain(settings.tls),
+        http=_plain(settings.http),
+        peering=_plain(settings.peering),
+    )
+
+
+def _plain(block: msgspec.Struct) -> dict[str, Any] | None:
+    """A block of the mesh entry as it is stored: with Consul's spelling of its keys."""
+    return msgspec.json.decode(msgspec.json.encode(block), type=dict[str, Any]) or None
 
 
 def _exported(entry: ExportedServices) -> ExportedServices:

@@ -2,25 +2,35 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Final
 
 from lictor.connect.discovery.config_entries import (
     AccessLogs,
     ExternalDestination,
+    InstanceRateLimits,
     PassiveHealthCheck,
     ProxyDefaults,
+    RouteRateLimit,
     ServiceDefaults,
     UpstreamConfig,
     UpstreamSettings,
 )
 from lictor.connect.discovery.traffic_entries import (
+    FailoverPolicy,
     FailoverTarget,
+    Fault,
     HashPolicy,
+    HeaderModifiers,
     LoadBalancer,
+    PrioritizeByLocality,
     RouteDestination,
     ServiceResolver,
+    ServiceSplitter,
+    Split,
 )
+from lictor.connect.intentions.permissions import is_pattern
 
 MODES: Final = frozenset({"", "transparent", "direct"})
 MUTUAL_TLS: Final = frozenset({"", "strict", "permissive"})
@@ -39,6 +49,18 @@ RETRY_ON: Final = frozenset(
     }
 )  # fmt: skip
 MAX_PORT: Final = 65535
+MAX_UINT32: Final = 2**32 - 1
+MAX_HEADERS_KB: Final = 8192
+MAX_RING_SIZE: Final = 8 * 1024 * 1024
+"""Envoy's limit, as is ``MAX_HEADERS_KB``."""
+
+TOKEN: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]+")
+CONTROL: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+COOKIE_PATH: Final = re.compile(r"[ -:<-~]*")
+MANAGED_HEADERS: Final = frozenset(
+    {"host", "content-length", "transfer-encoding", "connection", "upgrade", "te", "keep-alive"}
+)
+"""Headers that route or frame a message; a proxy must be the only one to write them."""
 
 
 def proxy_problems(entry: ServiceDefaults | ProxyDefaults) -> Iterator[str]:
@@ -72,6 +94,36 @@ def service_problems(entry: ServiceDefaults) -> Iterator[str]:
         yield from _external_problems(entry.destination)
     if entry.upstream_config is not None:
         yield from _upstream_problems(entry.upstream_config)
+    if entry.max_request_headers_kb is not None and entry.max_request_headers_kb > MAX_HEADERS_KB:
+        yield f"MaxRequestHeadersKB must be at most {MAX_HEADERS_KB}"
+    if entry.rate_limits is not None:
+        for problem in _rate_limit_problems(entry.rate_limits.instance_level):
+            yield f"RateLimits.InstanceLevel.{problem}"
+
+
+def _rate_limit_problems(limits: InstanceRateLimits) -> Iterator[str]:
+    yield from _bucket_problems(limits)
+    for at, route in enumerate(limits.routes):
+        where = f"Routes[{at}]"
+        if sum(map(bool, (route.path_exact, route.path_prefix, route.path_regex))) != 1:
+            yield f"{where} must have exactly one of PathExact, PathPrefix, or PathRegex"
+        for field, path in (("PathExact", route.path_exact), ("PathPrefix", route.path_prefix)):
+            if path and not path.startswith("/"):
+                yield f"{where}.{field} must start with '/'"
+        if route.path_regex and not is_pattern(route.path_regex):
+            yield f"{where}.PathRegex is not a valid regular expression"
+        if not route.requests_per_second:
+            yield f"{where}.RequestsPerSecond must be greater than 0"
+        yield from (f"{where}.{problem}" for problem in _bucket_problems(route))
+
+
+def _bucket_problems(limit: InstanceRateLimits | RouteRateLimit) -> Iterator[str]:
+    rate, burst = limit.requests_per_second, limit.requests_max_burst
+    for name, value in (("RequestsPerSecond", rate), ("RequestsMaxBurst", burst)):
+        if not 0 <= value <= MAX_UINT32:
+            yield f"{name} must be between 0 and {MAX_UINT32}"
+    if burst and not rate:
+        yield "RequestsPerSecond must be greater than 0 if RequestsMaxBurst is set"
 
 
 def _external_problems(destination: ExternalDestination) -> Iterator[str]:
@@ -148,14 +200,78 @@ def destination_problems(destination: RouteDestination) -> Iterator[str]:
     for each in destination.retry_on:
         if each not in RETRY_ON:
             yield f'contains an invalid retry condition: "{each}"'
+    if destination.idle_timeout.startswith("-"):
+        yield "IdleTimeout must be >= 0"
+    yield from _leg_problems(destination)
+    if destination.mirror is not None:
+        yield from _percent_problems(destination.mirror.percent, "Mirror")
+    if destination.fault is not None:
+        yield from _fault_problems(destination.fault)
+
+
+def _fault_problems(fault: Fault) -> Iterator[str]:
+    if fault.delay is None and fault.abort is None:
+        yield "Fault must have a Delay or an Abort"
+    if fault.delay is not None:
+        if not fault.delay.duration or fault.delay.duration.startswith("-"):
+            yield "Fault.Delay.Duration must be greater than 0"
+        yield from _percent_problems(fault.delay.percent, "Fault.Delay")
+    if fault.abort is not None:
+        if not 400 <= fault.abort.status <= 599:
+            yield "Fault.Abort.Status must be between 400 and 599"
+        yield from _percent_problems(fault.abort.percent, "Fault.Abort")
+
+
+def _percent_problems(percent: float, where: str) -> Iterator[str]:
+    if not 0 <= percent <= 100:
+        yield f"{where}.Percent must be between 0 and 100"
+
+
+def splitter_problems(entry: ServiceSplitter) -> Iterator[str]:
+    """Validation errors of the newer ``service-splitter`` fields."""
+    for at, split in enumerate(entry.splits or ()):
+        yield from (f"Splits[{at}].{problem}" for problem in _leg_problems(split))
+
+
+def _leg_problems(leg: RouteDestination | Split) -> Iterator[str]:
+    yield from _header_problems(leg.request_headers, "RequestHeaders")
+    yield from _header_problems(leg.response_headers, "ResponseHeaders")
+
+
+def _header_problems(headers: HeaderModifiers | None, where: str) -> Iterator[str]:
+    if headers is None:
+        return
+    removed = dict.fromkeys(headers.remove, "")
+    for field, given in (("Add", headers.add), ("Set", headers.set), ("Remove", removed)):
+        for name, value in given.items():
+            if not TOKEN.fullmatch(name):
+                yield f"{where}.{field}: {name!r} is not a valid header name"
+            if name.lower() in MANAGED_HEADERS:
+                yield f'{where}.{field}: the header "{name}" cannot be modified'
+            if CONTROL.search(value):
+                yield f'{where}.{field}: the value of "{name}" contains a control character'
+
+
+def failover_policy_problems(policy: FailoverPolicy | None, where: str) -> Iterator[str]:
+    """Validation errors of the failover policy in the field ``where``."""
+    if policy is not None and policy.mode not in {"", "sequential", "order-by-locality"}:
+        yield f'{where}.Mode must be one of "", "sequential", or "order-by-locality"'
+
+
+def locality_problems(given: PrioritizeByLocality | None) -> Iterator[str]:
+    """Validation errors of ``PrioritizeByLocality``."""
+    if given is not None and given.mode not in {"", "none", "failover"}:
+        yield 'PrioritizeByLocality.Mode must be one of "", "none", or "failover"'
 
 
 def resolver_problems(entry: ServiceResolver) -> Iterator[str]:
     """Validation errors of the newer ``service-resolver`` fields."""
     if entry.request_timeout.startswith("-"):
         yield f"Bad RequestTimeout '{entry.request_timeout}', must be >= 0"
+    yield from locality_problems(entry.prioritize_by_locality)
     for subset, failover in sorted(entry.failover.items()):
         name = f'Bad Failover["{subset}"]'
+        yield from failover_policy_problems(failover.policy, f"{name}.Policy")
         given = failover.service or failover.service_subset or failover.namespace
         if failover.targets and (given or failover.datacenters):
             yield (
@@ -184,11 +300,25 @@ def _balancer_problems(balancer: LoadBalancer) -> Iterator[str]:
         yield f'RingHashConfig specified for incompatible load balancing policy "{policy}"'
     if policy != "least_request" and balancer.least_request_config is not None:
         yield f'LeastRequestConfig specified for incompatible load balancing policy "{policy}"'
+    yield from _size_problems(balancer)
     if policy not in HASHING and balancer.hash_policies:
         yield f'HashPolicies specified for non-hash-based Policy: "{policy}"'
     for at, hashed in enumerate(balancer.hash_policies):
         for problem in _hash_problems(hashed):
             yield f"HashPolicies[{at}]: {problem}"
+
+
+def _size_problems(balancer: LoadBalancer) -> Iterator[str]:
+    if (ring := balancer.ring_hash_config) is not None:
+        least, most = ring.minimum_ring_size, ring.maximum_ring_size
+        for name, size in (("MinimumRingSize", least), ("MaximumRingSize", most)):
+            if not 0 <= size <= MAX_RING_SIZE:
+                yield f"RingHashConfig.{name} must be between 0 and {MAX_RING_SIZE}"
+        if most and least > most:
+            yield "RingHashConfig.MinimumRingSize must not exceed MaximumRingSize"
+    choices = balancer.least_request_config.choice_count if balancer.least_request_config else 0
+    if choices and not 2 <= choices <= MAX_UINT32:
+        yield f"LeastRequestConfig.ChoiceCount must be between 2 and {MAX_UINT32}"
 
 
 def _hash_problems(hashed: HashPolicy) -> Iterator[str]:
@@ -206,3 +336,9 @@ def _hash_problems(hashed: HashPolicy) -> Iterator[str]:
         yield f"CookieConfig provided for {field}"
     if cookie is not None and cookie.session and cookie.ttl:
         yield "a session cookie cannot have an associated TTL"
+    if cookie is not None and cookie.ttl.startswith("-"):
+        yield "CookieConfig.TTL must be >= 0"
+    if cookie is not None and not COOKIE_PATH.fullmatch(cookie.path):
+        yield "CookieConfig.Path must be printable ASCII without ';'"
+    if hashed.field in {"header", "cookie"} and not TOKEN.fullmatch(hashed.field_value.lstrip(":")):
+        yield f"FieldValue {hashed.field_value!r} is not a valid {hashed.field} name"

@@ -28,6 +28,12 @@ class TrimmedSnapshot(NamedTuple):
 
 def fit(snapshot: Snapshot) -> TrimmedSnapshot:
     """``snapshot`` as a frame, trimmed if necessary."""
+    # workers do not read the opaque settings, which may hold numbers that MessagePack cannot
+    upstreams = tuple(
+        replace(each, config={}, chain=each.chain and replace(each.chain, envoy_extensions=()))
+        for each in snapshot.upstreams
+    )
+    snapshot = replace(snapshot, config={}, extensions=(), upstreams=upstreams)
     try:
         return TrimmedSnapshot(frame(Configure(snapshot)))
     except BadFrame as error:

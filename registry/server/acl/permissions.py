@@ -274,8 +274,10 @@ def _referred(
 ) -> Iterator[str]:
     """The other services that the entry can route traffic to."""
     if isinstance(entry, ServiceRouter):
+        destinations = [route.destination for route in entry.routes or () if route.destination]
         found: Iterable[str] = (
-            route.destination.service for route in entry.routes or () if route.destination
+            *(each.service for each in destinations),
+            *(each.mirror.service for each in destinations if each.mirror),
         )
     elif isinstance(entry, ServiceSplitter):
         found = (split.service for split in entry.splits or ())

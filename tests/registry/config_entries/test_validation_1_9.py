@@ -28,6 +28,34 @@ TAKEN = [
         },
     ),
     ("service-defaults", {"Destination": {"Addresses": ["a.example"], "Port": 443}}),
+    (
+        "service-defaults",
+        {
+            "MaxRequestHeadersKB": 80,
+            "RateLimits": {
+                "InstanceLevel": {
+                    "RequestsPerSecond": 5,
+                    "Routes": [{"PathPrefix": "/a", "RequestsPerSecond": 1, "RequestsMaxBurst": 2}],
+                }
+            },
+        },
+    ),
+    ("service-resolver", {"PrioritizeByLocality": {"Mode": "failover"}}),
+    ("proxy-defaults", {"FailoverPolicy": {"Mode": "order-by-locality", "Regions": ["eu"]}}),
+    ("mesh", {"TLS": {"Incoming": {"TLSMinVersion": "TLSv1_3"}}, "ValidateClusters": True}),
+    (
+        "service-router",
+        {
+            "Routes": [
+                {
+                    "Destination": {
+                        "Mirror": {"Service": "b", "Percent": 0.5},
+                        "Fault": {"Delay": {"Duration": "1s"}, "Abort": {"Status": 503}},
+                    }
+                }
+            ]
+        },
+    ),
     ("proxy-defaults", {"AccessLogs": {"Enabled": True, "Type": "file", "Path": "/x"}}),
     (
         "service-router",
@@ -94,6 +122,18 @@ def balancer(**said):
     return ("service-resolver", {"LoadBalancer": said})
 
 
+def destination(**said):
+    return ("service-router", {"Routes": [{"Destination": said}]})
+
+
+def limited(**said):
+    return ("service-defaults", {"RateLimits": {"InstanceLevel": said}})
+
+
+def normalized(**said):
+    return ("mesh", {"HTTP": {"Incoming": {"RequestNormalization": said}}})
+
+
 def hashed(**said):
     return balancer(Policy="maglev", HashPolicies=[said])
 
@@ -135,6 +175,33 @@ def hashed(**said):
             "Targets cannot be set with",
         ),
         (("service-resolver", {"Failover": {"*": {"Targets": [{}]}}}), "must not be empty"),
+        (destination(Mirror={"Percent": 101}), "Mirror.Percent"),
+        (destination(Fault={}), "Fault must have"),
+        (destination(Fault={"Delay": {}}), "Fault.Delay.Duration"),
+        (destination(Fault={"Abort": {"Status": 99}}), "Fault.Abort.Status"),
+        (destination(IdleTimeout="-1s"), "IdleTimeout"),
+        (destination(RequestHeaders={"Set": {"a b": "c"}}), "RequestHeaders.Set"),
+        (destination(RequestHeaders={"Add": {"a": "b\r\nc: d"}}), "control character"),
+        (destination(ResponseHeaders={"Remove": ["Content-Length"]}), "cannot be modified"),
+        (
+            (
+                "service-splitter",
+                {"Splits": [{"Weight": 100, "RequestHeaders": {"Set": {"Host": "a"}}}]},
+            ),
+            r"Splits\[0\].RequestHeaders.Set",
+        ),
+        (limited(RequestsPerSecond=-1), "InstanceLevel.RequestsPerSecond"),
+        (limited(RequestsMaxBurst=1), "InstanceLevel.RequestsPerSecond"),
+        (limited(Routes=[{"RequestsPerSecond": 1}]), "exactly one of PathExact"),
+        (limited(Routes=[{"PathRegex": "(", "RequestsPerSecond": 1}]), "PathRegex"),
+        (("service-defaults", {"MaxRequestHeadersKB": -1}), "MaxRequestHeadersKB"),
+        (("service-resolver", {"PrioritizeByLocality": {"Mode": "x"}}), "PrioritizeByLocality"),
+        (("proxy-defaults", {"FailoverPolicy": {"Mode": "x"}}), "FailoverPolicy.Mode"),
+        (("mesh", {"TLS": {"Incoming": {"TLSMinVersion": "1.3"}}}), "Incoming.TLSMinVersion"),
+        (("mesh", {"TLS": {"Outgoing": {"CipherSuites": ["x"]}}}), "Outgoing.CipherSuites"),
+        (normalized(HeadersWithUnderscoresAction="x"), "HeadersWithUnderscoresAction"),
+        (balancer(Policy="ring_hash", RingHashConfig={"MinimumRingSize": -1}), "MinimumRingSize"),
+        (hashed(Field="cookie", FieldValue="a;b"), "not a valid cookie name"),
         (balancer(Policy="x"), "not a supported load balancing policy"),
         (balancer(Policy="random", RingHashConfig={}), "incompatible load balancing policy"),
         (balancer(Policy="random", HashPolicies=[{"SourceIP": True}]), "non-hash-based"),

@@ -1,0 +1,53 @@
+"""Validation of the ``TLS`` and ``HTTP`` blocks of the mesh entry."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from lictor.connect.discovery.config_entries import DirectionalTLS, MeshSettings
+
+AUTO: Final = ("", "TLS_AUTO")
+VERSIONS: Final = ("TLSv1_0", "TLSv1_1", "TLSv1_2", "TLSv1_3")
+CIPHER_SUITES: Final = frozenset(
+    f"TLS_ECDHE_{key}_WITH_{cipher}"
+    for key in ("ECDSA", "RSA")
+    for cipher in (
+        "AES_128_GCM_SHA256", "AES_256_GCM_SHA384", "CHACHA20_POLY1305_SHA256",
+        "AES_128_CBC_SHA", "AES_256_CBC_SHA",
+    )
+)  # fmt: skip
+ESCAPED_SLASHES: Final = (
+    "IMPLEMENTATION_SPECIFIC_DEFAULT", "KEEP_UNCHANGED", "REJECT_REQUEST",
+    "UNESCAPE_AND_REDIRECT", "UNESCAPE_AND_FORWARD",
+)  # fmt: skip
+UNDERSCORES: Final = ("ALLOW", "REJECT_REQUEST", "DROP_HEADER")
+
+
+def mesh_problems(settings: MeshSettings) -> Iterator[str]:
+    """Validation errors of the mesh entry."""
+    for name, tls in (("Incoming", settings.tls.incoming), ("Outgoing", settings.tls.outgoing)):
+        yield from (f"TLS.{name}.{problem}" for problem in _tls_problems(tls))
+    given = settings.http.incoming.request_normalization
+    if given is None:
+        return
+    for name, action, known in (
+        ("PathWithEscapedSlashesAction", given.path_with_escaped_slashes_action, ESCAPED_SLASHES),
+        ("HeadersWithUnderscoresAction", given.headers_with_underscores_action, UNDERSCORES),
+    ):
+        if action and action not in known:
+            yield f"HTTP.Incoming.RequestNormalization.{name} must be one of {', '.join(known)}"
+
+
+def _tls_problems(tls: DirectionalTLS) -> Iterator[str]:
+    least, most = tls.tls_min_version, tls.tls_max_version
+    for name, version in (("TLSMinVersion", least), ("TLSMaxVersion", most)):
+        if version not in (*AUTO, *VERSIONS):
+            yield f"{name} must be one of TLS_AUTO, {', '.join(VERSIONS)}"
+    if least in VERSIONS and most in VERSIONS and least > most:
+        yield f"TLSMinVersion {least} is greater than TLSMaxVersion {most}"
+    if tls.cipher_suites and least == "TLSv1_3":
+        yield "CipherSuites only apply to TLS 1.2 and earlier, and TLSMinVersion is TLSv1_3"
+    for suite in tls.cipher_suites:
+        if suite not in CIPHER_SUITES:
+            yield f"CipherSuites: {suite!r} is not a supported cipher suite"
