@@ -85,13 +85,17 @@ class Leadership:
 
     @property
     def successor(self) -> int | None:
-        """The most up-to-date live voter other than this one, if there is one."""
+        """The most up-to-date live voter other than this one, if there is one.
+
+        Right after a quorum check no follower has replied yet, so the period before counts too.
+        """
         able = [
-            (self.progress[member].match, member)
+            (progress.active, progress.match, member)
             for member in self.followers
-            if member in self._core.configuration.voters and self.progress[member].active
+            if member in self._core.configuration.voters
+            and ((progress := self.progress[member]).active or progress.was_active)
         ]
-        return max(able)[1] if able else None
+        return max(able)[-1] if able else None
 
     # -- proposals -----------------------------------------------------------------------------
 
@@ -401,7 +405,7 @@ class Leadership:
         }
         for member, progress in self.progress.items():
             if member != core.id:
-                progress.active = False
+                progress.was_active, progress.active = progress.active, False
         result = vote_result(configuration.voters, configuration.outgoing, votes)
         return result is VoteResult.WON
 

@@ -76,6 +76,7 @@ class Progress:
         "pending_snapshot",
         "sent_commit",
         "state",
+        "was_active",
     )
 
     def __init__(self, *, match: int, next_index: int, inflights: Inflights, active: bool) -> None:
@@ -85,6 +86,8 @@ class Progress:
         self.inflights = inflights
         self.active = active
         """Whether it has replied since the last quorum check."""
+        self.was_active = False
+        """Whether it had replied between the last two quorum checks."""
         self.paused = False
         """Whether no entries are sent until it replies."""
         self.pending_snapshot = 0

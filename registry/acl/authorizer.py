@@ -10,12 +10,19 @@ Source: observed on Consul 1.8.7.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from copy import copy
 from functools import lru_cache
 from typing import Final, Literal, NamedTuple, TypeAlias, get_args
 
 import msgspec
 
-from lictor.registry.model.acl import ACLPolicy, NodeIdentity, ServiceIdentity, TemplatedPolicy
+from lictor.registry.model.acl import (
+    READ_ONLY_ID,
+    ACLPolicy,
+    NodeIdentity,
+    ServiceIdentity,
+    TemplatedPolicy,
+)
 
 from .policy import OPERATOR_PARTS, Access, Resource, Rule, parse_rules
 from .templated_policies import rules_of, templated_problem
@@ -23,6 +30,7 @@ from .templated_policies import rules_of, templated_problem
 __all__ = [
     "MANAGEMENT",
     "MANAGEMENT_RULES",
+    "READ_ONLY",
     "Access",
     "Authorizer",
     "Decision",
@@ -68,6 +76,16 @@ _MANAGEMENT_EXTRAS: Final = tuple(
     Rule(part, "", is_prefix=True, access="write") for part in OPERATOR_PARTS
 )
 """What that policy grants beyond its text: another policy's ``read`` must not weaken it."""
+
+READ_ONLY: Final = ACLPolicy(
+    id=READ_ONLY_ID,
+    name="builtin/global-read-only",
+    description="A built-in policy that grants read-only access to everything",
+    rules=f'{MANAGEMENT_RULES}\nmesh = "write"\npeering = "write"'.replace("write", "read"),
+    create_index=0,
+    modify_index=0,
+)
+"""The built-in read-only policy, as the leader first writes it."""
 
 MAX_CACHED_NAME: Final = 256
 """Decisions are cached only for names of at most this many characters."""
@@ -158,6 +176,9 @@ class _Table:
 class Authorizer:
     """The immutable permissions of a token. Built by :func:`compile_rights`."""
 
+    accessor = ""
+    """The accessor ID that a denial names; see :meth:`for_token`."""
+
     def __init__(self, grants: Iterable[Grant], default: Default) -> None:
         usual: Access = "write" if default == "allow" else "deny"
         # acl:write is equivalent to full access, so the default policy never grants it
@@ -177,6 +198,16 @@ class Authorizer:
                 self._tables[resource] = self._tables["operator"]
         for table in self._tables.values():
             table.lengths = tuple(sorted({len(prefix) for prefix in table.prefixes}, reverse=True))
+
+    @lru_cache(maxsize=4096)  # noqa: B019 - as for _allows
+    def for_token(self, accessor: str) -> Authorizer:
+        """These permissions as those of one token. It shares the rules and cached decisions."""
+        if self is MANAGEMENT:  # denies nothing, and callers recognize it by identity
+            return self
+        own = copy(self)
+        own.accessor = accessor
+        vars(own)["_allows"] = self._allows
+        return own
 
     def _derive_intentions(self) -> None:
         """If no policy has an ``intentions`` rule, they are readable when the service is."""

@@ -27,7 +27,7 @@ def token_hash(token: ACLToken) -> str:
     """The hash of a token, excluding its accessor ID and secret."""
     parts = [token.description, token.type, token.rules, "local" if token.local else "global"]
     parts += [link.id for link in (*token.policies, *token.roles)]
-    return _hashed((*parts, *_identities(token)))
+    return _hashed((*parts, *_identities(token), token.name))
 
 
 def _identities(holder: ACLToken | ACLRole) -> Iterator[str]:

@@ -1,10 +1,12 @@
-"""Permission checks that raise ``PermissionDenied``."""
+"""Permission checks that raise ``PermissionDenied``, naming the token and what it lacks."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from lictor.registry.compat.url import quoted
 from lictor.registry.errors import PermissionDenied
+from lictor.registry.model.acl import ANONYMOUS_ID
 
 from .authorizer import Access, Authorizer, Resource
 
@@ -12,14 +14,51 @@ DENIED: Final = "Permission denied"
 """Source: Consul."""
 
 
+def denial(
+    authorizer: Authorizer, access: Access, *resources: Resource, name: str = ""
+) -> PermissionDenied:
+    """The error for a token that lacks ``access`` to each of ``resources``, in Consul's words."""
+    if authorizer.accessor == ANONYMOUS_ID:
+        token = "anonymous token"  # noqa: S105 - a description
+    elif authorizer.accessor:
+        token = f"token with AccessorID '{authorizer.accessor}'"
+    else:
+        token = "provided token"  # noqa: S105 - a description
+    shown = ("intention" if each == "intentions" else each for each in resources)
+    permissions = " or ".join(f"'{each}:{access}'" for each in shown)
+    target = f" on {quoted(name)}" if name else ""
+    return PermissionDenied(f"{DENIED}: {token} lacks permission {permissions}{target}")
+
+
 def require(authorizer: Authorizer, resource: Resource, name: str, access: Access) -> None:
-    """Require ``access`` to the resource ``name``.
+    """Require ``access`` to the resource ``name``, which the caller has given.
 
     Raises:
         PermissionDenied: ``authorizer`` does not allow it.
     """
     if not authorizer.allows(resource, name, access):
-        raise PermissionDenied(DENIED)
+        raise denial(authorizer, access, resource, name=name)
+
+
+def require_stored(authorizer: Authorizer, resource: Resource, name: str, access: Access) -> None:
+    """Like :func:`require` for a ``name`` from the state, which only its readers may learn.
+
+    For others the error equals that of :func:`require_any`, so it does not show what exists.
+    """
+    if not authorizer.allows(resource, name, access):
+        is_known = authorizer.allows(resource, name, "read")
+        raise denial(authorizer, access, resource, name=name if is_known else "")
+
+
+def require_all(authorizer: Authorizer, resource: Resource, prefix: str, access: Access) -> None:
+    """Require ``access`` to every name that starts with ``prefix``.
+
+    Raises:
+        PermissionDenied: ``authorizer`` does not allow it.
+    """
+    if not authorizer.allows_all(resource, prefix, access):
+        lacking = denial(authorizer, access, resource)
+        raise PermissionDenied(f"{lacking} on all names with the prefix {quoted(prefix)}")
 
 
 def require_any(authorizer: Authorizer, access: Access, *resources: Resource) -> None:
@@ -32,4 +71,4 @@ def require_any(authorizer: Authorizer, access: Access, *resources: Resource) ->
         PermissionDenied: ``authorizer`` allows it for no name.
     """
     if not any(authorizer.allows_any(resource, access) for resource in resources):
-        raise PermissionDenied(DENIED)
+        raise denial(authorizer, access, *resources)

@@ -6,13 +6,15 @@ Source: the documentation of Consul 1.17 and later; not compared with a running 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from hashlib import blake2b
 from typing import Final, NamedTuple
 
-from lictor.registry.model.acl import TemplatedPolicy, is_identity_name
+from lictor.registry.model.acl import ACLPolicy, TemplatedPolicy, is_identity_name
 
 VARIABLE: Final = "{{.Name}}"
 
 SERVICE: Final = "builtin/service"
+NODE: Final = "builtin/node"
 
 
 class Template(NamedTuple):
@@ -46,14 +48,14 @@ TEMPLATES: Final = {
         "What DNS needs to answer for all nodes, services and prepared queries.",
         _rules(_NODES, _SERVICES, ("query_prefix", "", "read")),
     ),
-    "builtin/node": Template(
+    NODE: Template(
         "What an agent needs for its node.", _rules(("node", VARIABLE, "write"), _SERVICES)
     ),
     "builtin/nomad-client": Template(
         "What a client of Nomad needs.", _rules(*_NOMAD, ("key_prefix", "", "read"))
     ),
     "builtin/nomad-server": Template(
-        "What a server of Nomad needs.", '\nacl = "write"' + _rules(*_NOMAD)
+        "What a server of Nomad needs.", '\nacl = "write"\nmesh = "write"' + _rules(*_NOMAD)
     ),
     SERVICE: Template(
         "What a service and its sidecar need.",
@@ -88,6 +90,21 @@ def templated_problem(policy: TemplatedPolicy) -> str:
 def rules_of(policy: TemplatedPolicy) -> str:
     """The rendered rules of a valid ``policy``."""
     return TEMPLATES[policy.template_name].rules.replace(VARIABLE, policy.name)
+
+
+def synthetic_policy(policy: TemplatedPolicy) -> ACLPolicy:
+    """A valid ``policy`` in the shape of a stored one."""
+    rules = rules_of(policy)
+    id_ = blake2b(rules.encode(), digest_size=16).hexdigest()
+    return ACLPolicy(
+        id=id_,
+        name=f"synthetic-policy-{id_}",
+        description=f"synthetic policy generated from templated policy: {policy.template_name}",
+        rules=rules,
+        datacenters=policy.datacenters,
+        create_index=0,
+        modify_index=0,
+    )
 
 
 def services_of(policies: Iterable[TemplatedPolicy]) -> list[str]:

@@ -16,7 +16,7 @@ from lictor.registry.model.commands import KeyOperation, NodeOperation, Operatio
 from lictor.registry.model.responses import OperationFailed, Settled
 
 from .authorizer import Access, Authorizer
-from .permissions import DENIED, require, require_any
+from .permissions import require, require_all, require_any
 
 S = TypeVar("S")
 
@@ -42,8 +42,7 @@ def require_key(authorizer: Authorizer, step: KeyOperation) -> None:
         PermissionDenied: ``authorizer`` does not allow it.
     """
     if step.verb == "delete-tree":
-        if not authorizer.allows_all("key", step.key, "write"):
-            raise PermissionDenied(DENIED)
+        require_all(authorizer, "key", step.key, "write")
     elif step.verb == "get":
         require_any(authorizer, "read", "key")  # it fails where the key does not exist
     elif step.verb != "get-tree":

@@ -23,6 +23,9 @@ ANONYMOUS_SECRET: Final = "anonymous"  # noqa: S105 - not a secret
 MANAGEMENT_ID: Final = "00000000-0000-0000-0000-000000000001"
 """The ID of the global-management policy."""
 
+READ_ONLY_ID: Final = "00000000-0000-0000-0000-000000000002"
+"""The ID of the builtin/global-read-only policy."""
+
 MAX_NAME: Final = 256
 
 _NAME: Final = re.compile(r"[a-z0-9]([a-z0-9\-_]*[a-z0-9])?")
@@ -100,6 +103,8 @@ class ACLToken(Record, frozen=True, kw_only=True):
     """The rules of a legacy client token, in legacy syntax."""
     create_index: int
     modify_index: int
+    name: str = ""
+    """A label, which need not be unique."""
 
     # a repr ends up in tracebacks and logs
     @override
@@ -156,6 +161,8 @@ class AuthMethod(Record, frozen=True, kw_only=True):
     config: dict[str, Any] | None
     create_index: int
     modify_index: int
+    token_name_format: str = ""
+    """The name of its tokens, with variables as in a bind name."""
 
     @override
     def __repr__(self) -> str:
@@ -171,7 +178,7 @@ class BindingRule(Record, frozen=True, kw_only=True):
     selector: str
     """A filter expression over the login identity; empty matches all."""
     bind_type: str
-    """``service``, ``node``, ``role`` or ``templated-policy``."""
+    """``service``, ``node``, ``role``, ``policy`` or ``templated-policy``."""
     bind_name: str
     bind_vars: Variables | None = None
     """The variables of the templated policy that ``bind_name`` names."""

@@ -389,6 +389,8 @@ class SetToken(Command, frozen=True, tag="acl-token-set"):
     """Update only; the secret and expiration time do not change."""
     ttl: int = 0
     """The TTL of a new token in nanoseconds; 0 to use its expiration time."""
+    long_lived: bool = False
+    """Whether it may live longer than 24 hours, which format versions 1 and 2 reject."""
 
 
 class DeleteToken(Command, frozen=True, tag="acl-token-delete"):
@@ -408,6 +410,8 @@ class SetPolicy(Command, frozen=True, tag="acl-policy-set"):
     exists: bool = False
     """Update only."""
     problem: str = ""
+    allows_slash: bool = False
+    """Whether its name may have a slash, which format versions 1 and 2 reject."""
 
 
 class DeletePolicy(Command, frozen=True, tag="acl-policy-delete"):
@@ -455,6 +459,8 @@ class SetAuthMethod(Command, frozen=True, tag="acl-method-set"):
 
     method: AuthMethod
     problem: str = ""
+    long_lived: bool = False
+    """As in :class:`SetToken`, for its tokens."""
 
 
 class DeleteAuthMethod(Command, frozen=True, tag="acl-method-delete"):
@@ -469,6 +475,8 @@ class SetBindingRule(Command, frozen=True, tag="acl-binding-set"):
     rule: BindingRule
     exists: bool = False
     problem: str = ""
+    binds_policy: bool = False
+    """Whether its bind type is ``policy``, which format versions 1 and 2 reject."""
 
 
 class DeleteBindingRule(Command, frozen=True, tag="acl-binding-delete"):

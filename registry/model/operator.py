@@ -228,6 +228,7 @@ class Replication(Record, frozen=True, kw_only=True):
     """Seconds since the Unix epoch; 0: never."""
     last_error: int = 0
     """Seconds since the Unix epoch; 0: never."""
+    last_error_message: str = ""
 
 
 RESULTS: Final[dict[type[OperatorRequest], Any]] = {

@@ -18,7 +18,7 @@ from lictor.registry.model.commands import (
 )
 
 from .store import Transaction
-from .tokens import MAX_TOKEN_TTL, MIN_TOKEN_TTL
+from .tokens import MIN_TOKEN_TTL, max_ttl
 
 TYPES: Final = ("jwt", "kubernetes")
 BIND_TYPES: Final = ("service", "node", "role", "templated-policy")
@@ -41,7 +41,7 @@ def set_method(tx: Transaction, command: SetAuthMethod) -> str:
     problem = _problem(method)
     if problem:
         raise Refused(f"Invalid Auth Method: {problem}")
-    _check_life(method.max_token_ttl)
+    _check_life(method.max_token_ttl, max_ttl(command))
     if command.problem:
         raise Refused(f"Invalid Auth Method: {command.problem}")
     return tx.put(methods, method, anew=True).name
@@ -59,10 +59,10 @@ def _problem(method: AuthMethod) -> str:
     return ""
 
 
-def _check_life(life: int) -> None:
+def _check_life(life: int, longest: int) -> None:
     for is_wrong, how, limit in (
         (life < MIN_TOKEN_TTL, "less", MIN_TOKEN_TTL),
-        (life > MAX_TOKEN_TTL, "more", MAX_TOKEN_TTL),
+        (life > longest, "more", longest),
     ):
         if life and is_wrong:
             raise Refused(
@@ -102,17 +102,17 @@ def set_rule(tx: Transaction, command: SetBindingRule) -> str:
         raise Refused("Invalid Binding Rule: no AuthMethod is set")
     if rule.auth_method.lower() not in tx.state.auth_methods.rows:
         raise Refused(f'cannot find auth method with name "{rule.auth_method}"')
-    if wrong := _rule_problem(rule):
+    if wrong := _rule_problem(rule, binds_policy=command.binds_policy):
         raise Refused(f"Invalid Binding Rule: {wrong}")
     if command.problem:
         raise Refused(command.problem)
     return tx.put(rules, rule, anew=True).id
 
 
-def _rule_problem(rule: BindingRule) -> str:
+def _rule_problem(rule: BindingRule, *, binds_policy: bool) -> str:
     if not rule.bind_type:
         return "no BindType is set"
-    if rule.bind_type not in BIND_TYPES:
+    if rule.bind_type not in BIND_TYPES and not (binds_policy and rule.bind_type == "policy"):
         return f'unknown BindType "{rule.bind_type}"'
     return "" if rule.bind_name else "no BindName is set"
 

@@ -13,6 +13,7 @@ from .acl_links import linked_role
 from .store import Transaction
 
 _POLICY_NAME: Final = re.compile(r"[A-Za-z0-9\-_]{1,128}")
+_SLASHED_POLICY_NAME: Final = re.compile(r"(?=.{1,128}\Z)[A-Za-z0-9\-_]+/[A-Za-z0-9\-_]*")
 _ROLE_NAME: Final = re.compile(r"[A-Za-z0-9\-_]{1,256}")
 
 
@@ -24,7 +25,9 @@ def set_policy(tx: Transaction, command: SetPolicy) -> str:
         exist, or the change would restrict global-management.
     """
     policy, policies = command.policy, tx.state.policies
-    _check_name("Policy", policy.name, _POLICY_NAME)
+    _check_name(
+        "Policy", policy.name, _SLASHED_POLICY_NAME if command.allows_slash else _POLICY_NAME
+    )
     old = policies.rows.get(policy.id)
     if command.exists and old is None:
         raise Refused(f"cannot find policy {policy.id}")

@@ -62,11 +62,16 @@ def find_query(view: View, wanted: str) -> PreparedQuery | None:
     """The query of that id, else of that name, else the template with the longest such prefix.
 
     Source: Consul's order of lookups; names match in any letter case.
+
+    Raises:
+        Refused: it is the ID of a template, which has no name to fill in.
     """
     queries = view.state.queries
     if UUID_TEXT.fullmatch(wanted):
         found = view.get(queries, wanted.lower())
         if found is not None:
+            if is_template(found):
+                raise Refused("prepared query templates can only be resolved up by name, not by ID")
             return found
     name = wanted.lower()
     named = view.by(queries, "name", name)

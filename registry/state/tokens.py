@@ -24,6 +24,7 @@ from lictor.registry.model.commands import (
     DeleteToken,
     ExpireTokens,
     InitializeACL,
+    SetAuthMethod,
     SetToken,
 )
 from lictor.registry.model.records import UUID_TEXT
@@ -36,7 +37,13 @@ RESERVED: Final = "00000000-0000-0000-0000-0000000000"
 
 MIN_TOKEN_TTL: Final = 60 * durations.NANOSECONDS
 MAX_TOKEN_TTL: Final = 24 * 3600 * durations.NANOSECONDS
-"""The bounds of a token's TTL. Source: Consul's defaults."""
+MAX_LONG_TOKEN_TTL: Final = 100 * 365 * MAX_TOKEN_TTL
+"""The bounds of a token's TTL; the last is for commands that are marked ``long_lived``."""
+
+
+def max_ttl(command: SetToken | SetAuthMethod) -> int:
+    """The longest TTL that ``command`` may give a token, in nanoseconds."""
+    return MAX_LONG_TOKEN_TTL if command.long_lived else MAX_TOKEN_TTL
 
 
 def found(tx: Transaction, command: InitializeACL) -> bool:
@@ -128,9 +135,8 @@ def _made(tx: Transaction, old: ACLToken | None, command: SetToken) -> ACLToken:
         raise Refused("Invalid Token: SecretID is already in use")
     if token.auth_method and token.auth_method.lower() not in tx.state.auth_methods.rows:
         raise Refused("the auth method was deleted during the login")
-    return msgspec.structs.replace(
-        token, created_at=tx.time, expires_at=_end(tx.time, command.ttl, token.expires_at)
-    )
+    end = _end(tx.time, command.ttl, token.expires_at, max_ttl(command))
+    return msgspec.structs.replace(token, created_at=tx.time, expires_at=end)
 
 
 def _check_identifier(name: str, text: str) -> None:
@@ -140,7 +146,7 @@ def _check_identifier(name: str, text: str) -> None:
         raise Refused(f'Invalid Token: UUIDs with the prefix "{RESERVED}" are reserved')
 
 
-def _end(now: int, ttl: int, end: int) -> int:
+def _end(now: int, ttl: int, end: int, longest: int) -> int:
     """The expiration time of a token created ``now``, from ``ttl`` or ``end``; 0 for never."""
     if ttl < 0:
         raise Refused(f"Token Expiration TTL '{durations.format_ns(ttl)}' should be > 0")
@@ -153,7 +159,7 @@ def _end(now: int, ttl: int, end: int) -> int:
         raise Refused("ExpirationTime cannot be before CreateTime")
     for is_wrong, how, limit in (
         (life < MIN_TOKEN_TTL, "less", MIN_TOKEN_TTL),
-        (life > MAX_TOKEN_TTL, "more", MAX_TOKEN_TTL),
+        (life > longest, "more", longest),
     ):
         if is_wrong:
             raise Refused(

@@ -397,6 +397,16 @@ def test_handing_over_loses_no_outcome_and_refuses_what_the_next_leader_takes():
     story(6, tell)
 
 
+def test_a_transfer_succeeds_right_after_a_quorum_check():
+    async def tell(cluster, world):
+        leader = cluster.nodes["n1"]
+        await asyncio.sleep(2)
+        assert leader._driver.core.leadership.quorum_is_active()  # as each election timeout does
+        assert await leader.hand_over()
+
+    story(7, tell)
+
+
 def test_the_leader_stays_when_a_transfer_fails():
     async def tell(cluster, world):
         leader = cluster.nodes["n1"]

@@ -51,7 +51,8 @@ def test_a_token_allows_what_its_policy_says_wherever_it_is_sent(where):
         assert (await cluster.request_as(READER, at, "GET", "/v1/kv/a/x?raw"))[1] == b"1"
         denied = await cluster.request_as(READER, at, "GET", "/v1/kv/b?raw")
         assert denied[0] == 403
-        assert denied[1].endswith(b"Permission denied")
+        assert b"Permission denied: " in denied[1]
+        assert denied[1].endswith(b"lacks permission 'key:read' on \"b\"")
         assert (await cluster.request_as(READER, at, "PUT", "/v1/kv/a/x", b"2"))[0] == 403
         assert (await cluster.ask(at, "GET", "/v1/kv/a/x"))[0] == 403
         unknown = await cluster.request_as(READER[:-1] + "e", at, "GET", "/v1/kv/a/x")
@@ -126,7 +127,8 @@ def test_services_are_registered_in_the_name_of_who_brought_them():
         body = json.dumps({"Name": "web", "Check": {"TTL": "1h"}}).encode()
         path = "/v1/agent/service/register"
         denied = await cluster.request_as(READER, "c", "PUT", path, body)
-        assert denied == (403, b"Permission denied: Missing service:write on web")
+        assert denied[0] == 403
+        assert denied[1].endswith(b"lacks permission 'service:write' on \"web\"")
         assert (await cluster.request_as(WRITER, "c", "PUT", path, body))[0] == 200
 
         async def is_there():
@@ -254,7 +256,8 @@ def test_a_sidecar_takes_a_right_of_its_own():
         body = {"Name": "web", "Port": 1, "Connect": {"SidecarService": sidecar}}
         asked = json.dumps(body).encode()
         denied = await cluster.request_as(READER, at, "PUT", path, asked)
-        assert denied == (403, b"Permission denied: Missing service:write on db")
+        assert denied[0] == 403
+        assert denied[1].endswith(b"lacks permission 'service:write' on \"db\"")
         assert (await cluster.request_as(WRITER, at, "PUT", path, asked))[0] == 200
 
     play(story, size=1)

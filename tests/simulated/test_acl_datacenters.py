@@ -145,7 +145,7 @@ def test_a_local_token_holds_where_it_was_made():
         for name in ("far", "client"):  # who has it is nobody elsewhere, and no stranger
             abroad = await cluster.request_as(made["SecretID"], name, "GET", "/v1/kv/a?dc=dc1")
             assert abroad[0] == 403
-            assert abroad[1].endswith(b"Permission denied")
+            assert b"Permission denied: " in abroad[1]
             names = await cluster.request_as(
                 made["SecretID"], name, "GET", "/v1/catalog/services?dc=dc1"
             )
@@ -153,7 +153,7 @@ def test_a_local_token_holds_where_it_was_made():
             changed = await cluster.request_as(
                 made["SecretID"], name, "PUT", "/v1/kv/a?dc=dc1", "value"
             )
-            assert changed[1].endswith(b"Permission denied")
+            assert b"Permission denied: " in changed[1]
         # what is the same everywhere takes a token that the primary knows
         refused = await cluster.request_as(
             made["SecretID"], "far", "PUT", "/v1/acl/policy", {"Name": "p"}

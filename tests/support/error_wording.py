@@ -6,7 +6,9 @@ _REGEXP = re.compile(r"(error parsing regexp: ).*")
 _NO_OBJECT = re.compile(r"(?<!\* )'' expected a map, got '\w+'")
 _FIELDS = re.compile(r"(?<=error\(s\) decoding:\n)(?:\n\* .*)+")
 _FIELD = re.compile(r"\* (?:cannot parse )?('[^']*')(?! has invalid keys).*")
-_DENIAL = re.compile(r"(?<=Permission denied): (?:token with|anonymous token).*", re.DOTALL)
+_DENIAL = re.compile(
+    r"(?<=Permission denied): (?:token with|anonymous token|provided token|Missing ).*", re.DOTALL
+)
 
 
 def without_denial_details(text):

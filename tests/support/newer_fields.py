@@ -11,15 +11,28 @@ NEWER_HEADERS = {
 NEWER_FIELDS = (
     ({"CheckID", "Definition"}, {"Interval", "Timeout", "ExposedPort"}),
     ({"Service", "EnableTagOverride"}, {"Datacenter"}),
+    ({"ReplicationType"}, {"LastErrorMessage"}),
     ({"StartNode"}, {"Default", "AutoVirtualIPs", "ManualVirtualIPs"}),
 )
 """The fields by which an object is recognized, and the fields that it has gained."""
 
 
+def _is_read_only_policy(item):
+    return isinstance(item, dict) and item.get("Name") == "builtin/global-read-only"
+
+
+def _as_listed(item):
+    """An item of a list of tokens or auth methods, without what the lists have gained."""
+    if not isinstance(item, dict) or not ("AccessorID" in item or {"Name", "Type"} <= item.keys()):
+        return item
+    newer = {"SecretID", "MaxTokenTTL", "TokenLocality"}
+    return {key: value for key, value in item.items() if key not in newer}
+
+
 def as_in_1_8(value):
     """The JSON ``value`` without newer fields, and without the details of denials."""
     if isinstance(value, list):
-        return [as_in_1_8(item) for item in value]
+        return [as_in_1_8(_as_listed(item)) for item in value if not _is_read_only_policy(item)]
     if isinstance(value, str):
         return without_denial_details(value)
     if not isinstance(value, dict):

@@ -49,6 +49,7 @@ def _config_flags(function: Any) -> Any:
         ("-kubernetes-host", "The address of the Kubernetes API."),
         ("-config", "The configuration as JSON: its text, @path for a file, or - for stdin."),
         ("-token-locality", "The scope of the tokens it creates: local or global."),
+        ("-token-name-format", "The name of its tokens; ${...} expands to a login attribute."),
         ("-display-name", "The name shown in the UI."),
         ("-description", "A description of the auth method."),
     ):
@@ -82,6 +83,7 @@ def _words(given: dict[str, Any]) -> Object:
         "Description": given["description"],
         "DisplayName": given["display_name"],
         "TokenLocality": given["token_locality"],
+        "TokenNameFormat": given["token_name_format"],
         "MaxTokenTTL": durations.format(ttl) if ttl else "",
     }
     return {key: value for key, value in words.items() if value}

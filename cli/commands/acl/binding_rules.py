@@ -9,7 +9,7 @@ from lictor.cli.api.client import Client, Response
 from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.errors import Failure, UsageError, error_prefix
-from lictor.cli.console.flags import BOOL, TEXT, flag
+from lictor.cli.console.flags import BOOL, TEXT, VALUE, flag
 from lictor.cli.console.terminal import echo
 
 from . import output
@@ -17,6 +17,7 @@ from .grants import print_flags
 from .group import acl
 from .lookup import BINDING_RULE, fetch
 from .output import Object, show
+from .templated import template_variables
 
 group: Final = Group(
     "binding-rule",
@@ -30,15 +31,19 @@ group: Final = Group(
     """,
 )
 
+BIND_TYPE: Final = "What to bind: service, node, role, policy or templated-policy."
+BIND_VARS: Final = "A variable of the templated policy, as name=value. May be repeated."
+
 
 @group.command("create", http=Http.SERVER, summary="Create a binding rule")
 @flag("-method", TEXT, "The auth method that the rule belongs to.", default="")
-@flag("-bind-type", TEXT, "What to bind: service, node, role or policy.", default="service")
+@flag("-bind-type", TEXT, BIND_TYPE, default="service")
 @flag("-bind-name", TEXT, "The name to bind; ${...} expands to a login attribute.", default="")
+@flag("-bind-vars", VALUE, BIND_VARS, multiple=True)
 @flag("-selector", TEXT, "An expression that the login's identity must match.", default="")
 @flag("-description", TEXT, "A description of the rule.", default="")
 @print_flags
-def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **given: str) -> None:
+def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
     """Creates a binding rule.
 
     $ lictor acl binding-rule create -method=k8s -bind-name='${serviceaccount.name}'
@@ -53,7 +58,8 @@ def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
 
 
 def _words(given: dict[str, Any]) -> Object:
-    return {
+    variables = template_variables(given["bind_vars"], "-bind-vars", "=")
+    return ({"BindVars": variables} if variables else {}) | {
         "Description": given["description"],
         "BindType": given["bind_type"],
         "BindName": given["bind_name"],
@@ -95,8 +101,9 @@ def list_(agent: Client, args: tuple[str, ...], method: str, meta: bool, format:
 
 @group.command("update", http=Http.SERVER, summary="Update a binding rule")
 @flag("-id", TEXT, "The ID, or a unique prefix of it.", default="")
-@flag("-bind-type", TEXT, "What to bind: service, node, role or policy.", default="")
+@flag("-bind-type", TEXT, BIND_TYPE, default="")
 @flag("-bind-name", TEXT, "The name to bind; ${...} expands to a login attribute.", default="")
+@flag("-bind-vars", VALUE, BIND_VARS, multiple=True)
 @flag("-selector", TEXT, "An expression that the login's identity must match.", default="")
 @flag("-description", TEXT, "A description of the rule.", default="")
 @flag("-no-merge", BOOL, "Clear the omitted fields instead of keeping their values.")
@@ -115,6 +122,8 @@ def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
         wanted = {"ID": identity, "AuthMethod": now.get("AuthMethod"), **words}
     else:
         wanted = now | {key: value for key, value in words.items() if value}
+        if wanted.get("BindType") != "templated-policy" and not given["bind_vars"]:
+            wanted.pop("BindVars", None)
     with error_prefix(f'Error updating binding rule "{identity}"'):
         answer = agent.put(f"/v1/acl/binding-rule/{identity}", body=wanted)
     show(answer, format, partial(output.binding_rule, meta=meta))

@@ -134,11 +134,25 @@ def _list(title: str, entries: Iterable[str], margin: str) -> str:
 def token(one: Object, *, meta: bool = False) -> str:
     """One token, secret included."""
     text = _line("AccessorID", one["AccessorID"], WIDE) + _line("SecretID", one["SecretID"], WIDE)
-    return text + _token_facts(one) + (_meta(one, WIDE) if meta else "") + _grants(one)
+    text += _token_facts(one) + (_meta(one, WIDE) if meta else "") + _grants(one)
+    return text + (_expansion(one) if "ExpandedPolicies" in one else "")
+
+
+def _expansion(one: Object) -> str:
+    """What ``?expanded`` adds to a token."""
+    blocks = [f"{policy(each)}\n" for each in one["ExpandedPolicies"] or ()]
+    blocks += [role(each) for each in one.get("ExpandedRoles") or ()]
+    blocks.append(
+        _line("Default Policy", one["AgentACLDefaultPolicy"], WIDE)
+        + _line("Down Policy", one["AgentACLDownPolicy"], WIDE)
+        + _line("Resolved By", one["ResolvedByAgent"], WIDE)
+    )
+    return "".join(f"\n{block}" for block in blocks)
 
 
 def _token_facts(one: Object) -> str:
-    text = _line("Description", one.get("Description", ""), WIDE)
+    text = _line("Name", one["Name"], WIDE) if one.get("Name") else ""
+    text += _line("Description", one.get("Description", ""), WIDE)
     text += _line("Local", "true" if one.get("Local") else "false", WIDE)
     if one.get("AuthMethod"):
         text += _line("Auth Method", one["AuthMethod"], WIDE)
@@ -207,6 +221,8 @@ def method(one: Object, *, meta: bool = False) -> str:
     for key in ("MaxTokenTTL", "TokenLocality"):
         if one.get(key):
             text += _line(key, one[key], METHOD)
+    if one.get("TokenNameFormat"):
+        text += _line("TokenNameFormat", one["TokenNameFormat"], len("TokenNameFormat: "))
     text += _meta({**one, "Hash": ""}, METHOD) if meta else ""
     return f"{text}Config:\n{to_json(one.get('Config'), indent=2)}"
 
@@ -225,7 +241,24 @@ def methods(many: list[Object], *, meta: bool = False) -> str:
 
 def _rule_facts(one: Object, margin: str = "") -> str:
     keys = ("AuthMethod", "Description", "BindType", "BindName", "Selector")
-    return "".join(_line(key, one.get(key, ""), NARROW, margin) for key in keys)
+    text = "".join(_line(key, one.get(key, ""), NARROW, margin) for key in keys)
+    variables = (f"{name}={value}" for name, value in (one.get("BindVars") or {}).items())
+    return text + _list("BindVars", variables, margin)
+
+
+def template(one: Object, *, meta: bool = False) -> str:
+    """One templated policy; with ``meta``, also its schema and its rules."""
+    text = _line("Name", one["TemplateName"], WIDE) + _line("Description", one["Description"], WIDE)
+    usage = f"lictor acl token create -templated-policy {one['TemplateName']}"
+    takes_name = bool(one["Schema"])
+    text += _line("Input variables", "Name (required)" if takes_name else "None", WIDE)
+    text += _line("Example usage", f"{usage} -var name:web" if takes_name else usage, WIDE)
+    return f"{text}Schema:\n{one['Schema']}\nRaw Template:{one['Template']}" if meta else text
+
+
+def templates(many: Object) -> str:
+    """The names of all templated policies."""
+    return "".join(f"{escape(name)}\n" for name in sorted(many))
 
 
 def binding_rule(one: Object, *, meta: bool = False) -> str:

@@ -13,7 +13,14 @@ from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.terminal import echo
 
 from . import output
-from .grants import grant_flags, granted, print_flags, with_grants
+from .grants import (
+    grant_flags,
+    granted,
+    print_flags,
+    templated_update,
+    templated_update_flags,
+    with_grants,
+)
 from .group import acl
 from .lookup import ROLE, fetch
 from .output import Object, show
@@ -44,7 +51,7 @@ def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
     if not given["name"]:
         raise UsageError("Missing require '-name' flag", blank_line=False)
     kinds = ("policy_name", "policy_id", "service_identity", "node_identity")
-    if not any(given[kind] for kind in kinds):
+    if not any(given[kind] for kind in (*kinds, "templated_policy", "templated_policy_file")):
         raise Failure(
             "Cannot create a role without specifying -policy-name, -policy-id,"
             " -service-identity, or -node-identity at least once"
@@ -105,6 +112,7 @@ def list_(agent: Client, args: tuple[str, ...], meta: bool, format: str) -> None
 @flag("-name", TEXT, "The new name of the role.", default="")
 @flag("-description", TEXT, "A description of the role.", default="")
 @flag("-no-merge", BOOL, "Clear the omitted fields instead of keeping their values.")
+@templated_update_flags
 @grant_flags
 @print_flags
 def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **given: Any) -> None:
@@ -115,13 +123,14 @@ def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
     if not given["id"]:
         raise Failure("Cannot update a role without specifying the -id parameter")
     identity = ROLE.chosen(agent, given["id"])
+    replaced = {"TemplatedPolicies"} if templated_update(given) == "replace" else set()
     new = _granted(agent, given)
     now = _read(agent, identity).decode(Object)
     words = {"Name": given["name"], "Description": given["description"]}
     if given["no_merge"]:
         wanted: Object = {"ID": identity, **words, **new}
     else:
-        wanted = with_grants(now, new, merging=set(new))
+        wanted = with_grants(now, new, merging=set(new) - replaced)
         wanted |= {key: value for key, value in words.items() if value}
     with error_prefix(f'Error updating role "{identity}"'):
         answer = agent.put(f"/v1/acl/role/{identity}", body=wanted)

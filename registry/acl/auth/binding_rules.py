@@ -15,6 +15,7 @@ from lictor.registry.acl.templated_policies import templated_problem
 from lictor.registry.errors import Refused
 from lictor.registry.filter import PREFIX, Fields, compile_filter, fields_of
 from lictor.registry.model.acl import (
+    MAX_NAME,
     AuthMethod,
     BindingRule,
     Link,
@@ -28,7 +29,11 @@ from lictor.registry.model.acl import (
 TEMPLATED: Final = "templated-policy"
 
 _VARIABLE: Final = re.compile(r"\$\{\s*([A-Za-z0-9_.]*)\s*\}")
-_ROLE_NAME: Final = re.compile(r"[A-Za-z0-9\-_]{1,256}")
+_LINK_NAMES: Final = {
+    "role": re.compile(r"[A-Za-z0-9\-_]{1,256}"),
+    "policy": re.compile(r"(?=.{1,128}\Z)[A-Za-z0-9\-_]+(/[A-Za-z0-9\-_]*)?"),
+}
+"""Valid names, by the bind types that link a stored record."""
 
 
 class Claims(msgspec.Struct, frozen=True):
@@ -68,6 +73,8 @@ class Bindings(NamedTuple):
     roles: tuple[Link, ...]
     """By name; a role may not exist."""
     templated: tuple[TemplatedPolicy, ...]
+    policies: tuple[Link, ...] = ()
+    """By name, like ``roles``."""
 
 
 FIELDS: Final[dict[str, Fields]] = {
@@ -136,7 +143,30 @@ def _name_problem(rule: BindingRule, known: frozenset[str]) -> str | None:
 
 
 def _is_name(text: str, bind_type: str) -> bool:
-    return _ROLE_NAME.fullmatch(text) is not None if bind_type == "role" else is_identity_name(text)
+    pattern = _LINK_NAMES.get(bind_type)
+    return is_identity_name(text) if pattern is None else pattern.fullmatch(text) is not None
+
+
+def token_name_problem(method: AuthMethod) -> str:
+    """The validation error of the ``TokenNameFormat`` of a valid ``method``, or an empty string."""
+    text = method.token_name_format
+    wrong = _unknown(text, variables(method) | _method_variables(method).keys())
+    if not wrong and "${" in _VARIABLE.sub("", text):
+        wrong = ": parse error: syntax error"
+    return f"invalid TokenNameFormat{wrong}" if wrong else ""
+
+
+def token_name(method: AuthMethod, proven: Identity, suffix: int) -> str:
+    """The name of a token that ``method`` issues; ``suffix`` tells its logins apart."""
+    if not method.token_name_format:
+        return ""
+    values = {**proven.variables, **_method_variables(method)}
+    name = _VARIABLE.sub(lambda found: values.get(found[1], ""), method.token_name_format)
+    return f"{name[:MAX_NAME]}-{suffix}"
+
+
+def _method_variables(method: AuthMethod) -> dict[str, str]:
+    return {"auth_method_type": method.type, "auth_method_name": method.name}
 
 
 def bound(
@@ -147,7 +177,7 @@ def bound(
     Raises:
         Refused: a computed bind name is invalid.
     """
-    services, nodes, roles, templated = [], [], [], []
+    services, nodes, roles, templated, policies = [], [], [], [], []
     for rule in rules:
         if not compile_filter(rule.selector, FIELDS[kind])(proven.selectable):
             continue
@@ -162,6 +192,8 @@ def bound(
             services.append(ServiceIdentity(service_name=name))
         elif rule.bind_type == "node":
             nodes.append(NodeIdentity(node_name=name, datacenter=datacenter))
+        elif rule.bind_type == "policy":
+            policies.append(Link(id="", name=name))
         else:
             roles.append(Link(id="", name=name))
-    return Bindings(tuple(services), tuple(nodes), tuple(roles), tuple(templated))
+    return Bindings(tuple(services), tuple(nodes), tuple(roles), tuple(templated), tuple(policies))

@@ -1,7 +1,7 @@
 """Agent-local ACL enforcement and filtering for services, checks, members and events.
 
-The ``demand_*`` functions raise ``PermissionDenied`` if the caller lacks a permission.
-Source: observed on Consul 1.8.7, including the messages.
+The ``require_*`` functions raise ``PermissionDenied`` if the caller lacks a permission.
+Source: observed on Consul 1.8.7.
 """
 
 from __future__ import annotations
@@ -10,19 +10,17 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from lictor.registry.acl.authorizer import MANAGEMENT, Access, Authorizer, Resource
-from lictor.registry.acl.permissions import DENIED, require_any
+from lictor.registry.acl.permissions import require_any, require_stored
 from lictor.registry.agent.definitions import CheckDefinition, ServiceDefinition, service_checks
 from lictor.registry.agent.responses import ShownMember
 from lictor.registry.agent.sidecar import with_sidecar
 from lictor.registry.compat.url import quoted
-from lictor.registry.errors import PermissionDenied, Refused
+from lictor.registry.errors import Refused
 from lictor.registry.http.routing.request import Request
 
 
-def _require_write(request: Request, resource: Resource, name: str, shown: str = "") -> None:
-    """Require write access to ``name``; the error names ``shown`` instead, if that is given."""
-    if not request.authorizer.allows(resource, name, "write"):
-        raise PermissionDenied(f"{DENIED}: Missing {resource}:write on {shown or name}")
+def _require_write(request: Request, resource: Resource, name: str) -> None:
+    request.require(resource, name, "write")
 
 
 def require_agent(request: Request, access: Access) -> None:
@@ -79,7 +77,7 @@ def require_registration(
             _require_write(request, "service", name)
         known = request.agent.name_of(each.instance_id)
         if known is not None and known != name:
-            _require_write(request, "service", known, shown=name)
+            _require_owner(request, known)
         destination = each.proxy.destination_service_name if each.proxy else ""
         if destination:
             _require_write(request, "service", destination)
@@ -110,7 +108,7 @@ def require_known(request: Request, service_id: str) -> None:
         require_any(request.authorizer, "read", "service")
         name = request.agent.name_of(service_id)
         if name is not None:
-            request.require("service", name, "read")
+            require_stored(request.authorizer, "service", name, "read")
 
 
 def require_service(request: Request, service_id: str) -> None:
@@ -121,7 +119,7 @@ def require_service(request: Request, service_id: str) -> None:
     known = request.agent.name_of(service_id)
     if known is None:
         raise Refused(f"Unknown service {{{quoted(service_id)} {{}}}}")
-    _require_write(request, "service", known)
+    _require_owner(request, known)
 
 
 def require_new_check(request: Request, definition: CheckDefinition) -> None:
@@ -156,7 +154,7 @@ def _require_some_check(request: Request) -> None:
 def _require_owner(request: Request, service: str) -> None:
     """Require write access to ``service``, or to the node if that is empty."""
     if service:
-        _require_write(request, "service", service)
+        require_stored(request.authorizer, "service", service, "write")
     else:
         _require_write(request, "node", request.config.node_name)
 

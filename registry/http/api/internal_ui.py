@@ -8,8 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
-from lictor.registry.acl.permissions import DENIED
-from lictor.registry.errors import PermissionDenied
+from lictor.registry.acl.permissions import require_all
 from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.options import refuse_namespace
 from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
@@ -292,9 +291,6 @@ async def fetch_metrics(request: Request) -> Reply:
     server = request.config.metrics_server
     if server is None:
         raise StatusError(404, "")
-    authorizer = request.authorizer
-    if not (
-        authorizer.allows_all("node", "", "read") and authorizer.allows_all("service", "", "read")
-    ):
-        raise PermissionDenied(DENIED)
+    require_all(request.authorizer, "node", "", "read")
+    require_all(request.authorizer, "service", "", "read")
     return await server.fetch(f"/{request.rest}", request.query)

@@ -17,9 +17,15 @@ from msgspec.structs import replace
 from lictor.connect.discovery.config_entries import ServiceDefaults
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceRouter, ServiceSplitter
 from lictor.registry.acl.authorizer import Access, Authorizer, Resource
-from lictor.registry.acl.permissions import DENIED, require, require_any
+from lictor.registry.acl.permissions import (
+    denial,
+    require,
+    require_all,
+    require_any,
+    require_stored,
+)
 from lictor.registry.acl.txn import denied, require_key, require_reading, visible_records
-from lictor.registry.errors import PermissionDenied, Refused
+from lictor.registry.errors import Refused
 from lictor.registry.model.commands import (
     ApplyOperations,
     CheckOperation,
@@ -100,6 +106,10 @@ class PermissionCheck:
         """Raise ``PermissionDenied`` unless the access is allowed."""
         require(self.authorizer, resource, name, access)
 
+    def require_stored(self, resource: Resource, name: str) -> None:
+        """Require write access to a name that is from the state, not from the request."""
+        require_stored(self.authorizer, resource, name, "write")
+
     def service_of(self, node: str, instance: str) -> str | None:
         """The service name of a registered instance."""
         row = self.state.services.rows.get((node.lower(), instance))
@@ -153,7 +163,7 @@ def _write_service(acl: PermissionCheck, node: str, service: NodeService) -> Non
     acl.require("service", service.name)
     other = acl.service_of(node, service.id)
     if other is not None:
-        acl.require("service", other)
+        acl.require_stored("service", other)
     if service.kind == "connect-proxy" and service.proxy.destination_service_name:
         acl.require("service", service.proxy.destination_service_name)  # receives its traffic
 
@@ -179,7 +189,7 @@ def _write_check(acl: PermissionCheck, check: HealthCheck, allowed: str = "") ->
             if service is None:  # rejected later, unless a transaction registers the service
                 require_any(acl.authorizer, "write", "service")
             else:
-                acl.require("service", service)
+                acl.require_stored("service", service)
 
 
 def _deregister(acl: PermissionCheck, command: DeregisterEntity) -> None:
@@ -190,6 +200,8 @@ def _deregister(acl: PermissionCheck, command: DeregisterEntity) -> None:
     """
     if acl.authorizer.allows("node", command.node, "write"):
         return
+    if not (command.service_id or command.check_id):
+        acl.require("node", command.node)
     require_any(acl.authorizer, "write", "service")
     service: str | None = ""
     if command.service_id:
@@ -204,16 +216,15 @@ def _deregister(acl: PermissionCheck, command: DeregisterEntity) -> None:
             raise Refused(message)
         service = check.service_name
     if not service:
-        raise PermissionDenied(DENIED)
-    acl.require("service", service)
+        raise denial(acl.authorizer, "write", "node", name=command.node)
+    acl.require_stored("service", service)
 
 
 # -- keys, sessions, queries ----------------------------------------------------------------------
 
 
 def _delete_tree(acl: PermissionCheck, command: DeleteTree | DeleteKeys) -> None:
-    if not acl.authorizer.allows_all("key", command.prefix, "write"):
-        raise PermissionDenied(DENIED)
+    require_all(acl.authorizer, "key", command.prefix, "write")
 
 
 def _create_session(acl: PermissionCheck, command: CreateSession) -> None:
@@ -228,7 +239,7 @@ def _end_session(acl: PermissionCheck, request: DestroySession | Renew) -> None:
     if session is None:
         require_any(acl.authorizer, "write", "session")
     else:
-        acl.require("session", session.node)
+        acl.require_stored("session", session.node)
 
 
 def _set_query(acl: PermissionCheck, command: SetQuery) -> None:
@@ -241,7 +252,7 @@ def _delete_query(acl: PermissionCheck, id_: str) -> None:
     """An unnamed query needs no permission: knowing its ID is enough."""
     query = acl.state.queries.rows.get(id_)
     if query is not None and is_named(query):
-        acl.require("query", query.name)
+        acl.require_stored("query", query.name)
 
 
 # -- the mesh -------------------------------------------------------------------------------------
@@ -256,7 +267,7 @@ def _replace_intention(acl: PermissionCheck, command: ReplaceIntention) -> None:
         require_any(acl.authorizer, "write", "intentions")
         for entry in acl.state.intentions.rows.values():
             if any(source.legacy_id == command.old_id for source in entry.sources):
-                acl.require("intentions", entry.name)
+                acl.require_stored("intentions", entry.name)
 
 
 def _set_entry(acl: PermissionCheck, command: SetConfigEntry) -> None:

@@ -173,7 +173,9 @@ class ACLReplicator:
         return servers
 
     def _note_problem(self, kind: Kind, problem: str) -> None:
-        self._status = msgspec.structs.replace(self._status, last_error=int(self._clock.wall()))
+        self._status = msgspec.structs.replace(
+            self._status, last_error=int(self._clock.wall()), last_error_message=problem
+        )
         if problem != self._problem:
             log.warning("acl replication failed", kind=kind.name, error=problem)
         self._problem = problem

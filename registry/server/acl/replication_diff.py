@@ -13,6 +13,7 @@ import msgspec
 from lictor.registry.model.acl import (
     ANONYMOUS_ID,
     MANAGEMENT_ID,
+    READ_ONLY_ID,
     ACLPolicy,
     ACLRole,
     ACLToken,
@@ -24,7 +25,7 @@ Shared: TypeAlias = ACLPolicy | ACLRole | ACLToken
 SharedT = TypeVar("SharedT", bound=Shared)
 Copy: TypeAlias = CopyPolicies | CopyRoles | CopyTokens
 
-BUILT_IN: Final = frozenset({MANAGEMENT_ID, ANONYMOUS_ID})
+BUILT_IN: Final = frozenset({MANAGEMENT_ID, READ_ONLY_ID, ANONYMOUS_ID})
 """Records that every datacenter has from the start."""
 
 BATCH_BYTES: Final = 512 * 1024

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
-from lictor.registry.acl.auth.binding_rules import bound
+from lictor.registry.acl.auth.binding_rules import bound, token_name
 from lictor.registry.acl.auth.http_client import HTTPClient
+from lictor.registry.acl.authorizer import READ_ONLY
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.compat.uuids import secret_uuid
 from lictor.registry.errors import NoToken, PermissionDenied, RegistryError
@@ -20,6 +21,7 @@ from lictor.registry.model.acl import ACLToken
 from lictor.registry.model.commands import (
     AnyCommand,
     BootstrapACL,
+    CopyPolicies,
     DeleteToken,
     ExpireTokens,
     InitializeACL,
@@ -31,6 +33,7 @@ from lictor.registry.queries.answer_cache import encode_json
 from lictor.registry.server.leader.routine import LeaderRoutine
 from lictor.registry.state.store import ONLY
 from lictor.registry.state.table import Topic
+from lictor.registry.state.tokens import MAX_TOKEN_TTL
 from lictor.runtime.interfaces import Runtime, uuid4
 
 if TYPE_CHECKING:
@@ -113,6 +116,9 @@ class TokenLifecycle:
         """Write the built-in records and expire tokens; return the seconds until the next round."""
         if not self._is_founded:
             await self._submit(self._founding)
+            if READ_ONLY.id not in self._machine.state.policies.rows:
+                # a copy, because every release applies that command in the same way
+                await self._submit(CopyPolicies(written=(READ_ONLY,)))
             self._is_founded = True
         if self._next_end() <= 0:
             log.info("tokens expired", count=await self._submit(ExpireTokens()))
@@ -180,13 +186,16 @@ class TokenLifecycle:
             datacenter=self._datacenter,
         )
         roles = tuple(link for link in given.roles if any(state.roles.by("name", link.name)))
-        if not (given.services or given.nodes or given.templated or roles):
+        policies = tuple(one for one in given.policies if any(state.policies.by("name", one.name)))
+        if not (given.services or given.nodes or given.templated or roles or policies):
             raise PermissionDenied("Permission denied")
         meta = f": {encode_json(order.meta).decode()}" if order.meta else ""
         token = ACLToken(
             accessor_id=uuid4(self._runtime.rng),
             secret_id=secret_uuid(),
             description=f"token created via login{meta}",
+            name=token_name(method, proven, self._runtime.rng.getrandbits(64)),
+            policies=policies,
             roles=roles,
             service_identities=given.services,
             node_identities=given.nodes,
@@ -196,7 +205,9 @@ class TokenLifecycle:
             create_index=0,
             modify_index=0,
         )
-        return self._written(await self._submit(SetToken(token, ttl=method.max_token_ttl)))
+        ttl = method.max_token_ttl
+        command = SetToken(token, ttl=ttl, long_lived=ttl > MAX_TOKEN_TTL)
+        return self._written(await self._submit(command))
 
     async def _log_out(self, order: LogOut) -> bool:
         token = self._machine.answers.get(ReadOwnToken(order.secret)).value

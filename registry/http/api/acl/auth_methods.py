@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from lictor.registry.acl.auth.binding_rules import rule_problem
+from lictor.registry.acl.auth.binding_rules import rule_problem, token_name_problem
+from lictor.registry.compat import unsupported
 from lictor.registry.compat.uuids import uuid_problem
 from lictor.registry.errors import Refused
 from lictor.registry.http.routing.errors import bad_request
@@ -20,6 +21,7 @@ from lictor.registry.model.commands import (
     SetBindingRule,
 )
 from lictor.registry.model.operator import LogIn, LogOut
+from lictor.registry.state.tokens import MAX_TOKEN_TTL
 from lictor.runtime.interfaces import uuid4
 
 from .bodies import AuthMethodBody, BindingRuleBody, LoginBody, read_body, variables
@@ -53,6 +55,8 @@ async def write_auth_method(request: Request) -> Reply:
     )
     if request.rest and body.name not in {"", request.rest}:
         raise bad_request("Bad request: AuthMethod Name in URL and payload do not match")
+    if body.type == "aws-iam":
+        raise Refused(f'Invalid Auth Method: Type "aws-iam": {unsupported.AWS_IAM.reason}')
     name = body.name or request.rest
     old = (await request.server.read(q.ReadAuthMethod(name))).value if name else None
     record = AuthMethod(
@@ -62,11 +66,15 @@ async def write_auth_method(request: Request) -> Reply:
         description=body.description,
         max_token_ttl=body.max_token_ttl,
         token_locality=body.token_locality,
+        token_name_format=body.token_name_format,
         config=body.config,
         create_index=0,
         modify_index=0,
     )
-    command = SetAuthMethod(record, problem=await request.process_body(settings_problem, record))
+    problem = await request.process_body(settings_problem, record)
+    if not problem and record.token_name_format:
+        problem = token_name_problem(record)
+    command = SetAuthMethod(record, problem, long_lived=body.max_token_ttl > MAX_TOKEN_TTL)
     return await written(request, command, q.ReadAuthMethod, auth_method)
 
 
@@ -116,7 +124,9 @@ async def write_binding_rule(request: Request) -> Reply:
     )
     by = (await server.read(q.ReadAuthMethod(method))).value if method else None
     problem = await request.offload(rule_problem, record, by) if by is not None else ""
-    command = SetBindingRule(record, exists=bool(id_), problem=problem)
+    command = SetBindingRule(
+        record, exists=bool(id_), problem=problem, binds_policy=body.bind_type == "policy"
+    )
     return await written(request, command, q.ReadBindingRule, lambda rule: rule)
 
 

@@ -47,6 +47,8 @@ class VariablesBody(Record, frozen=True, kw_only=True):
 class TemplatedPolicyBody(Record, frozen=True, kw_only=True):
     """A templated policy with its variables."""
 
+    template_id: str = ""
+    """Ignored: Consul prints it, and the name decides."""
     template_name: str = ""
     template_variables: VariablesBody | None = None
     datacenters: tuple[str, ...] = ()
@@ -63,6 +65,7 @@ class TokenBody(Record, frozen=True, kw_only=True):
 
     accessor_id: str = ""
     secret_id: str = ""
+    name: str = ""
     description: str = ""
     policies: tuple[LinkBody, ...] = ()
     roles: tuple[LinkBody, ...] = ()
@@ -117,6 +120,7 @@ class AuthMethodBody(Record, frozen=True, kw_only=True):
     description: str = ""
     max_token_ttl: Duration = msgspec.field(name="MaxTokenTTL", default=Duration(0))
     token_locality: str = ""
+    token_name_format: str = ""
     config: dict[str, Any] | None = None
     create_index: Uint = Uint(0)
     modify_index: Uint = Uint(0)
@@ -151,6 +155,8 @@ class OldTokenBody(Record, frozen=True, kw_only=True):
     name: str = ""
     type: str = ""
     rules: str = ""
+    create_index: Uint = Uint(0)
+    modify_index: Uint = Uint(0)
 
 
 def read_body(request: Request, type_: type[T], failing: str) -> T:
@@ -158,10 +164,7 @@ def read_body(request: Request, type_: type[T], failing: str) -> T:
     try:
         return decode(request.body, type_)
     except (InvalidJson, InvalidDuration) as error:
-        text = f"Bad request: {failing}: {error}"
-        if text.endswith('unknown field "Namespace"'):
-            text += " - Namespaces are a Consul Enterprise feature"
-        raise bad_request(text) from error
+        raise bad_request(f"Bad request: {failing}: {error}") from error
 
 
 def links(bodies: tuple[LinkBody, ...]) -> tuple[acl.Link, ...]:

@@ -33,6 +33,7 @@ class ReplicationStatus(Record, frozen=True, kw_only=True):
     replicated_token_index: int
     last_success: str
     last_error: str
+    last_error_message: str = ""
 
 
 MAX_CHECKS: Final = input_limits.AUTHORIZATIONS.most
@@ -65,6 +66,7 @@ async def read_replication(request: Request) -> Reply:
             replicated_token_index=found.indexes.get("tokens", 0),
             last_success=go_time(found.last_success * NANOSECONDS),
             last_error=go_time(found.last_error * NANOSECONDS),
+            last_error_message=found.last_error_message,
         )
     )
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 
+from lictor.registry.acl.authorizer import READ_ONLY
 from lictor.registry.acl.policy import check_size, validate_rules
 from lictor.registry.compat.uuids import uuid_problem
 from lictor.registry.errors import Refused
@@ -68,7 +69,10 @@ def change_policy(request: Request) -> Awaitable[Reply]:
 @route("DELETE", "/v1/acl/policy/{id}", acl="acl:write")
 def delete_policy(request: Request) -> Command:
     """Delete a policy; an unknown ID is not an error."""
-    return DeletePolicy(looked_up("policy", request.required(NO_POLICY_ID)))
+    id_ = looked_up("policy", request.required(NO_POLICY_ID))
+    if id_ == READ_ONLY.id:
+        raise Refused(f"Delete operation not permitted on the {READ_ONLY.name} policy")
+    return DeletePolicy(id_)
 
 
 @route("GET", "/v1/acl/policy/name/{name}", acl="acl:read", blocking=True)
@@ -89,9 +93,20 @@ async def _write_policy(request: Request, body: PolicyBody, id_: str) -> Reply:
         create_index=0,
         modify_index=0,
     )
-    problem = await request.process_body(rules_problem, body.rules)
-    command = SetPolicy(record, exists=bool(id_), problem=problem)
+    problem = _builtin_problem(record) or await request.process_body(rules_problem, body.rules)
+    command = SetPolicy(record, exists=bool(id_), problem=problem, allows_slash="/" in body.name)
     return await written(request, command, ReadPolicy, policy)
+
+
+def _builtin_problem(record: ACLPolicy) -> str:
+    """The error if ``record`` changes the read-only policy's effect, or takes a reserved name."""
+    if record.id == READ_ONLY.id:
+        if record.rules != READ_ONLY.rules or record.datacenters:
+            what = "Datacenters of" if record.datacenters else "Rules for"
+            return f"Changing the {what} the {READ_ONLY.name} policy is not permitted"
+    elif record.name.lower().startswith("builtin/"):
+        return "Invalid Policy: invalid Name. Names cannot be prefixed with 'builtin/'"
+    return ""
 
 
 def rules_problem(rules: str) -> str:

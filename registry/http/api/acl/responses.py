@@ -30,6 +30,7 @@ class Token(Record, frozen=True, kw_only=True):
     """The secret again; only in the bootstrap response."""
     accessor_id: str = msgspec.field(name="AccessorID")
     secret_id: str = msgspec.field(name="SecretID", default="")
+    name: str = ""
     description: str
     policies: tuple[Link, ...] = ()
     roles: tuple[Link, ...] = ()
@@ -56,6 +57,7 @@ def token(record: ACLToken) -> Token:
     return Token(
         accessor_id=record.accessor_id,
         secret_id=record.secret_id,
+        name=record.name,
         description=record.description,
         policies=record.policies,
         roles=record.roles,
@@ -74,8 +76,8 @@ def token(record: ACLToken) -> Token:
 
 
 def listed_token(record: ACLToken) -> Token:
-    """A token in a list, without its secret."""
-    return msgspec.structs.replace(token(record), secret_id="", rules="")
+    """A token in a list, without legacy rules."""
+    return msgspec.structs.replace(token(record), rules="")
 
 
 class Policy(Record, frozen=True, kw_only=True):
@@ -170,6 +172,7 @@ class ShownMethod(Record, frozen=True, kw_only=True):
     display_name: str = ""
     description: str = ""
     token_locality: str = ""
+    token_name_format: str = ""
     config: dict[str, Any] | None
     create_index: int
     modify_index: int
@@ -187,20 +190,23 @@ class ListedMethod(Record, frozen=True, kw_only=True):
     type: str
     display_name: str = ""
     description: str = ""
+    max_token_ttl: str = msgspec.field(name="MaxTokenTTL", default="")
+    token_locality: str = ""
+    token_name_format: str = ""
     create_index: int
     modify_index: int
 
 
 def auth_method(record: AuthMethod) -> ShownMethod:
     """The response for one auth method."""
-    ttl = record.max_token_ttl
     return ShownMethod(
-        max_token_ttl=durations.format_ns(ttl) if ttl else "",
+        max_token_ttl=_ttl(record),
         name=record.name,
         type=record.type,
         display_name=record.display_name,
         description=record.description,
         token_locality=record.token_locality,
+        token_name_format=record.token_name_format,
         config=record.config,
         create_index=record.create_index,
         modify_index=record.modify_index,
@@ -214,6 +220,23 @@ def listed_method(record: AuthMethod) -> ListedMethod:
         type=record.type,
         display_name=record.display_name,
         description=record.description,
+        max_token_ttl=_ttl(record),
+        token_locality=record.token_locality,
+        token_name_format=record.token_name_format,
         create_index=record.create_index,
         modify_index=record.modify_index,
     )
+
+
+def _ttl(record: AuthMethod) -> str:
+    return durations.format_ns(record.max_token_ttl) if record.max_token_ttl else ""
+
+
+class ExpandedToken(Token, frozen=True, kw_only=True):
+    """A token with the policies and roles that give it its permissions."""
+
+    expanded_policies: tuple[Policy, ...]
+    expanded_roles: tuple[Role, ...]
+    agent_acl_default_policy: str = msgspec.field(name="AgentACLDefaultPolicy")
+    agent_acl_down_policy: str = msgspec.field(name="AgentACLDownPolicy")
+    resolved_by_agent: str

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from hashlib import blake2b
 from typing import Final
 
-from lictor.registry.acl.templated_policies import TEMPLATES, rules_of, templated_problem
+from lictor.registry.acl.templated_policies import TEMPLATES, synthetic_policy, templated_problem
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
-from lictor.registry.model.acl import ACLPolicy, TemplatedPolicy
+from lictor.registry.model.acl import TemplatedPolicy
 from lictor.registry.model.records import Record
 
 from .bodies import VariablesBody, read_body, variables
@@ -58,17 +57,7 @@ def preview_template(request: Request) -> Reply:
     filled = TemplatedPolicy(template_name=name, template_variables=variables(said))
     if problem := templated_problem(filled):
         raise bad_request(f"Bad request: {problem}")
-    rules = rules_of(filled)
-    id_ = blake2b(rules.encode(), digest_size=16).hexdigest()
-    made = ACLPolicy(
-        id=id_,
-        name=f"synthetic-policy-{id_}",
-        description=f"synthetic policy generated from templated policy: {name}",
-        rules=rules,
-        create_index=0,
-        modify_index=0,
-    )
-    return Reply.of(policy(made))
+    return Reply.of(policy(synthetic_policy(filled)))
 
 
 def _named(request: Request) -> str:

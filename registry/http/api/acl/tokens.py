@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.compat.uuids import secret_uuid, uuid_problem
 from lictor.registry.errors import PermissionDenied, Refused
 from lictor.registry.http.routing.errors import bad_request, checked_uuid
@@ -16,6 +17,7 @@ from lictor.registry.model.acl import ACLToken
 from lictor.registry.model.commands import DeleteToken, SetToken
 from lictor.registry.model.operator import BootstrapToken
 from lictor.registry.model.questions import ListTokens, ReadOwnToken, ReadToken
+from lictor.registry.state.tokens import MAX_TOKEN_TTL
 from lictor.runtime.interfaces import uuid4
 
 from .bodies import (
@@ -27,11 +29,14 @@ from .bodies import (
     service_identities,
     templated_policies,
 )
+from .expanded import read_expanded
 from .responses import listed_token, token
 from .routes import NOT_FOUND, looked_up, one, route, several, written
 
 NO_ID: Final = "Bad request: Missing token ID"
 DECODING: Final = "Token decoding failed"
+MAX_INSTANT: Final = 2**63 - 1
+"""The last expiration time that a command can carry, in nanoseconds since the Unix epoch."""
 
 
 @route("PUT", "/v1/acl/bootstrap")
@@ -48,7 +53,7 @@ async def make_first_token(request: Request) -> Reply:
 
 @route("GET", "/v1/acl/tokens", acl="acl:read", blocking=True)
 def list_tokens(request: Request) -> Ask:
-    """List tokens without secrets, optionally by ``?policy``, ``?role`` or ``?authmethod``."""
+    """List tokens, optionally by ``?policy``, ``?role``, ``?authmethod`` or ``?servicename``."""
     wanted = [request.query.get(name) or "" for name in ("policy", "role", "authmethod")]
     if sum(map(bool, wanted)) > 1:
         raise Refused("can only filter by one of policy, role, or methodName at a time")
@@ -70,9 +75,12 @@ def read_own_token(request: Request) -> Ask:
 
 
 @route("GET", "/v1/acl/token/{accessor}", acl="acl:read", blocking=True)
-def read_token(request: Request) -> Ask:
-    """Read a token by accessor ID."""
-    return one(ReadToken(looked_up("token", request.required(NO_ID))), token)
+def read_token(request: Request) -> Ask | Awaitable[Reply]:
+    """Read a token by accessor ID; with ``?expanded``, also its policies and roles."""
+    question = ReadToken(looked_up("token", request.required(NO_ID)))
+    if "expanded" in request.query and request.flag("expanded") is not False:
+        return read_expanded(request, question)
+    return one(question, token)
 
 
 @route("PUT", "/v1/acl/token/{accessor}", acl="acl:write")
@@ -112,9 +120,17 @@ async def clone_token(request: Request) -> Reply:
         old,
         accessor_id=uuid4(request.context.runtime.rng),
         secret_id=secret_uuid(),
+        name=body.name or old.name,
         description=body.description or old.description,
     )
-    return await written(request, SetToken(copy), ReadToken, token)
+    command = SetToken(copy, long_lived=_is_long_lived(request, copy, 0))
+    return await written(request, command, ReadToken, token)
+
+
+def _is_long_lived(request: Request, record: ACLToken, ttl: int) -> bool:
+    """Whether a new token is to live longer than earlier releases allow."""
+    now = int(request.context.runtime.clock.wall() * NANOSECONDS)
+    return max(ttl, record.expires_at - now) > MAX_TOKEN_TTL
 
 
 def _create(request: Request, body: TokenBody) -> Awaitable[Reply]:
@@ -135,6 +151,7 @@ def _record(body: TokenBody, accessor: str, secret: str) -> ACLToken:
     return ACLToken(
         accessor_id=accessor,
         secret_id=secret,
+        name=body.name,
         description=body.description,
         policies=links(body.policies),
         roles=links(body.roles),
@@ -143,7 +160,7 @@ def _record(body: TokenBody, accessor: str, secret: str) -> ACLToken:
         templated_policies=templated_policies(body.templated_policies),
         local=body.local,
         auth_method=body.auth_method,
-        expires_at=body.expiration_time,
+        expires_at=min(body.expiration_time, MAX_INSTANT),
         create_index=0,
         modify_index=0,
     )
@@ -152,5 +169,7 @@ def _record(body: TokenBody, accessor: str, secret: str) -> ACLToken:
 def _write(request: Request, record: ACLToken, body: TokenBody, *, old: bool) -> Awaitable[Reply]:
     if body.rules:
         raise Refused("Rules cannot be specified for this token")
-    command = SetToken(record, exists=old, ttl=body.expiration_ttl)
+    ttl = body.expiration_ttl
+    long_lived = not old and _is_long_lived(request, record, ttl)
+    command = SetToken(record, exists=old, ttl=ttl, long_lived=long_lived)
     return written(request, command, ReadToken, token)

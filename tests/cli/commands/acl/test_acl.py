@@ -266,3 +266,44 @@ def test_no_token_is_made_that_could_not_be_shown(lictor, agent, words):
         "Invalid format, valid formats are {pretty|json}\n",
     )
     assert not agent.bodies
+
+
+def test_templated_policies_come_from_flags_and_files(lictor, agent, tmp_path):
+    dns = {"TemplateName": "builtin/dns"}
+    web = {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "web"}}
+    path = f"/v1/acl/token/{ACCESSOR}"
+    agent.answers |= {
+        "PUT /v1/acl/token": TOKEN,
+        f"GET {path}": TOKEN | {"TemplatedPolicies": [dns]},
+        f"PUT {path}": TOKEN,
+    }
+    file = tmp_path / "templated.json"
+    file.write_text('{"builtin/service": [{"Name": "web"}], "builtin/dns": []}')
+    assert lictor("acl", "token", "create", f"-templated-policy-file={file}").code == 0
+    assert json.loads(agent.bodies["PUT /v1/acl/token"]) == {"TemplatedPolicies": [web, dns]}
+    for flags, expected in (
+        (["-description=x"], [dns]),
+        (["-append-templated-policy=builtin/service", "-var=name:web"], [dns, web]),
+        (["-replace-templated-policy=builtin/service", "-var=name:web"], [web]),
+    ):
+        assert lictor("acl", "token", "update", f"-accessor-id={ACCESSOR}", *flags).code == 0
+        assert json.loads(agent.bodies[f"PUT {path}"])["TemplatedPolicies"] == expected
+    wrong = lictor("acl", "token", "create", "-templated-policy=builtin/dns", "-var=colour:red")
+    assert (wrong.code, "Malformed -var" in wrong.stderr) == (1, True)
+
+
+def test_bind_vars_and_previews_send_their_variables(lictor, agent):
+    preview = "POST /v1/acl/templated-policy/preview/builtin/node"
+    agent.answers |= {
+        "PUT /v1/acl/binding-rule": {"ID": "r", "BindVars": {"Name": "${value.n}"}},
+        preview: {"ID": "p", "Name": "synthetic", "Rules": 'node "n1" {}'},
+    }
+    flags = ["-method=j", "-bind-type=templated-policy", "-bind-name=builtin/node"]
+    shown = lictor("acl", "binding-rule", "create", *flags, "-bind-vars=name=${value.n}").stdout
+    assert "BindVars:\n   Name=${value.n}\n" in shown
+    sent = json.loads(agent.bodies["PUT /v1/acl/binding-rule"])
+    assert sent["BindVars"] == {"Name": "${value.n}"}
+    shown = lictor(
+        "acl", "templated-policy", "preview", "-name=builtin/node", "-var=name:n1"
+    ).stdout
+    assert ('node "n1" {}' in shown, json.loads(agent.bodies[preview])) == (True, {"Name": "n1"})

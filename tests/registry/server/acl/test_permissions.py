@@ -114,7 +114,9 @@ def test_a_changed_policy_makes_another_answer_of_the_same_index(world):
 
 def test_what_is_named_is_denied_be_it_there_or_not(world):
     for key in ("b", "none"):
-        with pytest.raises(PermissionDenied, match=r"^Permission denied$"):
+        with pytest.raises(
+            PermissionDenied, match=f"^Permission denied: .*'key:read' on \"{key}\"$"
+        ):
             world.see(q.ReadKey(key))
 
 
@@ -292,4 +294,8 @@ def test_denied_operations_are_listed_individually(world):
     bearer = judge(world, 'key "a/x" { policy = "write" }')
     steps = [KeyOperation("set", "b"), KeyOperation("set", "a/x"), KeyOperation("get", "b")]
     refused = denied_steps(bearer, ApplyOperations(tuple(steps)))
-    assert [(error.op_index, error.what) for error in refused.errors] == [(0, "Permission denied")]
+    (error,) = refused.errors
+    assert (error.op_index, error.what.partition(" lacks ")[2]) == (
+        0,
+        "permission 'key:write' on \"b\"",
+    )

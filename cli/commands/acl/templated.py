@@ -1,0 +1,125 @@
+"""``lictor acl templated-policy``, and the parsing of templated policies in flags and files."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from typing import Final
+
+from lictor.cli.api.client import Client
+from lictor.cli.api.settings import Http
+from lictor.cli.commands.base import Group
+from lictor.cli.console.documents import parse_either
+from lictor.cli.console.errors import Failure, error_prefix
+from lictor.cli.console.flags import BOOL, TEXT, VALUE, flag
+from lictor.cli.console.formats import format_flag, read_file
+
+from . import output
+from .group import acl
+from .output import Object, show
+
+group: Final = Group(
+    "templated-policy",
+    parent=acl,
+    summary="Inspect templated policies",
+    help="""
+    A templated policy is a built-in set of rules that may take a name. Tokens and
+    roles get one with -templated-policy and -var.
+
+    $ lictor acl templated-policy list
+    $ lictor acl templated-policy preview -name=builtin/service -var=name:web
+    """,
+)
+
+
+@group.command("list", http=Http.SERVER, summary="List all templated policies")
+@format_flag
+def list_(agent: Client, args: tuple[str, ...], format: str) -> None:
+    """Lists the names of all templated policies.
+
+    $ lictor acl templated-policy list
+    """
+    with error_prefix("Failed to retrieve the templated policies list"):
+        answer = agent.get("/v1/acl/templated-policies")
+    show(answer, format, output.templates)
+
+
+@group.command("read", http=Http.SERVER, summary="Show a templated policy")
+@flag("-name", TEXT, "The name of the templated policy.", default="")
+@flag("-meta", BOOL, "Also show the schema of its variables and its rules.")
+@format_flag
+def read(agent: Client, args: tuple[str, ...], name: str, meta: bool, format: str) -> None:
+    """Prints a templated policy.
+
+    $ lictor acl templated-policy read -name=builtin/service
+    """
+    if not name:
+        raise Failure("Must specify the -name parameter")
+    with error_prefix(f'Error reading templated policy "{name}"'):
+        answer = agent.get(f"/v1/acl/templated-policy/name/{name}")
+    show(answer, format, partial(output.template, meta=meta))
+
+
+@group.command("preview", http=Http.SERVER, summary="Show the rules of a templated policy")
+@flag("-name", TEXT, "The name of the templated policy.", default="")
+@flag("-file", TEXT, "A JSON or HCL file with one templated policy.", default="")
+@flag("-var", VALUE, "A variable, as name:value. May be repeated.", multiple=True)
+@format_flag
+def preview(
+    agent: Client, args: tuple[str, ...], name: str, file: str, var: tuple[str, ...], format: str
+) -> None:
+    """Prints the policy that a templated policy renders to.
+
+    $ lictor acl templated-policy preview -name=builtin/service -var=name:web
+    """
+    wanted = templated_policies(name, file, var)
+    if len(wanted) != 1:
+        raise Failure("Must specify exactly one templated policy, with -name or -file")
+    path = f"/v1/acl/templated-policy/preview/{wanted[0]['TemplateName']}"
+    with error_prefix("Failed to generate the templated policy preview"):
+        answer = agent.post(path, body=wanted[0].get("TemplateVariables", {}))
+    show(answer, format, output.policy)
+
+
+def templated_policies(name: str, path: str, variables: Iterable[str]) -> list[Object]:
+    """The templated policy ``name`` with its ``-var`` flags, and those in the file ``path``.
+
+    Raises:
+        Failure: a variable or the file is malformed.
+    """
+    values = template_variables(variables, "-var", ":")
+    if values and not name:
+        raise Failure("-var needs the name of a templated policy")
+    return ([_policy(name, values)] if name else []) + (_from_file(path) if path else [])
+
+
+def template_variables(texts: Iterable[str], flag_name: str, separator: str) -> Object:
+    """Parse ``name<separator>value``. Raises Failure for any other form or variable."""
+    found: Object = {}
+    for text in texts:
+        key, has_value, value = text.partition(separator)
+        if not has_value or key.lower() != "name":
+            raise Failure(f'Malformed {flag_name} argument: "{text}"; use name{separator}VALUE')
+        found["Name"] = value
+    return found
+
+
+def _policy(name: str, values: Object) -> Object:
+    return {"TemplateName": name} | ({"TemplateVariables": values} if values else {})
+
+
+def _from_file(path: str) -> list[Object]:
+    """Read a map from template names to lists of variables."""
+    try:
+        document = parse_either(read_file(path, failing="Failed to read file").decode())
+    except ValueError as error:
+        raise Failure(f"Failed to parse {path}: {error}") from error
+    found = []
+    for name, uses in document.items():
+        for values in (uses if isinstance(uses, list) else [uses]) or [{}]:
+            if not isinstance(values, dict):
+                raise Failure(f'Failed to parse {path}: "{name}" must be a list of objects')
+            found.append(_policy(name, values))
+    if not found:
+        raise Failure(f"{path} has no templated policy")
+    return found

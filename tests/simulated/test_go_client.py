@@ -1,0 +1,166 @@
+"""What today's Go client sends and expects, asked of a client agent and its server."""
+
+from acceptance.acl_login_cases import method, proof, rule
+from support.newer_api import NODE, NODES, ROOT, play
+
+PORTS = [
+    {"Name": "api", "Port": 7100, "Default": True},
+    {"Name": "admin", "Port": 7102, "Default": False},
+]
+ZERO_DEFINITION = {
+    "Interval": "0s", "Timeout": "0s", "DeregisterCriticalServiceAfter": "0s", "HTTP": "",
+    "Header": None, "Method": "", "Body": "", "TLSServerName": "", "TLSSkipVerify": False,
+    "TCP": "", "TCPUseTLS": False, "UDP": "", "GRPC": "", "OSService": "", "GRPCUseTLS": False,
+    "SessionName": "",
+}  # fmt: skip
+ZERO_CHECK = {
+    "Node": "n", "CheckID": "c", "Name": "", "Status": "", "Notes": "", "Output": "",
+    "ServiceID": "", "ServiceName": "", "ServiceTags": None, "Type": "", "ExposedPort": 0,
+    "Namespace": "", "Partition": "", "PeerName": "", "Definition": ZERO_DEFINITION,
+    "CreateIndex": 0, "ModifyIndex": 0,
+}  # fmt: skip
+READ_ONLY = "00000000-0000-0000-0000-000000000002"
+
+
+async def refused(user, method, path, body=b"", **how):
+    status, said = await user.send(method, path, body, **how)
+    assert status >= 400, said
+    return status, said.decode()
+
+
+def test_checks_are_written_with_all_their_fields():
+    async def story(user):
+        await user.put("/catalog/register", {**NODE, "Check": ZERO_CHECK, "Partition": "default"})
+        udp = {**ZERO_DEFINITION, "UDP": "10.1.1.1:53", "Interval": "5s"}
+        check = {**ZERO_CHECK, "CheckID": "d", "Type": "udp", "ExposedPort": 9, "Definition": udp}
+        await user.put("/txn", [{"Check": {"Verb": "set", "Check": check}}])
+        found = (await user.get("/health/node/n"))[1]
+        assert (found["Type"], found["ExposedPort"]) == ("udp", 9)
+        assert found["Definition"] == {"Interval": "5s", "UDP": "10.1.1.1:53"}
+        reads = [{"KV": {"Verb": "get-tree", "Key": "k", "Namespace": "default"}}]
+        await user.put("/txn", reads * 128)
+        assert (await refused(user, "PUT", "/txn", reads * 129))[0] == 413
+
+    play(story)
+
+
+def test_a_session_check_follows_its_session_and_ends_those_that_need_it():
+    async def story(user):
+        check = {"CheckID": "c", "Type": "session", "Definition": {"SessionName": "beat"}}
+        await user.put("/catalog/register", {**NODE, "Check": check})
+        other = {"Node": "n", "Name": "other", "NodeChecks": ["c"]}
+        assert "critical" in (await refused(user, "PUT", "/session/create", other))[1]
+        beat = (await user.put("/session/create", {**other, "Name": "beat"}))["ID"]
+        (found,) = await user.get("/health/node/n")
+        assert (found["Status"], found["Output"]) == ("passing", f"Session '{beat}' in force")
+        await user.put("/session/create", other)
+        await user.put(f"/session/destroy/{beat}", b"")
+        assert (await user.get("/health/node/n"))[0]["Status"] == "critical"
+        assert await user.get("/session/node/n") == []
+
+    play(story)
+
+
+def test_named_ports_and_proxy_settings_are_read_back():
+    async def story(user):
+        extension = {"Name": "builtin/lua", "Required": True, "Arguments": {"Script": "x"}}
+        proxy = {"EnvoyExtensions": [extension], "AccessLogs": {"Enabled": True}}
+        service = {"Name": "oven", "Ports": PORTS, "Connect": {"SidecarService": {"Proxy": proxy}}}
+        await user.put("/agent/service/register", service)
+        local = await user.get("/agent/service/oven")
+        assert (local["Port"], local["Ports"], local["Datacenter"]) == (7100, PORTS, "dc1")
+        await user.put("/catalog/register", {**NODE, "Service": local})
+        for found in await user.get("/catalog/service/oven"):
+            assert (found["ServicePort"], found["ServicePorts"]) == (7100, PORTS)
+        local = await user.get("/agent/service/oven-sidecar-proxy")
+        await user.put("/catalog/register", {**NODE, "Service": local})
+        sidecar = (await user.get("/health/connect/oven"))[0]["Service"]["Proxy"]
+        assert sidecar | proxy == sidecar
+        assert sidecar["LocalServicePort"] == 7100
+        for wrong in ([PORTS[1]], [PORTS[0], {**PORTS[1], "Name": "API"}], [{"Default": True}]):
+            status, said = await refused(
+                user, "PUT", "/agent/service/register", {"Name": "x", "Ports": wrong}
+            )
+            assert (status, "Ports: " in said) == (400, True)
+
+    play(story)
+
+
+def test_the_read_only_policy_is_built_in_and_names_may_have_a_slash():
+    async def story(user):
+        found = await user.get("/acl/policy/name/builtin/global-read-only")
+        token = await user.put("/acl/token", {"Policies": [{"ID": found["ID"]}]})
+        await user.put("/kv/k", b"v")
+        await user.get("/kv/k", token=token["SecretID"])
+        listed = await user.get("/acl/tokens", token=token["SecretID"])
+        assert {each["SecretID"] for each in listed} == {"<hidden>"}
+        assert ROOT in {each["SecretID"] for each in await user.get("/acl/tokens")}
+        assert (await refused(user, "PUT", "/kv/k", token=token["SecretID"]))[0] == 403
+        path = f"/acl/policy/{READ_ONLY}"
+        assert "not permitted" in (await refused(user, "DELETE", path))[1]
+        assert "not permitted" in (await refused(user, "PUT", path, {**found, "Rules": ""}))[1]
+        await user.put(path, {**found, "Description": "for auditors"})
+        await user.put("/acl/policy", {"Name": "team/web"})
+        for name in ("builtin/mine", "a/b/c", "/a"):
+            assert "invalid Name" in (await refused(user, "PUT", "/acl/policy", {"Name": name}))[1]
+
+    play(story)
+
+
+def test_a_token_lives_long_and_is_expanded():
+    async def story(user):
+        policy = await user.put("/acl/policy", {"Name": "p", "Rules": NODES})
+        role = await user.put("/acl/role", {"Name": "r", "Policies": [{"Name": "p"}]})
+        wanted = {
+            "Name": "ci",
+            "Roles": [{"Name": "r"}],
+            "ServiceIdentities": [{"ServiceName": "web"}],
+            "ExpirationTTL": 90 * 24 * 3600 * 10**9,
+            "CreateTime": "0001-01-01T00:00:00Z",
+        }
+        token = await user.put("/acl/token", wanted)
+        clone = await user.put(f"/acl/token/{token['AccessorID']}/clone", {})
+        assert (clone["Name"], clone["ExpirationTime"]) == ("ci", token["ExpirationTime"])
+        found = await user.get(f"/acl/token/{token['AccessorID']}?expanded=true")
+        assert found | token == found
+        assert (found["ExpandedRoles"], found["ExpandedPolicies"][0]) == ([role], policy)
+        assert 'service "web-sidecar-proxy"' in found["ExpandedPolicies"][1]["Rules"]
+        assert found["AgentACLDefaultPolicy"] == "deny"
+        never = {"ExpirationTime": "9999-01-01T00:00:00Z"}
+        assert "cannot be more" in (await refused(user, "PUT", "/acl/token", never))[1]
+        await user.put("/acl/create", {"Name": "old", "CreateIndex": 0, "ModifyIndex": 0})
+
+    play(story)
+
+
+def test_a_query_template_is_not_executed_by_its_id():
+    async def story(user):
+        query = {"Template": {"Type": "name_prefix_match"}, "Service": {"Service": "${name.full}"}}
+        id_ = (await user.ask("POST", "/query", query))["ID"]
+        for verb in ("execute", "explain"):
+            assert "not by ID" in (await refused(user, "GET", f"/query/{id_}/{verb}"))[1]
+        assert (await user.get("/query/web/execute"))["Service"] == "web"
+
+    play(story)
+
+
+def test_a_login_binds_a_policy_and_names_its_token():
+    async def story(user):
+        await user.put("/acl/policy", {"Name": "team/web", "Rules": NODES})
+        wanted = method(MaxTokenTTL="720h", TokenNameFormat="${auth_method_name}-${value.name}")
+        await user.put("/acl/auth-method", wanted)
+        assert (await user.get("/acl/auth-methods"))[0]["MaxTokenTTL"] == "720h0m0s"
+        await user.put("/acl/binding-rule", rule(BindType="policy", BindName="team/${value.name}"))
+        login = {"AuthMethod": "j", "BearerToken": proof(iat=1, exp=2**32)}
+        token = await user.ask("POST", "/acl/login", login, token="")
+        assert [link["Name"] for link in token["Policies"]] == ["team/web"]
+        assert token["Name"].startswith("j-web-")
+        login["BearerToken"] = proof(iat=1, exp=2**32, sub="other")
+        assert (await refused(user, "POST", "/acl/login", login, token=""))[0] == 403
+        for wrong, words in (
+            (method(TokenNameFormat="${value.none}"), "invalid TokenNameFormat"),
+            (method("aws", Type="aws-iam"), "AWS IAM is not built"),
+        ):
+            assert words in (await refused(user, "PUT", "/acl/auth-method", wrong))[1]
+
+    play(story)
