@@ -16,6 +16,7 @@ import msgspec
 from lictor.cli.console.errors import BadSettings, open_error
 from lictor.cli.console.flags import SWITCH, VALUE, Flag, parse_bool, text_named
 from lictor.cli.console.terminal import echo
+from lictor.registry.compat.text import NotText, decode_text
 
 DEFAULT_ADDRESS: Final = "127.0.0.1:8500"
 
@@ -100,7 +101,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         if not self.token_file:
             return self.token
         try:
-            content = Path(self.token_file).read_text(encoding="utf-8", errors="replace")
+            content = decode_text(Path(self.token_file).read_bytes())
+        except NotText as error:
+            raise BadSettings(f"Error loading token file: {self.token_file}: {error}") from error
         except OSError as error:
             reason = open_error(error, self.token_file)
             raise BadSettings(f"Error loading token file: {reason}") from error

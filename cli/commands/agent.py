@@ -32,8 +32,8 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
     """
     # Imported lazily, to keep `lictor agent -h` fast.
     from lictor.cli.daemon.host_env import load_here
+    from lictor.cli.daemon.preflight import check_settings
     from lictor.registry.config import Loaded
-    from lictor.registry.config.startup_checks import check_start
     from lictor.registry.errors import InvalidConfig
 
     if args:
@@ -47,7 +47,7 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
             dev=values["dev"],
             config_format=values["config_format"],
         )
-        check_start(loaded.config)
+        check_settings(loaded.config)
         return loaded
 
     with reloads_blocked():

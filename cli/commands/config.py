@@ -11,7 +11,7 @@ from lictor.cli.api.settings import Http
 from lictor.cli.console.documents import as_json, parse_either
 from lictor.cli.console.errors import Failure, Refused, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, UINT, flag
-from lictor.cli.console.formats import format_flag, read_data, read_file, to_json, wants_json
+from lictor.cli.console.formats import format_flag, read_text_file, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data
 
 from .base import Group
@@ -59,9 +59,9 @@ def write(agent: Client, args: tuple[str, ...], cas: bool, modify_index: int) ->
             "Must provide exactly one positional argument to specify the config entry to write"
         )
     failing = "Failed to load data: Failed to read file"
-    text = read_data("-") if args[0] == "-" else read_file(args[0], failing=failing)
+    text = read_text_file(args[0], failing=failing)
     try:
-        document = parse_either(text.decode())
+        document = parse_either(text)
     except ValueError as error:
         message = "Failed to decode config entry input"
         raise Failure(f"{message}: {message}: {error}") from error

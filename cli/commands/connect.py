@@ -10,7 +10,7 @@ from lictor.cli.api.settings import Http
 from lictor.cli.console.documents import as_json, parse_either
 from lictor.cli.console.errors import Failure, Refused, error_prefix, parsing_response
 from lictor.cli.console.flags import BOOL, INT, TEXT, flag
-from lictor.cli.console.formats import read_file, to_json
+from lictor.cli.console.formats import read_text_file, to_json
 from lictor.cli.console.terminal import echo, echo_data
 
 from .base import Group
@@ -79,9 +79,9 @@ def set_config(
     """
     if not config_file:
         raise Failure("The -config-file flag is required")
-    text = read_file(config_file, failing="Error reading config file")
+    text = read_text_file(config_file, failing="Error reading config file")
     try:
-        config = as_json(parse_either(text.decode()))
+        config = as_json(parse_either(text))
     except ValueError as error:
         raise Failure(f"Error parsing config file: {error}") from error
     if not isinstance(config, dict):

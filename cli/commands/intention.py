@@ -20,6 +20,7 @@ from lictor.cli.api.intentions import (
 )
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
+from lictor.cli.console.documents import as_struct, parse_json
 from lictor.cli.console.errors import (
     AgentError,
     Failure,
@@ -29,7 +30,7 @@ from lictor.cli.console.errors import (
     parsing_response,
 )
 from lictor.cli.console.flags import BOOL, PAIR, TEXT, flag
-from lictor.cli.console.formats import format_flag, read_file, to_json, wants_json
+from lictor.cli.console.formats import format_flag, read_text_file, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data
 
 from .base import Group
@@ -118,7 +119,11 @@ def create(
     if allow and deny:
         raise Failure("Only one of -allow or -deny may be specified.")
     if file:
+        if not args:
+            raise Failure("Error: -file needs at least one file")
         wanted = [_from_file(path) for path in args]
+        if (allow or deny) and any(one.action != ("deny" if deny else "allow") for one in wanted):
+            raise Failure("Error: with -file, the action is the file's; -allow or -deny differs")
     elif len(args) != 2:
         raise Failure("Error: Must specify two arguments: source and destination")
     else:
@@ -140,11 +145,16 @@ def create(
             echo(f"Created: {one.sentence}")
 
 
+_SET_BY_SERVERS = ("UpdatedAt", "Hash", "CreateIndex", "ModifyIndex", "DefaultAddr", "DefaultPort")
+"""Other fields of an intention that was saved from the API."""
+
+
 def _from_file(path: str) -> Intention:
+    text = read_text_file(path, failing="Error")
     try:
-        return msgspec.json.decode(read_file(path, failing="Error"), type=Intention)
-    except (ValueError, RecursionError) as error:
-        raise Failure(f"Error: {error}") from error
+        return as_struct(parse_json(text), Intention, ignoring=_SET_BY_SERVERS)
+    except ValueError as error:
+        raise Failure(f"Error: {path}: {error}") from error
 
 
 def _look_up(agent: Client, source: str, destination: str) -> Intention:

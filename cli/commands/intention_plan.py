@@ -13,7 +13,7 @@ from lictor.cli.api.settings import Http
 from lictor.cli.console.documents import parse_entries
 from lictor.cli.console.errors import Failure, error_prefix, parsing_response
 from lictor.cli.console.flags import TEXT, flag
-from lictor.cli.console.formats import format_flag, read_data, read_file, to_json, wants_json
+from lictor.cli.console.formats import format_flag, read_text_file, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data
 
 from .base import command
@@ -124,8 +124,8 @@ def plan(agent: Client, args: tuple[str, ...], since: str, format: str) -> int:
 
 def _draft(path: str) -> list[Any]:
     failing = "Failed to load data: Failed to read file"
-    text = read_data("-") if path == "-" else read_file(path, failing=failing)
+    text = read_text_file(path, failing=failing)
     try:
-        return parse_entries(text.decode())
+        return parse_entries(text)
     except ValueError as error:
         raise Failure(f"Failed to decode config entry input: {error}") from error

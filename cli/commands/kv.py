@@ -9,10 +9,10 @@ import msgspec
 
 from lictor.cli.api.client import Client, decode
 from lictor.cli.api.settings import Http
-from lictor.cli.console.documents import parse_json
+from lictor.cli.console.documents import as_struct, parse_json
 from lictor.cli.console.errors import AgentError, Failure, Refused, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, UINT, flag
-from lictor.cli.console.formats import format_flag, read_data, to_json, wants_json
+from lictor.cli.console.formats import format_flag, read_data, read_text, to_json, wants_json
 from lictor.cli.console.terminal import as_text, echo, echo_data, escape, is_terminal
 
 from .base import Group, at_most
@@ -224,11 +224,13 @@ def put(
 
 
 def _decoded(data: bytes, *, failing: str) -> bytes:
+    """Decode base64, which may be wrapped in lines."""
     try:
-        return b64decode(data, validate=True)
+        return b64decode(data.translate(None, b"\r\n"), validate=True)
     except binascii.Error as error:
         alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
-        position = next((at for at, byte in enumerate(data) if byte not in alphabet), len(data))
+        wrong = (at for at, byte in enumerate(data) if byte not in alphabet + b"\r\n")
+        position = next(wrong, len(data))
         raise Failure(f"{failing}: illegal base64 data at input byte {position}") from error
 
 
@@ -299,16 +301,29 @@ def import_(agent: Client, args: tuple[str, ...], prefix: str) -> None:
     at_most(args, 1, prefix="Error! ")
     if not args:
         raise Failure("Error! Missing DATA argument")
-    try:
-        written = parse_json(read_data(args[0]).decode())
-        entries = msgspec.convert(written, list[Exported])
-    except ValueError as error:
-        raise Failure(f"Cannot unmarshal data: {error}") from error
-    for entry in entries:
-        failing = f"Error base 64 decoding value for key {entry.key}"
-        value = _decoded(entry.value.encode(errors="replace"), failing=failing)
+    for entry, value in _importable(read_text(args[0])):
         key = prefix + entry.key
         with error_prefix(f"Error! Failed writing data for key {key}"):
             query = {"flags": str(entry.flags) if entry.flags else None}
             agent.put(f"/v1/kv/{key.removeprefix('/')}", query, body=value)
         echo(f"Imported: {key}")
+
+
+def _importable(text: str) -> list[tuple[Exported, bytes]]:
+    """The entries of an export or of ``GET /v1/kv``, with their values. Checks all of them."""
+    others = ("LockIndex", "CreateIndex", "ModifyIndex", "Session")
+    try:
+        listed = msgspec.convert(parse_json(text), list[object])
+    except ValueError as error:
+        raise Failure(f"Cannot unmarshal data: {error}") from error
+    if not listed:
+        raise Failure("Error! The data has no keys to import")
+    found: list[tuple[Exported, bytes]] = []
+    for number, each in enumerate(listed, start=1):
+        try:
+            entry = as_struct(each, Exported, ignoring=others)
+        except ValueError as error:
+            raise Failure(f"Cannot unmarshal data: entry {number}: {error}") from error
+        failing = f"Error base 64 decoding value for key {entry.key}"
+        found.append((entry, _decoded(entry.value.encode(errors="replace"), failing=failing)))
+    return found

@@ -11,6 +11,7 @@ from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import Failure, error_prefix, go_error, open_error
 from lictor.cli.console.files import saving
 from lictor.cli.console.flags import PAIR, TEXT, flag
+from lictor.registry.compat.text import NotText, decode_text
 
 from .base import command
 
@@ -49,10 +50,10 @@ def login(
     if not bearer_token_file:
         raise Failure("Missing required '-bearer-token-file' flag")
     try:
-        bearer = Path(bearer_token_file).read_text(encoding="utf-8").strip()
+        bearer = decode_text(Path(bearer_token_file).read_bytes()).strip()
     except OSError as error:
         raise Failure(open_error(error, bearer_token_file)) from error
-    except UnicodeDecodeError as error:
+    except NotText as error:
         raise Failure(f"The bearer token in {bearer_token_file} is not valid UTF-8") from error
     if not bearer:
         raise Failure(f"No bearer token found in {bearer_token_file}")

@@ -14,15 +14,20 @@ from .base import command
 @command("validate", usage="[options] FILE_OR_DIRECTORY...")
 @flag("-config-format", TEXT, "Parse every file as this format: hcl or json.", default="")
 @flag("-quiet", BOOL, "Print nothing if the configuration is valid.")
-def validate(args: tuple[str, ...], config_format: str, quiet: bool) -> None:
+@flag("-skip-host-checks", BOOL, "Do not open the certificates and other files that it names.")
+def validate(
+    args: tuple[str, ...], config_format: str, quiet: bool, skip_host_checks: bool
+) -> None:
     """Checks configuration files as the agent would, without starting one.
 
-    Together the files must form a complete configuration, including data_dir.
+    Together the files must form a complete configuration, including data_dir. To
+    check the configuration of another host, use -skip-host-checks.
 
     $ lictor validate /etc/lictor.d
     """
     # Imported lazily: it takes 100 ms, which -h does not need.
     from lictor.cli.daemon.host_env import load_here
+    from lictor.cli.daemon.preflight import check_host, check_settings, doubts
     from lictor.registry.errors import InvalidConfig
 
     if not args:
@@ -31,10 +36,13 @@ def validate(args: tuple[str, ...], config_format: str, quiet: bool) -> None:
         raise Failure("-config-format must be either 'hcl' or 'json")
     try:
         loaded = load_here(paths=[Path(path) for path in args], config_format=config_format or None)
+        check_settings(loaded.config)
+        if not skip_host_checks:
+            check_host(loaded.config)
     except InvalidConfig as error:
         raise Failure(f"Config validation failed: {error}") from error
     if quiet:
         return
-    for warning in loaded.warnings:
+    for warning in (*loaded.warnings, *doubts(loaded.config)):
         echo(warning, err=True)
     echo("Configuration is valid!")

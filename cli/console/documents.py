@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import json
 import math
-from typing import Any, Final, TypeVar
+from collections.abc import Collection
+from typing import Any, Final, NoReturn, TypeVar
 
-from .errors import Failure
+import msgspec
+
+from lictor.registry.compat.text import hint
+from lictor.registry.compat.unsupported import feature_of
 
 T = TypeVar("T")
+StructT = TypeVar("StructT", bound=msgspec.Struct)
 
 MAX_DEPTH: Final = 200
 TOO_DEEP: Final = f"it is nested deeper than {MAX_DEPTH} levels"
@@ -44,16 +49,33 @@ def _finite(text: str) -> float:
     return number
 
 
+def _refuse(message: str) -> NoReturn:
+    raise ValueError(message)
+
+
+def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    found: dict[str, Any] = {}
+    for key, member in pairs:
+        if found.setdefault(key, member) != member:
+            _refuse(f'the key "{key}" is given twice')
+    return found
+
+
 def parse_json(text: str) -> Any:
     """Parse JSON. Raises ValueError, in the wording of Go's decoder where it is known."""
     try:
-        return _shallow(json.loads(text, parse_float=_finite, parse_constant=_finite))
+        return _shallow(
+            json.loads(
+                text, parse_float=_finite, parse_constant=_finite, object_pairs_hook=_members
+            )
+        )
     except RecursionError:
         raise ValueError(TOO_DEEP) from None
     except json.JSONDecodeError as error:
         if not text[error.pos :].strip():
             raise ValueError("unexpected end of JSON input") from error
-        raise ValueError(f"{error.msg} at {error.lineno}:{error.colno}") from error
+        where = f"{error.lineno}:{error.colno}"
+        raise ValueError(f"{error.msg} at {where}{hint(text[error.pos])}") from error
 
 
 def parse_hcl(text: str) -> dict[str, Any]:
@@ -61,7 +83,7 @@ def parse_hcl(text: str) -> dict[str, Any]:
     from lictor.registry.hcl import MalformedHCL, parse
 
     try:
-        return _shallow(parse(text))
+        return _shallow(parse(text, repeated=_refuse))
     except RecursionError:
         raise ValueError(TOO_DEEP) from None
     except MalformedHCL as error:
@@ -95,9 +117,33 @@ def as_json(value: Any, key: str = "") -> Any:
     return value
 
 
-def parse_named(path: str, text: str) -> Any:
-    """Parse a file's ``text`` by the extension of ``path``. Raises Failure."""
-    try:
-        return parse_json(text) if path.endswith(".json") else parse_hcl(text)
-    except ValueError as error:
-        raise Failure(f"Error: failed to parse {path}: {error}") from error
+def as_struct(value: Any, struct: type[StructT], *, ignoring: Collection[str] = ()) -> StructT:
+    """Convert an object whose keys may be in any letter case, with or without underscores.
+
+    ``null`` means the field's default. ``ignoring`` names other keys that the object may have.
+
+    Raises:
+        ValueError: a key is unknown or given twice, or a value has the wrong type.
+    """
+    if not isinstance(value, dict):
+        return msgspec.convert(value, struct)
+    names = {_plain(field.name): field.encode_name for field in msgspec.structs.fields(struct)}
+    ignored = set(map(_plain, ignoring))
+    found: dict[str, Any] = {}
+    for key, member in value.items():
+        name = names.get(_plain(key))
+        if name is None:
+            if feature := feature_of(key):
+                if feature.is_requested(member):
+                    raise ValueError(f'"{key}" is not supported: {feature.reason}')
+            elif _plain(key) not in ignored:
+                raise ValueError(f'unknown field "{key}"')
+        elif name in found:
+            _refuse(f'the key "{key}" is given twice')
+        elif member is not None:
+            found[name] = member
+    return msgspec.convert(found, struct)
+
+
+def _plain(key: str) -> str:
+    return key.replace("_", "").lower()

@@ -8,6 +8,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, BinaryIO, Final, TypeVar
 
+from lictor.registry.compat.text import NotText, decode_text
+
 from .errors import Failure, go_error, open_error
 from .flags import TEXT, flag
 
@@ -65,6 +67,20 @@ def read_file(path: str, *, failing: str) -> bytes:
             return _read_whole(file)
     except OSError as error:
         raise Failure(f"{failing}: {open_error(error, path)}") from error
+
+
+def read_text(argument: str, *, failing: str = "Error! Failed to read file") -> str:
+    """:func:`read_data` as text, in whichever Unicode encoding it was saved. Raises Failure."""
+    source = {"@": argument[1:], "-": "stdin"}.get(argument[:1], "the argument")
+    try:
+        return decode_text(read_data(argument, failing=failing))
+    except NotText as error:
+        raise Failure(f"{failing}: {source}: {error}") from error
+
+
+def read_text_file(path: str, *, failing: str) -> str:
+    """The text of the file ``path``, or of stdin for ``-``. Raises Failure."""
+    return read_text(path if path == "-" else f"@{path}", failing=failing)
 
 
 def _read_whole(file: BinaryIO) -> bytes:

@@ -30,18 +30,24 @@ def set_permissions(path: Path, rules: UnixSockets) -> None:
         InvalidConfig: the user or group is unknown, or the mode is not octal.
         OSError: this process lacks the permission.
     """
+    owner, group, mode = permissions(rules)
+    os.chown(path, owner, group)
+    if mode is not None:
+        path.chmod(mode)
+
+
+def permissions(rules: UnixSockets) -> tuple[int, int, int | None]:
+    """The user and group IDs (-1 if unset) and the mode. Raises InvalidConfig."""
     owner = _number(rules.user, lambda name: pwd.getpwnam(name).pw_uid)
     group = _number(rules.group, lambda name: grp.getgrnam(name).gr_gid)
     if owner is None:
         raise _refused(f"failed to look up user {rules.user}: user: unknown user {rules.user}")
     if group is None:
         raise _refused(f"invalid group specified: {rules.group}")
-    os.chown(path, owner, group)
-    if rules.mode:
-        try:
-            path.chmod(int(rules.mode, 8))
-        except ValueError as error:
-            raise _refused(f"invalid mode specified: {rules.mode}") from error
+    try:
+        return owner, group, int(rules.mode, 8) if rules.mode else None
+    except ValueError as error:
+        raise _refused(f"invalid mode specified: {rules.mode}") from error
 
 
 def _number(text: str, look_up: Callable[[str], int]) -> int | None:

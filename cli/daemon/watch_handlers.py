@@ -33,6 +33,7 @@ from lictor.cli.console.formats import to_json
 from lictor.registry.agent.checks.result import Tail
 from lictor.registry.compat import durations
 from lictor.registry.config import AgentConfig, InvalidConfig, Listen
+from lictor.registry.config.debug import without_secrets
 from lictor.runtime.supervision import Supervision
 from lictor.runtime.tls_context import client_context
 
@@ -40,6 +41,7 @@ SHOWN_BYTES: Final = 4096
 """The maximum handler output that is logged."""
 HTTP_TIMEOUT: Final = 10.0
 CHUNK_BYTES: Final = 64 * 1024
+_HTTP_HANDLER_KEYS: Final = {"path", "method", "header", "timeout", "tls_skip_verify"}
 
 Handle: TypeAlias = Callable[[str, bytes], None]
 """Takes the index and the view in JSON; raises nothing."""
@@ -204,7 +206,7 @@ class Post:
 
 
 def _watch(definition: Mapping[str, Any], agent: Settings) -> Watch:
-    rest = dict(definition)
+    rest = {name.lower(): value for name, value in definition.items()}
     try:
         handle = _handler(rest)
         common = {name: _take(rest, name, str, "") for name in ("datacenter", "token")}
@@ -216,9 +218,8 @@ def _watch(definition: Mapping[str, Any], agent: Settings) -> Watch:
             raise InvalidConfig(f"Watch type {kind} is not allowed in agent config")
         view = view_of(kind, _parameters(rest))
     except Failure as failure:
-        raise InvalidConfig(
-            f"Failed to parse watch ({to_json(definition)}): {failure}"
-        ) from failure
+        shown = to_json(without_secrets(definition))
+        raise InvalidConfig(f"Failed to parse watch ({shown}): {failure}") from failure
     return Watch(view, handle, msgspec.structs.replace(agent, stale=stale, **common))
 
 
@@ -282,6 +283,13 @@ def _command(words: Any, line: Any) -> Handle:
 def _post(settings: Any) -> Post:
     if not isinstance(settings, Mapping):
         raise Failure("Expecting a map")
+    settings = {name.lower(): value for name, value in settings.items()}
+    if unknown := sorted(settings.keys() - _HTTP_HANDLER_KEYS):
+        raise Failure(f"Invalid parameters: [{' '.join(unknown)}]")
+    if not isinstance(settings.get("tls_skip_verify", False), bool):
+        raise Failure("Expecting tls_skip_verify to be a boolean")
+    if not isinstance(settings.get("header") or {}, Mapping):
+        raise Failure("Expecting header to be a map")
     path = settings.get("path") or ""
     if not path:
         raise Failure("Requires 'path' to be set")

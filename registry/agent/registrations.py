@@ -36,6 +36,37 @@ from .validation import (
 log = structlog.get_logger("agent")
 
 
+def validate_configured(
+    identity: AgentIdentity,
+    services: Sequence[ServiceDefinition],
+    checks: Sequence[CheckDefinition],
+) -> None:
+    """Validate the definitions of the configuration as registering them would.
+
+    Sidecar ports and the services of standalone checks depend on what else is registered, and are
+    not checked.
+
+    Raises:
+        InvalidRequest: a definition is invalid.
+        Refused: script checks are disabled, or a tagged address is of the wrong IP family.
+    """
+    rules: list[CheckRules] = [*checks]
+    for definition in services:
+        validate_service(definition)
+        sidecar_of(definition, taken=())
+        for each in with_sidecar(definition):
+            validate_addresses(each)
+            rules += each.all_checks
+    for check in checks:
+        validate_check(check)
+    validate_scripts(
+        rules,
+        local=True,
+        local_allowed=identity.enable_local_script_checks,
+        remote_allowed=identity.enable_script_checks,
+    )
+
+
 class Registrations:
     """Registers definitions from the HTTP API and from the configuration."""
 
@@ -54,22 +85,8 @@ class Registrations:
     def validate(
         self, services: Sequence[ServiceDefinition], checks: Sequence[CheckDefinition]
     ) -> None:
-        """Validate configured definitions as :meth:`add_service` and :meth:`add_check` would.
-
-        Sidecar ports are not checked: some may be free by then.
-
-        Raises:
-            InvalidRequest: a definition is invalid.
-            Refused: script checks are disabled, or a tagged address is of the wrong IP family.
-        """
-        for definition in services:
-            validate_service(definition)
-            for each in with_sidecar(definition):
-                validate_addresses(each)
-                self._allow_scripts(each.all_checks, "local")
-        for check in checks:
-            validate_check(check)
-            self._allow_scripts([check], "local")
+        """See :func:`validate_configured`."""
+        validate_configured(self.identity, services, checks)
 
     def add_service(
         self,

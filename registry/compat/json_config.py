@@ -3,25 +3,43 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from typing import Any
 
 from lictor.registry.errors import RegistryError
+
+from .text import hint
 
 
 class MalformedJSON(RegistryError):
     """The text is not a JSON object."""
 
 
-def parse_json(text: str) -> dict[str, Any]:
+def parse_json(text: str, *, repeated: Callable[[str], None] = lambda _: None) -> dict[str, Any]:
     """The object in ``text``; an empty one for ``null`` and for an empty text, as in Consul.
+
+    ``repeated`` is called with a message for each key whose earlier value is lost.
 
     Raises:
         MalformedJSON: it is not JSON, or not an object.
     """
+
+    def members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+        found: dict[str, Any] = {}
+        for key, member in pairs:
+            if found.get(key, member) != member:
+                repeated(f'the key "{key}" is given twice')
+            found[key] = member
+        return found
+
     try:
-        value = json.loads(text, parse_constant=_refuse_constant) if text.strip() else None
+        value = json.loads(
+            text if text.strip() else "null",
+            parse_constant=_refuse_constant,
+            object_pairs_hook=members,
+        )
     except json.JSONDecodeError as error:
-        problem = error.msg.removesuffix(" at").lower()
+        problem = error.msg.removesuffix(" at").lower() + hint(text[error.pos : error.pos + 1])
         message = f"invalid JSON at line {error.lineno}, column {error.colno}: {problem}"
         raise MalformedJSON(message) from error
     except (RecursionError, ValueError) as error:

@@ -16,6 +16,7 @@ from . import sources, validation
 from .agent import AgentConfig, Listen, Listeners, Timings
 from .build import DEV, build
 from .debug import debug_config
+from .fates import check_fates
 from .legacy import migrate
 from .templates import InterfaceAddress, Interfaces
 from .warnings import notices, open_port_warnings
@@ -85,8 +86,10 @@ def load(
         names=names,
         warn=warnings.append,
     )
+    if warnings and not (layers or fragments or flags or dev):
+        raise InvalidConfig(f"no configuration file was read: {warnings[0]}")
     layers += [
-        sources.parse(text, source=f"flags-{at}.hcl", kind="hcl")
+        sources.parse(text, source=f"flags-{at}.hcl", kind="hcl", warn=warnings.append)
         for at, text in enumerate(fragments)
     ]
     given: dict[str, Any] = {}
@@ -94,14 +97,14 @@ def load(
         given = sources.merge(given, layer)
     _refuse_two_uis(given)
     migrate(given, warn=warnings.append)
-    paths = set(_paths(given))
+    check_fates(given, sources.FILE, warn=warnings.append)
     config = build(sources.merge(merged, given), dev=dev, hostname=hostname, interfaces=interfaces)
     if dev and not config.node_id:
         config = msgspec.structs.replace(config, node_id=uuid4(rng))
     validation.check(config, read=read)
     if given.get("bootstrap_expect") == 1:
         warnings.append("BootstrapExpect is set to 1; this is the same as Bootstrap mode.")
-    warnings.extend(notices(config, given=paths))
+    warnings.extend(notices(config))
     warnings.extend(open_port_warnings(config, names=names))
     return Loaded(config, tuple(warnings))
 
@@ -113,12 +116,3 @@ def _refuse_two_uis(given: Mapping[str, Any]) -> None:
             "If trying to use your own web UI resources, use the ui-dir flag.\n"
             "The web UI is included in the binary so use ui to enable it"
         )
-
-
-def _paths(values: Mapping[str, Any], prefix: str = "") -> list[str]:
-    found: list[str] = []
-    for name, value in values.items():
-        found.append(prefix + name)
-        if isinstance(value, dict):
-            found += _paths(value, f"{prefix}{name}.")
-    return found

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 from msgspec import field
 from typing_extensions import override
 
-from .keys import Computed, Duration, Key, Section
+from .keys import ENTERPRISE, INTERNAL, OBSOLETE, Computed, Duration, Key, Section, ignored, refused
 from .sections import (
     RPC,
     XDS,
@@ -24,13 +24,14 @@ from .sections import (
     Peering,
     Performance,
     Ports,
-    RaftLogStore,
     SnapshotAgent,
     Telemetry,
     UIConfig,
     UnixSockets,
 )
 from .security import ACLConfig, AutoConfig, AutoEncrypt, ConnectConfig, TLSConfig
+
+_ONE_LOG_STORE: Final = ignored("The Raft log is always stored in SQLite.")
 
 
 class Listen(NamedTuple):
@@ -110,10 +111,21 @@ class AgentConfig(Section, frozen=True):
     domain: Annotated[str, Key("DNS zone.")] = "consul."
     alt_domain: Annotated[str, Key("Second DNS zone.")] = ""
     locality: Locality = Locality()
-    protocol: Annotated[int, Key("Gossip protocol.")] = 2
-    raft_protocol: Annotated[int, Key("Raft protocol.", default="the newest, 3")] = 0
+    protocol: Annotated[int, ignored("The protocol version is negotiated.", unless=(2,))] = 2
+    raft_protocol: Annotated[
+        int,
+        ignored(
+            "Lictor has its own Raft protocol.",
+            unless=(
+                0,
+                3,
+            ),
+        ),
+    ] = 0
     pid_file: Annotated[str, Key("Write the process id here.")] = ""
-    disable_host_node_id: Annotated[bool, Key("Do not derive `node_id` from the host.")] = True
+    disable_host_node_id: Annotated[
+        bool, ignored("A node ID is never derived from the host.", unless=(True,))
+    ] = True
 
     # Addresses
     bind_addr: Annotated[
@@ -151,11 +163,13 @@ class AgentConfig(Section, frozen=True):
     start_join: Annotated[tuple[str, ...], Key("Addresses to join once at start-up.")] = ()
     start_join_wan: Annotated[tuple[str, ...], Key("The same for the WAN pool.")] = ()
     primary_gateways: Annotated[
-        tuple[str, ...], Key("Mesh gateways of the primary datacenter.", acts=False)
+        tuple[str, ...], refused("Federation through mesh gateways is not built.")
     ] = ()
-    primary_gateways_interval: Annotated[Duration, Key("Retry interval.", acts=False)] = 30.0
+    primary_gateways_interval: Annotated[
+        Duration, ignored("Federation through mesh gateways is not built.")
+    ] = 30.0
     rejoin_after_leave: Annotated[bool, Key("Rejoin at start-up even after leaving.")] = False
-    server_rejoin_age_max: Annotated[Duration, Key("Longest absence of a server.", acts=False)] = (
+    server_rejoin_age_max: Annotated[Duration, ignored("A server may rejoin after any time.")] = (
         604_800.0
     )
     leave_on_terminate: Annotated[
@@ -169,7 +183,7 @@ class AgentConfig(Section, frozen=True):
         0.0
     )
     advertise_reconnect_timeout: Annotated[
-        Duration, Key("The `reconnect_timeout` that others apply to this agent.", acts=False)
+        Duration, ignored("Each agent applies its own `reconnect_timeout`.")
     ] = 0.0
 
     # Gossip
@@ -185,10 +199,12 @@ class AgentConfig(Section, frozen=True):
     performance: Performance = Performance()
     raft_snapshot_threshold: Annotated[int, Key("Entries before a snapshot.", default="16384")] = 0
     raft_snapshot_interval: Annotated[
-        Duration, Key("Interval of the snapshot threshold check.", default="30s", acts=False)
+        Duration, ignored("The threshold is checked as entries are applied.")
     ] = 0.0
     raft_trailing_logs: Annotated[int, Key("Entries left after a snapshot.", default="10000")] = 0
-    raft_logstore: RaftLogStore = RaftLogStore()
+    raft_prevote_disabled: Annotated[bool, ignored("Elections always use pre-vote.")] = False
+    raft_logstore: Annotated[dict[str, Any], _ONE_LOG_STORE] = field(default_factory=dict)
+    raft_boltdb: Annotated[dict[str, Any], _ONE_LOG_STORE] = field(default_factory=dict)
     autopilot: Autopilot = Autopilot()
     snapshot_agent: SnapshotAgent = SnapshotAgent()
 
@@ -198,11 +214,11 @@ class AgentConfig(Section, frozen=True):
     discard_check_output: Annotated[bool, Key("Do not store check output.", reload=True)] = False
     enable_script_checks: Annotated[bool, Key("Allow script checks, also by API.")] = False
     enable_local_script_checks: Annotated[bool, Key("Allow script checks in files.")] = False
-    enable_agent_tls_for_checks: Annotated[bool, Key("Use agent TLS in checks.", acts=False)] = (
-        False
-    )
+    enable_agent_tls_for_checks: Annotated[
+        bool, ignored("Checks use the system's CA certificates.", unless=(False,))
+    ] = False
     enable_central_service_config: Annotated[
-        bool, Key("Merge config entries into local services.", default="true", acts=False)
+        bool, ignored("Proxies always apply config entries.", unless=(True,))
     ] = True
     disable_remote_exec: Annotated[
         bool, Key("Do not run the commands of `lictor exec` on this agent.")
@@ -214,7 +230,9 @@ class AgentConfig(Section, frozen=True):
     max_query_time: Annotated[Duration, Key("Longest blocking query; 10m at most.")] = 600.0
     discovery_max_stale: Annotated[Duration, Key("Above 0, discovery reads are stale.")] = 0.0
     session_ttl_min: Annotated[Duration, Key("Minimum session TTL.", default="10s")] = 0.0
-    use_streaming_backend: Annotated[bool, Key("Stream health queries.", acts=False)] = True
+    use_streaming_backend: Annotated[
+        bool, ignored("Client agents always share one watch per query.")
+    ] = True
     cache: Cache = Cache()
     limits: Limits = Limits()
     rpc: RPC = RPC()
@@ -233,7 +251,7 @@ class AgentConfig(Section, frozen=True):
     # Security
     acl: ACLConfig = ACLConfig()
     tls: TLSConfig = TLSConfig()
-    tls_prefer_server_cipher_suites: Annotated[bool, Key("No effect.", acts=False)] = False
+    tls_prefer_server_cipher_suites: Annotated[bool, OBSOLETE] = False
     server_name: Annotated[str, Key("The agent's TLS server name.", default="node_name")] = ""
     auto_encrypt: AutoEncrypt = AutoEncrypt()
     auto_config: AutoConfig = AutoConfig()
@@ -253,19 +271,50 @@ class AgentConfig(Section, frozen=True):
     enable_syslog: Annotated[bool, Key("Also log to syslog.")] = False
     syslog_facility: Annotated[str, Key("Syslog facility.")] = "LOCAL0"
     telemetry: Telemetry = Telemetry()
-    disable_update_check: Annotated[bool, Key("No effect: there is no update check.")] = False
-    disable_anonymous_signature: Annotated[bool, Key("No effect, likewise.")] = False
-    auto_reload_config: Annotated[bool, Key("Reload when files change.", acts=False)] = False
+    disable_update_check: Annotated[bool, ignored("There is no update check.", unless=(True,))] = (
+        False
+    )
+    disable_anonymous_signature: Annotated[
+        bool, ignored("There is no update check.", unless=(True,))
+    ] = False
+    auto_reload_config: Annotated[bool, ignored("Use `lictor reload`.", unless=(False,))] = False
 
     # Enterprise
-    segment: Annotated[str, Key("Enterprise; refused.", acts=False)] = ""
-    segments: Annotated[tuple[dict[str, Any], ...], Key("Enterprise; refused.", acts=False)] = ()
-    partition: Annotated[str, Key("Enterprise.", acts=False)] = ""
-    license_path: Annotated[str, Key("Enterprise.", acts=False)] = ""
-    audit: Annotated[dict[str, Any], Key("Enterprise.", acts=False)] = field(default_factory=dict)
-    reporting: Annotated[dict[str, Any], Key("Enterprise.", acts=False)] = field(
+    segment: Annotated[str, refused("Network segments belong to Consul Enterprise.")] = ""
+    segments: Annotated[
+        tuple[dict[str, Any], ...], refused("Network segments belong to Consul Enterprise.")
+    ] = ()
+    partition: Annotated[str, ENTERPRISE] = ""
+    license_path: Annotated[str, ENTERPRISE] = ""
+    audit: Annotated[dict[str, Any], ENTERPRISE] = field(default_factory=dict)
+    reporting: Annotated[dict[str, Any], ENTERPRISE] = field(default_factory=dict)
+    global_registry: Annotated[dict[str, Any], ENTERPRISE] = field(default_factory=dict)
+    license_poll_base_time: Annotated[Duration, ENTERPRISE] = 0.0
+    license_poll_max_time: Annotated[Duration, ENTERPRISE] = 0.0
+    license_update_base_time: Annotated[Duration, ENTERPRISE] = 0.0
+    license_update_max_time: Annotated[Duration, ENTERPRISE] = 0.0
+
+    # Other keys that Consul accepts
+    cloud: Annotated[dict[str, Any], ignored("Lictor does not connect to HCP.")] = field(
         default_factory=dict
     )
+    experiments: Annotated[tuple[str, ...], ignored("Lictor has no experiments.")] = ()
+    federation_state_anti_entropy_sync_interval: Annotated[
+        Duration, ignored("Federation through mesh gateways is not built.")
+    ] = 0.0
+    acl_enforce_version_8: Annotated[bool, OBSOLETE] = False
+    ae_interval: Annotated[Duration, INTERNAL] = 0.0
+    check_deregister_interval_min: Annotated[Duration, INTERNAL] = 0.0
+    check_reap_interval: Annotated[Duration, INTERNAL] = 0.0
+    sync_coordinate_interval_min: Annotated[Duration, INTERNAL] = 0.0
+    sync_coordinate_rate_target: Annotated[float, INTERNAL] = 0.0
+    segment_limit: Annotated[int, INTERNAL] = 0
+    segment_name_limit: Annotated[int, INTERNAL] = 0
+    consul: Annotated[dict[str, Any], INTERNAL] = field(default_factory=dict)
+    revision: Annotated[str, INTERNAL] = ""
+    version_prerelease: Annotated[str, INTERNAL] = ""
+    version_metadata: Annotated[str, INTERNAL] = ""
+    build_date: Annotated[str, INTERNAL] = ""
 
     # Computed
     dev: bool = False

@@ -301,7 +301,7 @@ _ROWS: Final[dict[str, Reading]] = {
     "VerifyServerHostname": _value("tls.internal_rpc.verify_server_hostname"),
     "Version": _constant(VERSION),
     "VersionPrerelease": _constant(""),
-    "Watches": lambda config: [_without_secrets(watch) for watch in config.watches],
+    "Watches": lambda config: [without_secrets(watch) for watch in config.watches],
 }
 
 
@@ -322,13 +322,13 @@ def _without_token(definition: dict[str, Any]) -> dict[str, Any]:
     return hidden
 
 
-def _without_secrets(watch: Any) -> Any:
+def without_secrets(watch: Any) -> Any:
     """A watch, or a part of one, with its token and its handler's headers hidden."""
     if isinstance(watch, list | tuple):
-        return [_without_secrets(each) for each in watch]
+        return [without_secrets(each) for each in watch]
     if isinstance(watch, dict):
         return {
-            key: HIDDEN if key.lower() in {"token", "header"} and inner else _without_secrets(inner)
+            key: HIDDEN if key.lower() in {"token", "header"} and inner else without_secrets(inner)
             for key, inner in watch.items()
         }
     return watch

@@ -9,9 +9,26 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
+from lictor.registry.compat import unsupported
+
+from .keys import OBSOLETE, Key, ignored, refused
 from .schema import Kind, ListOf, MapOf, Shape
 
+
+def _not_built(feature: unsupported.Feature) -> Key:
+    """A key that the HTTP API refuses too."""
+    reason = feature.reason[0].upper() + feature.reason[1:]
+    return refused(f"{reason}.", unless=("", feature.neutral))
+
+
+_NAMESPACES: Final = _not_built(unsupported.NAMESPACES)
+_PARTITIONS: Final = _not_built(unsupported.PARTITIONS)
+_TENANCY: Final = {"namespace": _NAMESPACES, "partition": _PARTITIONS}
+_SOCKETS: Final = refused("Proxies do not use Unix sockets.")
+_EXPOSED: Final = ignored("Use `proxy.expose.checks`.", unless=("",))
+
 _CHECK: Final[dict[str, Kind]] = {
+    **dict.fromkeys(_TENANCY, "string"),
     "id": "string",
     "name": "string",
     "notes": "string",
@@ -50,7 +67,22 @@ _CHECK: Final[dict[str, Kind]] = {
     "deregister_critical_service_after": "duration",
     "output_max_size": "int",
 }
-CHECK: Final = Shape(_CHECK, camel=True)
+_CHECK_KEYS: Final[dict[str, Key]] = {
+    **_TENANCY,
+    "shell": ignored("`args` are run without a shell.", unless=("",)),
+    "proxy_http": _EXPOSED,
+    "proxy_grpc": _EXPOSED,
+}
+CHECK: Final = Shape(_CHECK, camel=True, keys=_CHECK_KEYS)
+_SERVICE_CHECK: Final = Shape(
+    _CHECK,
+    camel=True,
+    keys={
+        **_CHECK_KEYS,
+        "token": ignored("A service's checks use the service's token.", unless=("",)),
+        "service_id": ignored("The check belongs to the service around it.", unless=("",)),
+    },
+)
 
 _MESH_GATEWAY: Final = Shape({"mode": "string"}, camel=True)
 _UPSTREAM: Final = Shape(
@@ -60,6 +92,7 @@ _UPSTREAM: Final = Shape(
         "destination_partition": "string",
         "destination_peer": "string",
         "destination_name": "string",
+        "destination_port": "string",
         "datacenter": "string",
         "local_bind_address": "string",
         "local_bind_port": "int",
@@ -69,6 +102,14 @@ _UPSTREAM: Final = Shape(
         "mesh_gateway": _MESH_GATEWAY,
     },
     camel=True,
+    keys={
+        "local_bind_socket_path": _SOCKETS,
+        "local_bind_socket_mode": _SOCKETS,
+        "destination_namespace": _NAMESPACES,
+        "destination_partition": _PARTITIONS,
+        "destination_peer": _not_built(unsupported.PEERING),
+        "destination_port": _not_built(unsupported.MULTIPORT_MESH),
+    },
 )
 _EXPOSED_PATH: Final = Shape(
     {
@@ -93,11 +134,17 @@ _PROXY: Final = Shape(
         "config": "any",
         "upstreams": ListOf(_UPSTREAM),
         "mesh_gateway": _MESH_GATEWAY,
-        "expose": Shape({"checks": "bool", "paths": ListOf(_EXPOSED_PATH)}, camel=True),
+        "expose": Shape(
+            {"checks": "bool", "paths": ListOf(_EXPOSED_PATH), "port": "int"},
+            camel=True,
+            keys={"port": OBSOLETE},
+        ),
     },
     camel=True,
+    keys={"local_service_socket_path": _SOCKETS},
 )
 _SERVICE: Final[dict[str, Kind]] = {
+    **dict.fromkeys(_TENANCY, "string"),
     "kind": "string",
     "id": "string",
     "name": "string",
@@ -107,30 +154,33 @@ _SERVICE: Final[dict[str, Kind]] = {
     "tagged_addresses": MapOf(Shape({"address": "string", "port": "int"}, camel=True)),
     "meta": "map",
     "port": "int",
-    "check": CHECK,
-    "checks": ListOf(CHECK),
+    "ports": ListOf(Shape({"name": "string", "port": "int", "default": "bool"}, camel=True)),
+    "check": _SERVICE_CHECK,
+    "checks": ListOf(_SERVICE_CHECK),
     "token": "string",
     "weights": Shape({"passing": "int", "warning": "int"}, camel=True),
     "enable_tag_override": "bool",
     "proxy": _PROXY,
     "locality": Shape({"region": "string", "zone": "string"}, camel=True),
 }
-_SIDECAR: Final = Shape(_SERVICE, camel=True)
+_SIDECAR: Final = Shape(_SERVICE, camel=True, keys=_TENANCY)
 SERVICE: Final = Shape(
     {
         **_SERVICE,
         "connect": Shape({"native": "bool", "sidecar_service": _SIDECAR}, camel=True),
     },
     camel=True,
+    keys=_TENANCY,
 )
 
 _INITIALISMS: Final = {
     part: part.upper() for part in ("id", "http", "tcp", "udp", "tls", "ttl", "grpc", "h2ping")
 } | {"os": "OS"}
+_IRREGULAR: Final = {"script_args": "Args", "h2ping_use_tls": "H2PingUseTLS"}
 
 
 def service(definition: dict[str, Any]) -> dict[str, Any]:
-    """A decoded service definition with the API's names."""
+    """A decoded service definition with the API's names, less the unimplemented keys."""
     renamed: dict[str, Any] = _renamed(definition, SERVICE)
     return renamed
 
@@ -154,19 +204,22 @@ def durations(definition: Any, kind: Kind) -> Iterator[tuple[str, str]]:
                 yield from durations(value, kind.fields[name])
 
 
-def _renamed(value: Any, kind: Kind, *, in_service: bool = False) -> Any:
+def _renamed(value: Any, kind: Kind) -> Any:
     match kind:
         case ListOf(shape):
-            return [_renamed(element, shape, in_service=in_service) for element in value]
+            return [_renamed(element, shape) for element in value]
         case MapOf(shape):
             return {name: _renamed(element, shape) for name, element in value.items()}
         case Shape():
             renamed: dict[str, Any] = {}
             for name, field in value.items():
-                to = _api_name(name)
-                if kind is CHECK:
-                    to = {"ScriptArgs": "Args", "ID": "CheckID" if in_service else "ID"}.get(to, to)
-                renamed[to] = _renamed(field, kind.fields[name], in_service=kind is not CHECK)
+                # The API stores and returns "default" as an upstream's namespace.
+                if name in kind.keys and name != "destination_namespace":
+                    continue
+                to = _IRREGULAR.get(name) or _api_name(name)
+                if kind is _SERVICE_CHECK and name == "id":
+                    to = "CheckID"
+                renamed[to] = _renamed(field, kind.fields[name])
             return renamed
         case _:
             return value

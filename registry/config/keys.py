@@ -1,13 +1,24 @@
 """Declarations of settings, from which parsing, validation and the reference page are derived.
 
-A setting is an annotated field of a :class:`Section`, with its metadata in a :class:`Key`.
+A setting is an annotated field of a :class:`Section`, with its metadata in a :class:`Key`. It is
+implemented (``Key``), rejected by name (:func:`refused`), or warned about (:func:`ignored`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import cache
-from typing import Annotated, Any, NamedTuple, TypeAlias, get_args, get_origin, get_type_hints
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    Literal,
+    NamedTuple,
+    TypeAlias,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 import msgspec
 
@@ -16,16 +27,34 @@ class Key(NamedTuple):
     """A setting's metadata."""
 
     help: str
-    """One line for the reference page."""
+    """One line for the reference page; for a setting that is not implemented, the reason."""
 
     reload: bool = False
     """Whether a reload applies it; otherwise it needs a restart."""
 
-    acts: bool = True
-    """Whether it is implemented. If not, setting it logs a warning."""
-
     default: str = ""
     """A description of the default, if it differs from the field's."""
+
+    fate: Literal["implemented", "refused", "ignored"] = "implemented"
+    """A refused setting is an error, an ignored one a warning."""
+
+    unless: tuple[object, ...] = ()
+    """The values of a refused or ignored setting that ask for what Lictor does anyway."""
+
+
+def ignored(reason: str, *, unless: tuple[object, ...] = ()) -> Key:
+    """A setting without effect. One that restricts access must be refused instead."""
+    return Key(reason, fate="ignored", unless=unless)
+
+
+def refused(reason: str, *, unless: tuple[object, ...] = ("", False, [])) -> Key:
+    """A setting of a feature that is not built."""
+    return Key(reason, fate="refused", unless=unless)
+
+
+ENTERPRISE: Final = ignored("It belongs to Consul Enterprise.")
+INTERNAL: Final = ignored("It is internal to Consul, which ignores it in files too.")
+OBSOLETE: Final = ignored("It is obsolete in Consul too.")
 
 
 class Unit(NamedTuple):

@@ -51,6 +51,10 @@ _TLS_VERSIONS: Final = {f"tls1{minor}": f"TLSv1_{minor}" for minor in range(4)}
 def migrate(merged: dict[str, Any], *, warn: Callable[[str], None]) -> None:
     """Moves each deprecated setting of ``merged`` to its current name, unless that is set too."""
     legacy_acls = "acl_datacenter" in merged
+    wants_certificates = look(merged, "tls.defaults.verify_incoming") is not None
+    if merged.get("verify_incoming") and not wants_certificates:
+        # As in Consul, the deprecated name does not apply to gRPC: Envoy has no such certificate.
+        put(merged, "tls.grpc.verify_incoming", bool(look(merged, "tls.grpc.verify_incoming")))
     for old, new, _ in LEGACY:
         value = take(merged, old)
         if value is None:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from typing import TypeAlias
 
-from .keys import Section, fields
+from .keys import Key, Section, fields
 
 Kind: TypeAlias = "str | Shape | ListOf | MapOf"
 """A nested schema, or a kind of :class:`~.keys.Setting`, or ``headers`` (a map to string lists)."""
@@ -18,6 +18,8 @@ class Shape:
 
     fields: dict[str, Kind]
     camel: bool = False
+    keys: dict[str, Key] = field(default_factory=dict)
+    """The declarations of its fields; a field without one is implemented."""
 
     def canonical(self, key: str) -> str | None:
         """The field that ``key`` names, ignoring case; ``None`` if it is unknown."""
@@ -28,7 +30,8 @@ class Shape:
             return lower
         if self.camel:
             return self._folded().get(lower)
-        return None
+        dotless = lower.replace(".", "_")  # Consul spells one key "disable_compat_1.9"
+        return dotless if dotless == "disable_compat_1_9" and dotless in self.fields else None
 
     def _folded(self) -> dict[str, str]:
         return {name.replace("_", ""): name for name in self.fields}
@@ -53,7 +56,8 @@ def shape_of(section: type[Section]) -> Shape:
     """The schema of a section."""
     return Shape(
         {
-            field.name: field.kind if field.section is None else shape_of(field.section)
-            for field in fields(section)
-        }
+            each.name: each.kind if each.section is None else shape_of(each.section)
+            for each in fields(section)
+        },
+        keys={each.name: each.key for each in fields(section) if each.key is not None},
     )

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 from msgspec import field
 
-from .keys import Duration, Key, Section, Size
+from .keys import ENTERPRISE, OBSOLETE, Duration, Key, Section, Size, ignored, refused
+
+_CIRCONUS: Final = ignored("Metrics are not sent to Circonus.")
 
 
 class Ports(Section, frozen=True):
@@ -15,21 +17,17 @@ class Ports(Section, frozen=True):
     dns: Annotated[int, Key("DNS, over TCP and UDP.")] = 8600
     http: Annotated[int, Key("The HTTP API and the UI.")] = 8500
     https: Annotated[int, Key("The HTTP API over TLS.")] = -1
-    grpc: Annotated[int, Key("xDS for proxies.", default="-1; 8502 in dev mode", acts=False)] = -1
-    grpc_tls: Annotated[int, Key("xDS over TLS.", acts=False)] = -1
+    grpc: Annotated[int, Key("xDS for Envoy.", default="-1; 8502 in dev mode")] = -1
+    grpc_tls: Annotated[int, Key("xDS over TLS.")] = -1
     server: Annotated[int, Key("Server RPC and Raft.")] = 8300
     serf_lan: Annotated[int, Key("Gossip within the datacenter.")] = 8301
     serf_wan: Annotated[int, Key("Gossip between datacenters.")] = 8302
-    proxy_min_port: Annotated[int, Key("Obsolete; no effect.", acts=False)] = 20000
-    proxy_max_port: Annotated[int, Key("Obsolete; no effect.", acts=False)] = 20255
+    proxy_min_port: Annotated[int, OBSOLETE] = 20000
+    proxy_max_port: Annotated[int, OBSOLETE] = 20255
     sidecar_min_port: Annotated[int, Key("First port given to sidecars; 0 for none.")] = 21000
     sidecar_max_port: Annotated[int, Key("Last port given to sidecars; 0 for none.")] = 21255
-    expose_min_port: Annotated[
-        int, Key("First port for exposed checks; 0 for none.", acts=False)
-    ] = 21500
-    expose_max_port: Annotated[
-        int, Key("Last port for exposed checks; 0 for none.", acts=False)
-    ] = 21755
+    expose_min_port: Annotated[int, ignored("No ports are assigned to exposed checks.")] = 21500
+    expose_max_port: Annotated[int, ignored("No ports are assigned to exposed checks.")] = 21755
 
 
 class Addresses(Section, frozen=True):
@@ -38,8 +36,8 @@ class Addresses(Section, frozen=True):
     dns: Annotated[str, Key("DNS.", default="client_addr")] = ""
     http: Annotated[str, Key("HTTP; also `unix:///path`.", default="client_addr")] = ""
     https: Annotated[str, Key("HTTPS; also `unix:///path`.", default="client_addr")] = ""
-    grpc: Annotated[str, Key("gRPC; also `unix:///path`.", default="client_addr", acts=False)] = ""
-    grpc_tls: Annotated[str, Key("gRPC over TLS.", default="client_addr", acts=False)] = ""
+    grpc: Annotated[str, Key("gRPC; also `unix:///path`.", default="client_addr")] = ""
+    grpc_tls: Annotated[str, Key("gRPC over TLS.", default="client_addr")] = ""
 
 
 class SnapshotTimes(Section, frozen=True):
@@ -57,7 +55,7 @@ class LocalStorage(Section, frozen=True):
 
 
 class SnapshotAgent(Section, frozen=True):
-    """Scheduled snapshots. Other keys of Consul's snapshot agent are ignored."""
+    """Scheduled snapshots. Other keys of Consul's snapshot agent get a warning."""
 
     snapshot: SnapshotTimes = SnapshotTimes()
     local_storage: LocalStorage = LocalStorage()
@@ -105,7 +103,7 @@ class DNSConfig(Section, frozen=True):
     udp_sockets: Annotated[
         int, Key("UDP sockets that share the address, 1 to 16; each has its own buffer.")
     ] = 1
-    prefer_namespace: Annotated[bool, Key("Enterprise.", acts=False)] = False
+    prefer_namespace: Annotated[bool, ENTERPRISE] = False
 
 
 class HTTPConfig(Section, frozen=True):
@@ -119,7 +117,7 @@ class HTTPConfig(Section, frozen=True):
         default_factory=dict
     )
     use_cache: Annotated[bool, Key("Honour `?cached`.")] = True
-    max_header_bytes: Annotated[int, Key("Maximum size of headers.", acts=False)] = 1 << 20
+    max_header_bytes: Annotated[int, ignored("The limit is fixed.")] = 1 << 20
 
 
 class RequestLimits(Section, frozen=True):
@@ -144,7 +142,12 @@ class Limits(Section, frozen=True):
     https_handshake_timeout: Annotated[Duration, Key("TLS handshake timeout.")] = 5.0
     rpc_handshake_timeout: Annotated[Duration, Key("RPC handshake timeout.")] = 5.0
     rpc_max_conns_per_client: Annotated[int, Key("RPC connections per IP.", reload=True)] = 100
-    rpc_client_timeout: Annotated[Duration, Key("RPC timeout.", acts=False)] = 60.0
+    rpc_client_timeout: Annotated[
+        Duration, ignored("Pings detect a server that has stopped answering.")
+    ] = 60.0
+    grpc_max_conns_per_client: Annotated[
+        int, ignored("gRPC connections are not counted per address.")
+    ] = 100
     rpc_rate: Annotated[
         float, Key("Client agents: reads and writes per second; -1 or 0: any number.", reload=True)
     ] = -1.0
@@ -161,11 +164,18 @@ class Performance(Section, frozen=True):
         int, Key("Scales Raft's timeouts, 1 to 10.", default="5; 1 in dev mode")
     ] = 5
     leave_drain_time: Annotated[
-        Duration, Key("How long a leaving server still serves.", acts=False)
+        Duration, ignored("Client agents retry at another server when one leaves.")
     ] = 5.0
     rpc_hold_timeout: Annotated[Duration, Key("How long a request waits for a leader.")] = 7.0
-    grpc_keepalive_interval: Annotated[Duration, Key("Time between pings.", acts=False)] = 30.0
-    grpc_keepalive_timeout: Annotated[Duration, Key("Ping timeout.", acts=False)] = 20.0
+    enable_xds_load_balancing: Annotated[
+        bool, ignored("Each agent serves xDS to its own proxies only.")
+    ] = True
+    grpc_keepalive_interval: Annotated[
+        Duration, ignored("Agents do not use gRPC with each other.")
+    ] = 30.0
+    grpc_keepalive_timeout: Annotated[
+        Duration, ignored("Agents do not use gRPC with each other.")
+    ] = 20.0
 
 
 class GossipLAN(Section, frozen=True):
@@ -198,17 +208,19 @@ class Autopilot(Section, frozen=True):
     max_trailing_logs: Annotated[int, Key("Maximum lag of a healthy server.")] = 250
     min_quorum: Annotated[Size, Key("Minimum voters after cleanup.")] = 0
     server_stabilization_time: Annotated[Duration, Key("Healthy time before voting.")] = 10.0
-    disable_upgrade_migration: Annotated[bool, Key("Enterprise.", acts=False)] = False
-    redundancy_zone_tag: Annotated[str, Key("Enterprise.", acts=False)] = ""
-    upgrade_version_tag: Annotated[str, Key("Enterprise.", acts=False)] = ""
+    disable_upgrade_migration: Annotated[bool, ENTERPRISE] = False
+    redundancy_zone_tag: Annotated[str, ENTERPRISE] = ""
+    upgrade_version_tag: Annotated[str, ENTERPRISE] = ""
 
 
 class Cache(Section, frozen=True):
     """The agent's cache."""
 
-    entry_fetch_max_burst: Annotated[int, Key("Burst of fetches per entry.", acts=False)] = 2
+    entry_fetch_max_burst: Annotated[
+        int, ignored("The cache fetches an entry only when it has changed.")
+    ] = 2
     entry_fetch_rate: Annotated[
-        float, Key("Fetches of one entry per second; 0: any.", acts=False)
+        float, ignored("The cache fetches an entry only when it has changed.")
     ] = 0.0
 
 
@@ -245,11 +257,15 @@ class UIConfig(Section, frozen=True):
     ] = False
     dir: Annotated[str, Key("Static files to serve, read at start-up.")] = ""
     content_path: Annotated[str, Key("URL path of the UI.")] = "/ui/"
-    metrics_provider: Annotated[str, Key("Source of the graphs.", acts=False)] = ""
-    metrics_provider_files: Annotated[tuple[str, ...], Key("Scripts.", acts=False)] = ()
-    metrics_provider_options_json: Annotated[str, Key("Script options.", acts=False)] = ""
+    metrics_provider: Annotated[str, Key("Source of the graphs: `prometheus`.")] = ""
+    metrics_provider_files: Annotated[
+        tuple[str, ...], ignored("The UI loads no scripts of other metrics providers.")
+    ] = ()
+    metrics_provider_options_json: Annotated[
+        str, ignored("The UI loads no scripts of other metrics providers.")
+    ] = ""
     metrics_proxy: MetricsProxy = MetricsProxy()
-    dashboard_url_templates: Annotated[dict[str, str], Key("Links.", acts=False)] = field(
+    dashboard_url_templates: Annotated[dict[str, str], Key("Links to dashboards.")] = field(
         default_factory=dict
     )
 
@@ -266,40 +282,57 @@ class Telemetry(Section, frozen=True):
     statsite_address: Annotated[str, Key("A statsite, host:port.")] = ""
     dogstatsd_addr: Annotated[str, Key("A DogStatsD, host:port.")] = ""
     dogstatsd_tags: Annotated[tuple[str, ...], Key("DogStatsD tags.")] = ()
-    disable_compat_1_9: Annotated[bool, Key("Drop the old names.", acts=False)] = False
-    retry_failed_connection: Annotated[bool, Key("Keep trying a sink.", acts=False)] = True
-    enable_host_metrics: Annotated[bool, Key("Metrics of the host.", acts=False)] = False
-    circonus_api_token: Annotated[str, Key("Circonus.", acts=False)] = ""
-    circonus_api_app: Annotated[str, Key("Circonus.", acts=False)] = ""
-    circonus_api_url: Annotated[str, Key("Circonus.", acts=False)] = ""
-    circonus_broker_id: Annotated[str, Key("Circonus.", acts=False)] = ""
-    circonus_broker_select_tag: Annotated[str, Key("Circonus.", acts=False)] = ""
-    circonus_check_display_name: Annotated[str, Key("Circonus.", acts=False)] = ""
-    circonus_check_force_metric_activation: Annotated[str, Key("Circonus.", acts=False)] = ""
-    circonus_check_id: Annotated[str, Key("Circonus.", acts=False)] = ""
-    circonus_check_instance_id: Annotated[str, Key("Circonus.", acts=False)] = ""
-    circonus_check_search_tag: Annotated[str, Key("Circonus.", acts=False)] = ""
-    circonus_check_tags: Annotated[str, Key("Circonus.", acts=False)] = ""
-    circonus_submission_interval: Annotated[str, Key("Circonus.", acts=False)] = ""
-    circonus_submission_url: Annotated[str, Key("Circonus.", acts=False)] = ""
+    disable_compat_1_9: Annotated[bool, OBSOLETE] = False
+    retry_failed_connection: Annotated[
+        bool, ignored("A failed sink is always retried.", unless=(True,))
+    ] = True
+    enable_host_metrics: Annotated[
+        bool, ignored("Host metrics are not exported; see `/v1/agent/host`.", unless=(False,))
+    ] = False
+    disable_per_tenancy_usage_metrics: Annotated[
+        bool, ignored("There are no namespaces or partitions.")
+    ] = False
+    certificate: Annotated[dict[str, Any], ignored("Certificate expiry has no thresholds.")] = (
+        field(default_factory=dict)
+    )
+    circonus_api_token: Annotated[str, _CIRCONUS] = ""
+    circonus_api_app: Annotated[str, _CIRCONUS] = ""
+    circonus_api_url: Annotated[str, _CIRCONUS] = ""
+    circonus_broker_id: Annotated[str, _CIRCONUS] = ""
+    circonus_broker_select_tag: Annotated[str, _CIRCONUS] = ""
+    circonus_check_display_name: Annotated[str, _CIRCONUS] = ""
+    circonus_check_force_metric_activation: Annotated[str, _CIRCONUS] = ""
+    circonus_check_id: Annotated[str, _CIRCONUS] = ""
+    circonus_check_instance_id: Annotated[str, _CIRCONUS] = ""
+    circonus_check_search_tag: Annotated[str, _CIRCONUS] = ""
+    circonus_check_tags: Annotated[str, _CIRCONUS] = ""
+    circonus_submission_interval: Annotated[str, _CIRCONUS] = ""
+    circonus_submission_url: Annotated[str, _CIRCONUS] = ""
 
 
 class RPC(Section, frozen=True):
     """RPC to servers."""
 
-    enable_streaming: Annotated[bool, Key("Serve streams of changes.", acts=False)] = True
+    enable_streaming: Annotated[
+        bool, ignored("Servers always serve the watches of client agents.")
+    ] = True
 
 
 class XDS(Section, frozen=True):
     """The xDS server."""
 
-    update_max_per_second: Annotated[float, Key("Pushes per second.", acts=False)] = 250.0
+    update_max_per_second: Annotated[
+        float, ignored("Each agent serves xDS to its own proxies only.")
+    ] = 250.0
 
 
 class Peering(Section, frozen=True):
     """Cluster peering."""
 
-    enabled: Annotated[bool, Key("Allow peerings.", acts=False)] = True
+    enabled: Annotated[
+        bool, ignored("Cluster peering is not built; requests for it are refused.", unless=(False,))
+    ] = True
+    test_allow_peer_registrations: Annotated[bool, refused("Cluster peering is not built.")] = False
 
 
 class Locality(Section, frozen=True):
@@ -307,32 +340,3 @@ class Locality(Section, frozen=True):
 
     region: Annotated[str, Key("The cloud's region.")] = ""
     zone: Annotated[str, Key("The zone within it.")] = ""
-
-
-class RaftLogStoreVerification(Section, frozen=True):
-    """Verification of the Raft log."""
-
-    enabled: Annotated[bool, Key("Compare checksums.", acts=False)] = False
-    interval: Annotated[Duration, Key("Time between them.", acts=False)] = 60.0
-
-
-class RaftLogStoreBolt(Section, frozen=True):
-    """Consul's BoltDB log store."""
-
-    no_freelist_sync: Annotated[bool, Key("No effect.", acts=False)] = False
-
-
-class RaftLogStoreWAL(Section, frozen=True):
-    """Consul's WAL log store."""
-
-    segment_size_mb: Annotated[int, Key("No effect.", acts=False)] = 64
-
-
-class RaftLogStore(Section, frozen=True):
-    """Consul's choice of Raft log store. Lictor has only one."""
-
-    backend: Annotated[str, Key("No effect.", acts=False)] = "boltdb"
-    disable_log_cache: Annotated[bool, Key("No effect.", acts=False)] = False
-    verification: RaftLogStoreVerification = RaftLogStoreVerification()
-    boltdb: RaftLogStoreBolt = RaftLogStoreBolt()
-    wal: RaftLogStoreWAL = RaftLogStoreWAL()

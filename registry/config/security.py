@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 from msgspec import field
 from typing_extensions import override
 
-from .keys import Duration, Key, Section, Size
+from .keys import ENTERPRISE, INTERNAL, OBSOLETE, Duration, Key, Section, Size, ignored, refused
+
+_NO_ACL_CACHE: Final = ignored("A change to a token, role or policy applies at once.")
+_NO_AUTO_CONFIG: Final = refused("`auto_config` is not built; use `auto_encrypt` and files.")
+_OF_AUTO_CONFIG: Final = ignored("`auto_config` is not built.")
+_NOT_A_CLIENT: Final = ignored("It applies to `internal_rpc` only.", unless=(False,))
 
 
 class ACLTokens(Section, frozen=True):
@@ -24,9 +29,7 @@ class ACLTokens(Section, frozen=True):
     config_file_service_registration: Annotated[
         str, Key("For services and checks in files.", reload=True)
     ] = ""
-    managed_service_provider: Annotated[
-        tuple[dict[str, Any], ...], Key("Enterprise.", acts=False)
-    ] = ()
+    managed_service_provider: Annotated[tuple[dict[str, Any], ...], ENTERPRISE] = ()
 
     # secrets stay out of tracebacks and logs
     @override
@@ -42,15 +45,16 @@ class ACLConfig(Section, frozen=True):
     down_policy: Annotated[
         str, Key("Without servers: `allow`, `deny`, `extend-cache` or `async-cache`.")
     ] = "extend-cache"
-    policy_ttl: Annotated[Duration, Key("Policy cache TTL.", acts=False)] = 30.0
-    role_ttl: Annotated[Duration, Key("Role cache TTL; 0: `policy_ttl`.", acts=False)] = 0.0
-    token_ttl: Annotated[Duration, Key("Token cache TTL.", acts=False)] = 30.0
+    policy_ttl: Annotated[Duration, _NO_ACL_CACHE] = 30.0
+    role_ttl: Annotated[Duration, _NO_ACL_CACHE] = 0.0
+    token_ttl: Annotated[Duration, _NO_ACL_CACHE] = 30.0
     enable_key_list_policy: Annotated[bool, Key("Listing keys requires `list`.")] = False
     enable_token_replication: Annotated[
         bool, Key("Replicate tokens, policies and roles from the primary.")
     ] = False
     enable_token_persistence: Annotated[bool, Key("Persist tokens set by API.")] = False
-    msp_disable_bootstrap: Annotated[bool, Key("Enterprise.", acts=False)] = False
+    disabled_ttl: Annotated[Duration, OBSOLETE] = 0.0
+    msp_disable_bootstrap: Annotated[bool, ENTERPRISE] = False
     tokens: ACLTokens = ACLTokens()
 
 
@@ -73,9 +77,14 @@ class ConnectConfig(Section, frozen=True):
     )
     flows: FlowsConfig = FlowsConfig()
     enable_mesh_gateway_wan_federation: Annotated[
-        bool, Key("Reach other datacenters through gateways.", acts=False)
+        bool, ignored("Federation through mesh gateways is not built.", unless=(False,))
     ] = False
-    enable_serverless_plugin: Annotated[bool, Key("Lambda functions.", acts=False)] = False
+    virtual_ip_cidr_v4: Annotated[
+        str, ignored("Virtual addresses are always in 240.0.0.0/4.", unless=("240.0.0.0/4",))
+    ] = ""
+    virtual_ip_cidr_v6: Annotated[str, ignored("Virtual addresses are always IPv4.")] = ""
+    test_ca_leaf_root_change_spread: Annotated[Duration, INTERNAL] = 0.0
+    enable_serverless_plugin: Annotated[bool, OBSOLETE] = False
 
 
 class TLSDefaults(Section, frozen=True):
@@ -89,24 +98,28 @@ class TLSDefaults(Section, frozen=True):
     tls_cipher_suites: Annotated[str, Key("Comma-separated suites, below TLS 1.3.")] = ""
     verify_incoming: Annotated[bool, Key("Require client certificates.")] = False
     verify_outgoing: Annotated[bool, Key("Require TLS and verify servers.")] = False
-
-
-class TLSInternalRPC(TLSDefaults, frozen=True):
-    """TLS between agents."""
-
     verify_server_hostname: Annotated[
         bool, Key("Servers must be named `server.<datacenter>.<domain>`.")
     ] = False
 
 
+class TLSInternalRPC(TLSDefaults, frozen=True):
+    """TLS between agents."""
+
+
 class TLSHTTPS(TLSDefaults, frozen=True):
     """TLS of the HTTPS API."""
+
+    verify_outgoing: Annotated[bool, _NOT_A_CLIENT] = False
+    verify_server_hostname: Annotated[bool, _NOT_A_CLIENT] = False
 
 
 class TLSGRPC(TLSDefaults, frozen=True):
     """TLS of the gRPC API."""
 
-    use_auto_cert: Annotated[bool, Key("Use the agent's own certificate.", acts=False)] = False
+    verify_outgoing: Annotated[bool, _NOT_A_CLIENT] = False
+    verify_server_hostname: Annotated[bool, _NOT_A_CLIENT] = False
+    use_auto_cert: Annotated[bool, Key("Serve the certificate from `auto_encrypt`.")] = False
 
 
 class TLSConfig(Section, frozen=True):
@@ -121,50 +134,46 @@ class TLSConfig(Section, frozen=True):
 class AutoEncrypt(Section, frozen=True):
     """Automatic client certificates from the servers' CA."""
 
-    tls: Annotated[bool, Key("Clients: request a certificate.", acts=False)] = False
-    allow_tls: Annotated[bool, Key("Servers: issue certificates.", acts=False)] = False
-    dns_san: Annotated[tuple[str, ...], Key("Extra DNS SANs.", acts=False)] = ()
-    ip_san: Annotated[tuple[str, ...], Key("Extra IP SANs.", acts=False)] = ()
+    tls: Annotated[bool, refused("It is not built yet.")] = False
+    allow_tls: Annotated[bool, ignored("It is not built yet.")] = False
+    dns_san: Annotated[tuple[str, ...], ignored("It is not built yet.")] = ()
+    ip_san: Annotated[tuple[str, ...], ignored("It is not built yet.")] = ()
 
 
 class AutoConfigStatic(Section, frozen=True):
     """Validation of a client's intro token."""
 
-    allow_reuse: Annotated[bool, Key("Allow reuse of an intro token.", acts=False)] = False
-    bound_audiences: Annotated[tuple[str, ...], Key("Accepted `aud`.", acts=False)] = ()
-    bound_issuer: Annotated[str, Key("Accepted `iss`.", acts=False)] = ""
-    claim_assertions: Annotated[tuple[str, ...], Key("Required assertions.", acts=False)] = ()
-    claim_mappings: Annotated[dict[str, str], Key("Claims to variables.", acts=False)] = field(
-        default_factory=dict
-    )
-    list_claim_mappings: Annotated[dict[str, str], Key("The same for lists.", acts=False)] = field(
-        default_factory=dict
-    )
-    clock_skew_leeway: Annotated[Duration, Key("Allowed clock skew.", acts=False)] = 0.0
-    expiration_leeway: Annotated[Duration, Key("Leeway for `exp`.", acts=False)] = 0.0
-    not_before_leeway: Annotated[Duration, Key("Leeway for `nbf`.", acts=False)] = 0.0
-    jwks_url: Annotated[str, Key("The JWKS URL.", acts=False)] = ""
-    jwks_ca_cert: Annotated[str, Key("CA of the JWKS URL.", acts=False)] = ""
-    jwt_supported_algs: Annotated[tuple[str, ...], Key("Accepted `alg`.", acts=False)] = ()
-    jwt_validation_pub_keys: Annotated[tuple[str, ...], Key("Public keys.", acts=False)] = ()
-    oidc_discovery_url: Annotated[str, Key("The OIDC discovery URL.", acts=False)] = ""
-    oidc_discovery_ca_cert: Annotated[str, Key("CA of the discovery URL.", acts=False)] = ""
+    allow_reuse: Annotated[bool, _OF_AUTO_CONFIG] = False
+    bound_audiences: Annotated[tuple[str, ...], _OF_AUTO_CONFIG] = ()
+    bound_issuer: Annotated[str, _OF_AUTO_CONFIG] = ""
+    claim_assertions: Annotated[tuple[str, ...], _OF_AUTO_CONFIG] = ()
+    claim_mappings: Annotated[dict[str, str], _OF_AUTO_CONFIG] = field(default_factory=dict)
+    list_claim_mappings: Annotated[dict[str, str], _OF_AUTO_CONFIG] = field(default_factory=dict)
+    clock_skew_leeway: Annotated[Duration, _OF_AUTO_CONFIG] = 0.0
+    expiration_leeway: Annotated[Duration, _OF_AUTO_CONFIG] = 0.0
+    not_before_leeway: Annotated[Duration, _OF_AUTO_CONFIG] = 0.0
+    jwks_url: Annotated[str, _OF_AUTO_CONFIG] = ""
+    jwks_ca_cert: Annotated[str, _OF_AUTO_CONFIG] = ""
+    jwt_supported_algs: Annotated[tuple[str, ...], _OF_AUTO_CONFIG] = ()
+    jwt_validation_pub_keys: Annotated[tuple[str, ...], _OF_AUTO_CONFIG] = ()
+    oidc_discovery_url: Annotated[str, _OF_AUTO_CONFIG] = ""
+    oidc_discovery_ca_cert: Annotated[str, _OF_AUTO_CONFIG] = ""
 
 
 class AutoConfigAuthorization(Section, frozen=True):
     """The server side of auto-config."""
 
-    enabled: Annotated[bool, Key("Serve auto-config requests.", acts=False)] = False
+    enabled: Annotated[bool, _NO_AUTO_CONFIG] = False
     static: AutoConfigStatic = AutoConfigStatic()
 
 
 class AutoConfig(Section, frozen=True):
     """Auto-config: a client gets its configuration from the servers, in exchange for a JWT."""
 
-    enabled: Annotated[bool, Key("Request the configuration.", acts=False)] = False
-    intro_token: Annotated[str, Key("The intro token, a JWT.", acts=False)] = ""
-    intro_token_file: Annotated[str, Key("A file with the intro token.", acts=False)] = ""
-    server_addresses: Annotated[tuple[str, ...], Key("Servers to ask.", acts=False)] = ()
-    dns_sans: Annotated[tuple[str, ...], Key("Extra DNS SANs.", acts=False)] = ()
-    ip_sans: Annotated[tuple[str, ...], Key("Extra IP SANs.", acts=False)] = ()
+    enabled: Annotated[bool, _NO_AUTO_CONFIG] = False
+    intro_token: Annotated[str, _OF_AUTO_CONFIG] = ""
+    intro_token_file: Annotated[str, _OF_AUTO_CONFIG] = ""
+    server_addresses: Annotated[tuple[str, ...], _OF_AUTO_CONFIG] = ()
+    dns_sans: Annotated[tuple[str, ...], _OF_AUTO_CONFIG] = ()
+    ip_sans: Annotated[tuple[str, ...], _OF_AUTO_CONFIG] = ()
     authorization: AutoConfigAuthorization = AutoConfigAuthorization()

@@ -8,11 +8,13 @@ from typing import Any, Final
 
 from lictor.registry import hcl
 from lictor.registry.compat.json_config import MalformedJSON, parse_json
+from lictor.registry.compat.text import NotText, decode_text
 from lictor.registry.errors import InvalidConfig
 
 from .agent import AgentConfig
 from .decode import decode
 from .definitions import CHECK, SERVICE
+from .fates import no_effect
 from .legacy import LEGACY, put, take
 from .schema import Kind, ListOf, MapOf, Shape, shape_of
 
@@ -40,7 +42,8 @@ def _copy(shape: Shape) -> Shape:
         {
             name: _copy(kind) if isinstance(kind, Shape) else kind
             for name, kind in shape.fields.items()
-        }
+        },
+        keys=shape.keys,
     )
 
 
@@ -72,13 +75,13 @@ def collect(
                     "or config format must be set"
                 )
                 continue
-            found.append(parse(content, source=name, kind=kind))
+            found.append(parse(content, source=name, kind=kind, warn=warn))
     return found
 
 
 def path_format(name: str) -> str | None:
     """The format that the extension of ``name`` implies."""
-    suffix = name.rpartition(".")[2]
+    suffix = name.rpartition(".")[2].lower()
     return suffix if suffix in FORMATS else None
 
 
@@ -107,21 +110,25 @@ def _go_error(path: Path, error: OSError) -> str:
     return f"open {path}: {(error.strerror or str(error)).lower()}"
 
 
-def parse(content: bytes | str, *, source: str, kind: str) -> dict[str, Any]:
+def parse(
+    content: bytes | str, *, source: str, kind: str, warn: Callable[[str], None]
+) -> dict[str, Any]:
     """Parses one file and checks it against the schema.
 
     Raises:
         InvalidConfig: it is invalid; the message begins with ``failed to parse <source>``.
     """
-    text = content if isinstance(content, str) else content.decode("utf-8", "replace")
-    is_json = kind == "json" or text.lstrip().startswith("{")
+
+    def repeated(message: str) -> None:
+        warn(f"{source}: {message}; only the last value is used")
+
     try:
-        raw = parse_json(text) if is_json else hcl.parse(text)
-    except hcl.MalformedHCL as error:
+        text = content if isinstance(content, str) else decode_text(content)
+        is_json = kind == "json" or text.lstrip().startswith("{")
+        raw = (parse_json if is_json else hcl.parse)(text, repeated=repeated)
+    except (hcl.MalformedHCL, MalformedJSON, NotText) as error:
         raise InvalidConfig(f"failed to parse {source}: {error}") from error
-    except MalformedJSON as error:
-        raise InvalidConfig(f"failed to parse {source}: {error}") from error
-    _share(raw)
+    _share(raw, warn)
     found = decode(raw, FILE, source=source)
     for one, many in (("service", "services"), ("check", "checks")):
         if one in found:
@@ -129,14 +136,19 @@ def parse(content: bytes | str, *, source: str, kind: str) -> dict[str, Any]:
     return found
 
 
-def _share(raw: dict[str, Any]) -> None:
+def _share(raw: dict[str, Any], warn: Callable[[str], None]) -> None:
     """Drops the keys of ``snapshot_agent`` that belong to a standalone snapshot agent."""
     ours: dict[str, Any] = {}
+    others: list[str] = []
     for given in _blocks(take(raw, "snapshot_agent")):
+        others += [group for group in given if group not in _SHARED]
         for group, inner in _SHARED.items():
             for block in _blocks(given.get(group)):
                 shared = {key: value for key, value in block.items() if key in inner}
                 ours.setdefault(group, {}).update(shared)
+                others += [f"{group}.{key}" for key in block if key not in inner]
+    for path in others:
+        warn(no_effect(f"snapshot_agent.{path}", "It belongs to Consul's snapshot agent."))
     if ours:
         raw["snapshot_agent"] = ours
 

@@ -1,4 +1,4 @@
-"""Errors that pass ``validate`` but stop an agent at start-up, in Consul 1.8.7's words."""
+"""The rules that Consul checks only when an agent starts, in Consul 1.8.7's words."""
 
 from __future__ import annotations
 
@@ -85,12 +85,9 @@ def _tls(config: AgentConfig) -> Iterator[str]:
                 "please specify one of [tls10, tls11, tls12, tls13]"
             )
         has_ca = bool(interface.ca_file or interface.ca_path)
-        # With auto_encrypt or auto_config, the servers provide the CA certificates.
-        given = config.auto_encrypt.tls or config.auto_config.enabled
-        outgoing = interface.verify_outgoing or (
-            interface is config.tls.internal_rpc and config.tls.internal_rpc.verify_server_hostname
-        )
-        if outgoing and not has_ca and not given:
+        given = config.auto_encrypt.tls  # the servers provide a certificate
+        outgoing = interface.verify_outgoing or interface.verify_server_hostname
+        if outgoing and interface is config.tls.internal_rpc and not has_ca:
             yield "VerifyOutgoing set, and no CA certificate provided!"
         if interface.verify_incoming and not has_ca:
             yield "VerifyIncoming set but no CA certificates were provided"
@@ -103,13 +100,3 @@ def _tls(config: AgentConfig) -> Iterator[str]:
             )
     if config.auto_encrypt.tls and config.server:
         yield "auto_encrypt.tls can only be used on a client."
-    rpc = config.tls.internal_rpc
-    for path, wanted in (
-        ("auto_encrypt.tls", config.auto_encrypt.tls),
-        ("auto_config.enabled", config.auto_config.enabled),
-    ):
-        if wanted and not (rpc.cert_file and rpc.key_file):
-            yield (
-                f"{path}: servers cannot issue agent certificates. Set ca_file, cert_file and "
-                "key_file; `lictor tls cert create -client` creates one."
-            )

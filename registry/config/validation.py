@@ -71,8 +71,6 @@ def _metrics_proxy(config: AgentConfig) -> Iterator[str]:
 
 
 def _early(config: AgentConfig) -> Iterator[str]:
-    if config.segment or config.segments:
-        yield "Network segments are not supported in this version of Consul"
     for name in ("sidecar", "expose"):
         low, high = (getattr(config.ports, f"{name}_{end}_port") for end in ("min", "max"))
         if high < low:
@@ -165,6 +163,8 @@ def _limits(config: AgentConfig) -> Iterator[str]:
             f'limits.request_limits.mode cannot be "{mode}". '
             "Must be disabled, permissive or enforcing"
         )
+    if (strategy := config.dns_config.recursor_strategy) not in {"", "sequential", "random"}:
+        yield f'dns_config.recursor_strategy cannot be "{strategy}". Must be sequential or random'
     if config.check_output_max_size < 1:
         yield (
             "check_output_max_size must be positive, to discard check output use the "
@@ -216,10 +216,6 @@ def _mesh(config: AgentConfig) -> Iterator[str]:
             "'retry_join_wan' is incompatible with "
             "'connect.enable_mesh_gateway_wan_federation = true'"
         )
-    if config.primary_gateways and not config.server:
-        yield "'primary_gateways' requires 'server = true'"
-    if config.primary_gateways and config.primary_datacenter == config.datacenter:
-        yield "'primary_gateways' should only be configured in a secondary datacenter"
     if connect.enabled and connect.ca_provider not in _CA_PROVIDERS:
         yield f"{connect.ca_provider} is not a valid CA provider"
     if connect.enabled and connect.ca_provider == "consul":
@@ -252,14 +248,6 @@ def _encryption(config: AgentConfig) -> Iterator[str]:
         yield "auto_encrypt.allow_tls can only be used on a server."
     if (at := base64_error(config.encrypt)) is not None:
         yield f"encrypt has invalid key: illegal base64 data at input byte {at}"
-    rpc = config.tls.internal_rpc
-    if config.auto_config.enabled and not (rpc.verify_outgoing or rpc.verify_server_hostname):
-        yield "auto_config.enabled cannot be set without configuring TLS for server communications"
-    if config.auto_config.authorization.enabled and not rpc.cert_file:
-        yield (
-            "auto_config.authorization.enabled cannot be set without providing a TLS certificate "
-            "for the server"
-        )
 
 
 _BASE64: Final = re.compile(r"[A-Za-z0-9+/]")

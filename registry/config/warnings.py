@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from .agent import AgentConfig
-from .keys import table
 
 LAN_KEYRING: Final = Path("serf/local.keyring")
 """Relative to the data directory."""
@@ -21,11 +20,16 @@ _DANGEROUS: Final = (
     "enable-local-script-checks instead, see https://www.hashicorp.com/blog/"
     "protecting-consul-from-rce-risk-in-specific-configurations/"
 )
+_CHECK_TYPES: Final = {
+    "grpc": "GRPC", "http": "HTTP", "tcp": "TCP", "udp": "UDP", "alias_service": "AliasService",
+    "args": "Args", "h2ping": "H2PING", "os_service": "OSService",
+}  # fmt: skip
+"""The keys that select a check's type, and their API names, in order of precedence."""
 _QUORUM_TABLE: Final = "https://www.consul.io/docs/internals/consensus.html#deployment-table"
 
 
-def notices(config: AgentConfig, *, given: Iterable[str]) -> Iterator[str]:
-    """Yields the warnings. ``given`` lists the paths of all settings that were set."""
+def notices(config: AgentConfig) -> Iterator[str]:
+    """Yields the warnings."""
     yield from _about_names(config)
     yield from _about_servers(config)
     if (
@@ -45,8 +49,7 @@ def notices(config: AgentConfig, *, given: Iterable[str]) -> Iterator[str]:
             yield "Cannot have empty filter rule in prefix_filter"
         elif rule[0] not in "+-":
             yield f"Filter rule must begin with either '+' or '-': \"{rule}\""
-    off = {f"ports.{name}" for name in ("grpc", "grpc_tls") if getattr(config.ports, name) < 0}
-    yield from _about_keys(set(given) - off)  # no warning for a disabled port
+    yield from _about_checks(config)
 
 
 def open_port_warnings(
@@ -101,6 +104,25 @@ def _about_names(config: AgentConfig) -> Iterator[str]:
         yield f"{unseen} it being too long. Valid lengths are between 1 and 63 bytes."
 
 
+def _about_checks(config: AgentConfig) -> Iterator[str]:
+    for service in config.services:
+        yield from about_service(service)
+    for check in config.checks:
+        yield from _several_types(check, f'check "{check.get("Name", "")}"')
+
+
+def about_service(service: Mapping[str, Any]) -> Iterator[str]:
+    """The warnings about a service definition that has the API's names."""
+    for check in (service.get("Check", {}), *service.get("Checks", ())):
+        yield from _several_types(check, f'a check of service "{service.get("Name", "")}"')
+
+
+def _several_types(check: Mapping[str, Any], label: str) -> Iterator[str]:
+    first, *others = [key for key, field in _CHECK_TYPES.items() if check.get(field)] or [""]
+    for other in others:
+        yield f'{label} has both "{first}" and "{other}": "{other}" has no effect'
+
+
 def _about_servers(config: AgentConfig) -> Iterator[str]:
     expect = config.bootstrap_expect
     if expect == 2:
@@ -117,13 +139,3 @@ def _about_servers(config: AgentConfig) -> Iterator[str]:
         yield f"bootstrap_expect > 0: expecting {expect} servers"
     if config.bootstrap:
         yield "bootstrap = true: do not enable unless necessary"
-
-
-def _about_keys(given: set[str]) -> Iterator[str]:
-    for setting in table(AgentConfig):
-        if setting.path not in given or setting.key.acts:
-            continue
-        if setting.key.help.startswith("Enterprise"):
-            yield f'"{setting.path}" is a Consul Enterprise configuration and will have no effect'
-        else:
-            yield f'"{setting.path}" is accepted but not acted on yet, it has no effect'

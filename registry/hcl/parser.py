@@ -6,6 +6,7 @@ nests one level deeper. For any other duplicate key, the last value wins.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from lictor.registry.limits import input_limits
@@ -35,14 +36,21 @@ class _EndOfText(Exception):
     """The text ended where an item could begin."""
 
 
-def parse(text: str, limit: input_limits.Limit | None = None) -> dict[str, Any]:
+def parse(
+    text: str,
+    limit: input_limits.Limit | None = None,
+    *,
+    repeated: Callable[[str], None] | None = None,
+) -> dict[str, Any]:
     """Parses ``text`` into strings, ints, floats, bools, lists, and :class:`Blocks` of dicts.
+
+    ``repeated`` is called with a message for each key whose earlier value is lost.
 
     Raises:
         MalformedHCL: the syntax is invalid.
         TooLarge: it has more tokens than ``limit``; a simple block counts as one.
     """
-    reader = _Reader(text, limit)
+    reader = _Reader(text, limit, repeated)
     try:
         items = reader.items(inside=False)
     except MalformedHCL as error:
@@ -55,7 +63,10 @@ def parse(text: str, limit: input_limits.Limit | None = None) -> dict[str, Any]:
 class _Reader:
     """A recursive descent parser with one token of look-ahead."""
 
-    def __init__(self, text: str, limit: input_limits.Limit | None) -> None:
+    def __init__(
+        self, text: str, limit: input_limits.Limit | None, repeated: Callable[[str], None] | None
+    ) -> None:
+        self._repeated = repeated
         self.scanner = Scanner(text, limit)
         self._ahead: Token | None = None
         self._last = Token("EOF", "", 0)
@@ -107,7 +118,10 @@ class _Reader:
         *path, name = (string_value(key.text) if key.kind == "STRING" else key.text for key in keys)
         for label in reversed([*path[1:], name] if path else []):
             value = Blocks([{label: value}])
-        put(into, path[0] if path else name, value)
+        name = path[0] if path else name
+        if self._repeated is not None and _replaces(value, into.get(name, value)):
+            self._repeated(str(self._error(keys[0], f'the key "{name}" is given twice')))
+        put(into, name, value)
 
     def _keys(self) -> list[Token]:
         """Read up to the ``=`` or ``{`` after the keys, which is then ``_last``."""
@@ -228,6 +242,10 @@ def _key_error(kind: str, keys: int) -> str | None:
             return "illegal character"
         case _:
             return f"expected: IDENT | STRING | ASSIGN | LBRACE got: {kind}"
+
+
+def _replaces(value: Any, earlier: Any) -> bool:
+    return value != earlier and not (isinstance(value, Blocks) and isinstance(earlier, Blocks))
 
 
 def put(into: dict[str, Any], key: str, value: Any) -> None:

@@ -7,6 +7,7 @@ from bisect import bisect_right
 from functools import cached_property
 from typing import Final, NamedTuple
 
+from lictor.registry.compat.text import hint
 from lictor.registry.errors import RegistryError
 from lictor.registry.limits.input_limits import Limit
 
@@ -163,7 +164,7 @@ class Scanner:
             case char if char in _PUNCTUATION:
                 return Token(_PUNCTUATION[char], char, at)
             case char:
-                self._fail(at, "illegal char")
+                self._fail(at, f"illegal char{hint(char)}")
                 return Token("ILLEGAL", char, at)
 
     def _comment(self, at: int) -> str:

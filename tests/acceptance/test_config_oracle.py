@@ -87,7 +87,6 @@ HCL = [
     'client_addr = "1.2.3.4 1.2.3.4"',
     'addresses { dns = "unix:///x" }',
     'serf_wan = "x"',
-    'segment = "x"',
     'telemetry { prefix_filter = ["x", "+y"] }',
     "enable_script_checks = true",
     "server = true audit { enabled = true }",
@@ -97,14 +96,11 @@ HCL = [
     "connect { enable_mesh_gateway_wan_federation = true }",
     "auto_encrypt { allow_tls = true }",
     "server = true connect { enabled = true } auto_encrypt { allow_tls = true }",
-    "auto_config { enabled = true }",
     'encrypt = "abc"',
     'serf_lan_allowed_cidrs = ["x"]',
     'http_config { allow_write_http_from = ["x"] }',
     "cache { entry_fetch_max_burst = 0 }",
     "check_output_max_size = 0",
-    'primary_gateways = ["x"]',
-    'server = true primary_gateways = ["x"]',
     "connect { enabled = true enable_mesh_gateway_wan_federation = true }",
     'server = true retry_join_wan = ["a"]'
     " connect { enabled = true enable_mesh_gateway_wan_federation = true }",
@@ -154,9 +150,9 @@ def said_by_us(path):
 def said(text):
     """The lines of ``text`` in an order that does not change from run to run.
 
-    Left out is what only we say: that a setting moved, or has no effect yet.
+    Left out is what only we say: that a setting moved, or has no effect.
     """
-    ours = ("field is deprecated.", "not acted on yet")
+    ours = ("field is deprecated.", " has no effect. ", " is given twice")
     lines = without_reasons(text).splitlines()
     return sorted(line for line in lines if line and not any(phrase in line for phrase in ours))
 
@@ -204,7 +200,14 @@ NEWER = {
     "performance.grpc_keepalive_interval", "performance.grpc_keepalive_timeout",
     "ports.grpc_tls", "read_replica", "server_rejoin_age_max", "telemetry.disable_compat_1_9",
     "telemetry.enable_host_metrics", "telemetry.retry_failed_connection", "use_streaming_backend",
-    "reporting",
+    "reporting", "raft_prevote_disabled", "raft_boltdb", "global_registry", "cloud", "experiments",
+    "license_poll_base_time", "license_poll_max_time", "license_update_base_time",
+    "license_update_max_time", "federation_state_anti_entropy_sync_interval", "version_metadata",
+    "build_date", "limits.grpc_max_conns_per_client", "performance.enable_xds_load_balancing",
+    "telemetry.disable_per_tenancy_usage_metrics", "telemetry.certificate",
+    "connect.virtual_ip_cidr_v4", "connect.virtual_ip_cidr_v6", "default_intention_policy",
+    "disable_kv_key_validation", "http_config.read_timeout", "http_config.write_timeout",
+    "http_config.read_header_timeout", "http_config.idle_timeout",
 }  # fmt: skip
 NEWER_GROUPS = ("limits.request_limits", "locality", "peering", "raft_logstore", "rpc.", "tls.",
                 "ui_config", "xds")  # fmt: skip

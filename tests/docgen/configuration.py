@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 
 from lictor.registry.compat import durations
 from lictor.registry.config.agent import AgentConfig
 from lictor.registry.config.keys import Setting, table
 from lictor.registry.config.legacy import LEGACY
+from lictor.registry.config.schema import ListOf, Shape
+from lictor.registry.config.sources import FILE
 
 _HEAD = """\
 # Configuration
@@ -19,8 +22,11 @@ An agent reads HCL or JSON files (`-config-file`, `-config-dir`), then HCL fragm
 merged by key. An unknown key is an error. `lictor validate` checks files without starting an agent.
 
 The names are Consul's. *Reload* means that `lictor reload` or SIGHUP applies a change; other
-settings need a restart. A setting marked *accepted* is validated but not implemented: setting it
-logs a warning.
+settings need a restart. Keys of Consul that Lictor does not implement are listed at the end, as
+[refused](#refused) or [without effect](#without-effect).
+
+Files may be UTF-8 or UTF-16, with or without a byte order mark. Keys and file extensions match in
+any letter case.
 
 Durations are text such as `300ms`, `1h30m` or `1.5h`. Addresses may be templates:
 `{{ GetPrivateIP }}`, `{{ GetPrivateIPs }}`, `{{ GetPublicIP }}`, `{{ GetPublicIPs }}`,
@@ -48,21 +54,21 @@ def page() -> str:
     """The whole page, in Markdown."""
     lines = [_HEAD]
     group: str | None = None
-    for setting in sorted(table(AgentConfig), key=lambda row: row.path.rpartition(".")[0]):
+    implemented = [row for row in table(AgentConfig) if row.key.fate == "implemented"]
+    for setting in sorted(implemented, key=lambda row: row.path.rpartition(".")[0]):
         head, _, name = setting.path.rpartition(".")
         if head != group:
             group = head
             lines += ["", f"## {head or 'Top level'}", ""]
             lines += ["| key | type | default | reload | meaning |", "|---|---|---|---|---|"]
         lines.append(_row(name, setting))
-    return "\n".join([*lines, *_moved()]) + "\n"
+    return "\n".join([*lines, *_moved(), *_unimplemented()]) + "\n"
 
 
 def _row(name: str, setting: Setting) -> str:
-    meaning = setting.key.help if setting.key.acts else f"{setting.key.help} *Accepted.*"
     kind = _KINDS.get(setting.kind, setting.kind)
     reload = "yes" if setting.key.reload else ""
-    return f"| `{name}` | {kind} | {_default(setting)} | {reload} | {meaning} |"
+    return f"| `{name}` | {kind} | {_default(setting)} | {reload} | {setting.key.help} |"
 
 
 def _default(setting: Setting) -> str:
@@ -88,3 +94,28 @@ def _moved() -> Iterator[str]:
     yield "These still work and log a warning. If both names are set, the current one wins."
     yield from ("", "| deprecated | current |", "|---|---|")
     yield from (f"| `{old}` | `{new}` |" for old, new, _ in LEGACY)
+
+
+def declared(shape=FILE, prefix=""):
+    """The path and declaration of every key, once for the two spellings of a definition."""
+    for name, kind in shape.fields.items():
+        inner = kind.shape if isinstance(kind, ListOf) else kind
+        if name in shape.keys:
+            yield prefix + name, shape.keys[name]
+        elif isinstance(inner, Shape) and name not in {"services", "checks", "sidecar_service"}:
+            yield from declared(inner, f"{prefix}{name}.")
+
+
+def _unimplemented() -> Iterator[str]:
+    for fate, title, text in (
+        ("refused", "Refused", "The agent, `validate` and `services register` reject these."),
+        ("ignored", "Without effect", "These are accepted with a warning that names them."),
+    ):
+        yield from ("", f"## {title}", "", text, "", "| keys | why | except |", "|---|---|---|")
+        groups = {}
+        for path, key in declared():
+            if key.fate == fate:
+                quiet = ", ".join(f"`{json.dumps(v)}`" for v in key.unless if v not in ("", []))
+                groups.setdefault((key.help, quiet), []).append(f"`{path}`")
+        for (reason, quiet), paths in groups.items():
+            yield f"| {', '.join(paths)} | {reason} | {quiet} |"

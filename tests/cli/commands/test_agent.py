@@ -76,7 +76,10 @@ def test_files_and_directories_are_read_in_the_order_given(lictor, started, tmp_
 
 def test_warnings_are_printed_and_handed_on(lictor, started):
     outcome = lictor("agent", "-dev", "-hcl", "peering { enabled = true }")
-    text = '"peering.enabled" is accepted but not acted on yet, it has no effect'
+    text = (
+        '"peering.enabled" has no effect. '
+        "Cluster peering is not built; requests for it are refused."
+    )
     assert outcome.stderr == f"==> {text}\n"
     assert started[0][1] == (text,)
 

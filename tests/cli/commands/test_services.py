@@ -2,9 +2,6 @@ import json
 
 import pytest
 
-from lictor.cli.api.service_files import definitions_in
-from lictor.cli.console.errors import Failure
-
 HCL = """
 service {
   name = "web"
@@ -77,7 +74,9 @@ def test_a_directory_is_read_in_order_and_the_rest_left_alone(lictor, agent, tmp
     agent.answers["PUT /v1/agent/service/register"] = b""
     outcome = lictor("services", "register", str(tmp_path))
     assert outcome.stdout == "Registered service: first\nRegistered service: last\n"
-    assert outcome.stderr == ""
+    skipped, other = outcome.stderr.splitlines()
+    assert skipped.startswith(f"skipping file {tmp_path}/a.txt")
+    assert other == '"node_name" has no effect. This command reads only services.'
 
 
 def test_a_misspelt_key_is_refused(lictor, agent, tmp_path):
@@ -93,9 +92,11 @@ def test_a_misspelt_key_is_refused(lictor, agent, tmp_path):
 @pytest.mark.parametrize(
     "document", [[], 1, {"service": 1}, {"services": ["x"]}, {"service": {"check": 1}}]
 )
-def test_an_invalid_definition_is_refused(document):
-    with pytest.raises(Failure, match="Error: failed to parse f"):
-        definitions_in("f", document)
+def test_an_invalid_definition_is_refused(lictor, agent, tmp_path, document):
+    (tmp_path / "f.json").write_text(json.dumps(document))
+    outcome = lictor("services", "register", str(tmp_path / "f.json"))
+    assert outcome.code == 1
+    assert outcome.stderr.startswith(f"Error: failed to parse {tmp_path}/f.json")
 
 
 def test_flags_describe_one_service(lictor, agent):

@@ -1,3 +1,6 @@
+import pytest
+
+
 def test_a_complete_configuration_is_valid(lictor, tmp_path):
     (tmp_path / "a.hcl").write_text('data_dir = "/tmp/x"')
     (tmp_path / "b.json").write_text('{"server": true, "bootstrap": true}')
@@ -14,3 +17,38 @@ def test_invalid_input_is_reported(lictor, tmp_path):
     assert (outcome.code, outcome.stdout) == (1, "")
     assert outcome.stderr.startswith("Config validation failed: failed to parse ")
     assert lictor("validate").stderr == "Must specify at least one config file or directory\n"
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ('log_level = "loud"', "Invalid log level"),
+        ('recursors = ["1.2.3.4:x"]', "Invalid recursor address"),
+        ('telemetry { statsd_address = "h:x" }', "telemetry"),
+        ('enable_syslog = true syslog_facility = "x"', "invalid syslog facility"),
+        ('check { name = "a" http = "http://h" }', "Interval must be > 0"),
+        ('check { name = "a" args = ["true"] interval = "1s" }', "Scripts are disabled"),
+        ("service { port = 1 }", "Missing service name"),
+        ('watches = [{ type = "key" args = ["true"] }]', "Must specify a single key"),
+        (
+            'watches = [{ type = "nodes" handler_type = "http" token = "hunter2"'
+            ' http_handler_config { path = "http://h" metod = "PUT" } }]',
+            "Invalid parameters: [metod]",
+        ),
+        ('ca_file = "/nonexistent/ca.pem"', "/nonexistent/ca.pem"),
+        ('addresses { http = "unix:///s" } unix_sockets { mode = "rw" }', "invalid mode"),
+        ("auto_config { enabled = true }", '"auto_config.enabled" is not supported'),
+    ],
+)
+def test_what_stops_an_agent_is_refused(lictor, tmp_path, text, reason):
+    (tmp_path / "a.hcl").write_text(f'data_dir = "{tmp_path}" bind_addr = "127.0.0.1" {text}')
+    outcome = lictor("validate", str(tmp_path))
+    assert outcome.code == 1
+    assert reason in outcome.stderr
+    assert "hunter2" not in outcome.stderr
+
+
+def test_the_files_of_another_host_need_not_exist(lictor, tmp_path):
+    text = 'data_dir = "/d" bind_addr = "127.0.0.1" ca_file = "/nonexistent/ca.pem"'
+    (tmp_path / "a.hcl").write_text(text)
+    assert lictor("validate", "-skip-host-checks", str(tmp_path)).code == 0

@@ -20,9 +20,7 @@ def test_every_setting_has_a_name_of_its_own_and_a_help_of_one_line():
 
 
 UNSEEN = {
-    # true of every agent, whatever is said
-    "disable_host_node_id", "disable_remote_exec", "disable_update_check",
-    "disable_anonymous_signature",
+    "metrics_provider", "dashboard_url_templates", "use_auto_cert",
     # read under a name that is put together
     "advertise_addr_wan_ipv4", "advertise_addr_wan_ipv6",
 }  # fmt: skip
@@ -30,7 +28,7 @@ DECLARED = {"agent.py", "sections.py", "security.py", "debug.py", "debug_groups.
 
 
 def test_every_implemented_setting_is_read_somewhere():
-    """A setting that no code reads must be marked as accepted, so that it warns."""
+    """A setting that no code reads must be declared as ignored, so that it warns."""
     packages = [ROOT / name for name in ("registry", "cli", "connect", "dns", "raft")]
     code = "\n".join(
         path.read_text()
@@ -40,7 +38,7 @@ def test_every_implemented_setting_is_read_somewhere():
         and path.name != "agent_flags.py"
     )
     words = set(re.findall(r"(?<=[.\"])[a-z0-9_]+", code))
-    acting = [row.path for row in table(AgentConfig) if row.key.acts]
+    acting = [row.path for row in table(AgentConfig) if row.key.fate == "implemented"]
     assert [path for path in acting if path.rpartition(".")[2] not in words | UNSEEN] == []
 
 
@@ -69,14 +67,12 @@ def test_every_setting_is_read_into_the_field_of_its_name():
     needs = {
         "autopilot": "server = true",
         "auto_encrypt": "server = true",
-        "auto_config": 'verify_outgoing = true cert_file = "x"',
         "bootstrap": "server = true",
         "bootstrap_expect": "server = true",
         "connect": "server = true connect { enabled = true }",
     }
     own = {
-        "segment": None,
-        "segments": None,
+        "dns_config.recursor_strategy": '"random"',
         "encrypt": '"AAAA"',
         "serf_lan_allowed_cidrs": '["10.0.0.0/8"]',
         "serf_wan_allowed_cidrs": '["10.0.0.0/8"]',
@@ -89,7 +85,6 @@ def test_every_setting_is_read_into_the_field_of_its_name():
         "client_addr": '"127.0.0.2"',
         "datacenter": '"dc2"',
         "primary_datacenter": '"dc2"',
-        "primary_gateways": None,
         "config_entries.bootstrap": '[{ kind = "mesh" }]',
         "connect.ca_provider": '"vault"',
         "advertise_addr_ipv6": '"::1"',
@@ -99,7 +94,7 @@ def test_every_setting_is_read_into_the_field_of_its_name():
     }
     for row in table(AgentConfig):
         text = own.get(row.path, TEXT[row.kind])
-        if text is None:
+        if row.key.fate == "refused":
             continue
         if row.kind == "bool":
             text = "false" if row.default else "true"
@@ -149,9 +144,7 @@ def test_secrets_are_not_shown():
         ).config
     )
     assert "secret" not in str(shown).replace("c2VjcmV0", "secret")
-    assert look(shown, "Services") == [
-        {"Name": "web", "Token": "hidden", "Check": {"Token": "hidden"}}
-    ]
+    assert look(shown, "Services") == [{"Name": "web", "Token": "hidden", "Check": {}}]
 
 
 def test_the_shown_configuration_hides_the_token_and_headers_of_a_watch():

@@ -23,11 +23,6 @@ from ..config_builders import config, loaded
             "List the addresses, or a DNS name that resolves to them.",
         ),
         (
-            'auto_encrypt { tls = true } verify_outgoing = true ca_file = "ca.pem"',
-            "auto_encrypt.tls: servers cannot issue agent certificates. Set ca_file, cert_file "
-            "and key_file; `lictor tls cert create -client` creates one.",
-        ),
-        (
             'encrypt = "MTIzNA=="',
             "Failed to configure keyring: key size must be 16, 24 or 32 bytes",
         ),
@@ -46,10 +41,6 @@ from ..config_builders import config, loaded
             'tls_min_version = "x"',
             "TLSMinVersion: value x not supported, "
             "please specify one of [tls10, tls11, tls12, tls13]",
-        ),
-        (
-            "server = true auto_encrypt { tls = true }",
-            "auto_encrypt.tls can only be used on a client.",
         ),
         (
             'node_id = "zz"',

@@ -6,8 +6,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lictor.registry.config.agent import AgentConfig
-from lictor.registry.config.keys import table
 from lictor.registry.config.validation import base64_error
 
 from ..config_builders import config, loaded, one, refusal, warned
@@ -83,7 +81,6 @@ from ..config_builders import config, loaded, one, refusal, warned
             'ui_content_path = "/a b/"',
             "ui-content-path can only contain alphanumeric, -, _, or /. received: /a b/",
         ),
-        ('segment = "x"', "Network segments are not supported in this version of Consul"),
         (
             "ports { sidecar_min_port = 5 sidecar_max_port = 4 }",
             "sidecar_min_port must be less than sidecar_max_port. To disable, set both to zero.",
@@ -107,18 +104,9 @@ from ..config_builders import config, loaded, one, refusal, warned
             "'retry_join_wan' is incompatible with "
             "'connect.enable_mesh_gateway_wan_federation = true'",
         ),
-        ('primary_gateways = ["x"]', "'primary_gateways' requires 'server = true'"),
-        (
-            'server = true primary_gateways = ["x"]',
-            "'primary_gateways' should only be configured in a secondary datacenter",
-        ),
         (
             "auto_encrypt { allow_tls = true }",
             "auto_encrypt.allow_tls can only be used on a server.",
-        ),
-        (
-            "auto_config { enabled = true }",
-            "auto_config.enabled cannot be set without configuring TLS for server communications",
         ),
         ('encrypt = "abc"', "encrypt has invalid key: illegal base64 data at input byte 0"),
         (
@@ -226,19 +214,6 @@ QUORUM = "See https://www.consul.io/docs/internals/consensus.html#deployment-tab
 )
 def test_warnings(text, warnings):
     assert warned(text) == warnings
-
-
-def test_an_unimplemented_setting_warns_only_when_set():
-    setting = next(row for row in table(AgentConfig) if row.path == "peering.enabled")
-    assert not setting.key.acts
-    assert warned("peering { enabled = true }") == (
-        '"peering.enabled" is accepted but not acted on yet, it has no effect',
-    )
-    assert warned("enable_debug = true") == ()
-    assert warned("ports { grpc = -1 }") == ()
-    assert warned("ports { grpc = 8502 }") == (
-        '"ports.grpc" is accepted but not acted on yet, it has no effect',
-    )
 
 
 @given(st.binary(max_size=40))

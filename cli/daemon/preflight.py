@@ -1,0 +1,65 @@
+"""Checks a loaded configuration as starting an agent would, without binding or writing anything.
+
+``lictor validate``, the start of an agent and a reload all run it, so they cannot disagree. Each
+check is the function that the agent itself uses for that setting.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+
+from lictor.registry.agent.identity import configured_definitions, configured_identity
+from lictor.registry.agent.registrations import validate_configured
+from lictor.registry.agent.sidecar import with_sidecar
+from lictor.registry.config import AgentConfig, InvalidConfig
+from lictor.registry.config.startup_checks import check_start
+from lictor.registry.config_entries.bootstrap import founding_entries
+from lictor.registry.errors import RegistryError
+from lictor.registry.rpc.tls import Security
+from lictor.runtime.system import SystemDisk
+
+from .options import recursors, sinks, ui_files
+from .syslog import FACILITIES
+from .unix_socket import permissions
+
+
+def check_settings(config: AgentConfig) -> None:
+    """Check what does not depend on this host. Raises InvalidConfig."""
+    check_start(config)
+    recursors(config)
+    sinks(config)
+    if config.server:
+        founding_entries(config.config_entries.bootstrap)
+    if config.enable_syslog and config.syslog_facility.upper() not in FACILITIES:
+        raise InvalidConfig(f"invalid syslog facility: {config.syslog_facility}")
+    try:
+        identity = configured_identity(config, node_id=config.node_id)
+        validate_configured(identity, *configured_definitions(config))
+    except RegistryError as error:
+        raise InvalidConfig(str(error)) from error
+    if config.watches:
+        from .watch_handlers import watches_of  # few agents have any
+
+        watches_of(config, config.listeners.http, config.listeners.https)
+
+
+def check_host(config: AgentConfig) -> None:
+    """Check the files, users and groups that the configuration names. Raises InvalidConfig."""
+    with closing(SystemDisk()) as disk:
+        Security(config.tls, datacenter=config.datacenter, domain=config.domain, disk=disk)
+    ui_files(config)
+    if any(place.is_unix for place in (*config.listeners.http, *config.listeners.https)):
+        permissions(config.unix_sockets)
+
+
+def doubts(config: AgentConfig) -> Iterator[str]:
+    """Warnings about what stops an agent unless its data directory provides it."""
+    services, checks = configured_definitions(config)
+    known = {each.instance_id for service in services for each in with_sidecar(service)}
+    for check in checks:
+        if check.service_id and check.service_id not in known:
+            yield (
+                f'check "{check.name}": no service "{check.service_id}" is defined in these files. '
+                "The agent will not start unless it was registered over HTTP before."
+            )
