@@ -39,6 +39,7 @@ from lictor.connect.proxycfg.agent_api import (
 )
 from lictor.connect.proxycfg.snapshot import Bounds, Snapshot
 from lictor.connect.proxycfg.watcher import ConfigWatcher
+from lictor.registry.acl.auth.provider_keys import load_key_set
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.supervision import GRACE, Supervision
 from lictor.runtime.system import system_runtime
@@ -230,6 +231,7 @@ async def _serve(
             bounds=Bounds(drain_timeout=plan.drain_timeout),
             fail_closed_after=plan.fail_closed_after,
             said=_log_agent_status,
+            load_keys=lambda provider: load_key_set(provider, system_runtime().disk),
         )
         admin = await serve_admin(plan, feed, supervisor)
         running = asyncio.ensure_future(supervisor.run())

@@ -60,7 +60,8 @@ class MeshConnector(aiohttp.TCPConnector):
 async def serve_app(mesh: Mesh, app: web.Application, host: str, port: int) -> Listener:
     """Serve ``app`` in the mesh, authorizing each request; a denied request gets 403.
 
-    A handler gets the caller from ``mesh.peer_of(request.transport)``. The app must not have been
+    A handler gets the caller from ``mesh.peer_of(request.transport)``, and the headers of JWT
+    providers as from a sidecar. The app must not have been
     started; it is cleaned up when the ``async with`` block of ``mesh`` ends.
     """
 
@@ -70,8 +71,12 @@ async def serve_app(mesh: Mesh, app: web.Application, host: str, port: int) -> L
         if transport is None:
             raise Unwelcome("the connection has ended")
         stream = transport.get_extra_info("ssl_object")
-        if not mesh.permit(stream, request.method, request.raw_path, request.headers).allowed:
+        admission = mesh.permit(stream, request.method, request.raw_path, request.headers)
+        if not admission.allowed:
             return web.Response(status=403, text=DENIED)
+        if admission.tokens is not None:
+            headers = admission.tokens.forwarded(tuple(request.headers.items()))
+            request = request.clone(headers=headers)
         response: web.StreamResponse = await handler(request)
         return response
 

@@ -126,7 +126,8 @@ class MeshListener:
     ) -> Admission:
         """Authorize one HTTP request from the peer of ``stream``, the connection's ``ssl_object``.
 
-        ``path`` is as received; it is normalized as a sidecar would, and its query is ignored. If
+        ``path`` is as received; it is normalized as a sidecar would, and its query is read only
+        for a JWT, whose claims the result has. If
         permissions match on paths, an ambiguous path is denied, and so is one with dot or empty
         segments, because the framework routes by the raw path. Ambiguous headers are denied
         likewise.
@@ -145,7 +146,9 @@ class MeshListener:
         request = Request(method=method, path=target.path, headers=_together(headers))
         if rbac.has_ambiguous_header(source, request.headers):
             return Admission(allowed=False, reason=AMBIGUOUS_FIELD)
-        admission = rbac.permit(source, request)
+        now = self._state.runtime.clock.wall()
+        tokens = rbac.jwt and rbac.jwt.tokens(target.text, tuple(headers.items()), now=now)
+        admission = rbac.permit(source, request, tokens)
         self._note(source, admission, HTTP, request)
         return admission
 

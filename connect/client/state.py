@@ -29,6 +29,7 @@ from lictor.connect.proxycfg.agent_api import Agent, AgentFailure
 from lictor.connect.proxycfg.builder import ProxySpec, UpstreamSpec
 from lictor.connect.proxycfg.snapshot import Address, Bounds, Policy, Snapshot, Upstream
 from lictor.connect.proxycfg.watcher import ConfigWatcher, Status
+from lictor.registry.acl.auth.provider_keys import load_key_set
 from lictor.runtime.interfaces import Runtime
 
 from .errors import NotReady
@@ -82,6 +83,7 @@ class MeshState:
             bounds=bounds,
             fail_closed_after=fail_closed_after,
             said=_log_watch,
+            load_keys=lambda provider: load_key_set(provider, runtime.disk),
         )
 
     async def run(self) -> None:

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from lictor.connect.intentions.jwt_config import JWTProvider
 from lictor.connect.records import Entry, Expose, GoDuration, MeshGateway, Record, Uint32
 
 from .traffic_entries import (
@@ -383,11 +384,13 @@ AnyEntry: TypeAlias = (
     | TerminatingGateway
     | Mesh
     | ExportedServices
+    | JWTProvider
 )
 
 KINDS: Final[dict[str, type[Any]]] = {
     "exported-services": ExportedServices,
     "ingress-gateway": IngressGateway,
+    "jwt-provider": JWTProvider,
     "mesh": Mesh,
     "proxy-defaults": ProxyDefaults,
     "service-defaults": ServiceDefaults,

@@ -5,10 +5,11 @@ Pure: rules in, a :class:`Verdict` out. The API, the CLI and proxies all call :f
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
 from typing import Final, Protocol, TypeVar
 
+from .jwt_config import JWTRequirement
 from .path_patterns import Seen, possible_matches
 from .permissions import Permission, Request, first_match
 
@@ -37,6 +38,10 @@ class Rule(Protocol):
         """HTTP permissions, in order; empty or ``None`` when ``action`` decides."""
 
     @property
+    def jwt(self) -> JWTRequirement | None:
+        """Required of every request that the rule allows."""
+
+    @property
     def source_ns(self) -> str:
         """The source namespace; may be the wildcard if ``source`` is."""
 
@@ -62,9 +67,11 @@ class Verdict:
     permission: int | None = None
     """The index of the deciding HTTP permission within the rule."""
     layer: int = 4
-    """7 if the rule has HTTP permissions."""
+    """7 if the rule has HTTP permissions or requires a JWT."""
     blind: bool = False
     """Whether there was no request to match those against."""
+    jwt_refusal: str = ""
+    """Why a required JWT is not accepted, if that is what denies."""
 
     @property
     def reason(self) -> str:
@@ -73,7 +80,9 @@ class Verdict:
         if self.rule is None:
             return f"no intention matches; the default policy {word} it"
         what = f"{source_of(self.rule)} => {destination_of(self.rule)}"
-        if self.layer == 4:
+        if self.jwt_refusal:
+            return f"{what} requires a JWT: {self.jwt_refusal}"
+        if not self.rule.permissions:
             return f"{what} ({self.rule.action}, precedence {self.precedence})"
         if self.permission is not None:
             return f"{what} {word} it by its HTTP permission {self.permission + 1}"
@@ -167,17 +176,52 @@ def decide(
     index: int = 0,
     source_ns: str = DEFAULT_NS,
     destination_ns: str = DEFAULT_NS,
+    jwt_refusal: Callable[[JWTRequirement], str] | None = None,
 ) -> Verdict:
     """Authorize a connection, or ``request``, from ``source`` to ``destination``.
 
     One rule decides; rules are never merged. A rule with HTTP permissions denies a bare connection.
     For a request its first matching permission decides, or else the default policy, not the next
     rule. ``index`` is the Raft index of ``rules``.
+
+    What is allowed so far must then meet the JWT requirements of the rule and of the permission.
+    ``jwt_refusal`` says why the request does not meet one; without it, none is met.
     """
     rule = _deciding(rules, (source_ns, source), (destination_ns, destination))
     if rule is None or not rule.permissions or request is None:
-        return _outright(rule, default_allow, index)
-    return _by_permission(rule, first_match(rule.permissions, request), default_allow, index)
+        verdict = _outright(rule, default_allow, index)
+    else:
+        verdict = _by_permission(rule, first_match(rule.permissions, request), default_allow, index)
+    for requirement in _required(verdict):
+        if request is None:
+            return replace(_without_jwt(verdict, "only an HTTP request can carry one"), blind=True)
+        if why := jwt_refusal(requirement) if jwt_refusal else "no token was verified":
+            return _without_jwt(verdict, why)
+    return verdict
+
+
+def jwt_providers(rules: Iterable[Rule]) -> list[str]:
+    """The names of the JWT providers that ``rules`` refer to, ascending."""
+    return sorted({name for rule in rules for name in providers_in(rule.jwt, rule.permissions)})
+
+
+def providers_in(jwt: JWTRequirement | None, permissions: Iterable[Permission] | None) -> list[str]:
+    """The names of the JWT providers in ``jwt`` and in ``permissions``."""
+    requirements = (jwt, *(each.jwt for each in permissions or ()))
+    return [provider.name for each in requirements if each for provider in each.providers]
+
+
+def _required(verdict: Verdict) -> tuple[JWTRequirement, ...]:
+    """The JWT requirements on which an allowing ``verdict`` depends."""
+    rule, place = verdict.rule, verdict.permission
+    if rule is None or not verdict.allowed:
+        return ()
+    own = None if place is None else (rule.permissions or ())[place].jwt
+    return tuple(filter(None, (rule.jwt, own))) if rule.jwt or own else ()
+
+
+def _without_jwt(verdict: Verdict, why: str) -> Verdict:
+    return replace(verdict, allowed=False, layer=7, jwt_refusal=why)
 
 
 def possible_verdicts(
@@ -192,10 +236,14 @@ def possible_verdicts(
     """Every verdict that :func:`decide` could return for a request like ``seen``."""
     rule = _deciding(rules, (DEFAULT_NS, source), (DEFAULT_NS, destination))
     if rule is None or not rule.permissions:
-        return [_outright(rule, default_allow, index)]
-    return [
-        _by_permission(rule, place, default_allow, index)
-        for place in possible_matches(rule.permissions, seen)
+        found = [_outright(rule, default_allow, index)]
+    else:
+        found = [
+            _by_permission(rule, place, default_allow, index)
+            for place in possible_matches(rule.permissions, seen)
+        ]
+    return found + [
+        _without_jwt(each, "flows do not record tokens") for each in found if _required(each)
     ]
 
 

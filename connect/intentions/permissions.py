@@ -10,7 +10,11 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from typing import Final
 
+import msgspec
+
 from lictor.connect.records import Record
+
+from .jwt_config import JWTRequirement
 
 METHODS: Final = frozenset(
     {"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE"}
@@ -104,6 +108,8 @@ class Permission(Record, frozen=True, kw_only=True):
 
     action: str
     http: HTTPPermission | None = None
+    jwt: JWTRequirement | None = msgspec.field(name="JWT", default=None)
+    """Required of a request that this permission allows."""
 
 
 class Request(Record, frozen=True, kw_only=True):

@@ -1,7 +1,7 @@
 """Dry run of an intention change against the recorded flows. Pure.
 
 Each flow is evaluated by :mod:`.match` under the current and the proposed rules. Flows record only
-path patterns and no headers, so a verdict, and with it a change, may be uncertain.
+path patterns, and no headers or tokens, so a verdict, and with it a change, may be uncertain.
 """
 
 from __future__ import annotations
@@ -140,9 +140,11 @@ def _effect(today: list[Verdict], tomorrow: list[Verdict]) -> Effect | None:
 
 def _said(verdict: Verdict) -> Hashable:
     """The conditions behind a verdict; equal conditions select the same requests."""
-    if verdict.permission is None or verdict.rule is None:
-        return verdict.allowed
-    return (verdict.rule.permissions or ())[verdict.permission]
+    rule = verdict.rule
+    jwt = rule.jwt if rule and verdict.jwt_refusal and not verdict.blind else None
+    if verdict.permission is None or rule is None:
+        return verdict.allowed, jwt
+    return (rule.permissions or ())[verdict.permission], jwt
 
 
 def _change(effect: Effect, flow: Flow, today: list[Verdict], tomorrow: list[Verdict]) -> Change:

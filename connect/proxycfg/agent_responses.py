@@ -13,9 +13,10 @@ from lictor.connect.discovery.config_entries import (
     RateLimits,
     TransparentProxy,
 )
+from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.intentions.match import DEFAULT_NS
 from lictor.connect.intentions.permissions import Permission
-from lictor.connect.records import Expose, MeshGateway, Record
+from lictor.connect.records import Expose, ExposePath, MeshGateway, Record
 
 
 class InstanceLocality(Record, frozen=True, kw_only=True):
@@ -33,6 +34,8 @@ class AgentUpstream(Record, frozen=True, kw_only=True):
     datacenter: str = ""
     local_bind_address: str = ""
     local_bind_port: int = 0
+    local_bind_socket_path: str = ""
+    local_bind_socket_mode: str = ""
     config: dict[str, Any] | None = None
     mesh_gateway: MeshGateway = MeshGateway()
 
@@ -56,6 +59,7 @@ class AgentProxy(ProxySettings, frozen=True, kw_only=True):
     destination_service_id: str = ""
     local_service_address: str = ""
     local_service_port: int = 0
+    local_service_socket_path: str = ""
     config: dict[str, Any] | None = None
     upstreams: tuple[AgentUpstream, ...] | None = None
 
@@ -71,6 +75,7 @@ class AgentService(Record, frozen=True, kw_only=True):
     proxy: AgentProxy | None = None
     locality: InstanceLocality | None = None
     node_locality: InstanceLocality | None = None
+    socket_path: str = ""
 
 
 class ServiceDefaultsEntry(ProxySettings, frozen=True, kw_only=True):
@@ -125,6 +130,26 @@ class IntentionEntry(Record, frozen=True, kw_only=True):
     destination_ns: str = DEFAULT_NS
     action: str = ""
     permissions: tuple[Permission, ...] | None = None
+    jwt: JWTRequirement | None = msgspec.field(name="JWT", default=None)
+
+
+class TopologyUpstream(Record, frozen=True, kw_only=True):
+    """A service that another may call."""
+
+    name: str
+
+
+class Topology(Record, frozen=True, kw_only=True):
+    """The topology of a service."""
+
+    upstreams: tuple[TopologyUpstream, ...] | None = None
+
+
+class ExposedChecks(Record, frozen=True, kw_only=True):
+    """The checks that the agent runs through a proxy."""
+
+    paths: tuple[ExposePath, ...] = ()
+    agent_address: str = ""
 
 
 class ChainResponse(Record, frozen=True, kw_only=True):
@@ -153,6 +178,13 @@ class InstanceProxy(Record, frozen=True, kw_only=True):
     """The ``Proxy`` block of another instance."""
 
     destination_service_name: str = ""
+    transparent_proxy: TransparentProxy | None = None
+
+
+class TaggedAddress(Record, frozen=True, kw_only=True):
+    """A tagged address of an instance."""
+
+    address: str = ""
 
 
 class InstanceService(Record, frozen=True, kw_only=True):
@@ -164,6 +196,7 @@ class InstanceService(Record, frozen=True, kw_only=True):
     port: int = 0
     weights: InstanceWeights = InstanceWeights()
     proxy: InstanceProxy | None = None
+    tagged_addresses: dict[str, TaggedAddress] | None = None
     locality: InstanceLocality | None = None
 
 

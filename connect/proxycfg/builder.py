@@ -14,14 +14,17 @@ import msgspec
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.chain import Chain, Target
 from lictor.connect.discovery.config_entries import AccessLogs, MeshSettings, TransparentProxy
+from lictor.connect.intentions.jwt_config import JWTProvider
 
 from . import agent_responses as api
 from .agent_api import AgentFailure, Question
 from .settings import block, merged, number, of_proxy, of_upstream, seconds, text
 from .snapshot import (
+    PERMISSIVE,
     RANDOM,
     ROUND_ROBIN,
     TCP,
+    TRANSPARENT,
     Address,
     Bounds,
     Cluster,
@@ -42,6 +45,9 @@ QUERY: Final = "prepared_query"
 QUERY_INTERVAL: Final = 10.0
 """Seconds between executions of a prepared query, which cannot block."""
 QUERY_LIMIT: Final = "200"
+MERGED: Final = ("merge-central-config", "true")
+VIRTUAL_TAGS: Final = ("consul-virtual", "virtual")
+"""The tagged addresses that are virtual IPs: the cluster's, and one that was registered."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +60,7 @@ class UpstreamSpec:
     datacenter: str = ""
     config: Mapping[str, Any] = field(default_factory=dict)
     mesh_gateway: str = ""
+    implicit: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,10 +93,49 @@ class AgentResponses:
     chains: dict[Question, Chain] = field(default_factory=dict)
     instances: dict[Question, tuple[api.ServiceEntry, ...]] = field(default_factory=dict)
     queries: dict[Question, api.QueryResult] = field(default_factory=dict)
+    jwt_providers: dict[Question, JWTProvider | None] = field(default_factory=dict)
+    """``None`` for one that does not exist."""
+    key_sets: Mapping[str, str] = field(default_factory=dict)
+    callable_services: tuple[str, ...] = ()
+    """The services that intentions let a transparent proxy call."""
+    exposed_checks: api.ExposedChecks = field(default_factory=api.ExposedChecks)
+
+    @property
+    def settings(self) -> api.ProxySettings:
+        """The proxy's settings, merged with the defaults that are known."""
+        layers = (self.spec and self.spec.settings, self.service_defaults, self.proxy_defaults)
+        return merged(api.ProxySettings(), *filter(None, layers))
+
+    @property
+    def datacenter(self) -> str:
+        """The proxy's datacenter; empty until its leaf is known."""
+        return self.leaf.service_uri.partition("/dc/")[2].partition("/")[0] if self.leaf else ""
+
+    @property
+    def transparent(self) -> bool:
+        """Whether the proxy is transparent."""
+        return self.settings.mode == TRANSPARENT
+
+    @property
+    def upstreams(self) -> tuple[UpstreamSpec, ...]:
+        """The upstreams of the registration, followed by the implicit ones."""
+        declared = self.spec.upstreams if self.spec else ()
+        if not self.transparent:
+            return declared
+        names = {each.name.lower() for each in declared if self.is_local(each)}
+        return declared + tuple(
+            UpstreamSpec(name, Address(host="", port=0), implicit=True)
+            for name in self.callable_services
+            if name.lower() not in names
+        )
+
+    def is_local(self, upstream: UpstreamSpec) -> bool:
+        """Whether ``upstream`` is a service of the proxy's datacenter."""
+        return upstream.kind != QUERY and upstream.datacenter in {"", self.datacenter}
 
     def forget(self, question: Question) -> None:
         """Drop the response of a cancelled watch."""
-        for answers in (self.chains, self.instances, self.queries):
+        for answers in (self.chains, self.instances, self.queries, self.jwt_providers):
             answers.pop(question, None)
 
 
@@ -108,11 +154,19 @@ def query_question(name: str) -> Question:
     return Question(f"/v1/query/{name}/execute", query, every=QUERY_INTERVAL)
 
 
-def instances_questions(chain: Chain) -> dict[str, Question]:
-    """The watches for the instances of each target in ``chain``, by target id."""
+def addresses_question(service: str, datacenter: str) -> Question:
+    """A transparent proxy's watch for all instances of ``service``, which have its addresses."""
+    return Question(f"/v1/health/connect/{service}", (("dc", datacenter), MERGED))
+
+
+def instances_questions(chain: Chain, *, transparent: bool = False) -> dict[str, Question]:
+    """The watches for the instances of each target in ``chain``, by target id.
+
+    For a ``transparent`` proxy, that of a plain service equals :func:`addresses_question`.
+    """
     found = {}
     for name, target in chain.targets.items():
-        query = [("dc", target.datacenter)]
+        query = [("dc", target.datacenter), *([MERGED] if transparent else [])]
         if target.subset.filter:
             query.append(("filter", target.subset.filter))
         if target.subset.only_passing:
@@ -138,17 +192,22 @@ def spec_of(registration: api.AgentService) -> ProxySpec:
         host=text(config, "local_service_address", proxy.local_service_address or LOOPBACK),
         port=proxy.local_service_port,
     )
-    if ":" in app.host and not app.port:  # Consul's legacy form: host:port
+    if proxy.local_service_socket_path:
+        app = Address(host="", port=0, path=proxy.local_service_socket_path)
+    elif ":" in app.host and not app.port:  # Consul's legacy form: host:port
         host, _, port = app.host.rpartition(":")
-        app = Address(host=host, port=int(port) if port.isdecimal() else 0)
+        app = Address(host=host.strip("[]"), port=int(port) if port.isdecimal() else 0)
     public = Address(
         host=text(config, "bind_address", ANY_ADDRESS),
         port=int(number(config, "bind_port", registration.port)),
+        dual_stack=not text(config, "bind_address", ""),
     )
+    if not public.port:
+        public = Address(host="", port=0, path=registration.socket_path)
     return ProxySpec(
         proxy_id=registration.id,
         service=proxy.destination_service_name,
-        public=public if app.port and public.port else None,
+        public=public if (app.port or app.path) and (public.port or public.path) else None,
         app=app,
         upstreams=tuple(_spec(each) for each in proxy.upstreams or ()),
         config=config,
@@ -162,9 +221,12 @@ def _locality(given: api.InstanceLocality | None) -> Locality:
 
 
 def _spec(entry: api.AgentUpstream) -> UpstreamSpec:
+    bind = Address(host=entry.local_bind_address or LOOPBACK, port=entry.local_bind_port)
+    if path := entry.local_bind_socket_path:
+        bind = Address(host="", port=0, path=path, mode=entry.local_bind_socket_mode)
     return UpstreamSpec(
         name=entry.destination_name,
-        bind=Address(host=entry.local_bind_address or LOOPBACK, port=entry.local_bind_port),
+        bind=bind,
         kind=entry.destination_type or "service",
         datacenter=entry.datacenter,
         config=entry.config or {},
@@ -191,9 +253,13 @@ def assemble(
     service, proxies, mesh = responses.service_defaults, responses.proxy_defaults, responses.mesh
     if service is None or proxies is None or mesh is None:
         return None
-    spec = _with_defaults(spec, service, proxies)
+    spec = _with_defaults(replace(spec, upstreams=responses.upstreams), service, proxies)
     own = responses.chains.get(chain_question(spec.service))
-    datacenter = leaf.service_uri.partition("/dc/")[2].partition("/")[0]
+    datacenter = responses.datacenter
+    mutual_tls, expose = spec.settings.mutual_tls_mode, spec.settings.expose
+    if mutual_tls == PERMISSIVE and not mesh.allow_enabling_permissive_mutual_tls:
+        mutual_tls = "strict"
+    checks = responses.exposed_checks if expose.checks else api.ExposedChecks()
     caller = _Caller(roots.trust_domain, datacenter, spec.locality, spec.settings.mesh_gateway.mode)
     return Snapshot(
         version=version,
@@ -216,6 +282,8 @@ def assemble(
             default_allow=responses.default_allow,
             index=responses.rules_index,
             closed=closed,
+            jwt_providers=tuple(filter(None, responses.jwt_providers.values())),
+            key_sets=dict(responses.key_sets),
         ),
         public=_public(spec, own, service),
         upstreams=tuple(_upstream(each, responses, caller) for each in spec.upstreams),
@@ -226,8 +294,9 @@ def assemble(
         mesh=mesh,
         mode=spec.settings.mode,
         transparent_proxy=spec.settings.transparent_proxy or TransparentProxy(),
-        mutual_tls_mode=spec.settings.mutual_tls_mode,
-        expose=spec.settings.expose,
+        mutual_tls_mode=mutual_tls,
+        expose=msgspec.structs.replace(expose, paths=expose.paths + checks.paths),
+        agent_address=checks.agent_address,
         access_logs=spec.settings.access_logs or AccessLogs(),
         max_request_headers_kb=int(number(spec.config, "max_request_headers_kb", 0)),
     )
@@ -270,6 +339,7 @@ def _rule(entry: api.IntentionEntry) -> Rule:
         id=entry.id,
         source_ns=entry.source_ns,
         destination_ns=entry.destination_ns,
+        jwt=entry.jwt,
     )
 
 
@@ -303,10 +373,38 @@ def _upstream(spec: UpstreamSpec, responses: AgentResponses, caller: _Caller) ->
         max_pending_requests=int(number(limits, "max_pending_requests", 0)),
         max_concurrent_requests=int(number(limits, "max_concurrent_requests", 0)),
         config=dict(spec.config),
+        implicit=spec.implicit,
     )
     if spec.kind == QUERY:
         return _query_upstream(shared, spec, responses, caller)
+    if responses.transparent and responses.is_local(spec):
+        instances = responses.instances.get(addresses_question(spec.name, caller.datacenter), ())
+        shared = _with_addresses(shared, instances, caller)
     return _chain_upstream(shared, spec, responses, caller)
+
+
+def _with_addresses(
+    upstream: Upstream, instances: tuple[api.ServiceEntry, ...], caller: _Caller
+) -> Upstream:
+    """``upstream`` with the addresses at which a transparent proxy's application dials it."""
+    virtual = {
+        tagged.address
+        for each in instances
+        for tag, tagged in (each.service.tagged_addresses or {}).items()
+        if tag in VIRTUAL_TAGS and tagged.address
+    }
+    direct = (
+        msgspec.structs.replace(each, checks=None)  # the caller chose it, whatever its health
+        for each in instances
+        if (proxy := each.service.proxy)
+        and proxy.transparent_proxy
+        and proxy.transparent_proxy.dialed_directly
+    )
+    return msgspec.structs.replace(
+        upstream,
+        virtual_addresses=tuple(sorted(virtual)),
+        dialed_directly=_endpoints(direct, caller.trust_domain, caller.datacenter),
+    )
 
 
 def _query_upstream(
@@ -340,7 +438,7 @@ def _chain_upstream(
         for name in node.resolver.targets
     }
     clusters = {}
-    for name, question in instances_questions(chain).items():
+    for name, question in instances_questions(chain, transparent=responses.transparent).items():
         target = chain.targets[name]
         instances = responses.instances.get(question, ())
         endpoints = _endpoints(instances, caller.trust_domain, target.datacenter, target.service)

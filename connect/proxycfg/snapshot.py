@@ -19,6 +19,7 @@ from lictor.connect.discovery.config_entries import (
     MeshSettings,
     TransparentProxy,
 )
+from lictor.connect.intentions.jwt_config import JWTProvider, JWTRequirement
 from lictor.connect.intentions.match import DEFAULT_NS
 from lictor.connect.intentions.permissions import Permission
 from lictor.connect.records import Expose
@@ -32,6 +33,10 @@ MAX_BYTES: Final = 16 << 20
 
 ROUND_ROBIN: Final = "round_robin"
 RANDOM: Final = "random"
+TRANSPARENT: Final = "transparent"
+PERMISSIVE: Final = "permissive"
+OUTBOUND_PORT: Final = 15001
+"""The default port of a transparent proxy's outbound listener."""
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -39,13 +44,21 @@ class Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Address(Part, frozen=True):
-    """A host and port."""
+    """A host and port, or a Unix socket."""
 
     host: str
     port: int
+    path: str = ""
+    """Of a Unix socket; the host is then empty and the port 0."""
+    mode: str = ""
+    """The octal permissions of a listener's socket file; empty leaves them to the umask."""
+    dual_stack: bool = False
+    """Whether a listener on ``0.0.0.0`` also accepts IPv6, where the host has it."""
 
     @override
     def __str__(self) -> str:
+        if self.path:
+            return f"unix:{self.path}"
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
@@ -85,6 +98,7 @@ class Rule(Part, frozen=True):
     id: str = ""
     source_ns: str = DEFAULT_NS
     destination_ns: str = DEFAULT_NS
+    jwt: JWTRequirement | None = None
 
 
 class Policy(Part, frozen=True):
@@ -97,6 +111,10 @@ class Policy(Part, frozen=True):
     """The Raft index at which the rules were read."""
     closed: str = ""
     """Why the proxy fails closed because the rules are stale; empty while they are fresh."""
+    jwt_providers: tuple[JWTProvider, ...] = ()
+    """Those that the rules name. A requirement of one that is missing is never met."""
+    key_sets: dict[str, str] = msgspec.field(default_factory=dict)
+    """The providers' JSON Web Key Sets by name, for a data plane that does not load them itself."""
 
 
 class Public(Part, frozen=True):
@@ -189,6 +207,12 @@ class Upstream(Part, frozen=True):
     max_concurrent_requests: int = 0
     config: dict[str, Any] = msgspec.field(default_factory=dict)
     """The upstream's opaque ``Config``, merged with the defaults; has the escape hatches."""
+    implicit: bool = False
+    """Whether intentions, not the registration, make it an upstream. It has no listener then."""
+    virtual_addresses: tuple[str, ...] = ()
+    """For a transparent proxy: the IP addresses that mean this upstream, at any port."""
+    dialed_directly: tuple[Endpoint, ...] = ()
+    """For a transparent proxy: the instances that may be dialed by their own IP address."""
 
     @property
     def endpoints(self) -> tuple[Endpoint, ...]:
@@ -248,7 +272,11 @@ class Snapshot(Part, frozen=True):
     """``transparent``, ``direct`` or empty. Merged with the defaults, like the fields below."""
     transparent_proxy: TransparentProxy = TransparentProxy()
     mutual_tls_mode: str = ""
+    """``permissive`` only while the mesh entry allows that."""
     expose: Expose = Expose()
+    """Includes the paths of exposed checks (``parsed_from_check``)."""
+    agent_address: str = ""
+    """With exposed checks: besides loopback, the only address from which they may be requested."""
     access_logs: AccessLogs = AccessLogs()
     max_request_headers_kb: int = 0
     """The limit on the head of an HTTP request, on every listener; 0 is the default."""

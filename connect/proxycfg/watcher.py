@@ -18,6 +18,8 @@ import structlog
 
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.config_entries import MeshSettings
+from lictor.connect.intentions.jwt_config import JWTProvider
+from lictor.connect.intentions.match import providers_in
 from lictor.registry.compat import mapstructure
 from lictor.runtime.interfaces import Clock, uuid4
 
@@ -34,6 +36,7 @@ from .agent_api import (
     Reply,
     watch,
 )
+from .key_sets import KeySets, LoadKeys
 from .settings import without_effect
 from .snapshot import Bounds, Snapshot
 
@@ -45,6 +48,9 @@ COALESCE: Final = 0.01
 """Seconds within which updates are coalesced into one snapshot."""
 DEFAULT_POLICY_INTERVAL: Final = 60.0
 """Seconds between polls of the default policy, which changes only when the agent restarts."""
+JWT_WAIT: Final = 3.0
+"""Seconds that a snapshot waits for a new JWT provider's keys, so that no valid token fails."""
+EXPOSED_CHECKS_INTERVAL: Final = 1.0
 FORBIDDEN: Final = 403
 DEFAULT: Final = "default policy"
 PROXY_DEFAULTS: Final = Question("/v1/config/proxy-defaults/global", optional=True)
@@ -73,7 +79,8 @@ class ConfigWatcher:
     """Maintains the snapshot of one proxy.
 
     ``proxy`` is the id of a registration to watch, or a fixed definition. ``publish`` receives
-    every snapshot, with increasing versions.
+    every snapshot, with increasing versions. ``load_keys`` is for a data plane that does not load
+    the keys of JWT providers itself.
     """
 
     def __init__(
@@ -87,6 +94,7 @@ class ConfigWatcher:
         bounds: Bounds | None = None,
         fail_closed_after: float = FAIL_CLOSED_AFTER,
         said: Callable[[str, AgentFailure | None], None] = lambda _, __: None,
+        load_keys: LoadKeys | None = None,
     ) -> None:
         self._agent = agent
         self._clock = clock
@@ -103,6 +111,10 @@ class ConfigWatcher:
         self._stale_since: float | None = None
         self._changed = asyncio.Event()
         self._watches: dict[Question, asyncio.Task[None]] = {}
+        self._key_sets = KeySets(load_keys, clock, self._on_keys) if load_keys else None
+        self._keys_failing: dict[str, str] = {}
+        self._jwt_due: float | None = None
+        """While JWT providers or their keys are awaited: until when."""
         self._version = 0
         self._last: Snapshot | None = None
         self._ignored: frozenset[str] = frozenset()
@@ -119,7 +131,8 @@ class ConfigWatcher:
         return Status(
             version=self._version,
             ready=self._last is not None,
-            failing={each.path: str(why) for each, why in self._failing.items()},
+            failing={each.path: str(why) for each, why in self._failing.items()}
+            | self._keys_failing,
             stale=0.0 if self._stale_since is None else now - self._stale_since,
             closed=self._closed(now),
         )
@@ -139,8 +152,10 @@ class ConfigWatcher:
                 now = (
                     self._clock.now()
                 )  # read once, or the deadline could fall between two readings
-                self._refresh(now)
-                if await self._clock.wait(self._changed, until=self._closes_at(now)):
+                until = self._jwt_awaited_until(now)
+                if until is None:
+                    self._refresh(now)
+                if await self._clock.wait(self._changed, until=until or self._closes_at(now)):
                     await self._clock.sleep(COALESCE)
 
     # -- watches -----------------------------------------------------------------------------------
@@ -155,6 +170,9 @@ class ConfigWatcher:
         for question, on_reply in questions.items():
             if question not in self._watches:
                 self._watches[question] = group.create_task(self._watch(question, on_reply))
+        if self._key_sets is not None:
+            self._key_sets.follow(group, filter(None, self._responses.jwt_providers.values()))
+            self._responses.key_sets = self._key_sets.keys
 
     def _questions(self) -> dict[Question, OnReply]:
         responses = self._responses
@@ -177,7 +195,26 @@ class ConfigWatcher:
         questions[MESH] = self._on_mesh
         own = builder.chain_question(service)
         questions[own] = partial(self._on_chain, own)
-        for upstream in wanted.upstreams:
+        for question in self._provider_questions():
+            questions[question] = partial(self._on_provider, question)
+        if responses.settings.expose.checks and isinstance(self._proxy, str):
+            path = f"/v1/lictor/exposed-checks/{self._proxy}"
+            questions[Question(path, every=EXPOSED_CHECKS_INTERVAL)] = self._on_exposed_checks
+        if responses.transparent and isinstance(self._proxy, str):
+            questions[Question(f"/v1/internal/ui/service-topology/{service}")] = self._on_topology
+        return questions | self._upstream_questions()
+
+    def _provider_questions(self) -> list[Question]:
+        rules = self._responses.rules or ()
+        names = {name.lower() for one in rules for name in providers_in(one.jwt, one.permissions)}
+        return [
+            Question(f"/v1/config/jwt-provider/{name}", optional=True) for name in sorted(names)
+        ]
+
+    def _upstream_questions(self) -> dict[Question, OnReply]:
+        responses, transparent = self._responses, self._responses.transparent
+        questions: dict[Question, OnReply] = {}
+        for upstream in responses.upstreams:
             if upstream.kind == builder.QUERY:
                 question = builder.query_question(upstream.name)
                 questions[question] = partial(self._on_query, question)
@@ -185,8 +222,11 @@ class ConfigWatcher:
             question = builder.chain_question(upstream.name, upstream.datacenter)
             questions[question] = partial(self._on_chain, question)
             if (chain := responses.chains.get(question)) is not None:
-                for one in builder.instances_questions(chain).values():
+                for one in builder.instances_questions(chain, transparent=transparent).values():
                     questions[one] = partial(self._on_instances, one)
+            if transparent and responses.datacenter and responses.is_local(upstream):
+                one = builder.addresses_question(upstream.name, responses.datacenter)
+                questions[one] = partial(self._on_instances, one)
         return questions
 
     async def _watch(self, question: Question, on_reply: OnReply) -> None:
@@ -236,6 +276,26 @@ class ConfigWatcher:
         found = reply.decode(dict[str, tuple[api.IntentionEntry, ...] | None])
         self._responses.rules = tuple(rule for rules in found.values() for rule in rules or ())
         self._responses.rules_index = int(reply.index or 0)
+
+    def _on_provider(self, question: Question, reply: Reply) -> None:
+        missing = reply.body == b"{}"
+        self._responses.jwt_providers[question] = None if missing else reply.decode(JWTProvider)
+
+    def _on_keys(self) -> None:
+        assert self._key_sets is not None
+        before = self._keys_failing
+        now = {f"keys of jwt-provider {name}": why for name, why in self._key_sets.failing.items()}
+        self._keys_failing = now
+        for what in sorted(before.keys() ^ now.keys()):
+            self._said(what, AgentFailure(now[what]) if what in now else None)
+        self._changed.set()
+
+    def _on_topology(self, reply: Reply) -> None:
+        upstreams = reply.decode(api.Topology).upstreams or ()
+        self._responses.callable_services = tuple(each.name for each in upstreams)
+
+    def _on_exposed_checks(self, reply: Reply) -> None:
+        self._responses.exposed_checks = reply.decode(api.ExposedChecks)
 
     def _on_chain(self, question: Question, reply: Reply) -> None:
         self._responses.chains[question] = reply.decode(api.ChainResponse).chain
@@ -319,6 +379,17 @@ class ConfigWatcher:
         self._version += 1
         self._last = msgspec.structs.replace(made, version=self._version)
         self._publish(self._last)
+
+    def _jwt_awaited_until(self, now: float) -> float | None:
+        """Until when the next snapshot waits for JWT providers or keys; ``None`` if it does not."""
+        known = self._responses.jwt_providers
+        if all(each in known for each in self._provider_questions()) and not (
+            self._key_sets and self._key_sets.pending
+        ):
+            self._jwt_due = None
+        elif self._jwt_due is None:
+            self._jwt_due = now + JWT_WAIT
+        return self._jwt_due if self._jwt_due is not None and now < self._jwt_due else None
 
     def _closes_at(self, now: float) -> float | None:
         """When the proxy will fail closed; ``None`` if it already has."""

@@ -70,6 +70,8 @@ def _proxy(proxy: AgentProxy) -> GoStruct:
         "MeshGateway": GoStruct("MeshGatewayConfig", {"Mode": proxy.mesh_gateway.mode}),
         "Expose": _expose(proxy.expose),
     }
+    if proxy.local_service_socket_path:
+        fields["LocalServiceSocketPath"] = proxy.local_service_socket_path
     if proxy.mode:
         fields["Mode"] = proxy.mode
     if proxy.envoy_extensions:
@@ -88,6 +90,10 @@ def _proxy(proxy: AgentProxy) -> GoStruct:
 
 
 def _upstream(upstream: AgentUpstream) -> GoStruct:
+    socket = {
+        "LocalBindSocketPath": upstream.local_bind_socket_path,
+        "LocalBindSocketMode": upstream.local_bind_socket_mode,
+    }
     return GoStruct(
         "Upstream",
         {
@@ -99,6 +105,7 @@ def _upstream(upstream: AgentUpstream) -> GoStruct:
             "LocalBindPort": upstream.local_bind_port,
             "Config": _as_json(upstream.config or {}),
             "MeshGateway": GoStruct("MeshGatewayConfig", {"Mode": upstream.mesh_gateway.mode}),
+            **(socket if upstream.local_bind_socket_path else {}),
         },
     )
 

@@ -131,6 +131,8 @@ class UpstreamDefinition(Record, frozen=True, kw_only=True):
     datacenter: str = ""
     local_bind_address: str = ""
     local_bind_port: int = 0
+    local_bind_socket_path: str = ""
+    local_bind_socket_mode: str = ""
     config: dict[str, Any] | None = None
     mesh_gateway: MeshGateway = MeshGateway()
 
@@ -142,6 +144,7 @@ class ProxyDefinition(Record, frozen=True, kw_only=True):
     destination_service_id: str = ""
     local_service_address: str = ""
     local_service_port: int = 0
+    local_service_socket_path: str = ""
     mode: str = ""
     transparent_proxy: TransparentProxy | None = None
     config: dict[str, Any] | None = None
@@ -286,6 +289,7 @@ def proxy_record(spec: ProxyDefinition) -> Proxy:
         destination_service_id=spec.destination_service_id,
         local_service_address=spec.local_service_address,
         local_service_port=spec.local_service_port,
+        local_service_socket_path=spec.local_service_socket_path,
         mode=spec.mode,
         transparent_proxy=None if transparent == TransparentProxy() else transparent,
         config=spec.config or None,
@@ -305,6 +309,8 @@ def _upstream(spec: UpstreamDefinition) -> Upstream:
         datacenter=spec.datacenter,
         local_bind_address=spec.local_bind_address,
         local_bind_port=spec.local_bind_port,
+        local_bind_socket_path=spec.local_bind_socket_path,
+        local_bind_socket_mode=spec.local_bind_socket_mode,
         config=spec.config or None,
         mesh_gateway=spec.mesh_gateway,
     )

@@ -39,6 +39,8 @@ class AgentUpstream(Record, frozen=True, kw_only=True):
     datacenter: str = ""
     local_bind_address: str = ""
     local_bind_port: int = 0
+    local_bind_socket_path: str = ""
+    local_bind_socket_mode: str = ""
     config: dict[str, Any] | None = None
     mesh_gateway: MeshGateway
 
@@ -67,6 +69,7 @@ class AgentProxy(Record, frozen=True, kw_only=True):
     destination_service_id: str = ""
     local_service_address: str = ""
     local_service_port: int = 0
+    local_service_socket_path: str = ""
     mode: str = ""
     transparent_proxy: TransparentProxy | None = None
     config: dict[str, Any] | None = None
@@ -196,6 +199,7 @@ def _proxy(proxy: Proxy) -> AgentProxy:
         destination_service_id=proxy.destination_service_id,
         local_service_address=proxy.local_service_address,
         local_service_port=proxy.local_service_port,
+        local_service_socket_path=proxy.local_service_socket_path,
         mode=proxy.mode,
         transparent_proxy=proxy.transparent_proxy,
         config=proxy.config,
@@ -215,6 +219,8 @@ def _upstream(upstream: Upstream) -> AgentUpstream:
         datacenter=upstream.datacenter,
         local_bind_address=upstream.local_bind_address,
         local_bind_port=upstream.local_bind_port,
+        local_bind_socket_path=upstream.local_bind_socket_path,
+        local_bind_socket_mode=upstream.local_bind_socket_mode,
         config=upstream.config,
         mesh_gateway=upstream.mesh_gateway,
     )

@@ -94,10 +94,17 @@ def _with_checks(sidecar: ServiceDefinition, parent: ServiceDefinition) -> Servi
 
 
 def _proxy(spec: ProxyDefinition, parent: ServiceDefinition) -> ProxyDefinition:
-    return msgspec.structs.replace(
+    named = msgspec.structs.replace(
         spec,
         destination_service_name=spec.destination_service_name or parent.name,
         destination_service_id=spec.destination_service_id or parent.instance_id,
+    )
+    if spec.local_service_socket_path:
+        return named
+    if parent.socket_path and not (parent.default_port or spec.local_service_port):
+        return msgspec.structs.replace(named, local_service_socket_path=parent.socket_path)
+    return msgspec.structs.replace(
+        named,
         local_service_address=spec.local_service_address or "127.0.0.1",
         local_service_port=spec.local_service_port or parent.default_port,
     )

@@ -59,6 +59,10 @@ CHECK_TYPES: Final[tuple[tuple[str, Callable[[CheckRules], object]], ...]] = (
 )
 """Every type but TTL, with the predicate that selects it; the first match wins."""
 
+SOCKET_MODE: Final = re.compile("0?[0-7]{3}")
+MAX_SOCKET_PATH: Final = 107
+"""Bytes. Source: unix(7)."""
+
 
 def check_type(rules: CheckRules) -> str:
     """The catalog's name for the type of a check; TTL if no other type matches."""
@@ -268,6 +272,10 @@ def _proxy_problems(
         problems.append("Proxy.DestinationServiceName must be non-empty for Connect proxy services")
     if not definition.default_port and not definition.socket_path:
         problems.append("Port must be set for a Connect proxy")
+    if proxy.local_service_socket_path and proxy.local_service_port:
+        problems.append("Proxy.LocalServiceSocketPath excludes Proxy.LocalServicePort")
+    if problem := _path_problem("Proxy.LocalServiceSocketPath", proxy.local_service_socket_path):
+        problems.append(problem)
     if connect.native:
         problems.append("A Proxy cannot also be Connect Native, only typical services")
     return problems + _upstream_problems(proxy.upstreams or ()) + _expose_problems(proxy.expose)
@@ -284,7 +292,9 @@ def _upstream_problems(upstreams: Iterable[UpstreamDefinition]) -> list[str]:
             continue
         kind, name = spec.destination_type or "service", spec.destination_name
         destination = (kind, name, spec.destination_namespace, spec.datacenter)
-        bind = f"{spec.local_bind_address or '127.0.0.1'}:{spec.local_bind_port}"
+        bind = spec.local_bind_socket_path or (
+            f"{spec.local_bind_address or '127.0.0.1'}:{spec.local_bind_port}"
+        )
         if destination in destinations:
             problems.append(
                 f'upstreams cannot contain duplicates of [type="{kind}", name="{name}", '
@@ -305,8 +315,23 @@ def _upstream_problem(spec: UpstreamDefinition) -> str:
         return f'unknown upstream destination type: "{spec.destination_type}"'
     if not spec.destination_name:
         return "upstream destination name cannot be empty"
-    if not spec.local_bind_port:
+    if not spec.local_bind_port and not spec.local_bind_socket_path:
         return "upstream local bind port cannot be zero"
+    return _socket_problem(spec)
+
+
+def _socket_problem(spec: UpstreamDefinition) -> str:
+    path, mode = spec.local_bind_socket_path, spec.local_bind_socket_mode
+    if path and (spec.local_bind_port or spec.local_bind_address):
+        return "upstream LocalBindSocketPath excludes LocalBindAddress and LocalBindPort"
+    if mode and not (path and SOCKET_MODE.fullmatch(mode)):
+        return "upstream LocalBindSocketMode needs LocalBindSocketPath, and is octal such as 0600"
+    return _path_problem("upstream LocalBindSocketPath", path)
+
+
+def _path_problem(field: str, path: str) -> str:
+    if "\0" in path or len(path.encode(errors="replace")) > MAX_SOCKET_PATH:
+        return f"{field} must have at most {MAX_SOCKET_PATH} bytes, and no NUL"
     return ""
 
 

@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.intentions.permissions import Permission
 from lictor.connect.records import Record
 
@@ -32,3 +33,4 @@ class IntentionsBody(Record, frozen=True, kw_only=True):
     name: str
     meta: dict[str, str] | None
     sources: tuple[SourceBody, ...] | None
+    jwt: JWTRequirement | None = msgspec.field(name="JWT", default=None)

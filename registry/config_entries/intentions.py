@@ -18,6 +18,7 @@ from lictor.registry.errors import Refused
 from lictor.registry.model.records import ServiceIntentions, SourceIntention
 
 from .bodies import IntentionsBody, SourceBody
+from .jwt import check_requirement
 from .validation import INDEXES, check_meta
 
 ACTIONS: Final = frozenset({"allow", "deny"})
@@ -39,6 +40,7 @@ def read_intentions(document: Mapping[str, Any]) -> ServiceIntentions:
     _check_wildcard("Name", body.name)
     if not body.sources:
         _refuse("At least one source is required")
+    check_requirement(body.jwt, "JWT")
     sources = [_source(at, source, body.name) for at, source in enumerate(body.sources)]
     seen: set[tuple[str, str]] = set()
     for at, source in enumerate(sources):
@@ -52,6 +54,7 @@ def read_intentions(document: Mapping[str, Any]) -> ServiceIntentions:
         sources=tuple(sources),
         create_index=0,
         modify_index=0,
+        jwt=body.jwt,
     )
 
 
@@ -116,6 +119,7 @@ def check_permissions(
         )
         for problem in _http_problems(http):
             _refuse(f"{here}.HTTP.{problem}" if problem[0].isupper() else f"{here}.HTTP {problem}")
+        check_requirement(permission.jwt, f"{here}.JWT")
         checked.append(msgspec.structs.replace(permission, http=http))
     return tuple(checked)
 

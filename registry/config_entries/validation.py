@@ -37,12 +37,14 @@ from lictor.connect.discovery.traffic_entries import (
     ServiceRouter,
     ServiceSplitter,
 )
+from lictor.connect.intentions.jwt_config import JWTProvider
 from lictor.registry.compat.error_text import multierror
 from lictor.registry.compat.mapstructure import MAX_FLOAT32, MIN_INT64, decode
 from lictor.registry.errors import InvalidRequest, Refused
 
 from . import validation_1_9, validation_mesh
 from .bodies import IntentionsBody
+from .jwt import check_provider
 
 TYPES: Final[dict[str, type[Any]]] = {**KINDS, "service-intentions": IntentionsBody}
 """The type that each kind is decoded to."""
@@ -505,5 +507,6 @@ CHECKS: Final[dict[type[Any], Callable[[Any], Any]]] = {
     TerminatingGateway: _terminating,
     Mesh: _mesh,
     ExportedServices: _exported,
+    JWTProvider: check_provider,
 }
 """One validator per kind."""

@@ -20,6 +20,7 @@ from lictor.connect.discovery.config_entries import AccessLogs as AccessLogs
 from lictor.connect.discovery.config_entries import AnyEntry
 from lictor.connect.discovery.config_entries import EnvoyExtension as EnvoyExtension
 from lictor.connect.discovery.config_entries import TransparentProxy as TransparentProxy
+from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.intentions.match import DEFAULT_NS
 from lictor.connect.intentions.permissions import Permission
 from lictor.connect.records import Expose as Expose
@@ -106,6 +107,9 @@ class Upstream(Record, frozen=True, kw_only=True):
     local_bind_port: int
     config: dict[str, Any] | None
     mesh_gateway: MeshGateway
+    local_bind_socket_path: str = ""
+    local_bind_socket_mode: str = ""
+    """Octal, such as ``0600``."""
 
 
 class Proxy(Record, frozen=True, kw_only=True):
@@ -123,6 +127,7 @@ class Proxy(Record, frozen=True, kw_only=True):
     expose: Expose
     envoy_extensions: tuple[EnvoyExtension, ...] = ()
     access_logs: AccessLogs | None = None
+    local_service_socket_path: str = ""
 
 
 NO_PROXY: Final = Proxy(mesh_gateway=MeshGateway(), expose=Expose())
@@ -344,6 +349,8 @@ class ServiceIntentions(
     sources: tuple[SourceIntention, ...]
     create_index: int
     modify_index: int
+    jwt: JWTRequirement | None = msgspec.field(name="JWT", default=None)
+    """Required of every request that one of the sources allows."""
 
     @property
     def ns(self) -> str:

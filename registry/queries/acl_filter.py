@@ -14,7 +14,8 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from lictor.connect.discovery.config_entries import WILDCARD, ProxyDefaults
+from lictor.connect.discovery.config_entries import WILDCARD, Mesh, ProxyDefaults
+from lictor.connect.intentions.jwt_config import JWTProvider
 from lictor.registry.acl.authorizer import Access, Authorizer, Resource
 from lictor.registry.acl.permissions import DENIED, require, require_any
 from lictor.registry.acl.txn import denied, require_reading, visible_records
@@ -375,11 +376,19 @@ def _matching_intentions(
 
 
 def _may_see_entry(caller: Caller, entry: AnyConfigEntry) -> bool:
-    if isinstance(entry, ProxyDefaults):
+    if isinstance(entry, ProxyDefaults | Mesh):
         return True
     if isinstance(entry, ServiceIntentions):
         return caller.authorizer.allows("intentions", entry.name, "read")
+    if isinstance(entry, JWTProvider):
+        return _may_see_providers(caller)
     return caller.authorizer.allows("service", entry.name, "read")
+
+
+def _may_see_providers(caller: Caller) -> bool:
+    """Any proxy may need a JWT provider, and a proxy's token can write its service."""
+    authorizer = caller.authorizer
+    return authorizer.allows("mesh", "", "read") or authorizer.allows_any("service", "write")
 
 
 def _entry(
@@ -388,7 +397,10 @@ def _entry(
     caller.granted  # noqa: B018 - as in _rows
     if question.kind == "service-intentions":
         caller.require("intentions", question.name, "read")
-    elif question.kind != "proxy-defaults":
+    elif question.kind == "jwt-provider":
+        if not _may_see_providers(caller):
+            raise PermissionDenied(DENIED)
+    elif question.kind not in {"proxy-defaults", "mesh"}:
         caller.require("service", question.name, "read")
     return value
 

@@ -14,6 +14,7 @@ from functools import cache
 from typing import NamedTuple
 
 from lictor.connect.discovery.compiler import protocol_of
+from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.intentions.match import DEFAULT_NS, WILDCARD, Verdict, decide
 from lictor.connect.intentions.permissions import Permission
 from lictor.registry.limits.budget import metered, ordered, spend
@@ -37,6 +38,7 @@ class _Rule(NamedTuple):
     destination_ns: str
     action: str
     permissions: tuple[Permission, ...] | None
+    jwt: JWTRequirement | None
 
 
 def read_topology(view: View, question: ReadTopology) -> Topology:
@@ -115,8 +117,11 @@ class _Calls:
         """The intentions of exactly this destination, by source."""
         entry = self._view.get(self._view.state.intentions, destination_key(destination, namespace))
         rules: dict[str, list[_Rule]] = {}
+        jwt = entry.jwt if entry else None
         for each in metered(entry.sources if entry else ()):
-            rule = _Rule(each.name, each.ns, destination, namespace, each.action, each.permissions)
+            rule = _Rule(
+                each.name, each.ns, destination, namespace, each.action, each.permissions, jwt
+            )
             rules.setdefault(each.name, []).append(rule)
         return rules
 
@@ -145,7 +150,7 @@ class _Calls:
             return None
         verdict = self._verdict(caller, called)
         rule = verdict.rule
-        has_permissions = bool(rule and rule.permissions)
+        has_permissions = verdict.layer == 7
         has_exact = rule is not None and WILDCARD not in {rule.source, rule.destination}
         if is_declared:
             source = "proxy-registration"

@@ -21,7 +21,7 @@ from lictor.registry.model.commands import (
 )
 from lictor.registry.model.records import AnyConfigEntry, SourceIntention
 
-from . import virtual_ips
+from . import jwt_providers, virtual_ips
 from .mesh_config import INGRESS, INTENTIONS, TERMINATING, chain_of
 from .store import Transaction
 from .view import View
@@ -70,6 +70,8 @@ def delete_entry(tx: Transaction, command: DeleteConfigEntry) -> bool:
     if not _is_at(old, command.cas):
         return False
     if old is not None:
+        if command.kind == jwt_providers.KIND:
+            jwt_providers.check_unused(tx, old.name)
         tx.delete(tx.state.config_entries, key)
         _check(tx, key, old)
         virtual_ips.follow_entry(tx, old)
@@ -85,6 +87,7 @@ def set_intentions(tx: Transaction, command: SetServiceIntentions) -> bool:
     old = tx.state.intentions.rows.get(entry.name.lower())
     if not _is_at(old, command.cas):
         return False
+    jwt_providers.check_references(tx, entry)
     known = {(rule.ns.lower(), rule.name.lower()): rule for rule in old.sources} if old else {}
     sources = tuple(
         _succeed(known.get((rule.ns.lower(), rule.name.lower())), rule) for rule in entry.sources

@@ -9,6 +9,7 @@ from lictor.registry.errors import Refused
 from lictor.registry.model.commands import DeleteIntention, Ends, ReplaceIntention, SetIntention
 from lictor.registry.model.records import ServiceIntentions, SourceIntention, destination_key
 
+from .jwt_providers import check_references
 from .store import Transaction
 
 
@@ -77,7 +78,9 @@ def _write(
         sources=tuple(sources),
         create_index=0,
         modify_index=0,
+        jwt=entry.jwt if entry else None,
     )
+    check_references(tx, written)
     tx.put(tx.state.intentions, written)
 
 

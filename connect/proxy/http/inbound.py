@@ -6,6 +6,8 @@ import hashlib
 from collections.abc import Callable
 from typing import Final
 
+import msgspec
+
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.intentions.paths import Target
 from lictor.connect.intentions.permissions import AMBIGUOUS, AMBIGUOUS_FIELD, Request
@@ -49,15 +51,15 @@ class Application:
         """Apply the application's current address."""
         public = self._state.public
         if public is not None:
-            key: Key = (public.app.host, public.app.port, "")
+            key: Key = (public.app.host, public.app.port, public.app.path)
             self.pool.balancer.update([Candidate(key)])
             self.pool.detector.update([key])
             self.pool.connect_timeout = public.connect_timeout
             self.pool.refresh()
 
     def _dial(self, key: Key, ready: Callable[[Stream], None], failed: Failed) -> Attempt:
-        host, port, _ = key
-        return PlainDialer(self._state.io, Address(host=host, port=port), ready, failed)
+        host, port, path = key
+        return PlainDialer(self._state.io, Address(host=host, port=port, path=path), ready, failed)
 
 
 class InboundRequests:
@@ -86,12 +88,16 @@ class InboundRequests:
         if state.rbac.has_ambiguous_header(self._source, out.headers):
             return Refused(400, AMBIGUOUS_FIELD, "malformed", AMBIGUOUS_FIELD)
         request = Request(method=head.method, path=target.path, headers=out.headers)
-        admission = state.rbac.permit(self._source, request)
+        jwt = state.rbac.jwt
+        tokens = jwt and jwt.tokens(target.text, out.headers, now=state.io.wall())
+        admission = state.rbac.permit(self._source, request, tokens)
         state.note(self._source, admission, protocol=HTTP, method=head.method, path=target.path)
         if not admission.allowed:
             layer = str(admission.layer)
             state.tally.count(DENIALS, self._source, admission.rule, layer)
             return Refused(403, DENIED, "denied", admission.reason)
+        if tokens is not None:
+            out = msgspec.structs.replace(out, headers=tokens.forwarded(out.headers))
         patience = state.public.request_timeout if state.public else 0.0
         return Route(
             self._application.pool,

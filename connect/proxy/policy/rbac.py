@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from collections.abc import Mapping
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from lictor.connect.intentions.jwt_authn import Authenticator, Tokens
 from lictor.connect.intentions.match import Verdict, decide, destination_of, source_of
 from lictor.connect.intentions.permissions import (
     Permission,
@@ -28,6 +30,13 @@ class Admission(msgspec.Struct, frozen=True):
     reason: str
     verdict: Verdict | None = None
     """``None`` if the policy is stale and the proxy fails closed."""
+    tokens: Tokens | None = None
+    """The request's JWTs, if the service's intentions name a provider."""
+
+    @property
+    def claims(self) -> dict[str, Mapping[str, Any]]:
+        """The claims of the request's verified JWTs, by lower-cased provider name."""
+        return self.tokens.claims if self.tokens else {}
 
     @property
     def rule(self) -> str:
@@ -49,6 +58,10 @@ class RBACFilter:
         self._service = service
         self._kept: dict[str, Admission] = {}
         self._fields: dict[str, dict[str, str]] = {}
+        self.jwt = (
+            Authenticator(policy.jwt_providers, policy.key_sets) if policy.jwt_providers else None
+        )
+        """``None`` unless a rule requires a JWT."""
 
     def admit(self, source: str) -> Admission:
         """Authorize a connection from ``source``."""
@@ -59,14 +72,14 @@ class RBACFilter:
             found = self._kept[source] = self._decide(source, None)
         return found
 
-    def permit(self, source: str, request: Request) -> Admission:
-        """Authorize ``request`` from ``source``."""
-        return self._decide(source, request)
+    def permit(self, source: str, request: Request, tokens: Tokens | None = None) -> Admission:
+        """Authorize ``request`` from ``source``; its ``tokens`` come from :attr:`jwt`."""
+        return self._decide(source, request, tokens)
 
     def may_ask(self, source: str) -> Admission:
         """Authorize a connection whose requests are then authorized one by one.
 
-        A rule with HTTP permissions does not deny such a connection.
+        A rule with HTTP permissions or a JWT requirement does not deny such a connection.
         """
         found = self.admit(source)
         if found.verdict is not None and found.verdict.blind:
@@ -92,7 +105,9 @@ class RBACFilter:
         rule = verdict.rule if verdict else None
         return (rule.permissions if rule else None) or ()
 
-    def _decide(self, source: str, request: Request | None) -> Admission:
+    def _decide(
+        self, source: str, request: Request | None, tokens: Tokens | None = None
+    ) -> Admission:
         policy = self.policy
         if policy.closed:
             return Admission(allowed=False, reason=policy.closed)
@@ -103,5 +118,6 @@ class RBACFilter:
             default_allow=policy.default_allow,
             request=request,
             index=policy.index,
+            jwt_refusal=tokens.refusal if tokens else None,
         )
-        return Admission(verdict.allowed, verdict.reason, verdict)
+        return Admission(verdict.allowed, verdict.reason, verdict, tokens)

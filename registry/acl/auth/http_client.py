@@ -40,11 +40,15 @@ class HTTPClient(Protocol):
 class RealHTTPClient:
     """An :class:`HTTPClient` over aiohttp, with a connection for each request."""
 
+    def __init__(self, timeout: float | None = None) -> None:
+        self._timeout = timeout
+
     async def ask(self, url: str, *, ca_cert: str, token: str = "", body: Any = None) -> Any:
         """See :class:`HTTPClient`."""
         method = "GET" if body is None else "POST"
         try:
-            return msgspec.json.decode(await _fetch(method, url, ca_cert, token, body))
+            timeout = self._timeout or TIMEOUT
+            return msgspec.json.decode(await _fetch(method, url, ca_cert, token, body, timeout))
         except aiohttp.TooManyRedirects:
             why = f"stopped after {MAX_REDIRECTS} redirects"
         except RecursionError:
@@ -56,7 +60,9 @@ class RealHTTPClient:
         raise Refused(message.encode(errors="replace").decode())
 
 
-async def _fetch(method: str, url: str, ca_cert: str, token: str, body: Any) -> bytearray:
+async def _fetch(
+    method: str, url: str, ca_cert: str, token: str, body: Any, timeout: float
+) -> bytearray:
     headers = {"Accept-Encoding": "identity"}  # so that MAX_BYTES bounds the memory
     if token:
         headers["Authorization"] = f"Bearer {token}"
@@ -65,7 +71,7 @@ async def _fetch(method: str, url: str, ca_cert: str, token: str, body: Any) -> 
     async with (
         aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(ssl=client_context(ca_pem=ca_cert, protocols=HTTP1)),
-            timeout=aiohttp.ClientTimeout(total=TIMEOUT),
+            timeout=aiohttp.ClientTimeout(total=timeout),
             auto_decompress=False,
             trace_configs=[redirects],
         ) as session,

@@ -13,16 +13,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from math import inf
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-import jwt
 import structlog
 
+from lictor.connect.intentions.jose import MAX_KEYS, PublicKey, SigningKey, signing_key
 from lictor.registry.errors import Refused
 from lictor.runtime.interfaces import Clock
 
 from .http_client import HTTPClient
-from .methods import ALGORITHMS, PublicKey
 
 log = structlog.get_logger("acl")
 
@@ -35,14 +34,8 @@ REFRESH_WAIT: Final = 2.0
 FETCH_INTERVAL: Final = 1.0
 FETCH_BURST: Final = 3
 
-MAX_KEYS: Final = 256
 KEYS_PER_SLICE: Final = 8
 """Keys parsed before the event loop gets a turn."""
-
-MAX_MEMBER: Final = 4096
-"""Characters of a number in a key: above the 16,384 bits that OpenSSL takes for RSA."""
-
-_PUBLIC_MEMBERS: Final = ("kty", "alg", "crv", "n", "e", "x", "y")
 
 
 class Provider(NamedTuple):
@@ -51,31 +44,6 @@ class Provider(NamedTuple):
     issuer: str
     jwks_url: str
     ca_cert: str
-
-
-class SigningKey(NamedTuple):
-    """A public key; ``key_id`` is empty where it has no ``kid``."""
-
-    key_id: str
-    key: PublicKey
-
-
-def signing_key(jwk: Any) -> SigningKey | None:
-    """The public key in ``jwk``; ``None`` for one that RFC 7517, section 5, says to ignore."""
-    if not isinstance(jwk, dict) or jwk.get("alg") not in (None, "", *ALGORITHMS):
-        return None
-    # private members stay out: to validate a private RSA key takes tenths of a second
-    public = {name: jwk[name] for name in _PUBLIC_MEMBERS if jwk.get(name)}
-    if not all(isinstance(value, str) and len(value) <= MAX_MEMBER for value in public.values()):
-        return None
-    try:
-        key = jwt.PyJWK(public).key
-    except (jwt.PyJWTError, KeyError, TypeError, ValueError):
-        return None
-    key_id = jwk.get("kid") or ""
-    return (
-        SigningKey(key_id, key) if isinstance(key_id, str) and isinstance(key, PublicKey) else None
-    )
 
 
 class KeyCache:

@@ -1,4 +1,4 @@
-"""JWTs: parsing, signature, validation of the registered claims, and claim mappings. Pure.
+"""JWTs: parsing, validation of the registered claims, and claim mappings. Pure.
 
 Source: behaviour and error texts observed on Consul 1.8.7.
 """
@@ -7,16 +7,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from typing import Any, Final
 
-import jwt
-import msgspec
-
+from lictor.connect.intentions import jose
+from lictor.connect.intentions.jose import SignedToken as SignedToken
 from lictor.registry.errors import Refused
 
 from .binding_rules import Claims, Identity
-from .methods import ALGORITHMS, JWTSettings, PublicKey, leeway
+from .methods import JWTSettings, leeway
 
 DEFAULT_LEEWAY: Final = 150.0
 """Seconds for which a JWT with only one time claim is valid before or after that time."""
@@ -35,36 +33,16 @@ _GO_TYPES: Final = ((dict, "map[string]interface {}"), (list, "[]interface {}"))
 _ARRAY_INDEX: Final = re.compile("0|[1-9][0-9]{0,8}")
 
 
-@dataclass(frozen=True, slots=True)
-class SignedToken:
-    """A parsed JWT whose signature is not verified yet."""
+def claims_of(token: SignedToken) -> dict[str, Any]:
+    """The payload of ``token``.
 
-    algorithm: str
-    """Empty if it is not in ``ALGORITHMS``."""
-    key_id: str
-    """Empty if the header has no ``kid``."""
-    signed: bytes = field(repr=False)
-    signature: bytes = field(repr=False)
-    payload: bytes = field(repr=False)
-
-    def is_signed_by(self, key: PublicKey) -> bool:
-        """Whether ``key`` made the signature; call :func:`check_algorithm` first."""
-        algorithm = jwt.get_algorithm_by_name(self.algorithm)
-        try:
-            return algorithm.verify(self.signed, algorithm.prepare_key(key), self.signature)
-        except (jwt.PyJWTError, TypeError, ValueError):
-            return False  # a key for another algorithm
-
-    def claims(self) -> dict[str, Any]:
-        """The payload.
-
-        Raises:
-            Refused: it is not a JSON object.
-        """
-        try:
-            return msgspec.json.decode(self.payload, type=dict[str, Any])
-        except (msgspec.DecodeError, ValueError, RecursionError) as error:
-            raise Refused(f"{MALFORMED}the payload is not a JSON object") from error
+    Raises:
+        Refused: it is not a JSON object.
+    """
+    try:
+        return token.claims()
+    except jose.Malformed as error:
+        raise Refused(f"{MALFORMED}{error}") from error
 
 
 def parse(proof: str) -> SignedToken:
@@ -80,19 +58,9 @@ def parse(proof: str) -> SignedToken:
             "error parsing token: square/go-jose: compact JWS format must have three parts"
         )
     try:
-        data = proof.encode("ascii")
-        parts = jwt.PyJWS().decode_complete(data, options={"verify_signature": False})
-    except (jwt.PyJWTError, TypeError, ValueError, RecursionError) as error:
-        why = str(error)[:200].encode("ascii", "replace").decode()  # it may quote the header
-        raise Refused(f"error parsing token: {why}") from error
-    header = parts["header"]
-    return SignedToken(
-        algorithm=header["alg"] if header.get("alg") in ALGORITHMS else "",
-        key_id=str(header.get("kid") or ""),
-        signed=data.rpartition(b".")[0],
-        signature=parts["signature"],
-        payload=parts["payload"],
-    )
+        return jose.parse(proof)
+    except jose.Malformed as error:
+        raise Refused(f"error parsing token: {error}") from error
 
 
 def check_algorithm(token: SignedToken, settings: JWTSettings) -> None:

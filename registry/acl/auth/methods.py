@@ -12,22 +12,14 @@ import msgspec
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 from typing_extensions import override
 
+from lictor.connect.intentions.jose import ALGORITHMS
+from lictor.connect.intentions.jose import PublicKey as PublicKey
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.compat.error_text import decode_errors
 from lictor.registry.errors import Refused
 from lictor.registry.model.acl import AuthMethod
-
-ALGORITHMS: Final = (
-    "RS256", "RS384", "RS512", "ES256", "ES384", "ES512", "PS256", "PS384", "PS512", "EdDSA",
-)  # fmt: skip
-"""Supported signing algorithms. Symmetric ones are excluded: the verifier could forge tokens."""
-
-PublicKey: TypeAlias = (
-    rsa.RSAPublicKey | ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey | ed448.Ed448PublicKey
-)
 
 
 class JWTSettings(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):

@@ -77,7 +77,7 @@ class LoginValidator:
             if not self._pending[name]:
                 del self._pending[name]
                 self._reviews.pop(name, None)
-        claims = signed.claims()
+        claims = jwt.claims_of(signed)
         jwt.check(claims, settings, now=self._clock.wall())
         return jwt.proven(claims, settings)
 

@@ -48,6 +48,8 @@ _UPSTREAM_SNAKE: Final = (
     "destination_name",
     "local_bind_address",
     "local_bind_port",
+    "local_bind_socket_path",
+    "local_bind_socket_mode",
 )
 """As in Consul 1.8, ``mesh_gateway`` is not accepted here or in the lists below."""
 
@@ -56,6 +58,7 @@ _PROXY_SNAKE: Final = (
     "destination_service_id",
     "local_service_address",
     "local_service_port",
+    "local_service_socket_path",
     "transparent_proxy",
     "envoy_extensions",
     "access_logs",

@@ -18,6 +18,7 @@ class Rule:
     permissions: tuple[Permission, ...] | None = None
     source_ns: str = "default"
     destination_ns: str = "default"
+    jwt: None = None
 
 
 def said(rules, source="web", destination="db", *, default_allow=True, request=None):

@@ -64,7 +64,7 @@ class Rule:
     def __init__(self, permissions):
         self.source, self.destination, self.action = "web", "api", ""
         self.source_ns = self.destination_ns = "default"
-        self.permissions = tuple(permissions)
+        self.permissions, self.jwt = tuple(permissions), None
 
 
 segments = st.sampled_from(["users", "me", "7", "17", "deadbeef01", "a", ":id", ""])

@@ -18,6 +18,7 @@ class Rule:
     permissions: tuple[Permission, ...] | None = None
     source_ns: str = "default"
     destination_ns: str = "default"
+    jwt: None = None
 
 
 def seen(source="web", destination="api", path="", method="", count=1, allowed=True, last=9):

@@ -160,7 +160,7 @@ def test_a_registration_becomes_a_snapshot():
 
     snapshot = in_virtual_time(main)
     assert (snapshot.service, snapshot.datacenter, snapshot.trust_domain) == ("web", "dc1", DOMAIN)
-    assert snapshot.public.bind == Address(host="0.0.0.0", port=21000)
+    assert snapshot.public.bind == Address(host="0.0.0.0", port=21000, dual_stack=True)
     assert snapshot.public.app == Address(host="127.0.0.1", port=8080)
     assert [(rule.source, rule.action) for rule in snapshot.policy.rules] == [("api", "allow")]
     assert snapshot.policy.default_allow is False

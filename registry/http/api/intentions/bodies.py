@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+import msgspec
+
 from lictor.connect.discovery.config_entries import WILDCARD
+from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.intentions.permissions import Permission
 from lictor.registry.compat.json_decode import Shape, Uint, declare
 from lictor.registry.config_entries.intentions import MAX_DESCRIPTION
@@ -28,6 +31,7 @@ class IntentionBody(Record, frozen=True, kw_only=True):
     source_type: str = ""
     action: str = ""
     permissions: tuple[Permission, ...] | None = None
+    jwt: JWTRequirement | None = msgspec.field(name="JWT", default=None)
     default_addr: str = ""
     default_port: int = 0
     meta: dict[str, str] | None = None
@@ -56,6 +60,8 @@ def problems(body: IntentionBody) -> Iterator[str]:
     yield from meta_problems(body.meta or {})
     if not body.permissions and body.action not in ACTIONS:
         yield "Action must be set to 'allow' or 'deny'"
+    if body.jwt is not None:
+        yield "JWT applies to all sources: set it in the destination's service-intentions entry"
     if body.source_type not in {"", CONSUL}:
         yield "SourceType must be set to 'consul'"
 

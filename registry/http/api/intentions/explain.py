@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from lictor.connect.intentions import match as rules
 from lictor.connect.intentions import paths, permissions
+from lictor.connect.intentions.jwt_authn import Authenticator, Tokens
 from lictor.connect.intentions.permissions import Request as HTTPAsked
+from lictor.registry.acl.auth.provider_keys import load_key_set
 from lictor.registry.compat.url import quoted
+from lictor.registry.errors import Refused
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
+from lictor.registry.model.questions import ReadConfigEntry
 from lictor.registry.model.records import Record
 
 from .crud import ends, matching_intentions, read_matching
@@ -60,6 +64,8 @@ async def explain_intention(request: Request) -> Reply:
     answer = await read_matching(request, about.destination, about.destination_ns)
     found = await matching_intentions(request, answer, about.destination_ns, about.destination)
     asked, ambiguous = _asked(request)
+    deciding = [rule for rule in found if rules.is_about(rule, about.source_ns, about.source)][:1]
+    tokens, unloaded = await _tokens(request, deciding, asked)
     verdict = await request.offload(  # it may compile thousands of regular expressions
         rules.decide,
         found,
@@ -70,6 +76,7 @@ async def explain_intention(request: Request) -> Reply:
         index=answer.index,
         source_ns=about.source_ns,
         destination_ns=about.destination_ns,
+        jwt_refusal=tokens.refusal if tokens else None,
     )
     refusal = _refusal(verdict.rule, asked, ambiguous=ambiguous)
     considered = [
@@ -86,7 +93,7 @@ async def explain_intention(request: Request) -> Reply:
             destination=rules.qualified(about.destination, about.destination_ns),
             request=asked,
             allowed=verdict.allowed and not refusal,
-            reason=refusal or verdict.reason,
+            reason=refusal or verdict.reason + (unloaded if verdict.jwt_refusal else ""),
             precedence=verdict.precedence,
             layer=verdict.layer,
             permission=None if refusal else verdict.permission,
@@ -94,6 +101,30 @@ async def explain_intention(request: Request) -> Reply:
             considered=tuple(considered),
         )
     )
+
+
+async def _tokens(
+    request: Request, deciding: list[Intention], asked: HTTPAsked | None
+) -> tuple[Tokens | None, str]:
+    """The tokens of ``asked``, if a JWT is required, and a remark on keys that did not load.
+
+    This agent loads the keys as a sidecar would.
+    """
+    names = rules.jwt_providers(deciding)
+    if asked is None or not names:
+        return None, ""
+    runtime, providers, key_sets, unloaded = request.context.runtime, [], {}, ""
+    for name in names:
+        provider = (await request.server.read(ReadConfigEntry("jwt-provider", name))).value
+        if provider is None:
+            continue
+        providers.append(provider)
+        try:
+            key_sets[provider.name] = await load_key_set(provider, runtime.disk)
+        except Refused as error:
+            unloaded += f" (this agent cannot load the keys of {name}, a sidecar may: {error})"
+    authenticator = await request.offload(Authenticator, providers, key_sets)
+    return authenticator.tokens(asked.path, asked.headers, now=runtime.clock.wall()), unloaded
 
 
 def _asked(request: Request) -> tuple[HTTPAsked | None, bool]:

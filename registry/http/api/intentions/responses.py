@@ -10,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.intentions.match import WILDCARD, order
 from lictor.connect.intentions.permissions import Permission
 from lictor.registry.limits.budget import ordered, spend
@@ -34,6 +35,7 @@ class Intention(Record, frozen=True, kw_only=True):
     source_type: str
     action: str
     permissions: tuple[Permission, ...] | None = None
+    jwt: JWTRequirement | None = msgspec.field(name="JWT", default=None)
     default_addr: str
     default_port: int
     meta: dict[str, str]
@@ -95,6 +97,7 @@ def _shown(entry: ServiceIntentions, source: SourceIntention) -> Intention:
         source_type=source.type or "consul",
         action=source.action,
         permissions=source.permissions,
+        jwt=entry.jwt,
         default_addr="",
         default_port=0,
         meta=source.legacy_meta or {},
@@ -112,5 +115,6 @@ def _hash(entry: ServiceIntentions, source: SourceIntention) -> str:
     said = source
     if source.legacy_create_time or source.legacy_update_time:
         said = msgspec.structs.replace(source, legacy_create_time=0, legacy_update_time=0)
-    digest = hashlib.sha256(encode_json([entry.namespace, entry.name, said])).digest()
+    jwt = [entry.jwt] if entry.jwt else []
+    digest = hashlib.sha256(encode_json([entry.namespace, entry.name, said, *jwt])).digest()
     return base64.b64encode(digest).decode()

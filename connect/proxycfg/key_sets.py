@@ -1,0 +1,77 @@
+"""Keeps the key sets of JWT providers current.
+
+A failed refresh leaves the last good keys of the same source, and is retried with backoff.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final, TypeAlias
+
+from lictor.connect.intentions.jwt_config import JWTProvider, KeySetSource, RetryBackOff
+from lictor.registry.errors import Refused
+from lictor.runtime.interfaces import Clock
+
+from .settings import seconds
+
+LoadKeys: TypeAlias = Callable[[JWTProvider], Awaitable[str]]
+"""Returns a provider's JSON Web Key Set, or raises ``Refused``."""
+
+CACHE_DURATION: Final = 300.0
+"""Seconds between fetches of a remote key set, by default."""
+LOCAL_INTERVAL: Final = 5.0
+"""Seconds between reads of a local one."""
+MIN_INTERVAL: Final = 0.1
+BASE_BACKOFF: Final = 1.0
+
+
+class KeySets:
+    """The key sets of the providers in use. ``changed`` is called after each attempt to load."""
+
+    def __init__(self, load: LoadKeys, clock: Clock, changed: Callable[[], None]) -> None:
+        self._load = load
+        self._clock = clock
+        self._changed = changed
+        self._tasks: dict[str, tuple[KeySetSource | None, asyncio.Task[None]]] = {}
+        self.keys: dict[str, str] = {}
+        """By provider name."""
+        self.failing: dict[str, str] = {}
+        self.pending: set[str] = set()
+        """Providers whose source was not tried yet."""
+
+    def follow(self, group: asyncio.TaskGroup, providers: Iterable[JWTProvider]) -> None:
+        """Start and cancel loading to match ``providers``."""
+        wanted = {each.name: each for each in providers}
+        for name, (source, task) in tuple(self._tasks.items()):
+            if name not in wanted or wanted[name].json_web_key_set != source:
+                task.cancel()
+                del self._tasks[name]
+                self.keys.pop(name, None)
+                self.failing.pop(name, None)
+                self.pending.discard(name)
+        for name in wanted.keys() - self._tasks.keys():
+            task = group.create_task(self._refresh(wanted[name]))
+            self._tasks[name] = (wanted[name].json_web_key_set, task)
+            self.pending.add(name)
+
+    async def _refresh(self, provider: JWTProvider) -> None:
+        name = provider.name
+        remote = provider.json_web_key_set.remote if provider.json_web_key_set else None
+        interval = seconds(remote.cache_duration, CACHE_DURATION) if remote else LOCAL_INTERVAL
+        retry = remote.retry_policy if remote else None
+        backoff = (retry.retry_policy_back_off if retry else None) or RetryBackOff()
+        base = seconds(backoff.base_interval, BASE_BACKOFF)
+        pause = 0.0
+        while True:
+            try:
+                self.keys[name] = await self._load(provider)
+            except Refused as error:
+                self.failing[name] = str(error)
+                pause = min(max(pause * 2, base), seconds(backoff.max_interval, base * 10))
+            else:
+                self.failing.pop(name, None)
+                pause = 0.0
+            self.pending.discard(name)
+            self._changed()
+            await self._clock.sleep(max(pause or interval, MIN_INTERVAL))

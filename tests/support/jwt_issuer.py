@@ -1,0 +1,30 @@
+"""An issuer of JWTs for tests of the mesh."""
+
+import base64
+import json
+
+import jwt
+from cryptography.hazmat.primitives.asymmetric import ec
+
+
+class Issuer:
+    """Signs tokens with a new P-256 key."""
+
+    def __init__(self, name="bakery", key_id="k1"):
+        self.name, self.key_id = name, key_id
+        self.key = ec.generate_private_key(ec.SECP256R1())
+
+    @property
+    def jwks(self):
+        jwk = jwt.algorithms.ECAlgorithm.to_jwk(self.key.public_key(), as_dict=True)
+        return json.dumps({"keys": [jwk | {"kid": self.key_id}]})
+
+    def token(self, **claims):
+        payload = json.dumps({"iss": self.name} | claims).encode()
+        return jwt.PyJWS().encode(payload, self.key, "ES256", {"kid": self.key_id})
+
+    def entry(self, name="staff", **fields):
+        """The ``jwt-provider`` entry, with the keys in it."""
+        keys = {"Local": {"JWKS": base64.b64encode(self.jwks.encode()).decode()}}
+        head = {"Kind": "jwt-provider", "Name": name, "Issuer": self.name}
+        return head | {"JSONWebKeySet": keys} | fields
