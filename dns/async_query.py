@@ -22,10 +22,10 @@ from .resolver import Resolver
 from .trace import NO_TRACE, Trace
 from .wire import SERVFAIL, Query
 
-MAX_CHASED_NAMES: Final = 16
-"""Out-of-zone CNAME targets that one query looks up at a time."""
+MAX_CHASED_NAMES: Final = 32
+"""Questions about out-of-zone CNAME targets that one query sends to recursors."""
 
-MAX_ROUNDS: Final = 16
+MAX_ROUNDS: Final = 32
 """Resolution attempts per query; each fetches one more missing input."""
 
 
@@ -50,7 +50,7 @@ class AsyncQuery:
         self._until = clock.now() + HOLD_TIMEOUT
         self._known: dict[tuple[Question, str], Answer | RegistryError | None] = {}
         self._datacenters: Sequence[str] | None = None
-        self._outside: dict[Name, Sequence[Record]] = {}
+        self._outside: dict[tuple[Name, int], Sequence[Record]] = {}
 
     async def reply(
         self,
@@ -117,8 +117,8 @@ class AsyncQuery:
         else:
             self._known[question, datacenter] = found
 
-    async def _chase(self, missing: Sequence[Name]) -> None:
+    async def _chase(self, missing: Sequence[tuple[Name, int]]) -> None:
         self._outside.update(dict.fromkeys(missing, ()))
         chased = missing[:MAX_CHASED_NAMES]
-        found = await asyncio.gather(*map(self._recursors.chase, chased))
+        found = await asyncio.gather(*(self._recursors.chase(*each) for each in chased))
         self._outside.update(zip(chased, found, strict=True))

@@ -30,8 +30,8 @@ class Context(msgspec.Struct, frozen=True):
     """Seconds since the Unix epoch."""
     enough: int
     """Answers after which the resolver may stop: more would be truncated anyway."""
-    outside: Mapping[Name, Sequence[Record]]
-    """Records from recursors for out-of-zone names, by lower-cased name."""
+    outside: Mapping[tuple[Name, int], Sequence[Record]]
+    """Records from recursors for out-of-zone names, by lower-cased name and type."""
     client: str = ""
     """The client's address; empty if unknown."""
     trace: Trace = NO_TRACE
@@ -43,9 +43,8 @@ class Asked(msgspec.Struct, frozen=True):
 
     name: Name
     qtype: int
-    edns: bool
-    depth: int = 1
-    """Length of the CNAME chain so far."""
+    chain: tuple[Name, ...] = ()
+    """The lower-cased aliases that led to this name."""
     subnet_bits: int = 0
     """Prefix length of the EDNS client subnet."""
     subnet: str = ""

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from .names import Name, from_text
-from .zone import Zone
+from .errors import BadName
+from .names import MAX_NAME, Name, from_labels, from_text, labels, texts
+from .zone import Zone, domain_of
 
 
 class DatacenterNames(msgspec.Struct, frozen=True):
@@ -16,6 +17,21 @@ class DatacenterNames(msgspec.Struct, frozen=True):
     addresses: Name
     use_wan: bool
     """Whether the datacenter is reached by its WAN addresses."""
+    zone: Zone
+
+    def target(self, address: str) -> Name | None:
+        """``address`` as a domain name, if it is one. A name of ours is put into this domain."""
+        try:
+            name = from_text(address)
+        except BadName:
+            return None
+        other = self.zone.alt_domain
+        if not other or domain_of(texts(name), self.zone) != other:
+            return name
+        moved = from_labels(labels(name)[: -len(other)])[:-1] + from_text(
+            ".".join(self.zone.domain)
+        )
+        return moved if len(moved) <= MAX_NAME else name
 
 
 def names_of(datacenter: str, zone: Zone, *, use_wan: bool = False) -> DatacenterNames:
@@ -28,4 +44,4 @@ def names_of(datacenter: str, zone: Zone, *, use_wan: bool = False) -> Datacente
     nodes, services, addresses = (
         from_text(f"{kind}.{suffix}") for kind in ("node", "service", "addr")
     )
-    return DatacenterNames(nodes, services, addresses, use_wan)
+    return DatacenterNames(nodes, services, addresses, use_wan, zone)

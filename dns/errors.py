@@ -17,6 +17,10 @@ class MalformedMessage(DNSError):
     """A packet is not a valid DNS message; the sender is at fault."""
 
 
+class MalformedOPT(MalformedMessage):
+    """An OPT record is invalid. The error reply has one, to show that EDNS is understood."""
+
+
 class NeedsFetch(DNSError):
     """Resolution needs an input that must be fetched first. Never leaves this package."""
 

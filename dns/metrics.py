@@ -11,7 +11,15 @@ from typing_extensions import override
 from .backend import DNSBackend
 from .response_cache import ResponseCache
 
-RCODES = {0: "noerror", 1: "formerr", 2: "servfail", 3: "nxdomain", 4: "notimp", 5: "refused"}
+RCODES = {
+    0: "noerror",
+    1: "formerr",
+    2: "servfail",
+    3: "nxdomain",
+    4: "notimp",
+    5: "refused",
+    16: "badvers",
+}
 
 
 class DNSMetrics(Collector):

@@ -15,14 +15,11 @@ from lictor.runtime.interfaces import Runtime
 from . import wire
 from .errors import MalformedMessage
 from .names import Name
-from .records import A, Record
+from .records import CNAME, Record
 
 log = structlog.get_logger("dns")
 
 DNS_PORT: Final = 53
-
-MAX_CHASED_REPLY: Final = 4096
-"""Size limit in bytes of a reply about a CNAME target. Without EDNS it should be 512."""
 
 
 def parse_recursor(text: str) -> tuple[str, int]:
@@ -72,32 +69,37 @@ class Recursors:
     async def relay(self, packet: bytes, *, tcp: bool) -> bytes | None:
         """Forward ``packet``; return the first complete, conclusive reply, or ``None``."""
         for host, port in self._order():
-            reply = await self._exchange(packet, host, port, tcp=tcp)
-            if reply is None or reply[3] & 0xF not in (wire.NOERROR, wire.NXDOMAIN):
-                continue
-            try:
-                return wire.whole(reply)
-            except MalformedMessage as error:
-                log.warning("recursor sent a malformed reply", recursor=host, error=str(error))
+            if (reply := await self._conclusive(packet, host, port, tcp=tcp)) is not None:
+                return reply
         return None
 
-    async def chase(self, target: Name) -> tuple[Record, ...]:
-        """The address records of the out-of-zone name ``target``; empty if unknown.
+    async def chase(self, target: Name, qtype: int) -> Sequence[Record]:
+        """The CNAME chain from the out-of-zone name ``target`` and its records of ``qtype``.
 
-        The first recursor that replies decides, whatever its rcode.
+        Recursors are tried as by :meth:`relay`. A truncated reply is fetched again over TCP.
         """
-        query = wire.build_query(self._runtime.rng.getrandbits(16), target, A)
+        query = wire.build_query(self._runtime.rng.getrandbits(16), target, qtype)
         for host, port in self._order():
             reply = await self._exchange(query, host, port, tcp=False)
-            if reply is None:
+            if reply is not None and int.from_bytes(reply[2:4]) & wire.TC:
+                reply = await self._exchange(query, host, port, tcp=True) or reply
+            if reply is None or not _is_conclusive(reply):
                 continue
             try:
-                if len(reply) > MAX_CHASED_REPLY:
-                    raise MalformedMessage(f"more than {MAX_CHASED_REPLY} bytes")
-                return wire.parse_reply(reply).answers
+                return _chain(wire.parse_reply(reply).answers, target, qtype)
             except MalformedMessage as error:
                 log.warning("recursor sent a malformed reply", recursor=host, error=str(error))
         return ()
+
+    async def _conclusive(self, packet: bytes, host: str, port: int, *, tcp: bool) -> bytes | None:
+        reply = await self._exchange(packet, host, port, tcp=tcp)
+        if reply is None or not _is_conclusive(reply):
+            return None
+        try:
+            return wire.whole(reply)
+        except MalformedMessage as error:
+            log.warning("recursor sent a malformed reply", recursor=host, error=str(error))
+            return None
 
     def _order(self) -> list[tuple[str, int]]:
         order = list(self._addresses)
@@ -126,6 +128,20 @@ class Recursors:
             if transport is not None:
                 transport.close()
         return exchange.reply
+
+
+def _is_conclusive(reply: bytes) -> bool:
+    return reply[3] & 0xF in (wire.NOERROR, wire.NXDOMAIN)
+
+
+def _chain(answers: Sequence[Record], name: Name, qtype: int) -> list[Record]:
+    """The CNAMEs from ``name`` on, then the last name's records of ``qtype``; nothing unrelated."""
+    aliases = {record.owner.lower(): record for record in answers if record.type == CNAME}
+    chain = []
+    while (alias := aliases.pop(name, None)) is not None:
+        chain.append(alias)
+        name = alias.names[0].lower()
+    return chain + [it for it in answers if it.type == qtype and it.owner.lower() == name]
 
 
 class _Exchange:

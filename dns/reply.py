@@ -33,6 +33,8 @@ class Reply:
     additional: list[Record] = field(default_factory=list)
     outside: bool = False
     """Whether to forward the query to a recursor, if there is one."""
+    exists: bool = False
+    """Whether the name exists even if a recursor denies it, since we have names below it."""
     trimmed: bool = False
     """Whether the limits on section sizes apply."""
     truncated: bool = False
@@ -46,10 +48,10 @@ class Reply:
     """Why the reply is empty or an error."""
     depends_on: list[Answer] = field(default_factory=list)
     """The reply is valid while all of these are live."""
-    missing: set[Name] = field(default_factory=set)
-    """Out-of-zone CNAME targets whose records a recursor may supply."""
-    listed_aliases: dict[Name, Sequence[Record]] = field(default_factory=dict)
-    """Records of in-zone CNAME targets that are lists of instances, by target."""
+    missing: set[tuple[Name, int]] = field(default_factory=set)
+    """Out-of-zone CNAME targets and types, whose records a recursor may supply."""
+    listed_aliases: dict[tuple[Name, int], Sequence[Record]] = field(default_factory=dict)
+    """Records of in-zone CNAME targets that are lists of instances, by target and type."""
     uncacheable: bool = False
     """Whether it depends on data whose changes are not reported to us, so cannot be cached."""
     second: int = 0

@@ -6,7 +6,7 @@ Pure: the registry's answers, the order of instances and the time come from a :c
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv6Address
 from typing import Any, Final
 
 import msgspec
@@ -17,52 +17,55 @@ from lictor.registry.queries.answer_cache import Answer
 from lictor.registry.queries.prepared.execute import Caller
 
 from . import zone as zones
+from .aliases import Aliases
 from .apex import SERVER_SERVICE, Apex, nameable
 from .context import Asked, Context
 from .datacenters import DatacenterNames, names_of
 from .names import Name, below, texts
+from .nonterminals import NonTerminals, parents
 from .options import DNSOptions
 from .prepared_query import executed
-from .records import AAAA, ANY, CNAME, DS, SOA, TXT, A, Record, address, ptr, texts_of_meta
+from .records import AAAA, ANY, DS, NS, PTR, SOA, TXT, A, Record, address, ptr, texts_of_meta
 from .reply import Reply
-from .selection import healthy, trace_filtered, trace_untagged
+from .selection import at_port, healthy, trace_filtered, trace_untagged
 from .service_records import Found, ServiceRecords
-from .trace import NO_TRACE
-from .truncation import MAX_UDP_ANSWERS
 from .ttls import NEVER, TTL, TTLs
-from .wire import NOTIMP, NXDOMAIN, REFUSED, SERVFAIL, Query
+from .wire import NOERROR, NOTIMP, NXDOMAIN, REFUSED, Query
 from .zone import Lookup, Zone
-
-MAX_CHASE: Final = 4
-"""Maximum names in a CNAME chain, including the queried one."""
-
-MAX_CHASED: Final = 5
-"""Maximum records that following a CNAME adds for a client without EDNS."""
-
-MAX_LISTED_ALIASES: Final = 16
-"""CNAMEs to services or prepared queries that one reply follows; the rest get no glue."""
 
 NO_INSTANCE: Final = "no service of this name has instances"
 NO_TAGGED: Final = "no instance of the service has the tags"
+NO_PORT: Final = "no instance of the service has a port of this name"
 NO_VIRTUAL: Final = 'only services of the mesh with Mode = "transparent" have a virtual address'
 NO_GATEWAY: Final = "no ingress gateway exposes the service"
 
-_LISTS: Final = (zones.ServiceLookup, zones.IngressLookup, zones.QueryLookup)
-_ADDRESS_TYPES: Final = frozenset({A, AAAA, ANY, TXT})
-_CHASED_TYPES: Final = frozenset({A, AAAA, CNAME})
+NO_TYPE: Final = "the name has no record of this type"
+NAMES_BELOW: Final = "the name only has names below it"
+
+_CLASSES: Final = (b"\0\1", b"\0\xff")
+"""IN and ANY, as the last bytes of a question."""
 
 
 class Resolver:
-    """Resolves questions for one zone. Its only state is the last health filter result."""
+    """Resolves questions for one zone. Its only state is derived from recent answers."""
 
-    def __init__(self, zone: Zone, options: DNSOptions, *, recurses: bool) -> None:
+    def __init__(
+        self, zone: Zone, options: DNSOptions, *, recurses: bool, is_alternate: bool = False
+    ) -> None:
         self._zone = zone
         self._options = options
         self._recurses = recurses
         self._apex = Apex(zone, options.soa)
         self._here = names_of(zone.datacenter, zone)
         self._ttls = TTLs(options)
-        self._listing = ServiceRecords(options, self._chase)
+        aliases = Aliases(zone, options, self.lookup, recurses=recurses)
+        self._listing = ServiceRecords(options, aliases.follow)
+        self._nonterminals = NonTerminals()
+        self._alternate: Resolver | None = None
+        """Answers questions in ``alt_domain``, with every name in that domain."""
+        if zone.alt_domain and not is_alternate:
+            swapped = msgspec.structs.replace(zone, domain=zone.alt_domain, alt_domain=zone.domain)
+            self._alternate = Resolver(swapped, options, recurses=recurses, is_alternate=True)
         self._selected: tuple[Sequence[CheckServiceNode], list[CheckServiceNode]] = ((), [])
         """A service's instances and the healthy ones: a large service is shuffled often."""
 
@@ -74,22 +77,31 @@ class Resolver:
             NeedsFetch: an input must be fetched first.
         """
         subnet = query.edns.subnet if query.edns is not None else None
-        asked = Asked(
-            query.name,
-            query.qtype,
-            query.edns is not None,
-            subnet_bits=subnet.prefix if subnet is not None else 0,
-            subnet=subnet.text if subnet is not None else "",
-        )
-        return self._resolve(asked, context)
+        if subnet is None:
+            asked = Asked(query.name, query.qtype)
+        else:
+            asked = Asked(query.name, query.qtype, (), subnet.prefix, subnet.text)
+        resolver = self._alternate
+        if (
+            resolver is None
+            or zones.domain_of(texts(query.name), self._zone) != self._zone.alt_domain
+        ):
+            resolver = self
+        return resolver.lookup(asked, context, is_internet=query.question.endswith(_CLASSES))
 
-    def _resolve(self, asked: Asked, context: Context) -> Reply:
+    def lookup(self, asked: Asked, context: Context, *, is_internet: bool = True) -> Reply:
+        """The reply to ``asked`` with names in this resolver's domain; raises as above."""
         lookup = zones.parse(texts(asked.name), asked.qtype, self._zone)
-        if asked.qtype == DS and self._recurses:
-            lookup = zones.OutOfZone()  # DS records belong to the parent zone: RFC 4035, 3.1.4
+        # the apex's DS record belongs to the parent zone: RFC 4035, 3.1.4
+        if asked.qtype == DS and self._recurses and isinstance(lookup, zones.ZoneLookup):
+            lookup = zones.OutOfZone()
         context.trace.read(lookup)
         reply = Reply()
-        RESOLVE[type(lookup)](self, lookup, asked, context, reply)
+        if is_internet or isinstance(lookup, zones.OutOfZone):
+            RESOLVE[type(lookup)](self, lookup, asked, context, reply)
+        else:
+            reply.rcode, reply.authoritative = REFUSED, False
+            reply.reason = "the zone only has records of class IN"
         return reply
 
     # -- one method per lookup ---------------------------------------------------------------------
@@ -114,10 +126,12 @@ class Resolver:
 
     def zone(self, _: Lookup, asked: Asked, context: Context, reply: Reply) -> None:
         """The zone's SOA, or its NS records, with glue."""
-        servers = reply.answers
-        if asked.qtype == SOA:
+        if asked.qtype not in (SOA, NS, ANY):
+            self._no_data(reply, context, NO_TYPE)
+            return
+        if asked.qtype != NS:
             self._add_soa(reply.answers, reply, context)
-            servers = reply.authority
+        servers = reply.authority if asked.qtype == SOA else reply.answers
         answer = context.ask(q.ServiceHealth(SERVER_SERVICE))
         reply.depends_on.append(answer)
         found = self._healthy(answer.value, context)
@@ -128,6 +142,14 @@ class Resolver:
             servers.append(server)
             if glue is not None:
                 reply.additional.append(glue)
+        if not reply.answers:
+            self._no_data(reply, context, "the DNS token may not read the servers")
+
+    def empty(self, lookup: zones.EmptyLookup, _: Asked, context: Context, reply: Reply) -> None:
+        """A name that only has names below it, if there is a route to its datacenter."""
+        probe = q.ServiceHealth(SERVER_SERVICE)
+        if self._is_local(lookup.datacenter) or self._ask(probe, lookup.datacenter, context, reply):
+            self._no_data(reply, context, NAMES_BELOW)
 
     def service(
         self, lookup: zones.ServiceLookup, asked: Asked, context: Context, reply: Reply
@@ -137,6 +159,9 @@ class Resolver:
         As in Consul, the labels before the service are one tag with dots. If no instance, healthy
         or not, has that tag, each label is a tag and all are required.
         """
+        if not lookup.name:  # as in _._tcp
+            self._deny(reply, context, "the name of the service is empty")
+            return
         tags = (lookup.tag,) if lookup.tag else ()
         question = q.ServiceHealth(lookup.name, tags=tags, connect=lookup.connect)
         answer = self._ask(question, lookup.datacenter, context, reply)
@@ -146,16 +171,17 @@ class Resolver:
             answer = self._ask(question, lookup.datacenter, context, reply)
         if answer is None:
             return
-        if not lookup.name:  # as in _._tcp; Consul's catalog rejects the request
-            reply.rcode = SERVFAIL
-            reply.reason = "the name of the service is empty"
+        if not answer.value and self._has_tags_below(lookup, context, reply):
+            self._no_data(reply, context, NAMES_BELOW)
             return
         if context.trace.wanted and tags:
             untagged = msgspec.structs.replace(question, tags=())
             everybody = self._ask(untagged, lookup.datacenter, context, reply)
             trace_untagged(everybody.value if everybody else (), question.tags, context.trace)
-        if_empty = NO_TAGGED if tags else NO_INSTANCE
-        self._services(answer.value, lookup, asked, context, reply, if_empty=if_empty)
+        instances, if_empty = answer.value, NO_TAGGED if tags else NO_INSTANCE
+        if instances and lookup.port:
+            instances, if_empty = at_port(instances, lookup.port, context.trace), NO_PORT
+        self._services(instances, lookup, asked, context, reply, if_empty=if_empty)
 
     def ingress(
         self, lookup: zones.IngressLookup, asked: Asked, context: Context, reply: Reply
@@ -169,12 +195,11 @@ class Resolver:
     def virtual(
         self, lookup: zones.VirtualLookup, asked: Asked, context: Context, reply: Reply
     ) -> None:
-        """The virtual IP of a service for transparent proxying, whatever the query type."""
+        """The virtual IP of a service for transparent proxying."""
         answer = context.ask(q.ReadVirtualAddress(lookup.name))
         reply.depends_on.append(answer)
         if answer.value:
-            ttl = self._trace_ttl(self._ttls.node, context)
-            reply.answers.append(address(asked.name.lower(), ttl, IPv4Address(answer.value)))
+            self._one_address(IPv4Address(answer.value), asked, context, reply)
         else:
             self._deny(reply, context, NO_VIRTUAL)
 
@@ -193,7 +218,11 @@ class Resolver:
         )
         found = executed(lookup.name, caller, ask, context, reply)
         if found is None:
-            if reply.rcode != NXDOMAIN:  # the datacenter is reachable
+            if reply.rcode == NXDOMAIN:  # the datacenter is unreachable
+                return
+            if self._has_queries_below(lookup, context, reply):
+                self._no_data(reply, context, NAMES_BELOW)
+            else:
                 self._deny(reply, context, f'there is no prepared query "{lookup.name}"')
             return
         wanted = found.query.service
@@ -209,17 +238,17 @@ class Resolver:
             reply.scope = asked.subnet_bits
 
     def node(self, lookup: zones.NodeLookup, asked: Asked, context: Context, reply: Reply) -> None:
-        """A node's address and metadata. Other types get NODATA, even for an unknown node."""
+        """A node's address and metadata."""
         qtype = asked.qtype
-        if qtype not in _ADDRESS_TYPES:
-            reply.reason = "nodes have no records of this type"
-            return
         answer = self._ask(q.ReadNode(lookup.name), lookup.datacenter, context, reply)
         if answer is None:
             return
         node: Node | None = answer.value
         if node is None:
-            self._deny(reply, context, f'there is no node "{lookup.name}"')
+            if self._is_parent(q.ListNodes(), lookup, context, reply):
+                self._no_data(reply, context, NAMES_BELOW)
+            else:
+                self._deny(reply, context, f'there is no node "{lookup.name}"')
             return
         ttl = self._trace_ttl(self._ttls.node, context)
         if qtype != TXT:
@@ -227,19 +256,22 @@ class Resolver:
             self._listing.node(node, place, ttl, asked, context, reply)
         if qtype in (TXT, ANY):
             reply.answers += texts_of_meta(asked.name, ttl, node.meta)
-        elif self._options.enable_additional_node_meta_txt:
+        elif qtype in (A, AAAA) and self._options.enable_additional_node_meta_txt:
             reply.additional += texts_of_meta(asked.name, ttl, node.meta)
+        if not reply.answers:
+            self._no_data(reply, context, NO_TYPE)
 
     def addr(self, lookup: zones.AddrLookup, asked: Asked, context: Context, reply: Reply) -> None:
-        """The address encoded in the name, whatever the query type."""
-        if lookup.address is not None:
-            ttl = self._trace_ttl(self._ttls.node, context)
-            reply.answers.append(address(asked.name.lower(), ttl, lookup.address))
+        """The address encoded in the name."""
+        self._one_address(lookup.address, asked, context, reply)
 
     def reverse(
         self, lookup: zones.ReverseLookup, asked: Asked, context: Context, reply: Reply
     ) -> None:
-        """A PTR record, whatever the query type: the node with the address, else a service."""
+        """A PTR record: the node with the address, else a service.
+
+        Negative answers have no SOA: resolvers reject one from outside the zone that they forward.
+        """
         found: q.AddressOwner | None = None
         if lookup.address:
             answer = context.ask(q.FindAddress(lookup.address))
@@ -251,15 +283,58 @@ class Resolver:
         elif found is not None:
             target = below(found.node, self._here.nodes)
         if target is None:
-            reply.rcode = SERVFAIL
-            reply.authoritative = False
-            reply.outside = True
-            reply.reason = "no node and no service has the address"
-            return
-        reply.answers.append(ptr(asked.name, target))
-        self._trace_ttl(NEVER, context)
-        if asked.qtype == SOA:
-            self._add_soa(reply.authority, reply, context)
+            reply.outside, reply.exists = True, lookup.network
+            reply.rcode = NOERROR if lookup.network else NXDOMAIN
+            reply.reason = (
+                NAMES_BELOW if lookup.network else "no node and no service has the address"
+            )
+        elif asked.qtype in (PTR, ANY):
+            reply.answers.append(ptr(asked.name, target))
+            self._trace_ttl(NEVER, context)
+        else:
+            reply.reason = NO_TYPE
+
+    def _one_address(
+        self, ip: IPv4Address | IPv6Address, asked: Asked, context: Context, reply: Reply
+    ) -> None:
+        record = address(asked.name.lower(), self._ttls.node.seconds, ip)
+        if asked.qtype in (record.type, ANY):
+            self._trace_ttl(self._ttls.node, context)
+            reply.answers.append(record)
+        else:
+            self._no_data(reply, context, NO_TYPE)
+
+    # -- empty non-terminals -----------------------------------------------------------------------
+
+    def _is_parent(
+        self,
+        listing: q.Question,
+        lookup: zones.NodeLookup | zones.QueryLookup | zones.ServiceLookup,
+        context: Context,
+        reply: Reply,
+    ) -> bool:
+        """Whether something in ``listing`` has its name below that of ``lookup``."""
+        answer = self._ask(listing, lookup.datacenter, context, reply)
+        return answer is not None and lookup.name in self._nonterminals.of(listing, answer)
+
+    def _has_queries_below(self, lookup: zones.QueryLookup, context: Context, reply: Reply) -> bool:
+        """Whether the name ends that of a prepared query, also in the form ``_name._tcp``."""
+        rest, _, last = lookup.name.rpartition(".")
+        if last.startswith("_"):
+            lookup = msgspec.structs.replace(lookup, name=rest)
+        return not lookup.name or self._is_parent(q.ListQueries(), lookup, context, reply)
+
+    def _has_tags_below(self, lookup: zones.ServiceLookup, context: Context, reply: Reply) -> bool:
+        """Whether the name ends a tag with dots, or is the second label of an RFC 2782 name."""
+        if lookup.connect:
+            return False
+        if lookup.tag:
+            answer = self._ask(q.ServiceHealth(lookup.name), lookup.datacenter, context, reply)
+            found = answer.value if answer is not None else ()
+            return lookup.tag in parents(tag for it in found for tag in it.service.tags or ())
+        return lookup.name.startswith("_") and (
+            lookup.name == "_tcp" or self._is_parent(q.NameServices(), lookup, context, reply)
+        )
 
     # -- instances ---------------------------------------------------------------------------------
 
@@ -308,54 +383,7 @@ class Resolver:
         found = Found(instances, self._trace_ttl(ttl, context), self._place(datacenter))
         self._listing.fill(found, asked, context, reply)
         if not reply.answers:
-            self._add_soa(reply.authority, reply, context)
-            reply.reason = "no instance has a record of this type"
-
-    def _chase(
-        self, target: Name, asked: Asked, context: Context, reply: Reply, ttl: int | None
-    ) -> Sequence[Record]:
-        """The records of the CNAME target ``target``.
-
-        ``ttl`` marks a service lookup: only a few address and CNAME records, with that TTL.
-        """
-        if asked.depth >= MAX_CHASE:
-            return []
-        key = target.lower()
-        lookup = zones.parse(texts(target), ANY, self._zone)
-        if not isinstance(lookup, zones.OutOfZone | zones.ReverseLookup):
-            found = self._chase_ours(target, lookup, asked, context, reply)
-        else:
-            if self._recurses:
-                reply.uncacheable = True
-                if key not in context.outside:
-                    reply.missing.add(key)
-            found = context.outside.get(key, ())
-        if ttl is None:
-            return list(found)
-        kept = [_with_ttl(record, ttl) for record in found if record.type in _CHASED_TYPES]
-        return kept if asked.edns else kept[:MAX_CHASED]
-
-    def _chase_ours(
-        self, target: Name, lookup: Lookup, asked: Asked, context: Context, reply: Reply
-    ) -> Sequence[Record]:
-        """The records of the in-zone name ``target``."""
-        if target in reply.listed_aliases:
-            return reply.listed_aliases[target]
-        is_list = isinstance(lookup, _LISTS)
-        if is_list and len(reply.listed_aliases) >= MAX_LISTED_ALIASES:
-            return ()
-        # resolve as for UDP without EDNS, whatever the client's transport
-        most = max(1, min(self._options.udp_answer_limit, MAX_UDP_ANSWERS))
-        silent = msgspec.structs.replace(context, trace=NO_TRACE, enough=most)
-        chased = self._resolve(Asked(target, ANY, asked.edns, asked.depth + 1), silent)
-        reply.depends_on += chased.depends_on
-        reply.missing |= chased.missing
-        reply.uncacheable |= chased.uncacheable
-        reply.orders = max(reply.orders, chased.orders)
-        found = chased.answers[:most] if chased.trimmed else chased.answers
-        if is_list:
-            reply.listed_aliases[target] = found
-        return found
+            self._no_data(reply, context, "no instance has a record of this type")
 
     # -- names, times and the rest -----------------------------------------------------------------
 
@@ -394,6 +422,10 @@ class Resolver:
     def _deny(self, reply: Reply, context: Context, reason: str) -> None:
         """NXDOMAIN, with the zone's SOA."""
         reply.rcode = NXDOMAIN
+        self._no_data(reply, context, reason)
+
+    def _no_data(self, reply: Reply, context: Context, reason: str) -> None:
+        """No answers, and the zone's SOA. Source: RFC 2308, section 3."""
         reply.reason = reason
         self._add_soa(reply.authority, reply, context)
 
@@ -406,6 +438,7 @@ RESOLVE: Final[dict[type[Lookup], Callable[[Resolver, Any, Asked, Context, Reply
     zones.OutOfZone: Resolver.outside,
     zones.NoSuchName: Resolver.no_such_name,
     zones.ZoneLookup: Resolver.zone,
+    zones.EmptyLookup: Resolver.empty,
     zones.TransferLookup: Resolver.transfer,
     zones.ServiceLookup: Resolver.service,
     zones.IngressLookup: Resolver.ingress,
@@ -416,7 +449,3 @@ RESOLVE: Final[dict[type[Lookup], Callable[[Resolver, Any, Asked, Context, Reply
     zones.ReverseLookup: Resolver.reverse,
 }
 """One row per lookup; ``tests/dns/test_resolver.py`` proves that none is missing."""
-
-
-def _with_ttl(record: Record, ttl: int) -> Record:
-    return msgspec.structs.replace(record, ttl=ttl)

@@ -21,7 +21,7 @@ from .errors import NeedsFetch
 from .explanation import Evidence, Explanation, explain
 from .metrics import DNSMetrics
 from .options import DNSOptions
-from .records import AAAA, A
+from .records import AAAA, CNAME, A
 from .recursors import Recursors
 from .reply import Reply
 from .resolver import Resolver
@@ -156,7 +156,7 @@ class Responder:
         if rejected.reply is None:
             self._metrics.dropped += 1
         else:
-            self._metrics.resolved[rejected.reply[3] & 0xF] += 1
+            self._metrics.resolved[rejected.rcode] += 1
         return rejected.reply
 
     async def _respond_later(
@@ -172,12 +172,15 @@ class Responder:
             reply = _failed(error)
         if self._recursors and reply.outside:
             upstream = await self._recursors.relay(packet, tcp=tcp)
-            if upstream is not None:
+            if upstream is None:
+                self._metrics.unresolved += 1
+                reply = Reply(rcode=wire.SERVFAIL, authoritative=False)
+            elif reply.exists and upstream[3] & 0xF == wire.NXDOMAIN:
+                reply.uncacheable = True
+            else:
                 self._metrics.relayed += 1
                 too_long = not tcp and len(upstream) > udp_size(query)
                 return wire.truncated_reply(upstream, query) if too_long else upstream
-            self._metrics.unresolved += 1
-            reply = Reply(rcode=wire.SERVFAIL, authoritative=False)
         return self._finish(packet, query, reply, shuffler, tcp=tcp)
 
     def _finish(
@@ -223,10 +226,11 @@ class Responder:
     def _encode(self, query: wire.Query, reply: Reply, *, tcp: bool) -> tuple[bytes, bool]:
         """See :func:`~.wire.encode_reply`."""
         opt = b""
-        if query.edns is not None and reply.rcode != wire.REFUSED:
+        if query.edns is not None:
             scope = reply.scope if reply.rcode == wire.NOERROR else 0
             opt = wire.opt_record(query.edns, scope=scope)
-        if reply.trimmed:
+        # a CNAME and what follows it are one instance, so only the size limit applies
+        if reply.trimmed and reply.answers and reply.answers[0].type != CNAME:
             shorten(reply, query, self._options, opt=opt, tcp=tcp)
         compress = not self._options.disable_compression
         encoded, folds = self._build(query, reply, opt, compress=compress)
@@ -252,8 +256,7 @@ class Responder:
             flags |= wire.AA
         if reply.incomplete or (reply.truncated and self._options.enable_truncate):
             flags |= wire.TC
-        # a failure of the recursive path sets wire.RA even without a recursor
-        if self._recursors or (reply.rcode == wire.SERVFAIL and not reply.authoritative):
+        if self._recursors:
             flags |= wire.RA
         return flags
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from msgspec.structs import replace
+
 from lictor.registry.model.prepared_query import QueryService
 from lictor.registry.model.records import CheckServiceNode
 from lictor.registry.queries.catalog import missing_tags
@@ -23,6 +25,20 @@ def healthy(
             if check is not None:
                 trace.omit(instance, f"check {check.check_id} is {check.status}")
     return answerable(instances, only_passing=only_passing)
+
+
+def at_port(
+    instances: Iterable[CheckServiceNode], name: str, trace: Trace
+) -> list[CheckServiceNode]:
+    """The ``instances`` that have a port of the lower-cased ``name``, with that as their port."""
+    found = []
+    for instance in instances:
+        port = next((it.port for it in instance.service.ports if it.name.lower() == name), None)
+        if port is None:
+            trace.omit(instance, f"lacks the port {name}")
+        else:
+            found.append(replace(instance, service=replace(instance.service, port=port)))
+    return found
 
 
 def trace_untagged(

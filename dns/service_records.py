@@ -12,11 +12,10 @@ from lictor.registry.model.records import CheckServiceNode, Node
 
 from .context import Asked, Context
 from .datacenters import DatacenterNames
-from .errors import BadName
 from .instances import node_address, service_address, service_port, weight
-from .names import Name, below, from_text
+from .names import Name, below
 from .options import DNSOptions
-from .records import ANY, SRV, TXT, Record, address, cname, parse_ip, srv, texts_of_meta
+from .records import ANY, SRV, Record, address, cname, parse_ip, srv, texts_of_meta
 from .reply import Reply
 from .wire import MAX_MESSAGE
 
@@ -75,7 +74,7 @@ class ServiceRecords:
             record = address(asked.name, ttl, ip)
             if asked.qtype in (record.type, ANY):
                 reply.answers.append(record)
-        elif (target := name_or_none(text)) is not None:
+        elif (target := place.target(text)) is not None:
             reply.answers.append(cname(asked.name, ttl, target))
             reply.answers += self._follow(target, asked, context, reply, None)
 
@@ -113,6 +112,7 @@ class ServiceRecords:
     def _services(self, found: Found, asked: Asked, context: Context, reply: Reply) -> None:
         """One SRV record each, with glue and the metadata of its node."""
         ttl = found.ttl
+        addresses = msgspec.structs.replace(asked, qtype=ANY)
         seen: set[tuple[str, str, int]] = set()
         # metadata that exceeds a message would all be dropped, so stop building it
         meta_room = MAX_MESSAGE if self._options.enable_additional_node_meta_txt else -1
@@ -123,7 +123,7 @@ class ServiceRecords:
                 continue
             target = decided.names[0]
             if ip is None:
-                reply.additional += self._follow(target, asked, context, reply, ttl)
+                reply.additional += self._follow(target, addresses, context, reply, ttl)
             else:
                 reply.additional.append(address(target, ttl, ip))
             reply.answers.append(decided)
@@ -151,9 +151,9 @@ def _address(
         return SAME_ADDRESS
     seen.add(text)
     if (ip := parse_ip(text)) is None:
-        return name_or_none(text) or NO_NAME
+        return found.place.target(text) or NO_NAME
     record = address(asked.name, found.ttl, ip)
-    return record if asked.qtype in (record.type, ANY, TXT) else OTHER_TYPE
+    return record if asked.qtype in (record.type, ANY) else OTHER_TYPE
 
 
 def _service(
@@ -173,7 +173,7 @@ def _service(
     seen.add(key)
     ip = parse_ip(text)
     if ip is None:
-        target = name_or_none(text)
+        target = found.place.target(text)
     else:
         target = None if is_spelt else below(name, found.place.nodes)
         target = target or below(ip.packed.hex(), found.place.addresses)
@@ -185,15 +185,7 @@ def _service(
 def _chosen(instance: CheckServiceNode, place: DatacenterNames, asked: Asked) -> tuple[str, bool]:
     """An instance's address, and whether the SRV target encodes it instead of naming the node."""
     own = service_address(instance.service, asked.qtype, use_wan=place.use_wan)
-    if own and (parse_ip(own) or name_or_none(own.lower()) != asked.name.lower()):
+    if own and (parse_ip(own) or place.target(own.lower()) != asked.name.lower()):
         return own, True
     text = node_address(instance.node, asked.qtype, use_wan=place.use_wan)
     return text, text != instance.node.address
-
-
-def name_or_none(text: str) -> Name | None:
-    """``text`` as a domain name; ``None`` if invalid."""
-    try:
-        return from_text(text)
-    except BadName:
-        return None

@@ -6,13 +6,16 @@ Source: the limits and their order as observed in Consul 1.8.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, TypeAlias
 
 from .names import Name
 from .options import DNSOptions
-from .records import CNAME, SRV, Record
+from .records import AAAA, CNAME, SRV, A, Record
 from .reply import Cut, Reply
 from .wire import HEADER_SIZE, Query, build_reply, uncompressed_size
+
+Glue: TypeAlias = dict[Name, list[Record]]
+"""By lower-cased owner: its CNAME, or one address of each family."""
 
 PLAIN_SIZE: Final = 512
 """Bytes of UDP payload without EDNS. Source: RFC 1035, section 2.3.4."""
@@ -108,9 +111,7 @@ def fit(reply: Reply, query: Query, *, opt: bytes, size: int, compress: bool) ->
         reply.truncated = reply.incomplete = True
 
 
-def _fit(
-    reply: Reply, glue: dict[Name, Record], measured: Callable[[], int], total: int, size: int
-) -> None:
+def _fit(reply: Reply, glue: Glue, measured: Callable[[], int], total: int, size: int) -> None:
     """Keep the longest prefix of answers with which the reply fits in ``size`` bytes.
 
     ``total`` is the size with all of them. The first guess assumes equal record sizes, the next try
@@ -143,23 +144,25 @@ def _size(reply: Reply, query: Query, opt: bytes, *, compress: bool) -> int:
     return fixed + sum(uncompressed_size(record) for section in sections for record in section)
 
 
-def _by_owner(records: list[Record]) -> dict[Name, Record]:
-    found: dict[Name, Record] = {}
+def _by_owner(records: list[Record]) -> Glue:
+    found: Glue = {}
     for record in records:
-        found.setdefault(record.owner.lower(), record)
+        kept = found.setdefault(record.owner.lower(), [])
+        if not kept or (len(kept) == 1 and {kept[0].type, record.type} == {A, AAAA}):
+            kept.append(record)
     return found
 
 
-def reachable(answers: list[Record], glue: dict[Name, Record]) -> list[Record]:
-    """The ``glue`` records for the SRV targets: one per name, following CNAMEs."""
-    kept: dict[Name, Record] = {}
+def reachable(answers: list[Record], glue: Glue) -> list[Record]:
+    """The ``glue`` records for the SRV targets, following CNAMEs."""
+    kept: Glue = {}
     for answer in answers:
         if answer.type != SRV:
             continue
         target = answer.names[0].lower()
-        while target not in kept and (record := glue.get(target)) is not None:
-            kept[target] = record
-            if record.type != CNAME:
+        while target not in kept and (records := glue.get(target)) is not None:
+            kept[target] = records
+            if records[0].type != CNAME:
                 break
-            target = record.names[0].lower()
-    return list(kept.values())
+            target = records[0].names[0].lower()
+    return [record for records in kept.values() for record in records]

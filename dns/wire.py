@@ -15,9 +15,9 @@ from typing import Final
 
 import msgspec
 
-from .errors import MalformedMessage
+from .errors import MalformedMessage, MalformedOPT
 from .names import MAX_NAME, ROOT, Name
-from .records import CNAME, NS, OPT, PTR, SOA, SRV, Record
+from .records import CNAME, MX, NS, OPT, PTR, SOA, SRV, Record
 
 HEADER_SIZE: Final = 12
 MAX_MESSAGE: Final = 65535
@@ -40,6 +40,14 @@ SERVFAIL: Final = 2
 NXDOMAIN: Final = 3
 NOTIMP: Final = 4
 REFUSED: Final = 5
+BADVERS: Final = 16
+"""An extended rcode: its upper eight bits are in the OPT record."""
+
+DNSSEC_OK: Final = 0x8000
+"""The flag of an OPT record that a reply copies. Source: RFC 3225, section 3."""
+
+OWN_UDP_SIZE: Final = 1232
+"""The payload size in the OPT record of a reply to a malformed OPT record."""
 
 CLIENT_SUBNET: Final = 8
 _ADDRESS_BITS: Final = {1: 32, 2: 128}
@@ -84,6 +92,8 @@ class EDNS(msgspec.Struct, frozen=True, gc=False):
     size: int
     """The advertised UDP payload size in bytes."""
     subnet: Subnet | None
+    version: int = 0
+    dnssec_ok: bool = False
 
 
 class Query(msgspec.Struct, frozen=True):
@@ -118,6 +128,7 @@ class Rejected(msgspec.Struct, frozen=True):
 
     reply: bytes | None
     """The error reply; ``None`` to drop the packet."""
+    rcode: int = FORMERR
 
 
 # -- reading ---------------------------------------------------------------------------------------
@@ -198,19 +209,28 @@ def parse_query(packet: bytes) -> Query | Rejected:
     question = packet[HEADER_SIZE:at]
     try:
         edns = _read_edns(packet, at, answers + authority, additional) if len(packet) > at else None
+    except MalformedOPT:
+        return _rejected(
+            ident, flags & ~OPCODE, FORMERR, question, opt_record(EDNS(OWN_UDP_SIZE, None))
+        )
     except MalformedMessage:
         return _rejected(ident, flags & ~OPCODE, FORMERR, question)
+    if edns is not None and edns.version:
+        opt = opt_record(edns, rcode=BADVERS)
+        return _rejected(ident, flags & (OPCODE | RD | CD), BADVERS, question, opt)
     return Query(ident, flags, name, qtype, question, edns)
 
 
-def _rejected(ident: int, flags: int, rcode: int, question: bytes = b"") -> Rejected:
+def _rejected(
+    ident: int, flags: int, rcode: int, question: bytes = b"", opt: bytes = b""
+) -> Rejected:
     kept = flags & (OPCODE | TC | RD | RA | AD | CD)
-    head = _header.pack(ident, QR | kept | rcode, 1 if question else 0, 0, 0, 0)
-    return Rejected(head + question)
+    head = _header.pack(ident, QR | kept | rcode & 0xF, 1 if question else 0, 0, 0, 1 if opt else 0)
+    return Rejected(head + question + opt, rcode)
 
 
 def _read_edns(packet: bytes, at: int, skipped: int, additional: int) -> EDNS | None:
-    """The last OPT record among ``additional`` records that follow ``skipped`` others.
+    """The OPT record among ``additional`` records that follow ``skipped`` others.
 
     A packet may end at a record boundary before its header's counts are reached.
     """
@@ -218,9 +238,14 @@ def _read_edns(packet: bytes, at: int, skipped: int, additional: int) -> EDNS | 
     for number in range(skipped + additional):
         if at == len(packet):
             break
-        rtype, rclass, _, start, at = _read_record_head(packet, at)[1:]
-        if number >= skipped and rtype == OPT:
-            edns = EDNS(rclass, _read_subnet(packet[start:at]))
+        owner, rtype, rclass, ttl, start, at = _read_record_head(packet, at)
+        if number < skipped or rtype != OPT:
+            continue
+        if edns is not None or owner != ROOT:
+            raise MalformedOPT("a query has one OPT record at most, owned by the root")
+        version = ttl >> 16 & 0xFF
+        subnet = None if version else _read_subnet(packet[start:at])
+        edns = EDNS(rclass, subnet, version, bool(ttl & DNSSEC_OK))
     return edns
 
 
@@ -249,30 +274,30 @@ def _read_subnet(options: bytes) -> Subnet | None:
         if at == len(options):
             break
         if at + 4 > len(options):
-            raise MalformedMessage("an EDNS option runs out of its record")
+            raise MalformedOPT("an EDNS option runs out of its record")
         code, size = _option_head.unpack_from(options, at)
         at += 4
         if at + size > len(options):
-            raise MalformedMessage("an EDNS option runs out of its record")
+            raise MalformedOPT("an EDNS option runs out of its record")
         if code == CLIENT_SUBNET:
             parsed = _parse_subnet(options[at : at + size])
             subnet = subnet or parsed  # the first of several
         at += size
     if at < len(options):
-        raise MalformedMessage("too many EDNS options")
+        raise MalformedOPT("too many EDNS options")
     return subnet
 
 
 def _parse_subnet(option: bytes) -> Subnet:
     if len(option) < 4:
-        raise MalformedMessage("a client subnet is too short")
+        raise MalformedOPT("a client subnet is too short")
     family, prefix, _ = _subnet_head.unpack_from(option)
     if family == 0:
         if prefix:
-            raise MalformedMessage("a client subnet of no family has no prefix")
+            raise MalformedOPT("a client subnet of no family has no prefix")
         return Subnet(0, 0, b"")
     if prefix > _ADDRESS_BITS.get(family, -1):
-        raise MalformedMessage("a client subnet is longer than its family's addresses")
+        raise MalformedOPT("a client subnet is longer than its family's addresses")
     octets = -(-prefix // 8)
     address = bytearray(option[4 : 4 + octets].ljust(octets, b"\0"))
     if spare := octets * 8 - prefix:
@@ -280,7 +305,11 @@ def _parse_subnet(option: bytes) -> Subnet:
     return Subnet(family, prefix, bytes(address))
 
 
-_NAMES_IN_DATA: Final = {CNAME, NS, PTR}
+_NAME_OFFSETS: Final = {CNAME: 0, NS: 0, PTR: 0, MX: 2, SRV: 6}
+"""The types whose data ends in a name, which may be compressed, and where that name begins."""
+
+_NOT_COPIED: Final = frozenset({OPT, SOA, 3, 4, 7, 8, 9, 14})
+"""OPT, and the other types whose data may point into the packet. Source: RFC 3597, section 4."""
 
 
 def parse_reply(packet: bytes) -> Message:
@@ -300,12 +329,13 @@ def parse_reply(packet: bytes) -> Message:
     records: list[Record] = []
     for _ in range(answers):
         owner, rtype, _, ttl, start, at = _read_record_head(packet, at)
-        if rtype in _NAMES_IN_DATA:
-            target, end = read_name(packet, start)
+        if rtype in _NAME_OFFSETS:
+            name_at = start + _NAME_OFFSETS[rtype]
+            target, end = read_name(packet, name_at)
             if end != at:
                 raise MalformedMessage("a record's data has the wrong size")
-            records.append(Record(owner, rtype, ttl, names=(target,)))
-        elif rtype not in (OPT, SOA, SRV):
+            records.append(Record(owner, rtype, ttl, packet[start:name_at], (target,)))
+        elif rtype not in _NOT_COPIED:
             records.append(Record(owner, rtype, ttl, packet[start:at]))
     return Message(ident, flags, question, tuple(records))
 
@@ -393,16 +423,18 @@ def truncated_reply(reply: bytes, query: Query) -> bytes:
     Source: RFC 2181, section 9.
     """
     ident, flags, *_ = _header.unpack_from(reply)
-    return _header.pack(ident, flags | TC, 1, 0, 0, 0) + query.question
+    opt = opt_record(query.edns) if query.edns is not None else b""
+    return _header.pack(ident, flags | TC, 1, 0, 0, 1 if opt else 0) + query.question + opt
 
 
-def opt_record(edns: EDNS, *, scope: int = 0) -> bytes:
+def opt_record(edns: EDNS, *, scope: int = 0, rcode: int = NOERROR) -> bytes:
     """The OPT record that answers ``edns``: the client's own size, its subnet with ``scope``."""
     options = b""
     if (subnet := edns.subnet) is not None:
         body = _subnet_head.pack(subnet.family, subnet.prefix, scope) + subnet.address
         options = _option_head.pack(CLIENT_SUBNET, len(body)) + body
-    return ROOT + _record_head.pack(OPT, edns.size, 0, len(options)) + options
+    ttl = rcode >> 4 << 24 | (DNSSEC_OK if edns.dnssec_ok else 0)
+    return ROOT + _record_head.pack(OPT, edns.size, ttl, len(options)) + options
 
 
 def uncompressed_size(record: Record) -> int:

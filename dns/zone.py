@@ -1,4 +1,4 @@
-"""Parses a query name and type into a :class:`Lookup`. Pure.
+"""Parses a query name into a :class:`Lookup`. Pure.
 
 A name is read from the right. The first kind label (``service``, ``node``, ...) splits it into the
 subject on its left and the datacenter on its right. Characters are not validated.
@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from .records import AXFR, NS, SOA, SRV
+from .records import AXFR, IXFR
 
 Labels: TypeAlias = tuple[str, ...]
 """Lower-cased, leftmost first."""
@@ -44,7 +44,13 @@ class NoSuchName(Lookup, frozen=True):
 
 
 class ZoneLookup(Lookup, frozen=True):
-    """The zone's own SOA and NS records, whatever the name."""
+    """The zone apex, which has the SOA and NS records."""
+
+
+class EmptyLookup(Lookup, frozen=True):
+    """An empty non-terminal, such as ``service.consul``. It exists if its datacenter does."""
+
+    datacenter: str = ""
 
 
 class TransferLookup(Lookup, frozen=True):
@@ -59,6 +65,8 @@ class ServiceLookup(Lookup, frozen=True):
     """All labels before the service, joined by dots, as in Consul."""
     datacenter: str = ""
     connect: bool = False
+    port: str = ""
+    """The name of a port, which the instances must have."""
 
 
 class IngressLookup(Lookup, frozen=True):
@@ -91,50 +99,55 @@ class NodeLookup(Lookup, frozen=True):
 class AddrLookup(Lookup, frozen=True):
     """An address encoded in the name."""
 
-    address: IPv4Address | IPv6Address | None
-    """``None`` if the label has the wrong length; the name then has no records."""
+    address: IPv4Address | IPv6Address
 
 
 class ReverseLookup(Lookup, frozen=True):
     """A reverse (PTR) lookup."""
 
     address: str
-    """Empty for a name below ``arpa`` that is not a whole address."""
+    """Empty for a name that is not a whole address."""
+    network: bool = False
+    """Whether the name is the beginning of an address, so that others may be below it."""
 
 
 NO_KIND: Final = NoSuchName("the name has no kind label, such as service")
-NO_SUBJECT: Final = NoSuchName("no label precedes the kind label")
 BAD_DATACENTER: Final = NoSuchName("the labels after the kind are not a datacenter")
 BAD_ADDRESS: Final = NoSuchName("the label before addr is not a hexadecimal address")
 
 
 def parse(labels: Labels, qtype: int, zone: Zone) -> Lookup:
-    """What ``labels`` ask for with ``qtype``."""
-    if labels[-1:] == ("arpa",):
-        return ReverseLookup(_reverse_address(labels))
-    inner = _below(labels, zone)
-    if inner is None:
-        return OutOfZone()
-    if qtype in (SOA, NS):
-        return ZoneLookup()
-    if qtype == AXFR:
+    """What ``labels`` ask for. Only a zone transfer depends on ``qtype``."""
+    domain = domain_of(labels, zone)
+    if not domain:
+        return _reverse(labels) if labels[-2:] in _REVERSE_ZONES else OutOfZone()
+    if qtype in (AXFR, IXFR):
         return TransferLookup()
+    inner = labels[: -len(domain)]
     for at in range(len(inner) - 1, -1, -1):
         label = inner[at]
         if (kind := KINDS.get(label)) is not None:
-            return kind(inner[:at], inner[at + 1 :]) if at else NO_SUBJECT
-        if qtype == SRV and label.startswith("_"):
+            return kind(inner[:at], inner[at + 1 :]) if at else _empty(inner[1:], BAD_DATACENTER)
+        if label.startswith("_"):
             return _service(inner[: at + 1], inner[at + 1 :])
-    return NO_KIND
+    return _empty(inner, NO_KIND) if inner else ZoneLookup()
 
 
-def _below(labels: Labels, zone: Zone) -> Labels | None:
-    """``labels`` without the zone's own; ``None`` outside it. The longer domain goes first."""
+def domain_of(labels: Labels, zone: Zone) -> Labels:
+    """The domain of ``zone`` that contains ``labels``, the longer if both do; else empty."""
     one, other = zone.domain, zone.alt_domain
     for domain in (one, other) if len(one) >= len(other) else (other, one):
         if domain and labels[-len(domain) :] == domain:
-            return labels[: -len(domain)]
-    return None
+            return domain
+    return ()
+
+
+def _empty(suffixes: Labels, otherwise: NoSuchName) -> Lookup:
+    """The lookup of a name that consists of a kind label, a datacenter, or both."""
+    if suffixes in (("dc",), ("port",)) or (len(suffixes) == 3 and suffixes[0] in ("dc", "port")):
+        suffixes = suffixes[1:]
+    datacenter = _datacenter(_port(suffixes)[1])
+    return otherwise if datacenter is None else EmptyLookup(datacenter)
 
 
 def _datacenter(suffixes: Labels) -> str | None:
@@ -151,15 +164,27 @@ def _datacenter(suffixes: Labels) -> str | None:
             return None
 
 
+def _port(suffixes: Labels) -> tuple[str, Labels]:
+    """The name in the pair ``<name>.port``, if any, and the other labels. Since Consul 1.22."""
+    match suffixes:
+        case (port, "port"):
+            return port, ()
+        case (port, "port", datacenter, "dc") | (datacenter, "dc", port, "port"):
+            return port, (datacenter,)
+        case _:
+            return "", suffixes
+
+
 def _service(parts: Labels, suffixes: Labels) -> Lookup:
+    port, suffixes = _port(suffixes) if suffixes else ("", ())
     datacenter = _datacenter(suffixes)
     if datacenter is None:
         return BAD_DATACENTER
     if len(parts) == 2 and parts[0].startswith("_") and parts[1].startswith("_"):
         # RFC 2782 form; any protocol but tcp is a tag
         tag = "" if parts[1] == "_tcp" else parts[1][1:]
-        return ServiceLookup(parts[0][1:], tag, datacenter)
-    return ServiceLookup(parts[-1], ".".join(parts[:-1]), datacenter)
+        return ServiceLookup(parts[0][1:], tag, datacenter, port=port)
+    return ServiceLookup(parts[-1], ".".join(parts[:-1]), datacenter, port=port)
 
 
 def _connect(parts: Labels, suffixes: Labels) -> Lookup:
@@ -181,12 +206,13 @@ def _virtual(parts: Labels, suffixes: Labels) -> Lookup:
 
 
 def _query(parts: Labels, suffixes: Labels) -> Lookup:
-    if len(suffixes) > 1:
+    datacenter = _datacenter(suffixes)
+    if datacenter is None:
         return BAD_DATACENTER
     if len(parts) > 1 and parts[0].startswith("_") and parts[-1].startswith("_"):
         # RFC 2782 form, since 1.13; the protocol is ignored
-        return QueryLookup(".".join(parts[:-1])[1:], "".join(suffixes))
-    return QueryLookup(".".join(parts), "".join(suffixes))
+        return QueryLookup(".".join(parts[:-1])[1:], datacenter)
+    return QueryLookup(".".join(parts), datacenter)
 
 
 def _node(parts: Labels, suffixes: Labels) -> Lookup:
@@ -200,19 +226,11 @@ _HEX: Final = frozenset("0123456789abcdef")
 
 
 def _addr(parts: Labels, _: Labels) -> Lookup:
-    """Parse an ``addr`` name; the datacenter is ignored.
-
-    Source: observed; the address size is half the number of digits, rounded down.
-    """
-    if len(parts) != 1:
-        return BAD_ADDRESS
-    size = len(parts[0]) // 2
-    if size not in (4, 16):
-        return AddrLookup(None)
-    if len(parts[0]) % 2 or not _HEX.issuperset(parts[0]):
+    """Parse an ``addr`` name; the datacenter is ignored."""
+    if len(parts) != 1 or len(parts[0]) not in (8, 32) or not _HEX.issuperset(parts[0]):
         return BAD_ADDRESS
     octets = bytes.fromhex(parts[0])
-    return AddrLookup(IPv4Address(octets) if size == 4 else IPv6Address(octets))
+    return AddrLookup(IPv4Address(octets) if len(octets) == 4 else IPv6Address(octets))
 
 
 KINDS: Final[dict[str, Callable[[Labels, Labels], Lookup]]] = {
@@ -227,16 +245,19 @@ KINDS: Final[dict[str, Callable[[Labels, Labels], Lookup]]] = {
 """The parser for each kind label. It gets the labels to the left (at least one) and right."""
 
 
-def _reverse_address(labels: Labels) -> str:
-    """The address in a reverse name; empty if it is incomplete."""
-    if len(labels) == 6 and labels[4] == "in-addr":
-        text = ".".join(labels[3::-1])
-        try:
-            return str(IPv4Address(text))
-        except ValueError:
-            return ""
-    if len(labels) == 34 and labels[32] == "ip6":
-        digits = "".join(labels[31::-1])
-        if len(digits) == 32 and _HEX.issuperset(digits):
-            return str(IPv6Address(bytes.fromhex(digits)))
-    return ""
+_REVERSE_ZONES: Final = (("in-addr", "arpa"), ("ip6", "arpa"))
+_OCTETS: Final = frozenset(map(str, range(256)))
+
+
+def _reverse(labels: Labels) -> ReverseLookup:
+    """Parse a name in one of the reverse zones."""
+    parts = labels[:-2][::-1]
+    is_v4 = labels[-2] == "in-addr"
+    whole, valid = (4, _OCTETS) if is_v4 else (32, _HEX)
+    if len(parts) > whole or not valid.issuperset(parts):
+        return ReverseLookup("")
+    if len(parts) < whole:
+        return ReverseLookup("", network=True)
+    if is_v4:
+        return ReverseLookup(".".join(parts))
+    return ReverseLookup(str(IPv6Address(bytes.fromhex("".join(parts)))))

@@ -12,6 +12,7 @@ import pytest
 from dnsworld.fixture import row, svc
 from dnsworld.world import question
 from support.dns_client import exchange, seen
+from support.dns_deviations import is_intended
 from support.polling import wait_for
 
 from acceptance import processes
@@ -104,7 +105,8 @@ def test_other_data_centres_are_answered_for_alike(tmp_path: Path) -> None:
             NAMES, ["A", "AAAA", "SRV", "ANY", "TXT"], [False, True]
         ):
             packet = question(name, qtype)
-            said = [seen(exchange(agent.ports.dns, packet, tcp=tcp)) for agent in (theirs, ours)]
-            if said[0] != said[1]:
+            wires = [exchange(agent.ports.dns, packet, tcp=tcp) for agent in (theirs, ours)]
+            said = [seen(wire) for wire in wires]
+            if said[0] != said[1] and not is_intended(packet, *wires):
                 found.append((name, qtype, tcp, *said))
         assert found == [], "\n".join(map(str, found))

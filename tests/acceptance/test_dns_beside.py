@@ -29,6 +29,7 @@ from support.dns_comparison import (
     normal,
     told,
 )
+from support.dns_deviations import is_intended
 
 from acceptance import processes
 from acceptance.processes import Agent, free_port
@@ -163,7 +164,7 @@ def test_both_answer_alike(name: str, tmp_path: Path) -> None:
                 alike = normal(agents[0], wires[0]) == normal(agents[1], wires[1])
                 if not alike and is_a_choice(each):
                     alike = fits_alike(*wires, None if way["tcp"] else way["edns"])
-                if not alike:
+                if not alike and not is_intended(packet, *wires):
                     found.append((each, qtype, way, *map(seen, wires), *map(counts, wires)))
             strange = strangers(agents, Random(name + os.environ.get("SEED", "")))
     assert asked > 300
@@ -188,6 +189,6 @@ def strangers(agents: list[Agent], rng: Random) -> list[object]:
         wires = [exchange(agent.ports.dns, packet, tcp=tcp) for agent in agents]
         if not tcp and len(wires[0]) > advertised(packet):  # theirs forgets its OPT record
             continue
-        if not wild.alike(packet, *wires):
+        if not wild.alike(packet, *wires) and not is_intended(packet, *wires):
             found.append((packet, tcp, *map(wild.told, wires)))
     return found

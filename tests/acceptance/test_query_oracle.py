@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 from dnsworld.world import question
 from support.dns_client import exchange, seen
+from support.dns_deviations import is_intended
 
 from acceptance import http_cases_query, processes
 from acceptance.beside import sides
@@ -130,8 +131,9 @@ def test_every_query_is_answered_in_dns_as_consul_does(dns_ports: tuple[int, int
             for options, tcp in ((None, False), (None, True), (SUBNET, False)):
                 edns = None if options is None else 1232
                 packet = question(name, qtype, edns=edns, options=options or b"")
-                theirs, ours = (seen(exchange(port, packet, tcp=tcp)) for port in dns_ports)
-                if theirs != ours:
+                wires = [exchange(port, packet, tcp=tcp) for port in dns_ports]
+                theirs, ours = map(seen, wires)
+                if theirs != ours and not is_intended(packet, *wires):
                     found.append((name, qtype, options, tcp, theirs, ours))
     assert found == []
 

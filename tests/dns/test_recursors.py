@@ -179,13 +179,13 @@ async def test_unknown_reverse_names_are_forwarded():
     assert flags(reply) == "qr aa rd ra"
 
 
-async def test_ds_queries_are_forwarded():
+async def test_ds_queries_of_the_apex_are_forwarded():
     async with (
         upstreams("nxdomain") as (one,),
         serving(recursors=[one.address]) as (_, address),
         udp_client(address) as client,
     ):
-        for name in ("web.service.consul", "1.0.0.10.in-addr.arpa"):
+        for name in ("consul", "9.0.9.10.in-addr.arpa"):
             packet = question(name, "DS")
             assert await client.ask(packet) == one.answer(packet)
     assert World().ask("web.service.consul", "DS").header.rcode == RCODE.NOERROR
@@ -215,11 +215,11 @@ async def test_an_alias_of_a_service_is_chased_with_the_services_ttl():
         srv = DNSRecord.parse(await client.ask(question("extsvc.service.consul", "SRV")))
         node = DNSRecord.parse(await client.ask(question("ext.node.consul")))
     chain = ["CNAME real.example.com.", "CNAME www.example.com."]
-    assert short(plain.rr) == ["A 192.0.2.1", *chain]
+    assert short(plain.rr) == [*(f"A 192.0.2.{n}" for n in range(1, 10)), *chain]
     assert {record.ttl for record in plain.rr} == {7}
     assert flags(plain) == "qr aa rd ra"
     assert len(edns.rr) == 11
-    assert (short(srv.rr), len(srv.ar)) == (["SRV 1 1 443 www.example.com."], 5)
+    assert (short(srv.rr), len(srv.ar)) == (["SRV 1 1 443 www.example.com."], 10)
     assert len(node.rr) == 11
     assert {record.ttl for record in node.rr} == {9, 60, 300}
     asked = DNSRecord.parse(one.asked[0])
@@ -229,16 +229,14 @@ async def test_an_alias_of_a_service_is_chased_with_the_services_ttl():
 
 
 @pytest.mark.parametrize("mood", ["servfail", "nonsense"])
-async def test_a_chase_that_fails_leaves_the_alias(mood):
+async def test_a_chase_goes_on_to_the_next_recursor(mood):
     async with (
         upstreams(mood, "ok") as servers,
         serving(recursors=addresses(servers)) as (_, address),
         udp_client(address) as client,
     ):
         reply = DNSRecord.parse(await client.ask(question("extsvc.service.consul", edns=4096)))
-    # the first that replies at all decides, even by failing; nonsense is no reply
-    expected = 1 if mood == "servfail" else 11
-    assert len(reply.rr) == expected
+    assert len(reply.rr) == 11
 
 
 async def test_questions_past_the_limit_are_refused_at_once(monkeypatch):
@@ -281,7 +279,7 @@ async def test_many_names_in_one_answer_are_chased_boundedly():
         writer.write(frame(question("spread.service.consul", "SRV")))
         reply = DNSRecord.parse(await read_frame(reader))
     assert len(reply.rr) == 40
-    assert len(one.asked) == 16
+    assert len(one.asked) == 32  # A and AAAA of 16 names
 
 
 @pytest.mark.parametrize(

@@ -48,15 +48,15 @@ def parse(name, qtype=1):
         ("1.0.0.10.in-addr.arpa", zones.ReverseLookup("10.0.0.1")),
         ("01.0.0.10.in-addr.arpa", zones.ReverseLookup("")),
         ("256.0.0.10.in-addr.arpa", zones.ReverseLookup("")),
-        ("in-addr.arpa", zones.ReverseLookup("")),
+        ("in-addr.arpa", zones.ReverseLookup("", network=True)),
         ("web.service.example", zones.OutOfZone()),
         ("fooconsul", zones.OutOfZone()),
         ("web.service.x.dc.y.peer.consul", zones.BAD_DATACENTER),
         ("web.service.x.peer.consul", zones.BAD_DATACENTER),
         ("q.query.a.b.consul", zones.BAD_DATACENTER),
-        ("web.consul", zones.NO_KIND),
-        ("service.dc1.consul", zones.NO_SUBJECT),
-        ("addr.consul", zones.NO_SUBJECT),
+        ("a.web.consul", zones.NO_KIND),
+        ("service.dc1.consul", zones.EmptyLookup("dc1")),
+        ("addr.consul", zones.EmptyLookup()),
         ("zz000001.addr.consul", zones.BAD_ADDRESS),
     ],
 )
@@ -64,9 +64,9 @@ def test_names_are_read_from_the_right(name, expected):
     assert parse(name) == expected
 
 
-def test_the_service_label_may_be_left_out_for_srv_only():
+def test_the_service_label_may_be_left_out():
     assert parse("_web._tcp.dc2.consul", SRV) == zones.ServiceLookup("web", "", "dc2")
-    assert parse("_web._tcp.dc2.consul") == zones.NO_KIND
+    assert parse("_web._tcp.dc2.consul") == zones.ServiceLookup("web", "", "dc2")
 
 
 def world_of(*bodies, **settings):
@@ -87,7 +87,7 @@ def test_a_node_name_that_is_no_domain_name_is_reached_by_address():
     assert short(world.ask("dots.service.consul", "SRV").rr) == [
         "SRV 1 1 5 0a060002.addr.dc1.consul."
     ]
-    assert world.ask("1.0.6.10.in-addr.arpa", "PTR").header.rcode == 2
+    assert world.ask("1.0.6.10.in-addr.arpa", "PTR").header.rcode == 3
 
 
 def test_an_invalid_address_is_omitted():
@@ -183,9 +183,9 @@ def test_plain_udp_is_not_filled_to_the_last_byte(length, count):
     assert len(world.ask(f"{name}.service.consul").rr) == count
 
 
-def test_a_service_without_a_name_is_a_failure():
+def test_a_service_without_a_name_does_not_exist():
     reply = World().ask("_._tcp.service.consul")
-    assert (reply.header.rcode, reply.header.aa, reply.auth) == (2, 1, [])
+    assert (reply.header.rcode, reply.header.aa, len(reply.auth)) == (3, 1, 1)
 
 
 @pytest.mark.parametrize("service", ["", "busy"])

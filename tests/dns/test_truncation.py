@@ -6,7 +6,7 @@ from dnsworld.fixture import row, svc
 from dnsworld.world import FixtureRegistry, World, question
 
 from lictor.dns import service_records
-from lictor.dns.resolver import MAX_LISTED_ALIASES
+from lictor.dns.aliases import MAX_LISTED_ALIASES
 from lictor.dns.wire import FORMERR, MAX_OPTIONS, NOERROR, whole
 
 
@@ -35,7 +35,7 @@ def test_one_reply_follows_few_aliases_to_other_services():
             row(f"a{n}", "10.9.1.1", svc("alias", Address=f"target{n}.service.consul"))
         )
     reply = World(registry=registry).ask("alias.service.consul", "SRV", tcp=True)
-    assert (len(reply.rr), len(reply.ar)) == (count, MAX_LISTED_ALIASES)
+    assert (len(reply.rr), len(reply.ar)) == (count, MAX_LISTED_ALIASES // 2)  # A and AAAA
 
 
 def test_no_more_node_metadata_is_made_than_fits_into_a_message(monkeypatch):

@@ -91,7 +91,9 @@ def test_non_queries_get_no_reply(data):
 )
 def test_bad_questions_get_a_bare_header(data, flags):
     """As Consul 1.8.7 was seen to answer; NOTIMP keeps the opcode, FORMERR does not."""
-    assert parse_query(data) == Rejected(struct.pack("!HHHHHH", 0x1234, flags, 0, 0, 0, 0))
+    assert parse_query(data) == Rejected(
+        struct.pack("!HHHHHH", 0x1234, flags, 0, 0, 0, 0), flags & 0xF
+    )
 
 
 @pytest.mark.parametrize(
@@ -109,7 +111,9 @@ def test_bad_questions_get_a_bare_header(data, flags):
 )
 def test_a_bad_record_gets_its_question_back(data):
     rejected = parse_query(data)
-    assert rejected.reply == struct.pack("!HHHHHH", 0x1234, 0x8101, 1, 0, 0, 0) + NAME + TYPE_CLASS
+    ours = opt() if opt()[:3] in data[12:] else b""  # a bad OPT record is answered with one
+    head = struct.pack("!HHHHHH", 0x1234, 0x8101, 1, 0, 0, len(ours) > 0)
+    assert rejected.reply == head + NAME + TYPE_CLASS + ours
 
 
 @pytest.mark.parametrize(
@@ -149,9 +153,9 @@ def test_edns_is_read(data, subnet):
     assert query.edns == EDNS(1232, subnet)
 
 
-def test_the_last_of_two_opt_records_counts():
+def test_two_opt_records_are_a_format_error():
     body = NAME + TYPE_CLASS + opt() + opt(size=700)
-    assert parse_query(packet(counts=(1, 0, 0, 2), body=body)).edns.size == 700
+    assert parse_query(packet(counts=(1, 0, 0, 2), body=body)).rcode == 1
 
 
 def test_an_opt_record_elsewhere_does_not():

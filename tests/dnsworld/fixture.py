@@ -18,6 +18,7 @@ from lictor.registry.model.records import (
     NodeService,
     Proxy,
     ServiceAddress,
+    ServicePort,
     Weights,
 )
 from lictor.registry.state.store import State
@@ -177,6 +178,7 @@ def _service(given):
         },
         meta=None,
         port=given["Port"],
+        ports=tuple(ServicePort(name=it["Name"], port=it["Port"]) for it in given.get("Ports", ())),
         weights=Weights(passing=weights["Passing"], warning=weights["Warning"])
         if weights
         else DEFAULT_WEIGHTS,

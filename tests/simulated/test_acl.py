@@ -392,7 +392,7 @@ def test_dns_names_no_servers_that_its_token_may_not_see():
     async def story(cluster, _):
         at = await place(cluster, "leader")
         reply = await cluster.client(at).dns("consul", "NS")
-        assert (reply.header.rcode, reply.rr, reply.auth, reply.ar) == (0, [], [], [])
+        assert (reply.header.rcode, reply.rr, len(reply.auth), reply.ar) == (0, [], 1, [])
         body = json.dumps({"Token": READER}).encode()
         assert (await cluster.request_as(RECOVERY, at, "PUT", "/v1/agent/token/dns", body))[
             0
