@@ -7,11 +7,15 @@ from typing import Any
 from lictor.cli.api.client import Client
 from lictor.cli.api.service_files import read_definitions
 from lictor.cli.api.settings import Http
-from lictor.cli.console.errors import Failure, error_prefix
+from lictor.cli.console.columns import columns
+from lictor.cli.console.errors import Failure, error_prefix, parsing_response
 from lictor.cli.console.flags import INT, PAIR, TEXT, flag
-from lictor.cli.console.terminal import echo
+from lictor.cli.console.formats import format_flag, to_json, wants_json
+from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.registry.compat.unsupported import PEERING
 
 from .base import Group
+from .not_built import NotBuilt
 
 services = Group(
     "services",
@@ -116,3 +120,28 @@ def deregister(agent: Client, args: tuple[str, ...], id: str) -> None:
         with error_prefix(f'Error registering service "{one.get("Name", "")}"'):
             agent.put(f"/v1/agent/service/deregister/{name}")
         echo(f"Deregistered service: {name}")
+
+
+@services.command("exported-services", http=Http.SERVER, summary="List the exported services")
+@format_flag
+def exported_services(agent: Client, args: tuple[str, ...], format: str) -> None:
+    """Lists the services in the exported-services entry.
+
+    No peer receives them, because cluster peering is not built.
+
+    $ lictor services exported-services
+    """
+    with error_prefix("Error reading exported services"):
+        found = agent.get("/v1/exported-services").decode(list[dict[str, Any]])
+    if wants_json(format):
+        echo_data(to_json(found))
+    elif not found:
+        echo("No exported services found")
+    else:
+        with parsing_response():
+            rows = [(one["Service"], ", ".join(one["Consumers"]["Peers"])) for one in found]
+        echo_block(columns([("Service", "Consumer Peers"), *rows]))
+
+
+services.add_command(NotBuilt("export", PEERING))
+services.add_command(NotBuilt("imported-services", PEERING))

@@ -23,6 +23,9 @@ from .logs import LOGS
 SAMPLE_INTERVAL: Final = 0.01
 """Seconds between stack samples."""
 
+MAX_TRACE_LINES: Final = 100_000
+TRACE_DEPTH: Final = 4
+
 MAX_TYPES: Final = 200
 """Types of objects in a heap profile, the most numerous first."""
 
@@ -68,12 +71,14 @@ class Diagnostics:
                 text = heap()
             case "profile":
                 text = await samples(self._clock, seconds=seconds)
+            case "trace":
+                text = await trace(self._clock, seconds=seconds)
             case _:
                 return None
         return text.encode("utf-8", "backslashreplace")
 
 
-PROFILES: Final = ("cmdline", "goroutine", "heap", "profile")
+PROFILES: Final = ("cmdline", "goroutine", "heap", "profile", "trace")
 
 
 def stacks() -> str:
@@ -113,6 +118,26 @@ async def samples(clock: Clock, *, seconds: float) -> str:
     Flame graph tools read this format. Stacks that are only waiting are omitted.
     """
     found: Counter[str] = Counter()
+    await _sample(clock, seconds, lambda _, frame: found.update([_folded(frame)]))
+    return "".join(f"{stack} {count}\n" for stack, count in found.most_common())
+
+
+async def trace(clock: Clock, *, seconds: float) -> str:
+    """The same samples in order of time: seconds, thread and the innermost calls, one per line."""
+    lines: list[str] = []
+    began = clock.now()
+
+    def note(thread: int, frame: FrameType) -> None:
+        if len(lines) < MAX_TRACE_LINES:
+            calls = ";".join(_folded(frame).split(";")[-TRACE_DEPTH:])
+            lines.append(f"{clock.now() - began:.3f} {thread:x} {calls}\n")
+
+    await _sample(clock, seconds, note)
+    return "seconds thread stack\n" + "".join(lines)
+
+
+async def _sample(clock: Clock, seconds: float, note: Callable[[int, FrameType], None]) -> None:
+    """Call ``note``, from another thread, with the ID and stack of each thread that is running."""
     ended = threading.Event()
 
     def watch() -> None:
@@ -120,7 +145,7 @@ async def samples(clock: Clock, *, seconds: float) -> str:
         while not ended.wait(SAMPLE_INTERVAL):
             for ident, frame in sys._current_frames().items():  # noqa: SLF001
                 if ident != own and not _waits(frame):
-                    found[_folded(frame)] += 1
+                    note(ident, frame)
 
     thread = threading.Thread(target=watch, name="profiler", daemon=True)
     thread.start()
@@ -129,7 +154,6 @@ async def samples(clock: Clock, *, seconds: float) -> str:
     finally:
         ended.set()
         thread.join()
-    return "".join(f"{stack} {count}\n" for stack, count in found.most_common())
 
 
 def _folded(frame: FrameType | None) -> str:

@@ -117,6 +117,10 @@ class Chain(Record, frozen=True, kw_only=True):
     targets: dict[str, Target] = msgspec.field(default_factory=lambda: dict[str, Target]())
     envoy_extensions: tuple[EnvoyExtension, ...] = ()
     """Those of the service's own defaults; some of them apply to its callers."""
+    default: bool = False
+    """:attr:`is_default`, for clients of the API."""
+    auto_virtual_ips: tuple[str, ...] = msgspec.field(name="AutoVirtualIPs", default=())
+    manual_virtual_ips: tuple[str, ...] = msgspec.field(name="ManualVirtualIPs", default=())
 
     @property
     def is_default(self) -> bool:

@@ -145,7 +145,7 @@ class AgentResponses:
 def chain_question(service: str, datacenter: str = "") -> Question:
     """The watch for the discovery chain of ``service``."""
     query = (("compile-dc", datacenter),) if datacenter else ()
-    return Question(f"/v1/discovery-chain/{service}", query)
+    return Question(f"/v1/discovery-chain/{service}", (*query, ("durations", "text")))
 
 
 def query_question(name: str) -> Question:

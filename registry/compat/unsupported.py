@@ -1,4 +1,4 @@
-"""Features of Consul that Lictor lacks, and the fields and query parameters that ask for them.
+"""Features of Consul that Lictor lacks, and the fields, parameters and paths that ask for them.
 
 A name in these tables is accepted with a value that asks for nothing: empty, or ``default`` for a
 namespace or partition. Any other value is refused by name. Both decoders (:mod:`.json_decode`,
@@ -63,6 +63,18 @@ PARAMETERS: Final[Mapping[str, Feature]] = {
     "sg": SAMENESS_GROUPS,
 }
 """Query parameters, on every route."""
+
+PATHS: Final[Mapping[str, Feature]] = {
+    "/v1/peering": PEERING,
+    "/v1/peerings": PEERING,
+    "/v1/imported-services": PEERING,
+    "/v1/namespace": NAMESPACES,
+    "/v1/namespaces": NAMESPACES,
+    "/v1/partition": PARTITIONS,
+    "/v1/partitions": PARTITIONS,
+    "/api": RESOURCES,
+}
+"""Endpoints, with everything below them. They respond with 404 and the reason."""
 
 
 def _plain(name: str) -> str:

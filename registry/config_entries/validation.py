@@ -49,7 +49,8 @@ from .jwt import check_provider
 TYPES: Final[dict[str, type[Any]]] = {**KINDS, "service-intentions": IntentionsBody}
 """The type that each kind is decoded to."""
 
-INDEXES: Final = frozenset({"createindex", "modifyindex"})
+INDEXES: Final = frozenset({"createindex", "modifyindex", "hash"})
+"""Keys that come with an entry that was read, also from Consul, and are ignored in a write."""
 HTTP_LIKE: Final = frozenset({"http", "http2", "grpc"})
 SCALE: Final = 100
 """Weights are whole hundredths of a per cent."""

@@ -78,6 +78,9 @@ CHECK_SELECTORS: Final = (
     "ServiceName",
     "ServiceTags",
     "Type",
+    "Interval",
+    "Timeout",
+    "ExposedPort",
 )
 
 SERVICE_SELECTORS: Final = (
@@ -90,6 +93,9 @@ SERVICE_SELECTORS: Final = (
     "TaggedAddresses.Port",
     "Meta",
     "Port",
+    "Ports.Name",
+    "Ports.Port",
+    "Ports.Default",
     "Weights.Passing",
     "Weights.Warning",
     "EnableTagOverride",

@@ -26,6 +26,7 @@ from lictor.registry.state import (
     sessions,
     tokens,
     txn,
+    virtual_ips,
 )
 from lictor.registry.state.store import State, Transaction
 from lictor.registry.state.table import Topic
@@ -55,6 +56,7 @@ APPLY: Final[dict[type[commands.Command], Callable[[Transaction, Any], object]]]
     commands.UpdateCoordinates: coordinates.update,
     commands.RecordFlows: flows.record,
     commands.SetAutopilot: autopilot.set_autopilot,
+    commands.SetManualVirtualIPs: virtual_ips.set_manual,
     commands.BeginRestore: restore.begin,
     commands.StageRestore: restore.stage,
     commands.CompleteRestore: restore.complete,

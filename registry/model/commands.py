@@ -239,6 +239,16 @@ class SetAutopilot(Command, frozen=True, tag="autopilot-set"):
     """The expected modify index; 0 means that no configuration exists yet."""
 
 
+class SetManualVirtualIPs(Command, frozen=True, tag="virtual-ips-set"):
+    """Replace the manual virtual IPs of a service, by lower-cased name.
+
+    Result: the services that lost one of them; ``None`` if it has no automatic virtual IP.
+    """
+
+    service: str
+    addresses: tuple[str, ...]
+
+
 class KeyOperation(msgspec.Struct, frozen=True, omit_defaults=True, tag="kv"):
     """A KV operation of a transaction. ``verb`` is Consul's name for it, and may be invalid."""
 
@@ -507,6 +517,7 @@ AnyCommand: TypeAlias = (
     | UpdateCoordinates
     | RecordFlows
     | SetAutopilot
+    | SetManualVirtualIPs
     | BeginRestore
     | StageRestore
     | CompleteRestore

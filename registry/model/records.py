@@ -255,6 +255,8 @@ class VirtualAddress(Record, frozen=True, kw_only=True):
     address: str
     create_index: int = 0
     modify_index: int = 0
+    manual: tuple[str, ...] = ()
+    """Further addresses that an operator assigned, such as a Kubernetes ClusterIP."""
 
 
 class KVEntry(Record, frozen=True, kw_only=True):

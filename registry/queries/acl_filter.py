@@ -14,12 +14,11 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from lictor.connect.discovery.config_entries import WILDCARD, Mesh, ProxyDefaults
+from lictor.connect.discovery.config_entries import WILDCARD, ExportedServices, Mesh, ProxyDefaults
 from lictor.connect.intentions.jwt_config import JWTProvider
 from lictor.registry.acl.authorizer import Access, Authorizer, Resource
-from lictor.registry.acl.permissions import DENIED, require, require_any
+from lictor.registry.acl.permissions import denial, require, require_any
 from lictor.registry.acl.txn import denied, require_reading, visible_records
-from lictor.registry.errors import PermissionDenied
 from lictor.registry.limits.budget import metered
 from lictor.registry.model import questions as q
 from lictor.registry.model.acl import ANONYMOUS_ID, ACLToken
@@ -288,7 +287,7 @@ def _queries(caller: Caller, _: q.ListQueries, value: list[PreparedQuery]) -> li
 def _query(caller: Caller, _: q.ReadQuery, value: list[PreparedQuery]) -> list[PreparedQuery]:
     for query in value:
         if not _may_see_query(caller, query):
-            raise PermissionDenied(DENIED)
+            raise denial(caller.authorizer, "read", "query")
     return [_without_token(caller, query) for query in value]
 
 
@@ -298,7 +297,7 @@ def _explained(
     if query is None:
         return None
     if not _may_see_query(caller, query):
-        raise PermissionDenied(DENIED)
+        raise denial(caller.authorizer, "read", "query")
     return _without_token(caller, query)
 
 
@@ -352,7 +351,7 @@ def _intention(
 ) -> list[ServiceIntentions]:
     require_any(caller.authorizer, "read", "intentions")
     if any(visible(caller.authorizer, entry) is None for entry in value):
-        raise PermissionDenied(DENIED)
+        raise denial(caller.authorizer, "read", "intentions")
     return value
 
 
@@ -382,6 +381,8 @@ def _may_see_entry(caller: Caller, entry: AnyConfigEntry) -> bool:
         return caller.authorizer.allows("intentions", entry.name, "read")
     if isinstance(entry, JWTProvider):
         return _may_see_providers(caller)
+    if isinstance(entry, ExportedServices) and caller.authorizer.allows("mesh", "", "read"):
+        return True
     return caller.authorizer.allows("service", entry.name, "read")
 
 
@@ -399,7 +400,10 @@ def _entry(
         caller.require("intentions", question.name, "read")
     elif question.kind == "jwt-provider":
         if not _may_see_providers(caller):
-            raise PermissionDenied(DENIED)
+            raise denial(caller.authorizer, "read", "mesh")
+    elif question.kind == "exported-services":
+        if not caller.authorizer.allows("service", question.name, "read"):
+            caller.require("mesh", "", "read")
     elif question.kind not in {"proxy-defaults", "mesh"}:
         caller.require("service", question.name, "read")
     return value
@@ -539,6 +543,8 @@ _NESTED_LISTS: Final = (
 
 def is_filtered(question: q.Question, value: object, shown: object) -> bool:
     """Whether ``shown``, the result of :func:`filter_answer`, lacks an item of ``value``."""
+    if isinstance(value, NodeServiceList) and value.node is None:
+        return False
     if isinstance(question, _NESTED_LISTS):
         return shown != value
     return isinstance(value, list | dict) and isinstance(shown, Sized) and len(shown) < len(value)

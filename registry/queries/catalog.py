@@ -8,6 +8,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable
 from ipaddress import ip_address
+from typing import Final
+
+from msgspec.structs import replace
 
 from lictor.registry.limits.budget import metered, ordered
 from lictor.registry.model import questions as q
@@ -18,6 +21,7 @@ from lictor.registry.model.records import (
     HealthCheck,
     Node,
     NodeService,
+    ServiceAddress,
     ServiceInstance,
 )
 from lictor.registry.model.responses import (
@@ -34,6 +38,9 @@ from lictor.registry.state import mesh_config
 from lictor.registry.state.view import View
 
 from . import central_config
+
+VIRTUAL_TAG: Final = "consul-virtual"
+"""The tagged address under which a mesh instance shows the virtual IP of its service."""
 
 
 def _has_meta(node: Node | None, wanted: q.Meta) -> bool:
@@ -87,7 +94,20 @@ def instances(
         if not node or is_short or missing_tags(row.service, wanted):
             continue
         if _has_meta(node, question.node_meta):
-            yield node, row
+            in_mesh = row.service.kind or row.service.connect.native
+            yield node, _with_virtual_ip(view, row) if in_mesh else row
+
+
+def _with_virtual_ip(view: View, row: ServiceInstance) -> ServiceInstance:
+    """``row`` with the virtual IP of the service whose mesh traffic it accepts, if there is one."""
+    service = row.service
+    name = service.name if service.connect.native else service.proxy.destination_service_name
+    found = view.get(view.state.virtual_addresses, name.lower()) if name else None
+    if found is None:
+        return row
+    virtual = {VIRTUAL_TAG: ServiceAddress(address=found.address, port=service.port)}
+    tagged = (service.tagged_addresses or {}) | virtual
+    return replace(row, service=replace(service, tagged_addresses=tagged))
 
 
 def _merged(view: View, rows: Iterable[ServiceInstance]) -> list[ServiceInstance]:
@@ -168,6 +188,7 @@ def read_usage(view: View, _: q.ReadUsage) -> Usage:
     services = [row.service for row in view.all(view.state.services)]
     kinds = Counter("connect-native" if each.connect.native else each.kind for each in services)
     reported = (
+        "api-gateway",
         "connect-native",
         "connect-proxy",
         mesh_config.INGRESS,

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+import msgspec
+
 from lictor.connect.discovery.chain import Chain, Overrides
 from lictor.connect.discovery.compiler import NoChain, compile_chain, protocol_of
 from lictor.connect.discovery.config_entries import (
@@ -170,7 +172,7 @@ def chain_of(
     """
     view.at_least(view.state.config_entries.index)
     try:
-        return compile_chain(
+        chain = compile_chain(
             ViewEntries(view),
             service,
             datacenter=datacenter,
@@ -180,6 +182,13 @@ def chain_of(
         )
     except NoChain as error:
         raise Refused(str(error)) from error
+    virtual = view.get(view.state.virtual_addresses, service.lower())
+    return msgspec.structs.replace(
+        chain,
+        default=chain.is_default,
+        auto_virtual_ips=(virtual.address,) if virtual else (),
+        manual_virtual_ips=virtual.manual if virtual else (),
+    )
 
 
 # -- gateways -------------------------------------------------------------------------------------

@@ -242,7 +242,7 @@ class State:
             "virtual-addresses",
             record=VirtualAddress,
             key_of=attrgetter("service"),
-            indexes={"address": lambda row: (row.address,)},
+            indexes={"address": lambda row: (row.address, *row.manual)},
             private={"address"},
         )
         self.lock_delays: dict[str, int] = {}

@@ -13,7 +13,10 @@ from ipaddress import IPv4Network
 from typing import Final
 from zlib import crc32
 
+from msgspec.structs import replace
+
 from lictor.connect.discovery.config_entries import ProxyDefaults, ServiceDefaults
+from lictor.registry.model.commands import SetManualVirtualIPs
 from lictor.registry.model.records import VirtualAddress
 
 from .store import State, Transaction
@@ -48,6 +51,21 @@ def follow_entry(tx: Transaction, entry: object) -> None:
         follow(tx, map(str, tx.state.services.entries("connect")))
     elif isinstance(entry, ServiceDefaults):
         follow(tx, [entry.name.lower()])
+
+
+def set_manual(tx: Transaction, command: SetManualVirtualIPs) -> list[str] | None:
+    """Give the addresses to the service, and take them from any other; see the command."""
+    table = tx.state.virtual_addresses
+    own = table.rows.get(command.service)
+    if own is None:
+        return None
+    taken = set(command.addresses)
+    owners = {row.service for each in taken for row in table.by("address", each)} - {own.service}
+    for name in sorted(owners):
+        row = table.rows[name]
+        tx.put(table, replace(row, manual=tuple(each for each in row.manual if each not in taken)))
+    tx.put(table, replace(own, manual=command.addresses))
+    return sorted(owners)
 
 
 def _is_transparent(state: State, name: str) -> bool:

@@ -273,7 +273,7 @@ TOKENS = [
         ("PUT", "token", {"NodeIdentities": [{"NodeName": "A", "Datacenter": "dc1"}]}),
         ("PUT", "token", {"NodeIdentities": [{"NodeName": "a", "Datacenter": "DC1"}]}),
         ("PUT", "token", {"ExpirationTTL": "10s"}),
-        ("PUT", "token", {"ExpirationTTL": "48h"}),
+        ("PUT", "token", {"ExpirationTTL": "59s"}),
         ("PUT", "token", {"ExpirationTTL": "-1h"}),
         ("PUT", "token", {"ExpirationTTL": "x"}),
         ("PUT", "token", {"ExpirationTTL": True}),

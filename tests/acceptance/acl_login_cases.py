@@ -78,7 +78,7 @@ STORIES = [
                 method(Bogus=1),
                 method(Namespace="x"),
                 method(MaxTokenTTL="10s"),
-                method(MaxTokenTTL="48h"),
+                method(MaxTokenTTL="59s"),
                 method(MaxTokenTTL="x"),
                 method(TokenLocality="x"),
                 method(In_Bogus=1, In_Abc=2, In_ClaimMappings="x"),

@@ -6,6 +6,7 @@ import pytest
 
 from lictor.cli import main
 from lictor.cli.commands.base import Command, Group
+from lictor.cli.commands.not_built import NotBuilt
 
 
 @pytest.mark.parametrize("words", [[], ["bogus"], ["help"], ["-bogus"]])
@@ -82,8 +83,17 @@ OURS = [
     (path, command)
     for name in sorted(main.COMMANDS)
     for path, command in leaves(main.load(name), [name])
-    if isinstance(command, Command | Group)
+    if isinstance(command, Command | Group) and not isinstance(command, NotBuilt)
 ]
+
+
+@pytest.mark.parametrize(
+    "line",
+    ["peering establish -name=east", "peering", "resource list x", "services export -name=a"],
+)
+def test_a_command_that_is_not_built_says_so(lictor, line):
+    outcome = lictor(*line.split())
+    assert (outcome.code, outcome.stderr.endswith(" not built\n")) == (1, True)
 
 
 @pytest.mark.parametrize(("path", "command"), OURS, ids=[" ".join(path) for path, _ in OURS])

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from lictor.registry.compat import unsupported
 from lictor.registry.http.api.table import GROUPS
-from lictor.registry.http.docs.openapi import parameters
+from lictor.registry.http.docs.openapi import OTHER_PARAMETERS, PARAMETERS, parameters
 from lictor.registry.http.routing.routes import Route, Router
 
 INTRODUCTION: Final = """\
@@ -60,7 +61,32 @@ def page() -> str:
             "|---|---|---|---|---|",
         ]
         lines += [_line(row) for row in members]
-    return "\n".join(lines) + "\n"
+    return "\n".join([*lines, *_parameters(), *_not_built()]) + "\n"
+
+
+def _parameters() -> Iterator[str]:
+    yield "\n## Query parameters\n"
+    yield "A parameter that is neither here nor under *Not built* is ignored, as in Consul.\n"
+    yield "| parameter | meaning |\n|---|---|"
+    meanings = {name: meaning for name, (_, meaning) in PARAMETERS.items()} | dict(OTHER_PARAMETERS)
+    yield from (f"| `{name}` | {meanings[name]} |" for name in sorted(meanings))
+
+
+def _not_built() -> Iterator[str]:
+    yield "\n## Not built\n"
+    yield (
+        "These fields and parameters are accepted when they are empty, or `default` for a namespace"
+        " or\npartition. Any other value is a 400 that names them; `?ns` is ignored where Consul"
+        " has no\nnamespaces, as on `/v1/status`. The paths respond with 404 and the reason.\n"
+    )
+    yield "| reason | fields of bodies and config entries | parameters | paths |\n|---|---|---|---|"
+    tables = (unsupported.FIELDS, unsupported.PARAMETERS, unsupported.PATHS)
+    for feature in dict.fromkeys(each for table in tables for each in table.values()):
+        cells = (
+            " ".join(f"`{name}`" for name, each in table.items() if each is feature)
+            for table in tables
+        )
+        yield f"| {feature.reason} | {' | '.join(cells)} |"
 
 
 def _line(row: Route) -> str:

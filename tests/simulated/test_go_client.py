@@ -164,3 +164,78 @@ def test_a_login_binds_a_policy_and_names_its_token():
             assert words in (await refused(user, "PUT", "/acl/auth-method", wrong))[1]
 
     play(story)
+
+
+def test_three_durations_of_entries_are_numbers_unless_text_is_asked_for():
+    async def story(user):
+        passive = {"Interval": 4 * 10**9, "MaxFailures": 1, "BaseEjectionTime": 30 * 10**9}
+        upstreams = {"Defaults": {"PassiveHealthCheck": passive, "Peer": "", "Partition": ""}}
+        await user.entry("service-defaults", "web", Protocol="http", UpstreamConfig=upstreams)
+        cookie = {"Field": "cookie", "FieldValue": "c", "CookieConfig": {"TTL": 2 * 10**9}}
+        balancer = {"Policy": "maglev", "HashPolicies": [cookie]}
+        assert (await user.get("/discovery-chain/web"))["Chain"]["Default"] is True
+        await user.entry("service-resolver", "web", LoadBalancer=balancer, ConnectTimeout="3s")
+        one = await user.get("/config/service-defaults/web")
+        assert one["UpstreamConfig"]["Defaults"] == {"PassiveHealthCheck": passive}
+        assert await user.get("/config/service-defaults") == [one]
+        (resolver,) = await user.get("/config/service-resolver")
+        assert (resolver["LoadBalancer"], resolver["ConnectTimeout"]) == (balancer, "3s")
+        for query, ttl in (("", 2 * 10**9), ("?durations=text", "2s")):
+            chain = (await user.get(f"/discovery-chain/web{query}"))["Chain"]
+            (policy,) = chain["Nodes"][chain["StartNode"]]["LoadBalancer"]["HashPolicies"]
+            assert (policy["CookieConfig"], "Default" in chain) == ({"TTL": ttl}, False)
+        async with user.session() as sidecar, sidecar.get("/v1/discovery-chain/web") as response:
+            assert b'"TTL":"2s"' in await response.read()
+
+    play(story)
+
+
+def test_virtual_ips_are_shown_and_assigned():
+    async def story(user):
+        for name in ("web", "db"):
+            await user.proxy(name, Mode="transparent")
+        (found,) = await user.get("/health/connect/web")
+        virtual = found["Service"]["TaggedAddresses"]["consul-virtual"]
+        path, ips = "/internal/service-virtual-ip", ["10.96.0.7"]
+        assert not (await user.put(path, {"ServiceName": "none", "ManualVIPs": ips}))["Found"]
+        await user.put(path, {"ServiceName": "db", "ManualVIPs": ips})
+        assert await user.put(path, {"ServiceName": "web", "ManualVIPs": ips}) == {
+            "Found": True,
+            "UnassignedFrom": [{"ServiceName": {"Name": "db"}, "Peer": ""}],
+        }
+        chain = (await user.get("/discovery-chain/web"))["Chain"]
+        assert (chain["AutoVirtualIPs"], chain["ManualVirtualIPs"]) == ([virtual["Address"]], ips)
+        assert "ManualVirtualIPs" not in (await user.get("/discovery-chain/db"))["Chain"]
+        for wrong in ("240.0.0.9", "web"):
+            body = {"ServiceName": "web", "ManualVIPs": [wrong]}
+            assert (await refused(user, "PUT", path, body))[0] == 400
+
+    play(story)
+
+
+def test_exported_services_are_listed_and_peering_is_refused_by_name():
+    async def story(user):
+        await user.register("web")
+        services = [
+            {"Name": "*", "Consumers": [{"Peer": "west"}]},
+            {"Name": "web", "Consumers": [{"Peer": "east"}]},
+        ]
+        await user.entry("exported-services", "default", Services=services)
+        found = await user.get("/exported-services")
+        assert found == [{"Service": "web", "Consumers": {"Peers": ["east", "west"]}}]
+        upstream = {"DestinationName": "db", "DestinationPeer": "east", "LocalBindPort": 1}
+        sidecar = {"SidecarService": {"Proxy": {"Upstreams": [upstream]}}}
+        resolver = {"Kind": "service-resolver", "Name": "web", "Redirect": {"Peer": "east"}}
+        for method_, path, body, words in (
+            ("PUT", "/agent/service/register", {"Name": "a", "Connect": sidecar}, "peering"),
+            ("PUT", "/config", resolver, '"Redirect.Peer", cluster peering is not built'),
+            ("POST", "/query", {"Name": "q", "Service": {"Service": "a", "Peer": "e"}}, "peering"),
+            ("PUT", "/catalog/register", {**NODE, "Partition": "x"}, "admin partitions"),
+            ("PUT", "/session/create", {"Namespace": "x"}, "namespaces"),
+            ("PUT", "/txn?ns=x", [], "Namespaces"),
+        ):
+            status, said = await refused(user, method_, path, body)
+            assert (status, words in said) == (400, True), said
+        await user.get("/health/service/web?ns=default&partition=default&peer=&colour=red")
+
+    play(story)

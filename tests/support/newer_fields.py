@@ -12,6 +12,7 @@ NEWER_FIELDS = (
     ({"CheckID", "Definition"}, {"Interval", "Timeout", "ExposedPort"}),
     ({"Service", "EnableTagOverride"}, {"Datacenter"}),
     ({"ReplicationType"}, {"LastErrorMessage"}),
+    ({"NodeName", "Revision"}, {"PrimaryDatacenter", "BuildDate"}),
     ({"StartNode"}, {"Default", "AutoVirtualIPs", "ManualVirtualIPs"}),
 )
 """The fields by which an object is recognized, and the fields that it has gained."""

@@ -11,7 +11,7 @@ from lictor.cli.commands.base import Group
 from lictor.cli.console.documents import parse_json
 from lictor.cli.console.errors import Failure, UsageError, error_prefix, parsing_response
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, flag
-from lictor.cli.console.formats import read_data
+from lictor.cli.console.formats import read_text
 from lictor.cli.console.terminal import echo
 from lictor.registry.compat import durations
 
@@ -60,18 +60,18 @@ def _config_flags(function: Any) -> Any:
 def _config(given: dict[str, Any]) -> Object:
     """The configuration given by the flags. Raises Failure for bad JSON or an unreadable file."""
     if given["config"]:
-        text = read_data(
+        text = read_text(
             given["config"], failing="Error loading configuration file: Failed to read file"
         )
         try:
-            config = parse_json(text.decode())
+            config = parse_json(text)
         except ValueError as error:
             raise Failure(f"Error parsing JSON configuration file: {error}") from error
         if not isinstance(config, dict):
             raise Failure("Error parsing JSON configuration file: not a JSON object")
         return config
     return {
-        key: read_data(given[name], failing="Failed to read file").decode()
+        key: read_text(given[name], failing="Failed to read file")
         for name, key in KUBERNETES.items()
         if given[name]
     }

@@ -10,7 +10,7 @@ from lictor.cli.api.settings import Http
 from lictor.cli.commands.base import Group
 from lictor.cli.console.errors import Failure, UsageError, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, VALUE, flag
-from lictor.cli.console.formats import read_data
+from lictor.cli.console.formats import read_text
 from lictor.cli.console.terminal import echo
 
 from . import output
@@ -36,7 +36,7 @@ MISSING: Final = "Must specify either the -id or -name parameters"
 
 
 def _rules(text: str) -> str:
-    return read_data(text, failing="Error loading rules: Failed to read file").decode()
+    return read_text(text, failing="Error loading rules: Failed to read file")
 
 
 @group.command("create", usage="-name NAME [options]", http=Http.SERVER, summary="Create a policy")

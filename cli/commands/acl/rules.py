@@ -8,7 +8,7 @@ from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import AgentError, Failure
 from lictor.cli.console.flags import BOOL, flag
-from lictor.cli.console.formats import read_data
+from lictor.cli.console.formats import read_text
 from lictor.cli.console.terminal import echo_data
 from lictor.registry.errors import Refused
 
@@ -45,7 +45,7 @@ def translate_rules(
         raise Failure("Error! Missing TRANSLATE argument")
     if len(args) > 1:
         raise Failure(f"Error! Too many arguments: expected 1 got {len(args)}")
-    text = read_data(args[0], failing="Error! Failed to read file").decode(errors="replace")
+    text = read_text(args[0], failing="Error! Failed to read file")
     if token_accessor or token_secret:
         try:
             text = _rules_of(agent, text.strip(), is_secret=token_secret)

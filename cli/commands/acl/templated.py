@@ -12,7 +12,7 @@ from lictor.cli.commands.base import Group
 from lictor.cli.console.documents import parse_either
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, VALUE, flag
-from lictor.cli.console.formats import format_flag, read_file
+from lictor.cli.console.formats import format_flag, read_text_file
 
 from . import output
 from .group import acl
@@ -111,7 +111,7 @@ def _policy(name: str, values: Object) -> Object:
 def _from_file(path: str) -> list[Object]:
     """Read a map from template names to lists of variables."""
     try:
-        document = parse_either(read_file(path, failing="Failed to read file").decode())
+        document = parse_either(read_text_file(path, failing="Failed to read file"))
     except ValueError as error:
         raise Failure(f"Failed to parse {path}: {error}") from error
     found = []

@@ -31,6 +31,7 @@ from .version import COMPATIBLE_VERSION
 STATUSES: Final = frozenset({PASSING, WARNING, CRITICAL})
 HEALTH_STATUS: Final = {PASSING: 200, WARNING: 429, CRITICAL: 503, "maintenance": 503}
 SEVERITY: Final = (PASSING, WARNING, CRITICAL, "maintenance")
+NO_DATE: Final = "0001-01-01T00:00:00Z"
 DONE: Final = Reply()
 """An empty 200."""
 
@@ -47,6 +48,8 @@ def read_self(request: Request) -> Reply:
         AgentSelf(
             config=SelfConfig(
                 datacenter=config.datacenter,
+                primary_datacenter=config.primary_datacenter or config.datacenter,
+                build_date=NO_DATE,
                 node_name=config.node_name,
                 node_id=config.node_id,
                 revision="",
@@ -82,7 +85,8 @@ def list_members(request: Request) -> Reply | Render:
     if found is None:
         return Reply.of(None)
     seen = list(agent_acl.members(request, found))
-    return Render(lambda: Reply.of(members(request, seen)))
+    headers = agent_acl.filtered_header(request, found, seen)
+    return Render(lambda: Reply.of(members(request, seen), headers=headers))
 
 
 @route("PUT", "/v1/agent/join/{address}", acl="agent:write", local_acl=True, namespaced=False)
@@ -149,8 +153,10 @@ async def set_token(request: Request) -> Reply:
 @route("GET", "/v1/agent/services", acl="service:read", local_acl=True)
 def list_services(request: Request) -> Render:
     """List this agent's services, keyed by ID."""
-    found = dict(agent_acl.services(request, request.agent.services()))
-    return Render(lambda: Reply.of(agent_services(request, found)))
+    found = request.agent.services()
+    seen = dict(agent_acl.services(request, found))
+    headers = agent_acl.filtered_header(request, found, seen)
+    return Render(lambda: Reply.of(agent_services(request, seen), headers=headers))
 
 
 @route("GET", "/v1/agent/service/{service}", acl="service:read", local_acl=True, namespaced=False)
@@ -215,8 +221,10 @@ async def maintain_service(request: Request) -> Reply:
 @route("GET", "/v1/agent/checks", acl="node:read", local_acl=True)
 def list_checks(request: Request) -> Render:
     """List this agent's checks, keyed by ID."""
-    found = dict(agent_acl.checks(request, request.agent.checks()))
-    return Render(lambda: Reply.of(agent_checks(request, found)))
+    found = request.agent.checks()
+    seen = dict(agent_acl.checks(request, found))
+    headers = agent_acl.filtered_header(request, found, seen)
+    return Render(lambda: Reply.of(agent_checks(request, seen), headers=headers))
 
 
 @route("PUT", "/v1/agent/check/register", acl="node:write", local_acl=True)

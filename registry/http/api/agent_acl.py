@@ -6,7 +6,7 @@ Source: observed on Consul 1.8.7.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Sized
 from typing import Any
 
 from lictor.registry.acl.authorizer import MANAGEMENT, Access, Authorizer, Resource
@@ -17,6 +17,7 @@ from lictor.registry.agent.sidecar import with_sidecar
 from lictor.registry.compat.url import quoted
 from lictor.registry.errors import Refused
 from lictor.registry.http.routing.request import Request
+from lictor.registry.model.acl import ANONYMOUS_ID
 
 
 def _require_write(request: Request, resource: Resource, name: str) -> None:
@@ -26,6 +27,13 @@ def _require_write(request: Request, resource: Resource, name: str) -> None:
 def require_agent(request: Request, access: Access) -> None:
     """Require ``agent:<access>`` on this node."""
     request.require("agent", request.config.node_name, access)
+
+
+def filtered_header(request: Request, found: Sized, seen: Sized) -> dict[str, str]:
+    """The header that tells a caller with a token that ACLs have shortened a list."""
+    if len(seen) == len(found) or request.authorizer.accessor in {"", ANONYMOUS_ID}:
+        return {}
+    return {"X-Consul-Results-Filtered-By-Acls": "true"}
 
 
 def members(request: Request, found: Sequence[ShownMember]) -> Sequence[ShownMember]:

@@ -17,11 +17,14 @@ class SelfConfig(Record, frozen=True, kw_only=True):
     """The stable subset of the configuration."""
 
     datacenter: str
+    primary_datacenter: str
     node_name: str
     node_id: str = msgspec.field(name="NodeID")
     revision: str
     server: bool
     version: str
+    build_date: str
+    """Go's zero time: a Python package is not built at any one time."""
 
 
 class AgentSelf(Record, frozen=True, kw_only=True):

@@ -37,6 +37,7 @@ from lictor.registry.model.records import AnyConfigEntry
 from lictor.registry.queries.answer_cache import Answer, encode_json
 from lictor.registry.state.mesh_config import ALL_KINDS, INTENTIONS
 
+from . import entry_durations
 from .connect import require_connect
 
 RESOLVER: Final = KIND_OF[ServiceResolver]
@@ -84,20 +85,31 @@ def read_entries(request: Request) -> Ask:
     request.defer_token_check()
     if kind and kind not in ALL_KINDS:
         raise Refused(f"invalid config entry kind: {kind}")
+    as_text = entry_durations.wants_text(request, entry_durations.CLI)
+
+    def present_all(answer: Answer) -> Reply:
+        entries = _shown(answer, as_text=as_text)
+        if entries is answer.value and kind not in {"", RESOLVER}:
+            return Reply(200, answer.body, JSON)
+        return Reply.of([_printed(entry) for entry in entries])
+
     if not slash:
-        return Ask(ListConfigEntries(kind), None if kind not in {"", RESOLVER} else _list)
+        return Ask(ListConfigEntries(kind), present_all)
 
     def present(answer: Answer) -> Reply:
         if answer.value is None:
             missing = f"Config entry not found for {quoted(kind)} / {quoted(name)}"
             return Reply(404, missing.encode())
-        return Reply(200, encode_json(_printed(answer.value)), JSON)
+        return Reply(200, encode_json(_printed(_shown(answer, as_text=as_text))), JSON)
 
     return Ask(ReadConfigEntry(kind, name), present)
 
 
-def _list(answer: Answer) -> Reply:
-    return Reply(200, encode_json([_printed(entry) for entry in answer.value]), JSON)
+def _shown(answer: Answer, *, as_text: bool) -> Any:
+    """The value of ``answer`` with its durations as the client reads them."""
+    if as_text or not entry_durations.has_any(answer.body):
+        return answer.value
+    return entry_durations.with_numbers(answer.value)
 
 
 def _printed(entry: AnyConfigEntry) -> object:
@@ -185,10 +197,15 @@ def _chain(request: Request, overrides: Overrides) -> Ask:
     datacenter = request.query.get("compile-dc") or request.config.datacenter
     input_limits.NAME.check(len(service), "service")  # both are repeated in every target
     input_limits.NAME.check(len(datacenter), "compile-dc")
-    return Ask(
-        CompileChain(service, datacenter, overrides, request.config.datacenter),
-        lambda answer: Reply(200, b'{"Chain":' + answer.body + b"}", JSON),
-    )
+    as_text = entry_durations.wants_text(request, entry_durations.SIDECAR)
+
+    def present(answer: Answer) -> Reply:
+        body = answer.body
+        if not as_text and entry_durations.has_any(body):
+            body = encode_json(entry_durations.with_numbers(answer.value))
+        return Reply(200, b'{"Chain":' + body + b"}", JSON)
+
+    return Ask(CompileChain(service, datacenter, overrides, request.config.datacenter), present)
 
 
 # -- parts ----------------------------------------------------------------------------------------

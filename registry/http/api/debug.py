@@ -1,13 +1,13 @@
-"""``/debug/pprof``: CPU and memory profiles of the process.
+"""``/debug/pprof``: CPU and memory profiles of the process. Also the names of its RPC calls.
 
-With ACLs enabled they need ``operator:read``, regardless of ``enable_debug``; otherwise they need
-``enable_debug``. The paths are Go's, so that ``debug`` commands find them; the profiles are text.
+With ACLs enabled, profiles need ``operator:read`` regardless of ``enable_debug``; otherwise they
+need ``enable_debug``. The paths are Go's, so that ``debug`` commands find them; profiles are text.
 """
 
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Final, get_args
 
 from lictor.registry.compat.url import BadNumber, parse_uint
 from lictor.registry.config.debug_groups import HIDDEN
@@ -16,6 +16,7 @@ from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.outcomes import TEXT, Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
+from lictor.registry.rpc.protocol import Call
 
 PROFILE_SECONDS: Final = 30
 MAX_SECONDS: Final = 600
@@ -47,6 +48,13 @@ async def read_profile(request: Request) -> Reply:
     if request.rest == "cmdline":
         profile = b"\0".join(redacted(profile.split(b"\0")))
     return Reply(200, profile, TEXT)
+
+
+@route("GET", "/v1/internal/rpc/methods", acl="operator:read", local_acl=True, since="2.0")
+def list_rpc_methods(request: Request) -> Reply:
+    """List the names of Lictor's RPC calls."""
+    request.require("operator", "", "read")
+    return Reply.of(sorted(call.__name__ for call in get_args(Call)))
 
 
 def redacted(arguments: list[bytes]) -> list[bytes]:

@@ -43,5 +43,6 @@ async def list_events(request: Request) -> Reply:
     wait, index = waiting(request.query)
     name = request.query.get("name")
     events, newest = await request.agent.events(name, index=index, wait=wait)
-    seen = map(shown, agent_acl.events(request, events))
-    return Reply.of(list(seen), headers={"X-Consul-Index": str(newest)})
+    seen = list(map(shown, agent_acl.events(request, events)))
+    filtered = agent_acl.filtered_header(request, events, seen)
+    return Reply.of(seen, headers={"X-Consul-Index": str(newest), **filtered})

@@ -29,6 +29,7 @@ from .federation import FederationState
 from .filters import AGENT_SERVICE_FIELDS, INTENTION_FIELDS, MEMBER_FIELDS
 from .intentions.responses import Intention
 from .internal_ui import ServiceSummary
+from .mesh_services import ResolvedExport
 
 _LARGEST: Final = 2**64
 
@@ -183,6 +184,8 @@ LISTS: Final[Mapping[str, Listing]] = {
     "/v1/internal/ui/gateway-intentions/{gateway}": _shown(
         _most_specific, Intention, *INTENTION_FIELDS.named
     ),
+    "/v1/exported-services": _shown(_by("Service"), ResolvedExport, "Service", "Consumers.Peers"),
+    "/v1/internal/rpc/methods": _texts("Name"),
     "/v1/internal/ui/exported-services": _shown(_by("Name"), _Named, "Name"),
     "/v1/internal/federation-states": _shown(_by("Datacenter"), FederationState, "Datacenter"),
     "/v1/internal/federation-states/mesh-gateways": _texts("Datacenter", is_map=True),

@@ -8,9 +8,12 @@ from functools import partial
 from random import Random
 from typing import Any, Final, NamedTuple
 
+import structlog
+
 from lictor.registry.agent.validation import meta_problem
 from lictor.registry.compat import durations
 from lictor.registry.compat.json_decode import Uint
+from lictor.registry.compat.unsupported import PEERING
 from lictor.registry.compat.url import BadNumber, parse_int, quoted
 from lictor.registry.errors import Refused
 from lictor.registry.filter import HEALTH_FIELDS, compile_filter
@@ -39,6 +42,8 @@ from lictor.registry.state.prepared_queries import no_such_query
 from lictor.runtime.interfaces import uuid4
 
 from . import query_execute
+
+log = structlog.get_logger("http")
 
 NOT_FOUND: Final = "Query not found"
 
@@ -315,6 +320,8 @@ async def _existing(request: Request) -> str:
 def _query(body: QueryBody, id_: str) -> PreparedQuery:
     """Build the prepared query from ``body``; raises ``Refused`` if it is invalid."""
     _check(body)
+    if any(target.peer for target in body.service.failover.targets or ()):
+        log.warning("Failover.Targets[].Peer is skipped", query=id_, reason=PEERING.reason)
     return PreparedQuery(
         id=id_,
         name=body.name,

@@ -135,7 +135,7 @@ enable_fast_path(
 )
 
 
-@route("PUT", "/v1/txn", acl="key:write", namespaced=False, body_limit="txn_max_req_len")
+@route("PUT", "/v1/txn", acl="key:write", body_limit="txn_max_req_len")
 async def apply_transaction(request: Request) -> Reply | Render:
     """Apply up to 128 KV, node, service and check operations atomically."""
     steps = await request.process_body(_steps, request)

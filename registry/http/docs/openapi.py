@@ -39,6 +39,7 @@ from lictor.registry.http.api.coordinate import UpdateBody
 from lictor.registry.http.api.intentions.bodies import IntentionBody
 from lictor.registry.http.api.keyring import KeyBody
 from lictor.registry.http.api.lists import listing_of
+from lictor.registry.http.api.mesh_services import ManualVirtualIPsBody
 from lictor.registry.http.api.operator import AutopilotBody
 from lictor.registry.http.api.query import QueryBody
 from lictor.registry.http.api.session import SessionBody
@@ -125,9 +126,25 @@ PARAMETERS: Final[Mapping[str, tuple[str, str]]] = {
     "policy": ("string", "Only items linked to the policy with this ID."),
     "role": ("string", "Only tokens linked to the role with this ID."),
     "authmethod": ("string", "Only items that belong to this auth method."),
+    "expanded": ("boolean", "Include the token's policies and roles, with their rules."),
+    "durations": ("string", "`text` prints every duration as text, and none as nanoseconds."),
     "servicename": ("string", "Only tokens with this service identity."),
 }
 """The type and description of every parameter; no type for flags that only need to be present."""
+
+OTHER_PARAMETERS: Final[Mapping[str, str]] = {
+    "token": "The ACL token. A header is safer, because URLs end up in logs.",
+    "datacenter": "The same as `dc`.",
+    "max_stale": "A stale read, which goes to the leader if the server lags by more than this.",
+    "leader": "A read in the default mode, whatever `discovery_max_stale` says.",
+    "seperator": "The same as `separator`.",
+    "segment": "A network segment. Only the default one exists.",
+    "source-type": "The type of an intention's source. Only `consul` exists.",
+}
+"""Implemented parameters that the routes' own lists leave out.
+
+``compat.unsupported.PARAMETERS`` has those that are refused. Any other is ignored, as in Consul.
+"""
 
 _HEALTH: Final = Details(("near", "node-meta", "tag", "passing", "merge-central-config"))
 _CATALOG: Final = Details(("near", "node-meta", "tag", "merge-central-config"))
@@ -190,8 +207,10 @@ DETAILS: Final[Mapping[str, Details]] = {
     "PUT /v1/operator/autopilot/configuration": Details(("cas",), AutopilotBody),
     "PUT /v1/config": Details(("cas",), dict[str, Any]),
     "DELETE /v1/config/{entry}": Details(("cas",)),
-    "GET /v1/discovery-chain/{service}": Details(("compile-dc",)),
-    "POST /v1/discovery-chain/{service}": Details(("compile-dc",), OverridesBody),
+    "GET /v1/config/{entry}": Details(("durations",)),
+    "GET /v1/discovery-chain/{service}": Details(("compile-dc", "durations")),
+    "POST /v1/discovery-chain/{service}": Details(("compile-dc", "durations"), OverridesBody),
+    "PUT /v1/internal/service-virtual-ip": Details(body=ManualVirtualIPsBody),
     "GET /v1/connect/ca/roots": Details(("pem",)),
     "PUT /v1/connect/ca/configuration": Details(body=ConfigurationBody),
     "POST /v1/agent/connect/authorize": Details(body=AuthorizeBody),
@@ -207,6 +226,7 @@ DETAILS: Final[Mapping[str, Details]] = {
     "GET /v1/snapshot": Details(("stale",)),
     "PUT /v1/snapshot": Details(body=bytes),
     "GET /v1/acl/tokens": Details(("policy", "role", "authmethod", "servicename")),
+    "GET /v1/acl/token/{accessor}": Details(("expanded",)),
     "PUT /v1/acl/bootstrap": Details(body=BootstrapBody),
     "POST /v1/acl/templated-policy/preview/{name}": Details(body=VariablesBody),
     "PUT /v1/acl/token": Details(body=TokenBody),

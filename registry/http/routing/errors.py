@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from lictor.registry.compat import unsupported
 from lictor.registry.compat.uuids import uuid_problem
 from lictor.registry.errors import (
     InvalidConfig,
@@ -17,6 +18,8 @@ from lictor.registry.errors import (
     TooLarge,
     Unavailable,
 )
+
+from .outcomes import Reply
 
 DECODE_FAILED: Final = "Request decode failed"
 BAD_BODY: Final = f"Bad request: {DECODE_FAILED}"
@@ -47,6 +50,16 @@ class StatusError(RegistryError):
 def bad_request(text: str) -> StatusError:
     """A 400 with exactly ``text``."""
     return StatusError(400, text)
+
+
+def unknown_path(path: str) -> Reply:
+    """The 404 for a path without a route. It names the feature if that is not built."""
+    for prefix, feature in unsupported.PATHS.items():
+        if f"{path}/".startswith(f"{prefix}/"):
+            return Reply(404, f"Invalid URL path: {prefix}: {feature.reason}".encode())
+    if path.startswith("/v1/"):
+        return Reply(404, b"Invalid URL path: not a recognized HTTP API endpoint")
+    return Reply(404, b"Invalid URL path: the paths of the HTTP API start with /v1/")
 
 
 def checked_uuid(text: str, context: str) -> str:

@@ -26,6 +26,9 @@ NAMESPACE_HEADER_REFUSED: Final = (
     'Bad request: Invalid header: "X-Consul-Namespace" - Namespaces are a Consul Enterprise feature'
 )
 
+PEER_AS_FILTER: Final = ("/v1/internal/ui/exported-services", "peer")
+"""The one route on which a peer's name needs no peering: it filters a config entry."""
+
 
 class UnknownDatacenter(Refused):
     """There is no path to the requested datacenter."""
@@ -186,11 +189,13 @@ def refuse_namespace(query: Query, headers: Mapping[str, str]) -> None:
         raise bad_request(NAMESPACE_REFUSED)
 
 
-def refuse_unsupported(query: Query, headers: Mapping[str, str]) -> None:
+def refuse_unsupported(query: Query, headers: Mapping[str, str], path: str = "") -> None:
     """Reject with 400 a request that names a peer, a partition or a sameness group."""
     if unsupported.PARTITIONS.is_requested(headers.get("X-Consul-Partition")):
         reason = unsupported.PARTITIONS.reason
         raise bad_request(f'Bad request: Invalid header: "X-Consul-Partition" - {reason}')
     for name, feature in unsupported.PARAMETERS.items() if query.raw else ():
-        if name != "ns" and name in query and feature.is_requested(list(query.all(name))):
+        if name == "ns" or name not in query or (path, name) == PEER_AS_FILTER:
+            continue  # a namespace is for refuse_namespace(), whose place depends on the route
+        if feature.is_requested(query.all(name)):
             raise bad_request(f'Bad request: Invalid query parameter: "{name}" - {feature.reason}')

@@ -36,6 +36,7 @@ from lictor.registry.model.records import (
     Proxy,
     Record,
     ServiceAddress,
+    ServicePort,
     Weights,
 )
 from lictor.registry.model.responses import CatalogService
@@ -79,8 +80,8 @@ def test_the_recording_has_every_kind_and_both_outcomes():
 
 def test_the_recording_selects_everything_that_can_be_selected():
     asked = " ".join(text for kind, text, _ in ANSWERS if kind in {"health", "checks"})
-    newer = ("Proxy.Mode", "Proxy.TransparentProxy.", "Locality.")
-    later = {one for one in SERVICE_SELECTORS if one.startswith(newer)}
+    newer = ("Proxy.Mode", "Proxy.TransparentProxy.", "Locality.", "Ports.")
+    later = {one for one in SERVICE_SELECTORS if one.startswith(newer) or "Socket" in one}
     assert [
         one for one in SERVICE_SELECTORS if one not in later and one not in rewritten(asked)
     ] == []
@@ -143,6 +144,7 @@ class LocalService(Record, frozen=True, kw_only=True):
     proxy: Proxy | None = None
     connect: Connect | None = None
     locality: Locality | None = None
+    ports: tuple[ServicePort, ...] = ()
 
 
 def test_another_record_has_the_same_selectors_and_absent_objects_are_zero():

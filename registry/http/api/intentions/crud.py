@@ -55,7 +55,7 @@ OFFLOAD_THRESHOLD: Final = 1000
 route = RouteTable("intentions", index_on_failure=True)
 
 
-@route("GET", PATH, acl="intentions:read", blocking=True, namespaced=False)
+@route("GET", PATH, acl="intentions:read", blocking=True)
 def list_intentions(request: Request) -> Ask:
     """List intentions in order of precedence."""
     return Ask(
@@ -64,7 +64,7 @@ def list_intentions(request: Request) -> Ask:
     )
 
 
-@route("POST", PATH, acl="intentions:write", namespaced=False)
+@route("POST", PATH, acl="intentions:write")
 async def create_intention(request: Request) -> Propose:
     """Create an intention and return its ID."""
     body = await request.process_body(_decode, request, "Failed to decode request body", 500)
@@ -79,7 +79,7 @@ async def create_intention(request: Request) -> Propose:
     return Propose(_set(body, made, only_new=True), lambda _: Reply.of({"ID": id_}))
 
 
-@route("GET", PATH + "/{id}", acl="intentions:read", reads_options=True, namespaced=False)
+@route("GET", PATH + "/{id}", acl="intentions:read", reads_options=True)
 async def read_intention(request: Request) -> Reply:
     """Read an intention by ID."""
     check_datacenter(request.query, request.config.datacenter)
@@ -92,7 +92,7 @@ async def read_intention(request: Request) -> Reply:
     return Reply.of(found)
 
 
-@route("PUT", PATH + "/{id}", acl="intentions:write", namespaced=False)
+@route("PUT", PATH + "/{id}", acl="intentions:write")
 async def replace_intention(request: Request) -> Reply:
     """Update an intention by ID; its source and destination may change."""
     body = await request.process_body(_decode, request, BAD_BODY)
@@ -112,7 +112,7 @@ async def replace_intention(request: Request) -> Reply:
     return Reply.of({"ID": old.id})
 
 
-@route("DELETE", PATH + "/{id}", acl="intentions:write", namespaced=False)
+@route("DELETE", PATH + "/{id}", acl="intentions:write")
 async def delete_intention(request: Request) -> Reply:
     """Delete an intention by ID."""
     request.defer_token_check()
@@ -123,7 +123,7 @@ async def delete_intention(request: Request) -> Reply:
     return Reply.of(True)  # noqa: FBT003 - the value is the answer
 
 
-@route("GET", PATH + "/exact", acl="intentions:read", since="1.9", namespaced=False)
+@route("GET", PATH + "/exact", acl="intentions:read", since="1.9")
 async def read_exact(request: Request) -> Reply:
     """Read the intention with exactly this source and destination."""
     wanted = ends(request)
@@ -133,7 +133,7 @@ async def read_exact(request: Request) -> Reply:
     raise NotFound("Intention not found")
 
 
-@route("PUT", PATH + "/exact", acl="intentions:write", since="1.9", namespaced=False)
+@route("PUT", PATH + "/exact", acl="intentions:write", since="1.9")
 async def write_exact(request: Request) -> Reply:
     """Create or update the intention with this source and destination; its ID is preserved."""
     wanted = ends(request)
@@ -156,7 +156,7 @@ async def write_exact(request: Request) -> Reply:
     return Reply.of(await _write(request, _set(merged, made)))
 
 
-@route("DELETE", PATH + "/exact", acl="intentions:write", since="1.9", namespaced=False)
+@route("DELETE", PATH + "/exact", acl="intentions:write", since="1.9")
 def delete_exact(request: Request) -> Command:
     """Delete the intention with this source and destination, if there is one."""
     gone = ends(request)
@@ -166,7 +166,6 @@ def delete_exact(request: Request) -> Command:
 
 @route(
     "GET", PATH + "/match", acl="intentions:read", waits=True, local_acl=True, reads_options=True,
-    namespaced=False,
 )  # fmt: skip
 async def match_intentions(request: Request) -> Reply:
     """List the intentions that match each named service, in evaluation order.
@@ -193,9 +192,7 @@ async def match_intentions(request: Request) -> Reply:
     return Reply.of({text: found or None for text, found in matched.items()})
 
 
-@route(
-    "GET", PATH + "/check", acl="service:read", local_acl=True, reads_options=True, namespaced=False
-)
+@route("GET", PATH + "/check", acl="service:read", local_acl=True, reads_options=True)
 async def check_intention(request: Request) -> Reply:
     """Check whether one service may connect to another."""
     asked = ends(request)

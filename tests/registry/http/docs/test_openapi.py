@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from acceptance.memory_server import MemoryAgent
 
+from lictor.registry.compat import unsupported
 from lictor.registry.http.api.lists import LISTS
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.docs import openapi
@@ -15,6 +16,7 @@ from lictor.registry.http.routing.routes import Router
 
 ROWS = Router(GROUPS).rows
 DOCUMENT = document(ROWS, version="1")
+DECLARED = {*PARAMETERS, *openapi.OTHER_PARAMETERS, *unsupported.PARAMETERS}
 
 
 def test_details_and_lists_name_existing_routes():
@@ -29,15 +31,25 @@ def test_every_parameter_is_explained():
 
 
 def test_no_parameter_that_a_handler_reads_is_left_out():
-    everywhere = {"token", "ns", "pretty", "datacenter", "max_stale"}
-    misspelt, refused = {"seperator"}, {"segment", "source-type"}
     read = set()
     for module in Path(openapi.__file__).parents[1].rglob("*.py"):
         text = module.read_text()
         read |= set(re.findall(r'(?:query\.(?:get|all|any)|flag|number)\("([\w-]+)"', text))
         read |= set(re.findall(r'"([\w-]+)" (?:not )?in (?:request\.)?query', text))
     assert len(read) > 40
-    assert read - everywhere - misspelt - refused <= set(PARAMETERS)
+    assert read <= DECLARED
+
+
+def test_every_parameter_of_the_go_client_has_a_fate():
+    sent = """
+        acquire address authmethod by cached cas compile-dc connect consistent datacenter dc
+        destination enable expanded filter flags format global hash id index keys local-only
+        logjson loglevel merge-central-config name near node node-meta note ns partition passing
+        peer policy prune reason recurse relay-factor release replace-existing-checks role
+        sameness-group seconds segment separator service servicename source source-type stale tag
+        token wait wan
+    """
+    assert set(sent.split()) <= DECLARED
 
 
 def operations():
