@@ -22,6 +22,7 @@ MODULES = sorted(path for folder in FOLDERS for path in folder.rglob("*.py"))
 
 RUNTIMES = {
     "connect/proxy/io/epoll.py",
+    "connect/proxy/io/sockets.py",
     "raft/simulation/network.py",
     "raft/simulation/streams.py",
     "raft/simulation/world.py",

@@ -24,6 +24,7 @@ from lictor.connect.proxy.tls.contexts import (
     Contexts,
     contexts,
     identity_of,
+    tls_inputs,
 )
 from lictor.connect.proxycfg.agent_api import Agent, AgentFailure
 from lictor.connect.proxycfg.builder import ProxySpec, UpstreamSpec
@@ -198,10 +199,9 @@ class MeshState:
     def _take(self, snapshot: Snapshot) -> None:
         """Apply ``snapshot``."""
         before, self._snapshot = self._snapshot, snapshot
-        shown = (snapshot.leaf, snapshot.roots_pem)
-        if before is None or shown != (before.leaf, before.roots_pem):
+        if before is None or tls_inputs(snapshot) != tls_inputs(before):
             try:
-                self._contexts = contexts(epoll, snapshot.leaf, snapshot.roots_pem)
+                self._contexts = contexts(epoll, *tls_inputs(snapshot))
             except BadCredentials as error:
                 log.error("leaf not usable", error=str(error))  # noqa: TRY400 - no traceback
         if before is None or snapshot.policy != before.policy:

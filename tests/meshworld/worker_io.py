@@ -304,6 +304,9 @@ class MemoryDoor:
         self._open.append(one)
         return one
 
+    def peer(self, one) -> Address:
+        return getattr(one, "peer", Address("127.0.0.1", 40000))
+
     def failure(self, one) -> OSError | None:
         if one.was_reset:
             return ConnectionResetError(errno.ECONNRESET, "Connection reset by peer")

@@ -23,27 +23,15 @@ from typing import Final, cast
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.runtime.linux.memfd import memory_file
 
+from . import sockets
 from .interfaces import Listening, Ready, Socket
 from .resolver import HostResolver
 from .shared_memory import SharedMemory, size_of
 
-BACKLOG: Final = 4096
 MAX_PORT: Final = 65535
-KEEPALIVE_IDLE: Final = 60
-"""Idle seconds before the kernel sends TCP keepalive probes."""
 MAX_EVENTS: Final = 64
 """Events per poll. Without a limit, each call allocates space for a thousand."""
 MAX_CANCELLED: Final = 1024
-LOOPBACK_PREFIXES: Final = ("127.", "::1")
-"""Prefixes of loopback addresses."""
-LOOPBACK_RCVBUF: Final = 1024 * 1024
-"""The receive buffer on loopback: two bulk reads.
-
-Autotuning would queue many megabytes, which leave the CPU caches before they are read. Between
-hosts the kernel's choice is better.
-"""
-NO_PACING: Final = b"reno"
-"""Congestion control on loopback. BBR, the default on some systems, sets a pacing timer."""
 RESET: Final = struct.pack("ii", 1, 0)
 """``SO_LINGER`` with a zero timeout: closing sends a reset."""
 
@@ -80,6 +68,7 @@ class EpollIO:
         resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
         self.files = sys.maxsize if most == resource.RLIM_INFINITY else most
         """The open file limit."""
+        self.ipv6 = sockets.has_ipv6()
         self._epoll = select.epoll()
         self._ready: dict[int, Ready] = {}
         self._watched: dict[int, Socket | Listening] = {}
@@ -218,20 +207,16 @@ class EpollIO:
 
     def listen(self, address: Address, *, shared: bool) -> Listening:
         """Listen at ``address``; if ``shared``, together with other workers."""
-        with _binding(address, shared=shared) as one:
-            _tune(one, address.host)  # accepted sockets inherit the options
-            one.listen(BACKLOG)
-        return one
+        return sockets.listen(address, shared=shared)
 
     def check_free(self, address: Address) -> None:
         """Check that nothing listens at ``address``."""
-        with _binding(address, shared=False) as one:
+        with sockets.bound(address, shared=False) as one:
             one.close()
 
     def bound(self, listening: Listening) -> Address:
         """The bound address."""
-        name = cast("socket.socket", listening).getsockname()
-        return Address(host=name[0], port=name[1])
+        return sockets.address_of(cast("socket.socket", listening).getsockname())
 
     def accept(self, listening: Listening) -> Socket | None:
         """The next connection, or ``None``."""
@@ -244,21 +229,29 @@ class EpollIO:
 
     def connect(self, address: Address) -> tuple[Socket, bool]:
         """Start connecting; also return whether it has already completed."""
+        if address.path:
+            return sockets.connect(address.path)
         if not 0 <= address.port <= MAX_PORT:  # a registration may have any number
             raise OSError(errno.EADDRNOTAVAIL, f"invalid port {address.port}")
-        host = self._names.address_of(address.host, self.now)
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        one = socket.socket(family, socket.SOCK_STREAM)
+        return sockets.connect((self._names.address_of(address.host, self.now), address.port))
+
+    def peer(self, one: Socket) -> Address:
+        """The peer's address; its host is empty for a Unix socket, or if the peer is gone."""
         try:
-            one.settimeout(0.0)
-            _tune(one, host)
-            outcome = one.connect_ex((host, address.port))
-            if outcome not in {0, errno.EINPROGRESS}:
-                raise OSError(outcome, os.strerror(outcome))
+            return sockets.address_of(cast("socket.socket", one).getpeername())
         except OSError:
-            one.close()
-            raise
-        return one, outcome == 0
+            return Address(host="", port=0)
+
+    def original_destination(self, one: Socket) -> Address | None:
+        """Where the peer connected before iptables redirected it; ``None`` if it was not."""
+        return sockets.original_destination(cast("socket.socket", one))
+
+    def peek(self, one: Socket) -> bytes:
+        """The next byte, which stays unread; empty if there is none."""
+        try:
+            return cast("socket.socket", one).recv(1, socket.MSG_PEEK)
+        except BlockingIOError:
+            return b""
 
     def failure(self, one: Socket) -> OSError | None:
         """The pending error of a socket."""
@@ -321,34 +314,3 @@ def new_process_group() -> None:
     """
     with suppress(PermissionError):  # a session leader already has its own group
         os.setpgid(0, 0)
-
-
-@contextmanager
-def _binding(address: Address, *, shared: bool) -> Iterator[socket.socket]:
-    """A socket bound to ``address``, closed if the block fails."""
-    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-    one = socket.socket(family, socket.SOCK_STREAM)
-    try:
-        one.settimeout(0.0)
-        one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if shared:
-            one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        one.bind((address.host, address.port))
-        yield one
-    except OSError:
-        one.close()
-        raise
-    except (OverflowError, TypeError, ValueError) as error:
-        one.close()
-        raise OSError(errno.EADDRNOTAVAIL, str(error)) from error
-
-
-def _tune(one: socket.socket, host: str) -> None:
-    # otherwise every handshake waits 40 ms for a delayed ACK
-    one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    one.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    one.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE)
-    if host.startswith(LOOPBACK_PREFIXES):
-        one.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, LOOPBACK_RCVBUF)
-        with suppress(OSError):  # not every kernel offers or permits it
-            one.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, NO_PACING)

@@ -93,6 +93,10 @@ class WorkerIO(Private, Protocol):
     def files(self) -> int:
         """The open file limit."""
 
+    @property
+    def ipv6(self) -> bool:
+        """Whether IPv6 is switched on."""
+
     def wall(self) -> float:
         """Seconds since the Unix epoch."""
 
@@ -150,6 +154,15 @@ class WorkerIO(Private, Protocol):
         Raises:
             OSError: the attempt failed immediately.
         """
+
+    def peer(self, socket: Socket) -> Address:
+        """The peer's address; its host is empty for a Unix socket, or if the peer is gone."""
+
+    def original_destination(self, socket: Socket) -> Address | None:
+        """Where the peer connected before iptables redirected it; ``None`` if it was not."""
+
+    def peek(self, socket: Socket) -> bytes:
+        """The next byte, which stays unread; empty if there is none. Raises OSError."""
 
     def failure(self, socket: Socket) -> OSError | None:
         """The pending error of a socket."""

@@ -28,10 +28,10 @@ Deferred: TypeAlias = list[Callable[[], None]]
 
 
 class Direction(Protocol):
-    """One direction of a relay, into or out of the ``secured`` stream."""
+    """One direction of a relay, into or out of the ``secured`` stream, if it has one."""
 
     target: PlainStream | SecureStream
-    secured: SecureStream
+    secured: SecureStream | None
     receive: Callable[[int], bytes]
     send: Callable[[bytes], int]
     mask: int
@@ -108,7 +108,9 @@ def _turn(directions: list[Direction], left: Deferred) -> None:
         if load := one.load:
             secured = one.secured
             try:
-                if one.target is secured:
+                if secured is None:
+                    pass
+                elif one.target is secured:
                     one.load = secured.seal(load)
                 else:
                     one.load = load = secured.open(load)

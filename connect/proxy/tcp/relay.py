@@ -37,8 +37,7 @@ class _End:
         self.target = target
         """The stream of the other end."""
         secured = stream if isinstance(stream, SecureStream) else target
-        assert isinstance(secured, SecureStream)
-        self.secured = secured
+        self.secured = secured if isinstance(secured, SecureStream) else None
         self.receive: Callable[[int], bytes] = stream.socket.recv
         self.send: Callable[[bytes], int] = target.send
         self.load = b""

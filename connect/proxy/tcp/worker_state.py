@@ -14,7 +14,7 @@ from lictor.connect.proxy.policy.circuit_breaker import Meter
 from lictor.connect.proxy.policy.rbac import Admission, RBACFilter
 from lictor.connect.proxy.stats import BYTES, CONNECT_SECONDS, CONNECTIONS, EJECTIONS, OPEN, Tally
 from lictor.connect.proxy.tls.contexts import Contexts, Sessions
-from lictor.connect.proxycfg.snapshot import TCP, Bounds, Policy, Public, Snapshot
+from lictor.connect.proxycfg.snapshot import PERMISSIVE, TCP, Bounds, Policy, Public, Snapshot
 
 from .batch_relay import BatchRelay
 
@@ -23,6 +23,8 @@ SPARE_FILES: Final = 64
 OK: Final = "ok"
 SILENT: Final = "silent"
 """The outcome of a connection that closed without sending anything; it is not logged."""
+PLAINTEXT: Final = "plaintext"
+"""The peer label of a connection without mutual TLS."""
 EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 """Errors that mean local resource exhaustion."""
 
@@ -95,6 +97,11 @@ class WorkerState:
     def public(self) -> Public | None:
         """The public listener's configuration."""
         return self.snapshot.public if self.snapshot else None
+
+    @property
+    def permissive(self) -> bool:
+        """Whether callers without mutual TLS are accepted."""
+        return self.snapshot is not None and self.snapshot.mutual_tls_mode == PERMISSIVE
 
     @property
     def service(self) -> str:

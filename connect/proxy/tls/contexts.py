@@ -1,7 +1,7 @@
 """The TLS contexts of a snapshot, peer identity verification and the session cache.
 
-A new leaf or new roots mean new contexts. Established connections continue; new ones do a full
-handshake, because a new context does not accept old tickets.
+A new leaf, new roots or new TLS settings mean new contexts. Established connections continue;
+new ones do a full handshake, because a new context does not accept old tickets.
 """
 
 from __future__ import annotations
@@ -13,11 +13,12 @@ from functools import lru_cache
 from typing import Any, Final
 
 from lictor.connect.ca.spiffe import NotAnIdentity, ServiceIdentity, parse
+from lictor.connect.discovery.config_entries import MeshTLS
 from lictor.connect.proxy.io.interfaces import Private
-from lictor.connect.proxycfg.snapshot import Endpoint, Leaf
+from lictor.connect.proxycfg.snapshot import Endpoint, Leaf, Snapshot
 from lictor.runtime.tls_context import add_trust_anchors, new_context
 
-from .ciphers import prefer_aes_128
+from .ciphers import prefer_aes_128, restrict
 from .tickets import seal_with
 
 TICKETS: Final = 1
@@ -57,8 +58,15 @@ class Contexts:
         self.server.num_tickets = TICKETS if self._resumed < RESUMED else 0
 
 
-def contexts(private: Private, leaf: Leaf, roots: Sequence[str]) -> Contexts:
-    """Contexts that present ``leaf`` and trust ``roots``.
+def tls_inputs(snapshot: Snapshot) -> tuple[Leaf, tuple[str, ...], MeshTLS]:
+    """The arguments of :func:`contexts`; the contexts are renewed when they change."""
+    return snapshot.leaf, snapshot.roots_pem, snapshot.mesh.tls
+
+
+def contexts(
+    private: Private, leaf: Leaf, roots: Sequence[str], tls: MeshTLS | None = None
+) -> Contexts:
+    """Contexts that present ``leaf`` and trust ``roots``, within the mesh's ``tls`` settings.
 
     Raises:
         BadCredentials: they cannot be loaded.
@@ -71,6 +79,12 @@ def contexts(private: Private, leaf: Leaf, roots: Sequence[str]) -> Contexts:
             client = _context(ssl.PROTOCOL_TLS_CLIENT, path, trusted)
     except (OSError, ValueError) as error:
         raise BadCredentials(f"leaf {leaf.serial} cannot be used: {error}") from error
+    try:
+        if tls is not None:
+            restrict(server, tls.incoming)
+            restrict(client, tls.outgoing)
+    except (OSError, ValueError) as error:
+        raise BadCredentials(f"TLS of the mesh entry cannot be used: {error}") from error
     seal_with(server, leaf.ticket_keys)
     return Contexts(server=server, client=client)
 

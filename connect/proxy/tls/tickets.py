@@ -19,7 +19,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from lictor.connect.proxycfg.snapshot import Leaf, Snapshot
+from lictor.connect.proxycfg.snapshot import Snapshot
 
 from .openssl import call_openssl
 
@@ -34,12 +34,12 @@ class TicketKeys:
 
     def __init__(self, draw: Callable[[int], bytes]) -> None:
         self._draw = draw
-        self._under: tuple[Leaf, tuple[str, ...]] | None = None
+        self._under: object = None
         self._keys = b""
 
     def put_into(self, snapshot: Snapshot) -> Snapshot:
         """``snapshot`` with the keys for its leaf and roots."""
-        under = (snapshot.leaf, snapshot.roots_pem)
+        under = (snapshot.leaf, snapshot.roots_pem, snapshot.mesh.tls)
         if under != self._under:  # T1
             self._under, self._keys = under, self._draw(KEY_BYTES)
         return replace(snapshot, leaf=replace(snapshot.leaf, ticket_keys=self._keys))

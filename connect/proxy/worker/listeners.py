@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, Protocol, TypeAlias
 
+from msgspec.structs import replace
+
 from lictor.connect.proxy.io.interfaces import READ, Listening, Socket
 from lictor.connect.proxy.io.shared_memory import Row
 from lictor.connect.proxy.tcp.worker_state import WorkerState
@@ -87,7 +89,7 @@ class Listeners:
     def listening(self) -> dict[str, Address]:
         """The bound addresses, by name."""
         return {
-            listener.name: self._io.bound(listener.listening)
+            listener.name: replace(listener.address, port=self._io.bound(listener.listening).port)
             for listener in self._by_name.values()
             if listener.listening is not None
         }
@@ -130,14 +132,15 @@ class Listeners:
         port if the kernel chose one, and never to another upstream's.
         """
         together = self._state.together
-        if together is None:
-            listener.listening = self._io.listen(listener.address, shared=False)
+        if together is None or listener.address.path:
+            if together is None or not together.own:  # a Unix socket has no SO_REUSEPORT
+                listener.listening = self._io.listen(listener.address, shared=False)
             return
         row = together.row(f"listeners {listener.name} {listener.address}")
         with together.turn():
             address = listener.address
             if row is not None and row.total:
-                address = Address(host=address.host, port=max(row.others))
+                address = replace(address, port=max(row.others))
             elif row is not None:
                 self._io.check_free(address)
             listener.listening = self._io.listen(address, shared=True)

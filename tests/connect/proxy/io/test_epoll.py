@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from lictor.connect.proxy.io.epoll import LOOPBACK_RCVBUF, NO_PACING, EpollIO, look_up
+from lictor.connect.proxy.io.epoll import EpollIO, look_up
 from lictor.connect.proxy.io.interfaces import READ, WRITE
 from lictor.connect.proxy.io.resolver import HostResolver
+from lictor.connect.proxy.io.sockets import LOOPBACK_RCVBUF, NO_PACING
 from lictor.connect.proxycfg.snapshot import Address
 
 pytestmark = pytest.mark.acceptance

@@ -1,0 +1,166 @@
+"""Creates a worker's sockets: TCP over both IP families, and Unix sockets."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import stat
+import struct
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+from typing_extensions import override
+
+from lictor.connect.proxycfg.snapshot import Address
+
+BACKLOG: Final = 4096
+KEEPALIVE_IDLE: Final = 60
+"""Idle seconds before the kernel sends TCP keepalive probes."""
+LOOPBACK_PREFIXES: Final = ("127.", "::1")
+"""Prefixes of loopback addresses."""
+LOOPBACK_RCVBUF: Final = 1024 * 1024
+"""The receive buffer on loopback: two bulk reads.
+
+Autotuning would queue many megabytes, which leave the CPU caches before they are read. Between
+hosts the kernel's choice is better.
+"""
+NO_PACING: Final = b"reno"
+"""Congestion control on loopback. BBR, the default on some systems, sets a pacing timer."""
+SO_ORIGINAL_DST: Final = 80
+"""Source: Linux, ``netfilter_ipv4.h``; IPv6 has the same number."""
+
+
+class _UnixListener(socket.socket):
+    """Removes its file when it is closed, unless another process has replaced it."""
+
+    file: tuple[Path, int] | None = None
+
+    @override
+    def close(self) -> None:
+        file, self.file = self.file, None
+        with suppress(OSError):  # a file that stays is removed by the next listener
+            if file is not None and file[0].lstat().st_ino == file[1]:
+                file[0].unlink()
+        super().close()
+
+
+@cache
+def has_ipv6() -> bool:
+    """Whether IPv6 is switched on."""
+    try:
+        with socket.socket(socket.AF_INET6, socket.SOCK_STREAM) as one:
+            one.bind(("::1", 0))
+    except OSError:
+        return False
+    return True
+
+
+def listen(address: Address, *, shared: bool) -> socket.socket:
+    """Listen at ``address``; if ``shared``, with ``SO_REUSEPORT``. Raises OSError."""
+    if address.path:
+        return _listen_unix(address)
+    with bound(address, shared=shared) as one:
+        _tune(one, address.host)  # accepted sockets inherit the options
+        one.listen(BACKLOG)
+    return one
+
+
+@contextmanager
+def bound(address: Address, *, shared: bool) -> Iterator[socket.socket]:
+    """A TCP socket bound to ``address``, closed if the block fails."""
+    host = "::" if address.dual_stack and has_ipv6() else address.host
+    with _closed_on_error(socket.socket(_family(host), socket.SOCK_STREAM)) as one:
+        one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if shared:
+            one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        if host == "::":  # whatever net.ipv6.bindv6only says
+            one.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        one.bind((host, address.port))
+        yield one
+
+
+def connect(target: tuple[str, int] | str) -> tuple[socket.socket, bool]:
+    """Start connecting to an IP address or a Unix socket; also return whether that is done."""
+    family = socket.AF_UNIX if isinstance(target, str) else _family(target[0])
+    with _closed_on_error(socket.socket(family, socket.SOCK_STREAM)) as one:
+        if not isinstance(target, str):
+            _tune(one, target[0])
+        outcome = one.connect_ex(target)
+        if outcome not in {0, errno.EINPROGRESS}:
+            raise OSError(outcome, os.strerror(outcome))
+    return one, outcome == 0
+
+
+def address_of(name: tuple[str, int] | str | bytes) -> Address:
+    """The result of ``getsockname`` or ``getpeername``; an IPv4-mapped address becomes IPv4."""
+    if isinstance(name, str | bytes):
+        return Address(host="", port=0, path=os.fsdecode(name))
+    return Address(host=name[0].removeprefix("::ffff:"), port=name[1])
+
+
+def original_destination(one: socket.socket) -> Address | None:
+    """Where the peer connected before iptables redirected it; ``None`` if it was not."""
+    own = address_of(one.getsockname())
+    ipv6 = ":" in own.host
+    try:
+        raw = one.getsockopt(socket.IPPROTO_IPV6 if ipv6 else socket.SOL_IP, SO_ORIGINAL_DST, 28)
+    except OSError:  # connections are not tracked
+        return None
+    host = socket.inet_ntop(_family(own.host), raw[8:24] if ipv6 else raw[4:8])
+    original = Address(host=host, port=struct.unpack_from("!H", raw, 2)[0])
+    return None if original == own else original
+
+
+def _listen_unix(address: Address) -> socket.socket:
+    path = Path(address.path)
+    one = _UnixListener(socket.AF_UNIX, socket.SOCK_STREAM)
+    with _closed_on_error(one):
+        _remove_stale(path)
+        one.bind(address.path)
+        one.file = (path, path.lstat().st_ino)
+        if address.mode:
+            path.chmod(int(address.mode, 8))  # nobody can connect before it listens
+        one.listen(BACKLOG)
+    return one
+
+
+def _remove_stale(path: Path) -> None:
+    """Remove ``path`` only if it is a socket at which nothing listens."""
+    with suppress(FileNotFoundError):
+        if stat.S_ISSOCK(path.lstat().st_mode):
+            try:
+                connect(str(path))[0].close()
+            except ConnectionRefusedError:
+                path.unlink()
+
+
+@contextmanager
+def _closed_on_error(one: socket.socket) -> Iterator[socket.socket]:
+    try:
+        one.settimeout(0.0)
+        yield one
+    except OSError:
+        one.close()
+        raise
+    except (OverflowError, TypeError, ValueError) as error:
+        one.close()
+        raise OSError(errno.EADDRNOTAVAIL, str(error)) from error
+
+
+def _family(host: str) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in host else socket.AF_INET
+
+
+def _tune(one: socket.socket, host: str) -> None:
+    # otherwise every handshake waits 40 ms for a delayed ACK
+    one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    one.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    one.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE)
+    if host.startswith(LOOPBACK_PREFIXES):
+        one.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, LOOPBACK_RCVBUF)
+        with suppress(OSError):  # not every kernel offers or permits it
+            one.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, NO_PACING)
