@@ -1,4 +1,4 @@
-"""Request path normalization. The normalized path is both authorized and forwarded.
+"""Request path normalization. If permissions match on paths, the normalized path is also forwarded.
 
 Pure. So that two spellings of a path cannot get different verdicts, needless escapes are decoded,
 ``//``, ``.`` and ``..`` are resolved, and hex digits are upper-cased. A path that applications
@@ -49,15 +49,24 @@ class Target(msgspec.Struct, frozen=True):
     """Whether an application might interpret it as another path."""
     moved: bool = False
     """Whether dot or empty segments were resolved, so that the raw path may route differently."""
+    raw: str = ""
+    """The path as it was written; empty if that is ``path``."""
 
     @property
     def text(self) -> str:
-        """The target as it is forwarded."""
+        """The target with the normalized path."""
         return self.path + self.query
 
+    @property
+    def as_written(self) -> str:
+        """The target with the path that the client wrote."""
+        return (self.raw or self.path) + self.query
 
-def read(target: str, *, method: str) -> Target:
+
+def read(target: str, *, method: str, lenient: bool = False) -> Target:
     """Parse and normalize the target of a request line.
+
+    With ``lenient``, a path with an invalid escape is returned unchanged, as ambiguous.
 
     Raises:
         BadTarget: it is invalid.
@@ -68,25 +77,48 @@ def read(target: str, *, method: str) -> Target:
         return Target("*")
     authority = ""
     if not target.startswith("/"):
-        scheme, found, rest = target.partition("://")
-        if not found or scheme.lower() not in {"http", "https"}:
-            raise BadTarget("the target must be a path or an http:// URL")
-        end = min((at for mark in "/?" if (at := rest.find(mark)) >= 0), default=len(rest))
-        authority, target = rest[:end], rest[end:]
-        if not authority or "@" in authority:
-            raise BadTarget("invalid authority in the target")
-        if not target.startswith("/"):
-            target = f"/{target}"
+        authority, target = _absolute(target)
     if _UNFIT.search(target):
         raise BadTarget("the target must be visible ASCII without a fragment")
     path, mark, query = target.partition("?")
     if _PLAIN.fullmatch(path) and "//" not in path:
         return Target(path, mark + query, authority)
-    path = _EXCLUDED.sub(lambda found: f"%{ord(found[0]):X}", path)
-    path = _ESCAPE.sub(_unescaped, path)
-    normal = _resolved(path)
+    try:
+        decoded = _decoded(path)
+    except BadTarget:
+        if not lenient:
+            raise
+        return Target(path, mark + query, authority, ambiguous=True)
+    normal = _resolved(decoded)
     ambiguous = bool(_AMBIGUOUS.search(normal))
-    return Target(normal, mark + query, authority, ambiguous=ambiguous, moved=normal != path)
+    raw = "" if path == normal else path
+    return Target(normal, mark + query, authority, ambiguous, moved=normal != decoded, raw=raw)
+
+
+def _absolute(target: str) -> tuple[str, str]:
+    """The authority of an absolute-form target, and the rest."""
+    scheme, found, rest = target.partition("://")
+    if not found or scheme.lower() not in {"http", "https"}:
+        raise BadTarget("the target must be a path or an http:// URL")
+    end = min((at for mark in "/?" if (at := rest.find(mark)) >= 0), default=len(rest))
+    authority, target = rest[:end], rest[end:]
+    if not authority or "@" in authority:
+        raise BadTarget("invalid authority in the target")
+    if not target.startswith("/"):
+        target = f"/{target}"
+    return authority, target
+
+
+def normalized(path: str) -> str:
+    """A path or prefix from a rule, with its escapes spelled as in a normalized path."""
+    try:
+        return _decoded(path)
+    except BadTarget:
+        return path
+
+
+def _decoded(path: str) -> str:
+    return _ESCAPE.sub(_unescaped, _EXCLUDED.sub(lambda found: f"%{ord(found[0]):X}", path))
 
 
 def _unescaped(match: re.Match[str]) -> str:

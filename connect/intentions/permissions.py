@@ -23,10 +23,10 @@ MAX_REGEX: Final = 1024
 MAX_PATTERN_BYTES: Final = 1024 * 1024
 """Memory limit of a compiled expression."""
 
-MAX_SUBJECT: Final = 64 * 1024
+MAX_SUBJECT: Final = 8192 * 1024
 """Characters of a path or header value; a longer one matches no expression.
 
-Equals the proxy's limit on request headers, so that a long path cannot bypass a deny rule.
+Equals the highest ``MaxRequestHeadersKB``, so that a long path cannot bypass a deny rule.
 """
 
 AMBIGUOUS: Final = "the path is ambiguous, and permissions match on it"

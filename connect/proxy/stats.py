@@ -94,6 +94,11 @@ OVERFLOWS: Final = Metric(
     "Circuit breaker overflows.",
     ("peer", "limit"),
 )
+MIRRORS: Final = Metric(
+    "lictor_proxy_mirrored_requests_total",
+    "Copies of requests by outcome: ok, failed or dropped.",
+    ("peer", "outcome"),
+)
 EJECTIONS: Final = Metric("lictor_proxy_ejections_total", "Outlier detection ejections.", ("peer",))
 ENDPOINTS: Final = Metric("lictor_proxy_endpoints", "Known endpoints.", ("peer",), "lowest")
 CERTIFICATE_EXPIRY: Final = Metric(
@@ -112,7 +117,7 @@ METRICS: Final = {
     metric.name: metric
     for metric in (
         CONNECTIONS, OPEN, BYTES, CONNECT_SECONDS, HANDSHAKES, DENIALS, REQUESTS, REQUEST_SECONDS,
-        RETRIES, OVERFLOWS, EJECTIONS, ENDPOINTS, CERTIFICATE_EXPIRY,
+        RETRIES, OVERFLOWS, MIRRORS, EJECTIONS, ENDPOINTS, CERTIFICATE_EXPIRY,
         FAULTS,
     )
 }  # fmt: skip

@@ -19,6 +19,7 @@ from lictor.connect.discovery.config_entries import (
     MeshSettings,
     TransparentProxy,
 )
+from lictor.connect.discovery.traffic_entries import LoadBalancer
 from lictor.connect.intentions.jwt_config import JWTProvider, JWTRequirement
 from lictor.connect.intentions.match import DEFAULT_NS
 from lictor.connect.intentions.permissions import Permission
@@ -213,6 +214,14 @@ class Upstream(Part, frozen=True):
     """For a transparent proxy: the IP addresses that mean this upstream, at any port."""
     dialed_directly: tuple[Endpoint, ...] = ()
     """For a transparent proxy: the instances that may be dialed by their own IP address."""
+
+    @property
+    def load_balancer(self) -> LoadBalancer | None:
+        """The ``LoadBalancer`` of the resolver that ``order`` comes from."""
+        for node in self.chain.nodes.values() if self.chain else ():
+            if node.resolver is not None and node.resolver.targets == self.order:
+                return node.load_balancer
+        return None
 
     @property
     def endpoints(self) -> tuple[Endpoint, ...]:

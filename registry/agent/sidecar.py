@@ -64,6 +64,7 @@ def sidecar_of(
         address=spec.address or definition.address,
         port=port,
         token=spec.token or definition.token,
+        weights=spec.weights or definition.weights,
         locality=spec.locality or definition.locality,
         proxy=_proxy(spec.proxy or ProxyDefinition(), definition),
         connect=ConnectDefinition(native=bool(spec.connect and spec.connect.native)),

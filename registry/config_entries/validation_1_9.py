@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from typing import Final
 
@@ -17,18 +16,17 @@ from lictor.connect.discovery.config_entries import (
     UpstreamConfig,
     UpstreamSettings,
 )
+from lictor.connect.discovery.route_rules import COOKIE_PATH, TOKEN, modifier_problems
 from lictor.connect.discovery.traffic_entries import (
     FailoverPolicy,
     FailoverTarget,
     Fault,
     HashPolicy,
-    HeaderModifiers,
     LoadBalancer,
     PrioritizeByLocality,
     RouteDestination,
     ServiceResolver,
     ServiceSplitter,
-    Split,
 )
 from lictor.connect.intentions.permissions import is_pattern
 
@@ -53,14 +51,6 @@ MAX_UINT32: Final = 2**32 - 1
 MAX_HEADERS_KB: Final = 8192
 MAX_RING_SIZE: Final = 8 * 1024 * 1024
 """Envoy's limit, as is ``MAX_HEADERS_KB``."""
-
-TOKEN: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]+")
-CONTROL: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
-COOKIE_PATH: Final = re.compile(r"[ -:<-~]*")
-MANAGED_HEADERS: Final = frozenset(
-    {"host", "content-length", "transfer-encoding", "connection", "upgrade", "te", "keep-alive"}
-)
-"""Headers that route or frame a message; a proxy must be the only one to write them."""
 
 
 def proxy_problems(entry: ServiceDefaults | ProxyDefaults) -> Iterator[str]:
@@ -200,9 +190,7 @@ def destination_problems(destination: RouteDestination) -> Iterator[str]:
     for each in destination.retry_on:
         if each not in RETRY_ON:
             yield f'contains an invalid retry condition: "{each}"'
-    if destination.idle_timeout.startswith("-"):
-        yield "IdleTimeout must be >= 0"
-    yield from _leg_problems(destination)
+    yield from modifier_problems(destination)
     if destination.mirror is not None:
         yield from _percent_problems(destination.mirror.percent, "Mirror")
     if destination.fault is not None:
@@ -230,26 +218,7 @@ def _percent_problems(percent: float, where: str) -> Iterator[str]:
 def splitter_problems(entry: ServiceSplitter) -> Iterator[str]:
     """Validation errors of the newer ``service-splitter`` fields."""
     for at, split in enumerate(entry.splits or ()):
-        yield from (f"Splits[{at}].{problem}" for problem in _leg_problems(split))
-
-
-def _leg_problems(leg: RouteDestination | Split) -> Iterator[str]:
-    yield from _header_problems(leg.request_headers, "RequestHeaders")
-    yield from _header_problems(leg.response_headers, "ResponseHeaders")
-
-
-def _header_problems(headers: HeaderModifiers | None, where: str) -> Iterator[str]:
-    if headers is None:
-        return
-    removed = dict.fromkeys(headers.remove, "")
-    for field, given in (("Add", headers.add), ("Set", headers.set), ("Remove", removed)):
-        for name, value in given.items():
-            if not TOKEN.fullmatch(name):
-                yield f"{where}.{field}: {name!r} is not a valid header name"
-            if name.lower() in MANAGED_HEADERS:
-                yield f'{where}.{field}: the header "{name}" cannot be modified'
-            if CONTROL.search(value):
-                yield f'{where}.{field}: the value of "{name}" contains a control character'
+        yield from (f"Splits[{at}].{problem}" for problem in modifier_problems(split))
 
 
 def failover_policy_problems(policy: FailoverPolicy | None, where: str) -> Iterator[str]:

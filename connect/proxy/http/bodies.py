@@ -1,7 +1,7 @@
-"""Streaming body decoders; a body is never held whole in memory.
+"""Streaming body decoders, and the bounded copy of a body for retries and mirrors.
 
 Pure. A reader consumes the body from the front of a buffer and leaves the next message. Chunks are
-re-encoded; extensions and trailers are not forwarded.
+re-encoded; their extensions are not forwarded.
 
 Source: RFC 9112, sections 6 and 7.
 """
@@ -9,14 +9,20 @@ Source: RFC 9112, sections 6 and 7.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final, Protocol
 
-from .parser import Framing, Malformed
+from .parser import MAX_HEADERS, Framing, Headers, Malformed
 
 MAX_CHUNK_LINE: Final = 256
 """Bytes of a chunk-size line, including extensions."""
 
 MAX_TRAILERS: Final = 16 * 1024
+MAX_BUFFERED: Final = 1 << 20
+"""Bytes of a request body that are kept. Source: Envoy's buffer limit per connection."""
+MAX_BUFFERED_TOTAL: Final = 32 << 20
+"""Bytes of all kept bodies, per upstream and worker."""
 LAST_CHUNK: Final = b"0\r\n\r\n"
 
 _TOKEN: Final = rb"[A-Za-z0-9!#$%&'*+.^_`|~-]+"
@@ -26,6 +32,8 @@ _TRAILER: Final = re.compile(_TOKEN + rb":[\t\x20-\x7e\x80-\xff]*")
 
 class Body(Protocol):
     """The decoder of one body."""
+
+    trailers: Headers
 
     @property
     def done(self) -> bool:
@@ -51,6 +59,7 @@ class Counted:
 
     def __init__(self, length: int | None) -> None:
         self._left = length
+        self.trailers: Headers = ()
 
     @property
     def done(self) -> bool:
@@ -71,6 +80,7 @@ class Chunked:
 
     def __init__(self) -> None:
         self.done = False
+        self.trailers: Headers = ()
         self._left = 0
         """Bytes left of the current chunk, including its CRLF; 0 before a chunk-size line."""
         self._trailers = -1
@@ -135,6 +145,11 @@ class Chunked:
             raise Malformed("invalid trailer")
         del buffer[: end + 2]
         self._trailers += size
+        if line:
+            name, _, value = line.decode("latin-1").partition(":")
+            self.trailers += ((name, value.strip(" \t")),)
+        if len(self.trailers) > MAX_HEADERS:
+            raise Malformed(f"more than {MAX_HEADERS} trailers", 431)
         self.done = not line
         return True
 
@@ -142,3 +157,61 @@ class Chunked:
 def chunk(data: bytes) -> bytes:
     """Encode the non-empty ``data`` as one chunk."""
     return b"%x\r\n%b\r\n" % (len(data), data)
+
+
+def last_chunk(trailers: Headers) -> bytes:
+    """The end of a chunked body."""
+    if not trailers:
+        return LAST_CHUNK
+    return "\r\n".join(["0", *map(": ".join, trailers), "", ""]).encode("latin-1")
+
+
+@dataclass(slots=True)
+class BufferSpace:
+    """The memory that buffered bodies share."""
+
+    used: int = 0
+
+
+class BufferedBody:
+    """A copy of a request body, for as long as it fits."""
+
+    def __init__(self, space: BufferSpace) -> None:
+        self._space = space
+        self._holders = 1
+        self.content = bytearray()
+        self.trailers: Headers = ()
+        self.whole = True
+        """Whether ``content`` is everything that was added."""
+        self.on_end: Callable[[], None] | None = None
+
+    def add(self, content: bytes) -> None:
+        """Keep ``content``, or drop everything if it does not fit."""
+        room = min(MAX_BUFFERED - len(self.content), MAX_BUFFERED_TOTAL - self._space.used)
+        if self.whole and len(content) <= room:
+            self.content += content
+            self._space.used += len(content)
+        else:
+            self._drop()
+
+    def end(self, trailers: Headers) -> None:
+        """The request is complete."""
+        self.trailers = trailers
+        on_end, self.on_end = self.on_end, None
+        if on_end is not None:
+            on_end()
+
+    def hold(self) -> None:
+        """Keep the content until one more :meth:`release`."""
+        self._holders += 1
+
+    def release(self) -> None:
+        """Free the content if nobody else holds it."""
+        self._holders -= 1
+        if not self._holders:
+            self._drop()
+
+    def _drop(self) -> None:
+        self._space.used -= len(self.content)
+        self.content.clear()
+        self.whole = False

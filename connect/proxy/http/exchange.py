@@ -5,23 +5,27 @@ Invariants
     X2  A connection returns to its pool once, and is reused only if both messages were complete
         and it sent nothing more.
     X3  Neither body is read while its earlier bytes are still buffered.
+    X4  A retry sends every byte of the body that an earlier attempt sent.
 """
 
 from __future__ import annotations
 
 from typing import Final, Protocol
 
+from msgspec.structs import replace
+
 from lictor.connect.proxy.io.interfaces import Timer, WorkerIO
 from lictor.connect.proxy.policy.load_balancer import Choice
 from lictor.connect.proxy.policy.retries import Failure, decide_retry
 
-from .bodies import LAST_CHUNK, Body, chunk, reader
-from .headers import returned
-from .interfaces import Refused, Route, Served, Side
+from .bodies import LAST_CHUNK, Body, chunk, last_chunk, reader
+from .headers import returned, safe_trailers
+from .interfaces import Counters, Refused, Route, Served
 from .parser import (
     END_OF_HEAD,
     MAX_HEAD,
     UNTIL_CLOSE,
+    Headers,
     Malformed,
     RequestHead,
     ResponseHead,
@@ -38,6 +42,7 @@ NO_UPSTREAM: Final = "no healthy upstream"
 OVERFLOW: Final = "upstream connect error or disconnect/reset before headers: overflow"
 UNREACHABLE: Final = "upstream connect error or disconnect/reset before headers"
 TIMED_OUT: Final = "upstream request timeout"
+IDLE: Final = "stream timeout"
 """Bodies of local replies. Source: Envoy's messages, which operators search for."""
 
 
@@ -75,7 +80,7 @@ class Exchange:
         self,
         io: WorkerIO,
         caller: Downstream,
-        side: Side,
+        side: Counters,
         head: RequestHead,
         way: Route,
         served: Served,
@@ -89,6 +94,12 @@ class Exchange:
         self._loan: Loan | None = None
         self._link: Link | None = None
         self._timer: Timer | None = None
+        """The response timeout."""
+        self._waiting: Timer | None = None
+        """An injected delay, or the backoff before a retry."""
+        self._idle: Timer | None = None
+        self._active_at = 0.0
+        self._trailers: Headers = ()
         self._tried: frozenset[Key] = frozenset()
         self._buffer = bytearray()
         self._answer: ResponseHead | None = None
@@ -121,22 +132,47 @@ class Exchange:
         return self._link is not None and not self._sent_all and not self._link.channel.congested
 
     def start(self) -> None:
-        """Start the first attempt."""
-        self._way.budget.ask(now=self._io.now)
+        """Start the first attempt, after any injected delay."""
+        if self._way.timeouts.idle is not None:
+            self._active_at = self._io.now
+            self._check_idle()
+        if self._way.delay:
+            self._waiting = self._io.at(self._io.now + self._way.delay, self._begin)
+        else:
+            self._begin()
+
+    def _begin(self) -> None:
+        way = self._way
+        if way.abort is not None:
+            self._refuse(way.abort)
+            return
+        way.budget.ask(now=self._io.now)
+        if self._sent_all and way.timeouts.spans_retries:
+            self._await_answer()
+        if self._sent_all and way.body is not None:
+            way.body.end(())
         self._try()
 
     def send(self, content: bytes) -> None:
         """Forward a part of the request body."""
         assert self._link is not None, "a body is only read once connected"
         self._served.received_bytes += len(content)
-        framing = self._head.framing
-        self._link.channel.write(chunk(content) if framing.chunked else content)
+        self._active_at = self._io.now
+        if self._way.body is not None and not self.tunnelling:
+            self._way.body.add(content)
+        self._link.channel.write(chunk(content) if self._head.framing.chunked else content)
 
-    def end_request(self) -> None:
+    def end_request(self, trailers: Headers = ()) -> None:
         """The request body is complete."""
         self._sent_all = True
+        self._trailers = safe_trailers(trailers, self._way.guarded)
+        self._send_end()
+        if self._way.body is not None:
+            self._way.body.end(self._trailers)
+
+    def _send_end(self) -> None:
         if self._head.framing.chunked and self._link is not None:
-            self._link.channel.write(LAST_CHUNK)
+            self._link.channel.write(last_chunk(self._trailers))
         self._await_answer()
 
     def caller_drained(self) -> None:
@@ -146,7 +182,7 @@ class Exchange:
 
     def abandon(self) -> None:
         """Cancel: the downstream disconnected or sent invalid data."""
-        self._stop_timer()
+        self._stop_timers()
         if self._loan is not None:
             self._way.pool.cancel(self._loan)
             self._loan = None
@@ -154,13 +190,14 @@ class Exchange:
 
     def hang_up(self) -> None:
         """The downstream closed a tunnel cleanly."""
+        self._stop_timers()
         self._let_go(cut_off=False)
 
     # -- a connection ------------------------------------------------------------------------------
 
     def _try(self) -> None:
         self._served.attempts += 1
-        self._loan = Loan(self._lent, self._not_lent, self._tried)
+        self._loan = Loan(self._lent, self._not_lent, self._tried, self._way.hashed)
         self._way.pool.lend(self._loan)
 
     def _lent(self, link: Link, choice: Choice[Key]) -> None:
@@ -176,8 +213,12 @@ class Exchange:
         self._asked_at = self._io.now
         self._served.connect_seconds = self._io.now - self._served.began
         link.channel.write(request_bytes(self._way.head))
+        if self._served.received_bytes:  # X4
+            assert self._way.body is not None
+            sent = bytes(self._way.body.content)
+            link.channel.write(chunk(sent) if self._head.framing.chunked else sent)
         if self._sent_all:
-            self.end_request()  # a retried empty chunked body needs its last chunk too
+            self._send_end()  # a retried empty chunked body needs its last chunk too
         else:
             self._caller.body_wanted()
 
@@ -187,7 +228,11 @@ class Exchange:
             self._served.endpoint = _shown(lack.key)
             self._tried |= {lack.key}
         # a connect timeout was slow: retry only if there is another endpoint
-        elsewhere = lack.outcome == "timeout" and self._way.pool.balancer.loads.keys() - self._tried
+        policy = self._way.retry
+        elsewhere = lack.outcome == "timeout" and (
+            self._way.pool.balancer.loads.keys() - self._tried
+            or (policy is not None and Failure.NOT_CONNECTED in policy.failures)
+        )
         if (elsewhere or lack.outcome == "unreachable") and self._again(Failure.NOT_CONNECTED):
             return
         self._give_up(lack)
@@ -204,25 +249,33 @@ class Exchange:
 
     def _again(self, failure: Failure) -> bool:
         """Retry, if the policy allows it."""
+        kept = self._way.body is not None and self._way.body.whole
         retry = decide_retry(
             failure,
             method=self._head.method,
             attempts=self._served.attempts,
-            body_begun=self._served.received_bytes > 0,
+            body_begun=self._served.received_bytes > 0 and not kept,
             budget=self._way.budget,
             now=self._io.now,
+            policy=self._way.retry,
         )
         self._side.retried("again" if retry.allowed else "given up")
-        if retry.allowed:
-            self._buffer.clear()
+        if not retry.allowed:
+            return False
+        self._buffer.clear()
+        if retry.backoff:
+            wait = retry.backoff * self._io.rng.random()
+            self._waiting = self._io.at(self._io.now + wait, self._try)
+        else:
             self._try()
-        return retry.allowed
+        return True
 
     # -- the response ------------------------------------------------------------------------------
 
     def received(self, content: bytes) -> None:
         """Response bytes arrived."""
         self._buffer += content
+        self._active_at = self._io.now
         try:
             while self._answer is None:
                 if not self._read_head():
@@ -261,6 +314,17 @@ class Exchange:
         if head.interim:
             self._pass_interim(head)
             return True
+        assert self._link is not None
+        if head.status >= 500:
+            self._way.pool.fail(self._link.key, f"status {head.status}")
+        else:
+            self._way.pool.succeed(self._link.key)
+        policy = self._way.retry
+        if policy is not None and policy.covers(head.status, head.headers):
+            whole = head.persistent and self._sent_all and head.framing.length == len(self._buffer)
+            if self._again(Failure.RESPONSE):  # it backs off, so the connection is still this one
+                self._let_go(reusable=whole, cut_off=not whole)
+                return False
         self._begin_answer(head)
         return True
 
@@ -272,18 +336,15 @@ class Exchange:
             self._caller.write(response_bytes(returned(head, to=self._head, last=False)))
 
     def _begin_answer(self, head: ResponseHead) -> None:
-        self._stop_timer()
+        if not self._way.timeouts.spans_body or head.status == 101:
+            self._stop_timer()
         self._answer = head
         self._latency = self._io.now - self._asked_at
         self._served.status = head.status
-        assert self._link is not None
-        if head.status >= 500:
-            self._way.pool.fail(self._link.key, f"status {head.status}")
-        else:
-            self._way.pool.succeed(self._link.key)
         self.tunnelling = head.status == 101
         last = self._caller.ending or not self._sent_all
-        self._caller.write(response_bytes(returned(head, to=self._head, last=last)))
+        shown = returned(head, to=self._head, last=last, edits=self._way.response_headers)
+        self._caller.write(response_bytes(shown))
         if self.tunnelling:
             self._body, self._sent_all = reader(UNTIL_CLOSE), False
             self._caller.tunnel()
@@ -300,7 +361,7 @@ class Exchange:
             self._caller.write(chunk(content) if chunked else content)
         if self._body.done:
             if chunked:
-                self._caller.write(LAST_CHUNK)
+                self._caller.write(last_chunk(safe_trailers(self._body.trailers)))
             self._complete()
         elif self._caller.congested and self._link is not None:
             self._link.channel.pause()
@@ -314,27 +375,39 @@ class Exchange:
         assert self._answer is not None
         if self._answer.framing.until_close and self._head.version == "1.1":
             self._caller.write(LAST_CHUNK)
-        self._stop_timer()
+        self._stop_timers()
         self._let_go(reusable=reusable, cut_off=False)
         self._caller.over(whole=True)
 
     # -- failures ----------------------------------------------------------------------------------
 
     def _await_answer(self) -> None:
-        self._stop_timer()
-        if self._answer is None and self._link is not None:
-            self._timer = self._io.at(self._io.now + self._way.timeout, self._too_late)
+        timeouts = self._way.timeouts
+        if self._timer is None and (self._answer is None or timeouts.spans_body):
+            self._timer = self._io.at(self._io.now + timeouts.response, self._too_late)
+
+    def _check_idle(self) -> None:
+        limit = self._way.timeouts.idle
+        assert limit is not None
+        if self._io.now < self._active_at + limit:
+            self._idle = self._io.at(self._active_at + limit, self._check_idle)
+        else:
+            status = 504 if self._sent_all else 408
+            self._fail(status, "timeout", f"idle for {limit:g} seconds", IDLE)
 
     def _too_late(self) -> None:
         self._timer = None
         link = self._link
         if link is not None:
             self._way.pool.fail(link.key, "response timeout")
-        self._fail(504, "timeout", f"no response within {self._way.timeout:g} seconds")
+        what = "no response" if self._answer is None else "no end of the response"
+        why = f"{what} within {self._way.timeouts.response:g} seconds"
+        self._fail(504, "timeout", why, TIMED_OUT)
 
     def _lost(self, why: str) -> None:
         """The upstream connection failed before the response was complete."""
-        self._stop_timer()
+        if not self._way.timeouts.spans_retries:
+            self._stop_timer()
         link = self._link
         assert link is not None
         self._way.pool.fail(link.key, why)
@@ -345,18 +418,19 @@ class Exchange:
             return
         self._fail(502, "reset", why)
 
-    def _fail(self, status: int, outcome: str, reason: str) -> None:
+    def _fail(self, status: int, outcome: str, reason: str, body: str = UNREACHABLE) -> None:
         """Fail the request: X1."""
-        self._stop_timer()
-        self._let_go()
+        self.abandon()
         if self._answer is None:
-            body = TIMED_OUT if status == 504 else UNREACHABLE
             self._refuse(Refused(status, body, outcome, reason))
             return
         self._served.outcome, self._served.reason = outcome, reason
         self._caller.over(whole=False)
 
     def _refuse(self, refused: Refused) -> None:
+        self._stop_timers()
+        if (edits := self._way.response_headers) is not None:
+            refused = replace(refused, headers=tuple(edits.apply(refused.headers)))
         self._caller.refuse(refused)
 
     def _let_go(self, *, reusable: bool = False, cut_off: bool = True) -> None:
@@ -373,6 +447,13 @@ class Exchange:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+
+    def _stop_timers(self) -> None:
+        self._stop_timer()
+        if self._waiting is not None:
+            self._waiting.cancel()
+        if self._idle is not None:
+            self._idle.cancel()
 
 
 def _shown(key: Key) -> str:

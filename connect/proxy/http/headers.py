@@ -1,4 +1,4 @@
-"""Header rewriting: removes hop-by-hop headers and adds the caller's identity.
+"""Header rewriting: hop-by-hop headers, the caller's identity and a route's modifiers.
 
 Pure. The application gets the identity in ``x-forwarded-client-cert``, in Envoy's format. A
 client's own value is dropped, to prevent spoofing.
@@ -6,9 +6,13 @@ client's own value is dropped, to prevent spoofing.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
+
+from lictor.connect.discovery.route_rules import header_problem
+from lictor.connect.discovery.traffic_entries import HeaderModifiers
 
 from .parser import CHUNKED, Framing, Headers, RequestHead, ResponseHead, tokens
 
@@ -16,12 +20,52 @@ XFCC: Final = "x-forwarded-client-cert"
 
 HOP_BY_HOP: Final = frozenset({
     "connection", "keep-alive", "proxy-connection", "proxy-authenticate", "proxy-authorization",
-    "te", "trailer", "transfer-encoding", "upgrade",
+    "te", "transfer-encoding", "upgrade",
 })  # fmt: skip
 """Source: RFC 9110, section 7.6.1."""
 
 PROTECTED: Final = frozenset({"host", "content-length", "authorization", "cookie", XFCC})
 """Never dropped because ``Connection`` lists them: applications and framing depend on them."""
+
+NOT_TRAILERS: Final = HOP_BY_HOP | PROTECTED | {"trailer"}
+"""Dropped from trailers, since some applications merge those into the headers."""
+
+
+@dataclass(frozen=True, slots=True)
+class HeaderEdits:
+    """Headers to remove, by lower-case name, and headers to append afterwards."""
+
+    remove: frozenset[str] = frozenset()
+    append: Headers = ()
+
+    def apply(self, headers: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
+        """``headers`` with these edits."""
+        return [*(field for field in headers if field[0].lower() not in self.remove), *self.append]
+
+
+def edits_of(*layers: HeaderModifiers | None) -> HeaderEdits | None:
+    """The combined effect of ``layers``, applied in order; ``None`` if there is none.
+
+    Invalid modifiers are skipped. The parent process reports them.
+    """
+    remove: set[str] = set()
+    append: list[tuple[str, str]] = []
+    for layer in filter(None, layers):
+        for names, pairs in ((layer.remove, layer.add), (tuple(layer.set), layer.set)):
+            remove |= (gone := {name.lower() for name in names if not header_problem(name)})
+            append = [field for field in append if field[0].lower() not in gone]
+            append += [
+                (name, value.encode(errors="replace").decode("latin-1"))
+                for name, value in pairs.items()
+                if not header_problem(name, value)
+            ]
+    return HeaderEdits(frozenset(remove), tuple(append)) if remove or append else None
+
+
+def safe_trailers(trailers: Headers, guarded: Container[str] = ()) -> Headers:
+    """The ``trailers`` that are forwarded. ``guarded`` has further lower-case names to drop."""
+    named = ((field[0].lower().replace("_", "-"), field) for field in trailers)
+    return tuple(field for name, field in named if name not in NOT_TRAILERS and name not in guarded)
 
 
 @lru_cache(maxsize=1024)
@@ -51,13 +95,21 @@ def end_to_end(headers: Headers) -> Headers:
 
 
 def forwarded(
-    head: RequestHead, *, target: str, authority: str = "", client: str | None = None
+    head: RequestHead,
+    *,
+    target: str,
+    authority: str = "",
+    client: str | None = None,
+    edits: HeaderEdits | None = None,
 ) -> RequestHead:
     """The request to forward to ``target``, with ``client`` as its XFCC value.
 
     ``client`` is ``None`` for outbound requests; an existing XFCC header is still dropped.
     """
-    headers = _without(end_to_end(head.headers), XFCC)
+    kept = end_to_end(head.headers)
+    headers = _without(kept if edits is None else edits.apply(kept), XFCC)
+    if kept is not head.headers and "trailers" in tokens(head.headers, "te"):
+        headers.append(("TE", "trailers"))
     if authority or head.version == "1.0":
         named = authority or next((v for n, v in headers if n.lower() == "host"), "localhost")
         headers = [("Host", named), *_without(headers, "host")]
@@ -70,9 +122,12 @@ def forwarded(
     return RequestHead(head.method, target, tuple(headers), head.framing, upgrade=head.upgrade)
 
 
-def returned(head: ResponseHead, *, to: RequestHead, last: bool) -> ResponseHead:
+def returned(
+    head: ResponseHead, *, to: RequestHead, last: bool, edits: HeaderEdits | None = None
+) -> ResponseHead:
     """The response to return for the request ``to``; ``last`` closes the connection."""
-    headers = list(end_to_end(head.headers))
+    kept = end_to_end(head.headers)
+    headers = list(kept) if edits is None else edits.apply(kept)
     if head.status == 101:
         headers += [("Connection", "upgrade"), ("Upgrade", to.upgrade)]
         return ResponseHead(101, head.phrase, tuple(headers))

@@ -9,12 +9,14 @@ from typing import Final
 import msgspec
 
 from lictor.connect.ca.spiffe import ServiceIdentity
+from lictor.connect.discovery.config_entries import InstanceRateLimits
 from lictor.connect.intentions.paths import Target
 from lictor.connect.intentions.permissions import AMBIGUOUS, AMBIGUOUS_FIELD, Request
 from lictor.connect.proxy.policy.circuit_breaker import CircuitBreaker
 from lictor.connect.proxy.policy.load_balancer import Candidate, LoadBalancer
 from lictor.connect.proxy.policy.outlier_detection import OutlierDetector
-from lictor.connect.proxy.policy.retries import RetryBudget
+from lictor.connect.proxy.policy.rate_limit import RateLimiter
+from lictor.connect.proxy.policy.retries import RATE_LIMITED, RetryBudget
 from lictor.connect.proxy.stats import DENIALS, RETRIES
 from lictor.connect.proxy.tcp.dialer import Failed, PlainDialer
 from lictor.connect.proxy.tcp.streams import SecureStream, Stream
@@ -23,14 +25,14 @@ from lictor.connect.proxycfg.snapshot import HTTP, Address
 
 from . import stats
 from .headers import client_certificate, forwarded
-from .interfaces import Refused, Route, Served
+from .interfaces import DEFAULT_TIMEOUTS, NO_TIMEOUT, Refused, Route, Served, Timeouts
+from .normalization import normalize
 from .parser import RequestHead
 from .pool import Attempt, Key, Pool
 
-NO_TIMEOUT: Final = 365 * 86_400.0
-"""The timeout in seconds that stands in for no timeout."""
 DENIED: Final = "RBAC: access denied"
-"""Source: Envoy's message, which clients look for."""
+OVER_LIMIT: Final = "local_rate_limited"
+"""Source: Envoy's messages, which clients look for."""
 
 
 class Application:
@@ -39,6 +41,8 @@ class Application:
     def __init__(self, state: WorkerState) -> None:
         self._state = state
         self.budget = RetryBudget()
+        self.limiter = RateLimiter(InstanceRateLimits())
+        self.timeouts = DEFAULT_TIMEOUTS
         self.pool = Pool(
             io=state.io,
             dial=self._dial,
@@ -48,7 +52,7 @@ class Application:
         )
 
     def refresh(self) -> None:
-        """Apply the application's current address."""
+        """Apply the application's current address, timeouts and rate limits."""
         public = self._state.public
         if public is not None:
             key: Key = (public.app.host, public.app.port, public.app.path)
@@ -56,6 +60,10 @@ class Application:
             self.pool.detector.update([key])
             self.pool.connect_timeout = public.connect_timeout
             self.pool.refresh()
+            idle = NO_TIMEOUT if public.idle_timeout == 0 else public.idle_timeout
+            self.timeouts = Timeouts(public.request_timeout or NO_TIMEOUT, idle=idle)
+            if public.rate_limits != self.limiter.limits:
+                self.limiter = RateLimiter(public.rate_limits, self._state.together)
 
     def _dial(self, key: Key, ready: Callable[[Stream], None], failed: Failed) -> Attempt:
         host, port, path = key
@@ -78,13 +86,32 @@ class InboundRequests:
         self._uri = identity.uri
         certificate = stream.tls.getpeercert(binary_form=True) or b""
         self._digest = hashlib.sha256(certificate).hexdigest()
+        self._request: Request | None = None
+        """The last one that was authorized."""
+
+    @property
+    def max_request_headers_kb(self) -> int:
+        """The limit of the local service."""
+        snapshot = self._state.snapshot
+        return snapshot.max_request_headers_kb if snapshot else 0
 
     def decide(self, head: RequestHead, target: Target) -> Route | Refused:
         """Authorize the request, as the application would see it, by the current intentions."""
         state = self._state
-        out = forwarded(head, target=target.text, authority=target.authority, client=self._client())
-        if target.ambiguous and state.rbac.looks_at_paths(self._source):
-            return Refused(400, AMBIGUOUS, "malformed", AMBIGUOUS)
+        assert state.snapshot is not None, "a connection was accepted without a configuration"
+        mesh = state.snapshot.mesh.http
+        if (settings := mesh.incoming.request_normalization) is not None:
+            result = normalize(settings, head, target)
+            if isinstance(result, Refused):
+                return result
+            head, target = result
+        path = target.as_written
+        if (target.raw or target.ambiguous) and state.rbac.looks_at_paths(self._source):
+            if target.ambiguous:
+                return Refused(400, AMBIGUOUS, "malformed", AMBIGUOUS)
+            path = target.text  # the application must get the path that is authorized
+        client = None if mesh.sanitize_x_forwarded_client_cert else self._client()
+        out = forwarded(head, target=path, authority=target.authority, client=client)
         if state.rbac.has_ambiguous_header(self._source, out.headers):
             return Refused(400, AMBIGUOUS_FIELD, "malformed", AMBIGUOUS_FIELD)
         request = Request(method=head.method, path=target.path, headers=out.headers)
@@ -98,14 +125,22 @@ class InboundRequests:
             return Refused(403, DENIED, "denied", admission.reason)
         if tokens is not None:
             out = msgspec.structs.replace(out, headers=tokens.forwarded(out.headers))
-        patience = state.public.request_timeout if state.public else 0.0
+        self._request = request
         return Route(
             self._application.pool,
             self._application.budget,
             out,
             admission.reason,
-            patience or NO_TIMEOUT,
+            self._application.timeouts,
+            guarded=state.rbac.fields(self._source),
         )
+
+    def admit(self) -> Refused | None:
+        """Count the request against the service's rate limits."""
+        assert self._request is not None
+        if why := self._application.limiter.refusal(self._request, self._state.io.now):
+            return Refused(429, OVER_LIMIT, "rate_limited", why, ((RATE_LIMITED, "true"),))
+        return None
 
     def served(self, what: Served) -> None:
         """Count and log the request."""

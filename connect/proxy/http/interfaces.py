@@ -2,19 +2,40 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from dataclasses import dataclass
 from typing import Final, Protocol
 
 import msgspec
 
 from lictor.connect.intentions.paths import Target
-from lictor.connect.proxy.policy.retries import RetryBudget
+from lictor.connect.proxy.policy.retries import RetryBudget, RetryPolicy
 
-from .parser import RequestHead
+from .bodies import BufferedBody
+from .headers import HeaderEdits
+from .parser import Headers, RequestHead
 from .pool import Pool
 
 REQUEST_TIMEOUT: Final = 15.0
 """Seconds from the end of a request to the start of its response. Source: Envoy's route timeout."""
+NO_TIMEOUT: Final = 365 * 86_400.0
+"""The timeout in seconds that stands in for no timeout."""
+
+
+class Timeouts(msgspec.Struct, frozen=True):
+    """The timeouts of a request, in seconds."""
+
+    response: float = REQUEST_TIMEOUT
+    """From the end of the request to the start of the response, for each attempt."""
+    spans_retries: bool = False
+    """Whether ``response`` is for all attempts together, with the time to connect."""
+    spans_body: bool = False
+    """Whether ``response`` lasts until the end of the response."""
+    idle: float | None = None
+    """Without a byte in either direction; ``None`` leaves it to the connection's timeout."""
+
+
+DEFAULT_TIMEOUTS: Final = Timeouts()
 
 
 class Refused(msgspec.Struct, frozen=True):
@@ -26,6 +47,7 @@ class Refused(msgspec.Struct, frozen=True):
     """The access log outcome."""
     reason: str
     """For the log; the client sees only ``body``."""
+    headers: Headers = ()
 
 
 class Route(msgspec.Struct, frozen=True):
@@ -37,7 +59,19 @@ class Route(msgspec.Struct, frozen=True):
     """As it is forwarded."""
     reason: str = ""
     """Why it was allowed."""
-    timeout: float = REQUEST_TIMEOUT
+    timeouts: Timeouts = DEFAULT_TIMEOUTS
+    retry: RetryPolicy | None = None
+    response_headers: HeaderEdits | None = None
+    hashed: int | None = None
+    """The request's hash, for a hashing load balancer."""
+    body: BufferedBody | None = None
+    """Gets a copy of the request body."""
+    delay: float = 0.0
+    """An injected delay in seconds."""
+    abort: Refused | None = None
+    """An injected reply, sent after the delay."""
+    guarded: Container[str] = ()
+    """Headers that were authorized, and so must not come again as trailers."""
 
 
 @dataclass(slots=True)
@@ -61,17 +95,28 @@ class Served:
     """Of the response body."""
 
 
-class Side(Protocol):
-    """The routing and accounting of one direction, inbound or outbound."""
-
-    def decide(self, head: RequestHead, target: Target) -> Route | Refused:
-        """Route or refuse a request by the current configuration."""
-
-    def served(self, what: Served) -> None:
-        """Log and count a finished request."""
+class Counters(Protocol):
+    """The metrics that an exchange updates."""
 
     def overflowed(self, limit: str) -> None:
         """Count a circuit breaker overflow."""
 
     def retried(self, outcome: str) -> None:
         """Count a retry decision."""
+
+
+class Side(Counters, Protocol):
+    """The routing and accounting of one direction, inbound or outbound."""
+
+    @property
+    def max_request_headers_kb(self) -> int:
+        """The configured limit on the head of a request; 0 for the default."""
+
+    def decide(self, head: RequestHead, target: Target) -> Route | Refused:
+        """Route or refuse a request by the current configuration. Has no effect on rate limits."""
+
+    def admit(self) -> Refused | None:
+        """Count the request that was just routed against the rate limits."""
+
+    def served(self, what: Served) -> None:
+        """Log and count a finished request."""

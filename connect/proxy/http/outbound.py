@@ -4,30 +4,39 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from random import Random
 
 from msgspec.structs import replace
 
+from lictor.connect.discovery.traffic_entries import Fault
 from lictor.connect.intentions.paths import Target
 from lictor.connect.proxy.io.interfaces import Socket
 from lictor.connect.proxy.policy.circuit_breaker import CircuitBreaker
 from lictor.connect.proxy.policy.outlier_detection import Ejected
 from lictor.connect.proxy.policy.retries import RetryBudget
 from lictor.connect.proxy.policy.upstream import EndpointSelector as Endpoints
-from lictor.connect.proxy.stats import OVERFLOWS, RETRIES
+from lictor.connect.proxy.stats import MIRRORS, OVERFLOWS, RETRIES
 from lictor.connect.proxy.tcp.dialer import Dialer, Failed
 from lictor.connect.proxy.tcp.streams import PlainStream, Stream
 from lictor.connect.proxy.tcp.worker_state import OK, ConnectionStats, WorkerState
 from lictor.connect.proxycfg.snapshot import Endpoint, Upstream
+from lictor.registry.compat import durations
 
-from . import routing, stats
-from .exchange import NO_UPSTREAM, OVERFLOW
-from .headers import forwarded
-from .interfaces import Refused, Route, Served
+from . import stats
+from .attributes import request_hash
+from .bodies import BufferedBody, BufferSpace
+from .exchange import OVERFLOW
+from .headers import HeaderEdits, forwarded
+from .interfaces import REQUEST_TIMEOUT, Refused, Route, Served, Timeouts
+from .mirror import MAX_MIRRORS, Mirror, shadowed
 from .parser import RequestHead
 from .pool import Attempt, Key, Pool
+from .routing import Action, RouteTable
 from .session import Session
 
 DIRECTION = "outbound"
+ABORTED = "fault filter abort"
+"""The body of an injected reply. Source: Envoy's message."""
 
 
 class Upstreams:
@@ -46,12 +55,16 @@ class Upstreams:
         self._name = name
         """The key of its circuit breaker counters, shared by all workers."""
         self.budget = RetryBudget()
+        self.buffers = BufferSpace()
+        self._mirrors = 0
+        """Copies of requests in flight."""
         self.ways: dict[str, tuple[Endpoints, Pool]] = {}
         """By resolver name; ``""`` without a chain."""
         self.refresh(upstream, renewed=False)
 
     def refresh(self, upstream: Upstream, *, renewed: bool) -> None:
         """Apply ``upstream``. ``renewed``: the certificates have changed."""
+        self.routes = RouteTable(upstream)
         self.upstream = upstream
         wanted = dict(_by_resolver(upstream))
         for gone in self.ways.keys() - wanted.keys():
@@ -74,6 +87,29 @@ class Upstreams:
                 yield one.drain
         for _, pool in self.ways.values():
             yield pool.close
+
+    def mirror(self, action: Action, head: RequestHead, body: BufferedBody) -> None:
+        """Send a copy of a complete request, unless that exceeds a limit."""
+        way = self.ways.get(action.mirror)
+        room = body.whole and self._mirrors < MAX_MIRRORS
+        if way is None or not room or way[0].limits.requests.take():
+            self.state.tally.count(MIRRORS, self.upstream.name, "dropped")
+            return
+        endpoints, pool = way
+        self._mirrors += 1
+        body.hold()
+
+        def done(outcome: str) -> None:
+            self._mirrors -= 1
+            body.release()
+            endpoints.limits.requests.give()
+            self.state.tally.count(MIRRORS, self.upstream.name, outcome)
+
+        seconds = min(action.timeouts.response, REQUEST_TIMEOUT)
+        timeouts = Timeouts(seconds, spans_retries=True, spans_body=True)
+        # an empty budget: copies are not retried
+        route = Route(pool, RetryBudget(share=0, least=0), shadowed(head), timeouts=timeouts)
+        Mirror(self.state.io, route, body, done).start()
 
     def _way(self, name: str, part: Upstream) -> tuple[Endpoints, Pool]:
         io = self.state.io
@@ -117,6 +153,19 @@ def _by_resolver(upstream: Upstream) -> list[tuple[str, Upstream]]:
     return parts
 
 
+def _drawn(percent: float, rng: Random) -> bool:
+    return rng.random() * 100 < percent
+
+
+def _with_fault(route: Route, fault: Fault, rng: Random) -> Route:
+    if fault.delay is not None and _drawn(fault.delay.percent, rng):
+        route = replace(route, delay=durations.parse(fault.delay.duration))
+    if fault.abort is not None and _drawn(fault.abort.percent, rng):
+        reply = Refused(fault.abort.status, ABORTED, "injected", "the route's Fault.Abort")
+        route = replace(route, abort=reply)
+    return route
+
+
 class OutboundRequests:
     """An outbound HTTP connection from the application; a :class:`~.interfaces.Side`."""
 
@@ -128,7 +177,15 @@ class OutboundRequests:
         self._outcome = OK
         self._endpoints: Endpoints | None = None
         """Those of the request in flight; there is at most one."""
+        self._body: BufferedBody | None = None
+        self._app = app
         self._session = Session(state.io, PlainStream(app), self, self._over)
+
+    @property
+    def max_request_headers_kb(self) -> int:
+        """The limit of this proxy's own service."""
+        snapshot = self._state.snapshot
+        return snapshot.max_request_headers_kb if snapshot else 0
 
     def start(self) -> None:
         """Start reading requests."""
@@ -147,26 +204,63 @@ class OutboundRequests:
 
     def decide(self, head: RequestHead, target: Target) -> Route | Refused:
         """Route the request by the discovery chain."""
-        upstream = self.upstreams.upstream
-        name = ""
-        if upstream.chain is not None:
-            try:
-                name = routing.resolve(upstream.chain, head, target, self._state.io.rng)
-            except routing.NoRoute as error:
-                return Refused(503, NO_UPSTREAM, "no_endpoint", str(error))
-        endpoints, pool = self.upstreams.ways[name]
+        upstreams, rng = self.upstreams, self._state.io.rng
+        action = upstreams.routes.action(head, target, rng)
+        endpoints, pool = upstreams.ways[action.resolver]
         if refusal := endpoints.limits.requests.take():
             self.overflowed(refusal.limit)
             return Refused(503, OVERFLOW, "overflow", refusal.reason)
         self._endpoints = endpoints
-        out = forwarded(head, target=target.text, authority=target.authority)
-        return Route(pool, self.upstreams.budget, out, name)
+        out = forwarded(
+            head,
+            target=action.target(target),
+            authority=target.authority,
+            edits=action.request_headers,
+        )
+        route = Route(
+            pool,
+            upstreams.budget,
+            out,
+            action.resolver,
+            action.timeouts,
+            action.retry,
+            action.response_headers,
+        )
+        if action.hash_policies:
+            route = self._hashed(route, action)
+        if action.fault is not None:
+            route = _with_fault(route, action.fault, rng)
+        mirrored = action.mirror and not head.upgrade and _drawn(action.mirror_percent, rng)
+        if mirrored or (action.retry is not None and not head.framing.empty):
+            self._body = body = BufferedBody(upstreams.buffers)
+            route = replace(route, body=body)
+            if mirrored:
+                body.on_end = partial(upstreams.mirror, action, out, body)
+        return route
+
+    def admit(self) -> None:
+        """Rate limits apply to inbound requests only."""
+
+    def _hashed(self, route: Route, action: Action) -> Route:
+        """``route`` with the request's hash and with the cookies that were generated for it."""
+        io = self._state.io
+        hashed, cookies = request_hash(
+            action.hash_policies, route.head, lambda: io.peer(self._app).host, io.rng
+        )
+        edits = route.response_headers
+        if cookies:
+            edits = edits or HeaderEdits()
+            edits = HeaderEdits(edits.remove, edits.append + cookies)
+        return replace(route, hashed=hashed, response_headers=edits)
 
     def served(self, what: Served) -> None:
         """Count and log the request."""
         if self._endpoints is not None:
             self._endpoints.limits.requests.give()
             self._endpoints = None
+        if self._body is not None:
+            self._body.release()
+            self._body = None
         stats.settle(
             self._state,
             what,

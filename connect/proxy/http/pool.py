@@ -94,6 +94,8 @@ class Loan:
     ready: Callable[[Link, Choice[Key]], None]
     failed: Callable[[Unavailable], None]
     avoid: frozenset[Key] = frozenset()
+    hashed: int | None = None
+    """The request's hash, for a hashing policy."""
     attempt: Attempt | None = None
     key: Key | None = None
     """The endpoint of the attempt."""
@@ -215,7 +217,9 @@ class Pool:
             return
         now = self.io.now
         usable = self.detector.usable(now=now).keys
-        choice = self.balancer.choose(now=now, usable=(usable - loan.avoid) or usable)
+        choice = self.balancer.choose(
+            now=now, usable=(usable - loan.avoid) or usable, hashed=loan.hashed
+        )
         if choice is None:
             self._refuse(loan, Unavailable("no_endpoint", "no healthy endpoint"))
             return

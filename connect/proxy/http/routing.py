@@ -1,69 +1,49 @@
-"""Routes a request through a discovery chain that the servers compiled. Pure, given an rng."""
+"""The route table of an upstream, compiled from its discovery chain. Pure, given an rng.
+
+Routes match the normalized path. The request keeps the path as it was written.
+"""
 
 from __future__ import annotations
 
-import random
-from collections.abc import Mapping
+import re
+from dataclasses import dataclass
+from itertools import accumulate
+from random import Random
 from typing import Final
-from urllib.parse import parse_qsl
 
-from lictor.connect.discovery.chain import Chain, ChainRoute
-from lictor.connect.discovery.traffic_entries import HTTPMatch
-from lictor.connect.intentions.paths import Target
+from lictor.connect.discovery.chain import Chain, ChainRoute, ChainSplit
+from lictor.connect.discovery.route_rules import REWRITE
+from lictor.connect.discovery.traffic_entries import (
+    Fault,
+    HashPolicy,
+    HTTPMatch,
+    Route,
+    RouteDestination,
+    Split,
+)
+from lictor.connect.intentions.paths import Target, normalized
 from lictor.connect.intentions.permissions import HeaderPermission, HTTPPermission, Request
+from lictor.connect.proxy.policy.retries import RetryPolicy, retry_policy
+from lictor.connect.proxycfg.snapshot import Upstream
+from lictor.registry.compat import durations
 
+from .attributes import parameters, with_pseudo_headers
+from .headers import HeaderEdits, edits_of
+from .interfaces import DEFAULT_TIMEOUTS, NO_TIMEOUT, REQUEST_TIMEOUT, Timeouts
 from .parser import RequestHead
 
-MAX_HOPS: Final = 64
-"""Maximum nodes from the start of a chain to a resolver."""
-
-MAX_PARAMETERS: Final = 100
-"""Maximum query parameters that are parsed."""
+_DOT_SEGMENT: Final = re.compile(r"/(?:\.|%2e){1,2}(?:/|$)", re.IGNORECASE)
 
 
-class NoRoute(Exception):
-    """The chain reaches no resolver; the servers never compile such a chain."""
+class Match:
+    """The conditions of one route."""
 
-
-def resolve(chain: Chain, head: RequestHead, target: Target, rng: random.Random) -> str:
-    """The name of the resolver for a request.
-
-    Raises:
-        NoRoute: there is none.
-    """
-    name = chain.start_node
-    for _ in range(MAX_HOPS):
-        node = chain.nodes[name]
-        if node.type == "resolver":
-            return name
-        if node.type == "router":
-            found = next((each for each in node.routes if _takes(each, head, target)), None)
-            if found is None:
-                break
-            name = found.next_node
-        else:
-            weights = [split.weight for split in node.splits]
-            name = rng.choices([split.next_node for split in node.splits], weights)[0]
-    raise NoRoute(f"the chain of {chain.service_name} reaches no resolver")
-
-
-def _takes(route: ChainRoute, head: RequestHead, target: Target) -> bool:
-    match = route.definition.match
-    if match is None or match.http is None:
-        return True
-    http, request = match.http, Request(method=head.method, path=target.path, headers=head.headers)
-    return _paths_and_fields(http).matches(_folded(http, request)) and _asks(http, target.query)
-
-
-def _paths_and_fields(http: HTTPMatch) -> HTTPPermission:
-    """The conditions of ``http`` that an HTTP permission can also express."""
-    fold = str.lower if http.case_insensitive else str
-    return HTTPPermission(
-        path_exact=fold(http.path_exact),
-        path_prefix=fold(http.path_prefix),
-        path_regex=http.path_regex,
-        methods=http.methods,
-        header=tuple(
+    def __init__(self, http: HTTPMatch) -> None:
+        self._fold = http.case_insensitive
+        self._written = self._folded(http.path_exact or http.path_prefix)
+        self._path = self._folded(normalized(http.path_exact or http.path_prefix))
+        self._exact = bool(http.path_exact)
+        headers = tuple(
             HeaderPermission(
                 name=each.name,
                 present=each.present,
@@ -74,28 +54,142 @@ def _paths_and_fields(http: HTTPMatch) -> HTTPPermission:
                 invert=each.invert,
             )
             for each in http.header
-        ),
-    )
-
-
-def _folded(http: HTTPMatch, request: Request) -> Request:
-    if not http.case_insensitive or http.path_regex:
-        return request
-    return Request(method=request.method, path=request.path.lower(), headers=request.headers)
-
-
-def _asks(http: HTTPMatch, query: str) -> bool:
-    if not http.query_param:
-        return True
-    try:
-        params: Mapping[str, str] = dict(
-            parse_qsl(query[1:], keep_blank_values=True, max_num_fields=MAX_PARAMETERS)
         )
-    except ValueError:
-        return False  # too many parameters
-    return all(
-        HeaderPermission(
-            name=each.name, present=each.present, exact=each.exact, regex=each.regex
-        ).matches({each.name.lower(): params[each.name]} if each.name in params else {})
-        for each in http.query_param
+        self._pseudo = any(each.name.startswith(":") for each in headers)
+        rest = HTTPPermission(path_regex=http.path_regex, methods=http.methods, header=headers)
+        self._rest = None if rest == HTTPPermission() else rest
+        self._query = [
+            HeaderPermission(name=q.name, present=q.present, exact=q.exact, regex=q.regex)
+            for q in http.query_param
+        ]
+
+    def _folded(self, path: str) -> str:
+        return path.lower() if self._fold else path
+
+    def matches(self, head: RequestHead, target: Target) -> bool:
+        """Whether the request satisfies every condition."""
+        path = target.path.lower() if self._fold else target.path
+        if path != self._path if self._exact else not path.startswith(self._path):
+            return False
+        if self._rest is not None:
+            headers = with_pseudo_headers(head) if self._pseudo else head.headers
+            request = Request(method=head.method, path=target.path, headers=headers)
+            if not self._rest.matches(request):
+                return False
+        if not self._query:
+            return True
+        given = parameters(target.query)
+        return all(
+            each.name in given and each.matches({each.name.lower(): given[each.name]})
+            for each in self._query
+        )
+
+    def rewritten(self, target: Target, prefix: str) -> str:
+        """The target of a matching request, with ``prefix`` in place of the matched part."""
+        raw = target.raw
+        rest = "" if self._exact else target.path[len(self._path) :]
+        # the rest stays as it was written, unless its dot segments could leave the new prefix
+        as_written = raw and not self._exact and self._folded(raw).startswith(self._written)
+        if as_written and not _DOT_SEGMENT.search(raw):
+            rest = raw[len(self._written) :]
+        path = prefix + rest
+        return (path if path[0] == "/" else f"/{path}") + target.query
+
+
+@dataclass(frozen=True, slots=True)
+class Action:
+    """What happens to a request: one route's destination combined with one leg of a split."""
+
+    resolver: str
+    """The name of its node in the chain; empty without a chain."""
+    match: Match | None = None
+    prefix_rewrite: str = ""
+    request_headers: HeaderEdits | None = None
+    response_headers: HeaderEdits | None = None
+    timeouts: Timeouts = DEFAULT_TIMEOUTS
+    retry: RetryPolicy | None = None
+    hash_policies: tuple[HashPolicy, ...] = ()
+    mirror: str = ""
+    """The resolver that gets copies."""
+    mirror_percent: float = 0.0
+    fault: Fault | None = None
+
+    def target(self, target: Target) -> str:
+        """The request target to forward."""
+        if self.prefix_rewrite and self.match is not None:
+            return self.match.rewritten(target, self.prefix_rewrite)
+        return target.as_written
+
+
+class _Route:
+    """A route and the actions of its legs."""
+
+    def __init__(self, chain: Chain, route: ChainRoute) -> None:
+        given = route.definition.match
+        self.match = Match(given.http) if given and given.http else None
+        legs = chain.nodes[route.next_node].splits or (
+            ChainSplit(weight=100, next_node=route.next_node),
+        )
+        self.actions = [_action(chain, route, leg, self.match) for leg in legs]
+        self.weights = list(accumulate(max(leg.weight, 0) for leg in legs))
+
+
+class RouteTable:
+    """Chooses the action for each request to one upstream."""
+
+    def __init__(self, upstream: Upstream) -> None:
+        self._routes: list[_Route] = []
+        if (chain := upstream.chain) is not None:
+            only = ChainRoute(definition=Route(), next_node=chain.start_node)
+            routes = chain.nodes[chain.start_node].routes or (only,)
+            self._routes = [_Route(chain, route) for route in routes]
+
+    def action(self, head: RequestHead, target: Target, rng: Random) -> Action:
+        """The action of the first route that matches; the last route matches everything."""
+        if not self._routes:
+            return _NO_CHAIN
+        for route in self._routes:
+            if route.match is None or route.match.matches(head, target):
+                break
+        if len(route.actions) == 1:
+            return route.actions[0]
+        return rng.choices(route.actions, cum_weights=route.weights)[0]
+
+
+_NO_CHAIN: Final = Action("")
+
+
+def _action(chain: Chain, route: ChainRoute, leg: ChainSplit, match: Match | None) -> Action:
+    destination = route.definition.destination or RouteDestination()
+    split = leg.definition or Split(weight=0)
+    node = chain.nodes[leg.next_node]
+    assert node.resolver is not None, "the compiler flattens splitters"
+    retry = retry_policy(destination)
+    request = _seconds(destination.request_timeout or node.resolver.request_timeout)
+    rewrite = destination.prefix_rewrite
+    return Action(
+        resolver=leg.next_node,
+        match=match,
+        prefix_rewrite=rewrite if REWRITE.fullmatch(rewrite) else "",
+        # as in Envoy, the route's changes follow the split's, and so override them
+        request_headers=edits_of(split.request_headers, destination.request_headers),
+        response_headers=edits_of(split.response_headers, destination.response_headers),
+        timeouts=Timeouts(
+            response=request or REQUEST_TIMEOUT,
+            spans_retries=request is not None or retry is not None,
+            spans_body=request is not None,
+            idle=_seconds(destination.idle_timeout),
+        ),
+        retry=retry,
+        hash_policies=node.load_balancer.hash_policies if node.load_balancer else (),
+        mirror=route.mirror_node,
+        mirror_percent=destination.mirror.percent if destination.mirror else 0.0,
+        fault=destination.fault,
     )
+
+
+def _seconds(duration: str) -> float | None:
+    """A timeout; ``None`` if unset. As in Consul, a negative one disables the timeout."""
+    if not duration:
+        return None
+    return NO_TIMEOUT if duration.startswith("-") else durations.parse(duration)

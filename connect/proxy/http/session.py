@@ -21,7 +21,7 @@ from lictor.connect.proxy.tcp.streams import Stream
 from .bodies import Body, Counted, reader
 from .channel import Channel
 from .exchange import Exchange
-from .interfaces import Refused, Served, Side
+from .interfaces import Refused, Route, Served, Side
 from .parser import (
     END_OF_HEAD,
     MAX_HEAD,
@@ -41,8 +41,7 @@ IDLE_TIMEOUT: Final = 300.0
 REVOKE_GRACE: Final = 1.0
 """Seconds for a request in flight to finish after a policy change."""
 
-MAX_BUFFER: Final = MAX_HEAD
-"""Buffered bytes at which reading pauses; one read may exceed it."""
+PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
 
 
 class Session:
@@ -95,6 +94,11 @@ class Session:
     def sent_bytes(self) -> int:
         """To the downstream, including headers."""
         return self._channel.sent_bytes
+
+    @property
+    def _max_head(self) -> int:
+        """Also the buffered bytes at which reading pauses; one read may exceed it."""
+        return self._side.max_request_headers_kb * 1024 or MAX_HEAD
 
     def start(self) -> None:
         """Start reading. The stream must not be watched elsewhere."""
@@ -188,7 +192,7 @@ class Session:
         assert self._served is not None
         self._served.status = refused.status
         self._settle(refused.outcome, refused.reason)
-        self._reply(refused.status, refused.body)
+        self._reply(refused)
 
     def over(self, *, whole: bool) -> None:
         """The response is complete or aborted."""
@@ -225,8 +229,8 @@ class Session:
         if content:
             self._exchange.send(content)
         if self._body.done:
-            self._body = None
-            self._exchange.end_request()
+            trailers, self._body = self._body.trailers, None
+            self._exchange.end_request(trailers)
             return False
         return bool(content)
 
@@ -235,10 +239,11 @@ class Session:
             del self._buffer[:2]
         if not self._buffer:
             return False
-        end = self._buffer.find(END_OF_HEAD, 0, MAX_HEAD)
+        most = self._max_head
+        end = self._buffer.find(END_OF_HEAD, 0, most)
         if end < 0:
-            if len(self._buffer) >= MAX_HEAD:
-                raise Malformed(f"request headers exceed {MAX_HEAD} bytes", 431)
+            if len(self._buffer) >= most:
+                raise Malformed(f"request headers exceed {most} bytes", 431)
             self._expect_head_soon()
             return False
         raw = bytes(self._buffer[: end + len(END_OF_HEAD)])
@@ -248,7 +253,7 @@ class Session:
         head = parse_request(raw)
         self._served.method = head.method
         try:
-            target = read(head.target, method=head.method)
+            target = read(head.target, method=head.method, lenient=True)
         except BadTarget as error:
             raise Malformed(str(error)) from error
         self._served.path = target.path
@@ -262,6 +267,8 @@ class Session:
         if not head.persistent:
             self._ending = True
         decided = self._side.decide(head, target)
+        if isinstance(decided, Route):
+            decided = self._side.admit() or decided
         if isinstance(decided, Refused):
             self.refuse(decided)
             return
@@ -285,15 +292,17 @@ class Session:
 
     # -- responses ---------------------------------------------------------------------------------
 
-    def _reply(self, status: int, body: str) -> None:
+    def _reply(self, refused: Refused) -> None:
         """Write a local reply."""
+        status, body = refused.status, refused.body
         if self._body is not None:
             self._ending = True  # S3
         content = b"" if self._head and self._head.method == "HEAD" else body.encode()
         headers = [("Content-Type", "text/plain"), ("Content-Length", str(len(body.encode())))]
+        headers += refused.headers
         if self._ending:
             headers.append(("Connection", "close"))
-        head = ResponseHead(status, HTTPStatus(status).phrase, tuple(headers))
+        head = ResponseHead(status, PHRASES.get(status, "Unknown"), tuple(headers))
         self._channel.write(response_bytes(head) + content)
         self._after_answer()
 
@@ -320,7 +329,7 @@ class Session:
 
     def _pace(self) -> None:
         """Pause or resume reading by the buffer size: S1."""
-        if len(self._buffer) < MAX_BUFFER:
+        if not self._buffer or len(self._buffer) < self._max_head:
             self._channel.resume()
         else:
             self._channel.pause()
@@ -338,6 +347,7 @@ class Session:
         if (
             exchange is not None
             and not exchange.tunnelling
+            and (self._left or exchange.way.timeouts.idle is None)
             and (self._left or self._body is not None or self.congested)
             and before == self.received_bytes + self.sent_bytes
         ):

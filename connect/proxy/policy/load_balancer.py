@@ -3,8 +3,9 @@
 Pure: time and the rng are arguments. Each worker has one :class:`LoadBalancer` per upstream, asked
 per connection at L4 and per request in HTTP mode.
 
-Weights decide which two endpoints are drawn, and load decides between them. Twice the weight means
-twice as many draws, but a slow or busy endpoint loses whatever its weight.
+Only the lowest priority (the nearest locality) with a usable endpoint takes part. In the policies
+that compare load, weights decide which endpoints are drawn, and load decides between them: twice
+the weight means twice as many draws, but a slow or busy endpoint loses whatever its weight.
 """
 
 from __future__ import annotations
@@ -12,7 +13,8 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Container, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
-from math import exp
+from hashlib import blake2b
+from math import exp, log
 from typing import Final, Generic, TypeVar
 
 import msgspec
@@ -29,6 +31,7 @@ Source: Finagle, ``PeakEwma.Penalty``.
 """
 
 MAX_WEIGHT: Final = 65535
+MASK: Final = 2**64 - 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +41,7 @@ class Candidate(Generic[KeyT]):
     key: KeyT
     weight: int = 1
     """The instance's weight; 0 is chosen only if all are 0."""
+    priority: int = 0
 
 
 @dataclass(slots=True, eq=False)
@@ -53,6 +57,9 @@ class Load(Generic[KeyT]):
     stamp: float = 0.0
     turn: int = 0
     """The current weight in smooth weighted round robin."""
+    priority: int = 0
+    seed: int = 0
+    """The hash of the key; set only under a hashing policy."""
 
     def observe(self, latency: float, *, now: float) -> None:
         """Add a ``latency`` sample: a peak applies at once, a lower value gradually.
@@ -148,6 +155,35 @@ def _cheaper_of_two(
     return Choice(first.key, policy, len(loads), second.key, ours, other)
 
 
+def _least_of(loads: Sequence[Load[KeyT]], count: int, rng: random.Random) -> Choice[KeyT]:
+    """``least_request`` with a ``ChoiceCount`` above two."""
+    left, drawn = list(loads), []
+    for _ in range(min(count, len(loads))):
+        drawn.append(_draw(left, rng))
+        left.remove(drawn[-1])
+    return Choice(min(drawn, key=lambda load: load.crowding(0.0)).key, "least_request", len(loads))
+
+
+def hash_of(text: str) -> int:
+    """A 64-bit hash that is the same in every process."""
+    return int.from_bytes(blake2b(text.encode(errors="replace"), digest_size=8).digest(), "big")
+
+
+def _rendezvous(loads: Sequence[Load[KeyT]], hashed: int) -> Load[KeyT]:
+    """Weighted rendezvous hashing: the endpoint with the highest score for ``hashed``.
+
+    It gives what a hash ring or a Maglev table approximates, without a table to build: shares that
+    follow the weights, and no key moves unless its endpoint leaves or a new one takes it.
+    """
+
+    def score(load: Load[KeyT]) -> float:
+        mixed = (load.seed ^ hashed) * 0xBF58476D1CE4E5B9 & MASK
+        mixed = (mixed ^ mixed >> 32) * 0x94D049BB133111EB & MASK
+        return log(((mixed >> 12) + 0.5) / 2**52) / (load.weight or 1)
+
+    return max(loads, key=score)
+
+
 def _draw(loads: Sequence[Load[KeyT]], rng: random.Random) -> Load[KeyT]:
     """A weighted random choice; uniform if all weights are 0."""
     left = rng.random() * sum(load.weight for load in loads)
@@ -162,15 +198,19 @@ POLICIES: Final[dict[str, Policy[Hashable]]] = {
     "round_robin": _round_robin,
     "random": _random,
     "least_request": _least_request,
+    "ring_hash": _random,
+    "maglev": _random,
     "peak_ewma": _peak_ewma,
 }
 """By ``LoadBalancer.Policy`` of a ``service-resolver``; the last is specific to Lictor."""
+HASHING: Final = frozenset({"ring_hash", "maglev"})
+"""The policies that follow a hash; they choose at random only if there is none."""
 
 DEFAULT_POLICY: Final = "peak_ewma"
 
 
 def known_policy(name: str) -> str:
-    """``name`` if supported, else the default: ``ring_hash`` and ``maglev`` need Envoy."""
+    """``name`` if supported, else the default."""
     return name if name in POLICIES else DEFAULT_POLICY
 
 
@@ -186,25 +226,41 @@ class LoadBalancer(Generic[KeyT]):
     rng: random.Random
     policy: str = DEFAULT_POLICY
     loads: dict[KeyT, Load[KeyT]] = field(default_factory=dict)
+    choice_count: int = 2
+    """How many endpoints ``least_request`` compares."""
+    _tiered: bool = False
+    """Whether the endpoints have different priorities."""
 
     def update(self, candidates: Iterable[Candidate[KeyT]], *, policy: str | None = None) -> None:
         """Replace the endpoints with ``candidates``; those that remain keep their load."""
+        if policy is not None:
+            self.policy = known_policy(policy)
         kept: dict[KeyT, Load[KeyT]] = {}
         for candidate in candidates:
             weight = min(max(candidate.weight, 0), MAX_WEIGHT)
             load = self.loads.get(candidate.key) or Load(candidate.key, weight)
-            load.weight = weight
+            load.weight, load.priority = weight, candidate.priority
+            if self.policy in HASHING and not load.seed:
+                load.seed = hash_of(repr(candidate.key))
             kept[candidate.key] = load
         self.loads = kept
-        if policy is not None:
-            self.policy = known_policy(policy)
+        self._tiered = len({load.priority for load in kept.values()}) > 1
 
-    def choose(self, *, now: float, usable: Container[KeyT] | None = None) -> Choice[KeyT] | None:
+    def choose(
+        self, *, now: float, usable: Container[KeyT] | None = None, hashed: int | None = None
+    ) -> Choice[KeyT] | None:
         """Choose an endpoint, among ``usable`` if given; ``None`` if there is none."""
         loads = [load for key, load in self.loads.items() if usable is None or key in usable]
         loads = [load for load in loads if load.weight] or loads
         if not loads:
             return None
+        if self._tiered:
+            nearest = min(load.priority for load in loads)
+            loads = [load for load in loads if load.priority == nearest]
+        if hashed is not None and self.policy in HASHING:
+            return Choice(_rendezvous(loads, hashed).key, self.policy, len(loads))
+        if self.choice_count > 2 and self.policy == "least_request":
+            return _least_of(loads, self.choice_count, self.rng)
         return POLICIES[self.policy](loads, now, self.rng)  # type: ignore[arg-type, return-value]  # any key
 
     def begin(self, key: KeyT) -> None:

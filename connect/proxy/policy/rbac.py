@@ -92,12 +92,17 @@ class RBACFilter:
 
     def has_ambiguous_header(self, source: str, headers: Headers) -> bool:
         """Whether a header differs only by underscores from one that permissions match on."""
+        fields = self.fields(source)
+        return bool(fields) and has_lookalike(headers, fields)
+
+    def fields(self, source: str) -> dict[str, str]:
+        """The headers that the permissions for ``source`` match on, as in ``fields_of``."""
         fields = self._fields.get(source)
         if fields is None:
             if len(self._fields) >= MAX_CACHED:
                 self._fields.clear()
             fields = self._fields[source] = fields_of(self._permissions(source))
-        return bool(fields) and has_lookalike(headers, fields)
+        return fields
 
     def _permissions(self, source: str) -> tuple[Permission, ...]:
         """The permissions of the rule that applies to ``source``."""

@@ -1,7 +1,10 @@
 """The retry policy for failed requests.
 
-Pure. A request is retried only if it cannot have arrived or its method is idempotent. A retry
-budget caps the share of retries, so that they do not overload a failing upstream.
+Pure. By default a request is retried only if it cannot have arrived or its method is idempotent,
+and a retry budget caps the share of retries, so that they do not overload a failing upstream. The
+conditions of a route apply to every method and need no budget; their retries back off instead.
+
+Source: Envoy, ``x-envoy-retry-on`` and ``x-envoy-retry-grpc-on``.
 """
 
 from __future__ import annotations
@@ -11,11 +14,33 @@ from enum import Enum
 from math import exp
 from typing import Final
 
+from lictor.connect.discovery.traffic_entries import RouteDestination
+
 IDEMPOTENT: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"})
 """Source: RFC 9110, section 9.2.2."""
 
 MAX_ATTEMPTS: Final = 3
 """Including the first."""
+MAX_RETRIES: Final = 100
+"""The limit on a route's ``NumRetries``."""
+BACKOFF: Final = 0.025
+"""Seconds; the longest wait before a route's first retry. It grows to ten times as much."""
+
+STATUSES: Final = {
+    "5xx": range(500, 600),
+    "gateway-error": range(502, 505),
+    "retriable-4xx": (409,),
+}
+GRPC_STATUSES: Final = {
+    "cancelled": "1",
+    "deadline-exceeded": "4",
+    "resource-exhausted": "8",
+    "internal": "13",
+    "unavailable": "14",
+}
+ON_RESET: Final = frozenset({"5xx", "gateway-error", "reset"})
+"""The conditions that include every attempt without a response."""
+RATE_LIMITED: Final = "x-envoy-ratelimited"
 
 
 class Failure(Enum):
@@ -27,6 +52,51 @@ class Failure(Enum):
     """The request may have been executed."""
     TIMEOUT = "response timeout"
     """The request probably arrived and may still be running."""
+    RESPONSE = "retriable response"
+    """The response meets a condition of the route."""
+
+
+@dataclass(frozen=True, slots=True)
+class RetryPolicy:
+    """The retry settings of a route."""
+
+    attempts: int
+    """Including the first."""
+    failures: frozenset[Failure]
+    statuses: frozenset[int]
+    grpc_statuses: frozenset[str]
+    rate_limited: bool
+
+    def covers(self, status: int, headers: tuple[tuple[str, str], ...]) -> bool:
+        """Whether a response meets a condition."""
+        if status in self.statuses:
+            return True
+        return (self.rate_limited or bool(self.grpc_statuses)) and any(
+            (name.lower() == RATE_LIMITED and self.rate_limited)
+            or (name.lower() == "grpc-status" and value in self.grpc_statuses)
+            for name, value in headers
+        )
+
+
+def retry_policy(route: RouteDestination) -> RetryPolicy | None:
+    """The policy of ``route``; ``None`` if it has no retry setting."""
+    conditions = {*route.retry_on, *(["connect-failure"] if route.retry_on_connect_failure else [])}
+    if not (conditions or route.num_retries or route.retry_on_status_codes):
+        return None
+    failures = {Failure.RESPONSE}
+    if conditions & ON_RESET:
+        failures |= {Failure.RESET, Failure.NOT_CONNECTED}
+    # HTTP/1.1 has no streams to refuse; its equivalent is a connection that was not accepted
+    if conditions & {"connect-failure", "refused-stream"}:
+        failures.add(Failure.NOT_CONNECTED)
+    statuses = (status for each in conditions for status in STATUSES.get(each, ()))
+    return RetryPolicy(
+        attempts=1 + min(route.num_retries or 1, MAX_RETRIES),
+        failures=frozenset(failures),
+        statuses=frozenset((*route.retry_on_status_codes, *statuses)),
+        grpc_statuses=frozenset(GRPC_STATUSES[each] for each in conditions & GRPC_STATUSES.keys()),
+        rate_limited="envoy-ratelimited" in conditions,
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +105,8 @@ class Retry:
 
     allowed: bool
     reason: str
+    backoff: float = 0.0
+    """The longest wait in seconds before the retry; the caller draws a shorter one."""
 
 
 class RetryBudget:
@@ -80,18 +152,25 @@ def decide_retry(
     body_begun: bool,
     budget: RetryBudget,
     now: float,
+    policy: RetryPolicy | None = None,
 ) -> Retry:
     """Decide whether to retry after ``attempts`` attempts.
 
     ``body_begun``: part of the body was forwarded and is no longer buffered.
     """
-    if attempts >= MAX_ATTEMPTS:
+    if attempts >= (policy.attempts if policy else MAX_ATTEMPTS):
         return Retry(allowed=False, reason=f"{attempts} attempts were made")
     if body_begun:
         return Retry(allowed=False, reason="part of its body was sent")
+    if policy is not None and failure in policy.failures:
+        return Retry(allowed=True, reason=failure.value, backoff=BACKOFF * min(2**attempts - 1, 10))
+    return _safe_retry(failure, method, budget, now)
+
+
+def _safe_retry(failure: Failure, method: str, budget: RetryBudget, now: float) -> Retry:
     if failure is Failure.TIMEOUT:
         return Retry(allowed=False, reason="it may still be running")
-    if failure is Failure.RESET and method not in IDEMPOTENT:
+    if failure is not Failure.NOT_CONNECTED and method not in IDEMPOTENT:
         return Retry(allowed=False, reason=f"{method} may have been executed")
     if not budget.spend(now=now):
         return Retry(allowed=False, reason="the retry budget is exhausted")

@@ -9,7 +9,7 @@ from typing import TypeAlias
 from lictor.connect.proxycfg.snapshot import Endpoint, Upstream
 
 from .circuit_breaker import CircuitBreaker
-from .load_balancer import Candidate, LoadBalancer
+from .load_balancer import Candidate, LoadBalancer, hash_of
 from .outlier_detection import OutlierDetector
 
 Key: TypeAlias = tuple[str, int, str]
@@ -45,9 +45,14 @@ class EndpointSelector:
         )  # fmt: skip
         self.endpoints = {endpoint.key: endpoint for endpoint in upstream.endpoints}
         self.balancer.update(
-            (Candidate(key, endpoint.weight) for key, endpoint in self.endpoints.items()),
+            (Candidate(key, each.weight, each.priority) for key, each in self.endpoints.items()),
             policy=upstream.balance,
         )
+        settings = upstream.load_balancer
+        least = settings.least_request_config if settings else None
+        self.balancer.choice_count = least.choice_count if least else 2
+        self.hashes_source = bool(settings and any(p.source_ip for p in settings.hash_policies))
+        """Whether :meth:`choose` needs the client's address; TCP has nothing else to hash."""
         ejection = upstream.ejection
         self.detector.max_failures = ejection.max_failures
         self.detector.interval = ejection.interval
@@ -66,11 +71,15 @@ class EndpointSelector:
         """The connect timeout in seconds."""
         return self._timeout
 
-    def choose(self, tried: set[Key]) -> Endpoint | None:
+    def choose(self, tried: set[Key], source_ip: str = "") -> Endpoint | None:
         """Choose an endpoint for the next attempt and count it as in use; ``None`` if none."""
         now = self._now()
         usable = self.detector.usable(now=now).keys
-        choice = self.balancer.choose(now=now, usable=usable - tried if tried else usable)
+        choice = self.balancer.choose(
+            now=now,
+            usable=usable - tried if tried else usable,
+            hashed=hash_of(source_ip) if source_ip else None,
+        )
         if choice is None:
             return None
         self.balancer.begin(choice.key)

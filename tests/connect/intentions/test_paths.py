@@ -92,7 +92,7 @@ segments = st.lists(
 @given(segments)
 def test_normalization_is_idempotent(segments):
     once = read("/" + "/".join(segments), method="GET")
-    assert read(once.text, method="GET") == replace(once, moved=False)
+    assert read(once.text, method="GET") == replace(once, moved=False, raw="")
     parts = once.path.split("/")
     assert not {".", ".."} & set(parts)
     assert "" not in parts[1:-1]
@@ -103,4 +103,6 @@ def test_no_spelling_of_a_letter_makes_another_path(segments, place):
     plain = "/" + "/".join(segments) + "/admin"
     at = len(plain) - 5 + place % 5
     spelt = f"{plain[:at]}%{ord(plain[at]):02x}{plain[at + 1 :]}"
-    assert read(spelt, method="GET") == read(plain, method="GET")
+    one, other = read(spelt, method="GET"), read(plain, method="GET")
+    assert replace(one, raw="") == replace(other, raw="")
+    assert (one.as_written, other.as_written) == (spelt, plain)

@@ -83,8 +83,10 @@ class Sidecars:
         fields = "".join(f"{name}: {value}\r\n" for name, value in sent.headers)
         peer.say(f"{sent.method} {sent.path} HTTP/1.1\r\nHost: db\r\n{fields}\r\n".encode())
         asked = [(end, head) for end in world.applications if (head := end.read())]
+        normalizes = world.worker.state.rbac.looks_at_paths(call.source)
         for end, head in asked:
-            assert head.decode().split()[1].partition("?")[0] == call.meant
+            target = head.decode().split()[1]
+            assert target.partition("?")[0] == call.meant if normalizes else target == sent.path
             end.send(FINE)
         answer, peer.received = peer.go_on(2).received, b""
         assert answer == FINE if asked else answer.split()[1] in {b"400", b"403"}

@@ -179,7 +179,6 @@ def hashed(**said):
         (destination(Fault={}), "Fault must have"),
         (destination(Fault={"Delay": {}}), "Fault.Delay.Duration"),
         (destination(Fault={"Abort": {"Status": 99}}), "Fault.Abort.Status"),
-        (destination(IdleTimeout="-1s"), "IdleTimeout"),
         (destination(RequestHeaders={"Set": {"a b": "c"}}), "RequestHeaders.Set"),
         (destination(RequestHeaders={"Add": {"a": "b\r\nc: d"}}), "control character"),
         (destination(ResponseHeaders={"Remove": ["Content-Length"]}), "cannot be modified"),

@@ -45,13 +45,17 @@ def test_a_clients_own_xfcc_is_dropped():
     assert on(head) == (("Host", "api"),)
 
 
+def test_trailers_may_be_asked_for_and_announced():
+    head = request(("TE", "gzip, trailers"), ("Trailer", "x"))
+    assert on(head) == (("Host", "api"), ("Trailer", "x"), ("TE", "trailers"))
+
+
 def test_hop_by_hop_headers_are_dropped():
     head = request(
         ("Connection", "keep-alive, X-Hop"),
         ("Keep-Alive", "timeout=5"),
         ("Proxy-Connection", "close"),
-        ("TE", "trailers"),
-        ("Trailer", "x"),
+        ("TE", "gzip"),
         ("Upgrade", "h2c"),
         ("HTTP2-Settings", "x"),
         ("x-hop", "1"),

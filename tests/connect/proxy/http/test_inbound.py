@@ -369,7 +369,7 @@ def test_an_http2_upgrade_cannot_bypass_rbac():
         (get("/", "Content-Length: 3", "Content-Length: 3", method="POST", body=b"abc"), 400),
         (get("/", "X: a\r\n folded"), 400),
         (b"GET / HTTP/1.1\nHost: db\n\nGET / HTTP/1.1\r\n\r\n", 400),
-        (get("/%zz"), 400),
+        (get("/a#b"), 400),
         (get("/", "X: " + "a" * MAX_HEAD), 431),
         (get("/", "Transfer-Encoding: chunked", method="POST", body=b"3\nabc"), 400),
         (get("db:80", method="CONNECT"), 501),

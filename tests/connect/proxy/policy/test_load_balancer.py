@@ -171,7 +171,7 @@ def test_outstanding_counts_match_a_model(steps):
 
 
 def test_envoy_only_policies_fall_back_to_the_default():
-    assert known_policy("ring_hash") == DEFAULT_POLICY
+    assert known_policy("sticky") == DEFAULT_POLICY
     assert known_policy("random") == "random"
 
 
