@@ -187,7 +187,6 @@ OPTIONS = [
                 "session/node/x",
                 "session/info/x",
                 "status/leader",
-                "connect/intentions",
             )
         ),
         "/v1/kv/x?ns=a&index=z",

@@ -10,7 +10,7 @@ from acceptance.differential import Story
 from acceptance.http_cases import story
 
 NOBODY = "11111111-1111-1111-1111-111111111111"
-NAMESPACE = {"X-Consul-Namespace": "default"}
+NAMESPACE = {"X-Consul-Namespace": "x"}
 
 
 def txn(name: str, *bodies: str) -> Story:
@@ -36,7 +36,7 @@ def listener(protocol: str, *services: str) -> str:
 STORIES = [
     story(
         "fine: options, namespaces and bodies, in this order or another",
-        ("PUT", "/v1/catalog/register?ns=default", b'{"Node":'),
+        ("PUT", "/v1/catalog/register?ns=x", b'{"Node":'),
         ("PUT", "/v1/catalog/register", b'{"Node":"f","Address":"x"}', NAMESPACE),
         ("PUT", "/v1/catalog/deregister?ns=x", b"{}"),
         ("PUT", "/v1/snapshot?ns=x", b"x"),
@@ -55,9 +55,9 @@ STORIES = [
         ("PUT", "/v1/config?ns=x", b'{"Kind":"bogus"}'),
         ("PUT", "/v1/config?ns=x", b'{"Kind":"service-defaults","Name":"f"}'),
         ("DELETE", "/v1/config/bogus/f?ns=x"),
-        ("PUT", "/v1/txn?ns=x", b"x"),
-        ("PUT", "/v1/txn?ns=x&index=x", b'[{"KV":{"Verb":"get","Key":"f"}}]'),
-        ("PUT", "/v1/txn?ns=x&index=x", b'[{"KV":{"Verb":"set","Key":"f"}}]'),
+        ("PUT", "/v1/txn", b"x"),
+        ("PUT", "/v1/txn?index=x", b'[{"KV":{"Verb":"get","Key":"f"}}]'),
+        ("PUT", "/v1/txn?index=x", b'[{"KV":{"Verb":"set","Key":"f"}}]'),
         ("PUT", "/v1/txn?stale&consistent&dc=nope", b'[{"KV":{"Verb":"delete","Key":"f"}}]'),
         ("DELETE", "/v1/kv/f"),
         ("PUT", "/v1/agent/check/update/f?ns=x", b"{"),
@@ -149,7 +149,7 @@ STORIES = [
         '[{"KV":{"Verb":"set","Key":"f","Value":"eA=\\n="}}]',
         '[{"KV":{"Verb":"delete","Key":"f"}}]',
         '[{"Node":{"Verb":"set","Node":{"Node":"f-1","Address":"x"}}}]',
-        '[{"Check":{"Verb":"set","Check":{"Node":"f-1","CheckID":"c","Type":"x"}}}]',
+        '[{"Check":{"Verb":"set","Check":{"Node":"f-1","CheckID":"c","Type":""}}}]',
         '[{"Service":{"Verb":"set","Node":"f-1","Service":{"Service":"x","Meta":{"consul-x":""}}}},'
         '{"KV":{"Verb":"get","Key":"f-none"}}]',
         '[{"Service":{"Verb":"cas","Node":"f-1","Service":{"Service":"x","Meta":{"consul-x":""},'

@@ -54,8 +54,8 @@ STORIES = [
         txn(query="?dc=nope"),
         txn(query="?stale&consistent"),
         txn(kv("get", "d-none"), query="?stale"),
-        txn(*[kv("get", "d-none")] * 65),
-        txn(*[{}] * 65),
+        txn(*[kv("get", "d-none")] * 129),
+        txn(*[{}] * 129),
     ),
     story(
         "txn keys",

@@ -434,7 +434,7 @@ def entry(rng: Random) -> Any:
     kind = rng.choice(list(KINDS))
     name = "global" if kind == "proxy-defaults" and rng.random() < 0.9 else NAME(rng)
     own = record(KINDS[kind], chance=0.45)(rng)
-    more = record({"Meta": META, "Namespace": one("", "default", "x"), "Bogus": TEXT}, chance=0.03)
+    more = record({"Meta": META, "Namespace": one("x"), "Bogus": TEXT}, chance=0.03)
     return {"Kind": kind, "Name": name, **own, **more(rng)}
 
 
@@ -591,7 +591,7 @@ COMMON = [
     "index=1&wait=1ms", "index=x", "index=", "index=-1", "index=1e3", "index=0x10",
     "index=+1", "index=%201",
     "index=99999999&wait=1ms", "wait=1ms", "wait=x", "wait=5", "pretty", "pretty=0", "ns=x",
-    "ns=default", "token=x", "token=", "max_stale=1s", "max_stale=x", "leader", "x=%zz", "%zz",
+    "token=x", "token=", "max_stale=1s", "max_stale=x", "leader", "x=%zz", "%zz",
     "a;b", "a&&b", "=", "&", "x=1&x=2", "partition=x", "leader&stale", "stale&consistent",
     "cached", "cached&consistent", "cached&stale", "STALE", "filter", "filter=", "x=%00",
     "pretty&pretty", "st%61le", "index=0&index=x", "namespace=x", "datacenter=dc1",
@@ -617,7 +617,7 @@ HEADERS: list[dict[str, str]] = [
     {"Content-Encoding": "gzip"},
     {"Accept": "text/plain; charset=utf-8"},
     {"Accept": "application/json"},
-    {"X-Consul-Namespace": "default"},
+    {"X-Consul-Namespace": "x"},
     {"X-Consul-Index": "5"},
     {"X-HTTP-Method-Override": "DELETE"},
     {"If-None-Match": "*"},

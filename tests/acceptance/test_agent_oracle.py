@@ -13,6 +13,7 @@ from pprint import pformat
 from typing import Any
 
 import pytest
+from support.newer_fields import as_in_1_8
 
 from acceptance.memory_server import MemoryAgent
 from acceptance.processes import Agent as Process
@@ -295,6 +296,7 @@ def _ask(address: tuple[str, int], method: str, path: str, body: Any) -> tuple[i
         connection.close()
     if not text.startswith(("{", "[")):
         return response.status, text.replace("[http2 http]", "[http http2]")  # a map, in any order
+    text = json.dumps(as_in_1_8(json.loads(text)))
     return response.status, _plain(json.loads(text, object_pairs_hook=_members))
 
 

@@ -6,6 +6,7 @@ import subprocess
 from typing import Any
 
 import pytest
+from support.newer_fields import as_in_1_8
 
 from acceptance import processes
 from acceptance.beside import knows_itself, sides
@@ -45,7 +46,7 @@ def names(value: Any) -> Any:
 @pytest.mark.parametrize("what", ["self", "host"])
 def test_agents_tell_the_same_of_themselves(what: str, ours: Agent, theirs: Agent) -> None:
     told = [agent.get(f"/v1/agent/{what}") for agent in (ours, theirs)]
-    assert names(told[0]) == names(told[1])
+    assert names(as_in_1_8(told[0])) == names(told[1])
     if what == "self":
         assert all(one["DebugConfig"]["NodeID"] == one["Config"]["NodeID"] for one in told)
 

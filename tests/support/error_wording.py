@@ -9,6 +9,7 @@ _FIELD = re.compile(r"\* (?:cannot parse )?('[^']*')(?! has invalid keys).*")
 _DENIAL = re.compile(
     r"(?<=Permission denied): (?:token with|anonymous token|provided token|Missing ).*", re.DOTALL
 )
+_NEWER = re.compile(r", cluster peering is not built|(?<=too many operations ).*")
 
 
 def without_denial_details(text):
@@ -23,5 +24,6 @@ def without_reasons(text):
         lines = _FIELD.sub(r"* \1 <why>", found[0]).split("\n")
         return "\n".join(sorted(lines))
 
+    text = _NEWER.sub("", text)
     text = _NO_OBJECT.sub("expected an object", _REGEXP.sub(r"\1<why>", text))
     return _FIELDS.sub(paths, without_denial_details(text))

@@ -114,17 +114,17 @@ def read(
     $ lictor acl token read -self
     """
     identity = id or accessor_id
-    if self:
-        with error_prefix("Error reading token"):
-            answer = agent.get("/v1/acl/token/self")
-            identity = answer.decode(Object).get("AccessorID", "")
-    elif not identity:
+    if not self and not identity:
         raise Failure("Must specify the -id parameter")
-    if expanded or not self:
+    path = "/v1/acl/token/self"
+    failing = "Error reading token"
+    if not self:
         accessor = find_token(agent, identity)
-        query = {"expanded": "true" if expanded else None}
-        with error_prefix(f'Error reading token "{accessor}"'):
-            answer = agent.get(f"/v1/acl/token/{accessor}", query)
+        path, failing = f"/v1/acl/token/{accessor}", f'{failing} "{accessor}"'
+    with error_prefix(failing):
+        if self and expanded:  # only a read by accessor ID expands
+            path = f"/v1/acl/token/{agent.get(path).decode(Object).get('AccessorID', '')}"
+        answer = agent.get(path, {"expanded": "true" if expanded else None})
     show_token(answer, format, partial(output.token, meta=meta))
 
 
