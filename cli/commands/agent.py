@@ -39,9 +39,11 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
     if args:
         raise Failure(f"==> Unexpected extra arguments: [{' '.join(args)}]")
 
+    paths = [Path(path) for path in values[PATHS]]
+
     def read() -> Loaded:
         loaded = load_here(
-            paths=[Path(path) for path in values[PATHS]],
+            paths=paths,
             fragments=values["hcl"],
             flags=settings(values),
             dev=values["dev"],
@@ -59,7 +61,7 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
             echo(f"==> {warning}", err=True)
         from lictor.cli.daemon.main import run_agent
 
-        return run_agent(loaded.config, loaded.warnings, lambda: read().config)
+        return run_agent(loaded.config, loaded.warnings, lambda: read().config, paths)
 
 
 agent: Final = Command("agent", callback=_run, params=[*flags()])

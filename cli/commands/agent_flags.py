@@ -21,6 +21,7 @@ SETTINGS: Final = (
         "A network (CIDR) that may call the agent's write endpoints.",
     ),
     ("alt-domain", "alt_domain", "text", "An additional DNS domain to serve."),
+    ("auto-reload-config", "auto_reload_config", "switch", "Reload when a file changes."),
     ("bind", "bind_addr", "text", "The bind address for cluster traffic."),
     ("bootstrap", "bootstrap", "switch", "Bootstrap a cluster: this server elects itself."),
     (

@@ -6,6 +6,7 @@ import lictor
 from lictor.cli.console.errors import Failure
 from lictor.cli.console.formats import format_flag, to_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.registry.model.server_tags import COMPATIBLE_VERSION
 
 from .base import command
 
@@ -20,11 +21,20 @@ PROTOCOL_MAX = 3
 def version(args: tuple[str, ...], format: str) -> None:
     """Prints the version of this program and of the gossip protocol it speaks.
 
+    In JSON, Version is the Consul version that an agent reports, because programs
+    choose features by it, and LictorVersion is this program's.
+
     $ lictor version -format=json
     """
     if format == "json":
         protocols = {"Default": PROTOCOL_DEFAULT, "Min": PROTOCOL_MIN, "Max": PROTOCOL_MAX}
-        shown = {"Version": lictor.__version__, "Revision": "", "Prerelease": "", "RPC": protocols}
+        shown = {
+            "Version": COMPATIBLE_VERSION,
+            "Revision": "",
+            "Prerelease": "",
+            "RPC": protocols,
+            "LictorVersion": lictor.__version__,
+        }
         echo_data(to_json(shown, indent=3))
         return
     if format != "pretty":

@@ -37,7 +37,6 @@ from lictor.registry.fsm.fsm import FSM
 from lictor.registry.http.server.server import HTTPServer
 from lictor.registry.model.commands import SERVER, AnyCommand, Origin
 from lictor.registry.model.questions import Question
-from lictor.registry.model.server_tags import COMPATIBLE_VERSION
 from lictor.registry.queries.answer_cache import Answer
 from lictor.registry.server.acl.enforcer import ACLEnforcer
 from lictor.registry.server.acl.replication import ACLReplicator
@@ -61,6 +60,7 @@ from .diagnostics import Diagnostics
 from .options import (
     acl_settings,
     agent_tokens,
+    check_tls,
     dns_options,
     http_config,
     names,
@@ -212,7 +212,7 @@ def _assemble_server(
         address=config.advertise_lan,
         datacenter=config.datacenter,
         server_port=config.listeners.rpc.port,
-        version=COMPATIBLE_VERSION,
+        version=config.version,
     )
     address = Listen(member.address, member.server_port).text
     replica = Replica(node=raft, machine=machine, runtime=runtime, address=address)
@@ -345,6 +345,7 @@ def _assemble_agent(
         leave=leave,
         reread=reread,
         cpus=os.cpu_count() or 1,
+        check_tls=check_tls(config, port.security),
         tokens=tokens,
     )
     LeafMetrics(port.metrics, host.leaves)

@@ -25,8 +25,10 @@ from lictor.runtime.system import SystemDisk, system_runtime
 
 from .agent import RunningAgent
 from .assemble import start_agent
+from .auto_reload import reload_on_change, stamps
 from .file_limit import raise_file_limit
 from .gc_tuning import Collector
+from .last_seen import check_absence, record_presence
 from .log_file import LogFile
 from .logs import LOGS, write_stdout
 from .syslog import Syslog
@@ -49,11 +51,13 @@ def run_agent(
     config: AgentConfig,
     warnings: Sequence[str] = (),
     read_config: Callable[[], AgentConfig] | None = None,
+    paths: Sequence[Path] = (),
 ) -> int:
     """Run an agent until a signal ends it; return the process's exit code.
 
-    ``read_config`` rereads the configuration, for SIGHUP and ``lictor reload``. A stopped server
-    exits with 1, as Consul's do, because it did not leave the cluster.
+    ``read_config`` rereads the configuration, for SIGHUP and ``lictor reload``; ``paths`` are
+    its files and directories. A stopped server exits with 1, as Consul's do, because it did not
+    leave the cluster.
     """
     runtime = system_runtime()
     try:
@@ -72,7 +76,7 @@ def run_agent(
     raise_file_limit()
     try:
         sys.setswitchinterval(SWITCH_INTERVAL)
-        return uvloop.run(_serve(config, runtime, read_config))
+        return uvloop.run(_serve(config, runtime, read_config, paths))
     except (RegistryError, StorageError) as error:
         echo_error(f"==> {error}")
     except OSError as error:
@@ -138,7 +142,10 @@ def _output(config: AgentConfig, runtime: Runtime) -> Callable[[str], None]:
 
 
 async def _serve(
-    config: AgentConfig, runtime: Runtime, read_config: Callable[[], AgentConfig] | None
+    config: AgentConfig,
+    runtime: Runtime,
+    read_config: Callable[[], AgentConfig] | None,
+    paths: Sequence[Path],
 ) -> int:
     loop = asyncio.get_running_loop()
     end = _Shutdown()
@@ -151,6 +158,8 @@ async def _serve(
     reloads = Reloads()
     loop.add_signal_handler(signal.SIGHUP, reloads.ask)
     unblock_reloads()
+    check_absence(config, runtime)
+    files = stamps(paths, config) if config.auto_reload_config else {}
     agent = await start_agent(
         config,
         runtime,
@@ -159,6 +168,12 @@ async def _serve(
         read_config=read_config,
     )
     reloads.begin(agent)
+    tasks = [loop.create_task(record_presence(config, runtime))]
+    if config.auto_reload_config:
+        watching = reload_on_change(
+            files, lambda: stamps(paths, agent.config), reloads.ask, runtime.clock
+        )
+        tasks.append(loop.create_task(watching))
     collector = Collector()
     collector.start()
     try:
@@ -176,6 +191,8 @@ async def _serve(
             await agent.leave()
         return code
     finally:
+        for task in tasks:
+            task.cancel()
         collector.stop()
         await agent.close()
         if config.pid_file:

@@ -10,6 +10,7 @@ from typing import Final
 from lictor.dns.options import DNSOptions, SOAOptions
 from lictor.dns.recursors import parse_recursor
 from lictor.raft.config import RaftConfig
+from lictor.registry.agent.checks.dial import SYSTEM_TLS, CheckTLS
 from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.config import AgentConfig, InvalidConfig, Listen
 from lictor.registry.config.sections import Limits
@@ -17,6 +18,7 @@ from lictor.registry.http.routing.interfaces import HTTPConfig
 from lictor.registry.http.routing.metrics_proxy import MetricsProxy
 from lictor.registry.limits.rate_limits import Limit, RateLimits
 from lictor.registry.model.acl_settings import ACLSettings
+from lictor.registry.rpc.tls import Security
 from lictor.registry.snapshots.schedule import Schedule
 from lictor.registry.telemetry.collector import MetricNames, PrefixFilter
 from lictor.registry.telemetry.sinks import Sink
@@ -117,12 +119,14 @@ def metrics_server(config: AgentConfig) -> MetricsProxy | None:
 
 def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTPConfig:
     """The configuration of the HTTP API."""
+    given, usual = config.http_config, HTTPConfig()
     return HTTPConfig(
         datacenter=config.datacenter,
         primary_datacenter=config.primary_datacenter,
         domain=config.domain,
         node_name=config.node_name,
         node_id=node_id,
+        version=config.version,
         server=config.server,
         pretty=config.dev,
         ui=config.ui_config.enabled,
@@ -132,7 +136,8 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
         acl_enabled=config.acl.enabled,
         down_policy=config.acl.down_policy,
         connect=config.connect.enabled or not config.server,
-        default_allow=not config.acl.enabled or config.acl.default_policy != "deny",
+        default_allow=config.default_allow,
+        has_intention_policy=bool(config.default_intention_policy),
         disable_coordinates=config.disable_coordinates,
         response_headers={
             "X-Consul-Default-Acl-Policy": (
@@ -150,6 +155,12 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
         filter_unprintable=not config.disable_http_unprintable_char_filter,
         kv_max_value_size=config.limits.kv_max_value_size,
         txn_max_req_len=max(config.limits.kv_max_value_size, config.limits.txn_max_req_len),
+        validate_keys=not config.disable_kv_key_validation,
+        head_timeout=given.read_header_timeout or usual.head_timeout,
+        body_timeout=given.read_timeout or usual.body_timeout,
+        write_timeout=given.write_timeout or usual.write_timeout,
+        idle_timeout=given.idle_timeout or usual.idle_timeout,
+        max_header_bytes=given.max_header_bytes or usual.max_header_bytes,
         handshake_timeout=config.limits.https_handshake_timeout,
         max_connections_per_client=config.limits.http_max_conns_per_client,
         session_ttl_min=config.session_ttl_min or MIN_SESSION_TTL,
@@ -158,6 +169,14 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
         metrics=metrics,
         prometheus_retention=config.telemetry.prometheus_retention_time,
     )
+
+
+def check_tls(config: AgentConfig, security: Security) -> CheckTLS:
+    """How health checks use TLS."""
+    if not config.enable_agent_tls_for_checks:
+        return SYSTEM_TLS
+    names = (config.server_name,) if config.server_name else (config.node_name, "")
+    return CheckTLS(security.for_checks, names)
 
 
 def rate_limits(config: AgentConfig) -> RateLimits:

@@ -48,7 +48,11 @@ class RPCPort:
     ) -> None:
         self._config = config
         self.security = Security(
-            config.tls, datacenter=config.datacenter, domain=config.domain, disk=runtime.disk
+            config.tls,
+            datacenter=config.datacenter,
+            domain=config.domain,
+            disk=runtime.disk,
+            for_checks=config.enable_agent_tls_for_checks,
         )
         self._plain = runtime.network
         network = SecuredNetwork(runtime.network, runtime.clock, self.security.outgoing)

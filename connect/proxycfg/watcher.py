@@ -339,6 +339,8 @@ class ConfigWatcher:
                 raise
             return await self._probe_default()
         settings = reply.decode(dict[str, Any]).get("DebugConfig") or {}
+        if policy := settings.get("DefaultIntentionPolicy"):
+            return bool(policy == "allow")
         return not settings.get("ACLsEnabled") or settings.get("ACLDefaultPolicy") != "deny"
 
     async def _probe_default(self) -> bool | None:

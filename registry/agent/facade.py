@@ -25,13 +25,14 @@ from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import UserEvent as GossipedEvent
 from lictor.registry.membership.pool import Pool
 from lictor.registry.model.operator import ChangeRings, ListRings, Ring
-from lictor.registry.model.server_tags import COMPATIBLE_VERSION
 from lictor.registry.server.server import Server
 from lictor.runtime.interfaces import Runtime
 
 from . import self_info
 from .agent import MAX_WAIT, Agent
 from .anti_entropy import SERVER_UP_INTERVAL, scale
+from .checks.dial import SYSTEM_TLS, CheckTLS
+from .checks.probers import real_probers
 from .coordinates import send_coordinates
 from .exec_process import RealCommands
 from .identity import configured_definitions, configured_identity
@@ -74,6 +75,7 @@ class AgentFacade(Agent):
         leave: Callable[[], Awaitable[None]],
         reread: Callable[[], Awaitable[None]],
         tokens: AgentTokens | None = None,
+        check_tls: CheckTLS = SYSTEM_TLS,
     ) -> None:
         """``tokens`` is ``None`` when ACLs are disabled."""
         own: Server | RemoteServers | TokenScopedBackend = server
@@ -88,6 +90,7 @@ class AgentFacade(Agent):
             runtime,
             cast(Registry, own),
             data_dir=data_dir,
+            probers=real_probers(runtime.clock, check_tls),
             tokens=tokens,
         )
         self._config = config
@@ -281,7 +284,7 @@ class AgentFacade(Agent):
         server = self._server
         found = {
             "agent": self.counts(),
-            "build": {"prerelease": "", "revision": "", "version": COMPATIBLE_VERSION},
+            "build": {"prerelease": "", "revision": "", "version": self._config.version},
             "runtime": self_info.runtime_stats(tasks=len(asyncio.all_tasks()), cpus=self._cpus),
             "serf_lan": self.cluster.pool.stats() if self.cluster else self_info.serf_stats(1),
         }

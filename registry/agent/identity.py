@@ -20,7 +20,7 @@ class AgentIdentity(msgspec.Struct, frozen=True, kw_only=True):
     datacenter: str = "dc1"
     tagged_addresses: dict[str, str] = {}
     meta: dict[str, str] = {}
-    """As configured; the network segment's entry is added."""
+    """The network segment's entry is added."""
     locality: Locality | None = None
 
     check_update_interval: float = 300.0
@@ -59,7 +59,7 @@ def configured_identity(config: AgentConfig, *, node_id: str) -> AgentIdentity:
         address=config.advertise_lan,
         datacenter=config.datacenter,
         tagged_addresses=config.tagged_addresses,
-        meta=config.node_meta,
+        meta={"consul-version": config.version, **config.node_meta},
         locality=Locality(region=config.locality.region, zone=config.locality.zone) or None,
         check_update_interval=config.check_update_interval,
         check_output_max_size=config.check_output_max_size,

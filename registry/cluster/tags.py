@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from lictor.registry.compat import durations
 from lictor.registry.config import AgentConfig
-from lictor.registry.model.server_tags import COMPATIBLE_VERSION, RAFT_ID
+from lictor.registry.membership.serf_members import RECONNECT_TIMEOUT_TAG
+from lictor.registry.model.server_tags import RAFT_ID
 
 
 def agent_tags(config: AgentConfig, *, node_id: str, raft_id: int | None = None) -> dict[str, str]:
     """The LAN tags of an agent; only a server has a ``raft_id``."""
     tags = {
         "acls": "1" if config.acl.enabled else "0",
-        "build": f"{COMPATIBLE_VERSION}:",
+        "build": f"{config.version}:",
         "dc": config.datacenter,
         "id": node_id,
         "role": "node",
@@ -19,6 +21,8 @@ def agent_tags(config: AgentConfig, *, node_id: str, raft_id: int | None = None)
         "vsn_max": "3",
         "vsn_min": "2",
     }
+    if config.advertise_reconnect_timeout:
+        tags[RECONNECT_TIMEOUT_TAG] = durations.format(config.advertise_reconnect_timeout)
     if raft_id is None:
         return tags
     tags |= {

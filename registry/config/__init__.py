@@ -16,7 +16,7 @@ from . import sources, validation
 from .agent import AgentConfig, Listen, Listeners, Timings
 from .build import DEV, build
 from .debug import debug_config
-from .fates import check_fates
+from .fates import check_fates, no_effect
 from .legacy import migrate
 from .templates import InterfaceAddress, Interfaces
 from .warnings import notices, open_port_warnings
@@ -104,6 +104,11 @@ def load(
     validation.check(config, read=read)
     if given.get("bootstrap_expect") == 1:
         warnings.append("BootstrapExpect is set to 1; this is the same as Bootstrap mode.")
+    warnings.extend(
+        no_effect(f"tagged_addresses.{tag}", "It is set by the `advertise_addr` settings.")
+        for tag, address in given.get("tagged_addresses", {}).items()
+        if config.tagged_addresses[tag] != address
+    )
     warnings.extend(notices(config))
     warnings.extend(open_port_warnings(config, names=names))
     return Loaded(config, tuple(warnings))

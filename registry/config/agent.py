@@ -7,6 +7,8 @@ from typing import Annotated, Any, Final, NamedTuple
 from msgspec import field
 from typing_extensions import override
 
+from lictor.registry.model.server_tags import COMPATIBLE_VERSION
+
 from .keys import ENTERPRISE, INTERNAL, OBSOLETE, Computed, Duration, Key, Section, ignored, refused
 from .sections import (
     RPC,
@@ -122,6 +124,7 @@ class AgentConfig(Section, frozen=True):
             ),
         ),
     ] = 0
+    version: Annotated[str, Key("The Consul version reported to clients.")] = COMPATIBLE_VERSION
     pid_file: Annotated[str, Key("Write the process id here.")] = ""
     disable_host_node_id: Annotated[
         bool, ignored("A node ID is never derived from the host.", unless=(True,))
@@ -141,6 +144,9 @@ class AgentConfig(Section, frozen=True):
     ] = ""
     advertise_addr_wan_ipv4: Annotated[str, Key("The same, IPv4.")] = ""
     advertise_addr_wan_ipv6: Annotated[str, Key("The same, IPv6.")] = ""
+    tagged_addresses: Annotated[
+        dict[str, str], Key("More addresses of the node; the `lan` and `wan` tags are set above.")
+    ] = field(default_factory=dict)
     client_addr: Annotated[str, Key("Space-separated HTTP and DNS bind addresses.")] = "127.0.0.1"
     addresses: Addresses = Addresses()
     ports: Ports = Ports()
@@ -169,9 +175,9 @@ class AgentConfig(Section, frozen=True):
         Duration, ignored("Federation through mesh gateways is not built.")
     ] = 30.0
     rejoin_after_leave: Annotated[bool, Key("Rejoin at start-up even after leaving.")] = False
-    server_rejoin_age_max: Annotated[Duration, ignored("A server may rejoin after any time.")] = (
-        604_800.0
-    )
+    server_rejoin_age_max: Annotated[
+        Duration, Key("A server that was stopped for longer does not start.", default="no limit")
+    ] = 0.0
     leave_on_terminate: Annotated[
         bool, Key("Leave on SIGTERM.", default="true for clients, false for servers")
     ] = False
@@ -183,7 +189,7 @@ class AgentConfig(Section, frozen=True):
         0.0
     )
     advertise_reconnect_timeout: Annotated[
-        Duration, ignored("Each agent applies its own `reconnect_timeout`.")
+        Duration, Key("Client agents: the `reconnect_timeout` that others apply to this one.")
     ] = 0.0
 
     # Gossip
@@ -215,7 +221,7 @@ class AgentConfig(Section, frozen=True):
     enable_script_checks: Annotated[bool, Key("Allow script checks, also by API.")] = False
     enable_local_script_checks: Annotated[bool, Key("Allow script checks in files.")] = False
     enable_agent_tls_for_checks: Annotated[
-        bool, ignored("Checks use the system's CA certificates.", unless=(False,))
+        bool, Key("TLS checks use the agent's CAs and certificate.")
     ] = False
     enable_central_service_config: Annotated[
         bool, ignored("Proxies always apply config entries.", unless=(True,))
@@ -246,16 +252,28 @@ class AgentConfig(Section, frozen=True):
     disable_http_unprintable_char_filter: Annotated[
         bool, Key("Allow control characters in request paths.")
     ] = False
+    disable_kv_key_validation: Annotated[
+        bool, Key("With `false`, new keys may not have outer blanks or a `..` segment.")
+    ] = True
     xds: XDS = XDS()
 
     # Security
     acl: ACLConfig = ACLConfig()
     tls: TLSConfig = TLSConfig()
     tls_prefer_server_cipher_suites: Annotated[bool, OBSOLETE] = False
-    server_name: Annotated[str, Key("The agent's TLS server name.", default="node_name")] = ""
+    server_name: Annotated[
+        str, Key("The name that checks verify with `enable_agent_tls_for_checks`.")
+    ] = ""
     auto_encrypt: AutoEncrypt = AutoEncrypt()
     auto_config: AutoConfig = AutoConfig()
     connect: ConnectConfig = ConnectConfig()
+    default_intention_policy: Annotated[
+        str,
+        Key(
+            "`allow` or `deny` if no intention matches. Set it on every agent.",
+            default="acl.default_policy; allow without ACLs",
+        ),
+    ] = ""
     peering: Peering = Peering()
     config_entries: ConfigEntries = ConfigEntries()
 
@@ -277,7 +295,9 @@ class AgentConfig(Section, frozen=True):
     disable_anonymous_signature: Annotated[
         bool, ignored("There is no update check.", unless=(True,))
     ] = False
-    auto_reload_config: Annotated[bool, ignored("Use `lictor reload`.", unless=(False,))] = False
+    auto_reload_config: Annotated[bool, Key("Reload when a configuration or TLS file changes.")] = (
+        False
+    )
 
     # Enterprise
     segment: Annotated[str, refused("Network segments belong to Consul Enterprise.")] = ""
@@ -335,11 +355,14 @@ class AgentConfig(Section, frozen=True):
     client_addrs: tuple[str, ...] = ("127.0.0.1",)
     """``client_addr``, resolved."""
 
-    tagged_addresses: dict[str, str] = field(default_factory=dict)
-    """The node's tagged addresses: ``lan``, ``wan`` and their IPv4 and IPv6 variants."""
-
     listeners: Listeners = Listeners()
     timings: Timings = Timings()
+
+    @property
+    def default_allow(self) -> bool:
+        """Whether a mesh connection is allowed if no intention matches it."""
+        inherited = self.acl.default_policy if self.acl.enabled else "allow"
+        return (self.default_intention_policy or inherited) == "allow"
 
     # some fields are secrets, and a repr ends up in tracebacks and logs
     @override

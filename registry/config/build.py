@@ -10,6 +10,7 @@ import msgspec
 from lictor.registry.compat import durations
 from lictor.registry.compat.error_text import multierror
 from lictor.registry.errors import InvalidConfig
+from lictor.registry.model.server_tags import COMPATIBLE_VERSION
 
 from . import definitions
 from .addresses import (
@@ -96,6 +97,7 @@ def _fill_in(merged: dict[str, Any], *, hostname: str) -> None:
     merged["node_name"] = merged.get("node_name") or hostname
     merged.setdefault("primary_datacenter", "")
     merged["primary_datacenter"] = merged["primary_datacenter"] or merged.get("datacenter", "dc1")
+    merged["version"] = merged.get("version") or COMPATIBLE_VERSION
     server = bool(merged.get("server"))
     merged.setdefault("leave_on_terminate", not server)
     merged.setdefault("skip_leave_on_interrupt", server)
@@ -299,4 +301,4 @@ class _Resolver:
                     if (":" in explicit) != (family == "ipv6"):
                         raise InvalidConfig(f"{setting}_{family} must be an {family} address")
                     tagged[f"{network}_{family}"] = explicit
-        return dict(sorted(tagged.items()))
+        return dict(sorted((self._config.tagged_addresses | tagged).items()))

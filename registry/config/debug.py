@@ -12,9 +12,6 @@ from . import debug_groups
 from .agent import AgentConfig, Listen
 from .debug_groups import HIDDEN
 
-VERSION: Final = "1.8.7"
-"""The Consul version that the agent reports."""
-
 Reading = Callable[[AgentConfig], Any]
 
 
@@ -116,6 +113,7 @@ _ROWS: Final[dict[str, Reading]] = {
     "AutoEncryptDNSSAN": _value("auto_encrypt.dns_san"),
     "AutoEncryptIPSAN": _value("auto_encrypt.ip_san"),
     "AutoEncryptTLS": _value("auto_encrypt.tls"),
+    "AutoReloadConfig": _value("auto_reload_config"),
     "AutopilotCleanupDeadServers": _value("autopilot.cleanup_dead_servers"),
     "AutopilotDisableUpgradeMigration": _value("autopilot.disable_upgrade_migration"),
     "AutopilotLastContactThreshold": _duration("autopilot.last_contact_threshold"),
@@ -173,6 +171,7 @@ _ROWS: Final[dict[str, Reading]] = {
     "DNSUseCache": _value("dns_config.use_cache"),
     "DataDir": _value("data_dir"),
     "Datacenter": _value("datacenter"),
+    "DefaultIntentionPolicy": _value("default_intention_policy"),
     "DefaultQueryTime": _duration("default_query_time"),
     "DevMode": _value("dev"),
     "DisableAnonymousSignature": _value("disable_anonymous_signature"),
@@ -299,7 +298,7 @@ _ROWS: Final[dict[str, Reading]] = {
     "VerifyIncomingRPC": _value("tls.internal_rpc.verify_incoming"),
     "VerifyOutgoing": _value("tls.defaults.verify_outgoing"),
     "VerifyServerHostname": _value("tls.internal_rpc.verify_server_hostname"),
-    "Version": _constant(VERSION),
+    "Version": _value("version"),
     "VersionPrerelease": _constant(""),
     "Watches": lambda config: [without_secrets(watch) for watch in config.watches],
 }

@@ -117,7 +117,13 @@ class HTTPConfig(Section, frozen=True):
         default_factory=dict
     )
     use_cache: Annotated[bool, Key("Honour `?cached`.")] = True
-    max_header_bytes: Annotated[int, ignored("The limit is fixed.")] = 1 << 20
+    max_header_bytes: Annotated[Size, Key("Maximum size of headers.", default="1 MiB")] = 0
+    read_header_timeout: Annotated[Duration, Key("Time to send headers.", default="10s")] = 0.0
+    read_timeout: Annotated[Duration, Key("Time to send a body.", default="1m")] = 0.0
+    write_timeout: Annotated[
+        Duration, Key("Time for which a client may stop reading a response.", default="15m")
+    ] = 0.0
+    idle_timeout: Annotated[Duration, Key("Keep-alive between requests.", default="1h")] = 0.0
 
 
 class RequestLimits(Section, frozen=True):

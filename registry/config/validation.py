@@ -25,6 +25,7 @@ _META_KEY: Final = re.compile(r"[a-zA-Z0-9_-]+")
 _DATACENTER: Final = re.compile(r"[a-z0-9_-]+")
 _CONTENT_PATH: Final = re.compile(r"[A-Za-z0-9/_-]+")
 _VERSION: Final = re.compile(r"v[0-9]")
+_RELEASE: Final = re.compile(r"[0-9]+\.[0-9]+\.[0-9]+([-+][0-9A-Za-z.+-]{1,32})?")
 _BASE_URL: Final = re.compile(r"https?://[^/?#\s]+(/[^?#\s]*)?")
 _HEADER_NAME: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 
@@ -117,6 +118,8 @@ def _identity(config: AgentConfig, read: Callable[[Path], bytes]) -> Iterator[st
     if not _DATACENTER.fullmatch(config.primary_datacenter):
         # Consul uses the deprecated name in this message.
         yield f'acl_datacenter cannot be "{config.primary_datacenter}". Please use only [a-z0-9-_]'
+    if not _RELEASE.fullmatch(config.version):
+        yield f'version cannot be "{config.version}". It must have the form 1.22.0'
     path = config.ui_config.content_path
     if not _CONTENT_PATH.fullmatch(path):
         yield f"ui-content-path can only contain alphanumeric, -, _, or /. received: {path}"
@@ -135,6 +138,8 @@ def _is_file(path: Path, read: Callable[[Path], bytes]) -> bool:
 def _servers(config: AgentConfig) -> Iterator[str]:
     if config.bootstrap_expect < 0:
         yield f"bootstrap_expect cannot be {config.bootstrap_expect}. {_NOT_NEGATIVE}"
+    if config.advertise_reconnect_timeout and config.server:
+        yield "advertise_reconnect_timeout can only be used on a client"
     if config.bootstrap and not config.server:
         yield "'bootstrap = true' requires 'server = true'"
     if config.bootstrap_expect and not config.server:
@@ -150,6 +155,12 @@ _NOT_NEGATIVE: Final = "Must be greater than or equal to zero"
 def _limits(config: AgentConfig) -> Iterator[str]:
     for path, value in (
         ("autopilot.max_trailing_logs", config.autopilot.max_trailing_logs),
+        ("advertise_reconnect_timeout", config.advertise_reconnect_timeout),
+        ("server_rejoin_age_max", config.server_rejoin_age_max),
+        ("http_config.read_header_timeout", config.http_config.read_header_timeout),
+        ("http_config.read_timeout", config.http_config.read_timeout),
+        ("http_config.write_timeout", config.http_config.write_timeout),
+        ("http_config.idle_timeout", config.http_config.idle_timeout),
         ("dns_config.a_record_limit", config.dns_config.a_record_limit),
         ("dns_config.udp_answer_limit", config.dns_config.udp_answer_limit),
     ):
@@ -207,6 +218,8 @@ def _meta_problem(key: str, value: str) -> str | None:
 
 def _mesh(config: AgentConfig) -> Iterator[str]:
     connect = config.connect
+    if (policy := config.default_intention_policy) not in {"", "allow", "deny"}:
+        yield f'default_intention_policy cannot be "{policy}". Must be allow or deny'
     if connect.enable_mesh_gateway_wan_federation and not connect.enabled:
         yield ("'connect.enable_mesh_gateway_wan_federation=true' requires 'connect.enabled=true'")
     if connect.enable_mesh_gateway_wan_federation and not config.server:

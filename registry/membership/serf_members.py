@@ -16,6 +16,8 @@ from typing import Final
 
 import msgspec
 
+from lictor.registry.compat import durations
+
 from .config import PoolConfig
 from .errors import MalformedMessage
 from .events import Member, MemberChange, MemberEvent, MemberStatus
@@ -26,6 +28,9 @@ from .serf_messages import JoinIntent, LeaveIntent, decode_tags
 from .timers import Timers
 
 MAX_INTENTS: Final = 4096
+
+RECONNECT_TIMEOUT_TAG = "rc_tm"
+"""The tag of `advertise_reconnect_timeout`. Source: Consul 1.9."""
 
 
 @dataclass(slots=True)
@@ -202,6 +207,8 @@ class SerfMembers:
         }
         for name, tracked in list(self.by_name.items()):
             limit = limits.get(tracked.member.status)
+            if limit is not None:
+                limit = _advertised_timeout(tracked.member) or limit
             if limit is not None and now - tracked.gone_since > limit:
                 self.erase(name)
         oldest = now - config.recent_intent_timeout
@@ -216,6 +223,14 @@ class SerfMembers:
             tracked.gone_since = now
         tracked.member = msgspec.structs.replace(tracked.member, status=status)
         self._emit(MemberEvent(change, tracked.member))
+
+
+def _advertised_timeout(member: Member) -> float:
+    """The time after which ``member`` wants to be removed once it is gone; 0 for the default."""
+    try:
+        return max(durations.parse(member.tags.get(RECONNECT_TIMEOUT_TAG, "0s")), 0.0)
+    except durations.InvalidDuration:
+        return 0.0
 
 
 def describe(peer: Peer, status: MemberStatus) -> Member:

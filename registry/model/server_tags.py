@@ -10,8 +10,8 @@ from typing import Final
 
 import msgspec
 
-COMPATIBLE_VERSION: Final = "1.8.7"
-"""The Consul version reported to clients; see ``docs/decisions/0003``."""
+COMPATIBLE_VERSION: Final = "1.22.0"
+"""The Consul version reported to clients by default; see ``docs/decisions/0003``."""
 
 RAFT_ID: Final = "raft_id"
 """Lictor's own tag; hidden from clients."""

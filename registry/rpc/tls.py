@@ -54,13 +54,27 @@ class _Contexts(NamedTuple):
     incoming: ssl.SSLContext | None
     outgoing: Outgoing | None
     https: ssl.SSLContext | None
+    checks: dict[tuple[bool, tuple[str, ...]], ssl.SSLContext]
+    """For health checks, by whether they verify and by their ALPN protocols."""
 
 
 class Security:
     """The agent's TLS identity, trusted certificate authorities and verification policy."""
 
-    def __init__(self, config: TLSConfig, *, datacenter: str, domain: str, disk: Disk) -> None:
-        """Load the configured files; raises InvalidConfig if one is unusable."""
+    def __init__(
+        self,
+        config: TLSConfig,
+        *,
+        datacenter: str,
+        domain: str,
+        disk: Disk,
+        for_checks: bool = False,
+    ) -> None:
+        """Load the configured files; raises InvalidConfig if one is unusable.
+
+        ``for_checks`` also prepares the contexts of :meth:`for_checks`.
+        """
+        self._for_checks = for_checks
         self._domain = domain.strip(".")
         self.server_name = self._server_of(datacenter)
         """The name in the certificates of this datacenter's servers."""
@@ -91,6 +105,10 @@ class Security:
         """The context for the HTTPS API; ``None`` without a certificate."""
         return self._contexts.https
 
+    def for_checks(self, *, verify: bool, protocols: tuple[str, ...] = ()) -> ssl.SSLContext:
+        """The context for a health check that uses the agent's CAs and certificate."""
+        return self._contexts.checks[verify, protocols]
+
     @property
     def required(self) -> bool:
         """Whether plain streams are refused at the server port."""
@@ -117,7 +135,26 @@ class Security:
             outgoing = Outgoing(
                 self._client(rpc, check_name=named), self.server_name if named else None
             )
-        return _Contexts(self._server(rpc), outgoing, self._server(config.https, HTTP1))
+        checks = {
+            (verify, protocols): self._checker(config, verify=verify, protocols=protocols)
+            for verify in ((True, False) if self._for_checks else ())
+            for protocols in ((), HTTP1, ("h2",))
+        }
+        return _Contexts(self._server(rpc), outgoing, self._server(config.https, HTTP1), checks)
+
+    def _checker(
+        self, config: TLSConfig, *, verify: bool, protocols: tuple[str, ...]
+    ) -> ssl.SSLContext:
+        """Trusts the CAs of ``internal_rpc`` and ``https``; the system's if there are none."""
+        context = new_context(ssl.PROTOCOL_TLS_CLIENT, verify=verify, protocols=protocols)
+        self._prepare(context, config.internal_rpc)
+        for path in self._authorities(config.https):
+            self._trust(context, path)
+        if verify and not context.cert_store_stats()["x509"]:
+            context.load_default_certs()
+        if not self._identify(context, config.internal_rpc):
+            self._identify(context, config.https)
+        return context
 
     def _server(
         self, interface: TLSDefaults, protocols: tuple[str, ...] = ()

@@ -261,4 +261,6 @@ def test_the_running_configuration_is_shown_as_consul_shows_it(tmp_path):
     )
     # On by default since 1.9.
     assert ours.pop("EnableCentralServiceConfig") is not theirs.pop("EnableCentralServiceConfig")
+    assert (ours.pop("Version"), theirs.pop("Version")) == ("1.22.0", "1.8.7")
+    assert (ours.pop("DefaultIntentionPolicy"), ours.pop("AutoReloadConfig")) == ("", False)
     assert ours == theirs

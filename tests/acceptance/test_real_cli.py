@@ -321,7 +321,7 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Agent, Agen
     agents = []
     try:
         for make in (processes.consul, processes.lictor):
-            mesh = "-hcl=connect { enabled = true }"
+            mesh = '-hcl=connect { enabled = true } version = "1.8.7"'
             agent = make(tmp_path_factory.mktemp("agent"), name=OWN_NODE, arguments=[mesh])
             agents.append(agent)
             agent.start()

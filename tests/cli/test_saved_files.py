@@ -16,6 +16,10 @@ COMMANDS = {
         'Kind = "service-defaults"\nName = "a"\nMeta { room = "café" }\n',
     ),
     "kv": ("kv import @{}", '[{\n"value": "MQ==",\n"key": "café"}]\n'),
+    "policy": (
+        "acl policy create -name p -rules @{}",
+        'key "a" {\n  policy = "read"\n} # café\n',
+    ),
     "intention": (
         "intention create -file {}",
         '{"SourceName": "a", "DestinationName": "b",\n"Action": "deny",\n"Description": "café"}',

@@ -58,7 +58,11 @@ def test_what_a_reload_says_to_have_applied_is_applied():
             status, _ = await client.http("GET", "/v1/config/service-defaults/web")
             assert status == 200
             _, body = await client.http("GET", "/v1/agent/self")
-            assert json.loads(body)["Meta"] == {"consul-network-segment": "", "rack": "7"}
+            assert json.loads(body)["Meta"] == {
+                "consul-network-segment": "",
+                "consul-version": "1.22.0",
+                "rack": "7",
+            }
             idle = await client.network.connect_stream(Exchange, client.address, HTTP, timeout=5.0)
             with pytest.raises((OSError, AssertionError)):
                 await client.http("GET", "/v1/status/leader")

@@ -115,7 +115,7 @@ def test_usage_counts_what_the_catalog_holds():
             "ServiceInstances": 5,
             "BillableServiceInstances": 2,
         }
-        assert (await user.ask("GET", "/agent/version"))["HumanVersion"] == "1.8.7"
+        assert (await user.ask("GET", "/agent/version"))["HumanVersion"] == "1.22.0"
 
     play(story)
 

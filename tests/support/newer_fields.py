@@ -9,6 +9,7 @@ NEWER_HEADERS = {
 }
 
 NEWER_FIELDS = (
+    ({"consul-network-segment"}, {"consul-version"}),
     ({"CheckID", "Definition"}, {"Interval", "Timeout", "ExposedPort"}),
     ({"Service", "EnableTagOverride"}, {"Datacenter"}),
     ({"ReplicationType"}, {"LastErrorMessage"}),

@@ -39,8 +39,8 @@ def config_of(host, **more):
     return msgspec.structs.replace(loaded, listeners=listeners)
 
 
-async def started(host, **more):
-    config = config_of(host)
+async def started(host, *, settings=None, **more):
+    config = config_of(host, **(settings or {}))
     return await host.spawn(
         start_agent(config, host.runtime, storage=lambda _: host.disk.storage(), **more)
     )
@@ -98,8 +98,8 @@ class Client:
 
 
 @asynccontextmanager
-async def living(world):
+async def living(world, **settings):
     host = world.host("a")
-    agent = await started(host)
+    agent = await started(host, settings=settings)
     yield host, agent, Client(world, host.address)
     await agent.close()

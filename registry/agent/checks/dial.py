@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 from lictor.registry.agent.definitions import CheckRules
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.compat.error_text import LOCAL, dial_failed, host_port
 from lictor.runtime.interfaces import Network
+from lictor.runtime.tls_context import client_context
 
 from .result import ProbeFailed
 
@@ -22,6 +23,33 @@ UNKNOWN_AUTHORITY: Final = frozenset({18, 19, 20, 21})
 EXPIRED: Final = frozenset({9, 10})
 WRONG_NAME: Final = frozenset({62, 64})
 """OpenSSL's codes for the errors that Go distinguishes. Source: ``x509_vfy.h``."""
+
+
+class ClientContexts(Protocol):
+    """Returns a shared TLS client context."""
+
+    def __call__(self, *, verify: bool, protocols: tuple[str, ...] = ()) -> ssl.SSLContext:
+        """The context that offers the ALPN ``protocols``."""
+
+
+class CheckTLS(NamedTuple):
+    """How checks use TLS."""
+
+    context: ClientContexts
+    server_names: tuple[str, ...] = ()
+    """For a check without ``tls_server_name``: the names to verify, tried in order.
+
+    The empty name stands for the check's host, which is the default.
+    """
+
+
+SYSTEM_TLS: Final = CheckTLS(client_context)
+"""The system's CAs, and no client certificate."""
+
+
+def is_wrong_name(output: str) -> bool:
+    """Whether a check's ``output`` says that a trusted certificate lacks the server name."""
+    return "x509: " in output and " mismatch, certificate is not valid for " in output
 
 
 def timeout_of(rules: CheckRules) -> float:

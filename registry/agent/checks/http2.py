@@ -20,9 +20,8 @@ from typing_extensions import override
 from lictor.registry.agent.definitions import CheckRules
 from lictor.registry.model.records import CRITICAL, PASSING
 from lictor.runtime.interfaces import Clock, Network
-from lictor.runtime.tls_context import client_context
 
-from .dial import dial, timeout_of
+from .dial import SYSTEM_TLS, CheckTLS, dial, timeout_of
 from .result import CheckResult, ProbeFailed
 
 FRAME_HEADER: Final = 9
@@ -126,18 +125,24 @@ class Client(asyncio.Protocol):
             self.done.set()
 
 
-async def probe_h2ping(network: Network, clock: Clock, rules: CheckRules) -> CheckResult:
+async def probe_h2ping(
+    network: Network, clock: Clock, rules: CheckRules, tls: CheckTLS = SYSTEM_TLS
+) -> CheckResult:
     """Connect, ping once over HTTP/2, and disconnect."""
     client = Client()
     client.h2.ping(PING_PAYLOAD)
     try:
-        await _exchange(client, network, clock, rules, rules.h2ping, tls=rules.h2ping_use_tls)
+        await _exchange(
+            client, network, clock, rules, rules.h2ping, tls=tls if rules.h2ping_use_tls else None
+        )
     except ProbeFailed as error:
         return CheckResult(CRITICAL, f"HTTP2 ping {rules.h2ping}: {error}")
     return CheckResult(PASSING, f"HTTP2 ping {rules.h2ping}: Success")
 
 
-async def probe_grpc(network: Network, clock: Clock, rules: CheckRules) -> CheckResult:
+async def probe_grpc(
+    network: Network, clock: Clock, rules: CheckRules, tls: CheckTLS = SYSTEM_TLS
+) -> CheckResult:
     """Call ``grpc.health.v1.Health/Check`` for the server, or the service after the slash."""
     address, _, service = rules.grpc.partition("/")
     headers = {
@@ -153,7 +158,9 @@ async def probe_grpc(network: Network, clock: Clock, rules: CheckRules) -> Check
     client.h2.send_headers(STREAM, list(headers.items()))
     client.h2.send_data(STREAM, _health_request(service), end_stream=True)
     try:
-        await _exchange(client, network, clock, rules, address, tls=rules.grpc_use_tls)
+        await _exchange(
+            client, network, clock, rules, address, tls=tls if rules.grpc_use_tls else None
+        )
     except ProbeFailed as error:
         why = str(error)
         if why.startswith("dial "):
@@ -199,7 +206,13 @@ def health(data: bytes) -> str | None:
 
 
 async def _exchange(
-    client: Client, network: Network, clock: Clock, rules: CheckRules, address: str, *, tls: bool
+    client: Client,
+    network: Network,
+    clock: Clock,
+    rules: CheckRules,
+    address: str,
+    *,
+    tls: CheckTLS | None,
 ) -> None:
     """Send what ``client`` has queued and wait for the response.
 
@@ -208,7 +221,7 @@ async def _exchange(
     """
     timeout = timeout_of(rules)
     until = clock.now() + timeout
-    context = client_context(verify=not rules.tls_skip_verify, protocols=("h2",)) if tls else None
+    context = tls.context(verify=not rules.tls_skip_verify, protocols=("h2",)) if tls else None
     name = rules.tls_server_name
     client.transport, _ = await dial(
         network, lambda: client, address, timeout=timeout, context=context, server_name=name

@@ -17,9 +17,9 @@ from typing_extensions import override
 from lictor.registry.compat.error_text import dial_failed, with_default_host
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.supervision import Supervision
-from lictor.runtime.tls_context import HTTP1, client_context
+from lictor.runtime.tls_context import HTTP1
 
-from .dial import tls_failed
+from .dial import SYSTEM_TLS, CheckTLS, tls_failed
 from .docker_client import RealContainers
 from .http import HTTPRequest, HTTPResponse
 from .result import ProbeFailed, Tail
@@ -34,17 +34,21 @@ _METHOD: Final = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 CHUNK_BYTES: Final = 64 * 1024
 
 
-def real_probers(clock: Clock) -> Probers:
+def real_probers(clock: Clock, tls: CheckTLS = SYSTEM_TLS) -> Probers:
     """The probers of a running agent. Docker checks honour ``DOCKER_HOST``."""
     return Probers(
-        http=RealHTTP(),
+        http=RealHTTP(tls),
         scripts=RealScripts(clock),
         containers=RealContainers(os.environ.get("DOCKER_HOST", "")),
+        tls=tls,
     )
 
 
 class RealHTTP:
     """Makes each request on a connection of its own, as checks must."""
+
+    def __init__(self, tls: CheckTLS = SYSTEM_TLS) -> None:
+        self._tls = tls
 
     async def request(self, request: HTTPRequest) -> HTTPResponse:
         """See :class:`~.http.HTTPProber`."""
@@ -77,7 +81,7 @@ class RealHTTP:
             raise ProbeFailed(f"{asked}: {error}") from error
 
     async def _request(self, request: HTTPRequest) -> HTTPResponse:
-        context = client_context(verify=not request.skip_verify, protocols=HTTP1)
+        context = self._tls.context(verify=not request.skip_verify, protocols=HTTP1)
         connector = aiohttp.TCPConnector(force_close=True, ssl=context)
         timeout = aiohttp.ClientTimeout(total=request.timeout)
         async with (

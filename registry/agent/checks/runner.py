@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import ceil
 from typing import Final
 
+import msgspec
 import structlog
 
 from lictor.registry.agent.definitions import CheckRules
@@ -18,6 +19,7 @@ from lictor.registry.model.records import CRITICAL
 from lictor.runtime.interfaces import Runtime
 
 from . import docker, http, os_service, script
+from .dial import SYSTEM_TLS, CheckTLS, is_wrong_name
 from .docker import ContainerProber
 from .http import HTTPProber
 from .remote_alias import follow_remote
@@ -47,6 +49,7 @@ class Probers:
     http: HTTPProber
     scripts: ScriptProber
     containers: ContainerProber
+    tls: CheckTLS = SYSTEM_TLS
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,28 +63,55 @@ class Run:
     """Maximum bytes of output."""
 
 
+Probe = Callable[[Run], Awaitable[CheckResult]]
+
+
+def _with_server_names(probe: Probe) -> Probe:
+    """``probe``, run with each of :attr:`CheckTLS.server_names` until one is not the wrong name."""
+
+    async def named(run: Run) -> CheckResult:
+        names = run.probers.tls.server_names
+        if run.rules.tls_server_name or not names:
+            return await probe(run)
+        for name in names[:-1]:
+            result = await probe(_for_name(run, name))
+            if not is_wrong_name(result.output):
+                return result
+        return await probe(_for_name(run, names[-1]))
+
+    return named
+
+
+def _for_name(run: Run, name: str) -> Run:
+    return replace(run, rules=msgspec.structs.replace(run.rules, tls_server_name=name))
+
+
+@_with_server_names
 async def _run_http(run: Run) -> CheckResult:
     return await http.probe(run.probers.http, run.rules, keep=run.keep)
 
 
+@_with_server_names
 async def _run_tcp(run: Run) -> CheckResult:
-    return await probe_tcp(run.runtime.network, run.rules)
+    return await probe_tcp(run.runtime.network, run.rules, run.probers.tls)
 
 
 async def _run_udp(run: Run) -> CheckResult:
     return await probe_udp(run.runtime.network, run.runtime.clock, run.rules)
 
 
+@_with_server_names
 async def _run_grpc(run: Run) -> CheckResult:
     from .http2 import probe_grpc  # loads h2
 
-    return await probe_grpc(run.runtime.network, run.runtime.clock, run.rules)
+    return await probe_grpc(run.runtime.network, run.runtime.clock, run.rules, run.probers.tls)
 
 
+@_with_server_names
 async def _run_h2ping(run: Run) -> CheckResult:
     from .http2 import probe_h2ping  # loads h2
 
-    return await probe_h2ping(run.runtime.network, run.runtime.clock, run.rules)
+    return await probe_h2ping(run.runtime.network, run.runtime.clock, run.rules, run.probers.tls)
 
 
 async def _run_script(run: Run) -> CheckResult:
@@ -96,7 +126,7 @@ async def _run_os_service(run: Run) -> CheckResult:
     return await os_service.probe(run.probers.scripts, run.rules)
 
 
-RUN: Final[dict[str, Callable[[Run], Awaitable[CheckResult]]]] = {
+RUN: Final[dict[str, Probe]] = {
     "http": _run_http,
     "tcp": _run_tcp,
     "udp": _run_udp,

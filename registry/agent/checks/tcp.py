@@ -10,15 +10,14 @@ from lictor.registry.agent.definitions import CheckRules
 from lictor.registry.compat.error_text import LOCAL, dial_failed, host_port, reason
 from lictor.registry.model.records import CRITICAL, PASSING
 from lictor.runtime.interfaces import Clock, Network
-from lictor.runtime.tls_context import client_context
 
-from .dial import dial, timeout_of
+from .dial import SYSTEM_TLS, CheckTLS, dial, timeout_of
 from .result import CheckResult, ProbeFailed
 
 
-async def probe_tcp(network: Network, rules: CheckRules) -> CheckResult:
+async def probe_tcp(network: Network, rules: CheckRules, tls: CheckTLS = SYSTEM_TLS) -> CheckResult:
     """Connect once, with TLS if the rules ask for it, and disconnect."""
-    context = client_context(verify=not rules.tls_skip_verify) if rules.tcp_use_tls else None
+    context = tls.context(verify=not rules.tls_skip_verify) if rules.tcp_use_tls else None
     try:
         transport, _ = await dial(
             network,

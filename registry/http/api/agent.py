@@ -26,7 +26,6 @@ from .agent_responses import (
 )
 from .coordinate import shown_coordinate
 from .filters import agent_checks, agent_services, members
-from .version import COMPATIBLE_VERSION
 
 STATUSES: Final = frozenset({PASSING, WARNING, CRITICAL})
 HEALTH_STATUS: Final = {PASSING: 200, WARNING: 429, CRITICAL: 503, "maintenance": 503}
@@ -54,7 +53,7 @@ def read_self(request: Request) -> Reply:
                 node_id=config.node_id,
                 revision="",
                 server=config.server,
-                version=COMPATIBLE_VERSION,
+                version=config.version,
             ),
             debug_config=request.agent.debug_config(),
             coord=shown_coordinate(request.agent.coordinate()),
@@ -67,9 +66,11 @@ def read_self(request: Request) -> Reply:
 
 
 @route("GET", "/v1/agent/version", namespaced=False, since="1.16")
-def read_build(_: Request) -> Reply:
+def read_build(request: Request) -> Reply:
     """Read the Consul version that this agent reports."""
-    return Reply.of({"SHA": "", "BuildDate": "", "HumanVersion": COMPATIBLE_VERSION, "FIPS": ""})
+    return Reply.of(
+        {"SHA": "", "BuildDate": "", "HumanVersion": request.config.version, "FIPS": ""}
+    )
 
 
 @route("GET", "/v1/agent/members", acl="node:read", local_acl=True, namespaced=False)

@@ -187,6 +187,8 @@ def _reason(request: Request, verdict: rules.Verdict) -> str:
     """The ``Reason`` of an authorization, worded as in Consul."""
     rule = verdict.rule
     if not isinstance(rule, Intention):
+        if request.config.has_intention_policy:
+            return "Default intention policy"
         if not request.config.acl_enabled:
             return "ACLs disabled, access is allowed by default"
         return "Default behavior configured by ACLs"

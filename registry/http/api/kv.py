@@ -8,8 +8,9 @@ from __future__ import annotations
 from bisect import bisect_right
 from functools import partial
 from typing import Final
+from urllib.parse import unquote
 
-from lictor.registry.errors import Refused
+from lictor.registry.errors import InvalidRequest, Refused
 from lictor.registry.http.routing import pagination
 from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.options import check_datacenter, refuse_namespace
@@ -104,6 +105,8 @@ def write_key(request: Request) -> AnyCommand:
     query = request.query
     refuse_namespace(query, request.headers)
     key = request.required(MISSING_KEY)
+    if request.config.validate_keys:
+        validate_key(key)
     _refuse_conflict(request, "cas", "acquire", "release")
     flags = request.number("flags") if "flags" in query else 0
     if "cas" in query:
@@ -122,6 +125,15 @@ def write_key(request: Request) -> AnyCommand:
         command = SetKey(key=key, value=request.body, flags=flags)
     check_datacenter(query, request.config.datacenter)
     return command
+
+
+def validate_key(key: str) -> None:
+    """Refuse a name with outer white space or a ``..`` segment, also if that is escaped again."""
+    if key != key.strip() or ".." in unquote(unquote(key)).split("/"):
+        raise InvalidRequest(
+            "invalid key name: it has leading or trailing white space or a .. segment; "
+            "see disable_kv_key_validation"
+        )
 
 
 @route("DELETE", "/v1/kv/{key}", acl="key:write", reads_options=True, namespaced=False)

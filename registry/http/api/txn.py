@@ -49,6 +49,7 @@ from lictor.registry.state.txn_reads import KEY_WRITES
 
 from .catalog_bodies import CheckBody, ServiceBody
 from .catalog_register import check_of, check_uuid, meta_refusal, service_of
+from .kv import validate_key
 
 MAX_OPERATIONS: Final = TXN_OPERATIONS.most
 UNNAMED: Final = "-"
@@ -139,6 +140,10 @@ enable_fast_path(
 async def apply_transaction(request: Request) -> Reply | Render:
     """Apply up to 128 KV, node, service and check operations atomically."""
     steps = await request.process_body(_steps, request)
+    if request.config.validate_keys:
+        for step in steps:
+            if step.kv is not None and step.kv.verb in {"set", "cas", "lock", "unlock"}:
+                validate_key(step.kv.key)
     writes = _key_writes(steps)
     if writes is not None:
         check_datacenter(request.query, request.config.datacenter)

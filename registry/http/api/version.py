@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 from importlib.metadata import PackageNotFoundError, version
-from typing import Final
 
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
-
-COMPATIBLE_VERSION: Final = "1.8.7"
-"""The Consul version reported to clients, which use it for feature detection."""
 
 route = RouteTable("lictor")
 
@@ -24,6 +20,6 @@ def own_version() -> str:
 
 
 @route("GET", "/v1/lictor/version", since="lictor", namespaced=False)
-def read_version(_: Request) -> Reply:
+def read_version(request: Request) -> Reply:
     """Read Lictor's version and the Consul version that it reports to clients."""
-    return Reply.of({"Version": own_version(), "Compatible": COMPATIBLE_VERSION})
+    return Reply.of({"Version": own_version(), "Compatible": request.config.version})

@@ -14,6 +14,7 @@ from lictor.registry.limits import input_limits
 from lictor.registry.membership.coordinates import Coordinate
 from lictor.registry.model.questions import Mode
 from lictor.registry.model.records import HealthCheck
+from lictor.registry.model.server_tags import COMPATIBLE_VERSION
 from lictor.registry.queries.blocking import DEFAULT_WAIT, MAX_WAIT
 from lictor.registry.telemetry.collector import MetricNames
 
@@ -191,6 +192,8 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The DNS domain for service discovery."""
     node_name: str = ""
     node_id: str = ""
+    version: str = COMPATIBLE_VERSION
+    """The Consul version reported to clients."""
     server: bool = True
     """Whether this agent is a server."""
     pretty: bool = False
@@ -205,6 +208,8 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The metrics proxy for the UI's graphs."""
     default_allow: bool = True
     """The decision when no intention matches."""
+    has_intention_policy: bool = False
+    """Whether ``default_allow`` is from ``default_intention_policy``, and not from the ACLs."""
     acl_enabled: bool = False
     down_policy: str = "extend-cache"
     """The ACL policy while no server can resolve a token; see ``acl.down_policy``."""
@@ -226,6 +231,8 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """If above 0, catalog and health reads default to stale mode with this maximum staleness."""
     blocked_prefixes: tuple[str, ...] = ()
     filter_unprintable: bool = True
+    validate_keys: bool = False
+    """Whether writes refuse the key names that Consul 1.22 refuses."""
     kv_max_value_size: int = input_limits.KV_VALUE.most
     txn_max_req_len: int = input_limits.TXN_BODY.most
     """The size limit of a transaction body."""
@@ -236,6 +243,12 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds for the TLS handshake of an HTTPS client."""
     head_timeout: float = 10.0
     """The timeout for receiving the request line and headers."""
+    body_timeout: float = 60.0
+    """The timeout for receiving a request body."""
+    write_timeout: float = 900.0
+    """How long a client may leave a response unread."""
+    max_header_bytes: int = input_limits.HEAD.most
+    """The size limit of the request line and headers."""
     idle_timeout: float = 3600.0
     """The keep-alive timeout between requests."""
     session_ttl_min: float = 10.0

@@ -16,7 +16,7 @@ def started(monkeypatch):
     starts = []
     module = ModuleType("lictor.cli.daemon.main")
 
-    def run_agent(config, warnings, read_config):
+    def run_agent(config, warnings, read_config, paths):
         starts.append((config, warnings))
         return 7
 

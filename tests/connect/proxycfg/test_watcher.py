@@ -425,3 +425,16 @@ def test_retries_to_a_failing_agent_back_off():
 def test_an_answer_that_is_no_text_is_the_agents_failure():
     with pytest.raises(AgentFailure, match="Unexpected answer: 'utf-8' codec"):
         Reply(b'["\xff"]').decode(list[str])
+
+
+@pytest.mark.parametrize(("policy", "acls"), [("deny", "allow"), ("allow", "deny")])
+def test_default_intention_policy_overrides_the_acl_default(policy, acls):
+    agent = agent_of_web()
+    shown = {"ACLsEnabled": True, "ACLDefaultPolicy": acls, "DefaultIntentionPolicy": policy}
+    agent.set(SELF, {"DebugConfig": shown})
+
+    async def main():
+        async with Following(agent) as following:
+            return following.newest
+
+    assert in_virtual_time(main).policy.default_allow is (policy == "allow")

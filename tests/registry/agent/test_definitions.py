@@ -191,5 +191,9 @@ def test_the_identity_comes_from_the_configuration():
     config = AgentConfig(node_name="n1", node_meta={"a": "b"}, advertise_lan="10.0.0.1")
     identity = configured_identity(config, node_id="x")
     assert (identity.node.name, identity.node.address) == ("n1", "10.0.0.1")
-    assert identity.node.meta == {"consul-network-segment": "", "a": "b"}
+    assert identity.node.meta == {
+        "consul-network-segment": "",
+        "consul-version": "1.22.0",
+        "a": "b",
+    }
     assert identity.check_update_interval == 300.0
