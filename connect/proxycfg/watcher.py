@@ -80,7 +80,8 @@ class ConfigWatcher:
 
     ``proxy`` is the id of a registration to watch, or a fixed definition. ``publish`` receives
     every snapshot, with increasing versions. ``load_keys`` is for a data plane that does not load
-    the keys of JWT providers itself.
+    the keys of JWT providers itself. Without ``default_allow``, the agent is asked for the default
+    policy. ``built_in`` says whether the data plane is the built-in proxy.
     """
 
     def __init__(
@@ -95,6 +96,8 @@ class ConfigWatcher:
         fail_closed_after: float = FAIL_CLOSED_AFTER,
         said: Callable[[str, AgentFailure | None], None] = lambda _, __: None,
         load_keys: LoadKeys | None = None,
+        default_allow: bool | None = None,
+        built_in: bool = True,
     ) -> None:
         self._agent = agent
         self._clock = clock
@@ -106,7 +109,11 @@ class ConfigWatcher:
         self._said = said
         """Called when a watch starts failing, and with ``None`` when it recovers."""
         self._responses = builder.AgentResponses(spec=None if isinstance(proxy, str) else proxy)
+        self._responses.default_allow = default_allow
+        self._built_in = built_in
         self._failing: dict[Question, AgentFailure] = {}
+        self._unanswered: set[Question] = set()
+        self._settled = False
         self._rules: Question | None = None
         self._stale_since: float | None = None
         self._changed = asyncio.Event()
@@ -124,6 +131,11 @@ class ConfigWatcher:
     def snapshot(self) -> Snapshot | None:
         """The latest snapshot; ``None`` until all required responses have arrived."""
         return self._last
+
+    @property
+    def settled(self) -> bool:
+        """Whether the latest snapshot includes a response to every watch."""
+        return self._settled
 
     def status(self) -> Status:
         """The current status."""
@@ -145,7 +157,8 @@ class ConfigWatcher:
     async def run(self) -> None:
         """Watch the agent until cancelled."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._learn_default())
+            if self._responses.default_allow is None:
+                group.create_task(self._learn_default())
             while True:
                 self._changed.clear()
                 self._follow(group)
@@ -155,6 +168,7 @@ class ConfigWatcher:
                 until = self._jwt_awaited_until(now)
                 if until is None:
                     self._refresh(now)
+                self._settled = until is None and not self._unanswered
                 if await self._clock.wait(self._changed, until=until or self._closes_at(now)):
                     await self._clock.sleep(COALESCE)
 
@@ -166,9 +180,11 @@ class ConfigWatcher:
         for question in [one for one in self._watches if one not in questions]:
             self._watches.pop(question).cancel()
             self._failing.pop(question, None)
+            self._unanswered.discard(question)
             self._responses.forget(question)
         for question, on_reply in questions.items():
             if question not in self._watches:
+                self._unanswered.add(question)
                 self._watches[question] = group.create_task(self._watch(question, on_reply))
         if self._key_sets is not None:
             self._key_sets.follow(group, filter(None, self._responses.jwt_providers.values()))
@@ -232,6 +248,7 @@ class ConfigWatcher:
     async def _watch(self, question: Question, on_reply: OnReply) -> None:
         def received(reply: Reply) -> None:
             on_reply(reply)
+            self._unanswered.discard(question)
             if self._failing.pop(question, None) is not None:
                 self._said(question.path, None)
             if question == self._rules:
@@ -377,7 +394,8 @@ class ConfigWatcher:
         )
         if made is None or made == self._last:
             return
-        self._warn(made)
+        if self._built_in:
+            self._warn(made)
         self._version += 1
         self._last = msgspec.structs.replace(made, version=self._version)
         self._publish(self._last)

@@ -199,6 +199,8 @@ _ROWS: Final[dict[str, Reading]] = {
     "ExposeMinPort": _value("ports.expose_min_port"),
     "GRPCAddrs": _listen("grpc", "tcp"),
     "GRPCPort": _value("ports.grpc"),
+    "GRPCTLSAddrs": _listen("grpc_tls", "tcp"),
+    "GRPCTLSPort": _value("ports.grpc_tls"),
     "GossipLANGossipInterval": _duration("gossip_lan.gossip_interval"),
     "GossipLANGossipNodes": _value("gossip_lan.gossip_nodes"),
     "GossipLANProbeInterval": _duration("gossip_lan.probe_interval"),

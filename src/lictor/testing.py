@@ -12,7 +12,7 @@ In asynchronous code::
         ...
 
 The agent keeps everything in memory, listens on 127.0.0.1 and takes the same settings as a
-configuration file.
+configuration file. It serves xDS only if they include ``ports.grpc``.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ def dev_config(settings: Mapping[str, object] | None = None) -> AgentConfig:
         raise FileNotFoundError(path)
 
     config = load(
-        flags={"log_level": "WARN", **(settings or {})},
+        flags={"log_level": "WARN", "ports.grpc": -1, **(settings or {})},
         dev=True,
         read=nothing,
         names=nothing,
