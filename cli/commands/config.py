@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
@@ -80,6 +81,33 @@ def write(agent: Client, args: tuple[str, ...], cas: bool, modify_index: int) ->
     if not done:
         raise Failure(f"Config entry not updated: {label}")
     echo(f"Config entry written: {label}")
+    for warning in _warnings(agent, entry):
+        echo(f"Warning: {warning}", err=True)
+
+
+def _warnings(agent: Client, document: dict[str, Any]) -> list[str]:
+    """The settings of a written entry that a data plane lacks."""
+    # imported here, so that the other commands start faster
+    from lictor.connect.discovery import support
+    from lictor.connect.discovery.config_entries import KINDS
+    from lictor.connect.proxycfg.agent_responses import ChainResponse
+    from lictor.registry.compat import mapstructure
+
+    kind = KINDS.get(document.get("Kind") or document.get("kind", ""))
+    if kind is None:
+        return []
+    try:
+        entry = mapstructure.decode(document, kind, strict=False)
+    except mapstructure.Undecodable as error:  # a newer agent has accepted it
+        return [f"the settings were not checked against the data planes: {error}"]
+    uses = list(support.in_entry(entry))
+    if support.has_chain(entry):
+        # without a chain, as when the mesh is disabled, no proxy reads the entry
+        with suppress(Failure), error_prefix("Error reading the discovery chain"):
+            answer = agent.get(f"/v1/discovery-chain/{entry.name}", {"durations": "text"})
+            chain = answer.decode(ChainResponse).chain
+            uses += support.in_chain(chain, chain.protocol)
+    return support.warnings(uses)
 
 
 def _label(entry: dict[str, Any]) -> str:

@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from lictor.connect.ca.spiffe import ServiceIdentity
-from lictor.connect.discovery.chain import Chain, Target
+from lictor.connect.discovery.chain import Chain, Node, Target
 from lictor.connect.discovery.config_entries import AccessLogs, MeshSettings, TransparentProxy
 from lictor.connect.intentions.jwt_config import JWTProvider
 
@@ -20,6 +20,7 @@ from . import agent_responses as api
 from .agent_api import AgentFailure, Question
 from .settings import block, merged, number, of_proxy, of_upstream, seconds, text
 from .snapshot import (
+    HTTP,
     PERMISSIVE,
     RANDOM,
     ROUND_ROBIN,
@@ -450,16 +451,30 @@ def _chain_upstream(
             identity=ServiceIdentity(caller.trust_domain, target.datacenter, target.service).uri,
             mesh_gateway=_mesh_gateway(spec, target, caller),
         )
-    start = chain.nodes[chain.start_node]
-    policy = start.load_balancer.policy if start.load_balancer else ""
+    end = _default_resolver(chain)
+    assert end.resolver is not None
+    # over HTTP, each resolver of a router or splitter has its own policy
+    protocol = text(spec.config, "protocol", chain.protocol).lower()
+    applies = protocol != HTTP or chain.nodes[chain.start_node] is end
+    policy = end.load_balancer.policy if end.load_balancer and applies else ""
     return msgspec.structs.replace(
         shared,
-        protocol=text(spec.config, "protocol", chain.protocol).lower(),
+        protocol=protocol,
         balance=text(spec.config, "balance", policy or ROUND_ROBIN),
         clusters=clusters,
-        order=start.resolver.targets if start.resolver else (),
+        order=end.resolver.targets,
         chain=chain,
     )
+
+
+def _default_resolver(chain: Chain) -> Node:
+    """Where a connection goes whose requests are not read: the last route's heaviest split."""
+    node = chain.nodes[chain.start_node]
+    if node.routes:
+        node = chain.nodes[node.routes[-1].next_node]
+    if node.splits:
+        node = chain.nodes[max(node.splits, key=lambda split: split.weight).next_node]
+    return node
 
 
 def _mesh_gateway(spec: UpstreamSpec, target: Target, caller: _Caller) -> str:

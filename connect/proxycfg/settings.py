@@ -7,7 +7,7 @@ A setting that cannot be parsed counts as unset.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from math import isfinite
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -22,8 +22,6 @@ from .agent_responses import ProxyDefaultsEntry, ProxySettings, ServiceDefaultsE
 Config: TypeAlias = Mapping[str, Any]
 R = TypeVar("R", bound=Record)
 
-ENVOY_PREFIXES: Final = ("envoy_", "balance_inbound", "balance_outbound")
-"""Prefixes of Envoy-only settings."""
 WORDS: Final = re.compile("(?<=[a-z])(?=[A-Z0-9])")
 
 
@@ -76,11 +74,6 @@ def block(config: Config, key: str) -> Config:
     if isinstance(given, list) and len(given) == 1:
         (given,) = given
     return given if isinstance(given, dict) else {}
-
-
-def without_effect(configs: Iterable[Config]) -> frozenset[str]:
-    """The settings that only Envoy uses."""
-    return frozenset(name for one in configs for name in one if name.startswith(ENVOY_PREFIXES))
 
 
 def text(config: Config, key: str, otherwise: str) -> str:

@@ -18,6 +18,7 @@ import structlog
 
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.config_entries import MeshSettings
+from lictor.connect.discovery.support import DataPlane
 from lictor.connect.intentions.jwt_config import JWTProvider
 from lictor.connect.intentions.match import providers_in
 from lictor.registry.compat import mapstructure
@@ -36,9 +37,10 @@ from .agent_api import (
     Reply,
     watch,
 )
+from .chain_updates import ChainUpdates
 from .key_sets import KeySets, LoadKeys
-from .settings import without_effect
 from .snapshot import Bounds, Snapshot
+from .unsupported import restricted, unreadable
 
 OnReply: TypeAlias = Callable[[Reply], None]
 
@@ -73,6 +75,10 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds for which the policy could not be confirmed; 0 while it is fresh."""
     closed: str
     """Why the proxy fails closed; empty otherwise."""
+    unsupported: tuple[str, ...] = ()
+    """A sentence for each setting that the data plane lacks."""
+    rejected: tuple[str, ...] = ()
+    """A sentence for each invalid part of the configuration, which is not applied."""
 
 
 class ConfigWatcher:
@@ -110,7 +116,8 @@ class ConfigWatcher:
         """Called when a watch starts failing, and with ``None`` when it recovers."""
         self._responses = builder.AgentResponses(spec=None if isinstance(proxy, str) else proxy)
         self._responses.default_allow = default_allow
-        self._built_in = built_in
+        self._data_plane = DataPlane.BUILT_IN if built_in else DataPlane.ENVOY
+        self._chains = ChainUpdates(self._responses)
         self._failing: dict[Question, AgentFailure] = {}
         self._unanswered: set[Question] = set()
         self._settled = False
@@ -124,8 +131,8 @@ class ConfigWatcher:
         """While JWT providers or their keys are awaited: until when."""
         self._version = 0
         self._last: Snapshot | None = None
-        self._ignored: frozenset[str] = frozenset()
-        """Settings that have no effect on this proxy."""
+        self._unsupported: tuple[str, ...] = ()
+        self._rejected: tuple[str, ...] = ()
 
     @property
     def snapshot(self) -> Snapshot | None:
@@ -146,7 +153,9 @@ class ConfigWatcher:
             failing={each.path: str(why) for each, why in self._failing.items()}
             | self._keys_failing,
             stale=0.0 if self._stale_since is None else now - self._stale_since,
-            closed=self._closed(now),
+            closed=self._closed(now) or (self._last.policy.closed if self._last else ""),
+            unsupported=self._unsupported,
+            rejected=self._rejected,
         )
 
     def want(self, wanted: builder.ProxySpec) -> None:
@@ -161,15 +170,17 @@ class ConfigWatcher:
                 group.create_task(self._learn_default())
             while True:
                 self._changed.clear()
+                # read once, or a deadline could fall between two readings
+                now = self._clock.now()
+                self._chains.promote(self._failing, now)
                 self._follow(group)
-                now = (
-                    self._clock.now()
-                )  # read once, or the deadline could fall between two readings
                 until = self._jwt_awaited_until(now)
                 if until is None:
                     self._refresh(now)
                 self._settled = until is None and not self._unanswered
-                if await self._clock.wait(self._changed, until=until or self._closes_at(now)):
+                deadlines = (until or self._closes_at(now), self._chains.deadline)
+                until = min(filter(None, deadlines), default=None)
+                if await self._clock.wait(self._changed, until=until):
                     await self._clock.sleep(COALESCE)
 
     # -- watches -----------------------------------------------------------------------------------
@@ -182,6 +193,7 @@ class ConfigWatcher:
             self._failing.pop(question, None)
             self._unanswered.discard(question)
             self._responses.forget(question)
+            self._chains.forget(question)
         for question, on_reply in questions.items():
             if question not in self._watches:
                 self._unanswered.add(question)
@@ -237,7 +249,7 @@ class ConfigWatcher:
                 continue
             question = builder.chain_question(upstream.name, upstream.datacenter)
             questions[question] = partial(self._on_chain, question)
-            if (chain := responses.chains.get(question)) is not None:
+            for chain in self._chains.watched(question):
                 for one in builder.instances_questions(chain, transparent=transparent).values():
                     questions[one] = partial(self._on_instances, one)
             if transparent and responses.datacenter and responses.is_local(upstream):
@@ -258,6 +270,7 @@ class ConfigWatcher:
         def failed(failure: AgentFailure) -> None:
             if question not in self._failing:
                 self._said(question.path, failure)
+                self._changed.set()
             self._failing[question] = failure
             if question == self._rules and self._stale_since is None:
                 self._stale_since = self._clock.now()
@@ -315,7 +328,12 @@ class ConfigWatcher:
         self._responses.exposed_checks = reply.decode(api.ExposedChecks)
 
     def _on_chain(self, question: Question, reply: Reply) -> None:
-        self._responses.chains[question] = reply.decode(api.ChainResponse).chain
+        chain, responses = reply.decode(api.ChainResponse).chain, self._responses
+        upstreams = (each for each in responses.upstreams if each.kind != builder.QUERY)
+        if any(question == builder.chain_question(one.name, one.datacenter) for one in upstreams):
+            self._chains.offer(question, chain, self._clock.now())
+        else:  # the proxy's own chain, of which only the protocol counts
+            responses.chains[question] = chain
 
     def _on_instances(self, question: Question, reply: Reply) -> None:
         self._responses.instances[question] = reply.decode(tuple[api.ServiceEntry, ...])
@@ -377,12 +395,16 @@ class ConfigWatcher:
         # a wildcard rule decided, so the default matters only if HTTP permissions fall through
         return bool(verdict["Authorized"]) and not str(verdict["Reason"]).startswith("Matched")
 
-    def _warn(self, made: Snapshot) -> None:
-        """Warn once about each Envoy-only setting."""
-        ignored = without_effect((made.config, *(one.config for one in made.upstreams)))
-        for name in sorted(ignored - self._ignored):
-            log.warning("setting has no effect on the built-in proxy", setting=name)
-        self._ignored = ignored
+    def _report(self, made: Snapshot | None, unsupported: tuple[str, ...]) -> None:
+        """Update the lists for :class:`Status`, and log what is new in them."""
+        # the subclasses are failures of the request, not of its response
+        invalid = (str(why) for why in self._failing.values() if type(why) is AgentFailure)
+        rejected = (*self._chains.rejected, *invalid, *(unreadable(made) if made else ()))
+        for what in (each for each in unsupported if each not in self._unsupported):
+            log.warning("unsupported setting", setting=what)
+        for what in (each for each in rejected if each not in self._rejected):
+            log.error("configuration rejected", problem=what)
+        self._unsupported, self._rejected = unsupported, tuple(dict.fromkeys(rejected))
 
     # -- the snapshot ------------------------------------------------------------------------------
 
@@ -392,10 +414,10 @@ class ConfigWatcher:
         made = builder.assemble(
             self._responses, version=self._version, closed=closed, bounds=self._bounds
         )
+        made, unsupported = restricted(made, self._data_plane) if made else (None, ())
+        self._report(made, unsupported)
         if made is None or made == self._last:
             return
-        if self._built_in:
-            self._warn(made)
         self._version += 1
         self._last = msgspec.structs.replace(made, version=self._version)
         self._publish(self._last)

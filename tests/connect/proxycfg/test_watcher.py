@@ -250,7 +250,9 @@ def test_config_entries_supply_defaults():
 
     with capture_logs() as logs:
         central, nearer = in_virtual_time(main)
-    assert [each["setting"] for each in logs] == ["envoy_cluster_json"]
+    assert [each["setting"] for each in logs] == [
+        "upstream db: envoy_cluster_json has no effect with the built-in proxy"
+    ]
     public, (db, query) = central.public, central.upstreams
     assert (public.protocol, public.connect_timeout, public.max_connections) == ("tcp", 0.25, 30)
     limits = (db.max_connections, db.max_pending_requests, db.max_concurrent_requests)

@@ -1,0 +1,316 @@
+"""Which mesh setting works with which data plane. Pure.
+
+:data:`SETTINGS` is the one declaration. The proxy's log and ``/ready``, the warnings of
+``lictor config write`` and ``docs/data-planes.md`` are derived from it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from enum import Enum
+from typing import Any, Final
+
+from .chain import Chain
+from .config_entries import (
+    EnvoyExtension,
+    ExportedServices,
+    IngressGateway,
+    InstanceRateLimits,
+    Mesh,
+    ProxyDefaults,
+    ServiceDefaults,
+    TerminatingGateway,
+)
+from .traffic_entries import (
+    FailoverPolicy,
+    RouteDestination,
+    ServiceResolver,
+    ServiceRouter,
+    ServiceSplitter,
+    Split,
+)
+
+
+class DataPlane(Enum):
+    """A kind of sidecar; the value names it in messages."""
+
+    BUILT_IN = "the built-in proxy"
+    ENVOY = "Envoy"
+
+
+class Support(Enum):
+    """What a data plane does with a setting."""
+
+    YES = "yes"
+    IGNORED = "no, with a warning"
+    CLOSED = "no, and fails closed"
+
+
+YES, IGNORED, CLOSED = Support.YES, Support.IGNORED, Support.CLOSED
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """One row of the table."""
+
+    where: str
+    name: str
+    built_in: Support = YES
+    envoy: Support = YES
+    note: str = ""
+
+    def support(self, plane: DataPlane) -> Support:
+        """What ``plane`` does with it."""
+        return self.built_in if plane is DataPlane.BUILT_IN else self.envoy
+
+
+SETTINGS: Final[list[Setting]] = []
+
+
+def _row(
+    where: str, name: str, built_in: Support = YES, envoy: Support = YES, note: str = ""
+) -> Setting:
+    SETTINGS.append(Setting(where, name, built_in, envoy, note))
+    return SETTINGS[-1]
+
+
+_ROUTER, _SPLITTER, _RESOLVER = "`service-router`", "`service-splitter`", "`service-resolver`"
+_ROUTING, _DEFAULTS = "routers, splitters", "defaults, registration"
+
+_row(_ROUTER, "`Match`, `PrefixRewrite`, `RequestTimeout`, `IdleTimeout`")
+_row(_ROUTER, "`NumRetries`, `RetryOn`, `RetryOnConnectFailure`, `RetryOnStatusCodes`")
+_row(_ROUTER, "`Mirror`, `Fault`")
+_row(_SPLITTER, "`Splits`")
+_row(_ROUTING, "`RequestHeaders`, `ResponseHeaders`")
+HEADER_VARIABLE: Final = _row(
+    _ROUTING, "`%VARIABLE%` in a header value", IGNORED, note="the value is sent as written"
+)
+HTTP2_ROUTING: Final = _row(
+    "`http2` and `grpc` services",
+    "routes, splits, request timeouts and hash policies",
+    IGNORED,
+    note="connections are proxied as TCP, to the last route's heaviest split",
+)
+_row("`http2` and `grpc` services", "HTTP permissions and `JWT` in intentions", CLOSED)
+HTTP2_RATE_LIMITS: Final = _row(
+    "`http2` and `grpc` services", "`RateLimits`", IGNORED, note="connections are proxied as TCP"
+)
+TCP_REQUESTS: Final = _row(
+    "`tcp` services",
+    "`RateLimits`, `RequestTimeout`, hash policies with a `Field`",
+    IGNORED,
+    IGNORED,
+    "TCP has no requests",
+)
+_row(_RESOLVER, "`Subsets`, `Redirect`, `Failover`, `ConnectTimeout`, `RequestTimeout`")
+_row(_RESOLVER, "`LoadBalancer`, `PrioritizeByLocality`")
+PEAK_EWMA: Final = _row(
+    _RESOLVER, "the policy `peak_ewma`", envoy=IGNORED, note="`least_request` is used"
+)
+FAILOVER_ORDER: Final = _row(
+    "resolvers, `proxy-defaults`",
+    "the failover policy `order-by-locality`, `Regions`",
+    IGNORED,
+    IGNORED,
+    "targets are tried in the order written",
+)
+_row("`service-intentions`", "`Action`, `Permissions`, `JWT`")
+_row("`service-defaults`", "`RateLimits`, `MaxRequestHeadersKB`, `MaxInboundConnections`")
+_row("`service-defaults`", "`UpstreamConfig`, `LocalConnectTimeoutMs`, `LocalRequestTimeoutMs`")
+EXTERNAL: Final = _row(
+    "`service-defaults`", "`Destination`", IGNORED, IGNORED, "it needs a terminating gateway"
+)
+EXTERNAL_SNI: Final = _row("`service-defaults`", "`ExternalSNI`", IGNORED)
+_row("registration", "`Weights`, `Locality`, Unix sockets")
+_row(_DEFAULTS, "`Expose`, `AccessLogs`, `MutualTLSMode`, `Mode`, `TransparentProxy`")
+MESH_GATEWAY: Final = _row(
+    _DEFAULTS,
+    "`MeshGateway.Mode` `local` or `remote`",
+    IGNORED,
+    IGNORED,
+    "instances in other datacenters are dialed directly",
+)
+BALANCE: Final = _row(
+    _DEFAULTS,
+    "`balance_inbound_connections`, `balance_outbound_connections`",
+    IGNORED,
+    note="the kernel spreads connections over the workers",
+)
+ESCAPE_HATCH: Final = _row(_DEFAULTS, "`envoy_*` in `Config`, `Envoy*JSON`", IGNORED)
+PUBLIC_LISTENER: Final = _row(_DEFAULTS, "`envoy_public_listener_json`", CLOSED)
+EXTENSION: Final = _row(_DEFAULTS, "`EnvoyExtensions`", IGNORED)
+GUARD: Final = _row(_DEFAULTS, "an extension that is `Required`, or `builtin/ext-authz`", CLOSED)
+_row("`mesh`", "`TLS`, `HTTP`, `TransparentProxy`, `AllowEnablingPermissiveMutualTLS`")
+VALIDATE_CLUSTERS: Final = _row("`mesh`", "`ValidateClusters`", IGNORED)
+PEERING: Final = _row(
+    "`mesh`, `exported-services`", "`Peering`, `Services`", IGNORED, IGNORED, "peering is not built"
+)
+GATEWAY: Final = _row(
+    "`ingress-gateway`, `terminating-gateway`",
+    "the whole entry",
+    IGNORED,
+    IGNORED,
+    "no command runs a gateway",
+)
+
+HTTP2: Final = frozenset({"http2", "grpc"})
+_VARIABLE: Final = re.compile(r"%[A-Z_]+(?:\([^)]*\))?(?::[0-9]+)?%")
+
+
+@dataclass(frozen=True, slots=True)
+class Use:
+    """An occurrence of a setting that some data plane lacks."""
+
+    setting: Setting
+    field: str
+    """Names it as the user wrote it."""
+    outbound: bool = False
+    """Whether it restricts the proxy's own calls too."""
+
+    def message(self, *planes: DataPlane) -> str:
+        """What happens to it with ``planes``, which all lack it in the same way."""
+        names = " or ".join(plane.value for plane in planes)
+        if self.setting.support(planes[0]) is CLOSED:
+            what = "all connections" if self.outbound else "all inbound connections"
+            return f"{self.field} is not supported by {names}, which therefore denies {what}"
+        note = self.setting.note.replace("`", "")
+        return f"{self.field} has no effect with {names}" + (f": {note}" if note else "")
+
+
+def warnings(uses: Iterable[Use]) -> list[str]:
+    """The messages for whoever writes the settings, and may run either data plane."""
+    found = [
+        use.message(*planes)
+        for use in uses
+        for lack in (CLOSED, IGNORED)
+        if (planes := [plane for plane in DataPlane if use.setting.support(plane) is lack])
+    ]
+    return list(dict.fromkeys(found))
+
+
+# -- finding them ----------------------------------------------------------------------------------
+
+
+def in_config(config: Mapping[str, Any], where: str = "") -> Iterator[Use]:
+    """The uses in the opaque ``Config`` of a proxy or an upstream."""
+    for key, value in sorted(config.items()):
+        name = key.lower()
+        if value and name == "envoy_public_listener_json":
+            yield Use(PUBLIC_LISTENER, where + key)
+        elif value and name.startswith("envoy_"):
+            yield Use(ESCAPE_HATCH, where + key)
+        elif value and name.startswith(("balance_inbound", "balance_outbound")):
+            yield Use(BALANCE, where + key)
+
+
+def in_extensions(extensions: Iterable[EnvoyExtension]) -> Iterator[Use]:
+    """The uses among the extensions of a sidecar; those for gateways do not count."""
+    for each in extensions:
+        given = {k.replace("_", "").lower(): value for k, value in (each.arguments or {}).items()}
+        if str(given.get("proxytype")).endswith("-gateway"):
+            continue
+        if each.required or each.name == "builtin/ext-authz":
+            outbound = "outbound" in (given.get("listenertype"), given.get("listener"))
+            required = "required " if each.required else ""
+            yield Use(GUARD, f'the {required}extension "{each.name}" in EnvoyExtensions', outbound)
+        else:
+            yield Use(EXTENSION, f'the extension "{each.name}" in EnvoyExtensions')
+
+
+def in_rate_limits(limits: InstanceRateLimits, protocol: str) -> Iterator[Use]:
+    """The use of rate limits by a service with ``protocol``."""
+    if protocol != "http" and limits != InstanceRateLimits():
+        setting = HTTP2_RATE_LIMITS if protocol in HTTP2 else TCP_REQUESTS
+        yield Use(setting, f"RateLimits for the protocol {protocol}")
+
+
+def in_chain(chain: Chain, protocol: str) -> Iterator[Use]:
+    """The uses in the routers, splitters and resolvers of an upstream with ``protocol``."""
+    per_request = (
+        None if protocol == "http" else HTTP2_ROUTING if protocol in HTTP2 else TCP_REQUESTS
+    )
+    for node in chain.nodes.values():
+        name = chain.targets[node.resolver.target].service if node.resolver else node.name
+        entry = f"service-{node.type}/{name.removesuffix('.default')}"
+        legs = [
+            *(r.definition.destination for r in node.routes),
+            *(s.definition for s in node.splits),
+        ]
+        yield from _in_legs(legs, f"{entry}: ")
+        if node.resolver is None:
+            if protocol in HTTP2:
+                yield Use(HTTP2_ROUTING, f"{entry} for the protocol {protocol}")
+            continue
+        balancer, failover = node.load_balancer, node.resolver.failover
+        if per_request and node.resolver.request_timeout:
+            yield Use(per_request, f"{entry}: RequestTimeout for the protocol {protocol}")
+        if per_request and balancer and any(each.field for each in balancer.hash_policies):
+            yield Use(per_request, f"{entry}: HashPolicies for the protocol {protocol}")
+        if balancer and balancer.policy == "peak_ewma":
+            yield Use(PEAK_EWMA, f"{entry}: the policy peak_ewma")
+        yield from _in_failover(failover.policy if failover else None, f"{entry}: Failover.Policy")
+    for target in chain.targets.values():
+        if target.external:
+            yield Use(EXTERNAL_SNI, f"service-defaults/{target.service}: ExternalSNI")
+
+
+def _in_legs(legs: Iterable[RouteDestination | Split | None], where: str) -> Iterator[Use]:
+    for leg in filter(None, legs):
+        for headers in filter(None, (leg.request_headers, leg.response_headers)):
+            for name, value in (*headers.add.items(), *headers.set.items()):
+                if found := _VARIABLE.search(value):
+                    yield Use(HEADER_VARIABLE, f"{where}{found[0]} in the header {name}")
+
+
+def _in_failover(policy: FailoverPolicy | None, field: str) -> Iterator[Use]:
+    if policy is not None and (policy.mode == "order-by-locality" or policy.regions):
+        yield Use(FAILOVER_ORDER, field)
+
+
+def has_chain(entry: object) -> bool:
+    """Whether ``entry`` shapes the chain of its name, so that :func:`in_chain` applies to it."""
+    return isinstance(entry, ServiceDefaults | ServiceRouter | ServiceSplitter | ServiceResolver)
+
+
+def in_entry(entry: object) -> Iterator[Use]:
+    """The uses in a config entry, apart from those that :func:`in_chain` finds."""
+    if isinstance(entry, ServiceDefaults | ProxyDefaults):
+        yield from in_extensions(entry.envoy_extensions)
+        if entry.mesh_gateway.mode in {"local", "remote"}:
+            yield Use(MESH_GATEWAY, "MeshGateway.Mode")
+    if isinstance(entry, ServiceDefaults):
+        yield from _in_service_defaults(entry)
+    elif isinstance(entry, ProxyDefaults):
+        yield from in_config(entry.config or {}, "Config.")
+        yield from _in_failover(entry.failover_policy, "FailoverPolicy")
+    elif isinstance(entry, Mesh):
+        if entry.validate_clusters:
+            yield Use(VALIDATE_CLUSTERS, "ValidateClusters")
+        if entry.peering:
+            yield Use(PEERING, "Peering")
+    elif isinstance(entry, ExportedServices):
+        yield Use(PEERING, "Services")
+    elif isinstance(entry, IngressGateway | TerminatingGateway):
+        yield Use(GATEWAY, "this entry")
+
+
+def _in_service_defaults(entry: ServiceDefaults) -> Iterator[Use]:
+    if entry.rate_limits is not None:
+        yield from in_rate_limits(entry.rate_limits.instance_level, entry.protocol.lower() or "tcp")
+    if entry.destination is not None:
+        yield Use(EXTERNAL, "Destination")
+    if entry.balance_inbound_connections:
+        yield Use(BALANCE, "BalanceInboundConnections")
+    config = entry.upstream_config
+    for each in filter(None, (config.defaults, *config.overrides) if config else ()):
+        where = f"Overrides[{each.name}]" if each.name else "Defaults"
+        for setting, field, given in (
+            (ESCAPE_HATCH, "EnvoyListenerJSON", each.envoy_listener_json),
+            (ESCAPE_HATCH, "EnvoyClusterJSON", each.envoy_cluster_json),
+            (BALANCE, "BalanceOutboundConnections", each.balance_outbound_connections),
+            (MESH_GATEWAY, "MeshGateway.Mode", each.mesh_gateway.mode in {"local", "remote"}),
+        ):
+            if given:
+                yield Use(setting, f"UpstreamConfig.{where}.{field}")

@@ -1,0 +1,1 @@
+"""The conformance table: mesh behaviours in real traffic, for each data plane."""

@@ -1,0 +1,357 @@
+"""The conformance table. Each test is a row; ``data_planes.COLUMNS`` has the columns.
+
+All rows are in one module, so that a parallel run starts each column once.
+"""
+
+import time
+
+import pytest
+from support.polling import wait_for, wait_for_more
+
+from acceptance.sidecars import dial, read_all
+
+pytestmark = pytest.mark.acceptance
+
+
+def match(destination, **http):
+    return {"Match": {"HTTP": http}, "Destination": destination}
+
+
+def timed(ask, *arguments):
+    began = time.monotonic()
+    return ask(*arguments), time.monotonic() - began
+
+
+def permit(mesh, *permissions):
+    mesh.write("service-intentions", Sources=[{"Name": "web", "Permissions": list(permissions)}])
+
+
+# -- what passes unchanged -------------------------------------------------------------------------
+
+
+def test_the_target_arrives_as_it_was_written(mesh):
+    for target in ("/things/urn%3Aacme%3A17", "/a%2fb;c?x=%41&y=+", "/a//b"):
+        assert mesh.ask(target).seen.target == target
+
+
+def test_a_permission_on_paths_gets_one_reading(mesh):
+    deny = {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}
+    permit(mesh, deny, {"Action": "allow", "HTTP": {"PathPrefix": "/"}})
+    mesh.until("it is denied", lambda: mesh.ask("/admin").status == 403)
+    for subset in ("v1", "v2"):
+        mesh.route(ServiceSubset=subset)
+        mesh.until("it is denied", lambda: mesh.ask("/x/../%61dmin").status == 403)
+        assert mesh.ask("/x/../y").seen.target == "/y"
+    mesh.reset()
+    mesh.until("it is allowed", lambda: mesh.ask("/admin").status == 200)
+
+
+def test_trace_headers_pass_through(mesh):
+    sent = {
+        "traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
+        "tracestate": "a=1,b=2",
+        "baggage": "user=7",
+    }
+    headers = mesh.ask("/", sent).seen.headers
+    assert {name: headers[name] for name in sent} == {k: [value] for k, value in sent.items()}
+
+
+def test_trailers_pass_in_both_directions(mesh):
+    with dial(mesh.port) as connected:
+        connected.sendall(
+            b"POST / HTTP/1.1\r\nHost: api\r\nConnection: close\r\nX-Test-Id: trailers\r\n"
+            b"X-Test-Drip: 0\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\nx-sum: 2\r\n\r\n"
+        )
+        assert read_all(connected).endswith(b"0\r\nx-checksum: 5\r\n\r\n")
+    (seen,) = mesh.requests.pop("trailers")
+    assert (seen.body, seen.trailers) == ("hi", {"x-sum": "2"})
+
+
+# -- routes and splits -----------------------------------------------------------------------------
+
+
+def test_routes_match_on_every_attribute(mesh):
+    v2 = {"ServiceSubset": "v2"}
+    mesh.route(
+        match(v2, PathExact="/exact"),
+        match(v2, PathRegex="/n/[0-9]+"),
+        match(v2, Header=[{"Name": "x-beta", "Prefix": "y"}]),
+        match(v2, QueryParam=[{"Name": "beta", "Exact": "1"}]),
+        match(v2, Methods=["POST"]),
+        ServiceSubset="v1",
+    )
+    matching = [("/exact",), ("/n/7",), ("/", {"x-beta": "yes"}), ("/?beta=1",), ("/", {}, b"x")]
+    others = [("/exact/",), ("/n/7x",), ("/", {"x-beta": "no"}), ("/?beta=2&beta=1",)]
+    assert {mesh.ask(*each).seen.instance for each in matching} == {"v2"}
+    assert {mesh.ask(*each).seen.instance for each in others} == {"v1"}
+
+
+def test_a_prefix_is_rewritten_for_every_kind_of_match(mesh):
+    mesh.route(
+        match({"PrefixRewrite": "/"}, PathPrefix="/v1/"),
+        match({"PrefixRewrite": "/new"}, PathExact="/old"),
+        match({"PrefixRewrite": "/lower/"}, PathPrefix="/Mixed/", CaseInsensitive=True),
+    )
+    for sent, wanted in {
+        "/v1/users?x=1": "/users?x=1",
+        "/v1/urn%3Aacme": "/urn%3Aacme",
+        "/old?x=1": "/new?x=1",
+        "/mIXED/Rest": "/lower/Rest",
+        "/v2/users": "/v2/users",
+    }.items():
+        assert mesh.ask(sent).seen.target == wanted
+
+
+def test_routes_and_splits_change_headers(mesh):
+    leg = {"Set": {"x-leg": "split"}}
+    split = {"Weight": 100, "ServiceSubset": "v2", "RequestHeaders": leg, "ResponseHeaders": leg}
+    mesh.write("service-splitter", Splits=[split])
+    mesh.route(
+        RequestHeaders={"Add": {"x-add": "b"}, "Set": {"x-set": "b"}, "Remove": ["x-remove"]},
+        ResponseHeaders={"Add": {"x-add": "c"}, "Remove": ["x-secret"]},
+    )
+    sent = {"X-Add": "a", "X-Set": "a", "X-Remove": "a", "X-Test-Reply": "X-Secret: 1"}
+    answer = mesh.ask("/", sent)
+    got = [answer.seen.headers.get(f"x-{name}") for name in ("add", "set", "remove", "leg")]
+    assert got == [["a", "b"], ["b"], None, ["split"]]
+    assert [answer.headers[f"x-{name}"] for name in ("add", "secret", "leg")] == [
+        "c",
+        None,
+        "split",
+    ]
+
+
+def test_a_splitter_divides_by_weight(mesh):
+    splits = [{"Weight": 80, "ServiceSubset": "v1"}, {"Weight": 20, "ServiceSubset": "v2"}]
+    mesh.write("service-splitter", Splits=splits)
+    mesh.route()
+    assert 5 <= mesh.instances(150)["v2"] <= 60
+
+
+def test_an_empty_subset_fails_over(mesh):
+    subsets = {"none": {"Filter": "Service.Meta.version == v0"}}
+    subsets |= {"v1": {"Filter": "Service.Meta.version == v1"}}
+    failover = {"none": {"ServiceSubset": "v1"}}
+    mesh.write("service-resolver", Subsets=subsets, DefaultSubset="none", Failover=failover)
+    mesh.route()
+    assert mesh.instances(8) == {"v1": 8}
+
+
+# -- timeouts and retries --------------------------------------------------------------------------
+
+
+def test_a_request_timeout_covers_the_whole_response(mesh):
+    mesh.resolve(RequestTimeout="200ms")
+    mesh.route(match({"RequestTimeout": "30s"}, PathPrefix="/report"))
+    assert mesh.ask("/", {"X-Test-Sleep": "5"}).status == 504
+    assert mesh.ask("/", {"X-Test-Drip": "1"}).status in {0, 504}
+    assert mesh.ask("/report", {"X-Test-Sleep": "0.4"}).status == 200
+
+
+def test_an_idle_timeout_ends_only_a_silent_request(mesh):
+    mesh.route(IdleTimeout="600ms")
+    answer = mesh.ask("/", {"X-Test-Sleep": "5"})
+    assert (answer.status, answer.body) == (504, b"stream timeout")
+    assert mesh.ask("/", {"X-Test-Drip": "0.15"}).body == b"xxxxx"
+
+
+@pytest.mark.parametrize(
+    ("policy", "retried", "final"),
+    [
+        ({"RetryOnStatusCodes": [429]}, {"X-Test-Attempts": "429,429,200"}, "503"),
+        ({"RetryOn": ["5xx"]}, {"X-Test-Attempts": "500,reset,200"}, "409"),
+        ({"RetryOn": ["gateway-error"]}, {"X-Test-Attempts": "502,504,200"}, "500"),
+        ({"RetryOn": ["retriable-4xx"]}, {"X-Test-Attempts": "409,409,200"}, "404"),
+    ],
+    ids=["codes", "5xx", "gateway-error", "retriable-4xx"],
+)
+def test_a_request_is_retried_with_its_body(mesh, policy, retried, final):
+    mesh.route(NumRetries=2, **policy)
+    answer = mesh.ask("/", retried, b"order")
+    assert (answer.status, [each.body for each in answer.attempts]) == (200, ["order"] * 3)
+    answer = mesh.ask("/", {"X-Test-Attempts": f"{final},200"})
+    assert (answer.status, len(answer.attempts)) == (int(final), 1)
+    always = retried["X-Test-Attempts"][:3]
+    answer = mesh.ask("/", {"X-Test-Attempts": always})
+    assert (answer.status, len(answer.attempts)) == (int(always), 3)
+
+
+# -- load balancing --------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("protocol", ["http", "tcp"])
+def test_instances_get_their_registered_weights(mesh, protocol):
+    port = mesh.port if protocol == "http" else mesh.tcp_port
+    assert 10 <= mesh.instances(60, port=port)["v1"] <= 20
+
+
+def hash_by(mesh, policy, *policies):
+    mesh.resolve(LoadBalancer={"Policy": policy, "HashPolicies": list(policies)})
+
+
+def assert_sticky(instances_of):
+    """Each key stays with one instance, and the keys reach both."""
+    reached = set()
+    for key in range(2, 100):
+        (instance,) = instances_of(key)
+        reached.add(instance)
+        if len(reached) == 2 and key > 5:
+            return
+    pytest.fail(f"every key went to {reached}")
+
+
+@pytest.mark.parametrize("policy", ["ring_hash", "maglev"])
+def test_a_hash_keeps_a_key_on_one_instance(mesh, policy):
+    header = {"Field": "header", "FieldValue": "x-user", "Terminal": True}
+    hash_by(mesh, policy, header, {"Field": "query_parameter", "FieldValue": "cart"})
+    assert_sticky(lambda key: mesh.instances(4, f"/?cart={key}"))
+    # the header is terminal, so the parameter does not count
+    assert_sticky(
+        lambda key: {mesh.ask(f"/?cart={n}", {"x-user": str(key)}).seen.instance for n in range(4)}
+    )
+
+
+def test_a_hash_of_the_source_address(mesh):
+    hash_by(mesh, "ring_hash", {"SourceIP": True})
+    assert_sticky(lambda key: mesh.instances(4, source=f"127.0.0.{key}"))
+
+
+def test_a_generated_cookie_keeps_a_client_on_its_instance(mesh):
+    config = {"TTL": "1h", "Path": "/shop"}
+    hash_by(mesh, "maglev", {"Field": "cookie", "FieldValue": "lb", "CookieConfig": config})
+
+    def session(_):
+        first = mesh.ask()
+        cookie, *attributes = first.headers["set-cookie"].split("; ")
+        assert {"Max-Age=3600", "Path=/shop"} <= set(attributes)
+        later = [mesh.ask("/", {"Cookie": f"a=1; {cookie}"}) for _ in range(3)]
+        assert not any(each.headers["set-cookie"] for each in later)
+        return {each.seen.instance for each in (first, *later)}
+
+    assert_sticky(session)
+
+
+def test_the_nearest_locality_is_preferred_while_it_is_healthy(mesh):
+    mesh.resolve(PrioritizeByLocality={"Mode": "failover"})
+    assert mesh.instances(12) == {"v1": 12}
+    mesh.until("TCP too", lambda: mesh.instances(1, port=mesh.tcp_port) == {"v1": 1})
+    maintenance = "/v1/agent/service/maintenance/v1-sidecar-proxy?enable="
+    with mesh.load():
+        mesh.agent.put(maintenance + "true")
+        try:
+            mesh.until("the other zone answers", lambda: mesh.instances(1) == {"v2": 1})
+        finally:
+            mesh.agent.put(maintenance + "false")
+        mesh.until("the own zone answers", lambda: mesh.instances(1) == {"v1": 1})
+
+
+# -- mirrors and faults ----------------------------------------------------------------------------
+
+
+def test_a_mirror_gets_a_copy_whose_response_is_discarded(mesh):
+    mesh.route(
+        match(
+            {"ServiceSubset": "v1", "Mirror": {"ServiceSubset": "v2", "Percent": 0}}, PathExact="/"
+        ),
+        ServiceSubset="v1",
+        Mirror={"ServiceSubset": "v2"},
+    )
+    unmirrored, answer = mesh.ask(), mesh.ask("/order", {}, b"one loaf")
+    assert answer.seen.instance == "v1"
+    copy = wait_for("the copy", lambda: [one for one in answer.attempts if one.instance == "v2"])[0]
+    assert (copy.target, copy.body, copy.headers["host"]) == ("/order", "one loaf", ["api-shadow"])
+    assert len(unmirrored.attempts) == 1
+
+
+def test_faults_are_injected(mesh):
+    mesh.route(
+        match({"Fault": {"Abort": {"Status": 418}}}, PathExact="/abort"),
+        match({"Fault": {"Abort": {"Status": 503, "Percent": 50}}}, PathExact="/half"),
+        match({"Fault": {"Delay": {"Duration": "300ms"}}}, PathExact="/delay"),
+    )
+    answer = mesh.ask("/abort")
+    assert (answer.status, answer.body, answer.attempts) == (418, b"fault filter abort", [])
+    assert {mesh.ask("/half").status for _ in range(30)} == {200, 503}
+    answer, seconds = timed(mesh.ask, "/delay")
+    assert (answer.status, seconds >= 0.29) == (200, True)
+
+
+# -- the callee's settings -------------------------------------------------------------------------
+
+
+def test_a_rate_limit_holds_for_the_whole_instance(mesh):
+    mesh.route(ServiceSubset="v1")
+    route = {"PathPrefix": "/limited", "RequestsPerSecond": 1, "RequestsMaxBurst": 5}
+    limits = {"InstanceLevel": {"RequestsPerSecond": 10_000, "Routes": [route]}}
+    mesh.write("service-defaults", Protocol="http", RateLimits=limits)
+    wait_for("the limit applies", lambda: mesh.ask("/limited").status == 429)
+    # over TCP each request has a connection of its own, and so meets any worker
+    answers, seconds = timed(lambda: [mesh.ask("/limited", port=mesh.tcp_port) for _ in range(60)])
+    passed = [each.seen.instance for each in answers if each.status != 429]
+    assert passed.count("v1") <= seconds + 2
+    assert 5 <= passed.count("v2") <= seconds + 7
+    assert mesh.ask("/other").status == 200
+
+
+def test_the_header_limit_can_be_raised_and_lowered(mesh):
+    large = {"x-a": "a" * 40_000, "x-b": "b" * 40_000}
+    direct = {"port": mesh.tcp_port}
+    assert mesh.ask("/", large, **direct).status in {0, 431}
+    mesh.write("service-defaults", Protocol="http", MaxRequestHeadersKB=96)
+    mesh.until("it passes", lambda: mesh.ask("/", large, **direct).status == 200)
+    mesh.write("service-defaults", Protocol="http", MaxRequestHeadersKB=4)
+    mesh.until("it is refused", lambda: mesh.ask("/", {"x-a": "a" * 5000}, **direct).status == 431)
+
+
+def test_the_mesh_entry_normalizes_requests(mesh):
+    def normalize(**settings):
+        mesh.write("mesh", "mesh", HTTP={"Incoming": {"RequestNormalization": settings}})
+
+    normalize(
+        MergeSlashes=True,
+        PathWithEscapedSlashesAction="UNESCAPE_AND_FORWARD",
+        HeadersWithUnderscoresAction="DROP_HEADER",
+    )
+    mesh.until("slashes are merged", lambda: mesh.ask("/a//b%2Fc").seen.target == "/a/b/c")
+    mesh.until("it is dropped", lambda: "x_a" not in mesh.ask("/", {"x_a": "1"}).seen.headers)
+    normalize(
+        PathWithEscapedSlashesAction="REJECT_REQUEST", HeadersWithUnderscoresAction="REJECT_REQUEST"
+    )
+    mesh.until("it is refused", lambda: mesh.ask("/b%2Fc").status == 400)
+    mesh.until("it is refused", lambda: mesh.ask("/", {"x_a": "1"}).status == 400)
+    normalize(PathWithEscapedSlashesAction="UNESCAPE_AND_REDIRECT")
+    mesh.until("it is redirected", lambda: mesh.ask("/b%2Fc?d").headers["location"] == "/b/c?d")
+
+
+def test_the_callers_identity_is_forwarded_unless_sanitized(mesh):
+    name = "x-forwarded-client-cert"
+    assert "/svc/web" in mesh.ask().seen.headers[name][-1]
+    mesh.write("mesh", "mesh", HTTP={"SanitizeXForwardedClientCert": True})
+    mesh.until("it is gone", lambda: name not in mesh.ask("/", {name: "URI=x"}).seen.headers)
+
+
+# -- changes ---------------------------------------------------------------------------------------
+
+
+def test_every_behaviour_changes_under_load_without_a_failed_request(mesh):
+    limits = {"InstanceLevel": {"RequestsPerSecond": 100_000}}
+    header = {"Field": "header", "FieldValue": "x-test-id"}
+    changes = [
+        lambda: mesh.route(match({"PrefixRewrite": "/new/"}, PathPrefix="/v1/")),
+        lambda: mesh.route(ServiceSubset="v2", RequestHeaders={"Set": {"x-a": "1"}}),
+        lambda: mesh.route(RequestTimeout="20s", IdleTimeout="20s", RetryOn=["5xx"]),
+        lambda: mesh.route(ServiceSubset="v1", Mirror={"ServiceSubset": "v2"}),
+        lambda: mesh.route(Fault={"Delay": {"Duration": "1ms"}}),
+        lambda: hash_by(mesh, "ring_hash", header),
+        lambda: mesh.resolve(DefaultSubset="v2"),
+        lambda: mesh.resolve(PrioritizeByLocality={"Mode": "failover"}),
+        lambda: mesh.write("service-splitter", Splits=[{"Weight": 100, "ServiceSubset": "v2"}]),
+        lambda: mesh.write("service-defaults", Protocol="http", RateLimits=limits),
+        lambda: mesh.write("mesh", "mesh", HTTP={"SanitizeXForwardedClientCert": True}),
+        mesh.reset,
+    ]
+    with mesh.load("/v1/x") as answers:
+        for change in changes:
+            change()
+            wait_for_more("further requests", answers, 15)
+    assert {each.seen.target for each in answers} == {"/v1/x", "/new/x"}

@@ -1,0 +1,159 @@
+"""Settings that the data plane lacks, invalid routes, and the switch from one chain to the next."""
+
+import asyncio
+
+import pytest
+from meshworld.agent import in_virtual_time
+from structlog.testing import capture_logs
+
+from lictor.connect.proxycfg.agent_api import AgentRefusal
+from lictor.connect.proxycfg.chain_updates import BAD_FILTER, WARMING_TIMEOUT
+from lictor.registry.filter import PREFIX
+
+from .test_watcher import Following, agent_of_web, chain, instance, registration
+
+DEFAULTS = "/v1/config/service-defaults/web"
+CHAIN = "/v1/discovery-chain/db"
+REGISTRATION = "/v1/agent/service/web-sidecar-proxy"
+
+
+def after(*changes, **options):
+    """The snapshot and the status after each of ``changes``, which are paths with answers."""
+
+    async def main():
+        agent, found = agent_of_web(), []
+        async with Following(agent, **options) as following:
+            for path, answer in changes:
+                agent.set(path, answer)
+                await asyncio.sleep(1)
+                found.append((following.newest, following.feed.status()))
+        return found
+
+    return in_virtual_time(main)
+
+
+def extension(**fields):
+    return DEFAULTS, {"EnvoyExtensions": [{"Name": "builtin/lua", **fields}]}
+
+
+def routed(protocol="http", **route):
+    """The chain of ``db`` with a router of one route."""
+    answer = chain("db", protocol=protocol)
+    inner = answer["Chain"]
+    routes = [{"Definition": route, "NextNode": inner["StartNode"]}]
+    inner["Nodes"]["router:db.default"] = {"Type": "router", "Name": "db.default", "Routes": routes}
+    inner["StartNode"] = "router:db.default"
+    return CHAIN, answer
+
+
+@pytest.mark.parametrize(
+    ("change", "named"),
+    [
+        (extension(Required=True), "builtin/lua"),
+        (extension(Name="builtin/ext-authz"), "builtin/ext-authz"),
+        ((REGISTRATION, registration(envoy_public_listener_json="{}")), "envoy_public_listener"),
+    ],
+)
+def test_an_unsupported_restriction_closes_the_proxy_until_it_is_removed(change, named):
+    undo = (change[0], registration() if change[0] == REGISTRATION else {})
+    with capture_logs() as logs:
+        (closed, status), (opened, later) = after(change, undo)
+    assert named in closed.policy.closed
+    assert status.unsupported == (status.closed,) == (closed.policy.closed,)
+    assert [each["setting"] for each in logs] == [status.closed]
+    assert closed.upstreams[0].endpoints
+    assert (opened.policy.closed, later.closed, later.unsupported) == ("", "", ())
+
+
+def test_a_required_outbound_extension_stops_outbound_traffic_too():
+    ((snapshot, _),) = after(extension(Required=True, Arguments={"ListenerType": "outbound"}))
+    assert [each.endpoints for each in snapshot.upstreams] == [(), ()]
+
+
+@pytest.mark.parametrize(
+    ("change", "named"),
+    [
+        (extension(), 'the extension "builtin/lua"'),
+        ((DEFAULTS, {"RateLimits": {"InstanceLevel": {"RequestsPerSecond": 1}}}), "RateLimits"),
+        (routed(protocol="grpc"), "service-router/db for the protocol grpc"),
+        (routed(Destination={"RequestHeaders": {"Set": {"a": "%HOSTNAME%"}}}), "%HOSTNAME%"),
+    ],
+)
+def test_other_unsupported_settings_are_named_and_traffic_continues(change, named):
+    ((snapshot, status),) = after(change)
+    (message,) = status.unsupported
+    assert named in message
+    assert not status.closed
+    assert snapshot.upstreams[0].endpoints
+
+
+def test_an_extension_for_gateways_does_not_concern_a_sidecar():
+    ((_, status),) = after(extension(Required=True, Arguments={"ProxyType": "api-gateway"}))
+    assert (status.closed, status.unsupported) == ("", ())
+
+
+def test_envoy_is_not_closed_by_what_only_the_built_in_proxy_lacks():
+    change = (REGISTRATION, registration(envoy_public_listener_json="{}"))
+    ((_, status),) = after(change, built_in=False)
+    assert (status.closed, status.unsupported) == ("", ())
+
+
+@pytest.mark.parametrize(
+    ("route", "named"),
+    [
+        ({"Match": {"HTTP": {"PathRegex": "("}}}, "Route[0] PathRegex"),
+        ({"Destination": {"RequestHeaders": {"Set": {"a": "\r\n"}}}}, "RequestHeaders.Set"),
+        ({"Destination": {"PrefixRewrite": "/a b"}}, "PrefixRewrite"),
+    ],
+)
+def test_invalid_routes_leave_the_last_good_ones_in_place(route, named):
+    good, (kept, status), (mended, later) = after(routed(), routed(**route), (CHAIN, chain("db")))
+    assert kept == good[0]
+    (message,) = status.rejected
+    assert message.startswith("service-router/db: ")
+    assert named in message
+    assert (mended.upstreams[0].protocol, later.rejected) == ("tcp", ())
+
+
+def test_an_unreadable_mesh_entry_or_number_is_reported():
+    mesh = "/v1/config/mesh/mesh"
+    _, (kept, status), (_, later) = after(
+        (mesh, {"TLS": {"incoming": [{"tls_min_version": "TLSv1_3"}]}}),
+        (mesh, {"TLS": {"Incoming": 7}}),
+        (REGISTRATION, registration(local_request_timeout_ms="soon")),
+    )
+    assert kept.mesh.tls.incoming.tls_min_version == "TLSv1_3"
+    assert "TLS.Incoming" in status.rejected[0]
+    assert "local_request_timeout_ms is not a number" in later.rejected[1]
+
+
+def test_an_invalid_subset_filter_leaves_the_last_good_chain_in_place():
+    assert PREFIX.startswith(BAD_FILTER)
+    refusal = ("/v1/health/connect/other", AgentRefusal(500, PREFIX + "no match"))
+    _, (snapshot, status) = after(refusal, (CHAIN, chain("other")))
+    assert snapshot.upstreams[0].order == ("db.default.dc1",)
+    assert "Filter" in status.rejected[0]
+
+
+@pytest.mark.parametrize("delay", [1.0, 50.0])
+def test_a_new_chain_waits_for_its_instances_but_not_for_ever(delay):
+    async def main():
+        agent = agent_of_web()
+        agent.set("/v1/health/connect/other", [instance("other", 1)])
+        request = agent.request
+
+        async def slowly(method, path, query, **options):
+            await asyncio.sleep(delay if path.endswith("/other") else 0)
+            return await request(method, path, query, **options)
+
+        agent.request = slowly
+        async with Following(agent) as following:
+            agent.set(CHAIN, chain("other"))
+            await asyncio.sleep(0.5)
+            early = following.newest.upstreams[0]
+            await asyncio.sleep(WARMING_TIMEOUT)
+            return early, following.newest.upstreams[0]
+
+    early, late = in_virtual_time(main)
+    assert (early.order, len(early.endpoints)) == (("db.default.dc1",), 2)
+    assert (late.order, len(late.endpoints)) == (("other.default.dc1",), int(delay == 1))
