@@ -230,6 +230,7 @@ class Cache:
             ]
             entry.passing = Answer(question, picked, whole.index, set(), self._owner)
             entry.passing.weight = whole.weight
+            entry.passing.filtered = whole.filtered
             entry.passing.live = False  # nothing would invalidate it
         return entry.passing
 

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Any, Protocol
 
 from lictor.connect.intentions.flows import Flow
+from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.model.commands import SERVER, AnyCommand, Origin
 from lictor.registry.model.operator import AnyOperatorRequest
 from lictor.registry.model.questions import Mode, Question
@@ -51,6 +52,23 @@ class Backend(Protocol):
         Raises:
             NoLeader: the state is not known to be fresh; see :meth:`may_answer`.
             MustWait: the evaluation takes long; use :meth:`read`.
+        """
+
+    def try_read(
+        self, question: Question, mode: Mode = "default"
+    ) -> Answer | asyncio.Future[Answer | None] | None:
+        """A read that does not block, without a task; ``None`` if the caller must use :meth:`read`.
+
+        What was not asked recently is neither cached nor watched, so its answer is not ``live``.
+
+        Raises:
+            RegistryError: the question is refused. A future raises it as well.
+        """
+
+    def authorizer_of(self, secret: str) -> Authorizer | None:
+        """The authorizer of a token in the local state. Tokens that share one read the same data.
+
+        ``None`` for an unknown or anonymous token, and wherever the state is not local.
         """
 
     async def read(

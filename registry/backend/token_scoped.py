@@ -8,6 +8,7 @@ from typing import Any
 
 from typing_extensions import override
 
+from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import AnyCommand, Origin
 from lictor.registry.model.questions import Mode, Question, WithToken
@@ -46,6 +47,16 @@ class TokenScopedBackend(WriteAPI):
     def ask(self, question: Question) -> Answer:
         """Read from the local state without waiting."""
         return self._servers.ask(self.attach_token(question))
+
+    def try_read(
+        self, question: Question, mode: Mode = "default"
+    ) -> Answer | asyncio.Future[Answer | None] | None:
+        """Read without a task, if possible."""
+        return self._servers.try_read(self.attach_token(question), mode)
+
+    def authorizer_of(self, secret: str) -> Authorizer | None:
+        """The authorizer of the token ``secret``, if the state is local."""
+        return self._servers.authorizer_of(secret)
 
     async def read(
         self, question: Question, *, mode: Mode = "default", index: int = 0, wait: float = 0.0

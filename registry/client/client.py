@@ -221,6 +221,50 @@ class RemoteServers(WriteAPI):
         """See :class:`~.interface.Backend`; concurrent callers share one RPC."""
         await self.uplink.confirm(mode)
 
+    def authorizer_of(self, secret: str) -> None:
+        """Never known: tokens are resolved by the servers."""
+
+    def try_read(
+        self, question: q.Question, mode: q.Mode = "default"
+    ) -> asyncio.Future[Answer | None] | None:
+        """Send a one-off read to a connected server; see :class:`~.interface.Backend`."""
+        if self._limiter.enabled or self._is_hot(question) or not can_ask(question):
+            return None
+        call = reading_call(question, mode=mode, index=0, wait=0.0)
+        address = next(iter(self._in_order(call)), "")
+        sent = self._callers.begin(address, call)
+        if sent is None:
+            return None
+        self._note_read(question)
+        done: asyncio.Future[Answer | None] = asyncio.get_running_loop().create_future()
+        sent.add_done_callback(partial(self._arrived, question, address, self._clock.now(), done))
+        return done
+
+    def _arrived(
+        self,
+        question: q.Question,
+        address: str,
+        sent_at: float,
+        done: asyncio.Future[Answer | None],
+        sent: asyncio.Future[Outcome],
+    ) -> None:
+        """Finish a :meth:`try_read`. If the server failed, :meth:`read` tries the others."""
+        try:
+            outcome = sent.result() if sent.exception() is None else None
+            if isinstance(outcome, Returned):
+                done.set_result(self._answer_of(question, address, outcome, sent_at))
+                return
+            if isinstance(outcome, Failed):
+                raise self._failure(address, outcome)
+        except Exception as error:  # noqa: BLE001 - it is the caller's to see
+            done.set_exception(error)
+            retrieve_exception(done)
+            return
+        if outcome is None:
+            self._leave(address)
+        self._asked.pop(question, None)  # the retry is no repeat
+        done.set_result(None)
+
     async def read(
         self, question: q.Question, *, mode: q.Mode = "default", index: int = 0, wait: float = 0.0
     ) -> Answer:
@@ -232,6 +276,7 @@ class RemoteServers(WriteAPI):
         if q.length_of(question) > MAX_CACHED_LENGTH:
             return await self._read_once(question, mode=mode, index=index, wait=wait)
         if not index and not self._is_hot(question):
+            self._note_read(question)
             return await self._read_once(question, mode=mode)
         until = self._clock.now() + effective_wait(wait)
         try:
@@ -255,16 +300,17 @@ class RemoteServers(WriteAPI):
         """Whether ``question`` has a subscription or should get one."""
         if question in self.copies:
             return True
-        if q.plain_question(question) in self._synced:
-            return False
-        now = self._clock.now()
-        before = self._asked.pop(question, None)
-        if before is not None and now - before <= REPEAT_WINDOW:
-            return True
-        self._asked[question] = now
+        before = self._asked.get(question)
+        return before is not None and self._clock.now() - before <= REPEAT_WINDOW
+
+    def _note_read(self, question: q.Question) -> None:
+        """Remember a one-off read, so that a repeat gets a subscription."""
+        if q.plain_question(question) in self._synced or q.length_of(question) > MAX_CACHED_LENGTH:
+            return
+        self._asked[question] = self._clock.now()
+        self._asked.move_to_end(question)
         if len(self._asked) > MAX_RECENT_READS:
             self._asked.popitem(last=False)
-        return False
 
     async def _current(self, question: q.Question, mode: q.Mode) -> Answer:
         """The cached answer if it is as fresh as ``mode`` requires, else one from a server."""
@@ -304,6 +350,12 @@ class RemoteServers(WriteAPI):
         call = reading_call(question, mode=mode, index=index, wait=wait)
         at = self._clock.now()
         address, outcome = await self._call_at(call)
+        return self._answer_of(question, address, outcome, at)
+
+    def _answer_of(
+        self, question: q.Question, address: str, outcome: Returned, at: float
+    ) -> Answer:
+        """The result of a one-off read that was sent to ``address`` at the instant ``at``."""
         reading: Reading = result_of(outcome, Reading)
         has_copies = self.uplink.is_attached and len(self.copies) > 0
         if address == self.uplink.address or not has_copies:  # only it knows the copies' age
@@ -480,12 +532,16 @@ class RemoteServers(WriteAPI):
                 raise  # it may have been executed
             return None
         if isinstance(outcome, Failed):
-            if KINDS.get(outcome.kind) is NoLeader:
-                self._rotation.failed(address)
-            raise raised(outcome)
+            raise self._failure(address, outcome)
         if isinstance(outcome, Returned) and isinstance(plain_call(call), LEADER_CALLS):
             self._leader = address
         return outcome
+
+    def _failure(self, address: str, outcome: Failed) -> Exception:
+        """The error of the server at ``address``. One without a leader is tried last from now."""
+        if KINDS.get(outcome.kind) is NoLeader:
+            self._rotation.failed(address)
+        return raised(outcome)
 
     def _leave(self, address: str) -> None:
         """Move the server at ``address`` to the end of the list."""
@@ -520,6 +576,10 @@ class RelayedServers(RemoteServers):
     async def confirm(self, mode: q.Mode = "default") -> None:
         """Always raise ``NoLeader``: there are no copies to confirm."""
         raise NoLeader("No cluster leader")
+
+    @override
+    def try_read(self, question: q.Question, mode: q.Mode = "default") -> None:
+        """There is no shortcut to another datacenter."""
 
     @override
     async def read(

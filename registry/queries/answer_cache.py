@@ -34,6 +34,9 @@ MAX_ANSWERS: Final = 20_000
 MAX_BYTES: Final = 64 * 1024 * 1024
 """For questions, encoded bodies and topics, as estimated by ``Answer.cost``."""
 
+MAX_RECENT: Final = 4096
+"""Questions that are remembered to detect a repeat. What is asked once is not cached."""
+
 MAX_PASSED_OVER: Final = 32
 """Watched answers that one eviction skips before it lets the bound be exceeded."""
 
@@ -52,8 +55,8 @@ class Answer:
 
     __slots__ = (
         "_body", "_changed", "_length", "_listeners", "_owner", "_packed",
-        "asked", "counted", "evaluated_at", "index", "live", "question", "topics", "value",
-        "version", "watchers", "weight",
+        "asked", "counted", "evaluated_at", "filtered", "index", "live", "question", "topics",
+        "value", "version", "watchers", "weight",
     )  # fmt: skip
 
     def __init__(
@@ -68,6 +71,8 @@ class Answer:
         ACLs.
         """
         self.topics = topics
+        self.filtered = False
+        """Whether ACLs removed part of the value, and the caller may know that."""
         self.live = True
         """False once a dependency has changed."""
         self.watchers = 0
@@ -80,7 +85,7 @@ class Answer:
         """The Raft index of the last command in the state that it was evaluated on."""
         self.counted = 0
         """Its ``cost`` as last accounted for."""
-        self._length = length_of(question)
+        self._length = 0
         self._owner = owner
         self._body: bytes | None = None
         self._packed: bytes | None = None
@@ -113,12 +118,15 @@ class Answer:
     @property
     def cost(self) -> int:
         """Its estimated size in bytes."""
+        self._length = self._length or length_of(self.question)
         encoded = len(self._body or b"") + len(self._packed or b"")
         return TOPIC_COST * len(self.topics) + encoded + self._length
 
     def renewed(self) -> Answer:
         """A live answer with the same value and index, and no watchers."""
-        return Answer(self.question, self.value, self.index, set(), self._owner)
+        answer = Answer(self.question, self.value, self.index, set(), self._owner)
+        answer.filtered = self.filtered
+        return answer
 
     def changed(self) -> asyncio.Event:
         """An event that is set when the answer is no longer live."""
@@ -168,7 +176,9 @@ class PackedAnswer(Answer):
 
     @override
     def renewed(self) -> Answer:
-        return PackedAnswer(self.question, self.packed, self._kind, self.index, self._owner)
+        answer = PackedAnswer(self.question, self.packed, self._kind, self.index, self._owner)
+        answer.filtered = self.filtered
+        return answer
 
     def __getattr__(self, name: str) -> Any:
         if name != "value":
@@ -186,6 +196,7 @@ def evaluate(state: State, question: Question, owner: AnswerCache) -> Answer:
     topics = view.topics if len(view.topics) <= MAX_TOPICS else _coarse(view.topics)
     answer = Answer(question, value, view.index, topics, owner)
     answer.weight = weight
+    answer.filtered = view.filtered
     answer.evaluated_at = state.index - state.offset
     if view.acl_index > view.index:
         answer.version = view.acl_index
@@ -243,6 +254,8 @@ class AnswerCache:
         self._grown: deque[Answer] = deque(maxlen=max_answers)
         """Answers that worker threads have encoded, until the loop accounts for them."""
         self._recordings: list[Changes] = []
+        self._recent: set[int] = set()
+        """Hashes of the questions that were evaluated last."""
 
     def __len__(self) -> int:
         return len(self._answers)
@@ -261,12 +274,28 @@ class AnswerCache:
             self._answers.move_to_end(question)
         return answer
 
-    def compute(self, question: Question) -> Answer:
-        """Evaluate ``question``, which has no live answer, and cache the answer."""
+    def compute(self, question: Question, *, watched: bool = True) -> Answer:
+        """Evaluate ``question``, which has no live answer.
+
+        The answer is cached, and live, if it may be ``watched`` or the question was asked recently.
+        """
         answer = evaluate(self.state, question, self)
         self.evaluations += 1
-        self._keep(answer)
+        if watched or self._is_repeat(question):
+            self._keep(answer)
+        else:
+            answer.live = False
         return answer
+
+    def _is_repeat(self, question: Question) -> bool:
+        """Whether ``question`` was asked recently; now it was."""
+        recent, digest = self._recent, hash(question)
+        if digest in recent:
+            return True
+        if len(recent) >= MAX_RECENT:
+            recent.clear()
+        recent.add(digest)
+        return False
 
     @contextmanager
     def recording(self) -> Iterator[Changes]:

@@ -63,8 +63,10 @@ class Evaluator:
         self._queue: deque[asyncio.Future[None]] = deque()
         """Callers that wait for an iteration with budget left."""
 
-    def find(self, question: Question) -> Answer | None:
-        """The live answer, if it is cached or can be evaluated now; else use :meth:`read`.
+    def find(self, question: Question, *, watched: bool = True) -> Answer | None:
+        """The answer, if it is cached or can be evaluated now; else use :meth:`read`.
+
+        It is live if it is ``watched``; see :meth:`AnswerCache.compute`.
 
         Raises:
             RegistryError: the question is refused.
@@ -75,7 +77,7 @@ class Evaluator:
         budget = Budget(LOOP_BUDGET if self._spent < LOOP_BUDGET else SMALL_QUESTION_UNITS)
         try:
             with budget:
-                return self._answers.compute(question)
+                return self._answers.compute(question, watched=watched)
         except OverBudget:
             if budget.limit == LOOP_BUDGET:
                 self._long[question] = None

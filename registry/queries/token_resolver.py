@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import lru_cache
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -21,7 +21,7 @@ from lictor.registry.acl.authorizer import (
     granted,
 )
 from lictor.registry.acl.legacy_rules import translated
-from lictor.registry.errors import NoToken
+from lictor.registry.errors import NoToken, RegistryError
 from lictor.registry.model.acl import (
     ANONYMOUS_ID,
     ACLPolicy,
@@ -31,7 +31,14 @@ from lictor.registry.model.acl import (
     secret_digest,
 )
 from lictor.registry.model.acl_settings import ACLSettings
+from lictor.registry.state.store import State
+from lictor.registry.state.table import Table, Topic
 from lictor.registry.state.view import View
+
+R = TypeVar("R")
+
+MAX_RESOLUTIONS: Final = 8192
+"""Tokens whose resolution is cached."""
 
 OWN_RULES: Final = "rules of the token"
 """The policy name reported for the embedded rules of a legacy token."""
@@ -58,16 +65,97 @@ EVERYTHING: Final = Granted("", (Grant("global-management", MANAGEMENT_RULES),),
 """The grants of the servers themselves, and of every caller when ACLs are disabled."""
 
 
+class _Resolution(msgspec.Struct, frozen=True):
+    """A resolved token. It holds in any state that still has the records it was made from."""
+
+    token: ACLToken
+    roles: tuple[tuple[str, ACLRole | None], ...]
+    policies: tuple[tuple[str, ACLPolicy | None], ...]
+    """The linked records by ID; ``None`` for a dangling link."""
+    settings: ACLSettings
+    granted: Granted
+    authorizer: Authorizer
+    """Shared by all tokens with the same grants."""
+    topics: frozenset[Topic]
+    index: int
+
+    def holds(self, state: State, settings: ACLSettings) -> bool:
+        """Whether resolving the token in ``state`` would give the same. Records are immutable."""
+        token = self.token
+        if state.tokens.rows.get(token.accessor_id) is not token:
+            return False
+        for key, policy in self.policies:
+            if state.policies.rows.get(key) is not policy:
+                return False
+        for key, role in self.roles:
+            if state.roles.rows.get(key) is not role:
+                return False
+        return not 0 < token.expires_at <= state.time and settings == self.settings
+
+
+_resolutions: Final[dict[str, _Resolution]] = {}
+"""By secret. Every use is checked against the state, so nothing has to invalidate an entry."""
+
+
 def resolve(view: View, secret: str, settings: ACLSettings) -> Granted:
     """Resolve the token with this secret; an empty secret means the anonymous token.
 
     Raises:
         NoToken: the token does not exist.
     """
-    own = View(view.state)
-    granted = _granted(own, _token(own, secret), settings)
-    view.depend_on_acl(own)
-    return granted
+    known = _resolutions.get(secret)
+    if known is None or not known.holds(view.state, settings):
+        _resolutions.pop(secret, None)
+        own = View(view.state)
+        token = _token(own, secret)
+        granted = _granted(own, token, settings)
+        if token is None:
+            view.depend_on_acl(own)
+            return granted
+        known = _remember(secret, own, token, granted, settings)
+    view.topics |= known.topics
+    if known.index > view.acl_index:
+        view.acl_index = known.index
+    return known.granted
+
+
+def shared_authorizer(state: State, secret: str, settings: ACLSettings) -> Authorizer | None:
+    """The token's authorizer; ``None`` if it is unknown, or anonymous and so told less."""
+    known = _resolutions.get(secret)
+    if known is not None and known.holds(state, settings):
+        granted, authorizer = known.granted, known.authorizer
+    else:
+        try:
+            granted = resolve(View(state), secret, settings)
+        except RegistryError:
+            return None
+        authorizer = compile_rights(granted.grants, granted.default)
+    return authorizer if granted.accessor and granted.accessor != ANONYMOUS_ID else None
+
+
+def _remember(
+    secret: str, own: View, token: ACLToken, granted: Granted, settings: ACLSettings
+) -> _Resolution:
+    """Cache the resolution of ``token``, for which ``own`` has read the records."""
+
+    def read_from(table: Table[R]) -> tuple[tuple[str, R | None], ...]:
+        keys = (str(topic[2]) for topic in own.topics if topic[0] == table.name)
+        return tuple((key, table.rows.get(key)) for key in keys)
+
+    resolution = _Resolution(
+        token,
+        read_from(own.state.roles),
+        read_from(own.state.policies),
+        settings,
+        granted,
+        compile_rights(granted.grants, granted.default),
+        frozenset(own.topics),
+        own.index,
+    )
+    if len(_resolutions) >= MAX_RESOLUTIONS:
+        _resolutions.clear()
+    _resolutions[secret] = resolution
+    return resolution
 
 
 def resolve_accessor(view: View, accessor: str, settings: ACLSettings) -> Granted:

@@ -106,6 +106,14 @@ class Replica:
             raise MustWait("the answer is being evaluated")
         return answer
 
+    def try_read(self, question: Question, mode: Mode = "default") -> Answer | None:
+        """See :class:`~.interface.Backend`."""
+        if mode == "default":
+            is_fresh = self.node.has_lease()
+        else:
+            is_fresh = mode == "stale" and self.may_be_stale() and self.machine.state.index > 0
+        return self.evaluator.find(question, watched=False) if is_fresh else None
+
     def may_answer(self) -> bool:
         """See :class:`~.interface.Backend`."""
         return self.node.has_lease()

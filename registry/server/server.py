@@ -25,6 +25,7 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from lictor.raft.errors import FarBehind, HandingOver, NotLeader
+from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.backend.interface import Backend
 from lictor.registry.backend.token_scoped import TokenScopedBackend
 from lictor.registry.backend.writes import WriteAPI
@@ -37,6 +38,7 @@ from lictor.registry.model.responses import Settled
 from lictor.registry.queries import Mode, Question, WithToken
 from lictor.registry.queries.answer_cache import Answer, AnswerCache
 from lictor.registry.queries.blocking import effective_wait, must_block
+from lictor.registry.queries.token_resolver import shared_authorizer
 from lictor.registry.rpc.protocol import (
     Area,
     Areas,
@@ -129,6 +131,7 @@ class Server(WriteAPI):
         """Number of answers that client agents subscribe to here."""
         # bound, not wrapped: most of these run on every read
         self.ask = replica.ask
+        self.try_read = replica.try_read
         self.may_answer = replica.may_answer
         self.may_be_stale = replica.may_be_stale
         self.confirm = replica.confirm
@@ -231,6 +234,10 @@ class Server(WriteAPI):
 
     # -- reads ------------------------------------------------------------------------------------
 
+    def authorizer_of(self, secret: str) -> Authorizer | None:
+        """The authorizer of the token ``secret``; ``None`` if it is unknown or anonymous."""
+        return shared_authorizer(self.machine.state, secret, self.acl_settings)
+
     async def read(
         self, question: Question, *, mode: Mode = "default", index: int = 0, wait: float = 0.0
     ) -> Answer:
@@ -307,7 +314,9 @@ class Server(WriteAPI):
         return await self._dispatch(self._authenticated(call))
 
     def begin(self, call: Call, respond: Callable[[Outcome], None]) -> bool:
-        """:meth:`handle` without a task, for a write that can be proposed now; whether it was."""
+        """:meth:`handle` without a task, for a call that needs no waiting; whether it was one."""
+        if type(call) is Read:
+            return not call.index and self._begin_read(call, respond)
         secret, write = (call.secret, call.call) if type(call) is AuthenticatedCall else ("", call)
         if type(write) is not Write or not self.raft.is_leader:
             return False
@@ -319,6 +328,17 @@ class Server(WriteAPI):
         if proposed is not None:
             proposed.add_done_callback(partial(self._respond, respond))
         return proposed is not None
+
+    def _begin_read(self, call: Read, respond: Callable[[Outcome], None]) -> bool:
+        try:
+            answer = self.try_read(self.asked(call), call.mode)
+            if answer is None or answer.is_large:
+                return False
+            outcome: Outcome = returned(self._reading(answer, answer.packed))
+        except Exception as error:  # noqa: BLE001 - it is returned to the caller
+            outcome = failed(error)
+        respond(outcome)
+        return True
 
     def _respond(
         self, respond: Callable[[Outcome], None], proposed: asyncio.Future[object]
@@ -374,7 +394,10 @@ class Server(WriteAPI):
 
     async def _serve_read(self, call: Read) -> Reading:
         answer = await self.read(self.asked(call), mode=call.mode, index=call.index, wait=call.wait)
-        value = msgspec.Raw(await self.evaluator.packed(answer))
+        return self._reading(answer, await self.evaluator.packed(answer))
+
+    def _reading(self, answer: Answer, packed: bytes) -> Reading:
+        value = msgspec.Raw(packed)
         return Reading(
             answer.index, self.known_leader, self.last_contact, value, self.applied_index
         )

@@ -147,6 +147,12 @@ class MemoryServer:
             raise NoLeader("No cluster leader")
         return self.machine.answers.get(question)
 
+    def try_read(self, question: Question, mode: Mode = "default") -> Answer | None:
+        if mode == "stale" or (mode == "default" and self.may_answer()):
+            answers = self.machine.answers
+            return answers.cached(question) or answers.compute(question, watched=False)
+        return None
+
     async def read(
         self, question: Question, *, mode: Mode = "default", index: int = 0, wait: float = 0.0
     ) -> Answer:

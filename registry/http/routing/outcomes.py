@@ -1,4 +1,7 @@
-"""Handler results: a query to run, a command to propose, or the reply itself."""
+"""Handler results: a query to run, a command to propose, or the reply itself.
+
+None is modified after it is made. The common ones are not ``frozen``, which is slow to construct.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ JSON = "application/json"
 TEXT = "text/plain; charset=utf-8"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Reply:
     """A complete reply, before HTTP encoding."""
 
@@ -32,7 +35,7 @@ class Reply:
         return cls(status, encode_json(value), JSON, headers or {})
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Ask:
     """Run the query ``question`` and reply with ``present``; by default, 200 with the value."""
 
@@ -45,7 +48,7 @@ class Ask:
     """Whether ``present`` may be random: its reply is never cached, and the query never blocks."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Propose:
     """Propose ``command`` and reply with ``present`` of its result; by default, as JSON."""
 

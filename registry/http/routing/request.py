@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property, partial
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, ParamSpec, TypeVar
 
 from prometheus_client.registry import CollectorRegistry
@@ -99,6 +99,15 @@ class ServerContext:
     """Resolves tokens for agent-local authorization; ``None`` if ACLs are disabled."""
 
 
+def token_of(headers: Mapping[str, str], query: Query | None = None) -> str:
+    """The ACL token: the first of ``?token``, ``X-Consul-Token`` and bearer, or empty."""
+    given = (query and query.raw and query.get("token")) or headers.get("X-Consul-Token")
+    if given:
+        return given
+    scheme, _, rest = headers.get("Authorization", "").strip().partition(" ")
+    return rest.split()[0] if scheme.lower() == "bearer" and rest.strip() else ""
+
+
 class Request:
     """An HTTP request. ``rest`` is the part of the path that matched the route's ``{name}``."""
 
@@ -107,6 +116,9 @@ class Request:
 
     deferred_check: Callable[[Authorizer], None] | None = None
     """The ACL check that precedes a validation error; see :meth:`defer_authorization`."""
+
+    uses_token = False
+    """Whether the handler read the token itself, so that its response is for no other token."""
 
     def __init__(
         self,
@@ -134,7 +146,6 @@ class Request:
         self.remote = remote
         """The peer's address, or empty."""
         self.context = context
-        # not cached_property, whose lock costs more than computing these
         self._read_options: ReadOptions | None = None
         self._origin: Origin | None = None
 
@@ -184,14 +195,11 @@ class Request:
             self._origin = Origin(address=self.remote, request_id=request_id)
         return self._origin
 
-    @cached_property
+    @property
     def token(self) -> str:
-        """The ACL token: the first of ``?token``, ``X-Consul-Token`` and bearer, or empty."""
-        given = self.query.get("token") or self.headers.get("X-Consul-Token", "")
-        if given:
-            return given
-        scheme, _, rest = self.headers.get("Authorization", "").strip().partition(" ")
-        return rest.split()[0] if scheme.lower() == "bearer" and rest.strip() else ""
+        """The ACL token that was sent, or empty."""
+        self.uses_token = True
+        return token_of(self.headers, self.query)
 
     @property
     def secret(self) -> str:

@@ -14,6 +14,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TypeVar
 
+import msgspec
+
 if TYPE_CHECKING:
     from .outcomes import Outcome
     from .request import Request
@@ -141,8 +143,7 @@ class Endpoint:
         return ",".join(["OPTIONS", *self.methods])
 
 
-@dataclass(frozen=True, slots=True)
-class Match:
+class Match(msgspec.Struct, frozen=True):
     """The result of routing: an endpoint and the rest of the path."""
 
     endpoint: Endpoint

@@ -1,15 +1,9 @@
-"""A client connection: the fast paths, with aiohttp as the fallback.
-
-A read whose exact bytes are in the response cache is answered without parsing. A request that no
-fast path recognizes, or that may not be alone on the connection, goes to aiohttp. A request's
-"head" is its request line and headers.
+"""A client connection: parses requests, has them handled one at a time, and sends the responses.
 
 Invariants
-    I1  No fast path responds while aiohttp holds a request of this connection, or part of one, so
-        responses are sent in request order.
-    I2  A cache key is the complete head of one GET without a body, so no other request matches it.
-    I3  At most one request per connection is in progress on a fast path. Bytes that arrive
-        meanwhile are buffered, unparsed, until its response is sent.
+    I1  A request is parsed only after the response to the one before it is sent, and while the
+        client is reading. Until then its bytes are buffered, up to ``MAX_BUFFERED``.
+    I2  A connection keeps the event loop for ``SLICE`` seconds at most, besides one request.
 """
 
 from __future__ import annotations
@@ -17,146 +11,76 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Callable
-from functools import partial
 from typing import Any, Final, cast
 
 import structlog
-from aiohttp import web
 from typing_extensions import override
 
-from lictor.registry.http.routing.response import Response
+from lictor.registry.errors import RegistryError
+from lictor.registry.http.routing.response import LARGE, Dates, Wire
 
-from .aiohttp_fallback import Fallback, FallbackServer, is_long_lived
-from .batch_send import BatchSender, Send
-from .chunked import Streamed
+from .encode import Streamed, rejection
 from .exchange import Pending, Work, abandon, finished
-from .kv_put_fast_path import KVPutFastPath
 from .limits import ConnectionLimiter
-from .normalize import HeadRefused, PartialHead, begins, normalize_head
-from .parser import ParsedRequest, read_direct
-from .response_cache import MAX_KEY, ResponseCache
+from .parser import BadRequest, Message, RequestParser
 
 log = structlog.get_logger("http")
 
-_FRAMING: Final = re.compile(
-    rb"\r\n(content-length|transfer-encoding|upgrade|expect)[ \t]*:", re.IGNORECASE
-)
-_CLOSING: Final = re.compile(rb"\r\nconnection[ \t]*:[^\r\n]*(close|upgrade)", re.IGNORECASE)
-_LENGTH: Final = re.compile(rb"\r\ncontent-length:[ \t]*([0-9]{1,12})[ \t]*\r\n", re.IGNORECASE)
-_OTHER_FRAMING: Final = re.compile(rb"\r\n(transfer-encoding|upgrade|expect)[ \t]*:", re.IGNORECASE)
+MAX_BUFFERED: Final = 64 * 1024
+"""Bytes of unparsed input, or of an unread body, above which the socket is not read."""
 
-
-MAX_UNREAD: Final = 256 * 1024
-"""The byte limit of a pipelined head, which aiohttp buffers itself."""
+SLICE: Final = 0.005
+"""Seconds after which a connection with more input lets the others run."""
 
 LINGER_TIMEOUT: Final = 0.5
 """Seconds for which a rejected client may keep sending before it is disconnected. Source: Go."""
 
-Handle = Callable[[web.BaseRequest], Work]
-"""Handles a request, or starts to."""
+BODY_LINGER_TIMEOUT: Final = 10.0
+"""The same for the rest of a rejected body: many clients read only after they have sent it."""
 
+_LONG_LIVED: Final = re.compile(r"[?&](?:index|hash)=[^&]|/v1/agent/(?:monitor|metrics/stream)")
+"""Matches the target of a blocking query or an endless stream."""
 
-def is_cacheable_get(data: bytes) -> bool:
-    """Whether ``data`` is exactly the head of one keep-alive GET without a body."""
-    return (
-        len(data) <= MAX_KEY
-        and data.startswith(b"GET ")
-        and data.endswith(b"\r\n\r\n")
-        and data.find(b"\r\n\r\n") == len(data) - 4
-        and data[: data.find(b"\r\n")].endswith(b" HTTP/1.1")
-        and data.count(b"\n") == data.count(b"\r\n") == data.count(b"\r")
-        and not _FRAMING.search(data)
-        and not _CLOSING.search(data)
-    )
-
-
-def missing_body_bytes(data: bytes) -> int | None:
-    """The number of body bytes still missing from the request at the start of ``data``.
-
-    ``None`` if these bytes do not determine it, or if another request follows.
-    """
-    end = data.find(b"\r\n\r\n")
-    if end < 0:
-        return None
-    head = data[: end + 4]
-    if head.count(b"\n") != head.count(b"\r\n") or head.count(b"\r") != head.count(b"\r\n"):
-        return None
-    if _OTHER_FRAMING.search(head):
-        return None
-    lengths = _LENGTH.findall(head)
-    if len(lengths) != len(re.findall(rb"content-length", head, re.IGNORECASE)) or len(lengths) > 1:
-        return None
-    missing = (int(lengths[0]) if lengths else 0) - (len(data) - end - 4)
-    return missing if missing >= 0 else None
+_dates: Final = Dates()
 
 
 class Connection(asyncio.Protocol):
-    """One client connection. aiohttp is attached when a request first needs it."""
+    """One client connection. ``handle`` responds to a request, or starts to."""
 
     __slots__ = (
-        "_address", "_aiohttp", "_batcher", "_body_remaining", "_cache", "_confirming", "_direct",
-        "_drained", "_ended", "_fallback", "_handle", "_held", "_is_last", "_limiter", "_open",
-        "_partial_head", "_path", "_paused", "_refused", "_repeats", "_then", "_transport",
-        "_unread", "_used_at", "_write_head", "_writes", "body_since", "head", "head_since",
+        "_address", "_clock", "_drained", "_eof", "_handle", "_limiter", "_linger", "_parser",
+        "_reading", "_request", "_then", "_transport", "_used_at", "_waiting", "_yielded",
+        "head_since",
     )  # fmt: skip
 
     def __init__(
-        self,
-        aiohttp_server: FallbackServer,
-        cache: ResponseCache | None,
-        limiter: ConnectionLimiter,
-        handle: Handle,
-        writes: KVPutFastPath | None,
-        batcher: BatchSender | None,
+        self, handle: Callable[[Message], Work], limiter: ConnectionLimiter, *, max_head: int
     ) -> None:
-        """``handle`` serves the requests that bypass both aiohttp and ``writes``."""
-        self._aiohttp = aiohttp_server
-        self._cache = cache
-        self._limiter = limiter
         self._handle = handle
-        self._writes = writes
-        self._batcher = batcher
-        self._repeats: BatchSender | None = None
-        """The same, but only while the last event on this connection was a cache hit."""
+        self._limiter = limiter
+        self._clock = limiter.clock
+        self._parser = RequestParser(max_head)
         self._address = ""
         self._transport: asyncio.Transport | None = None
         """``None`` before the connection is made, after it is lost, and if it was not admitted."""
-        self._fallback: Fallback | None = None
-        """aiohttp's handler, once a request has needed it."""
-        self._open = cache is not None
-        """Whether the request boundaries of all bytes so far are known."""
-        self._ended = False
-        """Whether aiohttp's last input ended in an empty line: once idle, it holds no bytes."""
-        self._body_remaining = 0
-        self._partial_head: PartialHead | None = None
-        """The received part of an incomplete head."""
-        self._write_head = b""
-        """The head of a simple KV write whose value has not arrived."""
-        self._refused = False
-        """Whether input is discarded while the client reads the rejection."""
-        self._unread = 0
-        """Bytes that aiohttp has buffered without completing a head."""
-        self._direct: asyncio.Future[Any] | None = None
-        """The future on which the current fast-path request waits."""
-        self._then: Callable[[Any], Work] | None = None
+        self._request: Message | None = None
+        """The current request, until it is answered and its body has arrived."""
+        self._waiting: asyncio.Future[Any] | None = None
+        """The future on which its response waits."""
+        self._then: Callable[[Any], Work | None] | None = None
         """The continuation of that future."""
-        self._path = ""
-        """The target of that request."""
-        self._is_last = False
+        self._drained: asyncio.Event | None = None
+        """``None`` unless the write buffer is full."""
+        self._linger: asyncio.TimerHandle | None = None
+        """Set after the last response, while input is discarded."""
+        self._reading = True
+        self._yielded = False
+        """Whether parsing continues in the next iteration of the event loop."""
+        self._eof = False
         """Whether the client has half-closed the connection."""
-        self._confirming = False
-        """Whether a cached response to the current request is being confirmed."""
-        self._held = b""
-        self._paused = False
-        """Whether the write buffer is full."""
-        self._drained: asyncio.Future[None] | None = None
         self._used_at = 0.0
-        self.head: bytes | None = None
-        """The bytes of the current request, if its response can be cached."""
         self.head_since: float | None = None
-        """When the first part of an incomplete head arrived."""
-        self.body_since: float | None = None
-        """When the wait for a body began."""
+        """When the wait for the rest of a head began."""
 
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -168,7 +92,7 @@ class Connection(asyncio.Protocol):
             made.abort()
             return
         self._transport = made
-        self._used_at = self._limiter.clock.now()
+        self._used_at = self._clock.now()
 
     @override
     def connection_lost(self, exc: BaseException | None) -> None:
@@ -176,318 +100,259 @@ class Connection(asyncio.Protocol):
             return
         self._transport = None
         self._limiter.dismiss(self, self._address)
-        if self._direct is not None:
-            abandon(self._direct)
-        self.resume_writing()
-        if self._fallback is not None:
-            self._fallback.connection_lost(exc)
-
-    @override
-    def eof_received(self) -> bool:
-        """Handle a half-close; return whether to stay open for a pending response.
-
-        Clients such as ``nc`` half-close after their last request. During a blocking query or a
-        stream, a half-close counts as a disconnect.
-        """
-        self._is_last = True
-        if self._write_head:
-            self._buffer(b"")
-        if self._direct is not None:
-            return not is_long_lived(self._path)
-        return self._confirming or (self._fallback is not None and self._fallback.end())
-
-    @override
-    def pause_writing(self) -> None:
-        self._paused = True
-        self._repeats = None
-        if self._fallback is not None:
-            self._fallback.pause_writing()
-
-    @override
-    def resume_writing(self) -> None:
-        if not self._paused:
-            return
-        self._paused = False
-        if self._drained is not None and not self._drained.done():
-            self._drained.set_result(None)
-        if self._fallback is not None:
-            self._fallback.resume_writing()
-
-    async def _drain(self) -> None:
-        """Wait while the write buffer is full; raise ``ConnectionResetError`` on a disconnect."""
-        if self._paused:
-            self._drained = asyncio.get_running_loop().create_future()
-            await self._drained
-        if self._transport is None:
-            raise ConnectionResetError("the client disconnected")
+        self._abandon_request()
+        self._parser.close()
+        if self._linger is not None:
+            self._linger.cancel()
 
     @override
     def data_received(self, data: bytes) -> None:
-        batcher, self._repeats = self._repeats, None
-        if batcher is not None and batcher.join(data, self):
-            self._confirming = True
-        else:
-            self._receive(data)
+        if self._linger is None:
+            self._parser.buffer += data
+            if len(data) > MAX_BUFFERED:  # the loop would read again at once
+                self._yield()
+            elif not self._yielded:
+                self._serve()
 
-    def _receive(self, data: bytes) -> None:
-        transport = self._transport
-        if transport is None:
-            return
-        if self._direct is not None or self._confirming or self._partial_head or self._write_head:
-            self._buffer(data)
-            return
-        cache = self._cache
-        if cache is not None:
-            if self._body_remaining > 0:
-                self.head = None
-                self._body_remaining -= len(data)
-                self._open = self._open and self._body_remaining >= 0
-            elif (self._open or self._ended) and self._idle:
-                self._open = True
-                if not self._paused:
-                    response = cache.find(data) if len(data) <= MAX_KEY else None
-                    if response is not None:
-                        self._repeats = self._batcher
-                        response.write_to(transport)
-                        self._used_at = self._limiter.clock.now()
-                        self.head_since = None
-                        return
-                    if self._try_fast_paths(cache, data):
-                        return
-                if not self._is_normalized(data):
-                    return
-                self.head = data if is_cacheable_get(data) else None
-                self._body_remaining = 0 if self.head is not None else self._follow(data)
-            else:
-                self.head = None
-                self._open = False  # I1: pipelined, or a fragmented head
-        self._pass_on(transport, data)
-
-    def _is_normalized(self, data: bytes) -> bool:
-        """Whether aiohttp can parse ``data`` as is; if not, buffer, normalize or reject it."""
-        if begins(data):
-            self._partial_head = PartialHead(data)
-            self.head = None
-            self.head_since = self._limiter.clock.now()
+    @override
+    def eof_received(self) -> bool:
+        """Stay open until the complete requests are answered: ``nc`` and others half-close."""
+        self._eof = True
+        if self._linger is not None:
             return False
-        try:
-            straight = normalize_head(data, wall=self._limiter.clock.wall())
-        except HeadRefused as refusal:
-            self._refuse(refusal.response)
-            return False
-        if straight is data:
-            return True
-        self.data_received(straight)
-        return False
-
-    def _feed_head(self, partial_head: PartialHead, data: bytes) -> None:
-        if self._refused:
-            return
-        try:
-            whole = partial_head.feed(data)
-        except HeadRefused as refusal:
-            self._refuse(refusal.response)
-            return
-        if whole is not None:
-            self._partial_head = None
-            self.data_received(whole)
-
-    def _refuse(self, response: Response) -> None:
-        """Send ``response`` and close after a delay, so that a client still sending can read it."""
-        self._refused = True
-        self._partial_head = PartialHead(b"")
-        if self._transport is not None:
-            response.write_to(self._transport)
-            asyncio.get_running_loop().call_later(LINGER_TIMEOUT, self.close)
-
-    def _pass_on(self, transport: asyncio.Transport, data: bytes) -> None:
-        """Pass ``data`` to aiohttp."""
-        fallback = self._fallback
-        if fallback is None:
-            fallback = self._fallback = self._aiohttp.take(self, transport)
-            if self._paused:
-                fallback.pause_writing()
-        seen, in_body = fallback.requests, fallback.reads_body
-        self._ended = data.endswith(b"\r\n\r\n")
-        fallback.data_received(data)
-        now = self._limiter.clock.now()
-        self._used_at = now
-        if fallback.requests != seen:
-            self.head_since = None
-            self._unread = 0
-            return
-        if fallback.idle and self.head_since is None:
-            self.head_since = now
-        if not in_body:
-            self._unread += len(data)
-            if self._unread > MAX_UNREAD:
-                transport.abort()
-
-    def _try_fast_paths(self, cache: ResponseCache, data: bytes) -> bool:
-        """Try the fast paths; return whether one took the request."""
-        if self._writes is not None and data.startswith(b"PUT "):
-            write = self._writes.begin(data, self._address)
-            if write is not None:
-                self.head = self.head_since = None
-                self._path = ""
-                self._await(write.future, write.finish)
-                return True
-            if not self._is_last and self._writes.awaits_value(data):
-                self.head = self.head_since = None
-                self._write_head, self.body_since = data, self._limiter.clock.now()
-                return True
-        if len(data) <= MAX_KEY and cache.confirm_soon(data, self.confirmed):
-            self._confirming = True
-            self.head_since = None
-            return True
-        request = read_direct(data)
-        if request is None:
-            return False
-        self._begin(request, data)
+        if not self._yielded:
+            self._serve()
         return True
 
-    # -- answering directly -----------------------------------------------------------------------
+    @override
+    def pause_writing(self) -> None:
+        self._drained = asyncio.Event()
 
-    def repeat(self, head: bytes, response: Response, send: Send, now: float) -> None:
-        """Answer ``head`` in its batch; ``send`` is the cheapest way to write ``response``."""
-        transport = self._transport
-        if self._held or self._is_last or transport is None or transport.is_closing():
-            self.confirmed(head, response)
+    @override
+    def resume_writing(self) -> None:
+        drained, self._drained = self._drained, None
+        if drained is not None:
+            drained.set()
+            self._yield()
+
+    # -- requests ---------------------------------------------------------------------------------
+
+    def _serve(self) -> None:
+        """Parse and handle the buffered input, as far as I1 and I2 allow."""
+        self._yielded = False
+        transport, parser = self._transport, self._parser
+        if transport is None or self._linger is not None:
             return
-        self._confirming = False
-        self._repeats = self._batcher
-        self._used_at = now
-        send(transport)
-
-    def confirmed(self, head: bytes, response: Response | None) -> None:
-        """Send the confirmed cached ``response``; if it is ``None``, handle ``head`` normally."""
-        self._confirming = False
-        if response is not None:
-            self._respond(response)
-            return
-        request = read_direct(head)
-        if request is not None:
-            self._begin(request, head)
-            return
-        transport = self._transport
-        if transport is None:
-            return
-        held, self._held = self._held, b""
-        if held:
-            transport.resume_reading()
-        self.head = head if is_cacheable_get(head) else None
-        self._pass_on(transport, head)
-        if self._is_last and self._fallback is not None:
-            self._fallback.end()
-        if held:
-            self.data_received(held)
-
-    def _begin(self, request: ParsedRequest, data: bytes) -> None:
-        request.remote = self._address
-        request.protocol = self
-        request.transport = self._transport
-        self._path = request.raw_path
-        self.head = data if request.is_cacheable_get and len(data) <= MAX_KEY else None
-        self.head_since = None
-        self._proceed(self._handle(cast(web.BaseRequest, request)))
-
-    def _proceed(self, work: Work) -> None:
-        """Send the response now, or when it is ready."""
-        if isinstance(work, Response):
-            self._respond(work)
-        elif isinstance(work, Pending):
-            self._await(work.future, work.finish)
-        else:
-            self._await(asyncio.get_running_loop().create_task(finished(work)), asyncio.Task.result)
-
-    def _await(self, future: asyncio.Future[Any], then: Callable[[Any], Work]) -> None:
-        self._direct, self._then = future, then
-        future.add_done_callback(self._resume)
-
-    def _resume(self, future: asyncio.Future[Any]) -> None:
-        then = self._then
-        assert then is not None
-        self._direct = self._then = None
-        if future.cancelled():
-            return
+        began = self._clock.now()
         try:
-            self._proceed(then(future))
+            while parser.buffer and not transport.is_closing() and self._step(transport, began):
+                if parser.buffer and self._clock.now() - began > SLICE:
+                    self._yield()
+                    return
+        except BadRequest as error:
+            self._reject(transport, error.status)
         except Exception:
             log.exception("request failed")
             self.abort()
+        if parser.buffer or self._eof or not self._reading:
+            self._suspend(transport)
 
-    def _respond(self, response: Response) -> None:
-        transport = self._transport
-        if transport is None or transport.is_closing():
-            return
-        if isinstance(response, Streamed):
-            self._direct = task = asyncio.get_running_loop().create_task(
-                response.send(transport, self._drain)
-            )
-            task.add_done_callback(partial(self._streamed, response))
-            return
-        response.write_to(transport)
-        self._responded(transport, response)
+    def _step(self, transport: asyncio.Transport, now: float) -> bool:
+        """Parse a head or a part of a body; return whether that was possible."""
+        parser, request = self._parser, self._request
+        if request is not None:
+            if request.complete or request.unread_bytes > MAX_BUFFERED:
+                return False
+            parser.read_body(request)
+            if self._waiting is None:  # it is answered already
+                request.take_body()
+                self._request = None if request.complete else request
+            elif request.on_body is not None:
+                request.on_body()
+            return True
+        if self._drained is not None:
+            return False
+        request = parser.read_head()
+        if request is None:
+            if self.head_since is None and parser.buffer:
+                self.head_since = now
+            return False
+        self._request, self._used_at, self.head_since = request, now, None
+        request.remote = self._address
+        if not request.complete:
+            request.send, request.resume = transport.write, self._yield
+            if parser.buffer:
+                parser.read_body(request)
+        self._proceed(self._handle(request))
+        return True
 
-    def _streamed(self, response: Streamed, task: asyncio.Task[None]) -> None:
-        self._direct = None
+    def _suspend(self, transport: asyncio.Transport) -> None:
+        """Nothing more can be parsed now: apply backpressure, or act on a half-close."""
+        request, buffered = self._request, len(self._parser.buffer)
+        is_busy = request is not None or self._drained is not None
+        if not self._eof:
+            self._set_reading(reading=not (self._yielded or (is_busy and buffered > MAX_BUFFERED)))
+        elif request is None or self._waiting is None:
+            if not (is_busy and buffered):
+                transport.close()
+        elif _LONG_LIVED.search(request.target) or not (request.complete or buffered):
+            transport.close()  # the client has gone, or the body will never end
+
+    def _yield(self) -> None:
+        """Continue to parse in the next iteration of the event loop."""
+        if not self._yielded:
+            self._yielded = True
+            asyncio.get_running_loop().call_soon(self._serve)
+        if self._parser.buffer:
+            self._set_reading(reading=False)
+
+    def _set_reading(self, *, reading: bool) -> None:
         transport = self._transport
-        if task.cancelled() or transport is None:
+        if reading != self._reading and transport and not (self._eof or transport.is_closing()):
+            self._reading = reading
+            if reading:  # not at once: a TLS stream would deliver input from within the call
+                asyncio.get_running_loop().call_soon(self._resume_reading)
+            else:
+                transport.pause_reading()
+
+    def _resume_reading(self) -> None:
+        if self._reading and self._transport is not None and not self._transport.is_closing():
+            self._transport.resume_reading()
+
+    def _abandon_request(self) -> None:
+        waiting, self._waiting, self._then, self._request = self._waiting, None, None, None
+        if waiting is not None:
+            abandon(waiting)
+
+    # -- responses --------------------------------------------------------------------------------
+
+    def _proceed(self, work: Work) -> None:
+        """Send the response now, or when it is ready."""
+        if isinstance(work, Wire):
+            self._respond(work)
             return
-        error = task.exception()
-        if isinstance(error, ConnectionResetError):
-            return  # the client disconnected, or was dropped
-        if error is not None:
-            log.error("request failed", exc_info=error)
+        if isinstance(work, Streamed):
+            work = Pending(asyncio.ensure_future(self._stream(work)), self._streamed)
+        elif not isinstance(work, Pending):
+            work = Pending(asyncio.ensure_future(finished(work)), asyncio.Future.result)
+        self._waiting, self._then = work.future, work.finish
+        work.future.add_done_callback(self._resume)
+
+    def _resume(self, future: asyncio.Future[Any]) -> None:
+        then = self._then
+        if future is not self._waiting or then is None:
+            return
+        self._waiting = self._then = None
+        try:
+            if future.cancelled():
+                self.abort()
+            elif (work := then(future)) is not None:  # a stream has sent itself
+                self._proceed(work)
+        except Exception:
+            log.exception("request failed")
             self.abort()
-            return
-        self._responded(transport, response)
+        if (self._parser.buffer or self._eof or not self._reading) and not self._yielded:
+            self._serve()
 
-    def _responded(self, transport: asyncio.Transport, response: Response) -> None:
-        """After a response: close the connection, or continue with the next request."""
-        if response.ends_connection or self._is_last:
+    def _respond(self, wire: Wire) -> None:
+        transport, request = self._transport, self._request
+        if transport is None or request is None or transport.is_closing():
+            return
+        # the rest of a refused body may never come, and the next request would be taken for it
+        stays = request.keep_alive and (
+            request.complete or (wire.status != 413 and "Expect" not in request.headers)
+        )
+        end = b"Connection: close\r\n\r\n"
+        if stays:
+            end = b"Connection: keep-alive\r\n\r\n" if request.is_http_1_0 else b"\r\n"
+        date = _dates.line(self._clock.wall())
+        body = b"" if request.method == "HEAD" else wire.body
+        if len(body) < LARGE:
+            transport.write(b"".join((wire.head, date, wire.tail, end, body)))
+        else:
+            transport.writelines((b"".join((wire.head, date, wire.tail, end)), body))
+        self._answered(transport, request, stays=stays)
+
+    async def _stream(self, streamed: Streamed) -> bool:
+        """Send a response as fast as the client reads it; return whether the connection stays."""
+        transport, request = self._transport, self._request
+        try:
+            if transport is None or request is None:
+                return False
+            chunked = not request.is_http_1_0
+            stays = chunked and request.keep_alive
+            end = b"Transfer-Encoding: chunked\r\n" if chunked else b""
+            end += b"\r\n" if stays else b"Connection: close\r\n\r\n"
+            transport.write(streamed.head + _dates.line(self._clock.wall()) + end)
+            while (piece := await streamed.pieces.next()) and not transport.is_closing():
+                transport.write(b"%x\r\n%b\r\n" % (len(piece), piece) if chunked else piece)
+                if self._drained is not None:
+                    await self._drained.wait()
+            if chunked and not transport.is_closing():
+                transport.write(b"0\r\n\r\n")
+        except (RegistryError, OSError):
+            self.abort()  # so that the client cannot mistake a truncated body for a whole one
+            return False
+        finally:
+            await streamed.pieces.close()
+        return stays
+
+    def _streamed(self, done: asyncio.Future[bool]) -> None:
+        stays, transport, request = done.result(), self._transport, self._request
+        if transport is not None and request is not None and not transport.is_closing():
+            self._answered(transport, request, stays=stays)
+
+    def _answered(self, transport: asyncio.Transport, request: Message, *, stays: bool) -> None:
+        self._request = None
+        self._used_at = self._clock.now()
+        if request.complete:
+            if not stays:
+                self._end(transport, LINGER_TIMEOUT if self._parser.buffer else 0.0)
+        elif stays:
+            self._request, request.body_since = request, self._used_at
+            request.take_body()
+        else:
+            self._end(transport, BODY_LINGER_TIMEOUT)
+
+    def _reject(self, transport: asyncio.Transport, status: int) -> None:
+        """Refuse malformed input. A request that is answered already gets no second response."""
+        if self._waiting is not None or self.body_since is None:
+            transport.write(rejection(status, _dates.line(self._clock.wall())))
+        self._abandon_request()
+        self._end(transport, LINGER_TIMEOUT)
+
+    def _end(self, transport: asyncio.Transport, linger: float) -> None:
+        """Close. With unread input that would reset the connection, so discard it for a while."""
+        self._parser.buffer.clear()
+        if not linger or self._eof:
             transport.close()
             return
-        self._used_at = self._limiter.clock.now()
-        if self._held:
-            held, self._held = self._held, b""
-            transport.resume_reading()
-            self.data_received(held)
+        self._linger = asyncio.get_running_loop().call_later(linger, self.close)
+        self._set_reading(reading=True)
+        if transport.can_write_eof():
+            transport.write_eof()
 
-    def _buffer(self, data: bytes) -> None:
-        """Continue an incomplete request, or buffer a pipelined one and pause reading (I3)."""
-        if self._write_head:
-            head, self._write_head, self.body_since = self._write_head, b"", None
-            self.data_received(head + data)
-            return
-        if self._partial_head is not None:
-            self._feed_head(self._partial_head, data)
-            return
-        if not self._held and self._transport is not None:
-            self._transport.pause_reading()
-        self._held += data
+    # -- for the limiter --------------------------------------------------------------------------
 
     @property
-    def _idle(self) -> bool:
-        """Whether aiohttp is waiting for a request and has not started to read one."""
-        return self._fallback is None or self._fallback.idle
+    def is_busy(self) -> bool:
+        """Whether a response is outstanding."""
+        return self._waiting is not None
 
-    def _follow(self, data: bytes) -> int:
-        missing = missing_body_bytes(data)
-        self._open = missing is not None
-        return missing or 0
+    @property
+    def body_since(self) -> float | None:
+        """When the wait for a body began."""
+        return None if self._request is None else self._request.body_since
 
     def stalled(
         self, now: float, *, head_timeout: float, body_timeout: float, idle_timeout: float
     ) -> bool:
         """Whether the header, body or idle timeout has expired."""
-        head, body = self.head_since, self.body_since
-        if head is not None or body is not None:
-            return (head is not None and now - head > head_timeout) or (
-                body is not None and now - body > body_timeout
-            )
-        waits = self._direct is None and not self._confirming and self._idle
-        return waits and now - self._used_at > idle_timeout
+        if self.head_since is not None:
+            return now - self.head_since > head_timeout
+        if self.body_since is not None:
+            return now - self.body_since > body_timeout
+        return self._waiting is None and now - self._used_at > idle_timeout
 
     def abort(self) -> None:
         """Close the connection at once, discarding buffered output."""
@@ -498,12 +363,3 @@ class Connection(asyncio.Protocol):
         """Close the connection after flushing buffered output."""
         if self._transport is not None:
             self._transport.close()
-
-
-def connection_of(request: web.BaseRequest) -> Connection:
-    """The connection of ``request``, whichever parser read it."""
-    protocol: object = request.protocol
-    if isinstance(protocol, Fallback):
-        return cast(Connection, protocol.front)
-    assert isinstance(protocol, Connection)
-    return protocol

@@ -1,130 +1,137 @@
-"""Encodes replies as HTTP responses and stores the cacheable ones."""
+"""Encodes replies as HTTP responses, with the header order and spelling of Go's ``net/http``."""
 
 from __future__ import annotations
 
-from typing import Final
+import re
+from collections.abc import Mapping
+from functools import lru_cache
+from http import HTTPStatus
+from typing import Final, NamedTuple
 
-from aiohttp import HttpVersion11, web
+from multidict import istr
 
+from lictor.registry.compat.encoding import indent_json
 from lictor.registry.http.routing.interfaces import HTTPConfig
-from lictor.registry.http.routing.outcomes import Reply, Stream
+from lictor.registry.http.routing.outcomes import JSON, TEXT, Parts, Reply, Stream
 from lictor.registry.http.routing.response import (
-    Dates,
     GzipCache,
-    Response,
     Wire,
     accepts_gzip,
     canonical,
-    to_wire,
+    index_headers,
 )
-from lictor.registry.queries.answer_cache import Answer
-from lictor.runtime.interfaces import Clock
 
-from .chunked import Streamed, to_head
-from .connection import connection_of
-from .response_cache import Freshness, ResponseCache
+from .parser import Message
 
-MAX_PLAIN: Final = 256
-MAX_PLAIN_BODY: Final = 32
-"""Limits of the cache of short replies: entries, and bytes per body."""
+ACCEPT_ENCODING: Final = istr("Accept-Encoding")
 
-TOO_LARGE: Final = 413
+OCTETS: Final = "application/octet-stream"
+SNIFFED: Final = 512
+"""Bytes that Go inspects to sniff the content type."""
+
+_BINARY: Final = re.compile(rb"[\x00-\x08\x0b\x0e-\x1a\x1c-\x1f]")
+_INDEX: Final = b"\r\nX-Consul-Index: "
+_REASONS: Final = {status.value: status.phrase for status in HTTPStatus} | {
+    413: "Request Entity Too Large"
+}
+
+ReadStatus = tuple[bool, float, bool, str]
+"""Of a read: whether a leader is known, the seconds since its last contact, whether ACLs filtered
+the result, and the effective consistency mode if the route shows it."""
+
+
+class Streamed(NamedTuple):
+    """A response of unknown length: its status line and headers, and the source of its body."""
+
+    head: bytes
+    pieces: Parts
 
 
 class ResponseEncoder:
-    """Encodes the responses of one HTTP server."""
+    """Encodes the responses of one HTTP server. Thread-safe."""
 
-    def __init__(self, config: HTTPConfig, clock: Clock, cache: ResponseCache | None) -> None:
-        self._clock = clock
-        self._cache = cache
-        self._dates = Dates()
+    def __init__(self, config: HTTPConfig) -> None:
         self._zipper = GzipCache()
-        self._plain: dict[object, Wire] = {}
-        """Serialized short replies without headers, keyed by all that affects their bytes."""
         self._extra = {canonical(name): value for name, value in config.response_headers.items()}
         if config.translate_wan_addrs:
             self._extra["X-Consul-Translate-Addresses"] = "true"
-
-    def reply(
-        self, request: web.BaseRequest, reply: Reply, *, routed: bool = True, pretty: bool = False
-    ) -> Response:
-        """``reply`` as the response to ``request``."""
-        wire = self.wire(request, reply, routed=routed, pretty=pretty)
-        return self.finish(request, reply, wire)
+        self._usual_head = lru_cache(maxsize=256)(self._head)
 
     def wire(
-        self, request: web.BaseRequest, reply: Reply, *, routed: bool = True, pretty: bool = False
+        self,
+        sent: Message,
+        reply: Reply,
+        read: ReadStatus | None = None,
+        index: int = 0,
+        *,
+        routed: bool = True,
+        pretty: bool = False,
     ) -> Wire:
-        """``reply`` to ``request`` as bytes; see :func:`to_wire`."""
-        accepted = request.headers.get("Accept-Encoding")
-        gzips = accepted is not None and accepts_gzip(accepted)
-        connection = "close" if _has_unread_body(request, reply) else _connection(request)
-        without_body = request.method == "HEAD"
-        form: object = None
-        if not reply.headers and len(reply.body) <= MAX_PLAIN_BODY:  # such as "true"
-            content = (reply.status, reply.body, reply.content_type)
-            form = (content, routed, pretty, gzips, connection, without_body)
-            known = self._plain.get(form)
-            if known is not None:
-                return known
-        wire = to_wire(
-            reply,
-            extra=self._extra,
-            routed=routed,
-            pretty=pretty,
-            zipper=self._zipper if gzips else None,
-            connection=connection,
-            without_body=without_body,
-        )
-        if form is not None and len(self._plain) < MAX_PLAIN:
-            self._plain[form] = wire
-        return wire
+        """``reply`` as bytes; with ``read``, with the headers of a read at ``index``.
 
-    def stream(self, request: web.BaseRequest, stream: Stream) -> Streamed:
+        ``routed`` means that a route matched: such responses vary by encoding and are compressed.
+        """
+        body, content_type, guessed = reply.body, reply.content_type, ""
+        if pretty and content_type == JSON:
+            body = indent_json(body)
+        if body and not content_type:
+            guessed = OCTETS if _BINARY.search(body, 0, SNIFFED) else TEXT
+        accepted = sent.headers.get(ACCEPT_ENCODING) if routed and body else None
+        zipped = accepted is not None and accepts_gzip(accepted)
+        if zipped:  # Consul's gzip handler sniffs the type before Go's server would
+            body, content_type, guessed = self._zipper.zipped(body), content_type or guessed, ""
+        form = (reply.status, content_type, routed, zipped, read)
+        head, rest = self._head(form, reply.headers) if reply.headers else self._usual_head(form)
+        if rest:
+            head = b"%b%d%b" % (head, index or 1, rest)
+        tail = b"Content-Length: %d\r\n" % len(body)
+        if guessed:
+            tail += f"Content-Type: {guessed}\r\n".encode()
+        return Wire(head, tail, body, reply.status)
+
+    def stream(self, stream: Stream) -> Streamed:
         """The response for a streamed body."""
-        headers = {
-            **stream.headers,
-            **self._extra,
-            "Vary": "Accept-Encoding",
-        }
-        if stream.content_type:
-            headers["Content-Type"] = stream.content_type
-        chunked = request.version >= HttpVersion11
-        date = self._dates.line(self._clock.wall())
-        connection = _connection(request) if chunked else "close"
-        return Streamed(
-            to_head(headers, date, chunked=chunked, connection=connection),
-            stream.pieces,
-            chunked=chunked,
-            keep_alive=request.keep_alive,
-        )
+        head, _ = self._head((200, stream.content_type, True, False, None), stream.headers)
+        return Streamed(head, stream.pieces)
 
-    def finish(self, request: web.BaseRequest, reply: Reply, wire: Wire) -> Response:
-        """``wire``, the serialized ``reply``, with the current date."""
-        date = self._dates.line(self._clock.wall())
-        stays = request.keep_alive and not _has_unread_body(request, reply)
-        return wire.at(date, keep_alive=stays)
-
-    def keep(
-        self, request: web.BaseRequest, answer: Answer, wire: Wire, freshness: Freshness
-    ) -> None:
-        """Store ``wire`` in the response cache, if the request is cacheable."""
-        head = connection_of(request).head
-        if self._cache is not None and head:
-            self._cache.record(head, answer, wire, freshness)
-
-
-def _has_unread_body(request: web.BaseRequest, reply: Reply) -> bool:
-    """Whether a body was rejected before all of it arrived, or was never requested.
-
-    The client may never send the rest, and its next request would be read as that body.
-    """
-    waits = reply.status == TOO_LARGE or "Expect" in request.headers
-    return waits and not request.content.is_eof()
+    def _head(
+        self,
+        form: tuple[int, str, bool, bool, ReadStatus | None],
+        own: Mapping[str, str] | None = None,
+    ) -> tuple[bytes, bytes]:
+        """The status line and headers, cut in two where the index of a read goes."""
+        status, content_type, routed, zipped, read = form
+        given = {**(own or {}), **self._extra}
+        headers: dict[str, str] = {}
+        if read is not None:
+            headers = index_headers(1, known_leader=read[0], last_contact=read[1], filtered=read[2])
+            if read[3]:
+                headers["X-Consul-Effective-Consistency"] = read[3]
+        headers |= given
+        if routed:
+            headers["Vary"] = "Accept-Encoding"
+        if content_type:
+            headers["Content-Type"] = content_type
+        if zipped:
+            headers["Content-Encoding"] = "gzip"
+        lines = [f"HTTP/1.1 {status} {_REASONS.get(status, 'Unknown')}\r\n"]
+        lines += [f"{name}: {_one_line(value)}\r\n" for name, value in sorted(headers.items())]
+        head = "".join(lines).encode("utf-8", "surrogateescape")
+        if read is None or "X-Consul-Index" in given:
+            return head, b""
+        before, _, after = head.partition(_INDEX + b"1")
+        return before + _INDEX, after
 
 
-def _connection(request: web.BaseRequest) -> str:
-    """The ``Connection`` header, if the behavior differs from the HTTP version's default."""
-    if not request.keep_alive:
-        return "close"
-    return "keep-alive" if request.version < HttpVersion11 else ""
+def rejection(status: int, date: bytes) -> bytes:
+    """Go's response to a request that is not acceptable HTTP. ``date`` is the header line."""
+    text = f"{status} {_REASONS[status]}".encode()
+    if status == HTTPStatus.EXPECTATION_FAILED:
+        return b"HTTP/1.1 %b\r\nConnection: close\r\n%bContent-Length: 0\r\n\r\n" % (text, date)
+    head = b"HTTP/1.1 %b\r\nContent-Type: %b\r\nConnection: close\r\n" % (text, TEXT.encode())
+    return head + b"\r\n" + text
+
+
+def _one_line(value: str) -> str:
+    """``value`` with line breaks replaced by spaces, as in Go."""
+    return value.replace("\r", " ").replace("\n", " ")

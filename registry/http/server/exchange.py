@@ -6,59 +6,40 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeAlias
 
-from aiohttp import web
+import msgspec
 
 from lictor.registry.compat.url import Query
-from lictor.registry.http.routing.options import ReadOptions
 from lictor.registry.http.routing.request import Request
-from lictor.registry.http.routing.response import Response
+from lictor.registry.http.routing.response import Wire
 from lictor.registry.http.routing.routes import Route
-from lictor.registry.model.commands import Origin
 from lictor.registry.queries.wait_wheel import Wait
 
-
-class Exchange:
-    """A request in progress. ``request`` is set when the body has been read."""
-
-    __slots__ = ("path", "query", "request", "rest", "route", "sent")
-
-    def __init__(
-        self, sent: web.BaseRequest, route: Route, path: str, rest: str, query: Query
-    ) -> None:
-        self.sent = sent
-        """The raw request, from aiohttp or from the fast-path parser."""
-        self.route = route
-        self.path = path
-        self.rest = rest
-        self.query = query
-        self.request: Request
-
-    @property
-    def read_options(self) -> ReadOptions:
-        """See :attr:`Request.read_options`."""
-        return self.request.read_options
-
-    @property
-    def origin(self) -> Origin:
-        """See :attr:`Request.origin`."""
-        return self.request.origin
+from .encode import Streamed
+from .parser import Message
 
 
-class Pending:
-    """A response that waits for a proposal or a state change. Cheaper than a task."""
+class Exchange(msgspec.Struct):
+    """A routed request in progress."""
 
-    __slots__ = ("finish", "future")
+    sent: Message
+    route: Route
+    query: Query
+    request: Request
+    """What the handler gets. Its body is set when that has been read."""
+    token: str
+    """The ACL token that was sent, if any."""
 
-    def __init__(
-        self, future: asyncio.Future[Any], finish: Callable[[asyncio.Future[Any]], Work]
-    ) -> None:
-        self.future = future
-        self.finish = finish
-        """The continuation of ``future``; never raises."""
+
+class Pending(msgspec.Struct):
+    """A response that waits for a proposal, an RPC or a state change. Cheaper than a task."""
+
+    future: asyncio.Future[Any]
+    finish: Callable[[asyncio.Future[Any]], Any]
+    """The continuation of ``future``; returns :data:`Work`."""
 
 
-Work: TypeAlias = "Response | Pending | Awaitable[Response]"
-"""A response, or a way to obtain one. The awaitables raise only ``CancelledError``."""
+Work: TypeAlias = "Wire | Streamed | Pending | Awaitable[Wire | Streamed]"
+"""A response, or a way to obtain one."""
 
 
 def abandon(future: asyncio.Future[Any]) -> None:
@@ -67,9 +48,9 @@ def abandon(future: asyncio.Future[Any]) -> None:
         future.cancel()
 
 
-async def finished(work: Work) -> Response:
+async def finished(work: Work) -> Wire | Streamed:
     """Await the response of ``work``. Cancelling this does not cancel a proposal."""
-    while not isinstance(work, Response):
+    while not isinstance(work, Wire | Streamed):
         if isinstance(work, Pending):
             try:
                 await asyncio.wait((work.future,))

@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
-from typing import Protocol
+from typing import Final, Protocol
 
 from lictor.runtime.interfaces import Clock
+
+GRACE_STEPS: Final = 20
 
 
 class LimitedConnection(Protocol):
     """A connection, as :class:`ConnectionLimiter` sees it."""
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a response is outstanding."""
 
     def stalled(
         self, now: float, *, head_timeout: float, body_timeout: float, idle_timeout: float
@@ -70,7 +77,11 @@ class ConnectionLimiter:
                 ):
                     connection.abort()
 
-    def close(self) -> None:
-        """Close every connection after flushing its output."""
+    async def close(self, grace: float) -> None:
+        """Close every connection; requests in progress get ``grace`` seconds to finish."""
+        for _ in range(GRACE_STEPS):
+            if not any(connection.is_busy for connection in self._connections):
+                break
+            await asyncio.sleep(grace / GRACE_STEPS)
         for connection in tuple(self._connections):
             connection.close()

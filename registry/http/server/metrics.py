@@ -21,13 +21,13 @@ class HTTPMetrics(Collector):
         registry: CollectorRegistry,
         *,
         limiter: ConnectionLimiter,
-        cache: ResponseCache | None,
+        cache: ResponseCache,
     ) -> None:
         self.registry = registry
         self._limiter = limiter
         self._cache = cache
-        self.answers: Counter[tuple[str, str]] = Counter()
-        """Responses by API group and status class (``2xx``), excluding response cache hits."""
+        self.answers: Counter[tuple[str, int]] = Counter()
+        """Responses by API group and status class (2 for ``2xx``), without cache hits."""
         registry.register(self)
 
     @override
@@ -39,18 +39,17 @@ class HTTPMetrics(Collector):
             labels=["group", "status"],
         )
         for (group, status), count in sorted(self.answers.items()):
-            answers.add_metric([group, status], count)
+            answers.add_metric([group, f"{status}xx"], count)
         yield answers
-        cache = self._cache
         yield CounterMetricFamily(
             "lictor_http_fast_lane_hits",
             "Responses served from the response cache.",
-            value=cache.hits if cache else 0,
+            value=self._cache.hits,
         )
         yield GaugeMetricFamily(
             "lictor_http_fast_lane_bytes",
             "Size of the response cache in bytes.",
-            value=cache.size_bytes if cache else 0,
+            value=self._cache.size_bytes,
         )
         yield GaugeMetricFamily(
             "lictor_http_connections", "Open connections.", value=len(self._limiter)

@@ -1,9 +1,15 @@
-"""The response cache: serialized responses keyed by the exact bytes of the request.
+"""The response cache: the encoded responses of repeated reads.
+
+The key is what a read depends on: its target, the headers in :data:`VARY`, and the caller's
+authorizer. Tokens with the same permissions share entries. Where the authorizer is not known
+without an RPC, as on a client agent, the token itself takes its place.
 
 Invariants
-    I1  An entry is served only while its query result is live. It is served at once only if its
-        consistency mode needs no confirmation; otherwise after the servers confirm it.
-    I2  Every hit is charged to the rate limit; over the limit, nothing is served from here.
+    I1  An entry is served only while its answer is live, which ends when its data or the ACL
+        records of the token that read it change.
+    I2  It is served at once only if its consistency mode needs no confirmation. Otherwise it is
+        looked up again, token included, after a confirmation that began after the request.
+    I3  Every hit is charged to the rate limit; over the limit, nothing is served from here.
 """
 
 from __future__ import annotations
@@ -11,253 +17,204 @@ from __future__ import annotations
 import asyncio
 import re
 from collections import OrderedDict
-from collections.abc import Callable
-from typing import Final, Literal, Protocol
+from collections.abc import Hashable
+from typing import Final, Literal
 
+import msgspec
+from multidict import istr
+
+from lictor.registry.agent.tokens import AgentTokens
+from lictor.registry.backend.interface import Backend
 from lictor.registry.errors import RegistryError
-from lictor.registry.http.routing.response import LARGE, Dates, Response, Wire, contact_lines
+from lictor.registry.http.routing.request import token_of
+from lictor.registry.http.routing.response import Wire, contact_lines
 from lictor.registry.limits.rate_limits import RateLimiter
+from lictor.registry.model.questions import WithToken
 from lictor.registry.queries.answer_cache import Answer
 from lictor.runtime.interfaces import Clock
 
+from .exchange import Exchange
+from .parser import Message
+
+VARY: Final = tuple(
+    map(istr, ("Accept-Encoding", "Cache-Control", "X-Consul-Namespace", "X-Consul-Partition"))
+)
+"""The headers that can affect a cacheable read, besides those that carry the token."""
+
 MAX_KEY: Final = 2048
-"""The longest cacheable request head, in bytes."""
+"""The most characters of a cacheable target, token and headers together."""
 
 MAX_ENTRIES: Final = 20_000
 MAX_BYTES: Final = 64 * 1024 * 1024
 """Of keys and responses together."""
 
 CONFIRM_TIMEOUT: Final = 0.25
-"""Seconds to wait for a confirmation before falling back to the general path."""
+"""Seconds to wait for a confirmation before the request is handled as a miss."""
 
-_CONTACT: Final = re.compile(
-    rb"^X-Consul-Knownleader: [a-z]+\r\nX-Consul-Lastcontact: [0-9]+\r\n", re.MULTILINE
-)
-
-OnConfirmed = Callable[[bytes, "Response | None"], None]
-"""Called with a request head and its response, or ``None`` on a miss."""
-
+_CONTACT: Final = re.compile(rb"(?<=\n)X-Consul-Knownleader: \w+\r\nX-Consul-Lastcontact: \d+\r\n")
 
 Freshness = Literal["default", "stale", "cached"]
 """An entry's consistency mode: the leader's result, any server's, or the last one received."""
 
 
-class Servers(Protocol):
-    """The backend's view of how fresh live query results are."""
-
-    def may_answer(self) -> bool:
-        """Whether they can serve default reads without confirmation."""
-
-    def may_be_stale(self) -> bool:
-        """Whether they can serve stale reads without confirmation."""
-
-    async def confirm(self) -> None:
-        """Wait until they are fresh enough for the default reads that have already begun.
-
-        Raises:
-            RegistryError: freshness cannot be confirmed.
-        """
-
-    @property
-    def known_leader(self) -> bool:
-        """Whether a leader is known."""
-
-    @property
-    def last_contact(self) -> float:
-        """Seconds since the last contact with a leader."""
-
-    @property
-    def disconnected_for(self) -> float:
-        """Seconds for which no server has been reachable."""
-
-
-class _Entry:
-    __slots__ = ("answer", "contact", "ends", "freshness", "response", "second", "size", "wire")
-
-    def __init__(
-        self,
-        answer: Answer,
-        wire: Wire,
-        freshness: Freshness,
-        size: int,
-        contact: tuple[bytes, bytes] | None,
-    ) -> None:
-        self.answer = answer
-        self.wire = wire
-        self.freshness = freshness
-        self.size = size
-        self.contact = contact
-        """For a stale read: the bytes before and after the staleness headers."""
-        self.second = self.ends = 0.0
-        """The validity interval of ``response``, in seconds since the Unix epoch."""
-        self.response: Response
-        """``wire`` with the date of that second."""
+class _Entry(msgspec.Struct):
+    answer: Answer
+    wire: Wire
+    freshness: Freshness
+    size: int
 
 
 class ResponseCache:
-    """The cached responses, shared by all connections."""
+    """The cached responses of one HTTP server. ``tokens`` is ``None`` if ACLs are disabled."""
 
     def __init__(
         self,
-        servers: Servers,
+        servers: Backend,
         clock: Clock,
         *,
+        tokens: AgentTokens | None = None,
+        limiter: RateLimiter | None = None,
         max_entries: int = MAX_ENTRIES,
         max_bytes: int = MAX_BYTES,
-        limiter: RateLimiter | None = None,
     ) -> None:
-        self.limiter = limiter or RateLimiter(clock)
         self._servers = servers
-        self._may_answer = servers.may_answer
         self._clock = clock
-        self._wall = clock.wall
-        self._dates = Dates()
-        self._entries: OrderedDict[bytes, _Entry] = OrderedDict()
-        self._bytes = 0
+        self._tokens = tokens
+        self._limiter = limiter or RateLimiter(clock)
         self._max_entries = max_entries
         self._max_bytes = max_bytes
-        self._asking: list[tuple[bytes, OnConfirmed]] = []
+        self._entries: OrderedDict[tuple[Hashable, ...], _Entry] = OrderedDict()
+        self._targets: dict[Hashable, int] = {}
+        """The number of entries of each target, so that most misses need no key."""
+        self._next_round: asyncio.Future[bool] | None = None
         self._confirming: asyncio.Task[None] | None = None
+        self.size_bytes = 0
         self.hits = 0
 
     def __len__(self) -> int:
         return len(self._entries)
 
-    def __contains__(self, head: bytes) -> bool:
-        return head in self._entries
+    def find(self, sent: Message) -> Wire | asyncio.Future[bool] | None:
+        """The response to the GET request ``sent``, if one is cached and fresh.
 
-    @property
-    def size_bytes(self) -> int:
-        """The total size of the cached keys and responses."""
-        return self._bytes
-
-    def find(self, head: bytes) -> Response | None:
-        """The cached response to ``head``, if it is still valid."""
-        entry = self._entries.get(head)
+        A future says whether the servers confirmed it; then call :meth:`find_confirmed`.
+        """
+        entry = self._live_entry(sent) if sent.target in self._targets else None
         if entry is None:
             return None
-        if not entry.answer.live:
-            self._forget(head)
+        servers, mode = self._servers, entry.freshness
+        if mode != "default" and (
+            not servers.may_be_stale() or (mode == "cached" and servers.disconnected_for)
+        ):
             return None
-        if entry.freshness == "default":
-            is_fresh = self._may_answer()
-        else:
-            servers = self._servers
-            is_fresh = servers.may_be_stale() and (
-                entry.contact is not None or not servers.disconnected_for
-            )
-        if not is_fresh or (self.limiter.enabled and not self.limiter.try_admit("read")):
+        if self._limiter.enabled and not self._limiter.try_admit("read"):
             return None
-        return self._given(entry) if entry.contact is None else self._stale(entry, entry.contact)
+        if mode == "default" and not servers.may_answer():
+            return self._join_round()
+        return self._hit(entry)
 
-    def confirm_soon(self, head: bytes, on_confirmed: OnConfirmed) -> bool:
-        """Have the servers confirm the entry for ``head``; return whether there is one.
+    def find_confirmed(self, sent: Message) -> Wire | None:
+        """The response to ``sent``, if it is still cached after its confirmation."""
+        entry = self._live_entry(sent)
+        return None if entry is None else self._hit(entry)
 
-        ``on_confirmed`` is called once, later. Concurrent requests share one confirmation.
-        """
-        entry = self._entries.get(head)
-        if entry is None or entry.freshness != "default" or self._servers.may_answer():
-            return False
-        if self.limiter.enabled and not self.limiter.try_admit("read"):
-            return False
-        self._asking.append((head, on_confirmed))
-        if self._confirming is None:
-            self._confirming = asyncio.get_running_loop().create_task(self._confirm())
-        return True
-
-    def record(
-        self, head: bytes, answer: Answer, wire: Wire, freshness: Freshness = "default"
-    ) -> None:
-        """Cache ``wire`` as the response to ``head`` for as long as ``answer`` is live."""
-        if not answer.live:
+    def record(self, exchange: Exchange, answer: Answer, wire: Wire, freshness: Freshness) -> None:
+        """Cache ``wire`` as the response to ``exchange`` for as long as ``answer`` is live."""
+        sent, question = exchange.sent, answer.question
+        if not answer.live or sent.method != "GET" or exchange.request.uses_token:
             return
-        contact = None
-        if freshness == "stale":
-            lines = _CONTACT.search(wire.head)
-            if lines is None:
-                return
-            contact = (wire.head[: lines.start()], wire.head[lines.end() :])
-        size = len(head) + len(wire.head) + len(wire.tail) + len(wire.body)
-        if len(wire.body) < LARGE:
-            size *= 2  # the last response sent is a second copy
-        if size > self._max_bytes // 8:
+        secret = exchange.token or (self._tokens.default if self._tokens else "")
+        if isinstance(question, WithToken) and question.secret != secret:
+            return  # the agent's default token has changed meanwhile
+        key = self._key(sent)
+        key_size = sum(len(part) for part in key if isinstance(part, str))
+        size = key_size + len(wire.head) + len(wire.tail) + len(wire.body)
+        if key_size > MAX_KEY or size > self._max_bytes // 8:
             return
-        self._forget(head)
-        self._entries[head] = _Entry(answer, wire, freshness, size, contact)
-        self._bytes += size
-        while len(self._entries) > self._max_entries or self._bytes > self._max_bytes:
+        self._forget(key)
+        self._entries[key] = _Entry(answer, wire, freshness, size)
+        self._targets[sent.target] = self._targets.get(sent.target, 0) + 1
+        self.size_bytes += size
+        while len(self._entries) > self._max_entries or self.size_bytes > self._max_bytes:
             self._forget(next(iter(self._entries)))
-
-    def clear(self) -> None:
-        """Drop all entries, because read permissions have changed."""
-        self._entries.clear()
-        self._bytes = 0
 
     async def close(self) -> None:
         """Report a miss to every waiting request."""
         if self._confirming is not None:
             self._confirming.cancel()
             await asyncio.gather(self._confirming, return_exceptions=True)
-        asking, self._asking = self._asking, []
-        for head, on_confirmed in asking:
-            on_confirmed(head, None)
+        if self._next_round is not None:
+            self._next_round.set_result(False)
+            self._next_round = None
 
-    async def _confirm(self) -> None:
-        """Confirm the waiting requests in batches until none is left."""
+    def _key(self, sent: Message) -> tuple[Hashable, ...]:
+        """A ``?token`` is part of the target, and takes precedence over the caller named here."""
+        caller: Hashable = None
+        if self._tokens is not None:
+            secret = token_of(sent.headers) or self._tokens.default
+            caller = self._servers.authorizer_of(secret) or secret
+        return (sent.target, caller, *map(sent.headers.get, VARY))
+
+    def _live_entry(self, sent: Message) -> _Entry | None:
+        key = self._key(sent)
+        entry = self._entries.get(key)
+        if entry is None or entry.answer.live:
+            return entry
+        self._forget(key)
+        return None
+
+    def _hit(self, entry: _Entry) -> Wire:
+        self.hits += 1
+        entry.answer.asked = True
+        wire = entry.wire
+        if entry.freshness != "stale":
+            return wire
+        lines = contact_lines(self._servers.known_leader, self._servers.last_contact)
+        return Wire(_CONTACT.sub(lines, wire.head, 1), wire.tail, wire.body, wire.status)
+
+    def _forget(self, key: tuple[Hashable, ...]) -> None:
+        entry = self._entries.pop(key, None)
+        if entry is not None:
+            self.size_bytes -= entry.size
+            if others := self._targets.pop(key[0]) - 1:
+                self._targets[key[0]] = others
+
+    def _join_round(self) -> asyncio.Future[bool]:
+        """The next confirmation, which concurrent requests share."""
+        if self._next_round is None:
+            loop = asyncio.get_running_loop()
+            self._next_round = loop.create_future()
+            if self._confirming is None:
+                self._confirming = loop.create_task(self._confirm_rounds())
+        return self._next_round
+
+    async def _confirm_rounds(self) -> None:
         try:
-            while self._asking:
-                asking, self._asking = self._asking, []
-                confirmed = await self._is_confirmed()
-                for head, on_confirmed in asking:
-                    entry = self._entries.get(head)
-                    if confirmed and entry is not None and entry.answer.live:
-                        on_confirmed(head, self._given(entry))
-                    else:
-                        on_confirmed(head, None)
+            while (current := self._next_round) is not None:
+                self._next_round, confirmed = None, False
+                try:
+                    confirmed = await self._is_confirmed()
+                finally:
+                    current.set_result(confirmed)
         finally:
             self._confirming = None
 
     async def _is_confirmed(self) -> bool:
-        """Whether live results are confirmed fresh within the timeout."""
+        """Whether live answers are confirmed fresh within the timeout."""
         done = asyncio.Event()
-        confirmed = False
 
-        async def ask() -> None:
-            nonlocal confirmed
+        async def confirm() -> bool:
             try:
                 await self._servers.confirm()
-                confirmed = True
             except RegistryError:
-                pass  # the waiters take the general path, which reports the error
+                return False  # each request then reads for itself, and reports the error
             finally:
                 done.set()
+            return True
 
-        asking = asyncio.get_running_loop().create_task(ask())
+        task = asyncio.get_running_loop().create_task(confirm())
         try:
-            await self._clock.wait(done, until=self._clock.now() + CONFIRM_TIMEOUT)
+            until = self._clock.now() + CONFIRM_TIMEOUT
+            return await self._clock.wait(done, until=until) and task.result()
         finally:
-            asking.cancel()
-        return confirmed
-
-    def _given(self, entry: _Entry) -> Response:
-        self.hits += 1
-        entry.answer.asked = True
-        now = self._wall()
-        if not entry.second <= now < entry.ends:
-            entry.response = entry.wire.at(self._dates.line(now))
-            entry.second = float(int(now))
-            entry.ends = entry.second + 1.0
-        return entry.response
-
-    def _stale(self, entry: _Entry, contact: tuple[bytes, bytes]) -> Response:
-        self.hits += 1
-        entry.answer.asked = True
-        servers = self._servers
-        lines = contact_lines(servers.known_leader, servers.last_contact)
-        wire = Wire(b"".join((contact[0], lines, contact[1])), entry.wire.tail, entry.wire.body)
-        return wire.at(self._dates.line(self._wall()))
-
-    def _forget(self, head: bytes) -> None:
-        entry = self._entries.pop(head, None)
-        if entry is not None:
-            self._bytes -= entry.size
+            task.cancel()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import ssl
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -26,25 +25,19 @@ from lictor.registry.http.routing.interfaces import (
 )
 from lictor.registry.http.routing.request import ServerContext
 from lictor.registry.http.routing.routes import Router, RouteTable
-from lictor.registry.limits import input_limits
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.telemetry.intervals import Intervals
 from lictor.runtime.admission import AdmissionControl
 from lictor.runtime.interfaces import Listener, Runtime
 from lictor.runtime.rejections import Rejections
 
-from .aiohttp_fallback import FallbackServer
-from .batch_send import BatchSender
 from .connection import Connection
 from .dispatch import Dispatcher
 from .limits import ConnectionLimiter
 from .metrics import HTTPMetrics
-from .normalize import MAX_HEAD
-from .response_cache import ResponseCache
+from .parser import MAX_HEAD
+from .response_cache import MAX_ENTRIES, ResponseCache
 from .tls import TLSConnections
-
-MAX_HEADERS: Final = input_limits.HEADER_LINES.most
-"""Parsing this many takes four milliseconds."""
 
 BODY_TIMEOUT: Final = 60.0
 """Seconds that a body may take to arrive."""
@@ -71,11 +64,12 @@ class HTTPServer:
         """``tokens`` are the agent's own; ``None`` if ACLs are disabled."""
         self._config = config
         self._runtime = runtime
-        self.response_cache = (
-            ResponseCache(server, runtime.clock, limiter=limiter) if config.answer_lane else None
-        )
-        self._batcher = (
-            None if self.response_cache is None else BatchSender(self.response_cache, runtime)
+        self.response_cache = ResponseCache(
+            server,
+            runtime.clock,
+            tokens=tokens,
+            limiter=limiter,
+            max_entries=MAX_ENTRIES if config.answer_lane else 0,
         )
         self.router = Router(groups)
         self.connection_limiter = ConnectionLimiter(
@@ -92,7 +86,6 @@ class HTTPServer:
             acl_cache = ACLCache(
                 tokens, runtime.clock, node=config.node_name, down_policy=config.down_policy
             )
-            tokens.listeners.append(self._token_changed)
         context = ServerContext(
             config=config,
             runtime=runtime,
@@ -108,18 +101,12 @@ class HTTPServer:
             acl_cache=acl_cache,
         )
         self._dispatcher = Dispatcher(
-            self.router, context, self.response_cache, self.metrics, acl_cache, limiter
+            self.router, context, self.response_cache, self.metrics, limiter
         )
         self._listeners: list[Listener] = []
         self._arrivals: AdmissionControl | None = None
-        self._aiohttp: FallbackServer | None = None
         self._connections: Callable[[], Connection] | None = None
         self._duties: tuple[asyncio.Task[None], ...] = ()
-
-    def _token_changed(self, name: str) -> None:
-        """Drop the cached responses when the default token changes: they were filtered by it."""
-        if self.response_cache is not None and name == "default":
-            self.response_cache.clear()
 
     async def serve(
         self, host: str, port: int, *, secured: Callable[[], ssl.SSLContext | None] | None = None
@@ -159,23 +146,8 @@ class HTTPServer:
 
     def _prepare(self) -> Callable[[], Connection]:
         if self._connections is None:
-            self._aiohttp = FallbackServer(
-                self._dispatcher,
-                access_log=None,
-                logger=logging.getLogger("lictor.http"),
-                max_line_size=MAX_HEAD,
-                max_field_size=MAX_HEAD,
-                max_headers=MAX_HEADERS,
-                auto_decompress=False,
-            )
             self._connections = partial(
-                Connection,
-                self._aiohttp,
-                self.response_cache,
-                self.connection_limiter,
-                self._dispatcher.begin,
-                self._dispatcher.writes,
-                self._batcher,
+                Connection, self._dispatcher.begin, self.connection_limiter, max_head=MAX_HEAD
             )
             stalled = self.connection_limiter.end_stalled(
                 head_timeout=self._config.head_timeout,
@@ -195,14 +167,8 @@ class HTTPServer:
             duty.cancel()
         await asyncio.gather(*self._duties, return_exceptions=True)
         self._duties = ()
-        await self._dispatcher.blocking.close()
-        if self.response_cache is not None:
-            await self.response_cache.close()
-        if self._batcher is not None:
-            self._batcher.close()
+        await self.connection_limiter.close(grace)
+        await self._dispatcher.reads.blocking.close()
+        await self.response_cache.close()
         await self.cache.close()
-        if self._aiohttp is not None:
-            self._aiohttp.pre_shutdown()
-            await self._aiohttp.shutdown(grace)
-            self._aiohttp = self._connections = None
-        self.connection_limiter.close()
+        self._connections = None

@@ -421,19 +421,6 @@ async def test_one_client_has_a_bounded_number_of_connections(runtime):
         await third.close()
 
 
-async def test_a_simple_client_costs_no_aiohttp(agent, clock):
-    await agent.put("/v1/kv/a", b"x")
-    client = await blocked_on(agent, "/v1/kv/a?index=999&wait=10s")
-    (connection,) = agent.http.connection_limiter._connections
-    clock.advance(11)
-    assert (await client.receive()).status == 200
-    assert connection._fallback is None
-    client.send(b"GET /v1/kv/a HTTP/1.0\r\nHost: a\r\n\r\n")
-    assert (await client.receive()).status == 200
-    assert connection._fallback is not None
-    await client.close()
-
-
 async def test_an_idle_connection_is_ended_in_the_end_but_not_while_it_waits(runtime, clock):
     async with MemoryAgent(runtime=runtime, idle_timeout=100.0) as agent:
         waiting = await blocked_on(agent, "/v1/kv/a?index=999&wait=10m")
@@ -537,13 +524,13 @@ async def test_prometheus_metrics_need_a_retention_time(agent):
 
 async def test_responses_are_counted(measured):
     client = await measured.connect()
-    for path in ("/v1/kv/a", "/v1/kv/a", "/v1/kv/", "/v1/status/leader"):
+    for path in ("/v1/kv/a", "/v1/kv/a", "/v1/kv/a", "/v1/kv/", "/v1/status/leader"):
         await client.request("GET", path)
     received = await client.request("GET", "/v1/agent/metrics?format=prometheus")
     await client.close()
     assert received.headers["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8"
     for line in (
-        'lictor_http_answers_total{group="kv",status="4xx"} 2.0',
+        'lictor_http_answers_total{group="kv",status="4xx"} 3.0',
         'lictor_http_answers_total{group="status",status="2xx"} 1.0',
         "lictor_http_fast_lane_hits_total 1.0",
         "lictor_http_connections 1.0",

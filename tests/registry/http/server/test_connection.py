@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from types import SimpleNamespace
+import re
+from pathlib import Path
 
 import pytest
-from acceptance.memory_server import MemoryAgent, MemoryServer, head
-from hypothesis import example, given
-from hypothesis import strategies as st
+from acceptance.memory_server import MemoryAgent, head
+from support.polling import until
 
-from lictor.registry.http.routing.response import LARGE, Wire
-from lictor.registry.http.server.connection import is_cacheable_get, missing_body_bytes
-from lictor.registry.http.server.response_cache import MAX_KEY, ResponseCache
-from lictor.registry.model.questions import ReadKey
-from lictor.registry.queries.answer_cache import AnswerCache
-from lictor.registry.state.store import State
-from lictor.runtime.system import SystemClock, system_runtime
+from lictor.registry.errors import Unavailable
+from lictor.registry.http import api
+from lictor.registry.http.server import server
+from lictor.registry.http.server.connection import MAX_BUFFERED
+from lictor.registry.http.server.response_cache import VARY
+
+
+async def warm(client, path):
+    """Read ``path`` until its response is cached: what is asked once is not."""
+    await client.request("GET", path)
+    return await client.request("GET", path)
 
 
 @pytest.fixture
@@ -35,7 +39,7 @@ async def client(agent):
 
 async def test_a_repeated_read_is_served_from_the_cache_with_the_same_bytes(agent, client):
     await agent.put("/v1/kv/a", b"x")
-    first = await client.request("GET", "/v1/kv/a")
+    first = await warm(client, "/v1/kv/a")
     second = await client.request("GET", "/v1/kv/a")
     assert agent.response_cache.hits == 1
     assert [line for line in first.lines if not line.startswith("Date")] == [
@@ -59,7 +63,7 @@ async def test_a_repeated_read_is_served_from_the_cache_with_the_same_bytes(agen
 )
 async def test_plain_reads_are_cached(agent, client, path):
     await agent.put("/v1/kv/a", b"x")
-    answers = [await client.request("GET", path) for _ in range(3)]
+    answers = [await client.request("GET", path) for _ in range(4)]
     assert agent.response_cache.hits == 2
     assert len({(answer.status, answer.body) for answer in answers}) == 1
 
@@ -89,11 +93,11 @@ async def test_a_change_is_seen_by_the_very_next_request(agent, client):
         await client.request("PUT", "/v1/kv/a", value)
         for _ in range(3):
             assert (await client.request("GET", "/v1/kv/a?raw")).body == value
-    assert agent.response_cache.hits == 10
+    assert agent.response_cache.hits == 9
 
 
-async def test_writes_on_the_same_connection_keep_the_fast_path_enabled(agent, client):
-    await client.request("GET", "/v1/kv/a")
+async def test_writes_on_the_same_connection_leave_other_responses_cached(agent, client):
+    await warm(client, "/v1/kv/a")
     await client.request("PUT", "/v1/kv/b", b"x" * 3000)
     await client.request("GET", "/v1/kv/a")
     await client.request("GET", "/v1/kv/a")
@@ -101,22 +105,16 @@ async def test_writes_on_the_same_connection_keep_the_fast_path_enabled(agent, c
 
 
 async def test_a_deposed_leader_does_not_serve_from_the_cache(agent, client):
-    await client.request("GET", "/v1/kv/a")
+    await warm(client, "/v1/kv/a")
     agent.server.leads = False
     received = await client.request("GET", "/v1/kv/a")
     assert (received.status, received.text) == (500, "No cluster leader")
     assert agent.response_cache.hits == 0
 
 
-async def test_another_header_is_another_cache_key(agent, client):
-    await client.request("GET", "/v1/kv/a")
-    await client.request("GET", "/v1/kv/a", headers={"X-Consul-Token": "t"})
-    assert agent.response_cache.hits == 0
-
-
 async def test_pipelined_requests_are_answered_in_their_order(agent, client):
     await agent.put("/v1/kv/a", b"a")
-    await client.request("GET", "/v1/kv/a?raw")
+    await warm(client, "/v1/kv/a?raw")
     client.send(head("PUT", "/v1/kv/a", b"b") + b"b" + head("GET", "/v1/kv/a?raw"))
     assert (await client.receive()).body == b"true"
     assert (await client.receive()).body == b"b"
@@ -140,7 +138,7 @@ async def test_half_close_after_pipelined_requests_answers_all(client, last, sta
 
 async def test_a_cached_read_waits_for_an_earlier_pipelined_request(agent, client):
     await agent.put("/v1/kv/a", b"a")
-    await client.request("GET", "/v1/kv/a?raw")
+    await warm(client, "/v1/kv/a?raw")
     client.send(head("GET", "/v1/kv/b?index=999"))
     await asyncio.sleep(0)
     client.send(head("GET", "/v1/kv/a?raw"))
@@ -156,7 +154,7 @@ async def test_a_cached_read_waits_for_an_earlier_pipelined_request(agent, clien
 
 async def test_a_body_that_looks_like_a_known_read_is_a_body(agent, client):
     await agent.put("/v1/kv/a", b"a")
-    await client.request("GET", "/v1/kv/a?raw")
+    await warm(client, "/v1/kv/a?raw")
     trap = head("GET", "/v1/kv/a?raw")
     client.send(head("PUT", "/v1/kv/b", trap))
     for _ in range(20):
@@ -170,7 +168,7 @@ async def test_a_body_that_looks_like_a_known_read_is_a_body(agent, client):
 async def test_a_head_in_pieces_is_put_together(agent, client):
     await agent.put("/v1/kv/a", b"a")
     whole = head("GET", "/v1/kv/a?raw")
-    await client.request("GET", "/v1/kv/a?raw")
+    await warm(client, "/v1/kv/a?raw")
     for at in (1, 20, len(whole) - 3, len(whole) - 1):
         client.send(whole[:at])
         for _ in range(20):
@@ -180,22 +178,10 @@ async def test_a_head_in_pieces_is_put_together(agent, client):
     assert agent.response_cache.hits == 4
 
 
-async def test_a_head_in_pieces_behind_an_unanswered_request_is_bounded(agent, client):
-    async def go_on():
-        while True:
-            client.send(b"X: " + b"a" * 10_000 + b"\r\n")
-            await client.writer.drain()
-            await asyncio.sleep(0)
-
-    client.send(head("GET", "/v1/kv/a?index=999", None, {"TE": "x"}) + b"GET / HTTP/1.1\r\n")
-    with pytest.raises(ConnectionError):
-        await go_on()
-
-
 async def test_a_client_that_does_not_read_is_not_served_ahead(agent):
     await agent.put("/v1/kv/a", b"x" * 400_000)
     client = await agent.connect()
-    await client.request("GET", "/v1/kv/a?raw")
+    await warm(client, "/v1/kv/a?raw")
     (connection,) = agent.http.connection_limiter._connections
     for _ in range(200):
         client.send(head("GET", "/v1/kv/a?raw"))
@@ -208,98 +194,9 @@ async def test_a_client_that_does_not_read_is_not_served_ahead(agent):
 
 async def test_the_response_cache_can_be_disabled():
     async with MemoryAgent(answer_lane=False) as agent:
-        assert agent.http.response_cache is None
-        assert (await agent.get("/v1/kv/a")).status == 404
-
-
-def kept(response_cache, answers, name, size=10):
-    answer = answers.get(ReadKey(name))
-    response_cache.record(name.encode(), answer, Wire(b"h", b"t", b"x" * size))
-    return answer
-
-
-def test_the_oldest_entries_are_evicted_by_count_and_size():
-    answers = AnswerCache(State())
-    response_cache = ResponseCache(
-        MemoryServer(system_runtime()), SystemClock(), max_entries=3, max_bytes=1000
-    )
-    for name in "abcd":
-        kept(response_cache, answers, name)
-    assert [response_cache.find(name) is not None for name in (b"a", b"b", b"c", b"d")] == [
-        False, True, True, True,
-    ]  # fmt: skip
-    kept(response_cache, answers, "big", size=500)
-    assert response_cache.find(b"big") is None  # more than its share
-    response_cache.clear()
-    assert len(response_cache) == 0
-
-
-def test_an_invalidated_result_is_neither_cached_nor_served():
-    answers = AnswerCache(State())
-    response_cache = ResponseCache(MemoryServer(system_runtime()), SystemClock())
-    answer = kept(response_cache, answers, "a")
-    answer.drop()
-    assert response_cache.find(b"a") is None
-    assert len(response_cache) == 0
-    response_cache.record(b"a", answer, Wire(b"", b"", b""))
-    assert len(response_cache) == 0
-
-
-PLAIN = b"GET /v1/kv/a HTTP/1.1\r\nHost: x\r\n\r\n"
-
-
-@pytest.mark.parametrize(
-    "data",
-    [
-        PLAIN + PLAIN,
-        PLAIN[:-2],
-        PLAIN.replace(b"GET", b"PUT"),
-        PLAIN.replace(b"1.1", b"1.0"),
-        PLAIN.replace(b"\r\n\r\n", b"\r\nContent-Length: 0\r\n\r\n"),
-        PLAIN.replace(b"\r\n\r\n", b"\r\ntransfer-encoding : chunked\r\n\r\n"),
-        PLAIN.replace(b"\r\n\r\n", b"\r\nConnection: Close\r\n\r\n"),
-        PLAIN.replace(b"\r\n\r\n", b"\r\nConnection: keep-alive, upgrade\r\n\r\n"),
-        PLAIN.replace(b"\r\n\r\n", b"\r\nExpect: 100-continue\r\n\r\n"),
-        PLAIN.replace(b"Host: x", b"Host: x\nContent-Length: 5"),
-        PLAIN.replace(b"Host: x", b"Host: x\rContent-Length: 5"),
-        b"GET /" + b"a" * MAX_KEY + b" HTTP/1.1\r\n\r\n",
-    ],
-)
-def test_only_a_single_get_is_a_cache_key(data):
-    assert is_cacheable_get(PLAIN)
-    assert not is_cacheable_get(data)
-
-
-PUT = b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\n"
-
-
-@pytest.mark.parametrize(
-    ("data", "missing"),
-    [
-        (PLAIN, 0),
-        (PUT, 5),
-        (PUT + b"abc", 2),
-        (PUT + b"abcde", 0),
-        (PUT + b"abcdeG", None),
-        (PUT[:-2], None),
-        (PUT.replace(b"Content-Length: 5", b"Transfer-Encoding: chunked"), None),
-        (PUT.replace(b"\r\n\r\n", b"\r\nContent-Length: 6\r\n\r\n"), None),
-        (PUT.replace(b"Content-Length: 5", b"Content-Length : 5"), None),
-        (PUT.replace(b"Content-Length: 5", b"Content-Length: +5"), None),
-        (PUT.replace(b"\r\nContent", b"\nContent"), None),
-    ],
-)
-def test_missing_body_bytes_are_counted_or_the_fast_path_is_disabled(data, missing):
-    assert missing_body_bytes(data) == missing
-
-
-@given(st.binary(max_size=60), st.integers(0, 60))
-@example(b"content-length", 8)  # in the path: no body is owed, though it looks doubtful
-def test_no_two_requests_are_one_key(noise, at):
-    data = PLAIN[:at] + noise + PLAIN[at:]
-    if is_cacheable_get(data):
-        assert data.count(b"\r\n\r\n") == 1
-        assert missing_body_bytes(data) in {0, None}
+        for _ in range(3):
+            assert (await agent.get("/v1/kv/a")).status == 404
+        assert agent.http.response_cache.hits == 0
 
 
 async def test_without_a_lease_concurrent_reads_share_one_confirmation(agent):
@@ -307,10 +204,10 @@ async def test_without_a_lease_concurrent_reads_share_one_confirmation(agent):
     first = await agent.get("/v1/kv/a")
     agent.server.leases = False
     clients = [await agent.connect() for _ in range(20)]
-    warm = [await client.request("GET", "/v1/kv/a") for client in clients[:2]]
+    early = [await client.request("GET", "/v1/kv/a") for client in clients[:2]]
     agent.server.confirmations, hits, reads = 0, agent.response_cache.hits, agent.server.reads
     answers = await asyncio.gather(*(client.request("GET", "/v1/kv/a") for client in clients))
-    assert {answer.body for answer in [*warm, *answers]} == {first.body}
+    assert {answer.body for answer in [*early, *answers]} == {first.body}
     assert agent.response_cache.hits - hits == 20
     assert agent.server.reads == reads  # no request took the general path
     assert 1 <= agent.server.confirmations < 20
@@ -320,7 +217,7 @@ async def test_without_a_lease_concurrent_reads_share_one_confirmation(agent):
 
 async def test_an_unconfirmed_entry_is_not_served(agent, client):
     await agent.put("/v1/kv/a", b"x")
-    assert (await client.request("GET", "/v1/kv/a")).status == 200
+    assert (await warm(client, "/v1/kv/a")).status == 200
     agent.server.leads = False
     assert (await client.request("GET", "/v1/kv/a")).status == 500
     agent.server.leads = True
@@ -328,9 +225,8 @@ async def test_an_unconfirmed_entry_is_not_served(agent, client):
 
 
 async def test_half_close_during_a_failed_confirmation_is_answered(agent, client):
-    request = head("GET", "/v1/kv/a", None, {"TE": "trailers"})  # one for aiohttp
-    client.send(request)
-    assert (await client.receive()).status == 404
+    request = head("GET", "/v1/kv/a")
+    assert (await warm(client, "/v1/kv/a")).status == 404
     agent.server.leads = False
     client.send(request)
     client.writer.write_eof()
@@ -342,7 +238,7 @@ async def test_half_close_during_a_failed_confirmation_is_answered(agent, client
 async def test_requests_behind_one_that_is_being_confirmed_wait_for_their_turn(agent, client):
     await agent.put("/v1/kv/a", b"x")
     await agent.put("/v1/kv/b", b"y")
-    await client.request("GET", "/v1/kv/a")
+    await warm(client, "/v1/kv/a")
     agent.server.leases = False
     client.send(head("GET", "/v1/kv/a"))
     await asyncio.sleep(0)
@@ -354,6 +250,7 @@ async def test_requests_behind_one_that_is_being_confirmed_wait_for_their_turn(a
 async def test_a_cached_stale_read_has_current_staleness_headers(agent, client):
     await agent.put("/v1/kv/a", b"x")
     agent.server.leads = False
+    await client.request("GET", "/v1/kv/a?stale")
     seen = []
     for contact in (0.0, 0.25, 1.5):
         agent.server.contact = contact
@@ -364,37 +261,108 @@ async def test_a_cached_stale_read_has_current_staleness_headers(agent, client):
     assert agent.response_cache.hits == 2
 
 
-class Wall:
-    """A wall clock that the test sets."""
-
-    time = 1_700_000_000.2
-
-    def wall(self):
-        return self.time
+async def test_what_is_asked_once_is_neither_cached_nor_watched(agent, client):
+    before = len(agent.server.machine.answers)
+    for number in range(50):
+        assert (await client.request("GET", f"/v1/kv/{number}")).status == 404
+    assert (len(agent.response_cache), len(agent.server.machine.answers)) == (0, before)
 
 
-def test_a_response_is_rebuilt_once_a_second_for_its_date():
-    wall = Wall()
-    response_cache = ResponseCache(MemoryServer(system_runtime()), wall)
-    kept(response_cache, AnswerCache(State()), "a")
-    first = response_cache.find(b"a")
-    wall.time += 0.7
-    assert response_cache.find(b"a") is first
-    seen = [first.data]
-    for step in (0.2, 1.0, -1.0):  # a clock may be set back
-        wall.time += step
-        seen.append(response_cache.find(b"a").data)
-    assert [data[data.index(b"GMT") - 3 :][:2] for data in seen] == [b"20", b"21", b"22", b"21"]
+async def test_a_trace_header_or_a_new_connection_is_still_a_hit(agent, client):
+    await warm(client, "/v1/kv/a")
+    await client.request("GET", "/v1/kv/a", headers={"X-Request-Id": "1"})
+    closing = await agent.get("/v1/kv/a", Connection="close")
+    assert (agent.response_cache.hits, closing.headers["Connection"]) == (2, "close")
 
 
-def test_a_large_body_is_not_copied_for_being_sent():
-    response_cache, body = (
-        ResponseCache(MemoryServer(system_runtime()), SystemClock()),
-        b"x" * LARGE,
-    )
-    answer = AnswerCache(State()).get(ReadKey("a"))
-    response_cache.record(b"a", answer, Wire(b"h", b"t", body))
-    written = []
-    response_cache.find(b"a").write_to(SimpleNamespace(writelines=written.extend))
-    assert written[1] is body
-    assert len(written) == 2
+@pytest.mark.parametrize(
+    ("name", "value", "status"),
+    [
+        ("Accept-Encoding", "gzip", 200),
+        ("Cache-Control", "max-age=x", 400),
+        ("X-Consul-Namespace", "other", 400),
+        ("X-Consul-Partition", "other", 400),
+    ],
+)
+async def test_a_header_that_affects_the_response_is_in_the_key(agent, client, name, value, status):
+    await agent.put("/v1/kv/a", b"x")
+    await warm(client, "/v1/kv/a")
+    received = await client.request("GET", "/v1/kv/a", headers={name: value})
+    assert (received.status, agent.response_cache.hits) == (status, 0)
+
+
+def test_every_header_that_a_handler_reads_is_in_the_key_or_not_for_a_cached_read():
+    sources = Path(api.__file__).parent.parent.rglob("*.py")
+    text = "".join(path.read_text() for path in sources)
+    read = set(re.findall(r'headers\.get\(\s*"([\w-]+)"', text))
+    tokens = {"X-Consul-Token", "Authorization"}
+    uncached = {"Accept", "Expect", "Host", "Origin", "Sec-Fetch-Site", "X-Forwarded-For"}
+    assert tokens <= read <= {*map(str, VARY), *tokens, *uncached}
+
+
+async def test_the_oldest_responses_are_evicted(monkeypatch):
+    monkeypatch.setattr(server, "MAX_ENTRIES", 3)
+    async with MemoryAgent() as agent:
+        client, cache = await agent.connect(), agent.http.response_cache
+        for name in "abcd":
+            await warm(client, f"/v1/kv/{name}")
+        size = cache.size_bytes
+        for name in "dcba":
+            await client.request("GET", f"/v1/kv/{name}")
+        assert (len(cache), cache.hits, cache.size_bytes) == (3, 3, size)
+        await client.close()
+
+
+async def test_input_behind_an_unanswered_request_is_bounded(agent, client):
+    client.send(head("GET", "/v1/kv/a?index=999") + b"GET / HTTP/1.1\r\nX: " + b"a" * 20_000_000)
+    await until(lambda: any(not c._reading for c in agent.http.connection_limiter._connections))
+    for _ in range(50):
+        await asyncio.sleep(0)
+    (connection,) = agent.http.connection_limiter._connections
+    assert len(connection._parser.buffer) < MAX_BUFFERED + 512 * 1024
+    client.writer.transport.abort()
+
+
+@pytest.mark.parametrize("rest", [(b"o", b"n", b"e"), (b"one" + head("GET", "/v1/kv/c"),)])
+async def test_a_value_may_come_in_pieces_or_with_the_next_request(agent, client, rest):
+    for piece in (head("PUT", "/v1/kv/a", b"one"), *rest):
+        client.send(piece)
+        for _ in range(10):
+            await asyncio.sleep(0)
+    assert (await client.receive()).body == b"true"
+    assert agent.server.machine.state.kv.rows["a"].value == b"one"
+
+
+@pytest.mark.parametrize(("method", "status"), [("GET", 200), ("PUT", 405)])
+async def test_a_body_that_nobody_reads_is_skipped(client, method, status):
+    body = head("DELETE", "/v1/kv/a") * 20_000
+    assert (await client.request(method, "/v1/status/leader", body)).status == status
+    assert (await client.request("GET", "/v1/kv/a")).status == 404
+
+
+async def test_a_client_that_sends_all_of_a_refused_body_reads_the_refusal(client):
+    client.send(head("PUT", "/v1/kv/a", bytes(9_000_000)) + bytes(9_000_000))
+    await client.writer.drain()
+    assert (await client.receive()).status == 413
+
+
+async def test_a_malformed_chunk_is_refused_and_nothing_is_written(agent, client):
+    client.send(head("PUT", "/v1/kv/a", None, {"Transfer-Encoding": "chunked"}) + b"1\r\na\r\n")
+    await until(lambda: any(c.body_since for c in agent.http.connection_limiter._connections))
+    client.send(b"x\r\n")
+    assert (await client.receive()).status == 400
+    assert "a" not in agent.server.machine.state.kv.rows
+
+
+async def test_a_write_whose_outcome_is_unknown_is_not_repeated(agent, client, monkeypatch):
+    proposed = []
+
+    def propose(command, _):
+        proposed.append(command)
+        future = asyncio.get_running_loop().create_future()
+        future.set_exception(Unavailable("the server is stopping"))
+        return future
+
+    monkeypatch.setattr(agent.server, "propose", propose)
+    received = await client.request("PUT", "/v1/kv/a", b"x")
+    assert (received.status, received.text, len(proposed)) == (500, "the server is stopping", 1)

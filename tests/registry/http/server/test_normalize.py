@@ -1,21 +1,13 @@
-"""Heads that Go's server reads and aiohttp does not."""
+"""Heads that Go's server reads and httptools does not."""
 
 from __future__ import annotations
 
 import asyncio
 
 import pytest
-from acceptance.memory_server import MemoryAgent, head
-from hypothesis import given
-from hypothesis import strategies as st
+from acceptance.memory_server import MemoryAgent
 
-from lictor.registry.http.server.normalize import (
-    MAX_HEAD,
-    HeadRefused,
-    PartialHead,
-    begins,
-    normalize_head,
-)
+from lictor.registry.http.server.parser import MAX_HEAD
 
 READ = b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n"
 WRITE = b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\n"
@@ -47,10 +39,11 @@ async def client(agent):
         WRITE + b"Content-Length: 2\r\nContent-Length: 2\r\n\r\n\n\n",
         WRITE + CHUNKED + b"Content-Length: 2\r\n\r\n2\r\n\n\n\r\n0\r\n\r\n",
         WRITE + b"X-Long: a\r\n b\r\n\tc\r\nContent-Length: 2\r\n\r\n\n\n",
+        WRITE + b"Connection: Upgrade\r\nUpgrade: h2c\r\nContent-Length: 2\r\n\r\n\n\n",
     ],
     ids=[
         "LF", "LF and a body", "both", "many", "long", "long target", "length twice",
-        "chunks and a length", "folded",
+        "chunks and a length", "folded", "upgrade",
     ],
 )  # fmt: skip
 async def test_heads_that_go_accepts_are_served_repeatedly(agent, client, request_):
@@ -98,29 +91,3 @@ async def test_heads_that_go_rejects_close_the_connection(agent, client, request
     said = await client.reader.read()
     assert said.startswith(b"HTTP/1.1 %d " % status)
     assert "a" not in agent.server.machine.state.kv.rows
-
-
-def test_a_plain_head_is_left_as_it_is():
-    for data in (READ + b"\r\n", head("PUT", "/v1/kv/a", b"a\nb") + b"a\nb", b"\n", b"a"):
-        assert normalize_head(data, wall=0.0) is data
-
-
-@given(st.binary(max_size=40), st.integers(0, 50))
-def test_normalization_is_idempotent(noise, at):
-    data = READ[:at] + noise + READ[at:] + b"Content-Length: 1\nContent-Length: 1\n\n"
-    try:
-        once = normalize_head(data, wall=0.0)
-        assert normalize_head(once, wall=0.0) is once
-    except HeadRefused:
-        assert b"expect" in data.lower()
-
-
-def test_a_fragmented_head_is_reassembled_and_bounded():
-    data = READ + b"\r\n"
-    beginning = PartialHead(data[:1])
-    assert begins(data[:1])
-    fed = [beginning.feed(data[at : at + 1]) for at in range(1, len(data))]
-    assert fed == [None] * (len(data) - 2) + [data]
-    endless = PartialHead(b"a" * MAX_HEAD)
-    with pytest.raises(HeadRefused):
-        endless.feed(b"a")

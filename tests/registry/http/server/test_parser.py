@@ -1,4 +1,4 @@
-"""The fast-path parser: what it accepts, and that its responses equal aiohttp's."""
+"""The request parser: what it accepts and refuses, however the bytes arrive."""
 
 from __future__ import annotations
 
@@ -8,78 +8,87 @@ import pytest
 from acceptance.memory_server import MemoryAgent
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support import http_framing
 
-from lictor.registry.http.server.parser import MAX_SIZE, read_direct
+from lictor.registry.http.server.parser import MAX_HEAD, MAX_HEADERS, BadRequest, RequestParser
 
-GET = b"GET /v1/kv/a?raw HTTP/1.1\r\nHost: x\r\nX-Consul-Token: t\r\n\r\n"
+GET = b"GET /v1/kv/a?raw HTTP/1.1\r\nHost: x\r\nX-Consul-Token: t \r\n\r\n"
 PUT = b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\n\r\n\x00"
+CHUNKED = b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
-def test_a_whole_simple_request_is_read():
-    request = read_direct(GET)
-    assert (request.method, request.raw_path) == ("GET", "/v1/kv/a?raw")
+def parse(data):
+    """The first request in ``data``, with all of its body that is there."""
+    parser = RequestParser()
+    parser.buffer += data
+    message = parser.read_head()
+    while message is not None and parser.buffer and not message.complete:
+        parser.read_body(message)
+    return message
+
+
+def test_a_request_is_read():
+    request = parse(GET)
+    assert (request.method, request.target, request.complete) == ("GET", "/v1/kv/a?raw", True)
     assert request.headers["x-consul-token"] == "t"
-    assert request.is_cacheable_get
-    assert not request.body_exists
+    assert request.keep_alive
+    assert not parse(GET.replace(b"Host: x", b"Host: x\r\nConnection: Close")).keep_alive
 
 
 def test_a_body_may_be_any_bytes():
-    request = read_direct(PUT)
-    assert request.read_nowait() == b"\r\n\x00"
-    assert request.content_length == 3
-    assert not request.is_cacheable_get
-
-
-def test_connection_close_is_honored_and_not_cached():
-    request = read_direct(GET.replace(b"Host: x", b"Host: x\r\nConnection: Close"))
-    assert not request.keep_alive
-    assert not request.is_cacheable_get
+    request = parse(PUT + GET)
+    assert (request.take_body(), request.length, request.complete) == (b"\r\n\x00", 3, True)
 
 
 def test_a_method_may_be_any_word():
-    for method in (b"HEAD", b"get", b"FOO", b"M-SEARCH"):
-        assert read_direct(GET.replace(b"GET", method)).method == method.decode()
+    for method in (b"HEAD", b"get", b"FOO", b"M-SEARCH", b"CONNECT"):
+        assert parse(GET.replace(b"GET", method)).method == method.decode()
+
+
+def test_a_trailer_is_not_a_header():
+    request = parse(CHUNKED + b"1\r\na\r\n0\r\nX-Consul-Token: t\r\n\r\n")
+    assert (request.take_body(), request.complete) == (b"a", True)
+    assert "X-Consul-Token" not in request.headers
 
 
 @pytest.mark.parametrize(
-    "data",
+    ("data", "status"),
     [
-        GET[:-1],
-        GET + b"G",
-        PUT[:-1],
-        PUT + b"x",
-        GET.replace(b"1.1", b"1.0"),
-        GET.replace(b"GET", b"G:T"),
-        GET.replace(b"/v1", b"http://h/v1"),
-        GET.replace(b"/v1/kv/a", b"/v1/kv/\xc3\xa9"),
-        GET.replace(b"Host: x\r\n", b""),
-        GET.replace(b"Host: x", b"Host: x\r\n folded"),
-        GET.replace(b"Host: x", b"Host : x"),
-        GET.replace(b"Host: x", b"Host: x\r\nhost: y"),
-        GET.replace(b"Host: x", b"Host: x\r\nContent-Length: " + b"1" * 5000),
-        GET.replace(b"Host: x", b"Host: x\r\nConnection: upgrade"),
-        GET.replace(b"Host: x", b"Host: x\x00"),
-        GET.replace(b"\r\n", b"\n"),
-        PUT.replace(b"Content-Length: 3", b"Transfer-Encoding: chunked"),
-        PUT.replace(b"Content-Length: 3", b"Content-Length: 3\r\nContent-Length: 3"),
-        PUT.replace(b"Content-Length: 3", b"Content-Length: +3"),
-        PUT.replace(b"Content-Length: 3", b"Content-Length: 3\r\nExpect: 100-continue"),
-        GET.replace(b"Host", b"A: b\r\n" * 70 + b"Host"),
-        PUT + bytes(MAX_SIZE),
-        b"",
+        (GET.replace(b"GET", b"G:T"), 400),
+        (GET.replace(b"HTTP/1.1", b"HTTP/2.0"), 400),
+        (GET.replace(b"HTTP/1.1", b"RTSP/1.0"), 400),
+        (GET.replace(b"Host: x\r\n", b""), 400),
+        (GET.replace(b"Host: x", b"Host : x"), 400),
+        (GET.replace(b"Host: x", b"Host: x\r\nhost: y"), 400),
+        (GET.replace(b"Host: x", b"Host: x\r\nContent-Length: " + b"1" * 5000), 400),
+        (GET.replace(b"Host: x", b"Host: x\x00"), 400),
+        (GET.replace(b"Host: x", b"Host: x\rContent-Length: 5"), 400),
+        (PUT.replace(b"Content-Length: 3", b"Content-Length: +3"), 400),
+        (CHUNKED.replace(b"chunked", b"gzip, chunked"), 400),
+        (CHUNKED + b"x\r\n", 400),
+        (CHUNKED + b"0\r\nA: " + b"a" * MAX_HEAD, 400),
+        (GET.replace(b"Host", b"A:\r\n" * MAX_HEADERS + b"Host"), 431),
+        (b"GET /" + b"a" * MAX_HEAD, 431),
     ],
+    ids=range(15),
 )
-def test_other_requests_are_left_to_aiohttp(data):
-    assert read_direct(data) is None
+def test_a_malformed_or_ambiguous_request_is_refused(data, status):
+    with pytest.raises(BadRequest) as refused:
+        parse(data)
+    assert refused.value.status == status
 
 
-@given(st.binary(max_size=120), st.integers(0, len(PUT)))
-@settings(derandomize=True)
-def test_noise_never_breaks_the_reader(noise, at):
-    for data in (noise, PUT[:at] + noise + PUT[at:], GET[:at] + noise):
-        request = read_direct(data)
-        if request is not None:
-            assert len(request.read_nowait()) == (request.content_length or 0)
+@given(http_framing.streams(), st.lists(st.integers(1, 40), max_size=12))
+@settings(max_examples=400, deadline=None)
+def test_requests_are_framed_as_h11_frames_them_or_refused(data, cuts):
+    http_framing.check(data, cuts)
+
+
+@given(st.lists(http_framing.valid_requests(), min_size=1, max_size=4), st.integers(1, 9))
+@settings(max_examples=60, deadline=None)
+def test_valid_requests_are_all_accepted(requests, step):
+    data = b"".join(requests)
+    assert len(http_framing.check(data, [step] * len(data))) == len(requests)
 
 
 REQUESTS = [
@@ -144,4 +153,5 @@ async def test_a_request_line_without_a_version_is_refused_as_go_does():
 def test_a_long_value_that_ends_badly_is_given_up_in_one_pass():
     hostile = b"GET / HTTP/1.1\r\nHost: x\r\nA:" + b" " * 60_000 + b"\x01\r\n\r\n"
     for _ in range(20):  # quadratic, each would take half a minute
-        assert read_direct(hostile) is None
+        with pytest.raises(BadRequest):
+            parse(hostile)

@@ -73,7 +73,6 @@ async def chunk(client):
     return (await client.reader.readexactly(size + 2))[:-2].decode()
 
 
-# the second goes to aiohttp, since the fast-path parser does not support TE
 @pytest.mark.parametrize("extra", ["", "TE: x\r\n"])
 async def test_the_log_comes_line_by_line_until_the_client_goes(client, process, extra):
     answered = await opened(client, "/v1/agent/monitor?loglevel=debug&logjson", extra=extra)

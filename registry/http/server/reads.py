@@ -1,0 +1,239 @@
+"""Runs the question of a read: consistency mode, blocking, ``?cached`` and response headers."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from msgspec import structs
+
+from lictor.registry.agent.cache import Cached
+from lictor.registry.backend.interface import Backend
+from lictor.registry.backend.token_scoped import TokenScopedBackend
+from lictor.registry.errors import MustWait
+from lictor.registry.http.routing import options, pagination
+from lictor.registry.http.routing.errors import StatusError
+from lictor.registry.http.routing.options import ReadOptions
+from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
+from lictor.registry.http.routing.request import ServerContext
+from lictor.registry.http.routing.response import Wire, accepts_gzip, cache_headers
+from lictor.registry.limits.budget import spend
+from lictor.registry.limits.rate_limits import RateLimiter
+from lictor.registry.model.questions import Filtered, Near, Question
+from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.blocking import BlockingQueries, BlockingQuery
+from lictor.registry.queries.evaluate import FILTERS, NEAR
+
+from .encode import ReadStatus
+from .exchange import Exchange, Work
+from .responder import Responder
+from .response_cache import Freshness, ResponseCache
+
+MIN_WAIT: Final = 0.001
+"""The wait in seconds of a blocking query at its deadline, since 0 would mean the default."""
+
+DISCOVERY: Final = ("/v1/catalog", "/v1/health")
+"""The routes to which ``discovery_max_stale`` applies."""
+
+
+class Reads:
+    """The reads of one HTTP server. ``limiter`` is charged for hits of the agent's cache."""
+
+    def __init__(
+        self,
+        context: ServerContext,
+        responder: Responder,
+        cache: ResponseCache,
+        limiter: RateLimiter,
+    ) -> None:
+        self._context = context
+        self._responder = responder
+        self._cache = cache
+        self._limiter = limiter
+        self._pages = pagination.PageCache()
+        self.blocking = BlockingQueries(context.runtime, staggered=True)
+        """The blocking queries on the local state. The HTTP server closes them."""
+
+    def paginated(self, exchange: Exchange, ask: Ask, listing: pagination.Listing) -> Ask:
+        """``ask``, presenting only the requested page of its list."""
+        query = exchange.query
+
+        def page(answer: Answer) -> Reply:
+            def whole() -> pagination.SplitList:
+                reply = ask.present(answer) if ask.present else Reply(200, answer.body, JSON)
+                return pagination.SplitList(reply, listing, query)
+
+            if not (ask.kept and not ask.once and pagination.wanted(query)):
+                return whole().part(pagination.asked(query))
+            form = (exchange.request.path, query.get("filter"), query.get("near"))
+            return self._pages.whole(answer, form, whole).part(pagination.asked(query))
+
+        return replace(ask, present=page)
+
+    def begin(self, exchange: Exchange, ask: Ask) -> Work:
+        """Respond to ``ask``, or start to."""
+        request, question = exchange.request, ask.question
+        context, read = request.context, request.read_options
+        server, config = context.server, context.config
+        if config.discovery_max_stale and exchange.route.path.startswith(DISCOVERY):
+            read = options.discovery(read, exchange.query, config.discovery_max_stale)
+        if exchange.query.raw:
+            read = structs.replace(read, index=0) if ask.once else read
+            question = _refined(exchange, question)
+            cacheable = exchange.route.cacheable and config.use_cache and not context.is_remote
+            if read.cached and cacheable and not ask.once:
+                if isinstance(server, TokenScopedBackend):
+                    question = server.attach_token(question)
+                found = context.cache.get(
+                    question, token=exchange.token, index=read.index, wait=read.wait
+                )
+                return self._responder.later(exchange, found, partial(self._cached, exchange, ask))
+        if read.max_stale:
+            read = options.fresh_enough(read, server.last_contact)
+        if read.index or (exchange.query.raw and pagination.wanted(exchange.query)):
+            return self._watch(exchange, ask, read, question)
+        started = server.try_read(question, read.mode)
+        if isinstance(started, Answer):
+            return self._present(exchange, ask, read, started)
+        if started is None:
+            return self._read(exchange, ask, read, question)
+        return self._responder.after(exchange, started, self._arrived, ask, read, question)
+
+    def _watch(self, exchange: Exchange, ask: Ask, read: ReadOptions, question: Question) -> Work:
+        """Read an answer that is needed again: by a blocking query, or for the next page."""
+        server = exchange.request.context.server
+        answer = _at_once(server, question) if read.mode == "default" else None
+        if answer is None:
+            return self._read(exchange, ask, read, question)
+        query = self.blocking.begin(answer, read.index, read.wait)
+        if query is None:
+            return self._present(exchange, ask, read, answer)
+        return self._responder.after(exchange, query.wait(), self._woken, ask, read, query)
+
+    def _read(self, exchange: Exchange, ask: Ask, read: ReadOptions, question: Question) -> Work:
+        """Read in a task, which can wait for a leader, a worker thread or a change."""
+        server = exchange.request.context.server
+        reading = server.read(question, mode=read.mode, index=read.index, wait=read.wait)
+        return self._responder.later(exchange, reading, partial(self._present, exchange, ask, read))
+
+    def _arrived(
+        self,
+        exchange: Exchange,
+        ask: Ask,
+        read: ReadOptions,
+        question: Question,
+        started: asyncio.Future[Answer | None],
+    ) -> Work:
+        answer = started.result()
+        if answer is None:
+            return self._read(exchange, ask, read, question)
+        return self._present(exchange, ask, read, answer)
+
+    def _woken(
+        self,
+        exchange: Exchange,
+        ask: Ask,
+        read: ReadOptions,
+        query: BlockingQuery,
+        wait: asyncio.Future[bool],
+    ) -> Work:
+        """Resume a blocking query whose answer was invalidated or whose deadline has passed."""
+        if query.timed_out(wait):
+            return self._present(exchange, ask, read, query.answer)
+        question = query.answer.question
+        current = _at_once(exchange.request.context.server, question)
+        if current is None:
+            left = max(query.until - self._context.runtime.clock.now(), MIN_WAIT)
+            return self._read(exchange, ask, structs.replace(read, wait=left), question)
+        if query.update(current):
+            return self._present(exchange, ask, read, current)
+        return self._responder.after(exchange, query.wait(), self._woken, ask, read, query)
+
+    def _present(self, exchange: Exchange, ask: Ask, read: ReadOptions, answer: Answer) -> Work:
+        context = exchange.request.context
+        effective = read.effective if exchange.route.group.shows_consistency else ""
+        status = (True, 0.0, answer.filtered, effective)  # as the leader would answer
+        if read.mode == "stale":
+            server = context.server
+            status = (server.known_leader, server.last_contact, answer.filtered, effective)
+        build = partial(self._encode, exchange, ask, answer, status, None)
+        work = self._responder.render(exchange, build, answer)
+        # local only: our servers do not see changes in other datacenters
+        if answer.live and read.plain and ask.kept and not (ask.once or context.is_remote):
+            freshness: Freshness = "stale" if read.mode == "stale" else "default"
+            return self._keep(exchange, answer, freshness, work)
+        return work
+
+    def _cached(self, exchange: Exchange, ask: Ask, cached: Cached) -> Work:
+        """Respond with a result from the agent's cache, adding the cache headers."""
+        if cached.hit and self._limiter.enabled:
+            self._limiter.admit("read")
+        read, answer = exchange.request.read_options, cached.answer
+        status = (cached.known_leader, cached.last_contact, answer.filtered, read.effective)
+        headers = cache_headers(hit=cached.hit, age=cached.age)
+        build = partial(self._encode, exchange, ask, answer, status, headers)
+        work = self._responder.render(exchange, build, cached.rests_on)
+        if cached.repeats and not read.index:
+            return self._keep(exchange, cached.rests_on, "cached", work)
+        return work
+
+    def _keep(self, exchange: Exchange, answer: Answer, freshness: Freshness, work: Work) -> Work:
+        """Put the response of ``work`` in the response cache."""
+        if isinstance(work, Wire):
+            self._cache.record(exchange, answer, work, freshness)
+        elif asyncio.iscoroutine(work):
+            keep = partial(self._keep, exchange, answer, freshness)
+            return self._responder.later(exchange, work, keep)
+        return work
+
+    def _encode(
+        self,
+        exchange: Exchange,
+        ask: Ask,
+        answer: Answer,
+        status: ReadStatus,
+        headers: dict[str, str] | None,
+    ) -> Wire:
+        """The response that ``ask`` builds from ``answer``; also from a worker thread.
+
+        For an empty error body, Consul sets the index headers too late to send them, unless its
+        gzip handler delays the response.
+        """
+        if ask.present is None:
+            reply = Reply(200, answer.body, JSON)
+        else:
+            if answer.is_large:
+                spend(answer.weight)  # ``present`` may traverse the whole value
+            try:
+                reply = ask.present(answer)
+            except StatusError as error:
+                accepted = exchange.sent.headers.get("Accept-Encoding", "")
+                if str(error) or not accepts_gzip(accepted):
+                    raise
+                reply = Reply(error.status)
+        if headers:
+            reply = replace(reply, headers={**headers, **reply.headers})
+        return self._responder.encode(exchange, reply, status, answer.index)
+
+
+def _refined(exchange: Exchange, plain: Question) -> Question:
+    """``plain`` with the request's ``?filter`` and ``?near``; an unknown ``?dc`` is refused."""
+    query, context, question = exchange.query, exchange.request.context, plain
+    options.check_datacenter(query, context.config.datacenter)
+    expression = query.get("filter")
+    if expression and type(plain) in FILTERS:
+        question = Filtered(question, expression)
+    near = query.get("near")
+    if near and type(plain) in NEAR and not context.is_remote:
+        question = Near(question, context.config.node_name if near == "_agent" else near)
+    return question
+
+
+def _at_once(server: Backend, question: Question) -> Answer | None:
+    """The live result of a default read, if it is available without waiting."""
+    try:
+        return server.ask(question) if server.may_answer() else None
+    except MustWait:
+        return None

@@ -1,0 +1,121 @@
+"""Turns replies and errors into responses, and counts them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final, TypeVar
+
+import structlog
+
+from lictor.registry.errors import Overloaded, RegistryError
+from lictor.registry.http.routing import datacenter
+from lictor.registry.http.routing.errors import StatusError, status_of
+from lictor.registry.http.routing.outcomes import Reply
+from lictor.registry.http.routing.request import ServerContext
+from lictor.registry.http.routing.response import Wire, index_headers
+from lictor.registry.http.routing.routes import Route
+from lictor.registry.limits.budget import LOOP_BUDGET, Budget, OverBudget
+from lictor.registry.limits.rate_limits import retry_after
+from lictor.registry.limits.workers import Workers
+from lictor.registry.queries.answer_cache import Answer
+
+from .encode import ReadStatus, ResponseEncoder, Streamed
+from .exchange import Exchange, Pending, Work, finished
+from .metrics import HTTPMetrics
+
+T = TypeVar("T")
+
+log = structlog.get_logger("http")
+
+MAX_ERROR: Final = 16 * 1024
+"""The longest error message sent, in characters; it may quote part of the request."""
+
+
+class Responder:
+    """The last stage of every routed request. Whatever a continuation raises becomes a response."""
+
+    def __init__(self, context: ServerContext, metrics: HTTPMetrics) -> None:
+        self.encoder = ResponseEncoder(context.config)
+        self._config = context.config
+        self._counts = metrics.answers
+        self._workers = Workers(context.runtime.offload)
+
+    def encode(
+        self, exchange: Exchange, reply: Reply, read: ReadStatus | None = None, index: int = 0
+    ) -> Wire:
+        """``reply`` as bytes; also from a worker thread."""
+        pretty = self._config.pretty or (bool(exchange.query.raw) and "pretty" in exchange.query)
+        return self.encoder.wire(exchange.sent, reply, read, index, pretty=pretty)
+
+    def count(self, exchange: Exchange, status: int) -> None:
+        """Count a response in the metrics."""
+        self._counts[exchange.route.group.name, status // 100] += 1
+
+    def reply(self, exchange: Exchange, reply: Reply) -> Wire:
+        """The response for a short ``reply``."""
+        self.count(exchange, reply.status)
+        return self.encode(exchange, reply)
+
+    def render(
+        self, exchange: Exchange, build: Callable[[], Wire], shared: Answer | None = None
+    ) -> Work:
+        """``build()``, from a worker thread if it is slow. ``shared`` is its only input, if any."""
+        try:
+            with Budget(LOOP_BUDGET):
+                wire = build()
+        except OverBudget:
+            building = self._workers.run(build, shared=shared)
+            return self.later(exchange, building, partial(self._rendered, exchange))
+        return self._rendered(exchange, wire)
+
+    def _rendered(self, exchange: Exchange, wire: Wire) -> Wire:
+        self.count(exchange, wire.status)
+        return wire
+
+    async def later(
+        self, exchange: Exchange, awaitable: Awaitable[T], then: Callable[[T], Work]
+    ) -> Wire | Streamed:
+        """Await ``awaitable`` and continue with ``then``."""
+        try:
+            work = then(await awaitable)
+        except Exception as error:  # noqa: BLE001 - becomes a response; logged if unexpected
+            return self.failed(exchange, error)
+        return await finished(work)
+
+    def after(
+        self, exchange: Exchange, future: asyncio.Future[Any], then: Callable[..., Work], *args: Any
+    ) -> Pending:
+        """Continue with ``then(exchange, *args, future)`` when it is done, without a task."""
+        return Pending(future, partial(self._continued, then, exchange, *args))
+
+    def _continued(self, then: Callable[..., Work], exchange: Exchange, *args: Any) -> Work:
+        try:
+            return then(exchange, *args)
+        except Exception as error:  # noqa: BLE001 - as in later()
+            return self.failed(exchange, error)
+
+    def failed(self, exchange: Exchange, error: Exception) -> Wire:
+        """The error response. An unexpected error is logged, and is a 500 without details."""
+        if isinstance(error, RegistryError):
+            if not self._config.server:
+                error = datacenter.refusal(error, exchange.route)
+            return self.reply(exchange, _failure(exchange.route, error))
+        if isinstance(error, UnicodeEncodeError):  # names in the Raft log must be text
+            return self.reply(exchange, Reply(400, b"names must be valid UTF-8"))
+        request = exchange.request
+        log.error("request failed", method=request.method, path=request.path, exc_info=error)
+        return self.reply(exchange, Reply(500, b"internal error"))
+
+
+def _failure(route: Route, error: RegistryError) -> Reply:
+    """The reply for an error whose message the client may see."""
+    headers: dict[str, str] = {}
+    reads = route.blocking or (route.reads_options and route.group.shows_consistency)
+    if reads and route.group.index_on_failure and not isinstance(error, StatusError):
+        headers = index_headers(0, known_leader=False, last_contact=0.0)
+    if isinstance(error, Overloaded):
+        headers["Retry-After"] = str(retry_after(error))
+    text = str(error)[:MAX_ERROR].encode("utf-8", "surrogateescape")
+    return Reply(status_of(error), text, headers=headers)
