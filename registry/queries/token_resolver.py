@@ -58,7 +58,12 @@ class Granted(msgspec.Struct, frozen=True):
     @property
     def authorizer(self) -> Authorizer:
         """The compiled authorizer."""
-        return compile_rights(self.grants, self.default)
+        return _authorizer_of(self)
+
+
+@lru_cache(maxsize=MAX_RESOLUTIONS)
+def _authorizer_of(token: Granted) -> Authorizer:
+    return compile_rights(token.grants, token.default).for_token(token.accessor or ANONYMOUS_ID)
 
 
 EVERYTHING: Final = Granted("", (Grant("global-management", MANAGEMENT_RULES),), "allow")

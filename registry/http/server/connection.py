@@ -335,9 +335,9 @@ class Connection(asyncio.Protocol):
     # -- for the limiter --------------------------------------------------------------------------
 
     @property
-    def is_busy(self) -> bool:
-        """Whether a response is outstanding."""
-        return self._waiting is not None
+    def waiting(self) -> asyncio.Future[Any] | None:
+        """The future on which an outstanding response waits."""
+        return self._waiting
 
     @property
     def body_since(self) -> float | None:

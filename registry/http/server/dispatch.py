@@ -173,7 +173,7 @@ class Dispatcher:
             route.group.gate(request)
         if route.namespaced:
             options.refuse_namespace(exchange.query, request.headers)
-        options.refuse_unsupported(exchange.query, request.headers)
+        options.refuse_unsupported(exchange.query, request.headers, request.path)
         if route.blocking or route.reads_options:
             request.read_options  # noqa: B018 - its errors come before the handler's
         decide = route.handler if self._context.tokens is None else partial(call_with_acls, route)

@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from typing import Final, Protocol
+from contextlib import suppress
+from typing import Any, Protocol
 
 from lictor.runtime.interfaces import Clock
-
-GRACE_STEPS: Final = 20
 
 
 class LimitedConnection(Protocol):
     """A connection, as :class:`ConnectionLimiter` sees it."""
 
     @property
-    def is_busy(self) -> bool:
-        """Whether a response is outstanding."""
+    def waiting(self) -> asyncio.Future[Any] | None:
+        """The future on which an outstanding response waits."""
 
     def stalled(
         self, now: float, *, head_timeout: float, body_timeout: float, idle_timeout: float
@@ -79,9 +78,9 @@ class ConnectionLimiter:
 
     async def close(self, grace: float) -> None:
         """Close every connection; requests in progress get ``grace`` seconds to finish."""
-        for _ in range(GRACE_STEPS):
-            if not any(connection.is_busy for connection in self._connections):
-                break
-            await asyncio.sleep(grace / GRACE_STEPS)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(grace):
+                while busy := {each.waiting for each in self._connections if each.waiting}:
+                    await asyncio.wait(busy)
         for connection in tuple(self._connections):
             connection.close()

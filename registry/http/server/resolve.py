@@ -11,6 +11,7 @@ from ipaddress import ip_address, ip_network
 from typing import Final
 
 from lictor.registry.compat.url import clean_path, encode_path, is_printable
+from lictor.registry.http.routing.errors import unknown_path
 from lictor.registry.http.routing.interfaces import HTTPConfig
 from lictor.registry.http.routing.outcomes import JSON, Reply
 from lictor.registry.http.routing.routes import Match, Router
@@ -44,7 +45,7 @@ class RouteResolver:
             return _moved(method, cleaned, raw_query), None
         if match is not None:
             return None, match
-        return self._page(method, path) or Reply(404), None
+        return self._page(method, path) or unknown_path(path), None
 
     def _page(self, method: str, path: str) -> Reply | None:
         """The front page or a UI file, if ``path`` names one."""

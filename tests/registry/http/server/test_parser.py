@@ -134,7 +134,7 @@ async def test_answers_are_the_same_however_requests_arrive(pieces):
         (200, b"true"),
         (200, b"one"),
         (500, b'strconv.ParseUint: parsing "x": invalid syntax'),
-        (404, b""),
+        (404, b"Invalid URL path: not a recognized HTTP API endpoint"),
         (200, b"true"),
         (404, b""),
     ]

@@ -3,6 +3,7 @@ from __future__ import annotations
 import pytest
 from acceptance.memory_server import MemoryAgent
 
+TEXT = "text/plain; charset=utf-8"
 FILES = {"index.html": b"<p>own", "assets/a.js": b"x = 1", "assets/b.css": b"a {}"}
 
 
@@ -13,7 +14,7 @@ FILES = {"index.html": b"<p>own", "assets/a.js": b"x = 1", "assets/b.css": b"a {
         ("/own/assets/a.js", 200, "text/javascript; charset=utf-8", b"x = 1"),
         ("/own/assets/b.css", 200, "text/css; charset=utf-8", b"a {}"),
         ("/own/dc1/services", 200, "text/html; charset=utf-8", b"<p>own"),
-        ("/ui/", 404, None, b""),
+        ("/ui/", 404, TEXT, b"Invalid URL path: the paths of the HTTP API start with /v1/"),
     ],
 )
 async def test_custom_ui_files_are_served(path, status, kind, body):
