@@ -205,8 +205,14 @@ def _is_texts(value: Any) -> bool:
 def shown(received: Received, masks: Masks, *, with_body: bool) -> list[str]:
     """``received`` as comparable lines."""
     lines = [f"status {received.status}"]
+    # later versions explain an unknown path; the answer to HEAD has only the type of that text
+    explained = received.status == 404 and (
+        received.body.startswith(b"Invalid URL path: ")
+        or not (received.body or "Vary" in dict(received.headers))
+    )
+    with_body = with_body and not explained
     for name, value in received.headers:
-        if name in UNORDERED or name in NEWER_HEADERS:
+        if name in UNORDERED or name in NEWER_HEADERS or (explained and name == "Content-Type"):
             continue
         if name == "X-Consul-Index":
             value = "<index>"

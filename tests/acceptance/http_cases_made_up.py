@@ -64,7 +64,7 @@ COMMON = [
     "dc=dc1", "dc=nowhere", "dc=", "stale", "consistent", "index=0", "index=x", "index=-1",
     "index=1&wait=1ms", "index=99999999999999999999", "wait=1", "wait=1ms", "pretty",
     "pretty=false", "ns=x", "ns=", "token=x", "max_stale=x", "max_stale=1s", "leader", "x=%zz",
-    "partition=x", "a=b;stale", "%20=1", "stale&consistent",
+    "partition=default", "a=b;stale", "%20=1", "stale&consistent",
 ]  # fmt: skip
 HEADERS: list[dict[str, str]] = [
     {}, {}, {}, {}, {},

@@ -592,7 +592,7 @@ COMMON = [
     "index=+1", "index=%201",
     "index=99999999&wait=1ms", "wait=1ms", "wait=x", "wait=5", "pretty", "pretty=0", "ns=x",
     "token=x", "token=", "max_stale=1s", "max_stale=x", "leader", "x=%zz", "%zz",
-    "a;b", "a&&b", "=", "&", "x=1&x=2", "partition=x", "leader&stale", "stale&consistent",
+    "a;b", "a&&b", "=", "&", "x=1&x=2", "partition=default", "leader&stale", "stale&consistent",
     "cached", "cached&consistent", "cached&stale", "STALE", "filter", "filter=", "x=%00",
     "pretty&pretty", "st%61le", "index=0&index=x", "namespace=x", "datacenter=dc1",
 ]  # fmt: skip

@@ -17,6 +17,7 @@ import structlog
 from typing_extensions import override
 
 from lictor.registry.errors import RegistryError
+from lictor.registry.http.routing.interfaces import HTTPConfig
 from lictor.registry.http.routing.response import LARGE, Dates, Wire
 
 from .encode import Streamed, rejection
@@ -48,8 +49,22 @@ class Connection(asyncio.Protocol):
     """One client connection. ``handle`` responds to a request, or starts to."""
 
     __slots__ = (
-        "_address", "_clock", "_drained", "_eof", "_handle", "_limiter", "_linger", "_parser",
-        "_reading", "_request", "_then", "_transport", "_used_at", "_waiting", "_yielded",
+        "_address",
+        "_clock",
+        "_drained",
+        "_eof",
+        "_full_since",
+        "_handle",
+        "_limiter",
+        "_linger",
+        "_parser",
+        "_reading",
+        "_request",
+        "_then",
+        "_transport",
+        "_used_at",
+        "_waiting",
+        "_yielded",
         "head_since",
     )  # fmt: skip
 
@@ -71,6 +86,7 @@ class Connection(asyncio.Protocol):
         """The continuation of that future."""
         self._drained: asyncio.Event | None = None
         """``None`` unless the write buffer is full."""
+        self._full_since = 0.0
         self._linger: asyncio.TimerHandle | None = None
         """Set after the last response, while input is discarded."""
         self._reading = True
@@ -126,7 +142,7 @@ class Connection(asyncio.Protocol):
 
     @override
     def pause_writing(self) -> None:
-        self._drained = asyncio.Event()
+        self._drained, self._full_since = asyncio.Event(), self._clock.now()
 
     @override
     def resume_writing(self) -> None:
@@ -344,15 +360,15 @@ class Connection(asyncio.Protocol):
         """When the wait for a body began."""
         return None if self._request is None else self._request.body_since
 
-    def stalled(
-        self, now: float, *, head_timeout: float, body_timeout: float, idle_timeout: float
-    ) -> bool:
-        """Whether the header, body or idle timeout has expired."""
+    def stalled(self, now: float, config: HTTPConfig) -> bool:
+        """Whether the write, header, body or idle timeout has expired."""
+        if self._drained is not None and now - self._full_since > config.write_timeout:
+            return True
         if self.head_since is not None:
-            return now - self.head_since > head_timeout
+            return now - self.head_since > config.head_timeout
         if self.body_since is not None:
-            return now - self.body_since > body_timeout
-        return self._waiting is None and now - self._used_at > idle_timeout
+            return now - self.body_since > config.body_timeout
+        return self._waiting is None and now - self._used_at > config.idle_timeout
 
     def abort(self) -> None:
         """Close the connection at once, discarding buffered output."""

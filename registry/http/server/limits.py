@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from contextlib import suppress
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
+from lictor.registry.http.routing.interfaces import HTTPConfig
 from lictor.runtime.interfaces import Clock
+
+MIN_SWEEP_INTERVAL: Final = 0.05
+"""Seconds."""
 
 
 class LimitedConnection(Protocol):
@@ -17,10 +20,8 @@ class LimitedConnection(Protocol):
     def waiting(self) -> asyncio.Future[Any] | None:
         """The future on which an outstanding response waits."""
 
-    def stalled(
-        self, now: float, *, head_timeout: float, body_timeout: float, idle_timeout: float
-    ) -> bool:
-        """Whether the header, body or idle timeout has expired."""
+    def stalled(self, now: float, config: HTTPConfig) -> bool:
+        """Whether the write, header, body or idle timeout has expired."""
 
     def abort(self) -> None:
         """Close at once, discarding buffered output."""
@@ -60,27 +61,26 @@ class ConnectionLimiter:
             if not self._by_client[address]:
                 del self._by_client[address]
 
-    async def end_stalled(
-        self, *, head_timeout: float, body_timeout: float, idle_timeout: float
-    ) -> None:
+    async def end_stalled(self, config: HTTPConfig) -> None:
         """Close stalled connections periodically, until cancelled."""
+        shortest = min(
+            config.head_timeout, config.body_timeout, config.write_timeout, config.idle_timeout
+        )
         while True:
-            await self.clock.sleep(head_timeout / 2)
+            await self.clock.sleep(max(shortest / 2, MIN_SWEEP_INTERVAL))
             now = self.clock.now()
             for connection in tuple(self._connections):
-                if connection.stalled(
-                    now,
-                    head_timeout=head_timeout,
-                    body_timeout=body_timeout,
-                    idle_timeout=idle_timeout,
-                ):
+                if connection.stalled(now, config):
                     connection.abort()
 
     async def close(self, grace: float) -> None:
         """Close every connection; requests in progress get ``grace`` seconds to finish."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(grace):
-                while busy := {each.waiting for each in self._connections if each.waiting}:
-                    await asyncio.wait(busy)
+        loop = asyncio.get_running_loop()
+        over: asyncio.Future[None] = loop.create_future()
+        timer = loop.call_later(grace, over.set_result, None)
+        for connection in tuple(self._connections):
+            while connection.waiting is not None and not over.done():
+                await asyncio.wait((connection.waiting, over), return_when=asyncio.FIRST_COMPLETED)
+        timer.cancel()
         for connection in tuple(self._connections):
             connection.close()

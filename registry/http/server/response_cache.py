@@ -36,8 +36,12 @@ from lictor.runtime.interfaces import Clock
 from .exchange import Exchange
 from .parser import Message
 
-VARY: Final = tuple(
-    map(istr, ("Accept-Encoding", "Cache-Control", "X-Consul-Namespace", "X-Consul-Partition"))
+VARY: Final = (
+    istr("Accept-Encoding"),
+    istr("Cache-Control"),
+    istr("User-Agent"),
+    istr("X-Consul-Namespace"),
+    istr("X-Consul-Partition"),
 )
 """The headers that can affect a cacheable read, besides those that carry the token."""
 

@@ -6,7 +6,6 @@ import asyncio
 import ssl
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Final
 
 from prometheus_client.registry import CollectorRegistry
 
@@ -35,12 +34,8 @@ from .connection import Connection
 from .dispatch import Dispatcher
 from .limits import ConnectionLimiter
 from .metrics import HTTPMetrics
-from .parser import MAX_HEAD
 from .response_cache import MAX_ENTRIES, ResponseCache
 from .tls import TLSConnections
-
-BODY_TIMEOUT: Final = 60.0
-"""Seconds that a body may take to arrive."""
 
 
 class HTTPServer:
@@ -147,13 +142,12 @@ class HTTPServer:
     def _prepare(self) -> Callable[[], Connection]:
         if self._connections is None:
             self._connections = partial(
-                Connection, self._dispatcher.begin, self.connection_limiter, max_head=MAX_HEAD
+                Connection,
+                self._dispatcher.begin,
+                self.connection_limiter,
+                max_head=self._config.max_header_bytes,
             )
-            stalled = self.connection_limiter.end_stalled(
-                head_timeout=self._config.head_timeout,
-                body_timeout=BODY_TIMEOUT,
-                idle_timeout=self._config.idle_timeout,
-            )
+            stalled = self.connection_limiter.end_stalled(self._config)
             loop = asyncio.get_running_loop()
             self._duties = (loop.create_task(stalled),)
         return self._connections

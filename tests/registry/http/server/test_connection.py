@@ -366,3 +366,22 @@ async def test_a_write_whose_outcome_is_unknown_is_not_repeated(agent, client, m
     monkeypatch.setattr(agent.server, "propose", propose)
     received = await client.request("PUT", "/v1/kv/a", b"x")
     assert (received.status, received.text, len(proposed)) == (500, "the server is stopping", 1)
+
+
+async def test_a_client_that_leaves_a_response_unread_is_disconnected():
+    async with MemoryAgent(write_timeout=0.05) as agent:
+        await agent.put("/v1/kv/a", b"x" * 400_000)
+        await until(lambda: not len(agent.http.connection_limiter))
+        waiting, client = await agent.connect(), await agent.connect()
+        waiting.send(head("GET", "/v1/kv/b?index=999"))
+        await client.request("GET", "/v1/kv/b")
+        client.send(head("GET", "/v1/kv/a?raw") * 200)
+        await until(lambda: len(agent.http.connection_limiter) == 1)
+        client.writer.transport.abort()
+        await waiting.close()
+
+
+async def test_the_size_of_a_head_is_a_setting():
+    async with MemoryAgent(max_header_bytes=200) as agent:
+        assert (await agent.get("/v1/status/leader", Cookie="a" * 100)).status == 200
+        assert (await agent.get("/v1/status/leader", Cookie="a" * 200)).status == 431
