@@ -118,6 +118,10 @@ class HTTPServer:
         self._listeners.append(listener)
         return listener
 
+    def protocol(self) -> asyncio.Protocol:
+        """The server side of a new connection, for a caller that brings its own transport."""
+        return self._prepare()()
+
     def admit(self, most: int) -> None:
         """Limit each client address to ``most`` connections from now on; 0 for no limit."""
         self.connection_limiter.max_per_client = most
