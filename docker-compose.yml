@@ -5,8 +5,8 @@
 # The agents share a gossip key, generated on the first start. It encrypts gossip and authenticates peers on the server port.
 # `lictor demo` runs the same cluster without containers (cli/demo/topology.py); `make compose-test` tests this file.
 x-lictor: &lictor
-  build: .
   image: lictor
+  pull_policy: never
   restart: unless-stopped
 x-agent: &agent
   <<: *lictor
@@ -31,6 +31,8 @@ x-example: &example
 services:
   gossip-key: # runs before the agents, and generates their key unless the volume has one
     <<: *lictor
+    build: . # the only build: several that export one tag at once can collide
+    pull_policy: build
     restart: "no"
     entrypoint:
       - sh

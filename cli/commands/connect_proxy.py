@@ -10,6 +10,7 @@ from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, UINT, Flag, Kind
+from lictor.cli.console.platforms import require_linux
 from lictor.cli.console.terminal import echo
 from lictor.cli.daemon.logs import LEVELS
 from lictor.cli.daemon.proxy_options import Plan, Registration
@@ -71,6 +72,7 @@ def _run(agent: Client, args: tuple[str, ...], **values: Any) -> int:
         names = " ".join(LEVELS)
         message = f"Invalid log level: {values['log_level']}. Valid log levels are: [{names}]"
         raise Failure(f"==> {message}")
+    require_linux("The built-in proxy")
     echo("==> Lictor Connect proxy starting...")
     plan = plan_of(agent, values)
     from lictor.cli.daemon.proxy import run_proxy  # aiohttp is slow to import

@@ -15,6 +15,7 @@ import click
 from lictor.cli.api.settings import PREFIXES
 from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import BOOL, SWITCH, TEXT, flag
+from lictor.cli.console.platforms import require_linux
 from lictor.cli.console.terminal import echo
 from lictor.cli.demo.cluster import (
     PortTaken,
@@ -61,6 +62,8 @@ def demo(
     at_most(args, 0)
     if plot and not mesh:
         raise Failure("-plot needs the mesh and cannot be used with -mesh=false")
+    if mesh:
+        require_linux("The mesh of the demo", "run it with -mesh=false")
     if plot:
         # Fail now, not a minute into the tour.
         require_matplotlib()

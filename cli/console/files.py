@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from lictor.runtime.directories import sync_directory
+from lictor.runtime.directories import sync_directory, sync_file
 
 
 @contextmanager
@@ -30,7 +30,7 @@ def saving(
         with os.fdopen(descriptor, "w+b") as file:
             yield file
             file.flush()
-            os.fsync(descriptor)
+            sync_file(descriptor)
         if replace:
             partial.replace(path)
         else:
@@ -56,5 +56,5 @@ def sync_tree(directory: Path) -> None:
     for folder, _, names in os.walk(directory):
         for name in names:
             with Path(folder, name).open("rb") as file:
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
         sync_directory(Path(folder))

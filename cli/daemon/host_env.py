@@ -52,18 +52,35 @@ def load_here(
 def interface_addresses() -> list[InterfaceAddress]:
     """Every address of this host by interface, IPv4 first; link-local IPv6 is left out.
 
-    Source: Linux, netdevice(7). Elsewhere, the addresses of the host's name.
+    Source: Linux, netdevice(7).
     """
     try:
         return [*_ipv4_addresses(), *_ipv6_addresses()]
-    except OSError:
-        # Not Linux: fall back to resolving the host name.
-        return [
-            InterfaceAddress("", str(address[0]))
-            for *_, address in socket.getaddrinfo(
-                socket.gethostname(), None, type=socket.SOCK_DGRAM
-            )
-        ]
+    except OSError:  # other systems have other ioctl numbers
+        return _portable_addresses()
+
+
+def _portable_addresses() -> list[InterfaceAddress]:
+    """The same from psutil, which does not know the default route; else those of the host name."""
+    try:
+        import psutil
+    except ModuleNotFoundError:  # it is not installed on Linux
+        own = socket.getaddrinfo(socket.gethostname(), None, type=socket.SOCK_DGRAM)
+        return [InterfaceAddress("", str(address[0])) for *_, address in own]
+    states = psutil.net_if_stats()
+    found = []
+    for name, rows in psutil.net_if_addrs().items():
+        named = states[name].flags if name in states else "up"
+        flags = frozenset(named.replace("pointopoint", "point-to-point").split(",") & _FLAGS.keys())
+        for row in rows:
+            if row.family not in (socket.AF_INET, socket.AF_INET6):
+                continue
+            ip = ipaddress.ip_address(row.address)
+            mask = ipaddress.ip_address(row.netmask) if row.netmask else None
+            size = ip.max_prefixlen if mask is None else int(mask).bit_count()
+            if ip.version == 4 or not ip.is_link_local:
+                found.append(InterfaceAddress(name, str(ip), size=size, flags=flags))
+    return sorted(found, key=lambda one: ":" in one.address)
 
 
 def _ipv4_addresses() -> list[InterfaceAddress]:

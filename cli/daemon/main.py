@@ -32,6 +32,7 @@ from .last_seen import check_absence, record_presence
 from .log_file import LogFile
 from .logs import LOGS, write_stdout
 from .syslog import Syslog
+from .systemd import Notifier
 
 log = structlog.get_logger("agent")
 
@@ -155,7 +156,8 @@ async def _serve(
     }
     for number, stay in stays.items():  # first, so that a stop during startup is graceful too
         loop.add_signal_handler(number, end.signal, STAYING if stay else LEAVING)
-    reloads = Reloads()
+    notifier = Notifier(runtime.clock)
+    reloads = Reloads(notifier)
     loop.add_signal_handler(signal.SIGHUP, reloads.ask)
     unblock_reloads()
     check_absence(config, runtime)
@@ -180,8 +182,10 @@ async def _serve(
         _write_pid(config, runtime)
         for line in banner(config, agent):
             write_stdout(line)
+        notifier.ready()
         ends: tuple[asyncio.Future[Any], ...] = (end.code, agent.failed)
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        notifier.stopping()
         if agent.failed.done():
             log.error("server stopped on a fatal error", error=str(agent.failed.result()))
             return 1
@@ -202,7 +206,8 @@ async def _serve(
 class Reloads:
     """Runs configuration reloads, deferring them until the agent has started."""
 
-    def __init__(self) -> None:
+    def __init__(self, notifier: Notifier) -> None:
+        self._notifier = notifier
         self._agent: asyncio.Future[RunningAgent] = asyncio.get_running_loop().create_future()
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -219,7 +224,8 @@ class Reloads:
     async def _reload(self) -> None:
         await asyncio.wait((self._agent,))
         try:
-            await self._agent.result().host.reload_config()
+            with self._notifier.reloading():
+                await self._agent.result().host.reload_config()
         except RegistryError as error:
             log.warning("configuration not reloaded", error=str(error))
 

@@ -377,8 +377,8 @@ class Node:
 
     @property
     def applied_index(self) -> int:
-        """The highest index applied here."""
-        return self._driver.applier.index
+        """The highest index applied here; 0 before the start."""
+        return self._started.applier.index if self._started is not None else 0
 
     @property
     def last_index(self) -> int:

@@ -21,7 +21,7 @@ import msgspec
 from lictor.raft.errors import CorruptStorage
 from lictor.raft.membership import Configuration, decode_configuration, encode
 from lictor.raft.messages import SnapshotHeader
-from lictor.runtime.directories import make_directory, sync_directory
+from lictor.runtime.directories import make_directory, sync_directory, sync_file
 
 Write = Callable[[bytes], None]
 Encoder = Callable[[Write], None]
@@ -64,7 +64,7 @@ class _PeriodicSync:
         if self._unsynced >= SYNC_BYTES:
             self._unsynced = 0
             self._stream.flush()
-            os.fdatasync(self._stream.fileno())
+            sync_file(self._stream.fileno(), data_only=True)
 
 
 class _Records:
@@ -131,7 +131,7 @@ class SnapshotFiles:
                 encoder(records.write)
                 digest = records.finish()
                 stream.flush()
-                os.fsync(stream.fileno())
+                sync_file(stream.fileno())
         except BaseException:
             partial.unlink(missing_ok=True)  # it may be what has filled the disk
             raise
@@ -239,7 +239,7 @@ class IncomingFile:
         try:
             with self._stream:
                 self._stream.flush()
-                os.fsync(self._stream.fileno())
+                sync_file(self._stream.fileno())
             _verify(self._partial, self._header)
         except BaseException:
             self._partial.unlink(missing_ok=True)

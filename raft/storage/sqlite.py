@@ -32,7 +32,7 @@ from lictor.raft.core.watermark import Summary, Watermark, summary_of
 from lictor.raft.errors import CorruptStorage, DataDirectoryInUse, DiskFull, StorageError
 from lictor.raft.membership import Configuration
 from lictor.raft.messages import Entry, HardState, SnapshotHeader
-from lictor.runtime.directories import sync_directory
+from lictor.runtime.directories import sync_directory, sync_file
 
 from . import schema
 from .check import Findings, examine
@@ -331,7 +331,7 @@ class SqliteStorage:
             zeros = bytes(min(missing, 1024 * 1024))
             while missing > 0:
                 missing -= file.write(zeros[:missing])
-            os.fdatasync(file.fileno())
+            sync_file(file.fileno(), data_only=True)
 
     def _remove_old_snapshots(self, kept: Sequence[SnapshotHeader]) -> None:
         try:

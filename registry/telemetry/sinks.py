@@ -37,6 +37,7 @@ class Sink(NamedTuple):
     """The address and protocol of one sink."""
 
     host: str
+    """A host, or the path of a Unix socket."""
     port: int
     stream: bool = False
     """Over TCP."""
@@ -45,13 +46,22 @@ class Sink(NamedTuple):
 
     @classmethod
     def at(cls, place: str, *, stream: bool = False, tags: Sequence[str] | None = None) -> Sink:
-        """Parse ``host``, ``host:port`` or ``[v6]:port``; raises ValueError for a bad port."""
+        """Parse ``host``, ``host:port``, ``[v6]:port`` or, with ``tags``, ``unix:///path``.
+
+        Raises:
+            ValueError: the port or the path is invalid.
+        """
+        named = None if tags is None else tuple(tags)
+        scheme, _, path = place.partition("://")
+        if named is not None and scheme in ("unix", "unixgram"):
+            if not path.startswith("/") or "\0" in path:
+                raise ValueError(f"{place}: the socket needs an absolute path")
+            return cls(path, 0, tags=named)
         host, colon, port = place.rpartition(":")
         if not colon or port.endswith("]"):
             host, port = place, str(STATSD_PORT)
         if not (port.isascii() and port.isdigit() and 0 < int(port) < 65_536):
             raise ValueError(f"{place}: invalid port")
-        named = None if tags is None else tuple(tags)
         return cls(host.strip("[]"), int(port), stream=stream, tags=named)
 
     def line(self, one: Sample) -> str:

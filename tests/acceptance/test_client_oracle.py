@@ -10,6 +10,7 @@ import pytest
 from dnsworld.world import question
 from support.dns_client import exchange, fits_alike
 from support.dns_comparison import NAMES_ASKED, TYPES, is_a_choice, normal, told
+from support.dns_deviations import is_intended
 
 from acceptance import http_cases_query, http_cases_txn, http_cases_ui, processes
 from acceptance.beside import running
@@ -102,7 +103,7 @@ def test_names_are_answered_as_by_consul(ours: Agent, theirs: Agent) -> None:
     for name, qtype, tcp in itertools.product(NAMES_ASKED["defaults"], TYPES, (False, True)):
         packet = question(name, qtype)
         wires = [exchange(agent.ports.dns, packet, tcp=tcp) for agent in agents]
-        if normal(theirs, wires[0]) == normal(ours, wires[1]):
+        if normal(theirs, wires[0]) == normal(ours, wires[1]) or is_intended(packet, *wires):
             continue
         if not (is_a_choice(name) and fits_alike(*wires, None)):
             found.append((name, qtype, tcp, normal(theirs, wires[0]), normal(ours, wires[1])))

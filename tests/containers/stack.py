@@ -58,7 +58,7 @@ class Stack:
     def build(self, arguments: Mapping[str, str]) -> None:
         """Build the image; all services share it."""
         pairs = [f"--build-arg={name}={value}" for name, value in arguments.items()]
-        self._call("build", *pairs, AGENTS[0], seconds=BUILD_SECONDS)
+        self._call("build", *pairs, seconds=BUILD_SECONDS)
 
     def up(self) -> None:
         """Start what does not run; the image is there."""

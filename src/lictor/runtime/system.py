@@ -17,7 +17,7 @@ from random import Random
 from threading import Thread
 from typing import Any, BinaryIO, TypeVar, cast
 
-from .directories import make_directory, sync_directory
+from .directories import make_directory, sync_directory, sync_file
 from .interfaces import BoundListener, Listener, Runtime
 from .linux.sendfile import pin
 from .linux.udp_batch import BatchedNetwork
@@ -146,7 +146,7 @@ class _Replacement:
         """Sync the file, and rename it to its target."""
         with self._stream:
             self._stream.flush()
-            os.fsync(self._stream.fileno())
+            sync_file(self._stream.fileno())
         self._partial.replace(self._path)
         sync_directory(self._path.parent)
 
@@ -232,9 +232,17 @@ def _keep_alive(stream: socket.socket) -> None:
     """Enable TCP keepalive, so that streams to a vanished peer end."""
     if stream.family in {socket.AF_INET, socket.AF_INET6}:
         stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE)
-        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_INTERVAL)
-        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES)
+        _set_tcp_option(stream, KEEPALIVE_IDLE, "TCP_KEEPIDLE", "TCP_KEEPALIVE")
+        _set_tcp_option(stream, KEEPALIVE_INTERVAL, "TCP_KEEPINTVL")
+        _set_tcp_option(stream, KEEPALIVE_PROBES, "TCP_KEEPCNT")
+
+
+def _set_tcp_option(stream: socket.socket, value: int, *names: str) -> None:
+    """Set the option by the first of ``names`` that this system has, if it has one."""
+    for name in names:
+        if hasattr(socket, name):
+            stream.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+            return
 
 
 class SystemNetwork:
@@ -274,8 +282,7 @@ class SystemNetwork:
             raise ConnectionResetError(errno.ECONNRESET, "the connection was reset at once")
         _keep_alive(stream)
         if stream.family in {socket.AF_INET, socket.AF_INET6}:
-            timeout_ms = int(UNACKNOWLEDGED * 1e3)
-            stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
+            _set_tcp_option(stream, int(UNACKNOWLEDGED * 1e3), "TCP_USER_TIMEOUT")
         return transport, protocol
 
     async def serve_datagrams(
@@ -292,8 +299,16 @@ class SystemNetwork:
     async def connect_datagrams(
         self, factory: Callable[[], ProtocolT], host: str, port: int
     ) -> tuple[asyncio.DatagramTransport, ProtocolT]:
-        """A datagram endpoint whose peer is ``host:port``."""
+        """A datagram endpoint whose peer is ``host:port``, or the Unix socket at path ``host``."""
         loop = asyncio.get_running_loop()
+        if host.startswith("/"):
+            local = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+            try:
+                local.connect(host)  # uvloop takes no path as remote_addr
+                return await loop.create_datagram_endpoint(factory, sock=local)
+            except BaseException:
+                local.close()
+                raise
         return await loop.create_datagram_endpoint(factory, remote_addr=(host, port))
 
 

@@ -4,6 +4,8 @@ import asyncio
 from types import SimpleNamespace
 
 from lictor.cli.daemon.main import Reloads
+from lictor.cli.daemon.systemd import Notifier
+from lictor.runtime.system import SystemClock
 
 
 async def test_an_early_reload_is_deferred_until_the_agent_runs():
@@ -12,7 +14,7 @@ async def test_an_early_reload_is_deferred_until_the_agent_runs():
     async def reload_config():
         reloaded.set()
 
-    reloads = Reloads()
+    reloads = Reloads(Notifier(SystemClock()))
     reloads.ask()
     await asyncio.sleep(0)
     assert not reloaded.is_set()

@@ -22,9 +22,26 @@ def test_lines_reach_the_daemon_as_those_of_consul_do(tmp_path):
     )
 
 
-def test_a_daemon_that_is_away_misses_a_line(tmp_path):
+def test_a_daemon_that_is_away_is_reported_once(tmp_path, capsys):
     syslog = Syslog("USER", wall=lambda: 0.0, daemon=str(tmp_path / "log"))
     syslog.write("a")
+    syslog.write("b")
+    syslog.close()
+    assert capsys.readouterr().err.count("syslog drops lines") == 1
+
+
+def test_a_stream_socket_gets_whole_lines_also_after_a_restart(tmp_path):
+    path = tmp_path / "log"
+    syslog = Syslog("USER", wall=lambda: 0.0, daemon=str(path))
+    for word in ("first", "second"):
+        with socket.socket(socket.AF_UNIX) as listening:
+            listening.bind(str(path))
+            listening.listen()
+            listening.settimeout(5)
+            syslog.write(word)
+            with listening.accept()[0] as stream:
+                assert stream.recv(1000).endswith(f"]: {word}\n".encode())
+        path.unlink()
     syslog.close()
 
 

@@ -158,3 +158,10 @@ def test_only_servers_get_bootstrap_expect():
     ]
     assert told == [f"-bootstrap-expect={len(SERVERS)}"]
     assert "-server" not in Member("any").command()
+
+
+def test_one_service_builds_the_image_and_none_pulls_it(compose, services):
+    assert [name for name, each in compose["services"].items() if "build" in each] == ["gossip-key"]
+    assert {(each["image"], each["pull_policy"]) for each in services.values()} == {
+        (compose["services"]["gossip-key"]["image"], "never")
+    }

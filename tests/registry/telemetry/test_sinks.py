@@ -1,13 +1,17 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 
 import pytest
+import uvloop
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
 from lictor.raft.simulation.world import World
+from lictor.registry.telemetry import sinks as pushing
 from lictor.registry.telemetry.collector import MetricNames, PrefixFilter, Sample, Telemetry
 from lictor.registry.telemetry.sinks import PACKET, CounterDeltas, Sink, packets, push_metrics
+from lictor.runtime.system import system_runtime
 
 
 @pytest.mark.parametrize(
@@ -142,3 +146,23 @@ def test_a_failed_collection_is_retried_at_the_next_interval():
 
     with World(seed=1) as world:
         world.run(story(world))
+
+
+def test_dogstatsd_may_be_a_unix_socket(tmp_path, monkeypatch):
+    monkeypatch.setattr(pushing, "INTERVAL", 0.01)
+    sink = Sink.at(f"unix://{tmp_path}/dsd", tags=["a:b"])
+
+    async def first_packet():
+        measured = telemetry(MetricNames()).measured
+        task = asyncio.ensure_future(push_metrics([sink], measured, system_runtime()))
+        try:
+            return await asyncio.wait_for(asyncio.get_running_loop().sock_recv(daemon, 9999), 10)
+        finally:
+            task.cancel()
+
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as daemon:
+        daemon.bind(f"{tmp_path}/dsd")
+        daemon.setblocking(False)
+        assert b"consul.raft.last_index:7|g|#a:b\n" in uvloop.run(first_packet())
+    with pytest.raises(ValueError, match="absolute path"):
+        Sink.at("unix://dsd", tags=[])

@@ -22,7 +22,7 @@ def memory_file(name: str) -> int:
         return os.memfd_create(name, MFD_CLOEXEC)
     create = getattr(ctypes.CDLL(None, use_errno=True), "memfd_create", None)
     if create is None:
-        raise OSError(errno.ENOSYS, "memfd_create is not supported")
+        raise OSError(errno.ENOSYS, "in-memory files (memfd_create) need Linux")
     fd: int = create(name.encode(), MFD_CLOEXEC)
     if fd < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

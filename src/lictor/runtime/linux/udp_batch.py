@@ -69,7 +69,7 @@ MAX_ADDRESSES: Final = 4096
 
 _ARRIVAL: Final = {  # (level, option that asks for it, type of the message) by family
     socket.AF_INET: (socket.IPPROTO_IP, 8, 8),  # IP_PKTINFO, which Python names only since 3.13
-    socket.AF_INET6: (socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, socket.IPV6_PKTINFO),
+    socket.AF_INET6: (socket.IPPROTO_IPV6, 49, 50),  # IPV6_RECVPKTINFO and IPV6_PKTINFO
 }
 _ANY_INTERFACE: Final = memoryview(bytes(BATCH * 4)).cast("I")
 """Replaces the IPv4 arrival interfaces, so that routing chooses the return path."""

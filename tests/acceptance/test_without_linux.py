@@ -1,0 +1,76 @@
+"""The agent, the CLI and ``lictor.testing`` with the calls and files that macOS lacks hidden."""
+
+import subprocess
+import sys
+
+import pytest
+from dnslib import DNSRecord
+from dnsworld.world import question, short
+from support.dns_client import exchange
+from support.polling import wait_for
+
+from acceptance.processes import REPOSITORY, Agent, lictor_command
+
+HIDE = ["env", f"PYTHONPATH={REPOSITORY / 'tests/support/without_linux'}"]
+
+
+def run(*words):
+    done = subprocess.run([*HIDE, *words], capture_output=True, text=True, timeout=60, check=False)
+    return done.returncode, done.stdout + done.stderr
+
+
+def test_a_durable_server_a_client_agent_and_the_cli(tmp_path):
+    syncs = tmp_path / "syncs"
+    command = [*HIDE, f"FULLFSYNC_LOG={syncs}", *lictor_command()]
+    server = Agent("s", command, tmp_path / "s", ["-hcl=connect { enabled = true }"])
+    server.start()
+    join = f"-retry-join=127.0.0.1:{server.ports.serf_lan}"
+    role = ["-server=false", "-bootstrap-expect=0", "-enable-script-checks", join]
+    client = Agent("c", command, tmp_path / "c", role)
+    try:
+        client.start()
+        check = {"Args": [sys.executable, "-c", ""], "Interval": "1s"}
+        client.put("/v1/agent/service/register", {"Name": "web", "Port": 80, "Check": check})
+        wait_for("the check", lambda: client.get("/v1/health/service/web?passing"), seconds=30)
+        for agent, tcp in ((server, False), (client, False), (client, True)):
+            reply = exchange(agent.ports.dns, question("web.service.consul"), tcp=tcp)
+            assert short(DNSRecord.parse(reply).rr) == ["A 127.0.0.1"]
+        for path in ("host", "metrics", "metrics?format=prometheus", "connect/ca/leaf/web"):
+            assert server.request("GET", f"/v1/agent/{path}").status in (200, 415), path
+        for words in (
+            ["kv", "put", "a", "1"],
+            ["lock", "job", "true"],
+            ["snapshot", "save", str(tmp_path / "a.snap")],
+            ["snapshot", "restore", str(tmp_path / "a.snap")],
+        ):
+            code, said = run(f"CONSUL_HTTP_ADDR={client.address}", *lictor_command(), *words)
+            assert code == 0, said
+        server.kill()
+        server.restart()
+        assert server.request("GET", "/v1/kv/a?raw").body == b"1"
+        assert syncs.stat().st_size > 0
+        assert "Traceback" not in server.log(lines=1000) + client.log(lines=1000)
+    finally:
+        client.kill()
+        server.kill()
+
+
+def test_the_test_agent_and_interface_templates():
+    program = """
+import os, urllib.request, lictor.testing
+from lictor.cli.daemon.host_env import interface_addresses
+assert not os.path.exists("/proc/self") and not hasattr(os, "fdatasync")
+own = next(one for one in interface_addresses() if one.address == "127.0.0.1")
+assert own.interface.startswith("lo") and own.size == 8 and "loopback" in own.flags, own
+with lictor.testing.background_agent() as agent:
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    print(direct.open(agent.http_url + "/v1/catalog/datacenters").read().decode())
+"""
+    code, said = run(sys.executable, "-P", "-c", program)
+    assert (code, "dc1" in said) == (0, True), said
+
+
+@pytest.mark.parametrize("words", [["connect", "proxy", "-service", "web"], ["demo"]])
+def test_what_needs_linux_says_so(words):
+    code, said = run(*lictor_command(), *words)
+    assert (code, len(said.splitlines()), "needs Linux" in said) == (1, 1, True), said
