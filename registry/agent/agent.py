@@ -59,6 +59,9 @@ SYNC_GRACE: Final = 0.5
 DEFAULT_WAIT: Final = 300.0
 MAX_WAIT: Final = 600.0
 
+FIRST_RESULTS_TIMEOUT: Final = 3.0
+"""Seconds that the first sync waits for the checks of the mesh."""
+
 
 class Agent:
     """The services and checks of one agent, and their sync to the catalog."""
@@ -122,8 +125,24 @@ class Agent:
         await self._load(services, checks)
         if later is not None:
             self._resume(later)
-        self._syncing = self._begin(self.sync.run_sync(), "sync")
+        self._syncing = self._begin(self._run_sync(), "sync")
         self._begin(self.run_deadlines(), "deadlines")
+
+    async def _run_sync(self) -> None:
+        """Run anti-entropy, after a first result of the checks that proxies depend on.
+
+        Checks start out critical. Syncing that would take healthy instances out of the mesh, whose
+        proxies have kept serving while the agent restarted.
+        """
+        records = (each.record for each in self.local.services.values())
+        proxies = [each for each in records if each.kind]
+        meshed = {
+            name for one in proxies for name in (one.id, one.proxy.destination_service_id, "")
+        }
+        checks = (each.record for each in self.local.checks.values())
+        kinds = {each.check_id: each.type for each in checks if each.service_id in meshed}
+        await self._runner.run_now(kinds, timeout=FIRST_RESULTS_TIMEOUT)
+        await self.sync.run_sync()
 
     async def retire(self) -> None:
         """Stop syncing: this node is about to be removed from the catalog."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, replace
 from math import ceil
@@ -184,6 +184,33 @@ class Runner:
             return
         task = asyncio.get_running_loop().create_task(work, name=f"check {check_id}")
         self._tasks[check_id] = (rules, task)
+
+    async def run_now(self, kinds: Mapping[str, str], *, timeout: float) -> None:
+        """Run checks once, outside their schedule; ``kinds`` has the type of each, by ID.
+
+        Those that take longer than ``timeout`` are abandoned.
+        """
+        clock, done = self._runtime.clock, asyncio.Event()
+        waiting = {each for each, kind in kinds.items() if kind in RUN and each in self._tasks}
+
+        async def once(check_id: str, running: tuple[CheckRules, asyncio.Task[None]]) -> None:
+            kind, rules = kinds[check_id], running[0]
+            run = Run(self._runtime, self._probers, rules, self.limit(rules))
+            async with self._command_slot() if kind in COMMANDS else self._network_slot():
+                verdict = await self._probe(check_id, kind, run)
+            if self._tasks.get(check_id) is running:
+                self._report(check_id, verdict)
+            waiting.discard(check_id)
+            if not waiting:
+                done.set()
+
+        if not waiting:
+            return
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(once(each, self._tasks[each])) for each in sorted(waiting)]
+            await clock.wait(done, until=clock.now() + timeout)
+            for task in tasks:
+                task.cancel()
 
     def stop(self, check_id: str) -> None:
         """Stop a check, if it is running."""

@@ -595,6 +595,25 @@ async def test_an_alias_of_another_nodes_service_follows_it():
         assert w.agent.checks()["c"].output == "Aliased check \"Service 'db' check\" failing: down"
 
 
+@pytest.mark.parametrize(("status", "expected"), [(200, set()), (500, {"critical"})])
+async def test_a_restart_takes_only_dead_instances_out_of_the_mesh(status, expected):
+    w = World(data_dir=DATA)
+    async with w:
+        w.http.answers["http://web/"] = answer()
+        probe = {"HTTP": "http://web/", "Interval": 60 * SECOND}
+        sidecar = {"SidecarService": {"Checks": [probe, {"AliasService": "web"}]}}
+        await w.agent.register_service(service(Name="web", Port=80, Check=probe, Connect=sidecar))
+        await w.clock.advance(61)
+        before = len(w.registry.commands)
+        w.http.answers["http://web/"] = answer(status)
+        await w.restart()
+        await w.clock.advance(1)
+        written = [
+            each for each in w.registry.commands[before:] if isinstance(each, RegisterEntity)
+        ]
+        assert {one.status for each in written for one in each.checks} - {"passing"} == expected
+
+
 async def test_registrations_survive_a_restart():
     w = World(data_dir=DATA)
     async with w:
