@@ -86,7 +86,7 @@ def plan_of(agent: Client, values: Mapping[str, Any]) -> Plan:
     Raises:
         Failure: the flags conflict, or the agent has no such sidecar.
     """
-    proxy: str | ProxySpec = _proxy_id(agent, values)
+    proxy: str | ProxySpec = registered_proxy_id(agent, values)
     registration = None
     if proxy:
         _say("Configuration mode", "Agent API")
@@ -114,7 +114,7 @@ def default_workers(cores: int) -> int:
     return min(MAX_DEFAULT_WORKERS, cores, max(2, cores // 2))
 
 
-def _proxy_id(agent: Client, values: Mapping[str, Any]) -> str:
+def registered_proxy_id(agent: Client, values: Mapping[str, Any]) -> str:
     """The ID of the proxy's registration; empty if flags configure the proxy."""
     if proxy_id := values["proxy_id"] or _variable("PROXY_ID"):
         return str(proxy_id)

@@ -261,7 +261,7 @@ def assemble(
     if mutual_tls == PERMISSIVE and not mesh.allow_enabling_permissive_mutual_tls:
         mutual_tls = "strict"
     checks = responses.exposed_checks if expose.checks else api.ExposedChecks()
-    caller = _Caller(roots.trust_domain, datacenter, spec.locality, spec.settings.mesh_gateway.mode)
+    caller = Caller(roots.trust_domain, datacenter, spec.locality, spec.settings.mesh_gateway.mode)
     return Snapshot(
         version=version,
         proxy_id=spec.proxy_id,
@@ -287,7 +287,7 @@ def assemble(
             key_sets=dict(responses.key_sets),
         ),
         public=_public(spec, own, service),
-        upstreams=tuple(_upstream(each, responses, caller) for each in spec.upstreams),
+        upstreams=tuple(upstream_of(each, responses, caller) for each in spec.upstreams),
         bounds=bounds,
         locality=spec.locality,
         config=dict(spec.config),
@@ -304,7 +304,7 @@ def assemble(
 
 
 @dataclass(frozen=True, slots=True)
-class _Caller:
+class Caller:
     """What the proxy's upstreams need to know about the proxy."""
 
     trust_domain: str
@@ -361,7 +361,8 @@ def _public(spec: ProxySpec, own: Chain | None, service: api.ServiceDefaultsEntr
     )
 
 
-def _upstream(spec: UpstreamSpec, responses: AgentResponses, caller: _Caller) -> Upstream:
+def upstream_of(spec: UpstreamSpec, responses: AgentResponses, caller: Caller) -> Upstream:
+    """The upstream that ``spec`` defines, with the chain and the endpoints in ``responses``."""
     limits = block(spec.config, "limits")
     shared = Upstream(
         name=spec.name,
@@ -385,7 +386,7 @@ def _upstream(spec: UpstreamSpec, responses: AgentResponses, caller: _Caller) ->
 
 
 def _with_addresses(
-    upstream: Upstream, instances: tuple[api.ServiceEntry, ...], caller: _Caller
+    upstream: Upstream, instances: tuple[api.ServiceEntry, ...], caller: Caller
 ) -> Upstream:
     """``upstream`` with the addresses at which a transparent proxy's application dials it."""
     virtual = {
@@ -409,7 +410,7 @@ def _with_addresses(
 
 
 def _query_upstream(
-    shared: Upstream, spec: UpstreamSpec, responses: AgentResponses, caller: _Caller
+    shared: Upstream, spec: UpstreamSpec, responses: AgentResponses, caller: Caller
 ) -> Upstream:
     found = responses.queries.get(query_question(spec.name))
     nodes = (found.nodes or ()) if found else ()
@@ -426,7 +427,7 @@ def _query_upstream(
 
 
 def _chain_upstream(
-    shared: Upstream, spec: UpstreamSpec, responses: AgentResponses, caller: _Caller
+    shared: Upstream, spec: UpstreamSpec, responses: AgentResponses, caller: Caller
 ) -> Upstream:
     chain = responses.chains.get(chain_question(spec.name, spec.datacenter))
     if chain is None:
@@ -477,7 +478,7 @@ def _default_resolver(chain: Chain) -> Node:
     return node
 
 
-def _mesh_gateway(spec: UpstreamSpec, target: Target, caller: _Caller) -> str:
+def _mesh_gateway(spec: UpstreamSpec, target: Target, caller: Caller) -> str:
     if target.datacenter == caller.datacenter or target.external:
         return ""
     mode = spec.mesh_gateway or target.mesh_gateway.mode or caller.mesh_gateway
