@@ -9,7 +9,7 @@ from __future__ import annotations
 import http.client
 import socket
 from base64 import b64encode
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from email.message import Message
 from functools import cached_property
@@ -39,6 +39,7 @@ INDEX: Final = "X-Consul-Index"
 HASH: Final = "X-Consul-Contenthash"
 LEFT_OUT: Final = "X-Lictor-Left-Out"
 MAX_ANSWER_BYTES: Final = 256 << 20
+UPLOAD_CHUNK_BYTES: Final = 1 << 20
 MAX_ERROR_BYTES: Final = 64 << 10
 CONNECT_TIMEOUT: Final = 30.0
 """Seconds. Source: the dialer of Go's default transport."""
@@ -93,6 +94,20 @@ class Response:
     def value(self) -> Any:
         """The body as plain Python values."""
         return self.decode(object)
+
+
+class Upload:
+    """A large request body that reports how much of it was sent."""
+
+    def __init__(self, content: bytes, sent: Callable[[int], None]) -> None:
+        self.content = content
+        self._sent = sent
+
+    def __iter__(self) -> Iterator[bytes]:
+        for start in range(0, len(self.content), UPLOAD_CHUNK_BYTES):
+            chunk = self.content[start : start + UPLOAD_CHUNK_BYTES]
+            yield chunk
+            self._sent(len(chunk))
 
 
 class Client:
@@ -162,7 +177,7 @@ class Client:
         """
         try:
             target = self.target(method, path, query)
-            content = body if isinstance(body, bytes) else msgspec.json.encode(body)
+            content = body if isinstance(body, bytes | Upload) else msgspec.json.encode(body)
         except UnicodeEncodeError as error:
             raise AgentError("the request has text that is not valid UTF-8") from error
         where = f'{method.capitalize()} "{self.endpoint.url}{target}"'
@@ -172,6 +187,8 @@ class Client:
             raise BadSettings(f'parse "{self.endpoint.url}": invalid host name') from error
         try:
             headers = self.headers | self.endpoint.proxy_headers
+            if isinstance(content, Upload):
+                headers["Content-Length"] = str(len(content.content))
             try:
                 connection.request(
                     method, self.endpoint.request_target(target), body=content, headers=headers

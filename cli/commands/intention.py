@@ -223,19 +223,24 @@ def _weekday_form(instant: str) -> str:
     http=Http.SERVER,
     summary="Check whether a connection is allowed",
 )
-def check(agent: Client, args: tuple[str, ...]) -> int:
+@format_flag
+def check(agent: Client, args: tuple[str, ...], format: str) -> int:
     """Checks whether SRC may connect to DST.
 
     Prints Allowed and exits 0, or prints Denied and exits 1. Exits 2 on an error.
 
     $ lictor intention check web db && deploy
     """
+    as_json = wants_json(format)
     if len(args) != 2:
         raise Failure("Error: command requires exactly two arguments: src and dst", code=NONE_FOUND)
     query = {"source": args[0], "destination": args[1], "source-type": "consul"}
     with error_prefix("Error checking the connection", code=NONE_FOUND), parsing_response():
         allowed = agent.get(f"{INTENTIONS}/check", query).decode(dict[str, bool])["Allowed"]
-    echo("Allowed" if allowed else "Denied")
+    if as_json:
+        echo_data(to_json({"Allowed": allowed}))
+    else:
+        echo("Allowed" if allowed else "Denied")
     return 0 if allowed else 1
 
 

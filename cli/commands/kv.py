@@ -13,6 +13,7 @@ from lictor.cli.console.documents import as_struct, parse_json
 from lictor.cli.console.errors import AgentError, Failure, Refused, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, read_data, read_text, to_json, wants_json
+from lictor.cli.console.progress import progress
 from lictor.cli.console.terminal import as_text, echo, echo_data, escape, is_terminal
 
 from .base import Group, at_most
@@ -272,11 +273,13 @@ def delete(
 
 
 @kv.command("export", usage="[options] [PREFIX]", http=Http.SERVER, summary="Export keys as JSON")
-def export(agent: Client, args: tuple[str, ...]) -> None:
+@format_flag
+def export(agent: Client, args: tuple[str, ...], format: str) -> None:
     """Prints every key under a prefix as JSON for "lictor kv import".
 
     $ lictor kv export vault/ > vault.json
     """
+    wants_json(format)  # JSON in either format
     at_most(args, 1)
     key = args[0].removeprefix("/") if args else ""
     body = _read(agent, key, {"recurse": ""})
@@ -301,12 +304,15 @@ def import_(agent: Client, args: tuple[str, ...], prefix: str) -> None:
     at_most(args, 1, prefix="Error! ")
     if not args:
         raise Failure("Error! Missing DATA argument")
-    for entry, value in _importable(read_text(args[0])):
-        key = prefix + entry.key
-        with error_prefix(f"Error! Failed writing data for key {key}"):
-            query = {"flags": str(entry.flags) if entry.flags else None}
-            agent.put(f"/v1/kv/{key.removeprefix('/')}", query, body=value)
-        echo(f"Imported: {key}")
+    entries = _importable(read_text(args[0]))
+    with progress("Importing", len(entries)) as advance:
+        for entry, value in entries:
+            key = prefix + entry.key
+            with error_prefix(f"Error! Failed writing data for key {key}"):
+                query = {"flags": str(entry.flags) if entry.flags else None}
+                agent.put(f"/v1/kv/{key.removeprefix('/')}", query, body=value)
+            echo(f"Imported: {key}")
+            advance(1)
 
 
 def _importable(text: str) -> list[tuple[Exported, bytes]]:

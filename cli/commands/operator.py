@@ -310,18 +310,28 @@ class Usages(msgspec.Struct, frozen=True, rename="pascal"):
 @flag("-billable", SWITCH, "Count only instances that are not proxies, gateways or servers.")
 @flag("-connect", SWITCH, "Count only service mesh instances, by kind.")
 @flag("-all-datacenters", SWITCH, "Count all datacenters together.")
+@format_flag
 def count_instances(
-    agent: Client, args: tuple[str, ...], billable: bool, connect: bool, all_datacenters: bool
+    agent: Client,
+    args: tuple[str, ...],
+    billable: bool,
+    connect: bool,
+    all_datacenters: bool,
+    format: str,
 ) -> None:
     """Counts the instances of services, and those of proxies and gateways.
 
     $ lictor operator usage instances -all-datacenters
     """
+    as_json = wants_json(format)
     if billable and connect:
         raise Failure("Cannot specify both -billable and -connect flags")
     with error_prefix("Error fetching usage information"):
         query = {"global": "true" if all_datacenters else None}
         found = agent.get("/v1/operator/usage", query).decode(Usages).usage
+    if as_json:
+        echo_data(to_json(msgspec.to_builtins(found)))
+        return
     parts = []
     if not connect:
         counts = {name: each.billable_service_instances for name, each in found.items()}

@@ -10,7 +10,8 @@ from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import Failure, UsageError, error_prefix, parsing_response
 from lictor.cli.console.flags import BOOL, flag
-from lictor.cli.console.terminal import echo
+from lictor.cli.console.formats import format_flag, to_json, wants_json
+from lictor.cli.console.terminal import echo, echo_data
 
 from .base import command
 
@@ -50,7 +51,8 @@ class Area(msgspec.Struct, frozen=True, rename="pascal"):
 
 @command("rtt", usage="[options] NODE1 [NODE2]", http=Http.CLIENT)
 @flag("-wan", BOOL, "The nodes are servers of any datacenter, named NODE.DATACENTER.")
-def rtt(agent: Client, args: tuple[str, ...], wan: bool) -> None:
+@format_flag
+def rtt(agent: Client, args: tuple[str, ...], wan: bool, format: str) -> None:
     """Estimates the round trip time between two nodes.
 
     The estimate comes from network coordinates; no packet is sent between the
@@ -59,6 +61,7 @@ def rtt(agent: Client, args: tuple[str, ...], wan: bool) -> None:
     $ lictor rtt web-1 db-1
     $ lictor rtt -wan server-1.london server-1.tokyo
     """
+    as_json = wants_json(format)
     if len(args) not in {1, 2}:
         raise UsageError("One or two node names must be specified")
     first = args[0]
@@ -80,6 +83,9 @@ def rtt(agent: Client, args: tuple[str, ...], wan: bool) -> None:
     with parsing_response():
         distance_ms = places[first].distance_to(places[second]) * 1000
     source = "WAN" if wan else "LAN"
+    if as_json:
+        echo_data(to_json({"Nodes": [first, second], "Pool": source, "RTTMillis": distance_ms}))
+        return
     echo(f"Estimated {first} <-> {second} rtt: {distance_ms:.3f} ms (using {source} coordinates)")
 
 

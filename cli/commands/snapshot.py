@@ -5,12 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from lictor.cli.api.client import Client
+from lictor.cli.api.client import Client, Upload
 from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import Failure, error_prefix, go_error, open_error
 from lictor.cli.console.files import saving
 from lictor.cli.console.flags import DURATION, INT, TEXT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
+from lictor.cli.console.progress import progress
 from lictor.cli.console.terminal import echo, echo_data
 from lictor.registry.snapshots.archive import Damaged, Meta, verify
 
@@ -124,8 +125,12 @@ def _only(args: tuple[str, ...]) -> str:
 
 
 def _download(agent: Client, file: BinaryIO) -> None:
-    with agent.open("GET", "/v1/snapshot", timeout=TRANSFER_TIMEOUT) as answer:
+    with (
+        progress("Saving", None, in_bytes=True) as advance,
+        agent.open("GET", "/v1/snapshot", timeout=TRANSFER_TIMEOUT) as answer,
+    ):
         while piece := answer.read(CHUNK_BYTES):
+            advance(len(piece))
             try:
                 file.write(piece)
             except OSError as error:  # or the client would report a broken connection
@@ -146,8 +151,12 @@ def restore(agent: Client, args: tuple[str, ...]) -> None:
         content = Path(path).read_bytes()
     except OSError as error:
         raise Failure(f"Error opening snapshot file: {open_error(error, path)}") from error
-    with error_prefix("Error restoring snapshot"):
-        answer = agent.request("PUT", "/v1/snapshot", body=content, timeout=TRANSFER_TIMEOUT)
+    with (
+        error_prefix("Error restoring snapshot"),
+        progress("Restoring", len(content), in_bytes=True) as advance,
+    ):
+        body = Upload(content, advance)
+        answer = agent.request("PUT", "/v1/snapshot", body=body, timeout=TRANSFER_TIMEOUT)
     echo("Restored snapshot")
     if answer.left_out:
         echo(f"Skipped unsupported data: {answer.left_out}", err=True)

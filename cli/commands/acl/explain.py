@@ -6,7 +6,8 @@ from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import Failure, error_prefix, parsing_response
 from lictor.cli.console.flags import TEXT, flag
-from lictor.cli.console.terminal import echo
+from lictor.cli.console.formats import format_flag, to_json, wants_json
+from lictor.cli.console.terminal import echo, echo_data
 
 from .group import acl
 from .lookup import find_token
@@ -20,7 +21,8 @@ from .output import Object
     summary="Explain why a token allows or denies an access",
 )
 @flag("-id", TEXT, "The accessor ID of the token to explain, or a unique prefix.", default="")
-def explain(agent: Client, args: tuple[str, ...], id: str) -> None:
+@format_flag
+def explain(agent: Client, args: tuple[str, ...], id: str, format: str) -> None:
     """Prints whether a token allows ACCESS to the RESOURCE called NAME, and by which rule.
 
     The token is the request's own unless -id is given. ACCESS is read, list or
@@ -30,6 +32,7 @@ def explain(agent: Client, args: tuple[str, ...], id: str) -> None:
     $ lictor acl explain -id=6a2b1c0e read key app/config
     $ lictor acl explain read operator
     """
+    as_json = wants_json(format)
     if not 2 <= len(args) <= 3:
         raise Failure(f"Error! Must specify ACCESS, RESOURCE and NAME: got {len(args)} arguments")
     access, resource, name = (*args, "")[:3]
@@ -37,6 +40,9 @@ def explain(agent: Client, args: tuple[str, ...], id: str) -> None:
     asked = {"resource": resource, "access": access, "name": name, "accessor": accessor}
     with error_prefix("Error explaining"):
         answer = agent.get("/v1/lictor/acl/explain", asked).decode(Object)
+    if as_json:
+        echo_data(to_json(answer))
+        return
     with parsing_response():
         verdict = "allowed" if answer["Allowed"] else "denied"
         by = f' of policy "{answer["Policy"]}"' if answer["Policy"] else ""
