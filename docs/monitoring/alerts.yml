@@ -1,0 +1,91 @@
+# Prometheus alert rules for Lictor. They assume one scrape job for each datacenter.
+groups:
+  - name: lictor-servers
+    rules:
+      - alert: LictorNoLeader
+        expr: max by (job) (lictor_raft_is_leader) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has no leader, so writes fail"
+      - alert: LictorServerUnhealthy
+        expr: lictor_autopilot_healthy == 0 and on (job, instance) lictor_raft_is_leader == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A server of {{ $labels.job }} is down, lags or has a full disk; run lictor doctor"
+      - alert: LictorNoFailureTolerance
+        expr: lictor_autopilot_failure_tolerance == 0 and on (job, instance) lictor_raft_is_leader == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} loses its quorum if one more server fails"
+      - alert: LictorStorageDamaged
+        expr: lictor_raft_recovering == 1
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has a damaged log and does not vote"
+      - alert: LictorLeaderFlapping
+        expr: sum by (job) (increase(lictor_raft_leadership_changes_total{change="gained"}[15m])) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} keeps electing leaders; check CPU and network"
+      - alert: LictorServerOverloaded
+        expr: rate(lictor_raft_late_ticks_total[5m]) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is short of CPU"
+      - alert: LictorSlowDisk
+        expr: histogram_quantile(0.99, rate(lictor_raft_write_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Log writes on {{ $labels.instance }} take more than 100 ms"
+  - name: lictor-agents
+    rules:
+      - alert: LictorMembersFlapping
+        expr: increase(lictor_membership_flaps_total[15m]) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} sees members fail and return; check UDP on the gossip port"
+      - alert: LictorDNSFailing
+        expr: rate(lictor_dns_replies_total{rcode="SERVFAIL"}[5m]) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} answers DNS queries with SERVFAIL"
+      - alert: LictorHTTPFailing
+        expr: sum by (job, instance) (rate(lictor_http_answers_total{status="5xx"}[5m])) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} answers HTTP requests with 5xx"
+  - name: lictor-mesh
+    rules:
+      - alert: LictorRootExpiring
+        expr: lictor_connect_root_lifetime_seconds < 30 * 86400 and on (job, instance) lictor_raft_is_leader == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The mesh's root certificate in {{ $labels.job }} expires within 30 days"
+      - alert: LictorLeafNotRenewed
+        expr: lictor_proxy_certificate_expiry_timestamp_seconds - time() < 300
+        labels: {severity: critical}
+        annotations:
+          summary: "The certificate of the proxy {{ $labels.instance }} is about to expire"
+      - alert: LictorUpstreamWithoutEndpoints
+        expr: lictor_proxy_endpoints == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The proxy {{ $labels.instance }} has no healthy instance of {{ $labels.peer }}"
+      - alert: LictorUpstreamFailing
+        expr: >-
+          sum by (peer) (rate(lictor_proxy_requests_total{direction="outbound", status=~"5xx|aborted"}[5m]))
+          / sum by (peer) (rate(lictor_proxy_requests_total{direction="outbound"}[5m])) > 0.05
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "More than 5 % of the requests to {{ $labels.peer }} fail"
