@@ -28,6 +28,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "debug": ("debug", "Capture a debug archive from an agent"),
     "demo": ("demo", "Start a local demo cluster and give a tour of it"),
     "dns": ("dns", "Explain the response to a DNS query"),
+    "doctor": ("doctor", "Check a cluster and say how to fix what is wrong"),
     "event": ("event", "Fire a user event"),
     "example": ("example", "Run an example HTTP service that registers itself"),
     "exec": ("exec", "Run a command on many nodes"),

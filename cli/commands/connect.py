@@ -10,11 +10,12 @@ from lictor.cli.api.settings import Http
 from lictor.cli.console.documents import as_json, parse_either
 from lictor.cli.console.errors import Failure, Refused, error_prefix, parsing_response
 from lictor.cli.console.flags import BOOL, INT, TEXT, flag
-from lictor.cli.console.formats import read_text_file, to_json
+from lictor.cli.console.formats import format_flag, read_text_file, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data
 
 from .base import Group
 from .connect_proxy import proxy
+from .connect_traffic import edges, stat, top
 
 CONFIGURATION: Final = "/v1/connect/ca/configuration"
 GATEWAY: Final = "ingress-gateway"
@@ -32,6 +33,9 @@ connect = Group(
 )
 
 connect.add_command(proxy)
+connect.add_command(edges)
+connect.add_command(stat)
+connect.add_command(top)
 
 ca = Group(
     "ca",
@@ -48,11 +52,13 @@ ca = Group(
 
 
 @ca.command("get-config", http=Http.SERVER, summary="Print the CA configuration")
-def get_config(agent: Client, args: tuple[str, ...]) -> None:
+@format_flag
+def get_config(agent: Client, args: tuple[str, ...], format: str) -> None:
     """Prints the certificate authority's configuration, as JSON.
 
     $ lictor connect ca get-config > ca.json
     """
+    wants_json(format)  # JSON in either format
     with error_prefix("Error querying CA configuration"):
         config = agent.get(CONFIGURATION).decode(dict[str, Any])
     shown = {"Provider": config.get("Provider"), "Config": config.get("Config")}

@@ -31,6 +31,7 @@ from lictor.registry.backend.token_scoped import TokenScopedBackend
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.cluster.pools import load_keyring
 from lictor.registry.config import AgentConfig, InvalidConfig, Listen
+from lictor.registry.config.exposure import self_check
 from lictor.registry.config_entries.bootstrap import founding_entries
 from lictor.registry.datadir.checksums import ChecksummedDisk
 from lictor.registry.fsm.fsm import FSM
@@ -215,7 +216,13 @@ def _assemble_server(
         version=config.version,
     )
     address = Listen(member.address, member.server_port).text
-    replica = Replica(node=raft, machine=machine, runtime=runtime, address=address)
+    replica = Replica(
+        node=raft,
+        machine=machine,
+        runtime=runtime,
+        address=address,
+        older_servers=lambda: () if (pools := gossip()) is None else pools.older_servers,
+    )
     timings, hold = config.timings, config.performance.rpc_hold_timeout
     directory = Path(config.data_dir) if config.data_dir and not config.dev else None
     settings = acl_settings(config)
@@ -289,6 +296,7 @@ def _assemble_server(
         datacenters=datacenters,
         gossip=gossip,
         acl=None if settings is None else ACLEnforcer(settings, replica),
+        self_check=lambda: self_check(config, runtime.disk),
         primary=primary,
     )
     port.open(transport, server)

@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 
+from lictor.connect.telemetry import LATENCY_BOUNDS
 from lictor.runtime.histogram import Buckets
 
 MAX_SERIES: Final = 256
@@ -39,10 +40,6 @@ class Metric:
     """Upper bounds, ascending, without +Inf."""
 
 
-SECONDS: Final = (
-    0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
-)  # fmt: skip
-
 ENDS: Final = ("direction", "peer")
 """``peer`` is the calling service for ``inbound``, the upstream for ``outbound``."""
 
@@ -60,7 +57,7 @@ CONNECT_SECONDS: Final = Metric(
     "Connect time, including the TLS handshake.",
     ENDS,
     "histogram",
-    SECONDS,
+    LATENCY_BOUNDS,
 )
 HANDSHAKES: Final = Metric(
     "lictor_proxy_handshakes_total",
@@ -82,7 +79,7 @@ REQUEST_SECONDS: Final = Metric(
     "Time from the end of the request headers to the end of the response.",
     ENDS,
     "histogram",
-    SECONDS,
+    LATENCY_BOUNDS,
 )
 RETRIES: Final = Metric(
     "lictor_proxy_retries_total",

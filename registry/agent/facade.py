@@ -19,12 +19,13 @@ from lictor.registry.cluster.keyring import (
     united,
 )
 from lictor.registry.config import AgentConfig, debug_config
+from lictor.registry.config.exposure import self_check
 from lictor.registry.errors import InvalidConfig, Refused
 from lictor.registry.membership.coordinates import Coordinate
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import UserEvent as GossipedEvent
 from lictor.registry.membership.pool import Pool
-from lictor.registry.model.operator import ChangeRings, ListRings, Ring
+from lictor.registry.model.operator import ChangeRings, ListRings, Ring, SelfCheck
 from lictor.registry.server.server import Server
 from lictor.runtime.interfaces import Runtime
 
@@ -304,6 +305,10 @@ class AgentFacade(Agent):
         wan = self._pool(wan=True)
         found["serf_wan"] = wan.stats() if wan else self_info.serf_stats(1)
         return dict(sorted(found.items()))
+
+    def self_check(self) -> SelfCheck:
+        """What the configuration exposes, for ``lictor doctor``."""
+        return self_check(self._config, self._runtime.disk)
 
     def debug_config(self) -> Mapping[str, Any]:
         """``DebugConfig`` of ``/v1/agent/self``: settings, secrets hidden."""

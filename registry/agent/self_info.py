@@ -7,7 +7,7 @@ import sys
 
 from lictor.raft.node.node import Node
 from lictor.registry.membership.events import Member
-from lictor.registry.model.server_tags import RAFT_ID
+from lictor.registry.model.server_tags import OWN_TAGS
 
 from .responses import ShownMember
 
@@ -18,7 +18,7 @@ def member(found: Member) -> ShownMember:
         name=found.name,
         addr=found.address,
         port=found.port,
-        tags={name: text for name, text in found.tags.items() if name != RAFT_ID},
+        tags={name: text for name, text in found.tags.items() if name not in OWN_TAGS},
         status=int(found.status),
         protocol_min=found.protocol_min,
         protocol_max=found.protocol_max,

@@ -59,6 +59,8 @@ class ServerMember(msgspec.Struct, frozen=True, kw_only=True):
     """``host:port``."""
     status: str
     version: str = ""
+    format_version: int = 0
+    """0 if it is not known."""
     read_replica: bool = False
 
 

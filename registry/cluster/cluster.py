@@ -48,6 +48,7 @@ from .bootstrap import Founders, founders
 from .keyring import KeyringPool
 from .metrics import AutopilotMetrics
 from .operator import Operator
+from .upgrade import older_servers
 from .wan import WANPool
 
 log = structlog.get_logger("cluster")
@@ -111,6 +112,8 @@ class Cluster:
         """The WAN pool; ``None`` on client agents and if WAN gossip is disabled."""
         self.founders: tuple[int, ...] = ()
         """Raft ids of the servers, including this one, that it would bootstrap a cluster with."""
+        self._older: tuple[object, tuple[str, ...]] = (None, ())
+        """:attr:`older_servers`, with the Raft configuration that it was computed for."""
         self._node_id = node_id
         self._changed = asyncio.Event()
         self._servers: list[ServerInfo] | None = None
@@ -145,6 +148,7 @@ class Cluster:
         if isinstance(event, MemberEvent):
             member = event.member
             self._servers = None
+            self._older = (None, ())
             if self._server is not None:
                 self._note(event)
             self._resized(self._pool.size)
@@ -318,9 +322,19 @@ class Cluster:
                     address=info.rpc_address,
                     status=member.status.name.lower(),
                     version=info.version,
+                    format_version=info.format_version,
                     read_replica=info.read_replica,
                 )
         return list(found.values())
+
+    @property
+    def older_servers(self) -> tuple[str, ...]:
+        """The names of the Raft members that have an older format version."""
+        assert self._server is not None
+        configuration, state = self._server.raft.configuration, self._server.machine.state
+        if self._older[0] is not configuration:
+            self._older = (configuration, older_servers(configuration, self._seen(), state))
+        return self._older[1]
 
     def _departed(self) -> set[int]:
         """Raft ids of the servers that left or were reaped."""

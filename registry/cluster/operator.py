@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -20,9 +21,12 @@ from lictor.registry.model.operator import (
     Peer,
     Peers,
     ReadHealth,
+    ReadServers,
     ReadState,
     RemovePeer,
+    SelfCheck,
     ServerHealth,
+    ServerReport,
     ServerState,
     StateReport,
     TransferLeader,
@@ -171,6 +175,37 @@ class Operator:
             node_type="read-replica" if server.read_replica else "voter",
         )
 
+    async def _read_servers(self, _: ReadServers) -> list[ServerReport]:
+        found = list(self._autopilot.health.values())
+        if not found:
+            raise Unavailable("the new leader has not checked the servers yet")
+        checks = await asyncio.gather(*map(self._self_check, found))
+        last_index = next((e.stats.last_index for e in found if e.leader and e.stats), 0)
+        return [
+            ServerReport(
+                name=health.server.name,
+                address=health.server.address,
+                voter=health.voter,
+                serf_status=health.server.status,
+                reachable=health.stats is not None,
+                healthy=health.healthy,
+                reason=health.reason,
+                entries_behind=max(0, last_index - health.stats.last_index) if health.stats else 0,
+                storage_fault=health.stats.storage_fault if health.stats else "",
+                format_version=health.server.format_version,
+                self_check=check,
+            )
+            for health, check in zip(found, checks, strict=True)
+        ]
+
+    async def _self_check(self, health: Health) -> SelfCheck | None:
+        if health.leader:
+            return self._server.self_check()
+        if health.stats is None:
+            return None
+        status = await self._server.status_of(health.server.address, self_check=True)
+        return None if status is None else status.self_check
+
     # -- changes -----------------------------------------------------------------------------------
 
     async def _remove_peer(self, order: RemovePeer) -> bool:
@@ -224,6 +259,7 @@ class Operator:
         ListPeers: _list_peers,
         ReadHealth: _read_health,
         ReadState: _read_state,
+        ReadServers: _read_servers,
         RemovePeer: _remove_peer,
         TransferLeader: _transfer_leader,
     }

@@ -5,7 +5,7 @@ from __future__ import annotations
 from lictor.registry.compat import durations
 from lictor.registry.config import AgentConfig
 from lictor.registry.membership.serf_members import RECONNECT_TIMEOUT_TAG
-from lictor.registry.model.server_tags import RAFT_ID
+from lictor.registry.model.server_tags import FORMAT, FORMAT_VERSION, RAFT_ID
 
 
 def agent_tags(config: AgentConfig, *, node_id: str, raft_id: int | None = None) -> dict[str, str]:
@@ -29,6 +29,7 @@ def agent_tags(config: AgentConfig, *, node_id: str, raft_id: int | None = None)
         "ft_fs": "1",
         "port": str(config.listeners.rpc.port),
         RAFT_ID: str(raft_id),
+        FORMAT: str(FORMAT_VERSION),
         "raft_vsn": "3",
         "role": "consul",
     }

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import ipaddress
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 from .agent import AgentConfig
+from .exposure import open_port_reason
 
-LAN_KEYRING: Final = Path("serf/local.keyring")
 """Relative to the data directory."""
 
 _DNS_LABEL: Final = re.compile(r"[A-Za-z0-9-]+")
@@ -55,42 +53,13 @@ def notices(config: AgentConfig) -> Iterator[str]:
 def open_port_warnings(
     config: AgentConfig, *, names: Callable[[Path], Sequence[str]]
 ) -> Iterator[str]:
-    """The warning for a server with ACLs whose server port admits any host.
-
-    ``names`` lists a directory: a keyring in the data directory counts as a gossip key.
-    """
-    port = config.listeners.rpc
-    if not (config.server and config.acl.enabled) or config.tls.internal_rpc.verify_incoming:
-        return
-    if _is_loopback(port.host):
-        return
-    if not config.encrypt and not _has_keyring(config, names):
-        why = "there is neither a gossip key (encrypt) nor tls.internal_rpc.verify_incoming"
-    elif not config.encrypt_verify_incoming:
-        why = (
-            "encrypt_verify_incoming = false admits peers without the gossip key, and "
-            "tls.internal_rpc.verify_incoming is off"
+    """The warning for a server with ACLs whose server port admits any host."""
+    if config.acl.enabled and (why := open_port_reason(config, names)):
+        yield (
+            f"ACLs are enabled, but the server port {config.listeners.rpc.text} is open to anyone: "
+            f"{why}. Any host that reaches it can join as a server, and read and write all data "
+            "and tokens."
         )
-    else:
-        return
-    yield (
-        f"ACLs are enabled, but the server port {port.text} is open to anyone: {why}. Any host "
-        "that reaches it can join as a server, and read and write all data and tokens."
-    )
-
-
-def _is_loopback(host: str) -> bool:
-    with suppress(ValueError):
-        return ipaddress.ip_address(host).is_loopback
-    return False
-
-
-def _has_keyring(config: AgentConfig, names: Callable[[Path], Sequence[str]]) -> bool:
-    if config.dev or not config.data_dir or config.disable_keyring_file:
-        return False
-    with suppress(OSError):  # not there yet, or not readable by the user who validates
-        return LAN_KEYRING.name in names(Path(config.data_dir) / LAN_KEYRING.parent)
-    return False
 
 
 def _about_names(config: AgentConfig) -> Iterator[str]:

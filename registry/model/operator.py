@@ -12,6 +12,8 @@ from typing import Any, Final, TypeAlias
 import msgspec
 from typing_extensions import override
 
+from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus
+
 from .acl import ACLToken
 from .commands import Origin
 from .records import Record
@@ -106,7 +108,34 @@ class ReadReplication(OperatorRequest, frozen=True, tag="ReadReplication"):
     """Read the ACL replication status. Result: :class:`Replication`."""
 
 
+class ReadServers(OperatorRequest, frozen=True, tag="ReadServers"):
+    """Read every server's health and self-check. Result: a list of :class:`ServerReport`."""
+
+
+class ReportProxy(OperatorRequest, frozen=True, tag="ReportProxy"):
+    """Give the leader a proxy's report. Result: ``True``."""
+
+    report: ProxyReport
+
+
+class ListProxies(OperatorRequest, frozen=True, tag="ListProxies"):
+    """List the running proxies. Result: :class:`Proxies`."""
+
+    index: int = 0
+    """The index of the result that the caller has; if it is current, the list is left empty."""
+
+
+class ReadTraffic(OperatorRequest, frozen=True, tag="ReadTraffic"):
+    """Read the mesh's recent traffic. Result: :class:`Traffic`."""
+
+    index: int = 0
+    """As in :class:`ListProxies`."""
+    service: str = ""
+    """Only the edges from and to this service."""
+
+
 TokenOrder: TypeAlias = BootstrapToken | LogIn | LogOut
+MeshOrder: TypeAlias = ReportProxy | ListProxies | ReadTraffic
 
 AnyOperatorRequest: TypeAlias = (
     ListPeers
@@ -117,7 +146,9 @@ AnyOperatorRequest: TypeAlias = (
     | ListRings
     | ChangeRings
     | ReadReplication
+    | ReadServers
     | TokenOrder
+    | MeshOrder
 )
 
 
@@ -231,6 +262,60 @@ class Replication(Record, frozen=True, kw_only=True):
     last_error_message: str = ""
 
 
+class SelfCheck(Record, frozen=True, kw_only=True):
+    """What an agent knows about its own exposure, for ``lictor doctor``."""
+
+    open_server_port: str = ""
+    """Why other hosts reach the server port unauthenticated; empty if they do not."""
+    open_api: str = ""
+    """An address at which other hosts can write without a token; empty if there is none."""
+    anonymous_scripts: bool = False
+    """Whether a script check can be registered without a token."""
+    connect_enabled: bool = False
+    certificates: dict[str, int] = msgspec.field(default_factory=dict)
+    """By file, when its TLS certificate expires, in seconds since the Unix epoch."""
+
+
+class ServerReport(Record, frozen=True, kw_only=True):
+    """One Raft member as the leader sees it now."""
+
+    name: str
+    address: str
+    voter: bool
+    serf_status: str
+    reachable: bool
+    healthy: bool
+    reason: str = ""
+    """Why it is unhealthy."""
+    entries_behind: int = 0
+    storage_fault: str = ""
+    format_version: int = 0
+    self_check: SelfCheck | None = None
+    """``None`` if it did not answer, or is too old to."""
+
+    @property
+    def is_lagging(self) -> bool:
+        """Whether it is unhealthy only because it does not keep up."""
+        return not self.healthy and not self.storage_fault and self.serf_status == "alive"
+
+
+class Proxies(msgspec.Struct, frozen=True):
+    """The running proxies, by node and ID."""
+
+    index: int
+    proxies: tuple[ProxyStatus, ...]
+
+
+class Traffic(msgspec.Struct, frozen=True):
+    """The edges that had traffic within the last ``window`` seconds."""
+
+    index: int
+    window: float
+    truncated: bool
+    """Whether edges are missing, because there are more than the leader keeps."""
+    edges: tuple[Edge, ...]
+
+
 RESULTS: Final[dict[type[OperatorRequest], Any]] = {
     ListPeers: Peers,
     ReadHealth: HealthReport,
@@ -243,5 +328,9 @@ RESULTS: Final[dict[type[OperatorRequest], Any]] = {
     BootstrapToken: ACLToken,
     LogIn: ACLToken,
     LogOut: bool,
+    ReadServers: list[ServerReport],
+    ReportProxy: bool,
+    ListProxies: Proxies,
+    ReadTraffic: Traffic,
 }
 """The result type of each request."""

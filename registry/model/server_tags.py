@@ -14,7 +14,12 @@ COMPATIBLE_VERSION: Final = "1.22.0"
 """The Consul version reported to clients by default; see ``docs/decisions/0003``."""
 
 RAFT_ID: Final = "raft_id"
-"""Lictor's own tag; hidden from clients."""
+FORMAT: Final = "lictor_format"
+OWN_TAGS: Final = frozenset({RAFT_ID, FORMAT})
+"""Lictor's own tags; hidden from clients."""
+
+FORMAT_VERSION: Final = 3
+"""The version of the stored and wire formats (``docs/formats.md``); advertised since version 3."""
 
 
 class ServerInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -31,6 +36,7 @@ class ServerInfo(msgspec.Struct, frozen=True, kw_only=True):
     """Its ``bootstrap_expect``; 0 if not set."""
     bootstrap: bool
     version: str
+    format_version: int = FORMAT_VERSION
     read_replica: bool = False
     """Whether it is a permanent non-voter."""
 
@@ -47,7 +53,7 @@ def server_info(name: str, address: str, tags: Mapping[str, str]) -> ServerInfo 
         return None
     try:
         port, raft_id = int(tags["port"]), int(tags[RAFT_ID])
-        expect = int(tags.get("expect", "0"))
+        expect, format_version = int(tags.get("expect", "0")), int(tags.get(FORMAT, "2"))
     except (KeyError, ValueError):
         return None
     if not 0 < port < 65536 or not 0 < raft_id < 1 << 63 or expect < 0:
@@ -62,5 +68,6 @@ def server_info(name: str, address: str, tags: Mapping[str, str]) -> ServerInfo 
         expect=expect,
         bootstrap=tags.get("bootstrap") == "1",
         version=tags.get("build", "").partition(":")[0],
+        format_version=format_version,
         read_replica="read_replica" in tags or "nonvoter" in tags,
     )

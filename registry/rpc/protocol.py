@@ -33,23 +33,30 @@ from lictor.registry.model.commands import (
     Origin,
     ReplaceIntention,
 )
+from lictor.registry.model.format_version import NeedsUpgrade, for_older_servers
 from lictor.registry.model.operator import (
     AnyOperatorRequest,
     ChangeRings,
+    ListProxies,
     ListRings,
     ReadReplication,
+    ReadServers,
+    ReadTraffic,
+    ReportProxy,
+    SelfCheck,
 )
 from lictor.registry.model.records import CAConfiguration, NodeCoordinate
 from lictor.registry.queries.answer_cache import Answer, AnswerCache, PackedAnswer
 from lictor.registry.queries.evaluate import RESULTS
 
 PREFACE: Final = b"LRPC\x01"
-VERSIONS: Final = Versions(1, 4)
+VERSIONS: Final = Versions(1, 5)
 """The protocol versions that this release supports.
 
 Version 2 adds results longer than a call, forwarding to the server's own leader, and
-:data:`SINCE_2`; version 3 adds :data:`SINCE_3`; version 4 adds filters on key names. An older peer
-closes the connection on a message that it does not know.
+:data:`SINCE_2`; version 3 adds :data:`SINCE_3`; version 4 adds filters on key names; version 5 adds
+:data:`SINCE_5` and the commands of format version 3. An older peer closes the connection
+on a message that it does not know.
 """
 
 FRAME_LIMIT: Final = 8 * 1024 * 1024
@@ -80,6 +87,8 @@ class Renew(msgspec.Struct, frozen=True, array_like=True, tag=2):
 class Status(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """Request a server's identity and Raft status; the result is a :class:`ServerStatus`."""
 
+    self_check: bool = False
+
 
 class ServerStatus(msgspec.Struct, frozen=True, array_like=True):
     """A server's answer to :class:`Status`."""
@@ -104,6 +113,8 @@ class ServerStatus(msgspec.Struct, frozen=True, array_like=True):
     last_index: int = 0
     storage_fault: str = ""
     """Why it cannot be relied on to store entries; empty while it can. Since format version 2."""
+    self_check: SelfCheck | None = None
+    """Only if it was asked for. Since format version 3."""
 
 
 AnyQuestion: Any = Union[tuple(RESULTS)]  # noqa: UP007 - known only when the table is
@@ -436,6 +447,21 @@ SINCE_3: Final = (
 )
 """Queries added in protocol version 3."""
 
+SINCE_5: Final = (ReadServers, ReportProxy, ListProxies, ReadTraffic)
+"""Calls, operator requests and queries added in protocol version 5."""
+
+
+def _is_since_5(call: Call) -> bool:
+    if isinstance(call, Write):
+        try:
+            for_older_servers(call.command)
+        except NeedsUpgrade:
+            return True
+        return False
+    if isinstance(call, Read | Watch):
+        return isinstance(call.question, SINCE_5)
+    return isinstance(call.order if isinstance(call, Operate) else call, SINCE_5)
+
 
 def _is_since_3(question: q.Question) -> bool:
     if isinstance(question, q.ServiceInstances | q.ServiceHealth | q.ListNodeServices):
@@ -445,21 +471,27 @@ def _is_since_3(question: q.Question) -> bool:
 
 def is_known(call: Call, version: int) -> bool:
     """Whether protocol ``version`` supports ``call``."""
-    if version > 3:
+    if version > 4:
         return True
     asked = plain_call(call)
+    if _is_since_5(asked):
+        return False
+    if version > 3:
+        return True
     if isinstance(asked, Read | Watch) and asked.expression and type(asked.question) is q.NameKeys:
         return False
     if version > 2:
         return True
     if isinstance(asked, Read | Watch) and _is_since_3(asked.question):
         return False
-    if version > 1:
-        return True
+    return version > 1 or _is_in_version_1(call)
+
+
+def _is_in_version_1(call: Call) -> bool:
     if isinstance(call, AuthenticatedCall):
         return False
     if isinstance(call, Forward):
-        return not isinstance(call.call, SignLeaf | Report) and is_known(call.call, version)
+        return not isinstance(call.call, SignLeaf | Report) and _is_in_version_1(call.call)
     if isinstance(call, Write):
         return not isinstance(call.command, SINCE_2)
     if isinstance(call, Operate):

@@ -16,6 +16,10 @@ class Gossip(Protocol):
     founders: tuple[int, ...]
     """Raft ids of the servers, including this one, that it would bootstrap a cluster with."""
 
+    @property
+    def older_servers(self) -> tuple[str, ...]:
+        """The names of the Raft members that have an older format version."""
+
     def areas(self) -> list[Area]:
         """The known datacenters, nearest first."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Sequence
 
 from lictor.raft.errors import Busy, EntryTooLarge, HandingOver, NoSpace, NotLeader, OutcomeUnknown
 from lictor.raft.node.node import Node
@@ -10,6 +11,7 @@ from lictor.registry.errors import MustWait, NoLeader, Overloaded, Refused, TooL
 from lictor.registry.fsm.chunking import steps, takes_steps
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands import AnyCommand, ApplyOperations, Entry, Origin, encode
+from lictor.registry.model.format_version import NeedsUpgrade, for_older_servers
 from lictor.registry.model.questions import Mode, Question
 from lictor.registry.queries.answer_cache import Answer
 from lictor.registry.queries.blocking import BlockingQueries
@@ -21,8 +23,20 @@ from lictor.runtime.interfaces import Runtime
 class Replica:
     """The local state machine and the Raft node that replicates it."""
 
-    def __init__(self, *, node: Node, machine: FSM, runtime: Runtime, address: str) -> None:
-        """``address``: this server's advertised RPC address."""
+    def __init__(
+        self,
+        *,
+        node: Node,
+        machine: FSM,
+        runtime: Runtime,
+        address: str,
+        older_servers: Callable[[], Sequence[str]],
+    ) -> None:
+        """``address``: this server's advertised RPC address.
+
+        ``older_servers`` names the Raft members that have an older format version.
+        """
+        self._older_servers = older_servers
         self.node = node
         self.machine = machine
         self._clock = runtime.clock
@@ -61,6 +75,11 @@ class Replica:
         return self._propose(command, origin)
 
     def _propose(self, command: AnyCommand, origin: Origin) -> asyncio.Future[object] | None:
+        if self.node.is_leader and (older := self._older_servers()):
+            try:
+                command = for_older_servers(command)
+            except NeedsUpgrade as new:
+                raise Refused(f"{new} cannot be used until {', '.join(older)} is upgraded") from new
         if type(command) is ApplyOperations and self.node.is_leader:
             check_trees(self.machine.state, command.operations)
         try:

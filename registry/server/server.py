@@ -33,7 +33,7 @@ from lictor.registry.compat.encoding import pack
 from lictor.registry.errors import NoLeader, Overloaded, Refused, RegistryError, Unavailable
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import AnyCommand, Origin
-from lictor.registry.model.operator import ReadReplication, TokenOrder
+from lictor.registry.model.operator import MeshOrder, ReadReplication, SelfCheck, TokenOrder
 from lictor.registry.model.responses import Settled
 from lictor.registry.queries import Mode, Question, WithToken
 from lictor.registry.queries.answer_cache import Answer, AnswerCache
@@ -111,6 +111,7 @@ class Server(WriteAPI):
         gossip: GossipSource,
         acl: ACLEnforcer | None,
         primary: ACLReplicator | None,
+        self_check: Callable[[], SelfCheck],
     ) -> None:
         """``acl`` is ``None`` without ACLs, ``primary`` unless they are replicated from there."""
         self._datacenter = datacenter
@@ -123,6 +124,7 @@ class Server(WriteAPI):
         self._gossip = gossip
         self._acl = acl
         self._primary = primary
+        self.self_check = self_check
         self.raft = replica.node
         self.machine = replica.machine
         self.evaluator = replica.evaluator
@@ -199,7 +201,7 @@ class Server(WriteAPI):
         if isinstance(call, Renew | UpdateCoordinate | Report | SignLeaf | ConfigureAuthority):
             return await self.leader.execute(call)
         if isinstance(call, Operate):
-            if isinstance(call.order, TokenOrder | ReadReplication):
+            if isinstance(call.order, TokenOrder | ReadReplication | MeshOrder):
                 return await self.leader.operate(call.order)
             if (gossip := self._gossip()) is None:
                 raise NotLeader(None)
@@ -380,7 +382,7 @@ class Server(WriteAPI):
             if isinstance(call, Forward):
                 return await self._relay(call)
             if isinstance(call, Status | Watch | Unwatch):  # the connection serves watches itself
-                return returned(self._status())
+                return returned(self._status(call))
             result = await self._execute_here(call)
             if type(result) is Settled:  # a transaction's result can hold a whole KV tree
                 return Returned(
@@ -416,7 +418,7 @@ class Server(WriteAPI):
 
     # -- status -----------------------------------------------------------------------------------
 
-    def _status(self) -> ServerStatus:
+    def _status(self, call: Status | Watch | Unwatch) -> ServerStatus:
         node, gossip = self.raft, self._gossip()
         return ServerStatus(
             node.node_id,
@@ -428,12 +430,13 @@ class Server(WriteAPI):
             node.last_term,
             node.last_index,
             node.storage_fault,
+            self.self_check() if isinstance(call, Status) and call.self_check else None,
         )
 
-    async def status_of(self, address: str) -> ServerStatus | None:
+    async def status_of(self, address: str, *, self_check: bool = False) -> ServerStatus | None:
         """The status of the server at ``address``; ``None`` if it does not answer."""
         try:
-            outcome = await self._pool.call(address, Status())
+            outcome = await self._pool.call(address, Status(self_check))
         except (OSError, RegistryError):
             return None
         return result_of(outcome, ServerStatus) if isinstance(outcome, Returned) else None

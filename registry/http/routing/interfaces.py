@@ -12,6 +12,7 @@ from lictor.registry.agent.responses import Leaf, ShownMember
 from lictor.registry.agent.user_events import UserEvent
 from lictor.registry.limits import input_limits
 from lictor.registry.membership.coordinates import Coordinate
+from lictor.registry.model.operator import SelfCheck
 from lictor.registry.model.questions import Mode
 from lictor.registry.model.records import HealthCheck
 from lictor.registry.model.server_tags import COMPATIBLE_VERSION
@@ -129,6 +130,9 @@ class AgentAccess(Protocol):
 
     def stats(self) -> Mapping[str, Mapping[str, str]]:
         """``Stats`` of ``/v1/agent/self``; every value is a string."""
+
+    def self_check(self) -> SelfCheck:
+        """What the configuration exposes, for ``lictor doctor``."""
 
     def debug_config(self) -> Mapping[str, Any]:
         """``DebugConfig`` of ``/v1/agent/self``: the settings, with secrets redacted."""

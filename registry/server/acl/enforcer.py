@@ -12,7 +12,13 @@ from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import NoLeader, PermissionDenied
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import ApplyOperations
-from lictor.registry.model.operator import ChangeRings, ListPeers, ListRings
+from lictor.registry.model.operator import (
+    ChangeRings,
+    ListPeers,
+    ListProxies,
+    ListRings,
+    ReadTraffic,
+)
 from lictor.registry.model.questions import ReadRights, WithToken
 from lictor.registry.model.responses import Settled
 from lictor.registry.queries.token_resolver import Granted
@@ -50,7 +56,7 @@ class Authorized(msgspec.Struct, frozen=True):
     call: AuthenticatableCall
     """The call to execute. A write carries the token's accessor ID in its origin."""
     filter_by: Authorizer | None = None
-    """For a transaction: the authorizer that its results must be filtered by."""
+    """The authorizer that the result must be filtered by, if it must be."""
     denied: Settled | None = None
     """For a transaction with denied operations: its result. It must not be executed."""
 
@@ -102,6 +108,8 @@ class ACLEnforcer:
         granted: Granted = answers.get(WithToken(ReadRights(), secret, self.settings)).value
         check = PermissionCheck(answers.state, granted.authorizer)
         CALLS[type(call)](check, call)
+        if isinstance(call, Operate) and isinstance(call.order, ListProxies | ReadTraffic):
+            return Authorized(call, granted.authorizer)
         if not isinstance(call, Write):
             return Authorized(call)
         write = Write(call.command, replace(call.origin, accessor=granted.accessor))

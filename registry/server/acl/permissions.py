@@ -26,6 +26,7 @@ from lictor.registry.acl.permissions import (
 )
 from lictor.registry.acl.txn import denied, require_key, require_reading, visible_records
 from lictor.registry.errors import Refused
+from lictor.registry.limits.budget import metered
 from lictor.registry.model.commands import (
     ApplyOperations,
     CheckOperation,
@@ -61,14 +62,20 @@ from lictor.registry.model.operator import (
     BootstrapToken,
     ChangeRings,
     ListPeers,
+    ListProxies,
     ListRings,
     LogIn,
     LogOut,
     OperatorRequest,
+    Proxies,
     ReadHealth,
     ReadReplication,
+    ReadServers,
     ReadState,
+    ReadTraffic,
     RemovePeer,
+    ReportProxy,
+    Traffic,
     TransferLeader,
 )
 from lictor.registry.model.prepared_query import is_named
@@ -343,6 +350,17 @@ def _report(acl: PermissionCheck, call: Report) -> None:
             acl.require("service", flow.source)
 
 
+def _report_proxy(acl: PermissionCheck, order: ReportProxy) -> None:
+    """Require write on every service that the proxy speaks for; a gateway has several."""
+    for service in {order.report.service, *(edge.reporter for edge in order.report.edges)}:
+        acl.require("service", service)
+
+
+def _filtered(acl: PermissionCheck, request: object) -> None:
+    """No permission is needed: :func:`visible_results` filters the result."""
+    del acl, request
+
+
 # -- transaction operations ------------------------------------------------------------------------
 
 
@@ -384,11 +402,25 @@ def denied_steps(acl: PermissionCheck, command: ApplyOperations) -> Settled | No
     return denied(command.operations, lambda step: STEPS[type(step)](acl, step))
 
 
-def visible_results(authorizer: Authorizer, settled: object) -> object:
-    """A transaction's result without the records that the token may not read."""
-    if not isinstance(settled, Settled) or settled.results is None:
-        return settled
-    return replace(settled, results=visible_records(authorizer, settled.results))
+def visible_results(authorizer: Authorizer, result: object) -> object:
+    """The result of a call without the records that the token may not read."""
+
+    def reads(*services: str) -> bool:
+        return all(authorizer.allows("service", name, "read") for name in services)
+
+    if isinstance(result, Traffic):
+        edges = (each for each in metered(result.edges) if reads(each.source, each.destination))
+        return replace(result, edges=tuple(edges))
+    if isinstance(result, Proxies):
+        proxies = (
+            each
+            for each in metered(result.proxies)
+            if reads(each.service) and authorizer.allows("node", each.node, "read")
+        )
+        return replace(result, proxies=tuple(proxies))
+    if not isinstance(result, Settled) or result.results is None:
+        return result
+    return replace(result, results=visible_records(authorizer, result.results))
 
 
 # -- the tables -----------------------------------------------------------------------------------
@@ -436,6 +468,10 @@ ORDERS: Final[dict[type[OperatorRequest], Requirement]] = {
     TransferLeader: _requires("operator", _unnamed),
     ListRings: _requires("keyring", _unnamed, "read"),
     ChangeRings: _requires("keyring", _unnamed),
+    ReadServers: _requires("operator", _unnamed, "read"),
+    ReportProxy: _report_proxy,
+    ListProxies: _filtered,
+    ReadTraffic: _filtered,
     ReadReplication: _public,
     BootstrapToken: _public,
     LogIn: _public,

@@ -11,7 +11,7 @@ import structlog
 from lictor.raft.errors import NotLeader
 from lictor.registry.errors import NotFound, Refused, RegistryError
 from lictor.registry.model.commands import AnyCommand
-from lictor.registry.model.operator import ReadReplication, Replication, TokenOrder
+from lictor.registry.model.operator import MeshOrder, ReadReplication, Replication, TokenOrder
 from lictor.registry.model.records import Session
 from lictor.registry.rpc.protocol import (
     ConfigureAuthority,
@@ -29,6 +29,7 @@ from lictor.runtime.interfaces import Runtime
 
 from .coordinates import CoordinateBatcher, CoordinateLimits
 from .flows import FlowBatcher, Retention
+from .proxy_reports import ProxyReports
 from .session_ttl import SessionExpiry
 
 if TYPE_CHECKING:
@@ -95,7 +96,9 @@ class LeaderLoop:
         self._sessions = SessionExpiry(machine, runtime.clock, submit)
         self._coordinates = CoordinateBatcher(runtime.clock, submit, coordinates)
         self._flows = FlowBatcher(machine, runtime.clock, submit, flows)
-        routines = (self._sessions, authority, tokens, primary, self._coordinates, self._flows)
+        self._proxies = ProxyReports(runtime.clock, replica.evaluator.workers)
+        batchers = (self._coordinates, self._flows, self._proxies)
+        routines = (self._sessions, authority, tokens, primary, *batchers)
         self._routines: list[Routine] = [each for each in routines if each is not None]
         self._tasks: set[asyncio.Task[None]] = set()
         machine.listen(self._on_change)
@@ -192,8 +195,11 @@ class LeaderLoop:
             self._flows.note(call.flows)
         return None
 
-    async def operate(self, order: TokenOrder | ReadReplication) -> object:
-        """Execute an authorized ACL request; raises as :meth:`execute`."""
+    async def operate(self, order: TokenOrder | ReadReplication | MeshOrder) -> object:
+        """Execute an authorized ACL or mesh request; raises as :meth:`execute`."""
+        if isinstance(order, MeshOrder):
+            self.require_leadership()
+            return await self._proxies.execute(order)
         if isinstance(order, ReadReplication):
             self.require_leadership()
             return Replication() if self._primary is None else self._primary.status

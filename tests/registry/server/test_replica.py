@@ -16,7 +16,9 @@ class Leader:
     def __init__(self, runtime, machine):
         self.times = []
         self._machine = machine
-        self._replica = Replica(node=self, machine=machine, runtime=runtime, address="")
+        self._replica = Replica(
+            node=self, machine=machine, runtime=runtime, address="", older_servers=tuple
+        )
 
     def propose(self, data):
         self.times.append(decode(data).time)

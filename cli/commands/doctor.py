@@ -1,0 +1,105 @@
+"""``lictor doctor``: checks a cluster, and prints each fault with its cause and its fix."""
+
+from __future__ import annotations
+
+from collections import Counter
+from itertools import groupby
+from typing import Final
+
+import msgspec
+
+from lictor.cli.api.client import Client
+from lictor.cli.api.settings import Http
+from lictor.cli.console.errors import AgentError
+from lictor.cli.console.formats import format_flag, to_json, wants_json
+from lictor.cli.console.terminal import echo, echo_data, echo_styled
+
+from .base import at_most, command
+
+DOCTOR: Final = "/v1/lictor/doctor"
+
+EXIT_WARNING: Final = 1
+EXIT_ERROR: Final = 2
+
+COLORS: Final = {"ok": "green", "warning": "yellow", "error": "red"}
+
+
+class Finding(msgspec.Struct, frozen=True, rename="pascal"):
+    """One fault."""
+
+    severity: str
+    subject: str
+    cause: str
+    fix: str
+
+
+class Check(msgspec.Struct, frozen=True, rename="pascal", omit_defaults=True):
+    """The outcome of one check."""
+
+    code: str
+    group: str
+    title: str
+    status: str
+    findings: tuple[Finding, ...]
+    omitted: int = 0
+    reason: str = ""
+
+
+class Diagnosis(msgspec.Struct, frozen=True, rename="pascal"):
+    """The response of the doctor endpoint."""
+
+    checks: tuple[Check, ...]
+
+
+@command("doctor", http=Http.SERVER)
+@format_flag
+def doctor(agent: Client, args: tuple[str, ...], format: str) -> int:
+    """Checks the servers, agents, certificates, services and proxies of a datacenter.
+
+    Each finding has a stable code, its cause and a fix. A check that the token
+    may not make is skipped; the policy builtin/global-read-only allows all of them.
+
+    Exits 0 without findings, 1 with warnings only, and 2 with errors, so it can
+    run as a script check.
+
+    $ lictor doctor
+    $ lictor doctor -format=json
+    """
+    as_json = wants_json(format)
+    at_most(args, 0)
+    diagnosis = _diagnose(agent)
+    if as_json:
+        echo_data(to_json(msgspec.to_builtins(diagnosis)))
+    else:
+        _print(diagnosis)
+    statuses = {check.status for check in diagnosis.checks}
+    return EXIT_ERROR if "error" in statuses else EXIT_WARNING if "warning" in statuses else 0
+
+
+def _diagnose(agent: Client) -> Diagnosis:
+    try:
+        return agent.get(DOCTOR).decode(Diagnosis)
+    except AgentError as error:
+        fix = "Start the agent, or correct -http-addr, the TLS flags or the token."
+        finding = Finding("error", "agent", str(error), fix)
+        return Diagnosis(
+            (Check("agent-unreachable", "agents", "The agent answers", "error", (finding,)),)
+        )
+
+
+def _print(diagnosis: Diagnosis) -> None:
+    for group, checks in groupby(diagnosis.checks, key=lambda check: check.group):
+        echo_styled(group, bold=True)
+        for check in checks:
+            line = f"  {check.status:<8} {check.title} [{check.code}]"
+            echo_styled(line, color=COLORS.get(check.status))
+            if check.reason:
+                echo(f"           {check.reason}")
+            for fix, findings in groupby(check.findings, key=lambda finding: finding.fix):
+                echo(*(f"           {each.subject}: {each.cause}" for each in findings))
+                echo(f"           Fix: {fix}")
+            if check.omitted:
+                echo(f"           and {check.omitted} more")
+        echo("")
+    counts = Counter(check.status for check in diagnosis.checks)
+    echo(", ".join(f"{counts[each]} {each}" for each in (*COLORS, "skipped") if counts[each]))

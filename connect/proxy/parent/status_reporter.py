@@ -1,0 +1,145 @@
+"""Reports the proxy's status and traffic to the agent, for the topology and ``lictor doctor``.
+
+The traffic is the difference between two readings of the workers' metrics, so it costs a request
+nothing.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Final, NamedTuple, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from lictor.connect.proxy import stats
+from lictor.connect.proxycfg.agent_api import GRACE, NOT_FOUND, Agent, AgentFailure, AgentRefusal
+from lictor.connect.telemetry import MAX_EDGES, REPORT_INTERVAL, Direction, EdgeCount, ProxyReport
+from lictor.runtime.interfaces import Clock
+
+PATH: Final = "/v1/lictor/proxies"
+UNSUPPORTED_RETRY: Final = 3600.0
+"""Seconds until an agent without this route is tried again; it may have been upgraded."""
+
+FAILED_STATUSES: Final = frozenset({"5xx", "aborted"})
+NOT_CONNECTED: Final = frozenset({"no_endpoint", "handshake", "overflow", "timeout"})
+"""The outcomes of connections that were never relayed."""
+NOT_A_SERVICE: Final = frozenset({"", stats.OTHER, "unknown"})
+
+
+class StatusReporter:
+    """Sends one report per interval. After a failure the next one covers both periods."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        clock: Clock,
+        status: Callable[[], ProxyReport | None],
+        metrics: Callable[[], Awaitable[stats.Report]],
+        serves_http: Callable[[], bool],
+    ) -> None:
+        """``status`` is the report without traffic; ``None`` until the proxy knows its service."""
+        self._agent = agent
+        self._clock = clock
+        self._status = status
+        self._metrics = metrics
+        self._serves_http = serves_http
+        self._reported = stats.Report()
+        self._reported_at = clock.now()
+
+    async def run(self) -> None:
+        """Report until cancelled."""
+        pause = 1.0
+        while True:
+            await self._clock.sleep(pause)
+            pause = REPORT_INTERVAL if await self.report() else UNSUPPORTED_RETRY
+
+    async def report(self, *, stopped: bool = False) -> bool:
+        """Report now; return whether the agent has the route (Consul's does not)."""
+        status = self._status()
+        if status is None:
+            return True
+        metrics, now = await self._metrics(), self._clock.now()
+        expiry = (s.value for s in metrics.series if s.metric == stats.CERTIFICATE_EXPIRY.name)
+        report = replace(
+            status,
+            stopped=stopped,
+            certificate_expiry=int(next(expiry, 0)),
+            seconds=max(now - self._reported_at, 0.001),
+            edges=edges_between(
+                self._reported, metrics, status.service, serves_http=self._serves_http()
+            )[:MAX_EDGES],
+        )
+        try:
+            await self._agent.request(
+                "PUT", PATH, {}, body=msgspec.json.encode(report), timeout=GRACE
+            )
+        except AgentRefusal as refusal:
+            return refusal.status != NOT_FOUND
+        except AgentFailure:
+            return True  # the watcher logs that the agent is unreachable
+        self._reported, self._reported_at = metrics, now
+        return True
+
+
+class _Growth(NamedTuple):
+    """By how much one series grew."""
+
+    metric: str
+    labels: tuple[str, ...]
+    increase: int
+    buckets: tuple[int, ...]
+
+
+def edges_between(
+    before: stats.Report, after: stats.Report, service: str, *, serves_http: bool
+) -> tuple[EdgeCount, ...]:
+    """The traffic of ``service`` between two readings of its proxy's metrics."""
+    http = {s.labels[:2] for s in after.series if s.metric == stats.REQUESTS.name}
+    fields: dict[tuple[str, ...], dict[str, int]] = defaultdict(lambda: defaultdict(int))
+    latencies: dict[tuple[str, ...], tuple[int, ...]] = {}
+    for metric, labels, count, buckets in _growth(before, after):
+        end = labels[:2]
+        if metric == stats.REQUESTS.name:
+            fields[(*end, "http")]["requests"] += count
+            fields[(*end, "http")]["failures"] += count * (labels[2] in FAILED_STATUSES)
+        elif metric == stats.REQUEST_SECONDS.name:
+            latencies[(*end, "http")] = buckets
+        elif metric == stats.DENIALS.name:
+            fields[("inbound", labels[0], "http" if serves_http else "tcp")]["denied"] += count
+        elif end in http or (serves_http and end[:1] == ("inbound",)):
+            continue  # connections that carry requests
+        elif metric == stats.CONNECT_SECONDS.name:
+            fields[(*end, "tcp")]["requests"] += sum(buckets)
+            latencies[(*end, "tcp")] = buckets
+        elif metric == stats.CONNECTIONS.name and labels[2] in NOT_CONNECTED:
+            fields[(*end, "tcp")]["requests"] += count
+            fields[(*end, "tcp")]["failures"] += count
+    return tuple(
+        EdgeCount(
+            source=service if direction == "outbound" else peer,
+            destination=peer if direction == "outbound" else service,
+            direction=cast(Direction, direction),
+            protocol="http" if protocol == "http" else "tcp",
+            requests=max(row["requests"], row["denied"])
+            if protocol == "http"
+            else row["requests"] + row["denied"],
+            failures=row["failures"],
+            denied=row["denied"],
+            latencies=latencies.get((direction, peer, protocol), ()),
+        )
+        for (direction, peer, protocol), row in fields.items()
+        if peer not in NOT_A_SERVICE
+    )
+
+
+def _growth(before: stats.Report, after: stats.Report) -> Iterator[_Growth]:
+    earlier = {(series.metric, series.labels): series for series in before.series}
+    for series in after.series:
+        old = earlier.get((series.metric, series.labels))
+        if old is None:
+            yield _Growth(series.metric, series.labels, int(series.value), series.counts)
+        elif series != old:
+            buckets = tuple(a - b for a, b in zip(series.counts, old.counts, strict=True))
+            yield _Growth(series.metric, series.labels, int(series.value - old.value), buckets)

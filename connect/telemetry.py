@@ -1,0 +1,205 @@
+"""What proxies report about themselves, and the traffic figures that are computed from it.
+
+Pure. An *edge* is the traffic from one service to another. The proxies at both ends count it; see
+``registry/server/leader/traffic.py`` for how the two counts are combined.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Sequence
+from typing import Final, Literal, TypeAlias
+
+from .records import Record
+
+LATENCY_BOUNDS: Final = (
+    0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
+)  # fmt: skip
+"""Upper bounds of the latency buckets, in seconds. One more bucket has no bound."""
+
+REPORT_INTERVAL: Final = 5.0
+"""Seconds between two reports of a proxy."""
+
+MAX_EDGES: Final = 1024
+"""Edges in one report."""
+MAX_NAME: Final = 256
+MAX_COUNT: Final = 2**40
+MAX_PROBLEMS: Final = 8
+MAX_PROBLEM_LENGTH: Final = 300
+"""The servers store this many of ``unsupported`` and of ``rejected``, cut to this length."""
+
+Direction: TypeAlias = Literal["inbound", "outbound"]
+Transport: TypeAlias = Literal["http", "tcp"]
+Outcome: TypeAlias = Literal["ok", "failed", "denied"]
+DataPlane: TypeAlias = Literal["builtin", "envoy", "grpc"]
+
+
+class EdgeCount(Record, frozen=True, kw_only=True):
+    """What one proxy counted on an edge since its last report."""
+
+    source: str
+    destination: str
+    direction: Direction
+    """``outbound`` if the proxy belongs to the source, ``inbound`` if to the destination."""
+    protocol: Transport
+    """``http`` includes HTTP/2 and gRPC. For ``tcp``, a request is a connection."""
+    requests: int = 0
+    """All of them, including the failed and the denied."""
+    failures: int = 0
+    denied: int = 0
+    latencies: tuple[int, ...] = ()
+    """Requests per bucket of :data:`LATENCY_BOUNDS`, not cumulative; may be empty."""
+
+    @property
+    def reporter(self) -> str:
+        """The service whose proxy counted."""
+        return self.source if self.direction == "outbound" else self.destination
+
+
+class ProxyReport(Record, frozen=True, kw_only=True):
+    """A proxy's status, and its traffic since its last report."""
+
+    node: str = ""
+    """Set by the agent."""
+    proxy_id: str
+    service: str
+    data_plane: DataPlane
+    version: str = ""
+    unsupported: tuple[str, ...] = ()
+    """Settings that it cannot follow."""
+    rejected: tuple[str, ...] = ()
+    """Configuration that it rejected, with the reason."""
+    certificate_expiry: int = 0
+    """When its leaf certificate expires, in seconds since the Unix epoch; 0 if unknown."""
+    stopped: bool = False
+    """Whether this is its last report."""
+    seconds: float = REPORT_INTERVAL
+    """The period that ``edges`` cover."""
+    edges: tuple[EdgeCount, ...] = ()
+
+
+class ProxyStatus(Record, frozen=True, kw_only=True):
+    """A running proxy, as of its last report."""
+
+    node: str
+    proxy_id: str
+    service: str
+    data_plane: str
+    version: str
+    unsupported: tuple[str, ...]
+    rejected: tuple[str, ...]
+    certificate_expiry: int
+
+
+class Edge(Record, frozen=True, kw_only=True):
+    """The recent traffic from one service to another, over all their proxies."""
+
+    source: str
+    destination: str
+    protocol: str
+    requests: int
+    failures: int
+    denied: int
+    rate: float
+    """Requests per second."""
+    success_rate: float | None
+    """The share that neither failed nor was denied."""
+    p50: float | None
+    """Seconds, like ``p95`` and ``p99``. For ``tcp`` it is the time to connect."""
+    p95: float | None
+    p99: float | None
+    total: int
+    """Requests since the edge appeared, not only the recent ones."""
+    latencies: tuple[int, ...]
+    """As in :class:`EdgeCount`, so that edges can be summed."""
+
+
+def report_error(report: ProxyReport) -> str:
+    """Why ``report`` is invalid; empty if it is valid."""
+    names = [report.proxy_id, report.service]
+    names += (name for edge in report.edges for name in (edge.source, edge.destination))
+    if not all(0 < len(name) <= MAX_NAME for name in names):
+        return f"a proxy ID or service name must have 1 to {MAX_NAME} characters"
+    if max(len(report.node), len(report.version)) > MAX_NAME:
+        return f"Node and Version must have at most {MAX_NAME} characters"
+    if len(report.edges) > MAX_EDGES:
+        return f"{len(report.edges)} edges in one report, the limit is {MAX_EDGES}"
+    if not 0 < report.seconds < MAX_COUNT or not 0 <= report.certificate_expiry < MAX_COUNT:
+        return "Seconds must be positive, and CertificateExpiry a Unix time"
+    for edge in report.edges:
+        counts = (edge.requests, edge.failures, edge.denied, *edge.latencies)
+        if len(edge.latencies) not in {0, len(LATENCY_BOUNDS) + 1}:
+            return f"Latencies must have {len(LATENCY_BOUNDS) + 1} buckets, or none"
+        if not all(0 <= count <= MAX_COUNT for count in counts):
+            return f"a count must be between 0 and {MAX_COUNT}"
+    return ""
+
+
+def percentile(latencies: Sequence[int], share: float) -> float | None:
+    """The latency below which ``share`` of the requests fall; ``None`` without requests.
+
+    It is interpolated within its bucket, like ``histogram_quantile`` of Prometheus.
+    """
+    rank, lower = share * sum(latencies), 0.0
+    if not rank:
+        return None
+    for count, upper in zip(latencies, LATENCY_BOUNDS, strict=False):
+        if rank <= count:
+            return round(lower + (upper - lower) * rank / count, 6)
+        rank, lower = rank - count, upper
+    return lower
+
+
+def success_rate(requests: int, failures: int, denied: int) -> float | None:
+    """The share of ``requests`` that succeeded; ``None`` without requests."""
+    return round(max(0, requests - failures - denied) / requests, 6) if requests else None
+
+
+class EdgeCounters:
+    """Counts single requests between two reports, for at most :data:`MAX_EDGES` edges."""
+
+    def __init__(self) -> None:
+        self._rows: dict[tuple[str, str, Direction, Transport], list[int]] = {}
+        self.dropped = 0
+        """Requests that were not counted because of the limit."""
+
+    def count(
+        self,
+        source: str,
+        destination: str,
+        *,
+        direction: Direction,
+        protocol: Transport,
+        outcome: Outcome,
+        seconds: float | None,
+    ) -> None:
+        """Count one request or connection. ``seconds`` is ``None`` if it has no latency."""
+        key = (source[:MAX_NAME], destination[:MAX_NAME], direction, protocol)
+        row = self._rows.get(key)
+        if row is None:
+            if len(self._rows) >= MAX_EDGES:
+                self.dropped += 1
+                return
+            row = self._rows[key] = [0] * (len(LATENCY_BOUNDS) + 4)
+        row[0] += 1
+        row[1] += outcome == "failed"
+        row[2] += outcome == "denied"
+        if seconds is not None:
+            row[3 + bisect_left(LATENCY_BOUNDS, seconds)] += 1
+
+    def drain(self) -> tuple[EdgeCount, ...]:
+        """Remove and return the counts."""
+        rows, self._rows = self._rows, {}
+        return tuple(
+            EdgeCount(
+                source=source,
+                destination=destination,
+                direction=direction,
+                protocol=protocol,
+                requests=row[0],
+                failures=row[1],
+                denied=row[2],
+                latencies=tuple(row[3:]),
+            )
+            for (source, destination, direction, protocol), row in rows.items()
+        )

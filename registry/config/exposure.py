@@ -1,0 +1,81 @@
+"""What an agent's configuration exposes to other hosts, for its warnings and ``lictor doctor``."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from lictor.registry.model.operator import SelfCheck
+from lictor.runtime.interfaces import Disk
+
+from .agent import AgentConfig
+
+LAN_KEYRING: Final = Path("serf/local.keyring")
+
+
+def self_check(config: AgentConfig, disk: Disk) -> SelfCheck:
+    """The exposure of an agent with this configuration, and the expiry of its certificates."""
+    is_anonymous = not config.acl.enabled or config.acl.default_policy == "allow"
+    listeners = config.listeners.http
+    if not config.tls.https.verify_incoming:
+        listeners += config.listeners.https
+    remote = [each.text for each in listeners if not (each.is_unix or _is_loopback(each.host))]
+    is_open = is_anonymous and not config.http_config.allow_write_http_from
+    why = open_port_reason(config, disk.names)
+    files = {
+        each.cert_file for each in (config.tls.internal_rpc, config.tls.https, config.tls.grpc)
+    }
+    return SelfCheck(
+        open_server_port=why and f"its server port {config.listeners.rpc.text} is open: {why}",
+        open_api=remote[0] if remote and is_open else "",
+        anonymous_scripts=config.enable_script_checks and is_open,
+        connect_enabled=config.connect.enabled,
+        certificates={path: _expiry(Path(path), disk) for path in sorted(files) if path},
+    )
+
+
+def open_port_reason(config: AgentConfig, names: Callable[[Path], Sequence[str]]) -> str:
+    """Why any host is admitted at the server port; empty if it is not.
+
+    ``names`` lists a directory: a keyring in the data directory counts as a gossip key.
+    """
+    if not config.server or config.tls.internal_rpc.verify_incoming:
+        return ""
+    if _is_loopback(config.listeners.rpc.host):
+        return ""
+    if not config.encrypt and not _has_keyring(config, names):
+        return "there is neither a gossip key (encrypt) nor tls.internal_rpc.verify_incoming"
+    if not config.encrypt_verify_incoming:
+        return (
+            "encrypt_verify_incoming = false admits peers without the gossip key, and "
+            "tls.internal_rpc.verify_incoming is off"
+        )
+    return ""
+
+
+def _is_loopback(host: str) -> bool:
+    with suppress(ValueError):
+        return ipaddress.ip_address(host).is_loopback
+    return False
+
+
+def _has_keyring(config: AgentConfig, names: Callable[[Path], Sequence[str]]) -> bool:
+    if config.dev or not config.data_dir or config.disable_keyring_file:
+        return False
+    with suppress(OSError):  # not there yet, or not readable by the user who validates
+        return LAN_KEYRING.name in names(Path(config.data_dir) / LAN_KEYRING.parent)
+    return False
+
+
+def _expiry(path: Path, disk: Disk) -> int:
+    """When the first certificate in ``path`` expires; 0 if it cannot be read."""
+    from cryptography import x509  # an agent without a mesh does not load it otherwise
+
+    try:
+        chain = x509.load_pem_x509_certificates(disk.read(path) or b"")
+    except (OSError, ValueError):
+        return 0
+    return int(min(each.not_valid_after_utc for each in chain).timestamp())

@@ -1,0 +1,1 @@
+"""The checks of ``lictor doctor``: pure functions from facts about a cluster to findings."""

@@ -1,0 +1,78 @@
+"""The table of checks. A code never changes; a check's docstring is its title."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final, Literal, TypeAlias
+
+from . import cluster, mesh
+from .facts import CheckResult, Facts, Finding, Skipped
+
+Check: TypeAlias = Callable[[Facts], Iterable[Finding]]
+
+MAX_FINDINGS: Final = 50
+"""Findings that are listed for one check."""
+
+CHECKS: Final[dict[str, dict[str, Check]]] = {
+    "servers": {
+        "raft-no-leader": cluster.no_leader,
+        "raft-quorum-margin": cluster.quorum_margin,
+        "raft-even-voters": cluster.even_voters,
+        "server-unreachable": cluster.unreachable_servers,
+        "server-lagging": cluster.lagging_servers,
+        "server-storage-fault": cluster.storage_faults,
+    },
+    "agents": {
+        "member-failed": cluster.failed_members,
+        "version-skew": cluster.version_skew,
+    },
+    "security": {
+        "server-port-open": cluster.open_server_ports,
+        "http-api-open": cluster.open_apis,
+        "script-checks-open": cluster.remote_script_checks,
+    },
+    "certificates": {
+        "agent-certificate-expiring": cluster.agent_certificates,
+        "ca-not-initialized": mesh.uninitialized_ca,
+        "ca-root-expiring": mesh.root_certificate,
+        "proxy-certificate-expiring": mesh.proxy_certificates,
+    },
+    "services": {
+        "service-no-healthy-instance": mesh.unhealthy_services,
+    },
+    "mesh": {
+        "upstream-denied": mesh.denied_upstreams,
+        "upstream-not-found": mesh.missing_upstreams,
+        "proxy-unsupported-setting": mesh.unsupported_settings,
+        "proxy-rejected-config": mesh.rejected_configuration,
+    },
+}
+"""By group and code."""
+
+
+def run_checks(facts: Facts) -> list[CheckResult]:
+    """The result of every check, in the order of :data:`CHECKS`."""
+    return [
+        _run(group, code, check, facts)
+        for group, checks in CHECKS.items()
+        for code, check in checks.items()
+    ]
+
+
+def _run(group: str, code: str, check: Check, facts: Facts) -> CheckResult:
+    status: Literal["ok", "warning", "error", "skipped"]
+    findings, reason = [], ""
+    try:
+        findings = sorted(check(facts), key=lambda finding: finding.severity != "error")
+        status = findings[0].severity if findings else "ok"
+    except Skipped as skipped:
+        status, reason = "skipped", str(skipped)
+    return CheckResult(
+        code=code,
+        group=group,
+        title=(check.__doc__ or code).rstrip("."),
+        status=status,
+        findings=tuple(findings[:MAX_FINDINGS]),
+        omitted=max(0, len(findings) - MAX_FINDINGS),
+        reason=reason,
+    )

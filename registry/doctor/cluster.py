@@ -1,0 +1,189 @@
+"""Checks of the servers, the agents and their certificates."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Final
+
+from lictor.registry.model.operator import SelfCheck
+from lictor.registry.model.server_tags import FORMAT_VERSION
+
+from .facts import Facts, Finding, Skipped, Unknown, error, known, warning
+
+EXPIRY_WARNING: Final = 30 * 86_400
+"""Seconds before a certificate expires from which it is reported."""
+
+MAX_NAMES: Final = 5
+
+
+def no_leader(facts: Facts) -> Iterator[Finding]:
+    """The cluster has a leader."""
+    if facts.no_leader:
+        yield error(
+            facts.node,
+            f"this agent reaches no leader: {facts.no_leader}",
+            "Start a majority of the servers and check that they reach each other's server port. "
+            "If a majority is lost for good, recover with peers.json (docs/clusters.md).",
+        )
+
+
+def quorum_margin(facts: Facts) -> Iterator[Finding]:
+    """The cluster survives the loss of a server."""
+    voters = [server for server in known(facts.servers) if server.voter]
+    if len(voters) == 1:
+        raise Skipped("the cluster has one voter; production needs three or five")
+    healthy, quorum = sum(server.healthy for server in voters), len(voters) // 2 + 1
+    if healthy <= quorum:
+        is_degraded = healthy < len(voters)
+        yield (error if is_degraded else warning)(
+            "raft",
+            f"{healthy} of {len(voters)} voters are healthy, and a quorum needs {quorum}",
+            "Repair or replace the unhealthy servers before you stop another."
+            if is_degraded
+            else "Add a third server.",
+        )
+
+
+def even_voters(facts: Facts) -> Iterator[Finding]:
+    """The number of voters is odd."""
+    count = sum(server.voter for server in known(facts.servers))
+    if count > 2 and count % 2 == 0:
+        yield warning(
+            "raft",
+            f"{count} voters tolerate no more failures than {count - 1}",
+            "Add or remove one server, or make one a read_replica.",
+        )
+
+
+def unreachable_servers(facts: Facts) -> Iterator[Finding]:
+    """The leader reaches every server."""
+    for server in known(facts.servers):
+        if not server.reachable:
+            yield error(
+                server.name or server.address,
+                f"it does not answer at {server.address}; gossip has it as {server.serf_status}",
+                "Start it, or remove it with "
+                f"`lictor operator raft remove-peer -address={server.address}`.",
+            )
+
+
+def lagging_servers(facts: Facts) -> Iterator[Finding]:
+    """Every server keeps up with the leader."""
+    for server in known(facts.servers):
+        if server.reachable and server.is_lagging:
+            yield warning(
+                server.name or server.address,
+                f"{server.reason}; it is {server.entries_behind} log entries behind",
+                "Check its disk latency, its CPU and its network path to the leader.",
+            )
+
+
+def storage_faults(facts: Facts) -> Iterator[Finding]:
+    """Every server can write to its disk."""
+    for server in known(facts.servers):
+        if server.storage_fault:
+            yield error(
+                server.name or server.address,
+                server.storage_fault,
+                "Free space in its data_dir. A damaged log is repaired from the leader "
+                "(docs/storage.md).",
+            )
+
+
+def failed_members(facts: Facts) -> Iterator[Finding]:
+    """No client agent has failed."""
+    for member in known(facts.members):
+        if member.is_failed and not member.is_server:
+            yield warning(
+                member.name,
+                "it does not answer gossip, and has not left",
+                "Start it and open its gossip port for TCP and UDP, or remove it with "
+                "`lictor force-leave`.",
+            )
+
+
+def version_skew(facts: Facts) -> Iterator[Finding]:
+    """All agents run the same version."""
+    versions: dict[str, list[str]] = defaultdict(list)
+    for member in known(facts.members):
+        if not member.is_failed:
+            versions[member.version].append(member.name)
+    fix = "Finish the upgrade: the servers one at a time, then the client agents."
+    if len(versions) > 1:
+        listed = (f"{version} on {_some(names)}" for version, names in sorted(versions.items()))
+        yield warning("agents", "; ".join(listed), fix)
+    for server in () if isinstance(facts.servers, Unknown) else facts.servers:
+        if server.reachable and server.format_version < FORMAT_VERSION:
+            yield warning(server.name, "it is older, so newer settings cannot be written", fix)
+
+
+def _some(names: list[str]) -> str:
+    more = len(names) - MAX_NAMES
+    return ", ".join(sorted(names)[:MAX_NAMES]) + (f" and {more} more" if more > 0 else "")
+
+
+def _self_checks(facts: Facts) -> dict[str, SelfCheck]:
+    """What the servers and the asked agent say about themselves, by node."""
+    if isinstance(facts.servers, Unknown):
+        return {facts.node: known(facts.agent)}
+    found = {each.name: each.self_check for each in facts.servers if each.self_check is not None}
+    return found if isinstance(facts.agent, Unknown) else found | {facts.node: facts.agent}
+
+
+def open_server_ports(facts: Facts) -> Iterator[Finding]:
+    """Server ports admit only authenticated agents."""
+    for node, check in _self_checks(facts).items():
+        if check.open_server_port:
+            yield error(
+                node,
+                f"{check.open_server_port}. Any host that reaches it can read and write all data",
+                "Set a gossip key (encrypt) or tls.internal_rpc.verify_incoming "
+                "(docs/security.md).",
+            )
+
+
+def open_apis(facts: Facts) -> Iterator[Finding]:
+    """HTTP APIs take no anonymous writes from other hosts."""
+    for node, check in _self_checks(facts).items():
+        if check.open_api:
+            yield warning(
+                node,
+                f"any host that reaches {check.open_api} can write",
+                "Enable ACLs with default_policy = deny, or bind client_addr to loopback.",
+            )
+
+
+def remote_script_checks(facts: Facts) -> Iterator[Finding]:
+    """Script checks cannot be registered anonymously."""
+    for node, check in _self_checks(facts).items():
+        if check.anonymous_scripts:
+            yield error(
+                node,
+                "enable_script_checks lets any caller of its API run commands on the host",
+                "Use enable_local_script_checks, or enable ACLs with default_policy = deny.",
+            )
+
+
+def agent_certificates(facts: Facts) -> Iterator[Finding]:
+    """Agent certificates are valid for 30 more days."""
+    for node, check in _self_checks(facts).items():
+        for path, expiry in check.certificates.items():
+            subject, fix = f"{node}: {path}", "Replace the file and run `lictor reload`."
+            if expiry:
+                yield from expiring(subject, expiry, facts.now, fix)
+            else:
+                yield error(subject, "the file is unreadable, so the agent cannot restart", fix)
+
+
+def expiring(
+    subject: str, expiry: float, now: float, fix: str, *, within: float = EXPIRY_WARNING
+) -> Iterator[Finding]:
+    """A finding if the certificate has expired, or will ``within`` that many seconds."""
+    if expiry < now + within:
+        moment = f"{datetime.fromtimestamp(max(expiry, 0), UTC):%Y-%m-%dT%H:%M:%SZ}"
+        if expiry <= now:
+            yield error(subject, f"the certificate expired at {moment}", fix)
+        else:
+            yield warning(subject, f"the certificate expires at {moment}", fix)

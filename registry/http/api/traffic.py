@@ -1,0 +1,68 @@
+"""``/v1/lictor/traffic`` and ``/v1/lictor/proxies``: what the mesh's proxies report."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from lictor.connect.telemetry import ProxyReport, report_error
+from lictor.registry.http.routing.errors import bad_request
+from lictor.registry.http.routing.outcomes import Reply
+from lictor.registry.http.routing.request import Request
+from lictor.registry.http.routing.routes import RouteTable
+from lictor.registry.model.operator import ListProxies, Proxies, ReadTraffic, ReportProxy, Traffic
+from lictor.registry.queries.blocking import effective_wait
+
+POLL_INTERVAL: Final = 1.0
+"""Seconds between two reads from the leader while a blocking query waits."""
+
+route = RouteTable("lictor")
+
+
+@route("PUT", "/v1/lictor/proxies", acl="service:write", since="lictor")
+async def report_proxy(request: Request) -> Reply:
+    """Report a proxy's status, and its traffic since its last report."""
+    report = await request.process_body(_decode_report, request.body)
+    await request.server.operate(ReportProxy(replace(report, node=request.config.node_name)))
+    return Reply.of(True)  # noqa: FBT003 - the value is the answer
+
+
+@route("GET", "/v1/lictor/proxies", acl="node:read,service:read", waits=True, since="lictor")
+async def list_proxies(request: Request) -> Reply:
+    """List the running proxies, with the settings they cannot follow and what they rejected."""
+    found: Proxies = await _read(request, ListProxies)
+    return Reply.of(found.proxies, headers={"X-Consul-Index": str(found.index)})
+
+
+@route("GET", "/v1/lictor/traffic", acl="service:read", waits=True, since="lictor")
+async def read_traffic(request: Request) -> Reply:
+    """Read rate, success and latency between services over the last minute, or for ``?service``."""
+    service = request.query.get("service")
+    found: Traffic = await _read(request, lambda index: ReadTraffic(index, service))
+    body = {"Window": found.window, "Truncated": found.truncated, "Edges": found.edges}
+    return Reply.of(body, headers={"X-Consul-Index": str(found.index)})
+
+
+def _decode_report(body: bytes) -> ProxyReport:
+    try:
+        report = msgspec.json.decode(body, type=ProxyReport)
+    except (ValueError, RecursionError) as error:
+        raise bad_request(f"Request decode failed: {error}") from error
+    if problem := report_error(report):
+        raise bad_request(problem)
+    return report
+
+
+async def _read(request: Request, order: Callable[[int], ListProxies | ReadTraffic]) -> Any:
+    """Execute ``order`` once its index differs from ``?index``, or the wait time is over."""
+    options, clock = request.read_options, request.context.runtime.clock
+    deadline = clock.now() + effective_wait(options.wait)
+    while options.index and (left := deadline - clock.now()) > 0:
+        found = await request.server.operate(order(options.index))
+        if found.index != options.index:
+            return found
+        await clock.sleep(min(POLL_INTERVAL, left))
+    return await request.server.operate(order(0))

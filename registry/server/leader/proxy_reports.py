@@ -1,0 +1,152 @@
+"""The proxies' reports, kept in the leader's memory and never in the Raft log.
+
+A new leader starts empty. It knows every proxy again after one round of reports.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from functools import partial
+from typing import Final
+
+from lictor.connect.telemetry import (
+    MAX_PROBLEM_LENGTH,
+    MAX_PROBLEMS,
+    Edge,
+    ProxyReport,
+    ProxyStatus,
+    report_error,
+)
+from lictor.registry.errors import InvalidRequest, Overloaded
+from lictor.registry.limits.workers import Workers
+from lictor.registry.model.operator import (
+    ListProxies,
+    MeshOrder,
+    Proxies,
+    ReadTraffic,
+    ReportProxy,
+    Traffic,
+)
+from lictor.runtime.interfaces import Clock
+
+from .traffic import SLOT, WINDOW, TrafficWindow, summarize
+
+PROXY_TTL: Final = 45.0
+"""Seconds after its last report until a proxy is taken to have stopped."""
+
+MAX_PROXIES: Final = 10_000
+
+REFRESH_INTERVAL: Final = 2.0
+"""Seconds for which a summary of the traffic is reused."""
+
+
+class ProxyReports:
+    """Stores reports, and answers with the running proxies and their traffic."""
+
+    def __init__(self, clock: Clock, workers: Workers) -> None:
+        self._clock = clock
+        self._workers = workers
+        self._summarizing = asyncio.Lock()
+        self._index = 0
+        self._clear()
+
+    def _clear(self) -> None:
+        self._window = TrafficWindow()
+        self._proxies: dict[tuple[str, str], tuple[ProxyStatus, float]] = {}
+        self._edges: tuple[Edge, ...] = ()
+        self._edges_index = self._proxies_index = self._next_index()
+        self._next_summary = self._next_expiry = 0.0
+
+    def lead(self) -> None:
+        """Start empty, with indexes above those of the previous leader."""
+        self._clear()
+
+    async def step_down(self) -> None:
+        """Free the reports."""
+        self._clear()
+
+    async def execute(self, order: MeshOrder) -> object:
+        """Execute an authorized request.
+
+        Raises:
+            InvalidRequest: the report is invalid.
+            Overloaded: there are too many proxies.
+        """
+        self._expire()
+        match order:
+            case ReportProxy():
+                self._add(order.report)
+                return True
+            case ReadTraffic():
+                return await self._traffic(order)
+            case ListProxies():
+                is_new = order.index != self._proxies_index
+                found = (self._proxies[key][0] for key in sorted(self._proxies)) if is_new else ()
+                return Proxies(self._proxies_index, tuple(found))
+
+    def _next_index(self) -> int:
+        """Milliseconds of wall time, so that it keeps growing when the leader changes."""
+        self._index = max(self._index + 1, int(self._clock.wall() * 1000))
+        return self._index
+
+    def _add(self, report: ProxyReport) -> None:
+        if error := report_error(report):
+            raise InvalidRequest(error)
+        key, now = (report.node, report.proxy_id), self._clock.now()
+        known = self._proxies.get(key)
+        if known is None and len(self._proxies) >= MAX_PROXIES:
+            raise Overloaded(f"more than {MAX_PROXIES} proxies report")
+        if known is not None and known[0].service != report.service:
+            raise InvalidRequest(f"proxy {report.proxy_id!r} reports for another service")
+        self._window.add(report.edges, seconds=report.seconds, now=now)
+        status = _status(report)
+        self._proxies[key] = (status, now + PROXY_TTL)
+        if report.stopped:
+            del self._proxies[key]
+        if report.stopped or known is None or known[0] != status:
+            self._proxies_index = self._next_index()
+
+    def _expire(self) -> None:
+        now = self._clock.now()
+        if now < self._next_expiry:
+            return
+        self._next_expiry = now + SLOT
+        self._window.expire(now=now)
+        for key in [key for key, (_, until) in self._proxies.items() if until <= now]:
+            del self._proxies[key]
+            self._proxies_index = self._next_index()
+
+    async def _traffic(self, order: ReadTraffic) -> Traffic:
+        async with self._summarizing:
+            now = self._clock.now()
+            if now >= self._next_summary:
+                table = dict(self._window.series)
+                edges = await self._workers.run(partial(summarize, table, now=now))
+                self._next_summary = self._clock.now() + REFRESH_INTERVAL
+                if edges != self._edges:
+                    self._edges, self._edges_index = edges, self._next_index()
+        edges = self._edges if order.index != self._edges_index else ()
+        if order.service:
+            edges = tuple(e for e in edges if order.service in {e.source, e.destination})
+        return Traffic(self._edges_index, WINDOW, now < self._window.truncated_until, edges)
+
+
+def _status(report: ProxyReport) -> ProxyStatus:
+    return ProxyStatus(
+        node=report.node,
+        proxy_id=report.proxy_id,
+        service=report.service,
+        data_plane=report.data_plane,
+        version=report.version,
+        unsupported=_shortened(report.unsupported),
+        rejected=_shortened(report.rejected),
+        certificate_expiry=report.certificate_expiry,
+    )
+
+
+def _shortened(problems: Iterable[str]) -> tuple[str, ...]:
+    texts = [text[:MAX_PROBLEM_LENGTH] for text in problems]
+    if len(texts) > MAX_PROBLEMS:
+        texts[MAX_PROBLEMS - 1 :] = [f"and {len(texts) - MAX_PROBLEMS + 1} more"]
+    return tuple(texts)

@@ -1,0 +1,136 @@
+"""The mesh's traffic of the last minute, summed from proxy reports. Pure, and bounded.
+
+Both ends of an edge count it. Requests, failures and latencies are the caller's, which include
+retries and unreachable instances. Denials are the callee's, which decides them. An edge whose
+caller reports nothing has all figures from the callee.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from operator import add
+from typing import Final, NamedTuple, TypeAlias
+
+from lictor.connect.telemetry import (
+    LATENCY_BOUNDS,
+    REPORT_INTERVAL,
+    Edge,
+    EdgeCount,
+    percentile,
+    success_rate,
+)
+from lictor.registry.limits.budget import metered, ordered, spend
+
+WINDOW: Final = 60.0
+SLOT: Final = 10.0
+"""Seconds. Counts leave the window one slot at a time."""
+
+MAX_SERIES: Final = 20_000
+"""Each end of an edge is one series."""
+
+NO_LATENCIES: Final = (0,) * (len(LATENCY_BOUNDS) + 1)
+
+SeriesKey: TypeAlias = tuple[str, str, str, str]
+"""Source, destination, protocol and direction."""
+
+
+class Slot(NamedTuple):
+    """The counts that were reported from ``opened`` on, of traffic since ``began``."""
+
+    opened: float
+    began: float
+    counts: tuple[int, ...]
+    """Requests, failures, denied, then the latency buckets."""
+
+
+class Series(NamedTuple):
+    """One end of an edge. Immutable, so that a thread can summarize a copy of the table."""
+
+    slots: tuple[Slot, ...]
+    total: int
+    updated: float
+
+
+class TrafficWindow:
+    """The recent counts of every edge."""
+
+    def __init__(self) -> None:
+        self.series: dict[SeriesKey, Series] = {}
+        self.truncated_until = 0.0
+        """Until when the window lacks counts that were dropped because of :data:`MAX_SERIES`."""
+
+    def add(self, counts: Iterable[EdgeCount], *, seconds: float, now: float) -> None:
+        """Add one report, which covers the ``seconds`` before ``now``."""
+        for edge in counts:
+            key = (edge.source, edge.destination, edge.protocol, edge.direction)
+            old = self.series.get(key)
+            if old is None and len(self.series) >= MAX_SERIES:
+                self.truncated_until = now + WINDOW
+                continue
+            row = (edge.requests, edge.failures, edge.denied, *(edge.latencies or NO_LATENCIES))
+            slots = _recent(old.slots, now) if old else ()
+            if slots and now < slots[-1].opened + SLOT:
+                last = slots[-1]
+                slots = (*slots[:-1], last._replace(counts=tuple(map(add, last.counts, row))))
+            else:
+                slots = (*slots, Slot(now, now - min(seconds, WINDOW), row))
+            self.series[key] = Series(slots, edge.requests + (old.total if old else 0), now)
+
+    def expire(self, *, now: float) -> None:
+        """Forget the edges that had no traffic within the window."""
+        self.series = {
+            key: series
+            for key, series in self.series.items()
+            if now < series.slots[-1].opened + WINDOW
+        }
+
+
+def _recent(slots: Sequence[Slot], now: float) -> tuple[Slot, ...]:
+    return tuple(slot for slot in slots if now < slot.opened + WINDOW)
+
+
+def summarize(table: Mapping[SeriesKey, Series], *, now: float) -> tuple[Edge, ...]:
+    """The edges of ``table`` with traffic in the window, by source and destination."""
+    live = {
+        key: series._replace(slots=slots)
+        for key, series in metered(table.items())
+        if (slots := _recent(series.slots, now))
+    }
+    return tuple(
+        _edge(key, live.get((*key, "outbound")), live.get((*key, "inbound")), now)
+        for key in ordered({key[:3] for key in live})
+    )
+
+
+def _edge(
+    key: tuple[str, str, str], outbound: Series | None, inbound: Series | None, now: float
+) -> Edge:
+    spend(8)
+    series = outbound or inbound
+    assert series is not None
+    requests, failures, denied, *latencies = _sum(series)
+    if outbound is not None and inbound is not None:
+        denied = sum(slot.counts[2] for slot in inbound.slots)
+        if key[2] == "tcp":  # the caller sees a denied connection as a failed one
+            failures = max(0, failures - denied)
+    # traffic since the last report is not known yet, unless reports have stopped
+    elapsed = max(series.updated, now - 2 * REPORT_INTERVAL) - series.slots[0].began
+    return Edge(
+        source=key[0],
+        destination=key[1],
+        protocol=key[2],
+        requests=requests,
+        failures=failures,
+        denied=denied,
+        rate=round(requests / max(elapsed, 1.0), 3),
+        success_rate=success_rate(requests, failures, denied),
+        p50=percentile(latencies, 0.50),
+        p95=percentile(latencies, 0.95),
+        p99=percentile(latencies, 0.99),
+        total=series.total,
+        latencies=tuple(latencies),
+    )
+
+
+def _sum(series: Series) -> list[int]:
+    return [sum(column) for column in zip(*(slot.counts for slot in series.slots), strict=True)]

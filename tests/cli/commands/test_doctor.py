@@ -1,0 +1,71 @@
+"""``lictor doctor`` and the traffic commands: their output and exit codes."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+DOCTOR, TRAFFIC = "GET /v1/lictor/doctor", "GET /v1/lictor/traffic"
+
+
+def check(status):
+    finding = {"Severity": status, "Subject": "s\x1b[2J", "Cause": "it lags", "Fix": "Wait."}
+    findings = [finding] if status in {"warning", "error"} else []
+    return {
+        "Code": "c",
+        "Group": "g",
+        "Title": "All is well",
+        "Status": status,
+        "Findings": findings,
+    }
+
+
+def edge(source, requests, bucket, *, denied=0):
+    latencies = [requests * (at == bucket) for at in range(15)]
+    return {
+        "Source": source, "Destination": "api", "Protocol": "http", "Requests": requests,
+        "Failures": 0, "Denied": denied, "Rate": requests / 60,
+        "SuccessRate": 1 - denied / requests,
+        "P50": 0.001 * bucket, "P95": 0.001 * bucket, "P99": 0.001 * bucket, "Total": requests,
+        "Latencies": latencies,
+    }  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("status", "code"), [("ok", 0), ("skipped", 0), ("warning", 1), ("error", 2)]
+)
+def test_the_worst_check_decides_the_exit_code(agent, lictor, status, code):
+    agent.answers[DOCTOR] = {"Checks": [check("ok"), check(status)]}
+    found = lictor("doctor")
+    assert found.code == code
+    assert (r"s\u001b[2J: it lags" in found.stdout and "Fix: Wait." in found.stdout) is bool(code)
+    as_json = lictor("doctor", "-format=json")
+    assert (as_json.code, json.loads(as_json.stdout)) == (code, agent.answers[DOCTOR])
+
+
+def test_an_agent_that_does_not_answer_is_a_finding(agent, lictor):
+    found = lictor("doctor", "-format=json")
+    assert (found.code, json.loads(found.stdout)["Checks"][0]["Code"]) == (2, "agent-unreachable")
+
+
+def test_stat_sums_the_edges_of_a_service(agent, lictor):
+    edges = [edge("web", 540, 1), edge("batch", 60, 7, denied=60)]
+    agent.answers[TRAFFIC] = {"Truncated": False, "Edges": edges}
+    (api,) = json.loads(lictor("connect", "stat", "-format=json").stdout)
+    assert (api["Rate"], api["SuccessRate"], api["P95"]) == (10.0, 0.9, 0.075)
+    assert lictor("connect", "stat").stdout.splitlines()[1].split()[:5] == [
+        "api", "http", "10.0", "90.00%", "60",
+    ]  # fmt: skip
+    assert json.loads(lictor("connect", "edges", "-format=json").stdout) == edges
+
+
+@pytest.mark.parametrize(
+    ("order", "first"), [("rate", "web"), ("success", "batch"), ("latency", "batch")]
+)
+def test_top_prints_once_without_a_terminal(agent, lictor, order, first):
+    edges = [edge("batch", 60, 7, denied=60), edge("web", 540, 1)]
+    agent.answers[TRAFFIC] = {"Truncated": True, "Edges": edges}
+    found = lictor("connect", "top", f"-sort={order}")
+    assert found.stdout.splitlines()[1].split()[0] == first
+    assert "some are missing" in found.stderr

@@ -1,0 +1,238 @@
+"""``/v1/lictor/doctor`` finds each planted fault by its code, and nothing in a healthy cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+import trustme
+from support.operated_cluster import told
+from support.polling import eventually
+from support.simulated_acl import READER, WRITER, play
+
+from lictor.registry.cluster import tags
+from lictor.registry.doctor.checks import CHECKS
+
+pytestmark = pytest.mark.slow
+
+SAFE = {
+    "encrypt": "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=",
+    "http_config.allow_write_http_from": ["10.0.0.0/8"],
+    "connect.enabled": True,
+    "autopilot.cleanup_dead_servers": False,
+}
+CLIENT = {"server": None, "bootstrap_expect": None}
+DAY = 86_400
+
+
+async def findings(cluster, at="s0"):
+    checks = (await cluster.get(at, "/v1/lictor/doctor"))["Checks"]
+    return {check["Code"]: check["Findings"] for check in checks if check["Findings"]}
+
+
+async def finds(cluster, *codes, at="s0"):
+    """Wait until exactly ``codes`` have findings; return those of the first."""
+    found = {}
+
+    async def exactly():
+        found.clear()
+        found.update(await findings(cluster, at))
+        return set(found) == set(codes)
+
+    try:
+        await eventually(exactly, interval=1.0)
+    except AssertionError:
+        pytest.fail(f"expected {codes}, found {found}")
+    assert all(each["Cause"] and each["Fix"] for listed in found.values() for each in listed)
+    return found[codes[0]] if codes else []
+
+
+async def put(cluster, path, body):
+    status, text = await cluster.ask("s0", "PUT", f"/v1/{path}", json.dumps(body).encode())
+    assert status == 200, text
+
+
+async def register(cluster, name, *upstreams, status="passing"):
+    node = {"Node": "apps", "Address": "10.9.0.1"}
+    check = {"CheckID": name, "Name": "ping", "ServiceID": name, "Status": status}
+    await put(cluster, "catalog/register", node | {"Service": {"Service": name}, "Check": check})
+    declared = [
+        {"DestinationName": each, "LocalBindPort": 9000 + at} for at, each in enumerate(upstreams)
+    ]
+    proxy = {"DestinationServiceName": name, "Upstreams": declared}
+    sidecar = {"Service": f"{name}-proxy", "Kind": "connect-proxy", "Port": 21000, "Proxy": proxy}
+    await put(cluster, "catalog/register", node | {"Service": sidecar})
+
+
+async def intend(cluster, source, destination, action):
+    sources = [{"Name": source, "Action": action}]
+    entry = {"Kind": "service-intentions", "Name": destination, "Sources": sources}
+    await put(cluster, "config", entry)
+
+
+async def report(cluster, **fields):
+    proxy = {"ProxyID": "web-proxy", "Service": "web", "DataPlane": "envoy"}
+    await put(cluster, "lictor/proxies", proxy | fields)
+
+
+def test_faults_of_services_and_proxies():
+    async def story(cluster, world):
+        await register(cluster, "api")
+        await register(cluster, "web", "api")
+        await report(cluster)
+        await finds(cluster)
+
+        await register(cluster, "api", status="critical")
+        (found,) = await finds(cluster, "service-no-healthy-instance")
+        assert (found["Subject"], found["Severity"]) == ("api", "error")
+        await register(cluster, "api")
+
+        await intend(cluster, "*", "*", "deny")
+        (found,) = await finds(cluster, "upstream-denied")
+        assert found["Subject"] == "web => api"
+        await intend(cluster, "web", "api", "deny")
+        assert "web => api (deny" in (await finds(cluster, "upstream-denied"))[0]["Cause"]
+        await intend(cluster, "web", "api", "allow")
+        await intend(cluster, "*", "*", "allow")
+
+        await register(cluster, "web", "api", "alias")
+        await finds(cluster, "upstream-not-found")
+        redirect = {"Kind": "service-resolver", "Name": "alias", "Redirect": {"Service": "api"}}
+        await put(cluster, "config", redirect)
+        await finds(cluster)
+
+        await report(cluster, Unsupported=["EnvoyExtensions"], DataPlane="builtin")
+        await finds(cluster, "proxy-unsupported-setting")
+        await report(cluster, Rejected=["listener public: bad address"])
+        await finds(cluster, "proxy-rejected-config")
+        await report(cluster, CertificateExpiry=int(world.host("s0").runtime.clock.wall()) + 60)
+        await finds(cluster, "proxy-certificate-expiring")
+        await report(cluster, Stopped=True)
+        await finds(cluster)
+
+    told(1, story, **SAFE)
+
+
+def test_faults_of_servers():
+    async def story(cluster, world):
+        await finds(cluster)
+        leader, follower = await cluster.leader(), await cluster.follower()
+        disk = world.host(follower).disk
+
+        usual, disk.delay = disk.delay, (20.0, 20.0)
+        await asyncio.gather(*(cluster.put(leader, f"k{number}") for number in range(30)))
+        (found,) = await finds(cluster, "server-lagging", "raft-quorum-margin", at=leader)
+        assert found["Subject"] == follower
+        disk.delay = usual
+        await finds(cluster, at=leader)
+
+        capacity = disk.capacity
+        disk.fill()
+        await cluster.put(leader, "k")
+        await finds(cluster, "server-storage-fault", "raft-quorum-margin", at=leader)
+        disk.capacity = capacity
+        await finds(cluster, at=leader)
+
+        cluster.crash(follower)
+        (found,) = await finds(cluster, "server-unreachable", "raft-quorum-margin", at=leader)
+        assert found["Subject"] == follower
+        cluster.crash(await cluster.follower())
+        await finds(cluster, "raft-no-leader", at=leader)
+
+    told(3, story, **SAFE, **{"autopilot.max_trailing_logs": 10})
+
+
+@pytest.mark.parametrize(("size", "code"), [(2, "raft-quorum-margin"), (4, "raft-even-voters")])
+def test_an_even_number_of_voters(size, code):
+    async def story(cluster, world):
+        assert (await finds(cluster, code))[0]["Severity"] == "warning"
+
+    told(size, story, **SAFE)
+
+
+def test_faults_of_client_agents():
+    async def story(cluster, world):
+        await cluster.start("old", **CLIENT, version="1.20.0")
+        assert "1.20.0 on old" in (await finds(cluster, "version-skew"))[0]["Cause"]
+        cluster.crash("old")
+        assert (await finds(cluster, "member-failed"))[0]["Subject"] == "old"
+
+    told(1, story, **SAFE)
+
+
+def test_a_server_of_an_older_format_is_version_skew(monkeypatch):
+    async def story(cluster, world):
+        cluster.crash("s2")
+        monkeypatch.setattr(tags, "FORMAT_VERSION", 2)
+        await cluster.start("s2")
+        assert (await finds(cluster, "version-skew"))[0]["Subject"] == "s2"
+
+    told(3, story, **SAFE)
+
+
+@pytest.mark.parametrize(
+    ("flags", "codes"),
+    [
+        ({"encrypt": None}, ["server-port-open"]),
+        ({"encrypt_verify_incoming": False}, ["server-port-open"]),
+        ({"http_config.allow_write_http_from": None}, ["http-api-open"]),
+        (
+            {"http_config.allow_write_http_from": None, "enable_script_checks": True},
+            ["script-checks-open", "http-api-open"],
+        ),
+        (
+            {"connect.ca_config": {"root_cert_ttl": "600h", "intermediate_cert_ttl": "300h"}},
+            ["ca-root-expiring"],
+        ),
+        ({"connect.ca_config": {"private_key": "none"}}, ["ca-not-initialized"]),
+    ],
+)
+def test_a_servers_configuration_is_diagnosed_through_a_client_agent(flags, codes):
+    async def story(cluster, world):
+        await cluster.start("c", **CLIENT)
+        assert await finds(cluster, *codes, at="c")
+
+    told(1, story, **SAFE | flags)
+
+
+@pytest.mark.parametrize(("days", "severity"), [(5, "warning"), (-1, "error")])
+def test_an_agent_certificate_near_its_end(tmp_path, days, severity):
+    async def story(cluster, world):
+        host = world.host("c")
+        end = datetime.fromtimestamp(host.runtime.clock.wall() + days * DAY, UTC)
+        issued = trustme.CA().issue_cert("c", not_after=end)
+        files = {"cert_file": issued.cert_chain_pems[0], "key_file": issued.private_key_pem}
+        for name, pem in files.items():
+            pem.write_to_path(tmp_path / name)
+            host.disk.write_atomic(Path(tmp_path / name), pem.bytes())
+        await cluster.start("c", **CLIENT, **{f"tls.https.{n}": str(tmp_path / n) for n in files})
+        (found,) = await finds(cluster, "agent-certificate-expiring", at="c")
+        assert found["Severity"] == severity
+
+    told(1, story, **SAFE)
+
+
+def test_every_code_has_a_planted_fault():
+    source = Path(__file__).read_text()
+    assert [code for group in CHECKS.values() for code in group if f'"{code}"' not in source] == []
+
+
+def test_a_token_learns_only_what_it_may_read():
+    async def story(cluster, world):
+        check = {"Name": "secret", "TTL": "1h"}
+        service = json.dumps({"Name": "hidden", "Check": check}).encode()
+        await cluster.request_as(WRITER, "c", "PUT", "/v1/agent/service/register", service)
+        await asyncio.sleep(2)
+
+        status, anonymous = await cluster.request_as("", "c", "GET", "/v1/lictor/doctor")
+        assert status == 200
+        assert [check for check in json.loads(anonymous)["Checks"] if check["Findings"]] == []
+        _, body = await cluster.request_as(READER, "c", "GET", "/v1/lictor/doctor")
+        statuses = {check["Code"]: check["Status"] for check in json.loads(body)["Checks"]}
+        assert statuses["service-no-healthy-instance"] == "error"
+        assert statuses["server-unreachable"] == "skipped"
+
+    play(story, size=1)

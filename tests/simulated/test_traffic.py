@@ -1,0 +1,108 @@
+"""Proxy reports: how the leader sums them, who may send and read them, and when they expire."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+import pytest
+from support.operated_cluster import told
+from support.simulated_acl import READER, WRITER, play, policy, token
+
+from lictor.connect.telemetry import LATENCY_BOUNDS
+from lictor.registry.model.operator import ReadTraffic
+
+pytestmark = pytest.mark.slow
+
+WEB_ONLY = "aaaaaaaa-0000-0000-0000-00000000000e"
+PROXIES, TRAFFIC = "/v1/lictor/proxies", "/v1/lictor/traffic"
+
+
+def report(service, *edges, **fields):
+    body = {"ProxyID": f"{service}-proxy", "Service": service, "DataPlane": "builtin"}
+    return json.dumps(body | {"Edges": edges} | fields).encode()
+
+
+def edge(direction, requests, *, source="web", destination="api", **fields):
+    latencies = [0] * (len(LATENCY_BOUNDS) + 1)
+    latencies[LATENCY_BOUNDS.index(0.01)] = requests
+    return {
+        "Source": source,
+        "Destination": destination,
+        "Direction": direction,
+        "Protocol": "http",
+        "Requests": requests,
+        "Latencies": latencies,
+    } | fields
+
+
+def test_both_ends_of_an_edge_count_once_and_stay_out_of_the_log():
+    async def story(cluster, world):
+        leader, follower = await cluster.leader(), await cluster.follower()
+        written = cluster.agents[leader].server.raft.last_index
+        for _ in range(4):
+            await asyncio.sleep(5)
+            sent = report("web", edge("outbound", 100, Failures=5))
+            assert await cluster.ask(follower, "PUT", PROXIES, sent) == (200, b"true")
+            await cluster.ask(leader, "PUT", PROXIES, report("api", edge("inbound", 110, Denied=5)))
+        (found,) = (await cluster.get(follower, TRAFFIC))["Edges"]
+        assert [found[key] for key in ("Requests", "Total", "Failures", "Denied")] == [
+            400,
+            400,
+            20,
+            20,
+        ]
+        assert (found["Rate"], found["SuccessRate"]) == (pytest.approx(20, rel=0.01), 0.9)
+        assert 0.005 < found["P50"] < found["P99"] <= 0.01
+        assert (await cluster.get(follower, f"{TRAFFIC}?service=db"))["Edges"] == []
+        listed = await cluster.get(leader, PROXIES)
+        assert {(each["Node"], each["Service"]) for each in listed} == {
+            (follower, "web"),
+            (leader, "api"),
+        }
+        assert cluster.agents[leader].server.raft.last_index - written < 8  # coordinates
+
+        await asyncio.sleep(70)
+        assert (await cluster.get(follower, TRAFFIC))["Edges"] == []
+        assert await cluster.get(follower, PROXIES) == []
+
+    told(3, story)
+
+
+def test_a_blocking_query_ends_with_a_change_or_its_wait():
+    async def story(cluster, world):
+        index = (await cluster.agents["s0"].server.operate(ReadTraffic())).index
+        began = world.now
+        assert (await cluster.get("s0", f"{TRAFFIC}?index={index}&wait=7s"))["Edges"] == []
+        assert 7 <= world.now - began < 8
+        waiting = asyncio.ensure_future(cluster.get("s0", f"{TRAFFIC}?index={index}"))
+        await asyncio.sleep(10)
+        assert not waiting.done()
+        await cluster.ask("s0", "PUT", PROXIES, report("web", edge("outbound", 1)))
+        assert len((await asyncio.wait_for(waiting, 4))["Edges"]) == 1
+
+    told(1, story)
+
+
+def test_a_token_reports_and_reads_only_its_services():
+    async def story(cluster, world):
+        await cluster.change(policy(WEB_ONLY, 'service "web" { policy = "write" }'))
+        await cluster.change(token(WEB_ONLY, WEB_ONLY))
+        for body, status in (
+            (report("web", edge("outbound", 1)), 200),
+            (report("web", edge("inbound", 1)), 403),
+            (report("api"), 403),
+            (report("web", edge("outbound", -1)), 400),
+            (report("web", edge("outbound", 1, Latencies=[1])), 400),
+        ):
+            assert (await cluster.request_as(WEB_ONLY, "c", "PUT", PROXIES, body))[0] == status
+        assert (await cluster.request_as(WRITER, "c", "PUT", PROXIES, report("api")))[0] == 200
+        impostor = report("web", ProxyID="api-proxy")
+        assert (await cluster.request_as(WEB_ONLY, "c", "PUT", PROXIES, impostor))[0] == 400
+        for secret, edges, proxies in ((READER, 1, 2), (WEB_ONLY, 0, 0), ("", 0, 0)):
+            _, body = await cluster.request_as(secret, "c", "GET", TRAFFIC)
+            assert len(json.loads(body)["Edges"]) == edges
+            _, body = await cluster.request_as(secret, "c", "GET", PROXIES)
+            assert len(json.loads(body)) == proxies
+
+    play(story, size=1)
