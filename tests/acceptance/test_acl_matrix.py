@@ -16,6 +16,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.error_wording import without_denial_details
+from support.newer_fields import as_in_1_8
 from support.polling import attempts
 
 from acceptance import processes
@@ -97,9 +99,9 @@ def _told(answer: Response, path: str) -> object:
     if path in STATUS_ALONE and answer.status == 200:
         return answer.status
     try:
-        return answer.status, sorted(set(_texts(answer.json())))
+        return answer.status, sorted(set(_texts(as_in_1_8(answer.json()))))
     except ValueError:
-        return answer.status, _plain(answer.text)
+        return answer.status, _plain(without_denial_details(answer.text))
 
 
 def _is_hidden(who: str, method: str, path: str, body: bytes, told: object) -> bool:

@@ -27,6 +27,7 @@ pytestmark = [
 ]
 
 MASKS = [
+    (re.compile(r'\s*"RootCertTTL": "87600h",'), ""),  # a default of later versions
     (re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}"), "<id>"),
     (re.compile(r"((?:Create|Modify|Lock)(?:Index)?\"?:? *(?:Index: *)?)\d+"), r"\1<n>"),
     (re.compile(r"127\.0\.0\.1:\d+"), "<address>"),

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from support.error_wording import without_reasons
 
 MASKS = [
+    (re.compile(r'\s*"RootCertTTL": "87600h",'), ""),  # a default of later versions
     (re.compile(r", consul-version=[0-9.]+"), ""),  # node metadata of later versions
     (re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}"), "<id>"),
     (re.compile(r"((?:Create|Modify|Lock)Index\"?:? *)\d+"), r"\1<n>"),

@@ -14,6 +14,7 @@ NEWER_FIELDS = (
     ({"Service", "EnableTagOverride"}, {"Datacenter"}),
     ({"ReplicationType"}, {"LastErrorMessage"}),
     ({"NodeName", "Revision"}, {"PrimaryDatacenter", "BuildDate"}),
+    ({"LeafCertTTL", "RotationPeriod"}, {"RootCertTTL"}),
     ({"StartNode"}, {"Default", "AutoVirtualIPs", "ManualVirtualIPs"}),
 )
 """The fields by which an object is recognized, and the fields that it has gained."""

@@ -80,7 +80,7 @@ def test_acl_policies(play_guarded, tmp_path):
         acl policy read -name=nope
         acl policy read -id=zz
         acl policy read -id={ID}00
-        acl policy read -id=00000000
+        acl policy read -id=00000000-0000-0000-0000-000000000001
         acl policy read -http-addr=127.0.0.1:1 -id=p1
         acl policy update
         acl policy update -name=p1
