@@ -343,6 +343,8 @@ def health_check(
         service_name=service.name if service else "",
         service_tags=service.tags if service else None,
         type=kind,
+        interval=durations.format_ns(rules.interval) if rules.interval else "",
+        timeout=durations.format_ns(rules.timeout) if rules.timeout else "",
         definition=NO_DEFINITION,
         create_index=0,
         modify_index=0,

@@ -8,6 +8,7 @@ Source: exemptions of Consul.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -176,18 +177,16 @@ def _comparable(service: NodeService) -> NodeService:
     )
 
 
+_compared: Final = attrgetter(
+    "name", "status", "notes", "output", "service_id", "type", "interval", "timeout"
+)
+
+
 def _same_check(ours: HealthCheck, known: HealthCheck | None) -> bool:
     """Whether the catalog's check is equal, ignoring the service name and tags that it derives."""
     if known is None or ours is known:
         return ours is known
-    return (
-        ours.name,
-        ours.status,
-        ours.notes,
-        ours.output,
-        ours.service_id,
-        ours.type,
-    ) == (known.name, known.status, known.notes, known.output, known.service_id, known.type)
+    return bool(_compared(ours) == _compared(known))
 
 
 def note(catalog: Catalog, command: AnyCommand) -> None:

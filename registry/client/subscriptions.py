@@ -81,6 +81,8 @@ class _Copy:
 
 
 def _is_same(one: Answer, other: Answer) -> bool:
+    if one.filtered != other.filtered:
+        return False
     if one.is_large or other.is_large:
         return one.is_large and other.is_large and one.packed == other.packed
     return bool(one.value == other.value)

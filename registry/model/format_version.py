@@ -13,13 +13,28 @@ import msgspec
 
 T = TypeVar("T")
 
-NEW_TYPES: Final[frozenset[str]] = frozenset()
+NEW_TYPES: Final[frozenset[str]] = frozenset({"SetManualVirtualIPs"})
 """The classes that the last release cannot decode."""
 
-NEW_FIELDS: Final[dict[str, tuple[str, ...]]] = {}
+NEW_FIELDS: Final[dict[str, tuple[str, ...]]] = {
+    "ACLToken": ("name",),
+    "AuthMethod": ("token_name_format",),
+    "CheckDefinition": (
+        "tcp_use_tls", "udp", "h2ping", "h2ping_use_tls", "os_service", "disable_redirects",
+        "session_name",
+    ),
+    "HealthCheck": ("exposed_port",),
+    "NodeService": ("ports",),
+    "Proxy": ("envoy_extensions", "access_logs"),
+    "SetAuthMethod": ("long_lived",),
+    "SetBindingRule": ("binds_policy",),
+    "SetPolicy": ("allows_slash",),
+    "SetToken": ("long_lived",),
+    "VirtualAddress": ("manual",),
+}  # fmt: skip
 """By class, the fields that it does not know, and that a caller sets on purpose."""
 
-OPTIONAL_FIELDS: Final[dict[str, tuple[str, ...]]] = {}
+OPTIONAL_FIELDS: Final[dict[str, tuple[str, ...]]] = {"HealthCheck": ("interval", "timeout")}
 """Likewise, the informational fields that agents fill in unasked. These are left out."""
 
 

@@ -159,6 +159,9 @@ class Reading(msgspec.Struct, frozen=True, array_like=True):
     version: int = 0
     """Distinguishes results that may have the same index; 0 means use the index."""
 
+    filtered: bool = False
+    """Whether ACLs removed part of the result."""
+
 
 class Watch(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """Wait for a query result to change; the result is a :class:`Reading`.
@@ -675,9 +678,13 @@ def value_of(question: q.Question, reading: Reading) -> Any:
 def answer_of(question: q.Question, reading: Reading, owner: AnswerCache) -> Answer:
     """The result in ``reading``. A long list is decoded lazily."""
     asked = type(q.plain_question(question))
+    answer: Answer
     if len(reading.value) > WHOLE_BYTES and asked is not q.ReadKey:
-        return PackedAnswer(question, bytes(reading.value), RESULTS[asked], reading.index, owner)
-    return Answer(question, value_of(question, reading), reading.index, set(), owner)
+        answer = PackedAnswer(question, bytes(reading.value), RESULTS[asked], reading.index, owner)
+    else:
+        answer = Answer(question, value_of(question, reading), reading.index, set(), owner)
+    answer.filtered = reading.filtered
+    return answer
 
 
 def encoded(value: object) -> msgspec.Raw:

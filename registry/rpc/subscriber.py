@@ -302,7 +302,7 @@ class Subscriber:
             watched, value = self._watched, msgspec.Raw(packed)
             reading = Reading(
                 answer.index, watched.known_leader, watched.last_contact, value, as_of,
-                answer.version,
+                answer.version, answer.filtered,
             )  # fmt: skip
             self._end(watch, returned(reading))
         elif answer.live:

@@ -10,6 +10,7 @@ import pytest
 from formats.agents import GOSSIP_KEY, HOSTS, MANAGEMENT, agents, send, tables, wait_for
 from formats.samples import FIXTURES
 from formats.values import differences
+from lictor.registry.acl.authorizer import READ_ONLY
 
 VERSIONS = sorted(path.name for path in FIXTURES.glob("v*/"))
 
@@ -33,14 +34,24 @@ def without_agents(rows_by_table):
     }
 
 
+def without_added_policy(found, released):
+    """``found`` without the read-only policy, which a leader adds to a state that lacks it."""
+    if not isinstance(found, list) or READ_ONLY.name in str(released):
+        return found
+    return [row for row in found if not isinstance(row, dict) or row.get("Name") != READ_ONLY.name]
+
+
 def assert_has_every_row(server, version):
+    released = without_agents(expected(version, "tables"))
     found = without_agents(tables(send(server, "GET", "/v1/snapshot").body))
-    assert list(differences(without_agents(expected(version, "tables")), found)) == []
+    found["acl-policies"] = without_added_policy(found["acl-policies"], released["acl-policies"])
+    assert list(differences(released, found)) == []
 
 
 def assert_responds_as_released(agent, responses, token):
     for path, released in responses.items():
         found = send(agent, "GET", path, token=token).json()
+        found = without_added_policy(found, released)
         assert list(differences(released, found, path)) == []
 
 

@@ -1,7 +1,9 @@
 """What today's Go client sends and expects, asked of a client agent and its server."""
 
 from acceptance.acl_login_cases import method, proof, rule
-from support.newer_api import NODE, NODES, ROOT, play
+from aiohttp import ClientSession
+from support.newer_api import GUEST, NODE, NODES, ROOT, play, reading
+from support.simulated_http import Connector
 
 PORTS = [
     {"Name": "api", "Port": 7100, "Default": True},
@@ -77,6 +79,8 @@ def test_named_ports_and_proxy_settings_are_read_back():
         sidecar = (await user.get("/health/connect/oven"))[0]["Service"]["Proxy"]
         assert sidecar | proxy == sidecar
         assert sidecar["LocalServicePort"] == 7100
+        listening = (await user.get("/agent/checks"))["service:oven-sidecar-proxy:1"]
+        assert listening["Interval"] == "10s"
         for wrong in ([PORTS[1]], [PORTS[0], {**PORTS[1], "Name": "API"}], [{"Default": True}]):
             status, said = await refused(
                 user, "PUT", "/agent/service/register", {"Name": "x", "Ports": wrong}
@@ -233,9 +237,52 @@ def test_exported_services_are_listed_and_peering_is_refused_by_name():
             ("PUT", "/catalog/register", {**NODE, "Partition": "x"}, "admin partitions"),
             ("PUT", "/session/create", {"Namespace": "x"}, "namespaces"),
             ("PUT", "/txn?ns=x", [], "Namespaces"),
+            ("GET", "/health/service/web?peer=east", b"", '"peer" - cluster peering is not built'),
+            ("PUT", "/kv/k?partition=x", b"v", '"partition" - admin partitions'),
         ):
             status, said = await refused(user, method_, path, body)
             assert (status, words in said) == (400, True), said
         await user.get("/health/service/web?ns=default&partition=default&peer=&colour=red")
+        assert await user.get("/internal/ui/exported-services?peer=east") == [{"Name": "web"}]
+        status, said = await refused(user, "POST", "/peering/token", {"PeerName": "east"})
+        assert (status, said.endswith("cluster peering is not built")) == (404, True)
+
+    play(story)
+
+
+def test_a_token_learns_what_it_lacks_and_that_a_list_was_cut():
+    async def is_cut(user, at, token, path):
+        world = user.cluster.world
+        connector = Connector(user.cluster.client(at).network)
+        url = f"http://{world.host(at).address}:8500/v1{path}"
+        async with (
+            ClientSession(connector=connector) as session,
+            session.get(url, headers={"X-Consul-Token": token}) as response,
+        ):
+            assert response.headers["X-Consul-Query-Backend"] == "blocking-query"
+            return "X-Consul-Results-Filtered-By-ACLs" in response.headers
+
+    async def story(user):
+        for name in ("web", "db"):
+            await user.register(name)
+            await user.put(f"/kv/{name}", b"v")
+        session = (await user.put("/session/create", {"Node": "n", "NodeChecks": []}))["ID"]
+        empty = (await user.put("/acl/token", {}))["SecretID"]
+        await user.guest(NODES + reading("web") + 'key "web" { policy = "read" }')
+        for at in ("s0", "c", "s0", "c"):  # the second time from caches
+            for path in ("/catalog/services", "/health/service/db", "/kv/?keys", "/catalog/node/n"):
+                cut = [await is_cut(user, at, token, path) for token in (GUEST, empty, "", ROOT)]
+                assert cut == [True, True, False, False], (at, path)
+            assert not await is_cut(user, at, GUEST, "/health/service/web")
+        said = (await refused(user, "PUT", "/kv/db", token=GUEST))[1]
+        accessor = (await user.get("/acl/token/self", token=GUEST))["AccessorID"]
+        assert said.endswith(f"AccessorID '{accessor}' lacks permission 'key:write' on \"db\"")
+        said = (await refused(user, "GET", "/agent/self", token=""))[1]
+        assert said == "Permission denied: anonymous token lacks permission 'agent:read' on \"c\""
+        denials = {
+            await refused(user, "PUT", f"/session/destroy/{id_}", token=GUEST)
+            for id_ in (session, GUEST)
+        }
+        assert len(denials) == 1  # whether it exists or not
 
     play(story)
