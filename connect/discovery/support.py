@@ -104,6 +104,13 @@ TCP_REQUESTS: Final = _row(
     IGNORED,
     "TCP has no requests",
 )
+NAMESPACE: Final = _row(
+    "routers, splitters, resolvers",
+    "a `Namespace` other than `default`",
+    IGNORED,
+    IGNORED,
+    "there is only one namespace",
+)
 _row(_RESOLVER, "`Subsets`, `Redirect`, `Failover`, `ConnectTimeout`, `RequestTimeout`")
 _row(_RESOLVER, "`LoadBalancer`, `PrioritizeByLocality`")
 PEAK_EWMA: Final = _row(
@@ -119,6 +126,13 @@ FAILOVER_ORDER: Final = _row(
 _row("`service-intentions`", "`Action`, `Permissions`, `JWT`")
 _row("`service-defaults`", "`RateLimits`, `MaxRequestHeadersKB`, `MaxInboundConnections`")
 _row("`service-defaults`", "`UpstreamConfig`, `LocalConnectTimeoutMs`, `LocalRequestTimeoutMs`")
+PROTOCOL: Final = _row(
+    "`service-defaults`",
+    "a `Protocol` other than `tcp`, `http`, `http2` or `grpc`",
+    IGNORED,
+    IGNORED,
+    "the service is proxied as TCP",
+)
 EXTERNAL: Final = _row(
     "`service-defaults`", "`Destination`", IGNORED, IGNORED, "it needs a terminating gateway"
 )
@@ -276,6 +290,8 @@ def has_chain(entry: object) -> bool:
 
 def in_entry(entry: object) -> Iterator[Use]:
     """The uses in a config entry, apart from those that :func:`in_chain` finds."""
+    for namespace in sorted(set(_namespaces(entry)) - {"", "default"}):
+        yield Use(NAMESPACE, f'Namespace "{namespace}"')
     if isinstance(entry, ServiceDefaults | ProxyDefaults):
         yield from in_extensions(entry.envoy_extensions)
         if entry.mesh_gateway.mode in {"local", "remote"}:
@@ -286,17 +302,28 @@ def in_entry(entry: object) -> Iterator[Use]:
         yield from in_config(entry.config or {}, "Config.")
         yield from _in_failover(entry.failover_policy, "FailoverPolicy")
     elif isinstance(entry, Mesh):
-        if entry.validate_clusters:
-            yield Use(VALIDATE_CLUSTERS, "ValidateClusters")
-        if entry.peering:
-            yield Use(PEERING, "Peering")
+        yield from [Use(VALIDATE_CLUSTERS, "ValidateClusters")] if entry.validate_clusters else ()
+        yield from [Use(PEERING, "Peering")] if entry.peering else ()
     elif isinstance(entry, ExportedServices):
         yield Use(PEERING, "Services")
     elif isinstance(entry, IngressGateway | TerminatingGateway):
         yield Use(GATEWAY, "this entry")
 
 
+def _namespaces(entry: object) -> Iterator[str]:
+    if isinstance(entry, ServiceRouter):
+        yield from (each.destination.namespace for each in entry.routes or () if each.destination)
+    elif isinstance(entry, ServiceSplitter):
+        yield from (each.namespace for each in entry.splits or ())
+    elif isinstance(entry, ServiceResolver):
+        yield entry.redirect.namespace if entry.redirect else ""
+        for failover in entry.failover.values():
+            yield from (failover.namespace, *(each.namespace for each in failover.targets))
+
+
 def _in_service_defaults(entry: ServiceDefaults) -> Iterator[Use]:
+    if entry.protocol.lower() not in {"", "tcp", "http", *HTTP2}:
+        yield Use(PROTOCOL, f'Protocol "{entry.protocol}"')
     if entry.rate_limits is not None:
         yield from in_rate_limits(entry.rate_limits.instance_level, entry.protocol.lower() or "tcp")
     if entry.destination is not None:

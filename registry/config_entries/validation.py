@@ -30,6 +30,7 @@ from lictor.connect.discovery.config_entries import (
     ServiceDefaults,
     TerminatingGateway,
 )
+from lictor.connect.discovery.route_rules import route_problems
 from lictor.connect.discovery.traffic_entries import (
     HTTPMatch,
     Route,
@@ -41,6 +42,7 @@ from lictor.connect.intentions.jwt_config import JWTProvider
 from lictor.registry.compat.error_text import multierror
 from lictor.registry.compat.mapstructure import MAX_FLOAT32, MIN_INT64, decode
 from lictor.registry.errors import InvalidRequest, Refused
+from lictor.registry.filter import HEALTH_FIELDS, compile_filter
 
 from . import validation_1_9, validation_mesh
 from .bodies import IntentionsBody
@@ -174,6 +176,8 @@ def _router(entry: ServiceRouter) -> ServiceRouter:
         problem = next(_route_problems(route), None)
         if problem:
             _refuse(f"Route[{at}] {problem}")
+    for at, route in enumerate(routes or ()):  # last, because Consul does not check these
+        _refuse_first(f"Route[{at}] {problem}" for problem in route_problems(route))
     return msgspec.structs.replace(entry, routes=routes)
 
 
@@ -255,6 +259,9 @@ def _splitter(entry: ServiceSplitter) -> ServiceSplitter:
     if total != 100 * SCALE:
         shown = _single(sum(_single(split.weight) for split in splits))
         _refuse(f"the sum of all split weights must be 100, not {shown:f}")
+    for at, split in enumerate(splits):
+        if split.weight < 0:
+            _refuse(f"Splits[{at}].Weight must not be negative")
     _refuse_first(validation_1_9.splitter_problems(entry))
     return msgspec.structs.replace(entry, splits=splits)
 
@@ -304,6 +311,11 @@ def _resolver(entry: ServiceResolver) -> ServiceResolver:
     if entry.connect_timeout.startswith("-"):
         _refuse(f"Bad ConnectTimeout '{entry.connect_timeout}', must be >= 0")
     _refuse_first(validation_1_9.resolver_problems(entry))
+    for name, subset in entry.subsets.items():
+        try:
+            compile_filter(subset.filter, HEALTH_FIELDS)
+        except Refused as error:
+            _refuse(f'Filter for subset "{name}" is not a valid expression: {error}')
     return entry
 
 

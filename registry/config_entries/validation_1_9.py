@@ -190,7 +190,6 @@ def destination_problems(destination: RouteDestination) -> Iterator[str]:
     for each in destination.retry_on:
         if each not in RETRY_ON:
             yield f'contains an invalid retry condition: "{each}"'
-    yield from modifier_problems(destination)
     if destination.mirror is not None:
         yield from _percent_problems(destination.mirror.percent, "Mirror")
     if destination.fault is not None:

@@ -199,7 +199,7 @@ ENTRIES = [
         {
             "Kind": "service-router",
             "Name": "a",
-            "Routes": [{"Match": {"HTTP": {"PathRegex": "("}}}],
+            "Routes": [{"Match": {"HTTP": {"PathRegex": "(a|b)+"}}}],
         },
         {
             "Kind": "service-router",
@@ -226,7 +226,7 @@ ENTRIES = [
         {
             "Kind": "service-router",
             "Name": "a",
-            "Routes": [{"Match": {"HTTP": {"Header": [{"Name": "x", "Regex": "("}]}}}],
+            "Routes": [{"Match": {"HTTP": {"Header": [{"Name": "x", "Regex": "(a|b)+"}]}}}],
         },
         {
             "Kind": "service-router",
@@ -340,7 +340,7 @@ ENTRIES = [
         {
             "Kind": "service-splitter",
             "Name": "a",
-            "Splits": [{"Weight": 110, "Service": "b"}, {"Weight": -10, "Service": "c"}],
+            "Splits": [{"Weight": 110, "Service": "b"}, {"Weight": -5, "Service": "c"}],
         },
         {
             "Kind": "service-splitter",
@@ -399,7 +399,11 @@ ENTRIES = [
             "Name": "a",
             "Subsets": {"aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa": {}},
         },
-        {"Kind": "service-resolver", "Name": "a", "Subsets": {"v1": {"Filter": "((("}}},
+        {
+            "Kind": "service-resolver",
+            "Name": "a",
+            "Subsets": {"v1": {"Filter": "(Service.ID == a)"}},
+        },
         {"Kind": "service-resolver", "Name": "a", "Subsets": {"v1": None}},
         {"Kind": "service-resolver", "Name": "a", "Redirect": {}},
         {"Kind": "service-resolver", "Name": "a", "Redirect": {"ServiceSubset": "v1"}},
@@ -455,7 +459,7 @@ ENTRIES = [
             "Kind": "service-resolver",
             "Name": "a",
             "default_subset": "v1",
-            "subsets": {"v1": {"filter": "x", "only_passing": True}},
+            "subsets": {"v1": {"filter": "Service.ID == x", "only_passing": True}},
             "failover": {"*": {"service_subset": "v1", "datacenters": ["dc2"]}},
         },
         {"Kind": "service-resolver", "Name": "b", "Redirect": {"Service": "a"}},
@@ -710,7 +714,7 @@ def _chain(service: str, body: Any = None, query: str = "", method: str = "POST"
 _WHOLE = (
     {
         "Kind": "service-resolver", "Name": "a", "ConnectTimeout": "7s", "DefaultSubset": "v2",
-        "Subsets": {"v1": {"Filter": "x == y"}, "v2": {"OnlyPassing": True}},
+        "Subsets": {"v1": {"Filter": "Service.ID == y"}, "v2": {"OnlyPassing": True}},
         "Failover": {"*": {"Datacenters": ["dc2", "dc3"]}, "v1": {"ServiceSubset": "v2"}},
     },
     {"Kind": "service-resolver", "Name": "c", "Redirect": {"Service": "a", "ServiceSubset": "v1"}},

@@ -64,10 +64,10 @@ def _splitter(rng: Random) -> dict[str, Any]:
 
 def _match(rng: Random) -> dict[str, Any]:
     by = {"Name": ["x-a", ""], "Present": [True, False], "Exact": ["1"], "Prefix": ["p"],
-          "Suffix": ["s"], "Regex": ["r.*", "("], "Invert": [True]}  # fmt: skip
-    asks = {"Name": ["q", ""], "Present": [True], "Exact": ["1"], "Regex": ["r", "("]}
+          "Suffix": ["s"], "Regex": ["r.*", "(a)"], "Invert": [True]}  # fmt: skip
+    asks = {"Name": ["q", ""], "Present": [True], "Exact": ["1"], "Regex": ["r", "(a)"]}
     return _some(rng, {
-        "PathExact": ["/e", "e", ""], "PathPrefix": ["/p/", "p", "/"], "PathRegex": ["/r.*", "("],
+        "PathExact": ["/e", "e", ""], "PathPrefix": ["/p/", "p", "/"], "PathRegex": ["/r.*", "(a)"],
         "Methods": [["GET"], ["get", "PUT"], ["GET", "GET"], ["ODD"], [], "GET"],
         "Header": [[_some(rng, by, share=0.4)]], "QueryParam": [[_some(rng, asks, share=0.5)]],
     }, share=0.25)  # fmt: skip
@@ -87,7 +87,10 @@ def _router(rng: Random) -> dict[str, Any]:
 
 
 def _resolver(rng: Random) -> dict[str, Any]:
-    subset = {"Filter": ["Service.Meta.v == 1", "", "(", "Bogus == 1"], "OnlyPassing": [True]}
+    subset = {
+        "Filter": ["Service.Meta.v == 1", "", "(Service.ID == a)", "Node.Node != a"],
+        "OnlyPassing": [True],
+    }
     elsewhere = {"Service": OTHERS, "ServiceSubset": SUBSETS, "Datacenter": DATACENTERS,
                  "Namespace": ["default"]}  # fmt: skip
     instead = {"Service": OTHERS, "ServiceSubset": SUBSETS,

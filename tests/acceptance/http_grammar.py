@@ -384,9 +384,10 @@ ROUTE = record(
     {
         "Match": record({"HTTP": record(
             {"PathExact": one("/a", "a", ""), "PathPrefix": one("/p", "p", ""),
-             "PathRegex": one("", "/x.*", "("), "Methods": some(one("GET", "get", "X")),
-             "Header": some(record({"Name": TEXT, "Exact": TEXT, "Present": BOOL, "Regex": TEXT,
-                                    "Prefix": TEXT, "Suffix": TEXT, "Invert": BOOL}), 2),
+             "PathRegex": one("", "/x.*", "(a)"), "Methods": some(one("GET", "get", "X")),
+             "Header": some(record({"Name": TEXT, "Exact": TEXT, "Present": BOOL,
+                                    "Regex": one("", "a.*", 1), "Prefix": TEXT,
+                                    "Suffix": TEXT, "Invert": BOOL}), 2),
              "QueryParam": some(record({"Name": TEXT, "Exact": TEXT, "Present": BOOL}), 2)},
             chance=0.3)}, chance=0.9),
         "Destination": record(
@@ -414,7 +415,7 @@ KINDS: dict[str, dict[str, Value]] = {
                        "MeshGateway": GATEWAY, "Expose": EXPOSE},
     "service-resolver": {
         "DefaultSubset": one("", "v1", "x"),
-        "Subsets": mapped(record({"Filter": one("", "Service.Meta.v == 1", "(", "X==1"),
+        "Subsets": mapped(record({"Filter": one("", "Service.Meta.v == 1", "Service.ID==1"),
                                   "OnlyPassing": BOOL}), "v1", "v2"),
         "Redirect": record({"Service": NAME, "ServiceSubset": one("", "v1"),
                             "Datacenter": one("", "dc1", "dc2")}),

@@ -81,14 +81,18 @@ def sidecars(
     *more: str,
     proxies: list[str],
     protocol: str = "tcp",
+    routes: list[dict[str, object]] | None = None,
 ) -> Iterator[Side]:
     """Two sidecars run by the command ``proxies`` under ``agent``.
 
-    ``more`` are flags of theirs.
+    ``more`` are flags of theirs; ``routes`` are those of the server's ``service-router``.
     """
-    server, client, local = f"{protocol}-server", f"{protocol}-client", free_port()
+    prefix = f"{protocol}-routed" if routes else protocol
+    server, client, local = f"{prefix}-server", f"{prefix}-client", free_port()
     defaults = {"Kind": "service-defaults", "Name": server, "Protocol": protocol}
     agent.put("/v1/config", defaults)
+    if routes:
+        agent.put("/v1/config", {"Kind": "service-router", "Name": server, "Routes": routes})
     register(agent, server, app)
     register(agent, client, free_port(), upstreams={server: local})
     pair = [

@@ -27,6 +27,14 @@ from bench.pairs import Side, backend, envoys, running, sidecars
 
 DIRECT, OURS, THEIRS, ENVOY = "no proxy", "lictor", "Consul 1.8.7", "Envoy"
 OURS_HTTP, ENVOY_HTTP = "lictor, HTTP", "Envoy, HTTP"
+OURS_REWRITING = "lictor, HTTP with a rewrite"
+REWRITES = [
+    {"Match": {"HTTP": {"PathPrefix": prefix}}, "Destination": {"PrefixRewrite": rewrite}}
+    for prefix, rewrite in (("/bulk", "/bulk/v2"), ("/", "/v2/"))
+]
+"""Every request is rewritten; all but the streams first pass a route that does not match."""
+REWRITING_TARGET = 0.85
+"""Of the request rate without a route."""
 IDLE = 1000
 """Connections that do nothing while memory is measured."""
 
@@ -161,7 +169,12 @@ def table(columns: Sequence[Column]) -> str:
     for side in columns[0].sides:
         cells = (_number(column.sides.get(side)) for column in columns)
         lines.append(f"| {side} | {' | '.join(cells)} |")
-    for side, other in ((OURS, THEIRS), (OURS, ENVOY), (OURS_HTTP, ENVOY_HTTP)):
+    for side, other in (
+        (OURS, THEIRS),
+        (OURS, ENVOY),
+        (OURS_HTTP, ENVOY_HTTP),
+        (OURS_REWRITING, OURS_HTTP),
+    ):
         if other in columns[0].sides and side in columns[0].sides:
             cells = (_times(column.ratio(other, side)) for column in columns)
             lines.append(f"| {side} : {other} | {' | '.join(cells)} |")
@@ -194,6 +207,12 @@ def missed(columns: Sequence[Column]) -> list[str]:
         if column.target is not None
         and (ratio := column.ratio(THEIRS)) is not None
         and ratio < column.target
+    ] + [
+        f"{column.name}, with a rewrite"
+        for column in columns
+        if column.unit == "requests/s"
+        and (ratio := column.ratio(OURS_HTTP, OURS_REWRITING)) is not None
+        and ratio < REWRITING_TARGET
     ]
 
 
@@ -210,7 +229,8 @@ DOCUMENT = """\
 mutual TLS, proxy, server. Lictor's and Consul's proxies are configured by their agents. Envoy has
 a static configuration and one worker thread. Lictor uses its default number of workers, which is
 two on two cores. In the "HTTP" rows the proxies parse requests, which Consul's proxy cannot do.
-"64 kept" means 64 keep-alive connections.
+"64 kept" means 64 keep-alive connections. "With a rewrite" adds a router whose route has a
+`PrefixRewrite`; it must keep 85% of the request rate.
 
 {table}
 
@@ -236,6 +256,9 @@ def build(stack: ExitStack, directory: Path, *more: str) -> dict[str, Side]:
     for name, protocol in ((OURS, "tcp"), (OURS_HTTP, "http")):
         pair = sidecars(agent, directory, app, *more, proxies=command, protocol=protocol)
         sides[name] = stack.enter_context(pair)
+    sides[OURS_REWRITING] = stack.enter_context(
+        sidecars(agent, directory, app, *more, proxies=command, protocol="http", routes=REWRITES)
+    )
     binary = processes.consul_binary()
     if binary is not None:
         theirs = stack.enter_context(running(processes.consul(directory / "b", arguments=connect)))

@@ -89,3 +89,45 @@ def test_an_unusable_file_is_refused(lictor, agent, tmp_path, text, complaint):
     assert outcome.code == 1
     assert complaint in outcome.stderr
     assert agent.requests == []
+
+
+@pytest.mark.parametrize(
+    ("entry", "warning"),
+    [
+        ({"Kind": "service-defaults", "Protocol": "http"}, ""),
+        (
+            {"Kind": "service-defaults", "envoy_extensions": [{"name": "a", "required": True}]},
+            'the required extension "a" in EnvoyExtensions is not supported by the built-in proxy',
+        ),
+        (
+            {"Kind": "proxy-defaults", "Config": {"envoy_tracing_json": "{}"}},
+            "Config.envoy_tracing_json has no effect with the built-in proxy",
+        ),
+        ({"Kind": "service-defaults", "Protocol": "htpp"}, 'Protocol "htpp" has no effect'),
+        ({"Kind": "service-resolver", "Redirect": {"Namespace": "x"}}, 'Namespace "x" has no'),
+        ({"Kind": "ingress-gateway"}, "no command runs a gateway"),
+    ],
+)
+def test_write_warns_of_what_a_data_plane_lacks(lictor, agent, tmp_path, entry, warning):
+    (tmp_path / "entry.json").write_text(json.dumps({"Name": "a", **entry}))
+    agent.answers["PUT /v1/config"] = True
+    outcome = lictor("config", "write", str(tmp_path / "entry.json"))
+    assert outcome.stdout == f"Config entry written: {entry['Kind']}/a\n"
+    assert warning in outcome.stderr if warning else not outcome.stderr
+
+
+def test_write_warns_of_a_router_for_grpc(lictor, agent, tmp_path):
+    (tmp_path / "entry.json").write_text('{"Kind": "service-router", "Name": "a"}')
+    agent.answers["PUT /v1/config"] = True
+    agent.answers["GET /v1/discovery-chain/a"] = {
+        "Chain": {
+            "ServiceName": "a",
+            "Namespace": "default",
+            "Datacenter": "dc1",
+            "Protocol": "grpc",
+            "StartNode": "r",
+            "Nodes": {"r": {"Type": "router", "Name": "a.default"}},
+        }
+    }
+    stderr = lictor("config", "write", str(tmp_path / "entry.json")).stderr
+    assert stderr.startswith("Warning: service-router/a for the protocol grpc has no effect")

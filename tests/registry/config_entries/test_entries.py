@@ -174,7 +174,7 @@ def test_bootstrap_entries_are_written_once(registry):
 
 
 def test_a_snapshot_carries_entries(registry):
-    registry.write("service-resolver", "a", Subsets={"v1": {"Filter": "x"}})
+    registry.write("service-resolver", "a", Subsets={"v1": {"Filter": "Service.ID == x"}})
     registry.write("proxy-defaults", "global", Config={"protocol": "http"})
     registry.write(
         "service-splitter", "b", Splits=[{"Weight": 33.5}, {"Weight": 66.5, "Service": "c"}]

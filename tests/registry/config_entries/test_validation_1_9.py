@@ -126,6 +126,10 @@ def destination(**said):
     return ("service-router", {"Routes": [{"Destination": said}]})
 
 
+def matching(**said):
+    return ("service-router", {"Routes": [{"Match": {"HTTP": said}}]})
+
+
 def limited(**said):
     return ("service-defaults", {"RateLimits": {"InstanceLevel": said}})
 
@@ -176,6 +180,13 @@ def hashed(**said):
         ),
         (("service-resolver", {"Failover": {"*": {"Targets": [{}]}}}), "must not be empty"),
         (destination(Mirror={"Percent": 101}), "Mirror.Percent"),
+        (matching(PathRegex="("), r"Route\[0\] PathRegex"),
+        (matching(QueryParam=[{"Name": "a", "Regex": "("}]), r"QueryParam\[0\].Regex"),
+        (
+            ("service-splitter", {"Splits": [{"Weight": 110}, {"Weight": -10, "Service": "c"}]}),
+            r"Splits\[1\].Weight",
+        ),
+        (("service-resolver", {"Subsets": {"v1": {"Filter": "X == 1"}}}), 'Filter for subset "v1"'),
         (destination(Fault={}), "Fault must have"),
         (destination(Fault={"Delay": {}}), "Fault.Delay.Duration"),
         (destination(Fault={"Abort": {"Status": 99}}), "Fault.Abort.Status"),

@@ -16,6 +16,7 @@ from lictor.connect.proxy.policy.load_balancer import (
     Candidate,
     Load,
     LoadBalancer,
+    hash_of,
     known_policy,
 )
 
@@ -183,3 +184,31 @@ def test_a_slow_replica_is_noticed_by_peak_ewma_and_not_by_round_robin(seed):
     suffered = percentile(latencies("round_robin", slow=20, requests=5000, seed=seed), 0.99)
     assert spared <= 1.5 * well
     assert suffered > 5 * well
+
+
+def hashed_to(candidates, keys=3000):
+    balancer = LoadBalancer(random.Random(1))
+    balancer.update(candidates, policy="maglev")
+    return [balancer.choose(now=0.0, hashed=hash_of(str(key))).key for key in range(keys)]
+
+
+def test_hashing_follows_the_weights_and_moves_only_the_keys_of_who_left():
+    candidates = [Candidate("a", 1), Candidate("b", 2), Candidate("c", 3)]
+    before, after = hashed_to(candidates), hashed_to(candidates[:0:-1])
+    assert [round(before.count(key) / 500) for key in "abc"] == [1, 2, 3]
+    assert {old for old, new in zip(before, after, strict=True) if old != new} == {"a"}
+
+
+def test_a_farther_priority_is_used_only_without_a_nearer_one():
+    balancer = LoadBalancer(random.Random(1), policy="random")
+    balancer.update([Candidate("zone"), Candidate("region", 1, 1), Candidate("far", 9, 2)])
+    for usable, wanted in ((None, "zone"), ({"region", "far"}, "region"), ({"far"}, "far")):
+        assert {balancer.choose(now=0.0, usable=usable).key for _ in range(20)} == {wanted}
+
+
+def test_least_request_compares_as_many_as_it_is_told():
+    balancer = LoadBalancer(random.Random(1), policy="least_request", choice_count=5)
+    balancer.update([Candidate(key) for key in "abcde"])
+    for key in "abcd":
+        balancer.begin(key)
+    assert {balancer.choose(now=0.0).key for _ in range(30)} == {"e"}

@@ -1,0 +1,89 @@
+"""What the service's own settings and the mesh entry do to inbound requests."""
+
+import pytest
+from msgspec import convert
+from msgspec.structs import replace
+
+from lictor.connect.discovery.config_entries import InstanceRateLimits, MeshSettings
+from lictor.connect.intentions.permissions import HeaderPermission, HTTPPermission, Permission
+from lictor.connect.proxycfg.snapshot import Policy, Rule
+
+from .test_inbound import ALL, FINE, WEB, answered, asked, get, heard, serving
+
+
+def normalizing(**settings):
+    return convert({"HTTP": {"Incoming": {"RequestNormalization": settings}}}, MeshSettings)
+
+
+def outcome(world, request):
+    """The target that the application gets, or the status of the refusal."""
+    peer = world.web().say(request)
+    return asked(world).split()[1].decode() if world.applications else int(heard(peer).split()[1])
+
+
+@pytest.mark.parametrize(
+    ("rule", "settings", "sent", "result"),
+    [
+        (ALL, None, "/100%", "/100%"),
+        (ALL, None, "/a/../b%0A", "/a/../b%0A"),
+        (WEB, None, "/100%", 400),
+        (WEB, None, "/a%3Ab", "/a:b"),
+        (WEB, {}, "/a%2Fb", 400),
+        (WEB, {"PathWithEscapedSlashesAction": "KEEP_UNCHANGED"}, "/a%2Fb", "/a%2Fb"),
+        (WEB, {"PathWithEscapedSlashesAction": "KEEP_UNCHANGED"}, "/a%2Fb;c", 400),
+        (WEB, {"PathWithEscapedSlashesAction": "UNESCAPE_AND_FORWARD"}, "/a%2F..%2Fadmin", 403),
+        (WEB, {"InsecureDisablePathNormalization": True}, "/%61dmin", "/%61dmin"),
+        (ALL, {"MergeSlashes": True}, "//a%3A//b", "/a%3A/b"),
+    ],
+)
+def test_the_target_is_normalized_only_for_permissions_or_on_request(rule, settings, sent, result):
+    mesh = MeshSettings() if settings is None else normalizing(**settings)
+    assert outcome(serving(rule, mesh=mesh), get(sent)) == result
+
+
+def test_a_redirect_stays_on_the_host():
+    world = serving(mesh=normalizing(PathWithEscapedSlashesAction="UNESCAPE_AND_REDIRECT"))
+    assert b"\r\nLocation: /example.test/\r\n" in heard(
+        world.web().say(get("/%2F%5Cexample.test/"))
+    )
+
+
+def denying(**header):
+    http = HTTPPermission(header=(HeaderPermission(name="x-role", **header),))
+    rest = Permission(action="allow", http=HTTPPermission(path_prefix="/"))
+    permissions = (Permission(action="deny", http=http), rest)
+    return Rule(source="web", destination="db", permissions=permissions)
+
+
+def test_trailers_cannot_bring_what_headers_may_not():
+    world = serving(denying(present=True))
+    trailers = b"0\r\nX_Role: admin\r\nX-Forwarded-Client-Cert: x\r\nHost: y\r\nSum: 1\r\n\r\n"
+    world.web().say(get("/", "Transfer-Encoding: chunked", method="POST", body=trailers))
+    assert asked(world).endswith(b"\r\n\r\n0\r\nSum: 1\r\n\r\n")
+
+
+def test_a_raised_header_limit_does_not_let_a_long_value_past_a_deny_rule():
+    world = serving(denying(regex="a+"), max_request_headers_kb=96, capacity=1 << 20)
+    assert outcome(world, get("/", "X-Role: " + "a" * 80_000)) == 403
+
+
+def test_reauthorizing_a_request_takes_no_token_and_is_not_limited():
+    world = serving()
+    limits = InstanceRateLimits(requests_per_second=1)
+    world.change(public=replace(world.snapshot.public, rate_limits=limits))
+    peer = world.web().say(get())
+    refused = heard(world.web().say(get()))
+    assert refused.startswith(b"HTTP/1.1 429 ")
+    assert b"x-envoy-ratelimited: true" in refused
+    for index in (1, 2):
+        world.change(policy=Policy(rules=(ALL,), index=index))
+    world.pass_time(1.1)
+    assert answered(world, peer) == FINE
+
+
+def test_the_local_idle_timeout_ends_a_silent_request():
+    world = serving()
+    world.change(public=replace(world.snapshot.public, idle_timeout=2.0))
+    peer = world.web().say(get())
+    world.pass_time(2.1)
+    assert heard(peer).endswith(b"stream timeout")
