@@ -15,6 +15,7 @@ from lictor.cli.console.terminal import echo, echo_data
 
 from .base import Group
 from .connect_proxy import proxy
+from .connect_redirect import redirect_traffic
 from .connect_traffic import edges, stat, top
 
 CONFIGURATION: Final = "/v1/connect/ca/configuration"
@@ -33,6 +34,7 @@ connect = Group(
 )
 
 connect.add_command(proxy)
+connect.add_command(redirect_traffic)
 connect.add_command(edges)
 connect.add_command(stat)
 connect.add_command(top)

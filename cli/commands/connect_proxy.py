@@ -14,7 +14,7 @@ from lictor.cli.console.platforms import require_linux
 from lictor.cli.console.terminal import echo
 from lictor.cli.daemon.logs import LEVELS
 from lictor.cli.daemon.proxy_options import Plan, Registration
-from lictor.connect.proxycfg.builder import LOOPBACK, QUERY, ProxySpec, UpstreamSpec
+from lictor.connect.proxycfg.builder import ANY_ADDRESS, LOOPBACK, QUERY, ProxySpec, UpstreamSpec
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.proxycfg.watcher import FAIL_CLOSED_AFTER
 
@@ -23,8 +23,6 @@ from .base import Command
 SERVICE: Final = "service"
 KINDS: Final = {"": SERVICE, SERVICE: SERVICE, "query": QUERY}
 """The upstream types, by the suffix after the dot."""
-MAX_DEFAULT_WORKERS: Final = 4
-"""The cap on the default worker count; each worker uses about 25 MB."""
 QUERY_PREFIX: Final = f"{QUERY}/"
 
 
@@ -75,7 +73,7 @@ def _run(agent: Client, args: tuple[str, ...], **values: Any) -> int:
     require_linux("The built-in proxy")
     echo("==> Lictor Connect proxy starting...")
     plan = plan_of(agent, values)
-    from lictor.cli.daemon.proxy import run_proxy  # aiohttp is slow to import
+    from lictor.cli.daemon.proxy import run_proxy  # the worker's modules
 
     return run_proxy(agent, plan)
 
@@ -96,7 +94,7 @@ def plan_of(agent: Client, values: Mapping[str, Any]) -> Plan:
     return Plan(
         proxy=proxy,
         registration=registration,
-        workers=values["workers"] or default_workers(len(os.sched_getaffinity(0))),
+        workers=values["workers"] or 1,
         admin=_address(values["admin_addr"]) if values["admin_addr"] else None,
         fail_closed_after=values["fail_closed_after"],
         drain_timeout=values["drain_timeout"],
@@ -104,14 +102,6 @@ def plan_of(agent: Client, values: Mapping[str, Any]) -> Plan:
         log_level=values["log_level"],
         log_json=values["log_json"],
     )
-
-
-def default_workers(cores: int) -> int:
-    """The default worker count: half of the ``cores``, leaving the rest to the application.
-
-    Two cores get two workers, because a single busy worker would leave the other core idle.
-    """
-    return min(MAX_DEFAULT_WORKERS, cores, max(2, cores // 2))
 
 
 def registered_proxy_id(agent: Client, values: Mapping[str, Any]) -> str:
@@ -191,7 +181,7 @@ def _address(text: str) -> Address:
         raise Failure(f"==> Error preparing configuration: address {text}: missing port in address")
     if not port.isascii() or not port.isdecimal() or int(port) > 65535:
         raise Failure(f"==> Error preparing configuration: address {text}: invalid port")
-    return Address(host=host.strip("[]") or "0.0.0.0", port=int(port))  # noqa: S104 - as in Go
+    return Address(host=host.strip("[]") or ANY_ADDRESS, port=int(port), dual_stack=not host)
 
 
 def _say(what: str, value: str) -> None:
@@ -217,8 +207,8 @@ proxy: Final = Command(
         Flag("-log-json", BOOL, "Log one JSON object per line."),
         Flag("-pprof-addr", TEXT, "Accepted for compatibility, and ignored.", default=""),
         Flag("-admin-addr", TEXT, "Serve /ready and /metrics on this address.", default=""),
-        Flag("-workers", UINT, "The number of worker processes; by default half the cores, from two"
-             " to four.", default=0),
+        Flag("-workers", UINT, "The number of worker processes; each uses up to one core.",
+             default=1),
         Flag("-fail-closed-after", DURATION, "Deny inbound traffic once the agent has not confirmed"
              " the intentions for this long; 0 disables this.", default=FAIL_CLOSED_AFTER),
         Flag("-drain-timeout", DURATION, "The time to drain connections at exit.", default=10.0),

@@ -3,11 +3,12 @@
 import sys
 from importlib import import_module
 
-# structlog imports rich and Pygments if they are installed, for a traceback renderer that no daemon
+# structlog imports rich, Pygments and greenlet if they are installed, for features that no daemon
 # uses. That would double its import time and add megabytes to every agent and proxy.
-if "rich" not in sys.modules:
-    sys.modules["rich"] = None  # type: ignore[assignment]  # makes the import fail
-    try:
-        import_module("structlog")
-    finally:
-        del sys.modules["rich"]
+_HIDDEN = [name for name in ("rich", "greenlet") if name not in sys.modules]
+sys.modules.update(dict.fromkeys(_HIDDEN))  # type: ignore[arg-type]  # None fails the import
+try:
+    import_module("structlog")
+finally:
+    for _name in _HIDDEN:
+        del sys.modules[_name]

@@ -8,10 +8,14 @@ from urllib.parse import quote, urlencode
 
 import aiohttp
 
-from lictor.connect.proxycfg.agent_api import AgentRefusal, AgentUnreachable, Query, Reply
+from lictor.connect.proxycfg.agent_api import (
+    MAX_RESPONSE,
+    AgentRefusal,
+    AgentUnreachable,
+    Query,
+    Reply,
+)
 
-MAX_RESPONSE: Final = 64 << 20
-"""Bytes."""
 OK: Final = 200
 
 

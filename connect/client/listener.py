@@ -147,7 +147,7 @@ class MeshListener:
         if rbac.has_ambiguous_header(source, request.headers):
             return Admission(allowed=False, reason=AMBIGUOUS_FIELD)
         now = self._state.runtime.clock.wall()
-        tokens = rbac.jwt and rbac.jwt.tokens(target.text, tuple(headers.items()), now=now)
+        tokens = rbac.jwt.tokens(target.text, tuple(headers.items()), now=now) if rbac.jwt else None
         admission = rbac.permit(source, request, tokens)
         self._note(source, admission, HTTP, request)
         return admission

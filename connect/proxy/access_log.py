@@ -47,6 +47,8 @@ class Access(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     received_bytes: int = 0
     """From the downstream."""
     sent_bytes: int = 0
+    headers: dict[str, str] = {}
+    """Those that an ``AccessLogs`` format names, such as ``req user-agent``; not in a line."""
 
 
 _encoder: Final = msgspec.json.Encoder()
@@ -61,8 +63,8 @@ def timestamp(now: float) -> str:
 def line(access: Access) -> bytes:
     """``access`` as one line, with its newline."""
     long = {name: _cut(text) for name in _TEXTS if len(text := getattr(access, name)) > MAX_TEXT}
-    if long:
-        access = msgspec.structs.replace(access, **long)
+    if long or access.headers:
+        access = msgspec.structs.replace(access, headers={}, **long)
     return _encoder.encode(access) + b"\n"
 
 

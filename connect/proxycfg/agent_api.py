@@ -20,6 +20,8 @@ WAIT: Final = 60.0
 """The ``wait`` of a blocking query, in seconds."""
 GRACE: Final = 10.0
 """Seconds added to the timeout: the agent adds up to a sixteenth of jitter."""
+MAX_RESPONSE: Final = 64 << 20
+"""Bytes."""
 NOT_FOUND: Final = 404
 POLL_INTERVAL: Final = 1.0
 """Seconds between requests that cannot block."""

@@ -104,8 +104,8 @@ class AgentResponses:
     @property
     def settings(self) -> api.ProxySettings:
         """The proxy's settings, merged with the defaults that are known."""
-        layers = (self.spec and self.spec.settings, self.service_defaults, self.proxy_defaults)
-        return merged(api.ProxySettings(), *filter(None, layers))
+        own = self.spec.settings if self.spec else api.ProxySettings()
+        return merged(own, *filter(None, (self.service_defaults, self.proxy_defaults)))
 
     @property
     def datacenter(self) -> str:
@@ -260,7 +260,7 @@ def assemble(
     mutual_tls, expose = spec.settings.mutual_tls_mode, spec.settings.expose
     if mutual_tls == PERMISSIVE and not mesh.allow_enabling_permissive_mutual_tls:
         mutual_tls = "strict"
-    checks = responses.exposed_checks if expose.checks else api.ExposedChecks()
+    checks = responses.exposed_checks
     caller = Caller(roots.trust_domain, datacenter, spec.locality, spec.settings.mesh_gateway.mode)
     return Snapshot(
         version=version,
@@ -381,12 +381,13 @@ def upstream_of(spec: UpstreamSpec, responses: AgentResponses, caller: Caller) -
         return _query_upstream(shared, spec, responses, caller)
     if responses.transparent and responses.is_local(spec):
         instances = responses.instances.get(addresses_question(spec.name, caller.datacenter), ())
-        shared = _with_addresses(shared, instances, caller)
+        chain = responses.chains.get(chain_question(spec.name, spec.datacenter))
+        shared = _with_addresses(shared, chain, instances, caller)
     return _chain_upstream(shared, spec, responses, caller)
 
 
 def _with_addresses(
-    upstream: Upstream, instances: tuple[api.ServiceEntry, ...], caller: Caller
+    upstream: Upstream, chain: Chain | None, instances: tuple[api.ServiceEntry, ...], caller: Caller
 ) -> Upstream:
     """``upstream`` with the addresses at which a transparent proxy's application dials it."""
     virtual = {
@@ -395,6 +396,8 @@ def _with_addresses(
         for tag, tagged in (each.service.tagged_addresses or {}).items()
         if tag in VIRTUAL_TAGS and tagged.address
     }
+    if chain is not None:
+        virtual.update(chain.auto_virtual_ips, chain.manual_virtual_ips)
     direct = (
         msgspec.structs.replace(each, checks=None)  # the caller chose it, whatever its health
         for each in instances

@@ -271,6 +271,8 @@ class Snapshot(Part, frozen=True):
     bounds: Bounds = Bounds()
     access_log: bool = False
     """Whether to log every connection and request, not only failed ones."""
+    logged_headers: tuple[str, ...] = ()
+    """The headers that access log entries must have."""
     locality: Locality = Locality()
     config: dict[str, Any] = msgspec.field(default_factory=dict)
     """The proxy's opaque ``Config``, merged with the defaults; has the escape hatches."""

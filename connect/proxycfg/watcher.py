@@ -225,9 +225,13 @@ class ConfigWatcher:
         questions[own] = partial(self._on_chain, own)
         for question in self._provider_questions():
             questions[question] = partial(self._on_provider, question)
-        if responses.settings.expose.checks and isinstance(self._proxy, str):
+        # also once it is switched off, until the agent has stopped using the listeners
+        exposing = responses.settings.expose.checks or responses.exposed_checks.paths
+        if exposing and isinstance(self._proxy, str):
             path = f"/v1/lictor/exposed-checks/{self._proxy}"
-            questions[Question(path, every=EXPOSED_CHECKS_INTERVAL)] = self._on_exposed_checks
+            questions[Question(path, every=EXPOSED_CHECKS_INTERVAL, optional=True)] = (
+                self._on_exposed_checks
+            )
         if responses.transparent and isinstance(self._proxy, str):
             questions[Question(f"/v1/internal/ui/service-topology/{service}")] = self._on_topology
         return questions | self._upstream_questions()

@@ -42,6 +42,7 @@ from .definitions import (
 )
 from .effects import Effects
 from .events import Event
+from .exposed_checks import ExposedChecks
 from .identity import AgentIdentity
 from .local_state import LocalCheck, LocalService, LocalState
 from .persistence import PersistedState, Persistence
@@ -87,12 +88,15 @@ class Agent:
             rng=runtime.rng,
         )
         self._persistence = Persistence(runtime.disk, data_dir) if data_dir else None
+        ports = range(identity.expose_min_port, identity.expose_max_port + 1)
+        self._exposed = ExposedChecks(self.local, ports, runtime.clock.now)
         self._runner = Runner(
             runtime,
             probers or real_probers(runtime.clock),
             registry,
             self._ran,
             output_max_size=identity.check_output_max_size,
+            routed=self._exposed.routed,
         )
         self.sync = AntiEntropy(
             identity.node,
@@ -104,7 +108,9 @@ class Agent:
             default_token=None if tokens is None else lambda: tokens.default,
         )
         self._tokens = tokens
-        self._effects = Effects(self.local, self._runner, self.sync, self._persistence)
+        self._effects = Effects(
+            self.local, self._runner, self.sync, self._persistence, self._exposed
+        )
         self._registrations = Registrations(identity, self.local, self._effects, runtime.clock)
         self._tasks: list[asyncio.Task[None]] = []
         self._syncing: asyncio.Task[None] | None = None
@@ -356,7 +362,17 @@ class Agent:
 
     def checks(self) -> dict[str, HealthCheck]:
         """``GET /v1/agent/checks``: the current state of every check, by id."""
-        return {name: listed_check(check.record) for name, check in self.local.checks.items()}
+        listed = {name: listed_check(check.record) for name, check in self.local.checks.items()}
+        return listed | {
+            name: msgspec.structs.replace(check, exposed_port=port)
+            for name, check in listed.items()
+            if (port := self._exposed.port(name))
+        }
+
+    def exposed_checks(self, proxy_id: str, *, central: bool) -> dict[str, object]:
+        """``GET /v1/lictor/exposed-checks/:id``; ``central`` if a config entry exposes checks."""
+        self._exposed.update(proxy_id, central=central)
+        return {"Paths": self._exposed.paths(proxy_id), "AgentAddress": self.identity.address}
 
     def _take_tags(self, service_id: str, tags: tuple[str, ...] | None) -> None:
         self._registrations.take_tags(service_id, tags)

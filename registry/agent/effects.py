@@ -20,6 +20,7 @@ from .events import (
     ServiceDeregistered,
     ServiceRegistered,
 )
+from .exposed_checks import ExposedChecks
 from .local_state import LocalState
 from .persistence import Persistence
 from .removals import Entity, Removal
@@ -32,8 +33,14 @@ class Effects:
     """Applies the side effects of events. Only :meth:`flush` waits."""
 
     def __init__(
-        self, local: LocalState, runner: Runner, sync: AntiEntropy, persistence: Persistence | None
+        self,
+        local: LocalState,
+        runner: Runner,
+        sync: AntiEntropy,
+        persistence: Persistence | None,
+        exposed: ExposedChecks,
     ) -> None:
+        self._exposed = exposed
         self._local = local
         self._runner = runner
         self._sync = sync
@@ -63,6 +70,7 @@ class Effects:
                 is_new = isinstance(event, ServiceRegistered)
                 (sync.registered if is_new else sync.deregistered)("service", service_id)
                 self._wake(service_id)
+                self._exposed.update(service_id)
                 if not known:
                     self._save_service(service_id)
             case CheckRegistered(check_id) | CheckDeregistered(check_id):

@@ -34,6 +34,8 @@ class AgentIdentity(msgspec.Struct, frozen=True, kw_only=True):
     """Allow script checks from configuration files."""
     sidecar_min_port: int = FIRST_PORT
     sidecar_max_port: int = LAST_PORT
+    expose_min_port: int = 21500
+    expose_max_port: int = 21755
 
     @property
     def node(self) -> Node:
@@ -68,6 +70,8 @@ def configured_identity(config: AgentConfig, *, node_id: str) -> AgentIdentity:
         enable_local_script_checks=config.enable_local_script_checks,
         sidecar_min_port=config.ports.sidecar_min_port,
         sidecar_max_port=config.ports.sidecar_max_port,
+        expose_min_port=config.ports.expose_min_port,
+        expose_max_port=config.ports.expose_max_port,
     )
 
 

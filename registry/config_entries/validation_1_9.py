@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+import msgspec
+
 from lictor.connect.discovery.config_entries import (
     AccessLogs,
     ExternalDestination,
@@ -183,6 +185,11 @@ def log_problems(logs: AccessLogs) -> Iterator[str]:
         yield "path is only valid for file type access logs"
     if logs.json_format and logs.text_format:
         yield "only one of JSONFormat and TextFormat can be set"
+    if logs.json_format:
+        try:
+            msgspec.json.decode(logs.json_format, type=dict[str, object])
+        except (ValueError, RecursionError):
+            yield "invalid access log json for JSONFormat: it must be a JSON object"
 
 
 def destination_problems(destination: RouteDestination) -> Iterator[str]:

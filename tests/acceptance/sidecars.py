@@ -30,10 +30,12 @@ BANNER = b"220 who speaks first\r\n"
 class Application:
     """A TCP server on a free port. ``serve`` gets each connection, on a thread of its own."""
 
-    def __init__(self, serve: Callable[[socket.socket], None]) -> None:
+    def __init__(self, serve: Callable[[socket.socket], None], path: str = "") -> None:
+        """With ``path`` it listens on that Unix socket instead."""
         self._serve = serve
-        self._listener = socket.create_server(("127.0.0.1", 0), backlog=4096)
-        self.port: int = self._listener.getsockname()[1]
+        address, family = (path, socket.AF_UNIX) if path else (("127.0.0.1", 0), socket.AF_INET)
+        self._listener = socket.create_server(address, family=family, backlog=4096)
+        self.port: int = 0 if path else self._listener.getsockname()[1]
         self.accepted = 0
         """How many connections there ever were."""
         threading.Thread(target=self._accept, daemon=True).start()
@@ -112,9 +114,11 @@ def swallow(connected: socket.socket) -> None:
 
 
 @contextmanager
-def application(serve: Callable[[socket.socket], None] = echo) -> Iterator[Application]:
+def application(
+    serve: Callable[[socket.socket], None] = echo, path: str = ""
+) -> Iterator[Application]:
     """An application for the block."""
-    served = Application(serve)
+    served = Application(serve, path)
     try:
         yield served
     finally:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from lictor.connect.proxy.io.interfaces import Timer, WorkerIO
 from lictor.connect.proxy.policy.load_balancer import Choice
 from lictor.connect.proxy.policy.retries import Failure, decide_retry
+from lictor.connect.proxycfg.snapshot import Address
 
 from .bodies import LAST_CHUNK, Body, chunk, last_chunk, reader
 from .headers import returned, safe_trailers
@@ -340,7 +341,7 @@ class Exchange:
             self._stop_timer()
         self._answer = head
         self._latency = self._io.now - self._asked_at
-        self._served.status = head.status
+        self._served.status, self._served.response_headers = head.status, head.headers
         self.tunnelling = head.status == 101
         last = self._caller.ending or not self._sent_all
         shown = returned(head, to=self._head, last=last, edits=self._way.response_headers)
@@ -457,5 +458,5 @@ class Exchange:
 
 
 def _shown(key: Key) -> str:
-    host, port, _ = key
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    host, port, path = key  # only the application's key can lack a port
+    return str(Address(host=host, port=port, path="" if port else path))

@@ -21,7 +21,7 @@ from lictor.connect.proxy.stats import DENIALS, RETRIES
 from lictor.connect.proxy.tcp.dialer import Failed, PlainDialer
 from lictor.connect.proxy.tcp.streams import SecureStream, Stream
 from lictor.connect.proxy.tcp.worker_state import WorkerState
-from lictor.connect.proxycfg.snapshot import HTTP, Address
+from lictor.connect.proxycfg.snapshot import HTTP, Address, Public
 
 from . import stats
 from .headers import client_certificate, forwarded
@@ -36,10 +36,11 @@ OVER_LIMIT: Final = "local_rate_limited"
 
 
 class Application:
-    """One worker's connection pool to the local application."""
+    """One worker's connection pool to the local application, or to its other ``address``."""
 
-    def __init__(self, state: WorkerState) -> None:
+    def __init__(self, state: WorkerState, address: Address | None = None) -> None:
         self._state = state
+        self._address = address
         self.budget = RetryBudget()
         self.limiter = RateLimiter(InstanceRateLimits())
         self.timeouts = DEFAULT_TIMEOUTS
@@ -53,7 +54,11 @@ class Application:
 
     def refresh(self) -> None:
         """Apply the application's current address, timeouts and rate limits."""
-        public = self._state.public
+        public, own = self._state.public, self._address
+        if own is not None:  # has the timeouts of the service, but not its rate limits
+            public = msgspec.structs.replace(
+                public or Public(bind=own, app=own), app=own, rate_limits=InstanceRateLimits()
+            )
         if public is not None:
             key: Key = (public.app.host, public.app.port, public.app.path)
             self.pool.balancer.update([Candidate(key)])
@@ -64,6 +69,12 @@ class Application:
             self.timeouts = Timeouts(public.request_timeout or NO_TIMEOUT, idle=idle)
             if public.rate_limits != self.limiter.limits:
                 self.limiter = RateLimiter(public.rate_limits, self._state.together)
+
+    def admit(self, request: Request) -> Refused | None:
+        """Count ``request`` against the rate limits."""
+        if why := self.limiter.refusal(request, self._state.io.now):
+            return Refused(429, OVER_LIMIT, "rate_limited", why, ((RATE_LIMITED, "true"),))
+        return None
 
     def _dial(self, key: Key, ready: Callable[[Stream], None], failed: Failed) -> Attempt:
         host, port, path = key
@@ -116,7 +127,7 @@ class InboundRequests:
             return Refused(400, AMBIGUOUS_FIELD, "malformed", AMBIGUOUS_FIELD)
         request = Request(method=head.method, path=target.path, headers=out.headers)
         jwt = state.rbac.jwt
-        tokens = jwt and jwt.tokens(target.text, out.headers, now=state.io.wall())
+        tokens = jwt.tokens(target.text, out.headers, now=state.io.wall()) if jwt else None
         admission = state.rbac.permit(self._source, request, tokens)
         state.note(self._source, admission, protocol=HTTP, method=head.method, path=target.path)
         if not admission.allowed:
@@ -138,9 +149,7 @@ class InboundRequests:
     def admit(self) -> Refused | None:
         """Count the request against the service's rate limits."""
         assert self._request is not None
-        if why := self._application.limiter.refusal(self._request, self._state.io.now):
-            return Refused(429, OVER_LIMIT, "rate_limited", why, ((RATE_LIMITED, "true"),))
-        return None
+        return self._application.admit(self._request)
 
     def served(self, what: Served) -> None:
         """Count and log the request."""

@@ -93,6 +93,10 @@ class Served:
     """Of the request body."""
     sent_bytes: int = 0
     """Of the response body."""
+    client: str = ""
+    """The downstream address."""
+    request_headers: Headers = ()
+    response_headers: Headers = ()
 
 
 class Counters(Protocol):

@@ -52,6 +52,7 @@ class Session:
     ) -> None:
         self._io = io
         self._side = side
+        self._client = str(io.peer(stream.socket))
         self._over = over
         self._channel = Channel(io, stream, self)
         self._buffer = bytearray()
@@ -249,9 +250,9 @@ class Session:
         raw = bytes(self._buffer[: end + len(END_OF_HEAD)])
         del self._buffer[: len(raw)]
         self._stop_timer()
-        self._served = Served(self._io.now)
+        self._served = Served(self._io.now, client=self._client)
         head = parse_request(raw)
-        self._served.method = head.method
+        self._served.method, self._served.request_headers = head.method, head.headers
         try:
             target = read(head.target, method=head.method, lenient=True)
         except BadTarget as error:
@@ -283,7 +284,7 @@ class Session:
         if exchange is not None:
             exchange.abandon()
         if self._served is None:
-            self._served = Served(self._io.now)
+            self._served = Served(self._io.now, client=self._client)
         if exchange is not None and exchange.begun:
             self._settle("malformed", error.reason)
             self._end(error.reason, cut_off=True)

@@ -9,6 +9,8 @@ from lictor.connect.proxy.tcp.worker_state import OK, WorkerState
 from .interfaces import Served
 
 HTTP = "http"
+MAX_HEADER = 1024
+"""Characters of a header value in the access log."""
 
 
 def settle(
@@ -29,6 +31,7 @@ def settle(
             source=source,
             destination=destination,
             endpoint=what.endpoint,
+            client=what.client,
             method=what.method,
             path=what.path,
             status=what.status,
@@ -39,5 +42,18 @@ def settle(
             attempts=what.attempts,
             received_bytes=what.received_bytes,
             sent_bytes=what.sent_bytes,
+            headers=_logged(what, state.snapshot.logged_headers if state.snapshot else ()),
         )
     )
+
+
+def _logged(what: Served, wanted: tuple[str, ...]) -> dict[str, str]:
+    """The headers that the access log's format names."""
+    if not wanted:
+        return {}
+    return {
+        key: value[:MAX_HEADER]
+        for side, headers in (("req", what.request_headers), ("resp", what.response_headers))
+        for name, value in headers
+        if (key := f"{side} {name.lower()}") in wanted
+    }

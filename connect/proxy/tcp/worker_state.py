@@ -8,7 +8,7 @@ from typing import Final, Protocol
 
 from lictor.connect.intentions.flows import Flows
 from lictor.connect.proxy.access_log import Access, timestamp
-from lictor.connect.proxy.io.interfaces import WorkerIO
+from lictor.connect.proxy.io.interfaces import Socket, WorkerIO
 from lictor.connect.proxy.io.shared_memory import SharedMemory
 from lictor.connect.proxy.policy.circuit_breaker import Meter
 from lictor.connect.proxy.policy.rbac import Admission, RBACFilter
@@ -100,8 +100,11 @@ class WorkerState:
 
     @property
     def permissive(self) -> bool:
-        """Whether callers without mutual TLS are accepted."""
-        return self.snapshot is not None and self.snapshot.mutual_tls_mode == PERMISSIVE
+        """Whether callers without mutual TLS are accepted; never while the proxy fails closed."""
+        snapshot = self.snapshot
+        return bool(
+            snapshot and snapshot.mutual_tls_mode == PERMISSIVE and not snapshot.policy.closed
+        )
 
     @property
     def service(self) -> str:
@@ -158,13 +161,17 @@ class WorkerState:
 class ConnectionStats:
     """The metrics and access log entry of one connection. Durations are in seconds."""
 
-    def __init__(self, state: WorkerState, direction: str, peer: str) -> None:
+    def __init__(
+        self, state: WorkerState, direction: str, peer: str, accepted: Socket | None = None
+    ) -> None:
         self._state = state
         self.direction = direction
         self.peer = peer
         """The calling service, or the called upstream."""
         self.source = self.destination = state.service
         self.endpoint = ""
+        logged = state.snapshot is not None and state.snapshot.access_log
+        self._client = str(state.io.peer(accepted)) if logged and accepted is not None else ""
         self.attempts = 0
         self._began = state.io.now
         self._connect_seconds = 0.0
@@ -197,6 +204,7 @@ class ConnectionStats:
                 source=self.source,
                 destination=self.destination,
                 endpoint=self.endpoint,
+                client=self._client,
                 outcome=outcome,
                 reason=why,
                 duration=duration,

@@ -10,6 +10,8 @@ from typing import Final
 
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.proxy.http.inbound import Application, InboundRequests
+from lictor.connect.proxy.http.interfaces import Side
+from lictor.connect.proxy.http.plaintext import PlaintextRequests
 from lictor.connect.proxy.http.session import Session
 from lictor.connect.proxy.io.interfaces import READ, WRITE, Socket, Timer
 from lictor.connect.proxy.policy.rbac import Admission
@@ -18,10 +20,27 @@ from lictor.connect.proxy.tcp.relay import Relay
 from lictor.connect.proxy.tcp.streams import PlainStream, SecureStream
 from lictor.connect.proxy.tcp.worker_state import OK, SILENT, ConnectionStats, WorkerState
 from lictor.connect.proxy.tls.contexts import BadPeer, error_text, failed, identity_of
-from lictor.connect.proxycfg.snapshot import HTTP, HTTP2
+from lictor.connect.proxycfg.snapshot import HTTP, HTTP2, Address
+
+from .plaintext import Plaintext, Refusal
 
 DIRECTION: Final = "inbound"
 UNKNOWN: Final = "unknown"
+TLS_HANDSHAKE: Final = b"\x16"
+"""The first byte that a TLS client sends."""
+
+
+def permissive(state: WorkerState, accepted: Socket, application: Application) -> Plaintext:
+    """A connection without mutual TLS to a permissive service. Intentions do not apply to it."""
+    public = state.public
+    target: Address | Side | Refusal = Refusal("the service is not served here any more")
+    if public is not None:
+        target = PlaintextRequests(state, application) if public.protocol == HTTP else public.app
+
+    def revoked() -> str:
+        return "" if state.permissive else "MutualTLSMode is no longer permissive"
+
+    return Plaintext(state, accepted, target, inbound=True, limited=True, revoked=revoked)
 
 
 class Inbound:
@@ -31,7 +50,7 @@ class Inbound:
         assert state.contexts is not None, "listeners start only with a leaf"
         self._state = state
         self._io = state.io
-        self._account = ConnectionStats(state, DIRECTION, UNKNOWN)
+        self._account = ConnectionStats(state, DIRECTION, UNKNOWN, accepted)
         self._account.source = ""
         self._stream = SecureStream(accepted, state.contexts.server, server_side=True)
         self._app: Socket | None = None
@@ -91,6 +110,9 @@ class Inbound:
 
     def _handshake(self, _: int) -> None:
         try:
+            if self._stream.silent and self._state.permissive and self._is_plaintext():
+                self._hand_over()
+                return
             done = self._stream.handshake()
         except OSError as error:
             if self._stream.silent:
@@ -105,6 +127,17 @@ class Inbound:
         elif self in self._state.parked and not self.silent:
             del self._state.parked[self]
             self._state.handshaking[self] = self._io.now
+
+    def _is_plaintext(self) -> bool:
+        return self._io.peek(self._stream.socket) not in {b"", TLS_HANDSHAKE}
+
+    def _hand_over(self) -> None:
+        """Leave the connection to :func:`permissive`."""
+        self._over = True
+        self._stop_timer()
+        self._io.forget(self._stream.socket)
+        self._state.forget(self)
+        permissive(self._state, self._stream.socket, self._application).start()
 
     def _refuse(self, bad_peer: BadPeer) -> None:
         self._state.tally.count(HANDSHAKES, DIRECTION, bad_peer.kind)

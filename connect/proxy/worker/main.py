@@ -1,7 +1,6 @@
-"""The worker process: ``python -m lictor.connect.proxy.worker FD``.
+"""The worker process.
 
-It is configured only by snapshots from the socket ``FD``, and drains and exits when its parent is
-gone. One of several workers also gets their shared memory, its number and their count.
+It is configured only by snapshots from its parent, and drains and exits when that is gone.
 """
 
 from __future__ import annotations
@@ -14,23 +13,34 @@ from typing import Final
 from lictor.connect.proxy import ipc
 from lictor.connect.proxy.http.inbound import Application
 from lictor.connect.proxy.http.outbound import OutboundRequests, Upstreams
-from lictor.connect.proxy.io.epoll import EpollIO, map_shared_memory, new_process_group
+from lictor.connect.proxy.io.epoll import EpollIO, new_process_group
 from lictor.connect.proxy.io.interfaces import Socket, WorkerIO
 from lictor.connect.proxy.io.shared_memory import SharedMemory
 from lictor.connect.proxy.policy.circuit_breaker import CircuitBreaker
 from lictor.connect.proxy.policy.rbac import RBACFilter
+from lictor.connect.proxy.policy.transparent import Destinations, only
 from lictor.connect.proxy.policy.upstream import EndpointSelector, Key
 from lictor.connect.proxy.stats import CERTIFICATE_EXPIRY, ENDPOINTS
 from lictor.connect.proxy.tcp.worker_state import WorkerState
 from lictor.connect.proxy.tls.alpn import preferred
-from lictor.connect.proxy.tls.contexts import BadCredentials, Sessions, contexts
-from lictor.connect.proxycfg.snapshot import HTTP, Leaf, Snapshot, Upstream
+from lictor.connect.proxy.tls.contexts import BadCredentials, Sessions, contexts, tls_inputs
+from lictor.connect.proxycfg.snapshot import (
+    HTTP,
+    OUTBOUND_PORT,
+    TRANSPARENT,
+    Address,
+    Leaf,
+    Snapshot,
+    Upstream,
+)
 
+from .exposed import ExposedPaths
 from .faults import Faults
-from .inbound import Inbound
-from .listeners import BIND_RETRY_INTERVAL, PUBLIC, Listeners, ListenerSpecs
+from .inbound import Inbound, permissive
+from .listeners import BIND_RETRY_INTERVAL, PUBLIC, Accepted, Listeners, ListenerSpecs
 from .outbound import Outbound
 from .parent_link import ParentLink
+from .plaintext import Plaintext, Refusal
 
 TRIM_THRESHOLD: Final = 128
 """Peak connections, over all workers, after which freed memory is worth releasing."""
@@ -47,6 +57,8 @@ class Worker:
         self._line = ParentLink(io, parent, self.hear, self.drain)
         self._tell = self._line.tell
         self._ways: dict[str, EndpointSelector | Upstreams] = {}
+        self._served: dict[str, Upstream] = {}
+        self._destinations = Destinations({}, mesh_only=True)
         self._newest: Snapshot | None = None
         self._leaf_failing = ""
         """Why the latest leaf could not be applied."""
@@ -60,6 +72,7 @@ class Worker:
         )
         io.caught = self._faults.contain
         self._application = Application(self.state)
+        self._exposed = ExposedPaths(self.state)
         io.at(io.now + ipc.HEARTBEAT_INTERVAL, self._report_flows)
 
     @property
@@ -84,13 +97,9 @@ class Worker:
         self._newest = snapshot
         state, before = self.state, self.state.snapshot
         contexts_before = state.contexts
-        if (
-            before is None
-            or self._leaf_failing
-            or (before.leaf, before.roots_pem) != (snapshot.leaf, snapshot.roots_pem)
-        ):
+        if before is None or self._leaf_failing or tls_inputs(before) != tls_inputs(snapshot):
             try:
-                state.contexts = contexts(self._io, snapshot.leaf, snapshot.roots_pem)
+                state.contexts = contexts(self._io, *tls_inputs(snapshot))
                 state.sessions = Sessions()
                 state.tally.cell(CERTIFICATE_EXPIRY).value = _end(snapshot.leaf)
                 self._leaf_failing = ""
@@ -106,23 +115,30 @@ class Worker:
         state.snapshot = snapshot
         if snapshot.public is not None:
             state.contexts.server.set_alpn_protocols(preferred(snapshot.public.protocol))
+        exposed = self._exposed.follow(snapshot)
         if before is None or (before.policy, before.service) != (snapshot.policy, snapshot.service):
             state.rbac = RBACFilter(snapshot.policy, snapshot.service)
+        if before is None or _access(before) != _access(snapshot):
             for one in tuple(state.inbound):
                 self._faults.guard(one.reauthorize)
         self._application.refresh()
         most = snapshot.public.max_connections if snapshot.public else 0
         state.admitted.update(most, state.together, PUBLIC)
-        self._serve(snapshot, renewed=state.contexts is not contexts_before)
+        self._serve(snapshot, exposed, renewed=state.contexts is not contexts_before)
         self._report_listeners(snapshot)
 
     def _apply_again(self, snapshot: Snapshot) -> None:
         if self._newest is snapshot and not self._draining:
             self._apply(snapshot)
 
-    def _serve(self, snapshot: Snapshot, *, renewed: bool) -> None:
+    def _serve(self, snapshot: Snapshot, exposed: ListenerSpecs, *, renewed: bool) -> None:
         """Open and close listeners to match ``snapshot``."""
-        wanted = self._follow(snapshot, renewed=renewed)
+        wanted = self._follow(snapshot, renewed=renewed) | exposed
+        if snapshot.mode == TRANSPARENT:
+            port = snapshot.transparent_proxy.outbound_listener_port or OUTBOUND_PORT
+            for name, host in (("outbound IPv4", "127.0.0.1"), ("outbound IPv6", "::1")):
+                if ":" not in host or self._io.ipv6:
+                    wanted[name] = (Address(host=host, port=port), self._accept_redirected)
         if snapshot.public is not None:
             wanted[PUBLIC] = (snapshot.public.bind, self._accept_inbound)
         self._posts.hold({} if self._draining else wanted)
@@ -130,6 +146,7 @@ class Worker:
     def _follow(self, snapshot: Snapshot, *, renewed: bool) -> ListenerSpecs:
         """Update the upstreams to match ``snapshot``, and return their listeners."""
         wanted: ListenerSpecs = {}
+        served: dict[str, Upstream] = {}
         self._unfollowed.clear()
         ways: dict[str, EndpointSelector | Upstreams] = {}
         for upstream in snapshot.upstreams:
@@ -141,13 +158,17 @@ class Worker:
             except Exception as error:  # noqa: BLE001 - the others are served all the same
                 self._unfollowed[name] = self._faults.note(error)
                 continue
-            wanted[name] = (upstream.bind, partial(self._accept_outbound, name))
+            served[name] = upstream
+            if not upstream.implicit:
+                wanted[name] = (upstream.bind, partial(self._accept_outbound, name))
             self.state.tally.cell(ENDPOINTS, upstream.name).value = len(upstream.endpoints)
         for name, way in self._ways.items():
             if isinstance(way, Upstreams) and ways.get(name) is not way:
                 for step in way.leaving():
                     self._faults.guard(step)
-        self._ways = ways
+        self._ways, self._served = ways, served
+        mesh_only = snapshot.mesh.transparent_proxy.mesh_destinations_only
+        self._destinations = Destinations(served, mesh_only=mesh_only)
         return wanted
 
     def _way(self, name: str, upstream: Upstream, *, renewed: bool) -> EndpointSelector | Upstreams:
@@ -193,8 +214,28 @@ class Worker:
 
     # -- accepting ---------------------------------------------------------------------------------
 
-    def _accept_inbound(self, accepted: Socket) -> Inbound:
-        return Inbound(self.state, accepted, self._application)
+    def _accept_inbound(self, accepted: Socket) -> Inbound | Plaintext:
+        state = self.state
+        if state.permissive and state.public is not None:
+            original = self._io.original_destination(accepted)
+            if original is not None and original.port == state.public.app.port:
+                return permissive(state, accepted, self._application)
+        return Inbound(state, accepted, self._application)
+
+    def _accept_redirected(self, accepted: Socket) -> Accepted:
+        """Route a connection that iptables redirected to the outbound listener."""
+        io, state = self._io, self.state
+        original = io.original_destination(accepted)
+        name, instance, refusal = self._destinations.of(original)
+        if instance is not None:
+            way, upstream = self._ways[name], only(self._served[name], instance)
+            limits = way.limits if isinstance(way, EndpointSelector) else None
+            selector = EndpointSelector(lambda: io.now, io.rng, upstream, limits)
+            return Outbound(state, selector, accepted)
+        if name:
+            return self._accept_outbound(name, accepted)
+        target = Refusal(refusal) if refusal or original is None else original
+        return Plaintext(state, accepted, target, inbound=False)
 
     def _accept_outbound(self, name: str, accepted: Socket) -> OutboundRequests | Outbound:
         way = self._ways[name]
@@ -244,6 +285,11 @@ class Worker:
             self._faults.abort(one, "drain timeout", "reset")
 
 
+def _access(snapshot: Snapshot) -> object:
+    """What decides which inbound connections may stay open."""
+    return snapshot.policy, snapshot.service, snapshot.mutual_tls_mode, snapshot.expose
+
+
 def _end(leaf: Leaf) -> float:
     """The expiry of ``leaf`` as a Unix time; 0 if unknown."""
     try:
@@ -260,12 +306,12 @@ def _name(upstream: Upstream) -> str:
     return "/".join(part for part in parts if part)
 
 
-def main(arguments: list[str]) -> None:
-    """Serve traffic until drained."""
-    fd, *shared = map(int, arguments)
+def serve(fd: int, shared: SharedMemory | None) -> None:
+    """Serve traffic until drained; ``fd`` is the socket to the parent."""
     new_process_group()
     system = EpollIO()
-    worker = Worker(system, system.inherited(fd), map_shared_memory(*shared) if shared else None)
+    worker = Worker(system, system.inherited(fd), shared)
     gc.freeze()  # startup objects live forever, so the collector can skip them
     while not worker.done:
         system.turn()
+    worker.hear(ipc.StatsRequest())  # for the parent's last report

@@ -31,7 +31,7 @@ class Outbound:
         self._io = state.io
         self._way = way
         self._app = app
-        self._account = ConnectionStats(state, DIRECTION, way.upstream.name)
+        self._account = ConnectionStats(state, DIRECTION, way.upstream.name, app)
         self._account.destination = way.upstream.name
         self._tried: set[Key] = set()
         self._endpoint: Endpoint | None = None
@@ -84,7 +84,8 @@ class Outbound:
 
     def _try_next(self, last: str) -> None:
         """Try an untried endpoint; ``last`` is why the previous one failed."""
-        endpoint = self._way.choose(self._tried) if len(self._tried) < ATTEMPTS else None
+        source = self._io.peer(self._app).host if self._way.hashes_source else ""
+        endpoint = self._way.choose(self._tried, source) if len(self._tried) < ATTEMPTS else None
         if endpoint is None:
             self.abort(last or "no healthy endpoint", "handshake" if last else "no_endpoint")
             return

@@ -153,7 +153,10 @@ class Runner:
         report: Callable[[str, CheckResult], None],
         *,
         output_max_size: int = 4096,
+        routed: Callable[[str, CheckRules], CheckRules] = lambda _, rules: rules,
     ) -> None:
+        """``routed`` returns the rules for a check's next probe, which may go through a proxy."""
+        self._routed = routed
         self._runtime = runtime
         self._probers = probers
         self._registry = registry
@@ -194,7 +197,7 @@ class Runner:
         waiting = {each for each, kind in kinds.items() if kind in RUN and each in self._tasks}
 
         async def once(check_id: str, running: tuple[CheckRules, asyncio.Task[None]]) -> None:
-            kind, rules = kinds[check_id], running[0]
+            kind, rules = kinds[check_id], self._routed(check_id, running[0])
             run = Run(self._runtime, self._probers, rules, self.limit(rules))
             async with self._command_slot() if kind in COMMANDS else self._network_slot():
                 verdict = await self._probe(check_id, kind, run)
@@ -235,11 +238,13 @@ class Runner:
     async def _repeat(self, check_id: str, kind: str, rules: CheckRules) -> None:
         clock = self._runtime.clock
         interval = max(rules.interval / NANOSECONDS, MIN_INTERVAL)
-        run = Run(self._runtime, self._probers, rules, self.limit(rules))
         turn = self._command_slot if kind in COMMANDS else self._network_slot
         due = clock.now() + self._runtime.rng.uniform(0, interval)
         while True:
             await clock.sleep(max(due - clock.now(), 0))
+            run = Run(
+                self._runtime, self._probers, self._routed(check_id, rules), self.limit(rules)
+            )
             async with turn():
                 verdict = await self._probe(check_id, kind, run)
             self._report(check_id, verdict)

@@ -53,8 +53,25 @@ async def write_entry(request: Request) -> Reply:
     """Write a config entry; with ``?cas``, only if its modify index matches."""
     # offloaded at any size: the entry may have regular expressions to compile
     command = await request.offload(_write_command, request)
+    if isinstance(command, SetConfigEntry):
+        await _check_permissive(request, command.entry)
     # ?dc is ignored: config entries are written in the primary datacenter
     return Reply.of(await request.server.write(command, request.origin))
+
+
+async def _check_permissive(request: Request, entry: AnyConfigEntry) -> None:
+    """Refuse to switch permissive mode on unless the mesh entry allows it. Proxies check it too."""
+    if getattr(entry, "mutual_tls_mode", "") != "permissive":
+        return
+    mesh = (await request.server.read(ReadConfigEntry("mesh", "mesh"))).value
+    if mesh is not None and mesh.allow_enabling_permissive_mutual_tls:
+        return
+    old = (await request.server.read(ReadConfigEntry(KIND_OF[type(entry)], entry.name))).value
+    if old is None or old.mutual_tls_mode != "permissive":
+        raise Refused(
+            "cannot set MutualTLSMode=permissive because AllowEnablingPermissiveMutualTLS=false"
+            " in the mesh config entry"
+        )
 
 
 def _write_command(request: Request) -> AnyCommand:

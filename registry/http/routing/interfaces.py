@@ -61,6 +61,9 @@ class AgentAccess(Protocol):
             NotFound: there is no such service.
         """
 
+    def exposed_checks(self, proxy_id: str, *, central: bool) -> Any:
+        """The check paths that a proxy must expose; ``central`` if a config entry asks for them."""
+
     async def service_maintenance(
         self, service_id: str, *, enable: bool, reason: str, token: str = ""
     ) -> None:

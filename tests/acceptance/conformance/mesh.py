@@ -96,6 +96,27 @@ class Mesh:
         body["Connect"]["SidecarService"]["Proxy"] |= proxy
         self.agent.put("/v1/agent/service/register", body)
 
+    @contextmanager
+    def service(self, name: str, **fields) -> Iterator[None]:
+        """A further service during the block, whose sidecar has no address of its own."""
+        sidecar = {"Port": free_port(), "Checks": ALWAYS_PASSING}
+        body = {"Name": name, "Connect": {"SidecarService": sidecar}, **fields}
+        self.agent.put("/v1/agent/service/register", body)
+        with ExitStack() as stack:
+            stack.callback(self.agent.put, f"/v1/agent/service/deregister/{name}")
+            stack.callback(self.callee.start(self.agent, name, self.agent.directory).stop)
+            yield
+
+    @contextmanager
+    def upstream(self, **fields) -> Iterator[None]:
+        """A further upstream of ``web`` during the block."""
+        usual = self.registrations["web"]["Connect"]["SidecarService"]["Proxy"]["Upstreams"]
+        self.register("web", Upstreams=[*usual, fields])
+        try:
+            yield
+        finally:
+            self.register("web")
+
     def until(self, what: str, holds) -> None:
         """Wait until ``holds`` is true for every worker."""
         wait_for(what, lambda: all(holds() for _ in range(IN_A_ROW)))

@@ -1,11 +1,12 @@
 import asyncio
+from contextlib import closing
 
 import pytest
 from meshworld.agent import LoopClock, in_virtual_time
 from structlog.testing import capture_logs
 
-from lictor.cli.commands.connect_proxy import default_workers
 from lictor.cli.daemon import proxy
+from lictor.cli.daemon.proxy_access_log import AccessLogger
 from lictor.cli.daemon.proxy_options import Registration
 from lictor.connect.proxy.access_log import Access
 from lictor.connect.proxycfg.builder import ProxySpec, UpstreamSpec
@@ -53,11 +54,6 @@ def test_a_sidecar_is_found_by_its_service(lictor, agent, plans):
     assert (plans[0].proxy, plans[0].workers, plans[0].registration) == ("p1", 3, None)
 
 
-@pytest.mark.parametrize(("cores", "workers"), [(1, 1), (2, 2), (5, 2), (6, 3), (8, 4), (64, 4)])
-def test_half_of_the_machine_is_the_applications(cores, workers):
-    assert default_workers(cores) == workers
-
-
 @pytest.mark.parametrize(
     ("variable", "value"), [("CONNECT_PROXY_ID", "p9"), ("CONNECT_SIDECAR_FOR", "web")]
 )
@@ -92,7 +88,7 @@ def test_a_proxy_may_be_described_by_flags(lictor, agent, plans):
     assert plan.proxy == ProxySpec(
         "web-proxy-7",
         "web",
-        at("0.0.0.0", 8443),
+        at("0.0.0.0", 8443, dual_stack=True),
         at("127.0.0.1", 80),
         (
             UpstreamSpec("db", at("127.0.0.1", 9001)),
@@ -167,8 +163,7 @@ def test_an_upstream_that_is_none_is_a_bad_flag(lictor, agent, plans, text, said
 
 def test_a_full_disk_costs_lines_of_the_access_log_and_no_connection():
     ended = Access(time="", direction="inbound", protocol="tcp", outcome="ok")
-    with capture_logs() as logs, proxy._access_log("/dev/full") as lines:
-        tell = proxy._access_logger(SystemClock(), lines)
+    with capture_logs() as logs, closing(AccessLogger(SystemClock(), "/dev/full")) as tell:
         for _ in range(3):
             tell(ended)
     assert [each["event"] for each in logs] == ["access log not written"]

@@ -2,11 +2,11 @@
 
 import asyncio
 import socket
-from types import SimpleNamespace
 
 import pytest
 
-from lictor.cli.daemon.proxy import AdminFailed, serve_admin, stay_registered
+from lictor.cli.daemon.proxy import stay_registered
+from lictor.cli.daemon.proxy_admin import AdminFailed, serve_admin
 from lictor.cli.daemon.proxy_options import Registration
 from lictor.connect.proxycfg.agent_api import AgentRefusal, Reply
 from lictor.connect.proxycfg.snapshot import Address
@@ -42,6 +42,6 @@ async def test_a_stopping_proxy_deregisters_and_does_not_register_again():
 
 async def test_an_admin_address_in_use_is_reported():
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        plan = SimpleNamespace(admin=Address("127.0.0.1", taken.getsockname()[1]))
+        address = Address("127.0.0.1", taken.getsockname()[1])
         with pytest.raises(AdminFailed, match=r"127.0.0.1:\d+: address already in use"):
-            await serve_admin(plan, None, None)
+            await serve_admin(address, None, None)

@@ -1,0 +1,94 @@
+"""A proxy's admin endpoint, ``/ready`` and ``/metrics``: one request for each connection."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import closing, suppress
+from http import HTTPStatus
+from typing import Final
+
+import msgspec
+
+from lictor.connect.proxy.parent.supervisor import Supervisor
+from lictor.connect.proxycfg.snapshot import Address
+from lictor.connect.proxycfg.watcher import ConfigWatcher
+
+TIMEOUT: Final = 10.0
+"""Seconds for a request and its response."""
+TEXT: Final = "text/plain; charset=utf-8"
+
+
+class AdminFailed(Exception):
+    """The configured admin address cannot be bound."""
+
+
+async def serve_admin(
+    address: Address, feed: ConfigWatcher, supervisor: Supervisor
+) -> asyncio.Server:
+    """Serve at ``address``. Raises AdminFailed if binding fails."""
+
+    async def answer(method: bytes, path: bytes) -> tuple[HTTPStatus, str, bytes]:
+        if path not in {b"/ready", b"/metrics"}:
+            return HTTPStatus.NOT_FOUND, TEXT, b"404: Not Found"
+        if method not in {b"GET", b"HEAD"}:
+            return HTTPStatus.METHOD_NOT_ALLOWED, TEXT, b"405: Method Not Allowed"
+        if path == b"/ready":
+            return _ready(feed, supervisor)
+        from lictor.connect.proxy.parent.prometheus import render  # 2 MB, only when scraped
+
+        return HTTPStatus.OK, TEXT, render(await supervisor.report())
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        # these mean a client that left, stalled or sent no HTTP
+        with closing(writer), suppress(OSError, EOFError, asyncio.LimitOverrunError):
+            async with asyncio.timeout(TIMEOUT):
+                method, _, rest = (await reader.readuntil(b"\r\n\r\n")).partition(b" ")
+                path = rest.partition(b" ")[0].partition(b"?")[0]
+                status, content_type, body = await answer(method, path)
+                head = (
+                    f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Type: {content_type}\r\n"
+                    f"Content-Length: {len(body)}\r\nAllow: GET,HEAD\r\nConnection: close\r\n\r\n"
+                )
+                writer.write(head.encode() + (b"" if method == b"HEAD" else body))
+                await writer.drain()
+
+    try:
+        host = None if address.dual_stack else address.host
+        return await asyncio.start_server(serve, host, address.port)
+    except OSError as error:
+        reason = os.strerror(error.errno).lower() if (error.errno or 0) > 0 else str(error)
+        raise AdminFailed(f"{address}: {reason}") from error
+
+
+def _ready(feed: ConfigWatcher, supervisor: Supervisor) -> tuple[HTTPStatus, str, bytes]:
+    status = feed.status()
+    good = status.ready and supervisor.ready and not status.closed
+    body = {
+        "Ready": good,
+        "Version": status.version,
+        "Stale": status.stale,
+        "Closed": status.closed,
+        "Failing": status.failing,
+        "Unsupported": status.unsupported,
+        "Rejected": status.rejected,
+        "Certificate": _certificate(feed),
+        "Restarts": supervisor.restarts,
+        "Workers": {
+            str(number): {
+                "Version": heard.version,
+                "Listening": {name: str(at) for name, at in heard.listening.items()},
+                "Failing": heard.failing,
+            }
+            for number, heard in supervisor.heard.items()
+        },
+    }
+    content = msgspec.json.format(msgspec.json.encode(body)) + b"\n"
+    return HTTPStatus.OK if good else HTTPStatus.SERVICE_UNAVAILABLE, "application/json", content
+
+
+def _certificate(feed: ConfigWatcher) -> dict[str, str] | None:
+    if feed.snapshot is None:
+        return None
+    leaf = feed.snapshot.leaf
+    return {"URI": leaf.uri, "Serial": leaf.serial, "ValidBefore": leaf.valid_before}

@@ -1,0 +1,151 @@
+"""A proxy's HTTP client for its agent. aiohttp would add a third to the proxy's memory."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final, TypeAlias
+
+import httptools
+
+from lictor.cli.api.client import Client
+from lictor.connect.proxycfg.agent_api import (
+    MAX_RESPONSE,
+    AgentRefusal,
+    AgentUnreachable,
+    Query,
+    Reply,
+)
+
+OK: Final = 200
+MAX_IDLE: Final = 4
+"""Connections kept for the next request; a watch reuses its own at once."""
+
+Connection: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+class _Response:
+    """Collects what the parser finds."""
+
+    def __init__(self) -> None:
+        self.parser = httptools.HttpResponseParser(self)  # type: ignore[arg-type]
+        self.headers: dict[str, str] = {}
+        self.body = bytearray()
+        self.received = self.status = 0
+        self.complete = self.keep_alive = False
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self.headers[name.decode("latin-1").lower()] = value.decode("latin-1")
+
+    def on_headers_complete(self) -> None:
+        self.status = self.parser.get_status_code()
+
+    def on_body(self, piece: bytes) -> None:
+        self.body += piece
+
+    def on_message_complete(self) -> None:
+        self.complete, self.keep_alive = self.status >= OK, self.parser.should_keep_alive()
+
+    async def read(self, reader: asyncio.StreamReader) -> None:
+        try:
+            while not self.complete:
+                if not (piece := await reader.read(65536)):
+                    framed = {"content-length", "transfer-encoding"} & self.headers.keys()
+                    if framed or not self.status:
+                        raise ConnectionError("the agent closed the connection")
+                    return
+                self.received += len(piece)
+                if self.received > MAX_RESPONSE:
+                    raise ConnectionError(f"the response is larger than {MAX_RESPONSE} bytes")
+                self.parser.feed_data(piece)
+        finally:
+            del self.parser  # a cycle would keep the body until the next collection
+
+
+class HttpAgent:
+    """The agent at the endpoint of ``client``, with its token, TLS and HTTP proxy settings."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._idle: list[Connection] = []
+
+    async def request(
+        self, method: str, path: str, query: Query, *, body: bytes = b"", timeout: float
+    ) -> Reply:
+        """See :class:`~lictor.connect.proxycfg.agent_api.Agent`."""
+        endpoint = self._client.endpoint
+        headers = {"Host": endpoint.host_header, **self._client.headers, **endpoint.proxy_headers}
+        headers |= {"Accept-Encoding": "identity", "Content-Length": str(len(body))}
+        target = endpoint.request_target(self._client.target(method, path, query))
+        try:
+            async with asyncio.timeout(timeout):
+                response = await self._exchange(_head(f"{method} {target}", headers) + body)
+        except (OSError, EOFError, asyncio.LimitOverrunError) as error:
+            raise AgentUnreachable(str(error) or type(error).__name__) from error
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+            raise AgentUnreachable(f"the response is not HTTP: {error}") from error
+        index = response.headers.get("x-consul-index", "")
+        if response.status != OK:
+            raise AgentRefusal(response.status, response.body.decode(errors="replace"), index)
+        return Reply(bytes(response.body), index, response.headers.get("x-consul-contenthash", ""))
+
+    def close(self) -> None:
+        """Close the idle connections."""
+        while self._idle:
+            self._idle.pop()[1].transport.abort()
+
+    async def _exchange(self, request: bytes) -> _Response:
+        while True:
+            reused = bool(self._idle)
+            reader, writer = self._idle.pop() if reused else await self._connect()
+            response = _Response()
+            try:
+                if reader.at_eof() or writer.is_closing():
+                    raise ConnectionError("the agent closed the connection")
+                writer.write(request)
+                await response.read(reader)
+            except OSError:
+                if response.received or not reused:  # else the agent closed it while it was idle
+                    raise
+            else:
+                return response
+            finally:
+                if response.complete and response.keep_alive and len(self._idle) < MAX_IDLE:
+                    self._idle.append((reader, writer))
+                else:
+                    writer.transport.abort()
+
+    async def _connect(self) -> Connection:
+        endpoint = self._client.endpoint
+        if endpoint.path:
+            reader, writer = await asyncio.open_unix_connection(endpoint.path)
+        else:
+            host, port = endpoint.proxy[:2] if endpoint.proxy else (endpoint.host, endpoint.port)
+            reader, writer = await asyncio.open_connection(host or "localhost", port)
+        if endpoint.context is None:
+            return reader, writer
+        try:
+            if endpoint.proxy is not None:
+                await _tunnel((reader, writer), endpoint.host_header, endpoint.proxy.authorization)
+            await writer.start_tls(endpoint.context, server_hostname=endpoint.server_name)
+        except BaseException:
+            writer.transport.abort()
+            raise
+        return reader, writer
+
+
+async def _tunnel(connection: Connection, authority: str, authorization: str) -> None:
+    reader, writer = connection
+    headers = {"Host": authority} | (
+        {"Proxy-Authorization": authorization} if authorization else {}
+    )
+    writer.write(_head(f"CONNECT {authority}", headers))
+    status = (await reader.readuntil(b"\r\n\r\n")).partition(b"\r\n")[0].partition(b" ")[2]
+    if not status.startswith(b"200"):
+        raise ConnectionError(f"the HTTP proxy answered {status[:200].decode('latin-1')}")
+
+
+def _head(request: str, headers: dict[str, str]) -> bytes:
+    lines = [f"{request} HTTP/1.1", *(f"{name}: {value}" for name, value in headers.items())]
+    if any("\r" in line or "\n" in line for line in lines):
+        raise AgentUnreachable("a header has a line break")
+    return "\r\n".join([*lines, "", ""]).encode(errors="surrogateescape")

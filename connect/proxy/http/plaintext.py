@@ -1,0 +1,70 @@
+"""Inbound HTTP without mutual TLS: exposed paths, and callers of a permissive service."""
+
+from __future__ import annotations
+
+import msgspec
+
+from lictor.connect.intentions.paths import Target
+from lictor.connect.intentions.permissions import Request
+from lictor.connect.proxy.stats import RETRIES
+from lictor.connect.proxy.tcp.worker_state import PLAINTEXT, WorkerState
+
+from . import stats
+from .headers import forwarded
+from .inbound import Application
+from .interfaces import Refused, Route, Served
+from .parser import RequestHead
+
+
+class PlaintextRequests:
+    """The :class:`~.interfaces.Side` of a caller without an identity.
+
+    With ``path`` only that path is served. Headers that the application trusts its sidecar to set,
+    the caller's identity and JWT payloads, are removed.
+    """
+
+    def __init__(self, state: WorkerState, application: Application, path: str = "") -> None:
+        self._state = state
+        self._application = application
+        self._path = path
+        self._request = Request(method="", path="")
+
+    @property
+    def max_request_headers_kb(self) -> int:
+        """The limit of the local service."""
+        snapshot = self._state.snapshot
+        return snapshot.max_request_headers_kb if snapshot else 0
+
+    def decide(self, head: RequestHead, target: Target) -> Route | Refused:
+        """Forward the request, unless it is for another path than the exposed one."""
+        state = self._state
+        text = target.as_written
+        if self._path and text.partition("?")[0] != self._path:  # as written: only one reading
+            return Refused(404, "not found", "denied", "the path is not exposed")
+        out = forwarded(head, target=text, authority=target.authority)
+        if state.rbac.jwt is not None:
+            headers = state.rbac.jwt.tokens("", (), now=0.0).forwarded(out.headers)
+            out = msgspec.structs.replace(out, headers=headers)
+        self._request = Request(method=head.method, path=target.path)
+        reason = "exposed path" if self._path else "permissive mutual TLS"
+        application = self._application
+        return Route(application.pool, application.budget, out, reason, application.timeouts)
+
+    def admit(self) -> Refused | None:
+        """Count the request against the service's rate limits."""
+        return self._application.admit(self._request)
+
+    def served(self, what: Served) -> None:
+        """Count and log the request."""
+        state = self._state
+        stats.settle(
+            state, what, direction="inbound", peer=PLAINTEXT, source="", destination=state.service
+        )
+
+    def retried(self, outcome: str) -> None:
+        """Count a retry decision."""
+        self._state.tally.count(RETRIES, self._state.service, outcome)
+
+    def overflowed(self, limit: str) -> None:
+        """Unreachable: the application has no circuit breaker."""
+        raise AssertionError(f"the application has no {limit} limit")

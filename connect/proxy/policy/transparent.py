@@ -1,0 +1,69 @@
+"""Transparent proxying: where a redirected connection goes, by its original destination. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from ipaddress import IPv4Network, ip_address
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from lictor.connect.proxycfg.snapshot import TCP, Address, Cluster, Endpoint, Upstream
+
+VIRTUAL_NETWORK: Final = IPv4Network("240.0.0.0/4")
+
+
+class Destination(NamedTuple):
+    """An upstream, possibly one instance of it; passthrough if no field is set."""
+
+    upstream: str = ""
+    instance: Endpoint | None = None
+    refusal: str = ""
+
+
+class Destinations:
+    """The addresses of ``upstreams``, which are keyed by the names that results have."""
+
+    def __init__(self, upstreams: Mapping[str, Upstream], *, mesh_only: bool) -> None:
+        self._mesh_only = mesh_only
+        self._virtual = {
+            _canonical(address): name
+            for name, upstream in upstreams.items()
+            for address in upstream.virtual_addresses
+        }
+        self._direct: dict[str, set[Destination]] = {}
+        for name, upstream in upstreams.items():
+            for each in upstream.dialed_directly:
+                self._direct.setdefault(_canonical(each.host), set()).add(Destination(name, each))
+
+    def of(self, original: Address | None) -> Destination:
+        """The destination of a connection to ``original``; ``None`` if it was not redirected."""
+        if original is None:
+            return Destination(refusal="the connection was not redirected to this port")
+        if name := self._virtual.get(original.host):
+            return Destination(name)
+        if instances := self._direct.get(original.host):
+            if len(instances) > 1:  # the port does not tell: the catalog has only the sidecars'
+                return Destination(refusal=f"several instances have the address {original.host}")
+            return next(iter(instances))
+        if ip_address(original.host) in VIRTUAL_NETWORK:
+            return Destination(refusal=f"no upstream has the virtual address {original.host}")
+        if self._mesh_only:
+            return Destination(refusal=f"{original} is outside the mesh (MeshDestinationsOnly)")
+        return Destination()
+
+
+def only(upstream: Upstream, instance: Endpoint) -> Upstream:
+    """``upstream`` reduced to ``instance``: no routing, balancing or failover applies."""
+    timeout = next((each.connect_timeout for each in upstream.clusters.values()), 5.0)
+    cluster = Cluster(name=upstream.name, sni="", endpoints=(instance,), connect_timeout=timeout)
+    return replace(
+        upstream, protocol=TCP, chain=None, clusters={cluster.name: cluster}, order=(cluster.name,)
+    )
+
+
+def _canonical(host: str) -> str:
+    try:
+        return str(ip_address(host))
+    except ValueError:
+        return host

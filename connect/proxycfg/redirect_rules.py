@@ -1,0 +1,78 @@
+"""The iptables rules that send a network namespace's TCP traffic through its proxy. Pure.
+
+The chains have Consul's names, which operators' scripts look for.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from typing import Final
+
+INBOUND: Final = "CONSUL_PROXY_INBOUND"
+IN_REDIRECT: Final = "CONSUL_PROXY_IN_REDIRECT"
+OUTPUT: Final = "CONSUL_PROXY_OUTPUT"
+REDIRECT: Final = "CONSUL_PROXY_REDIRECT"
+DNS: Final = "CONSUL_DNS_REDIRECT"
+
+HOOKS: Final = (f"OUTPUT -j {DNS}", f"OUTPUT -p tcp -j {OUTPUT}", f"PREROUTING -p tcp -j {INBOUND}")
+"""The rules in the built-in chains of the table ``nat``."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Redirection:
+    """What is redirected where. A port to exclude may be a range, as in ``8000:8999``."""
+
+    proxy_uid: str
+    inbound_port: int
+    outbound_port: int
+    dns_ip: IPv4Address | IPv6Address | None = None
+    dns_port: int = 0
+    exclude_inbound_ports: tuple[str, ...] = ()
+    exclude_outbound_ports: tuple[str, ...] = ()
+    exclude_outbound_cidrs: tuple[IPv4Network | IPv6Network, ...] = ()
+    exclude_uids: tuple[str, ...] = ()
+
+
+def restore_input(wanted: Redirection, version: int, hooks: list[str]) -> str:
+    """The input of ``iptables-restore --noflush`` for IP ``version``, adding ``hooks``.
+
+    Declaring a chain empties it, so this replaces earlier rules in one step.
+    """
+    networks = [each for each in wanted.exclude_outbound_cidrs if each.version == version]
+    rules = [
+        # without --syn, a connection that is already open would be redirected in midstream
+        f"{REDIRECT} -p tcp --syn -j REDIRECT --to-ports {wanted.outbound_port}",
+        f"{IN_REDIRECT} -p tcp --syn -j REDIRECT --to-ports {wanted.inbound_port}",
+        *(
+            f"{OUTPUT} -m owner --uid-owner {uid} -j RETURN"
+            for uid in (wanted.proxy_uid, *wanted.exclude_uids)
+        ),
+        *(f"{OUTPUT} -p tcp --dport {port} -j RETURN" for port in wanted.exclude_outbound_ports),
+        *(
+            f"{OUTPUT} -d {network} -j RETURN"
+            for network in ("127.0.0.0/8" if version == 4 else "::1/128", *networks)
+        ),
+        f"{OUTPUT} -j {REDIRECT}",
+        *(f"{INBOUND} -p tcp --dport {port} -j RETURN" for port in wanted.exclude_inbound_ports),
+        f"{INBOUND} -p tcp -j {IN_REDIRECT}",
+        *_dns_rules(wanted, version),
+        *hooks,
+    ]
+    chains = (f":{name} - [0:0]" for name in (INBOUND, IN_REDIRECT, OUTPUT, REDIRECT, DNS))
+    return "\n".join(["*nat", *chains, *(f"-A {rule}" for rule in rules), "COMMIT", ""])
+
+
+def _dns_rules(wanted: Redirection, version: int) -> list[str]:
+    """As in Consul: an address alone gets all queries; with a port, only its own move there."""
+    address = wanted.dns_ip or (IPv4Address("127.0.0.1") if wanted.dns_port else None)
+    if address is None or address.version != version:
+        return []
+    match, target = "", str(address)
+    if wanted.dns_port:
+        match = f" -d {address}"
+        target = f"{address if version == 4 else f'[{address}]'}:{wanted.dns_port}"
+    return [
+        f"{DNS} -p {protocol}{match} --dport 53 -j DNAT --to-destination {target}"
+        for protocol in ("udp", "tcp")
+    ]

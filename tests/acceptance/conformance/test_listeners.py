@@ -1,0 +1,309 @@
+"""Conformance rows for a sidecar's listeners: JWT, plaintext, TLS, sockets and access logs."""
+
+import json
+import socket
+import ssl
+import stat
+from contextlib import ExitStack, closing
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from threading import Thread
+from urllib.parse import urlencode
+
+import pytest
+from support.jwt_issuer import Issuer
+from support.polling import wait_for
+
+from acceptance.processes import free_port
+from acceptance.sidecars import application, echo
+
+pytestmark = pytest.mark.acceptance
+
+STAFF = {"Providers": [{"Name": "staff"}]}
+
+
+def public_port(mesh, instance="v1"):
+    return mesh.agent.get(f"/v1/agent/service/{instance}-sidecar-proxy")["Port"]
+
+
+def bearer(token):
+    return {"Authorization": f"Bearer {token}"}
+
+
+@pytest.fixture
+def proxy_fields(mesh):
+    """Sets fields in the ``Proxy`` of an instance for one row."""
+    changed = set()
+
+    def change(instance, **fields):
+        changed.add(instance)
+        mesh.register(instance, **fields)
+
+    yield change
+    for instance in changed:
+        mesh.register(instance)
+
+
+def test_a_jwt_is_required_from_under_load_and_explained(mesh):
+    issuer = Issuer()
+    role = {"Providers": [{"Name": "staff", "VerifyClaims": [{"Path": ["role"], "Value": "boss"}]}]}
+    permissions = [
+        {"Action": "allow", "HTTP": {"PathPrefix": "/admin"}, "JWT": role},
+        {"Action": "allow", "HTTP": {"PathPrefix": "/applied"}},
+        {"Action": "allow", "HTTP": {"PathPrefix": "/"}, "JWT": STAFF},
+    ]
+    intentions = {"Sources": [{"Name": "web", "Permissions": permissions}]}
+    entry = {"Kind": "service-intentions", "Name": "api", **intentions}
+    assert (
+        "Provider does not exist"
+        in mesh.agent.request("PUT", "/v1/config", json.dumps(entry).encode()).text
+    )
+    provider = issuer.entry(Forwarding={"HeaderName": "X-User"})
+    mesh.write(provider.pop("Kind"), provider.pop("Name"), **provider)
+    token = issuer.token(sub="a", role="baker")
+    with mesh.load(f"/?access_token={token}"):
+        mesh.write("service-intentions", **intentions)
+        mesh.until("a token is required", lambda: mesh.ask().status == 403)
+    seen = mesh.ask("/", bearer(token) | {"X-User": "mine"}).seen
+    assert seen.headers["x-user"] == [token.split(".")[1]]
+    assert "authorization" not in seen.headers
+    for path, sent, status in (
+        ("/", token, 200),
+        ("/admin", token, 403),
+        ("/admin", issuer.token(role="boss"), 200),
+        ("/", Issuer().token(), 403),
+        ("/", issuer.token(exp=1), 403),
+    ):
+        assert mesh.ask(path, bearer(sent)).status == status
+        query = {"source": "web", "destination": "api", "path": path}
+        query["header"] = f"Authorization: Bearer {sent}"
+        explained = mesh.agent.get(f"/v1/lictor/intentions/explain?{urlencode(query)}")
+        assert explained["Allowed"] == (status == 200), explained["Reason"]
+    refused = mesh.agent.request("DELETE", "/v1/config/jwt-provider/staff")
+    assert "referenced by an intention" in refused.text
+
+
+def test_a_jwt_of_the_whole_entry_follows_a_remote_key_set(mesh):
+    issuers = [Issuer()]
+
+    class Keys(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(issuers[-1].jwks.encode())
+
+        def log_message(self, *_):
+            pass
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Keys) as server, ExitStack() as stack:
+        Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        stack.callback(server.shutdown)
+        remote = {"URI": f"http://127.0.0.1:{server.server_port}/keys", "CacheDuration": "1s"}
+        mesh.write("jwt-provider", "staff", Issuer="bakery", JSONWebKeySet={"Remote": remote})
+        mesh.write("service-intentions", JWT=STAFF, Sources=[{"Name": "*", "Action": "allow"}])
+        mesh.until("a token is required", lambda: mesh.ask().status == 403)
+        old = issuers[0].token()
+        mesh.until("the token passes", lambda: mesh.ask("/", bearer(old)).status == 200)
+        uri = mesh.agent.get("/v1/agent/connect/ca/leaf/web")["ServiceURI"]
+        asked = {"Target": "api", "ClientCertURI": uri}
+        verdict = mesh.agent.request(
+            "POST", "/v1/agent/connect/authorize", json.dumps(asked).encode()
+        ).json()
+        assert not verdict["Authorized"]
+        mesh.agent.put(
+            "/v1/connect/intentions/exact?source=web&destination=api", {"Action": "allow"}
+        )
+        issuers.append(Issuer(key_id="k2"))
+        new = issuers[1].token()
+        mesh.until("the new key passes", lambda: mesh.ask("/", bearer(new)).status == 200)
+        mesh.until("the old key fails", lambda: mesh.ask("/", bearer(old)).status == 403)
+
+
+def test_an_exposed_path_is_served_in_plaintext_and_nothing_else(mesh, proxy_fields):
+    port, local = free_port(), mesh.registrations["v1"]["Port"]
+    paths = [{"Path": "/stats", "ListenerPort": port, "LocalPathPort": local}]
+    with mesh.load():
+        proxy_fields("v1", Expose={"Paths": paths})
+        mesh.until("it is exposed", lambda: mesh.ask("/stats", port=port).status == 200)
+    seen = mesh.ask("/stats?a=1", {"X-Forwarded-Client-Cert": "URI=mine"}, port=port).seen
+    assert seen.target == "/stats?a=1"
+    assert "x-forwarded-client-cert" not in seen.headers
+    for path in ("/", "/stats/more", "/stats/../admin"):
+        assert mesh.ask(path, port=port).status == 404
+
+
+@pytest.mark.parametrize("where", ["registration", "service-defaults"])
+def test_the_agent_runs_an_exposed_check_through_the_proxy(mesh, proxy_fields, where):
+    url = f"http://127.0.0.1:{mesh.registrations['v1']['Port']}/health?deep"
+    check = {"ID": "exposed", "Name": "exposed", "ServiceID": "v1", "HTTP": url, "Interval": "1s"}
+    if where == "registration":
+        proxy_fields("v1", Expose={"Checks": True})
+    else:
+        mesh.write("service-defaults", Protocol="http", Expose={"Checks": True})
+    mesh.agent.put("/v1/agent/check/register", check | {"Status": "passing"})
+
+    def passes_through():
+        found = mesh.agent.get("/v1/agent/checks")["exposed"]
+        return f":{found.get('ExposedPort')}/health?deep: 200" in found["Output"]
+
+    try:
+        wait_for("the check passes through the proxy", passes_through)
+    finally:
+        mesh.agent.put("/v1/agent/check/deregister/exposed")
+
+
+def test_a_permissive_service_accepts_plaintext_until_it_is_strict_again(mesh):
+    port = public_port(mesh)
+    assert mesh.ask(port=port).status == 0
+    entry = {"Kind": "service-defaults", "Name": "api", "MutualTLSMode": "permissive"}
+    refused = mesh.agent.request("PUT", "/v1/config", json.dumps(entry).encode())
+    assert "AllowEnablingPermissiveMutualTLS" in refused.text
+    with mesh.load(), closing(mesh.connect(port)) as kept:
+        mesh.write("mesh", "mesh", AllowEnablingPermissiveMutualTLS=True)
+        mesh.write("service-defaults", Protocol="http", MutualTLSMode="permissive")
+        mesh.until("plaintext passes", lambda: mesh.ask(port=port).status == 200)
+        seen = mesh.ask("/", {"X-Forwarded-Client-Cert": "URI=mine"}, connection=kept).seen
+        assert "x-forwarded-client-cert" not in seen.headers
+        mesh.write("service-defaults", Protocol="http", MutualTLSMode="strict")
+        mesh.until("plaintext fails", lambda: mesh.ask(port=port).status == 0)
+        assert mesh.ask(connection=kept).status == 0
+
+
+@pytest.fixture
+def handshake(mesh, tmp_path):
+    """The cipher suite that ``v1`` agrees on with ``web``; empty if there is none."""
+    leaf, port = mesh.agent.get("/v1/agent/connect/ca/leaf/web"), public_port(mesh)
+    (tmp_path / "leaf").write_text(leaf["PrivateKeyPEM"] + leaf["CertPEM"])
+
+    def agreed(version, ciphers="DEFAULT"):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.minimum_version = context.maximum_version = version
+        context.set_ciphers(ciphers)
+        context.load_cert_chain(tmp_path / "leaf")
+        try:
+            with context.wrap_socket(socket.create_connection(("127.0.0.1", port), 5)) as tls:
+                return tls.cipher()[0]
+        except OSError:
+            return ""
+
+    return agreed
+
+
+def test_the_mesh_entry_sets_tls_versions_and_cipher_suites(mesh, handshake):
+    old, new = ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3
+    assert handshake(old)
+    newest = {"TLSMinVersion": "TLSv1_3"}
+    with mesh.load():
+        mesh.write("mesh", "mesh", TLS={"Incoming": newest, "Outgoing": newest})
+        mesh.until("TLS 1.2 is refused", lambda: not handshake(old))
+        assert handshake(new)
+    suites = ["TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256"]
+    mesh.write(
+        "mesh", "mesh", TLS={"Incoming": {"TLSMaxVersion": "TLSv1_2", "CipherSuites": suites}}
+    )
+    mesh.until("the suite applies", lambda: handshake(old) == "ECDHE-ECDSA-CHACHA20-POLY1305")
+    assert not handshake(new)
+    assert not handshake(old, "ECDHE-ECDSA-AES128-GCM-SHA256")
+    mesh.until("sidecars agree", lambda: mesh.ask(port=mesh.tcp_port).status == 200)
+    mesh.write("mesh", "mesh", TLS={"Incoming": {"TLSMaxVersion": "TLSv1_2"}, "Outgoing": newest})
+    mesh.until("sidecars disagree", lambda: mesh.ask(port=mesh.tcp_port).status == 0)
+
+
+def test_access_logs_are_written_in_the_given_format(mesh, tmp_path):
+    path = tmp_path / "access.log"
+    logs = {"Enabled": True, "Type": "file", "Path": str(path)}
+
+    def logged(target):
+        mesh.ask(target, {"X-Who": "me", "X-Test-Reply": "x-answer: 42"})
+        return path.read_text().splitlines() if path.exists() else []
+
+    with mesh.load():
+        mesh.write("proxy-defaults", "global", AccessLogs=logs)
+        wait_for("a JSON line", lambda: any('"/logged"' in line for line in logged("/logged")))
+    line = json.loads(next(line for line in logged("/") if '"/logged"' in line))
+    assert (line["method"], line["response_code"], line["authority"]) == ("GET", 200, "api")
+    text = "%REQ(:PATH)% %RESPONSE_CODE% %REQ(X-NONE?X-WHO)% %RESP(X-ANSWER):1% %REQ(X-NONE)%\n"
+    mesh.write("proxy-defaults", "global", AccessLogs=logs | {"TextFormat": text})
+    wait_for("a text line", lambda: "/text 200 me 4 -" in logged("/text"))
+
+
+def test_unix_sockets_on_both_sides(mesh, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("s")
+    app, upstream = str(directory / "app"), directory / "upstream"
+    with socket.socket(socket.AF_UNIX) as stale:
+        stale.bind(str(upstream))
+
+    def exchange():
+        with socket.socket(socket.AF_UNIX) as connected:
+            connected.settimeout(5)
+            try:
+                connected.connect(str(upstream))
+                connected.sendall(b"ping")
+                connected.shutdown(socket.SHUT_WR)
+                return connected.recv(10)
+            except ConnectionError:
+                return b""
+
+    bound = {"LocalBindSocketPath": str(upstream), "LocalBindSocketMode": "0640"}
+    with application(echo, path=app), mesh.service("unix", SocketPath=app):
+        with mesh.upstream(DestinationName="unix", **bound):
+            mesh.until("it echoes", lambda: exchange() == b"ping")
+            assert stat.S_IMODE(upstream.stat().st_mode) == 0o640
+        wait_for("the file is removed", lambda: not upstream.exists())
+
+
+def test_a_sidecar_without_an_address_of_its_own_is_reached_over_ipv6(mesh):
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("IPv6 is switched off")
+    port = free_port()
+    with (
+        mesh.service("six", Address="::1", Port=mesh.registrations["v1"]["Port"]),
+        mesh.upstream(DestinationName="six", LocalBindPort=port),
+    ):
+        mesh.until("it answers", lambda: mesh.ask(port=port).status == 200)
+        socket.create_connection(("127.0.0.1", public_port(mesh, "six")), 5).close()
+
+
+def test_max_inbound_connections_holds_across_workers(mesh):
+    port = free_port()
+    mesh.write("service-defaults", "few", MaxInboundConnections=2)
+    with (
+        mesh.service("few", Port=mesh.registrations["v1"]["Port"]),
+        mesh.upstream(DestinationName="few", LocalBindPort=port),
+        ExitStack() as stack,
+    ):
+        for _ in range(2):
+            kept = stack.enter_context(closing(mesh.connect(port)))
+            wait_for("a connection", lambda one=kept: mesh.ask(connection=one).status == 200)
+        assert [mesh.ask(port=port).status for _ in range(6)] == [0] * 6
+
+
+def test_traffic_and_denials_are_reported(mesh):
+    ports = {"http": free_port(), "tcp": free_port()}
+    app = mesh.registrations["v1"]["Port"]
+    sources = [{"Name": "*", "Permissions": [{"Action": "deny", "HTTP": {"PathExact": "/denied"}}]}]
+    mesh.write("service-defaults", "http", Protocol="http")
+    mesh.write("service-intentions", "http", Sources=sources)
+    upstreams = [{"DestinationName": name, "LocalBindPort": port} for name, port in ports.items()]
+    sidecar = {"SidecarService": {"Port": free_port(), "Proxy": {"Upstreams": upstreams}}}
+    sent = dict.fromkeys(ports, 0)
+
+    def status(name, path="/"):
+        sent[name] += 1
+        return mesh.ask(path, port=ports[name]).status
+
+    with (
+        mesh.service("http", Port=app),
+        mesh.service("tcp", Port=app),
+        mesh.service("counter", Connect=sidecar),
+    ):
+        wait_for("both answer", lambda: status("http") == status("tcp") == 200)
+        assert status("http", "/denied") == 403
+        assert "web" in {each["Service"] for each in mesh.agent.get("/v1/lictor/proxies")}
+    edges = mesh.agent.get("/v1/lictor/traffic?service=counter")["Edges"]  # stopping reports
+    assert [(each["Protocol"], each["Total"], each["Denied"]) for each in edges] == [
+        ("http", sent["http"], 1),
+        ("tcp", sent["tcp"], 0),
+    ]

@@ -1,0 +1,199 @@
+"""Transparent proxying between two network namespaces that the test makes.
+
+``front`` has ``web``; ``back`` has the agent, ``api`` and a server outside the mesh. Everything
+runs as the proxies' user, except the sockets that stand for the application of ``web``.
+"""
+
+import shutil
+import socket
+import subprocess
+from contextlib import ExitStack, closing, contextmanager
+from socketserver import BaseRequestHandler, ThreadingTCPServer
+from threading import Thread
+from types import SimpleNamespace
+
+import pytest
+from support.namespaces import Namespace
+from support.polling import wait_for
+
+from acceptance import processes
+from acceptance.beside import has_root, running
+from acceptance.sidecars import ALWAYS_PASSING, Sidecar, forget_intention, intend
+
+pytestmark = pytest.mark.acceptance
+
+FRONT, BACK, OUTSIDE = "10.99.0.1", "10.99.0.2", "10.99.0.3"
+FRONT6, BACK6 = "fd99::1", "fd99::2"
+API_PORT, OUTSIDE_PORT, EXPOSED_PORT = 8080, 9090, 8081
+APPLICATION = 4242
+"""A user ID."""
+
+
+class Greeter(BaseRequestHandler):
+    """Speaks first: says its port, and whether the connection came from its own host."""
+
+    def handle(self):
+        by = "sidecar" if self.client_address[0].endswith("127.0.0.1") else "direct"
+        self.request.sendall(f"{self.server.server_address[1]} {by}".encode())
+
+
+class Server(ThreadingTCPServer):
+    daemon_threads = True
+    address_family = socket.AF_INET6
+
+
+def serve(stack, port):
+    server = stack.enter_context(Server(("::", port), Greeter))
+    Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+    stack.callback(server.shutdown)
+
+
+def greeting(host, port):
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as connected:
+            connected.settimeout(1)
+            connected.connect((host, port))
+            return connected.recv(100).decode()
+    except TimeoutError:
+        return "silence"
+    except ConnectionError:
+        return ""
+
+
+def redirect(inside, agent, *flags):
+    command = [*processes.lictor_command(), "connect", "redirect-traffic", "-proxy-uid=0"]
+    command += [f"-http-addr={BACK}:{agent.ports.http}", *flags]
+    done = inside(subprocess.run, command, capture_output=True, text=True, timeout=60, check=False)
+    assert done.stdout == "Successfully applied traffic redirection rules\n", done.stderr
+
+
+def connect(stack):
+    """The two namespaces, joined by a veth pair."""
+    tools = ("ip", "nsenter", "iptables-restore", "ip6tables-restore")
+    if missing := [tool for tool in tools if not shutil.which(tool)]:
+        pytest.skip(f"transparent proxying is not tested: {', '.join(missing)} not installed")
+    try:
+        front, back = (stack.enter_context(closing(Namespace())) for _ in range(2))
+        front.run(f"ip link add veth type veth peer name veth netns {back.task}")
+        for side, address, address6 in ((front, FRONT, FRONT6), (back, BACK, BACK6)):
+            side.run(f"ip address add {address}/24 dev veth")
+            side.run(f"ip address add {address6}/64 dev veth nodad")
+            side.run("ip link set veth up")
+            side.run("iptables -t nat -S")
+    except (OSError, subprocess.CalledProcessError) as error:
+        pytest.skip(f"transparent proxying is not tested: it needs root, IPv6 and NAT: {error}")
+    back.run(f"ip address add {OUTSIDE}/24 dev veth")
+    front.run(f"ip route add default via {BACK}")
+    return front, back
+
+
+@pytest.fixture(scope="module")
+def mesh(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("transparent")
+    with ExitStack() as stack:
+        front, back = connect(stack)
+        flags = ["-client=0.0.0.0", "-hcl=connect { enabled = true }"]
+        agent = back(
+            stack.enter_context,
+            contextmanager(running)(processes.lictor, directory, *flags, ready=has_root),
+        )
+
+        def write(kind, name, **fields):
+            back(agent.put, "/v1/config", {"Kind": kind, "Name": name, **fields})
+
+        write("proxy-defaults", "global", Mode="transparent")
+        back(intend, agent, "*", "*", "deny")
+        back(intend, agent, "web", "api", "allow")
+        exposed = {"Paths": [{"Path": "/", "ListenerPort": EXPOSED_PORT, "LocalPathPort": 1}]}
+        for name, side, address, proxy in (
+            ("api", back, BACK, {"Expose": exposed}),
+            ("web", front, FRONT, {}),
+        ):
+            sidecar = {"Port": 20000, "Checks": ALWAYS_PASSING, "Proxy": proxy}
+            service = {"Name": name, "Address": address, "Port": API_PORT}
+            service["Connect"] = {"SidecarService": sidecar}
+            back(agent.put, "/v1/agent/service/register", service)
+            flags = [f"-sidecar-for={name}", f"-http-addr={BACK}:{agent.ports.http}"]
+            proxy = Sidecar(agent, flags, directory)
+            stack.callback(proxy.stop)
+            side(proxy.start)
+        for port in (API_PORT, OUTSIDE_PORT, OUTSIDE_PORT + 1):
+            back(serve, stack, port)
+        redirect(
+            back, agent, "-proxy-id=api-sidecar-proxy", f"-exclude-inbound-port={agent.ports.http}",
+            f"-exclude-inbound-port={OUTSIDE_PORT}:{OUTSIDE_PORT + 1}",
+        )  # fmt: skip
+        redirect(front, agent, "-proxy-inbound-port=1")  # replaced by the next
+        redirect(
+            back, agent, "-proxy-id=web-sidecar-proxy", f"-netns={front.path}",
+            f"-exclude-outbound-port={OUTSIDE_PORT + 1}", f"-exclude-uid={APPLICATION + 1}",
+        )  # fmt: skip
+
+        def call(host, port, uid=APPLICATION):
+            return front.as_user(uid, greeting, host, port)
+
+        def until(expected, host, port, uid=APPLICATION):
+            wait_for(
+                f"{expected!r} from {host}", lambda: call(host, port, uid) == expected, seconds=3
+            )
+
+        (instance,) = back(agent.get, "/v1/health/connect/api")
+        virtual = instance["Service"]["TaggedAddresses"]["consul-virtual"]["Address"]
+        yield SimpleNamespace(
+            front=front, back=back, agent=agent, write=write, call=call, until=until, api=virtual
+        )
+
+
+def test_a_virtual_address_reaches_what_intentions_allow(mesh):
+    mesh.until("8080 sidecar", mesh.api, 80)
+    mesh.back(forget_intention, mesh.agent, "web", "api")
+    mesh.until("", mesh.api, 80)
+    mesh.back(intend, mesh.agent, "web", "api", "allow")
+    mesh.until("8080 sidecar", mesh.api, 80)
+    assert mesh.call("240.0.0.1", 80) == ""
+    assert mesh.call("127.0.0.1", 15001) == ""
+
+
+def test_running_it_again_replaces_the_rules_and_exposed_ports_are_left_out(mesh):
+    rules = mesh.front.run("iptables -t nat -S")
+    assert rules.count("-A PREROUTING") == 1
+    assert "--to-ports 1\n" not in rules
+    assert f"--dport {EXPOSED_PORT} -j RETURN" in mesh.back.run("iptables -t nat -S")
+
+
+def test_other_addresses_pass_through_unless_only_the_mesh_is_allowed(mesh):
+    for host in (OUTSIDE, BACK6):
+        mesh.until("9090 direct", host, OUTSIDE_PORT)
+    mesh.write("mesh", "mesh", TransparentProxy={"MeshDestinationsOnly": True})
+    for host in (OUTSIDE, BACK6):
+        mesh.until("", host, OUTSIDE_PORT)
+    mesh.until("8080 sidecar", mesh.api, 80)
+    assert mesh.call(OUTSIDE, OUTSIDE_PORT + 1) == "9091 direct"
+    assert mesh.call(OUTSIDE, OUTSIDE_PORT, APPLICATION + 1) == "9090 direct"
+    mesh.write("mesh", "mesh")
+
+
+def test_an_instance_is_dialed_by_its_address_only_if_it_says_so(mesh):
+    mesh.write("service-defaults", "api", TransparentProxy={"DialedDirectly": True})
+    mesh.until("8080 sidecar", BACK, API_PORT)
+    mesh.write("service-defaults", "api")
+    wait_for("passthrough", lambda: mesh.call(BACK, OUTSIDE_PORT) == "9090 direct")
+
+
+def test_the_application_port_is_closed_to_plaintext_unless_permissive(mesh):
+    def plaintext(host):
+        with socket.create_connection((host, API_PORT), timeout=5) as connected:
+            connected.sendall(b"hello, no TLS\r\n")
+            try:
+                return connected.recv(100)
+            except ConnectionError:
+                return b""
+
+    for host in (BACK, BACK6):
+        assert b"8080" not in mesh.front(plaintext, host)
+    mesh.write("mesh", "mesh", AllowEnablingPermissiveMutualTLS=True)
+    mesh.write("service-defaults", "api", MutualTLSMode="permissive")
+    wait_for("permissive mode", lambda: mesh.front(plaintext, BACK) == b"8080 sidecar")
+    for host in (BACK, BACK6):
+        assert mesh.call(host, API_PORT, uid=0) == "8080 sidecar"  # the server speaks first
+    mesh.until("8080 sidecar", mesh.api, 80)
