@@ -271,8 +271,8 @@ def in_chain(chain: Chain, protocol: str) -> Iterator[Use]:
 
 
 def _in_legs(legs: Iterable[RouteDestination | Split | None], where: str) -> Iterator[Use]:
-    for leg in filter(None, legs):
-        for headers in filter(None, (leg.request_headers, leg.response_headers)):
+    for leg in legs:
+        for headers in filter(None, (leg.request_headers, leg.response_headers) if leg else ()):
             for name, value in (*headers.add.items(), *headers.set.items()):
                 if found := _VARIABLE.search(value):
                     yield Use(HEADER_VARIABLE, f"{where}{found[0]} in the header {name}")

@@ -4,13 +4,12 @@ import asyncio
 
 import pytest
 from meshworld.agent import in_virtual_time
+from meshworld.watching import Following, agent_of_web, chain, instance, registration
 from structlog.testing import capture_logs
 
 from lictor.connect.proxycfg.agent_api import AgentRefusal
 from lictor.connect.proxycfg.chain_updates import BAD_FILTER, WARMING_TIMEOUT
 from lictor.registry.filter import PREFIX
-
-from .test_watcher import Following, agent_of_web, chain, instance, registration
 
 DEFAULTS = "/v1/config/service-defaults/web"
 CHAIN = "/v1/discovery-chain/db"

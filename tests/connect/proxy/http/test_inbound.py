@@ -10,8 +10,19 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from meshworld.authority import authority, uri
-from meshworld.worker_io import CAPACITY
-from meshworld.world import APP, PUBLIC, World, snapshot
+from meshworld.http_callee import (
+    ADMIN,
+    ALL,
+    FINE,
+    READING,
+    WEB,
+    answered,
+    asked,
+    get,
+    heard,
+    serving,
+)
+from meshworld.world import APP
 from msgspec.structs import replace
 
 from lictor.connect.intentions.match import decide
@@ -27,49 +38,9 @@ from lictor.connect.proxy.http.parser import MAX_HEAD, parse_request
 from lictor.connect.proxy.http.session import HEAD_TIMEOUT, IDLE_TIMEOUT
 from lictor.connect.proxy.ipc import Drain
 from lictor.connect.proxy.policy.rbac import RBACFilter
-from lictor.connect.proxycfg.snapshot import Policy, Public, Rule
+from lictor.connect.proxycfg.snapshot import Policy, Rule
 
-ADMIN = Permission(action="deny", http=HTTPPermission(path_prefix="/admin"))
-READING = Permission(action="allow", http=HTTPPermission(path_prefix="/", methods=("GET", "HEAD")))
-WEB = Rule(source="web", destination="db", permissions=(ADMIN, READING))
-ALL = Rule(source="web", destination="db", action="allow")
 NONE = Rule(source="web", destination="db", action="deny")
-
-FINE = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
-
-
-def serving(*rules, capacity=CAPACITY, **changes):
-    return World(
-        snapshot(
-            authority().leaf(uri("db")),
-            policy=Policy(rules=rules or (ALL,)),
-            public=Public(bind=PUBLIC, app=APP, protocol="http"),
-            **changes,
-        ),
-        capacity=capacity,
-    )
-
-
-def get(path="/", *lines, method="GET", body=b""):
-    head = [f"{method} {path} HTTP/1.1", "Host: db", *lines, "", ""]
-    return "\r\n".join(head).encode("latin-1") + body
-
-
-def asked(world, number=-1):
-    """What has come to the application."""
-    return world.applications[number].read()
-
-
-def answered(world, peer, answer=FINE, number=-1):
-    """Let the application answer; what the caller got of it."""
-    world.applications[number].send(answer)
-    return heard(peer)
-
-
-def heard(peer):
-    peer.go_on()
-    content, peer.received = peer.received, b""
-    return content
 
 
 def cut(raw, places):

@@ -1,14 +1,13 @@
 """What the service's own settings and the mesh entry do to inbound requests."""
 
 import pytest
+from meshworld.http_callee import ALL, FINE, WEB, answered, asked, get, heard, serving
 from msgspec import convert
 from msgspec.structs import replace
 
 from lictor.connect.discovery.config_entries import InstanceRateLimits, MeshSettings
 from lictor.connect.intentions.permissions import HeaderPermission, HTTPPermission, Permission
 from lictor.connect.proxycfg.snapshot import Policy, Rule
-
-from .test_inbound import ALL, FINE, WEB, answered, asked, get, heard, serving
 
 
 def normalizing(**settings):

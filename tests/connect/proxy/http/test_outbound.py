@@ -4,58 +4,13 @@ from collections import Counter
 
 import pytest
 from meshworld.authority import authority, uri
-from meshworld.world import LOCAL, World, endpoint, snapshot, upstream
+from meshworld.http_caller import CLUSTERS, FINE, ONE, THREE, TWO, Calling, chain, get
 
-from lictor.connect.discovery.chain import Chain, ChainResolver, ChainRoute, ChainSplit, Node
+from lictor.connect.discovery.chain import ChainRoute, ChainSplit, Node
 from lictor.connect.discovery.traffic_entries import HTTPMatch, QueryMatch, Route, RouteMatch
 from lictor.connect.proxy.http.pool import IDLE_TIMEOUT
 from lictor.connect.proxy.io.shared_memory import SharedMemory, size_of
-from lictor.connect.proxycfg.snapshot import Address, Cluster
-
-ONE, TWO, THREE = (endpoint(port) for port in (1, 2, 3))
-FINE = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
-
-
-def get(path="/", *lines, method="GET"):
-    return "\r\n".join([f"{method} {path} HTTP/1.1", "Host: cache", *lines, "", ""]).encode()
-
-
-class Calling:
-    """The application of ``web``, and sidecars of ``cache`` at some endpoints."""
-
-    def __init__(self, *endpoints, present=None, together=None, **changes):
-        self.callers = {}
-        news = upstream(*endpoints, protocol="http", **changes)
-        leaf = authority().leaf(uri("web"))
-        told = snapshot(leaf, service="web", public=None, upstreams=(news,))
-        self.world = World(told, together=together)
-        for one in endpoints if present is None else present:
-            self.callers[one] = self.world.sidecar(one, authority().leaf(uri("cache")))
-
-    def open(self):
-        return self.world.io.call(LOCAL)
-
-    def settle(self, rounds=6):
-        for _ in range(rounds):
-            for peers in self.callers.values():
-                for peer in list(peers):
-                    if not peer.end.was_reset:
-                        peer.go_on(1)
-            self.world.settle()
-
-    def ask(self, app, raw=None, answer=FINE):
-        """What the application gets; and which endpoints were asked."""
-        app.send(raw or get())
-        self.settle()
-        asked = []
-        for one, peers in self.callers.items():
-            for peer in peers:
-                if peer.received:
-                    asked.append((one, peer.received))
-                    peer.received = b""
-                    peer.say(answer)
-        self.world.settle()
-        return app.read(), asked
+from lictor.connect.proxycfg.snapshot import Address
 
 
 def test_every_request_of_one_connection_finds_its_own_endpoint():
@@ -273,30 +228,6 @@ def test_a_removed_upstream_gets_no_more_requests():
     assert busy.read().endswith(b"Connection: close\r\n\r\nok")
     assert busy.other_ended
     assert all(peer.end.other_ended for peers in calling.callers.values() for peer in peers)
-
-
-def resolver(name):
-    return Node(
-        type="resolver", name=name, resolver=ChainResolver(connect_timeout="5s", target=name)
-    )
-
-
-def chain(start, **nodes):
-    return Chain(
-        service_name="cache",
-        namespace="default",
-        datacenter="dc1",
-        protocol="http",
-        start_node=start,
-        nodes={"one": resolver("one"), "two": resolver("two"), **nodes},
-        targets={},
-    )
-
-
-CLUSTERS = {
-    "one": Cluster(name="one", sni="", endpoints=(ONE,)),
-    "two": Cluster(name="two", sni="", endpoints=(TWO,)),
-}
 
 
 def asked_by(calling, app, raw):

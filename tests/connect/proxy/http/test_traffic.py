@@ -4,14 +4,13 @@ The usual cases are rows of ``tests/acceptance/conformance``.
 """
 
 import pytest
+from meshworld.http_caller import CLUSTERS, FINE, ONE, TWO, Calling, chain, get
 from msgspec import convert
 
 from lictor.connect.discovery.chain import ChainRoute, Node
 from lictor.connect.discovery.traffic_entries import Route
 from lictor.connect.proxy.http import bodies
 from lictor.connect.proxy.http.mirror import MAX_MIRRORS
-
-from .test_outbound import CLUSTERS, FINE, ONE, TWO, Calling, chain, get
 
 MIRRORED = "lictor_proxy_mirrored_requests_total"
 

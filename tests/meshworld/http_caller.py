@@ -1,0 +1,76 @@
+"""A simulated worker whose application makes HTTP requests to an upstream."""
+
+from lictor.connect.discovery.chain import Chain, ChainResolver, Node
+from lictor.connect.proxycfg.snapshot import Cluster
+
+from .authority import authority, uri
+from .world import LOCAL, World, endpoint, snapshot, upstream
+
+ONE, TWO, THREE = (endpoint(port) for port in (1, 2, 3))
+FINE = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+
+
+def get(path="/", *lines, method="GET"):
+    return "\r\n".join([f"{method} {path} HTTP/1.1", "Host: cache", *lines, "", ""]).encode()
+
+
+class Calling:
+    """The application of ``web``, and sidecars of ``cache`` at some endpoints."""
+
+    def __init__(self, *endpoints, present=None, together=None, **changes):
+        self.callers = {}
+        news = upstream(*endpoints, protocol="http", **changes)
+        leaf = authority().leaf(uri("web"))
+        told = snapshot(leaf, service="web", public=None, upstreams=(news,))
+        self.world = World(told, together=together)
+        for one in endpoints if present is None else present:
+            self.callers[one] = self.world.sidecar(one, authority().leaf(uri("cache")))
+
+    def open(self):
+        return self.world.io.call(LOCAL)
+
+    def settle(self, rounds=6):
+        for _ in range(rounds):
+            for peers in self.callers.values():
+                for peer in list(peers):
+                    if not peer.end.was_reset:
+                        peer.go_on(1)
+            self.world.settle()
+
+    def ask(self, app, raw=None, answer=FINE):
+        """What the application gets; and which endpoints were asked."""
+        app.send(raw or get())
+        self.settle()
+        asked = []
+        for one, peers in self.callers.items():
+            for peer in peers:
+                if peer.received:
+                    asked.append((one, peer.received))
+                    peer.received = b""
+                    peer.say(answer)
+        self.world.settle()
+        return app.read(), asked
+
+
+def resolver(name):
+    return Node(
+        type="resolver", name=name, resolver=ChainResolver(connect_timeout="5s", target=name)
+    )
+
+
+def chain(start, **nodes):
+    return Chain(
+        service_name="cache",
+        namespace="default",
+        datacenter="dc1",
+        protocol="http",
+        start_node=start,
+        nodes={"one": resolver("one"), "two": resolver("two"), **nodes},
+        targets={},
+    )
+
+
+CLUSTERS = {
+    "one": Cluster(name="one", sni="", endpoints=(ONE,)),
+    "two": Cluster(name="two", sni="", endpoints=(TWO,)),
+}
