@@ -31,6 +31,7 @@ def check_settings(config: AgentConfig) -> None:
     sinks(config)
     if config.server:
         founding_entries(config.config_entries.bootstrap)
+        _check_ca(config)
     if config.enable_syslog and config.syslog_facility.upper() not in FACILITIES:
         raise InvalidConfig(f"invalid syslog facility: {config.syslog_facility}")
     try:
@@ -42,6 +43,17 @@ def check_settings(config: AgentConfig) -> None:
         from .watch_handlers import watches_of  # few agents have any
 
         watches_of(config, config.listeners.http, config.listeners.https)
+
+
+def _check_ca(config: AgentConfig) -> None:
+    connect = config.connect
+    if connect.enabled and connect.ca_provider not in ("", "consul"):
+        from lictor.registry.server.ca.validation import checked  # loads OpenSSL
+
+        try:
+            checked(connect.ca_provider, connect.ca_config)
+        except RegistryError as error:
+            raise InvalidConfig(f"connect.ca_config: {error}") from error
 
 
 def check_host(config: AgentConfig) -> None:

@@ -398,11 +398,13 @@ class CASigner(Record, frozen=True, kw_only=True):
     root: str
     """The root's fingerprint, the primary key."""
     private_key: str
-    """PEM; empty once the root was rotated out."""
+    """PEM; empty once the root was rotated out, or if ``provider`` holds it."""
     rotated_out_at: int
     """Nanoseconds since the Unix epoch; 0 while it is active."""
     create_index: int
     modify_index: int
+    provider: str = ""
+    """The external provider that signs, with the root's last intermediate; empty for our own."""
 
     # a repr ends up in tracebacks and logs
     @override

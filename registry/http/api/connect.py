@@ -88,7 +88,7 @@ async def read_configuration(request: Request) -> Reply:
     check_datacenter(request.query, request.config.datacenter)
     answer = await request.server.read(ReadCAConfiguration())
     if answer.value is None:
-        raise Refused(CONNECT_DISABLED)
+        raise Refused("The CA is not initialized yet; the leader's log says why")
     return Reply(200, answer.body, JSON)
 
 

@@ -4,14 +4,14 @@ All durable data is in the replicated state. The log rejects what a deposed lead
 
 Invariants
     I1  A private key is in the state's signers and in this module's locals, nowhere else.
-    I2  A root is active exactly when its signer has a key.
+    I2  The active root's signer has a key, unless Vault holds it. No other signer has one.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from datetime import UTC, datetime, timedelta
+from math import inf
 from typing import Any, Final
 
 import msgspec
@@ -37,9 +37,14 @@ from lictor.registry.state.store import ONLY
 from lictor.registry.state.table import Topic
 from lictor.runtime.interfaces import Runtime, uuid4
 
-from .config import CONSUL, DEFAULTS, UNSUPPORTED_PROVIDERS, ProviderConfig, read, spelled
+from .config import CONSUL, DEFAULTS, VAULT, ProviderConfig, read, spelled
 from .metrics import AuthorityMetrics
 from .rate_limit import SigningRateLimiter
+from .roots import cross_signed_of, expiry_of, instant, records_of
+from .validation import check_credential_files, checked, settings_of
+from .vault import VaultCA, is_issued_by, renewal_time
+from .vault_client import HTTPTransport, Send, VaultClient, VaultError
+from .vault_config import VaultConfig, read_vault, unknown_keys
 
 log = structlog.get_logger("connect")
 
@@ -76,6 +81,7 @@ class CAManager:
         provider: str = "",
         config: Mapping[str, Any] | None = None,
         metrics: AuthorityMetrics,
+        transport: Callable[[VaultConfig, Runtime], Send] = HTTPTransport,
     ) -> None:
         """``submit`` replicates a command; ``config`` initializes the CA of a new cluster."""
         self._machine = machine
@@ -86,11 +92,14 @@ class CAManager:
         self._provider = provider or CONSUL
         self._config = spelled(config or {})
         self._metrics = metrics
+        self._transport = transport
+        self._vaults: list[tuple[dict[str, Any] | None, VaultCA]] = []
+        """The providers of the last two configurations, with their tokens: active and wanted."""
         self._turns = SigningRateLimiter(runtime.clock)
         self._changing = asyncio.Lock()
         self._warned_at = 0.0
-        self._replaced = asyncio.Event()
-        """Set after a snapshot restore, which may leave no CA."""
+        self._recheck = asyncio.Event()
+        """Set after a change, or a snapshot restore, which may leave no CA."""
         self._routine = LeaderRoutine("authority")
         machine.listen(self._follow)
 
@@ -105,7 +114,7 @@ class CAManager:
 
     def _follow(self, topics: set[Topic]) -> None:
         if not topics:
-            self._replaced.set()
+            self._recheck.set()
 
     # -- signing ----------------------------------------------------------------------------------
 
@@ -127,19 +136,19 @@ class CAManager:
             async with self._turns.turn(
                 per_second=given.csr_max_per_second, at_once=given.csr_max_concurrent
             ):
-                _, serial, index = await self._serial(trust.cluster_id)
-                active = self._active()  # it may have changed meanwhile
-                if active is None:
-                    raise Refused(NOT_READY)
-                root, signer = active
-                leaf = rules.sign(
-                    rules.Root(root.root_cert, signer.private_key),
-                    request,
-                    identity,
-                    serial=serial,
-                    now=self._now(),
-                    ttl=given.leaf_ttl,
-                )
+                vault = self._active_vault()
+                if vault is None:
+                    leaf, chain, root, index = await self._sign_here(
+                        request, identity, trust.cluster_id
+                    )
+                else:
+                    root, signer = self._require_active()
+                    leaf, issuer = await vault.sign(request_pem, request, identity)
+                    if not is_issued_by(issuer, root.root_cert):
+                        self._recheck.set()
+                        raise Refused("Vault's intermediate is not signed by the active root")
+                    chain = (issuer, *cross_signed_of(root, signer))
+                    _, _, index = await self._serial(trust.cluster_id)
         except rules.NotSigned as error:
             self._metrics.refused += 1
             raise Refused(str(error)) from error
@@ -150,8 +159,8 @@ class CAManager:
         service = identity.service if isinstance(identity, ServiceIdentity) else ""
         agent = identity.agent if isinstance(identity, AgentIdentity) else ""
         return IssuedLeaf(
-            serial_number=certificates.serial_text(serial),
-            cert_pem=leaf.certificate + "".join(root.intermediate_certs or ()),
+            serial_number=certificates.serial_text(leaf.serial),
+            cert_pem=leaf.certificate + "".join(chain),
             service=service,
             service_uri=leaf.uri if service else "",
             agent=agent,
@@ -164,6 +173,18 @@ class CAManager:
             create_index=index,
             modify_index=index,
         )
+
+    async def _sign_here(
+        self, request: certificates.Request, identity: rules.LeafIdentity, cluster_id: str
+    ) -> tuple[rules.Leaf, tuple[str, ...], CARoot, int]:
+        """A leaf from the built-in provider, with its chain, its root and its index."""
+        _, serial, index = await self._serial(cluster_id)
+        root, signer = self._require_active()  # it may have changed meanwhile
+        if signer.provider:
+            raise Refused("the CA provider has just changed; try again")
+        own, ttl = rules.Root(root.root_cert, signer.private_key), self._given().leaf_ttl
+        leaf = rules.sign(own, request, identity, serial=serial, now=self._now(), ttl=ttl)
+        return leaf, cross_signed_of(root, signer), root, index
 
     # -- changing ---------------------------------------------------------------------------------
 
@@ -186,50 +207,91 @@ class CAManager:
                     " or identical to the current value"
                 )
             wanted = msgspec.structs.replace(wanted, state=_test_state(wanted) or current.state)
-            given = _checked(wanted)
-            if (wanted.provider, wanted.config) == (current.provider, current.config):
+            given = checked(wanted.provider, wanted.config)
+            expected, is_switch = current.modify_index, wanted.provider != current.provider
+            rekeys = _identity(given) != _identity(read(current.config))
+            if wanted.provider == VAULT:  # also if unchanged: Vault may have a new root
+                check_credential_files(wanted.config, self._config)
+                command = await self._vault_change(wanted, expected, rekeys=rekeys)
+            elif is_switch or rekeys:
+                command = await self._rotation(wanted, given, expected)
+            elif wanted.config != current.config:
+                command = SetAuthority(wanted, expected)
+            else:
                 return
-            command = SetAuthority(wanted, current.modify_index)
-            if _identity(given) != _identity(read(current.config)):
-                command = await self._rotation(wanted, given, current.modify_index)
+            before = self._active()
             if not await self._submit(command, origin):
                 raise Refused("CA configuration was changed meanwhile; try again")
-            if command.root is not None:
-                log.info("root rotated", root=command.root.id)
+            self._recheck.set()
+            if command.root is not None and (before is None or before[0].id != command.root.id):
+                log.info("root rotated", root=command.root.id, provider=wanted.provider)
 
     async def _rotation(
         self, wanted: CAConfiguration, given: ProviderConfig, expected: int
     ) -> SetAuthority:
-        """The command that installs a new root, cross-signed by the old one."""
-        trust = self._machine.state.ca_trust.rows[ONLY]
-        root = await self._new_root(trust.cluster_id, given)
+        """The command that installs a new root of our own, cross-signed by the old one."""
+        cluster_id = self._machine.state.ca_trust.rows[ONLY].cluster_id
+        root = await self._new_root(cluster_id, given)
         active = self._active()
-        vouched: tuple[str, ...] = ()
-        if active is not None:
-            old, signer = active
-            if root.id == old.id:
-                return SetAuthority(wanted, expected)
-            _, serial, _ = await self._serial(trust.cluster_id)
-            try:
-                vouched = (
-                    rules.cross_sign(
-                        rules.Root(old.root_cert, signer.private_key),
-                        root.certificate,
-                        cluster_id=trust.cluster_id,
-                        serial=serial,
-                        now=self._now(),
-                    ),
-                )
-            except certificates.Unusable as error:
-                if not wanted.force_without_cross_signing:
-                    raise Refused(NO_CROSS_SIGNING) from error
-        shown, signer = _records(root, trust.cluster_id, vouched=vouched)
-        return SetAuthority(wanted, expected, shown, signer)
+        if active is not None and active[0].id == root.id and not active[1].provider:
+            return SetAuthority(wanted, expected)
+        cross_signed = await self._cross_signed(root, wanted, cluster_id)
+        return SetAuthority(
+            wanted, expected, *records_of(root, cluster_id, cross_signed=cross_signed)
+        )
+
+    async def _vault_change(
+        self, wanted: CAConfiguration, expected: int, *, rekeys: bool = False
+    ) -> SetAuthority:
+        """Set up Vault for ``wanted``; return the command that makes its root the active one."""
+        if ignored := unknown_keys(wanted.config):
+            log.warning("settings have no effect with vault", keys=",".join(ignored))
+        cluster_id = self._machine.state.ca_trust.rows[ONLY].cluster_id
+        vault = self._vault_for(wanted)
+        root = rules.Root(await vault.ensure_root(cluster_id, self._label()), "")
+        # first, because a new intermediate replaces the one that may be signing now
+        cross_signed = await self._cross_signed(root, wanted, cluster_id)
+        await vault.prepare_intermediate()
+        intermediate = await vault.intermediate()
+        if rekeys or self._clock.wall() >= renewal_time(intermediate, root.certificate):
+            intermediate = await vault.new_intermediate(cluster_id, self._label())
+        records = records_of(root, cluster_id, cross_signed=cross_signed, intermediate=intermediate)
+        return SetAuthority(wanted, expected, *records)
+
+    async def _cross_signed(
+        self, new: rules.Root, wanted: CAConfiguration, cluster_id: str
+    ) -> tuple[str, ...]:
+        """``new`` signed by the active root, if there is one and that can or must be done."""
+        active = self._active()
+        if active is None:
+            return ()
+        old, signer = active
+        if old.id == new.id:
+            return cross_signed_of(old, signer)
+        try:
+            if (vault := self._active_vault()) is not None:
+                signed = await vault.cross_sign(new.certificate)
+                if not is_issued_by(signed, old.root_cert):
+                    raise VaultError("Vault no longer signs with the active root")
+                return (signed,)
+            _, serial, _ = await self._serial(cluster_id)
+            own = rules.Root(old.root_cert, signer.private_key)
+            return (
+                rules.cross_sign(
+                    own, new.certificate, cluster_id=cluster_id, serial=serial, now=self._now()
+                ),
+            )
+        except (certificates.Unusable, VaultError) as error:
+            if not wanted.force_without_cross_signing:
+                cause = f" {error}" if isinstance(error, VaultError) else ""
+                raise Refused(NO_CROSS_SIGNING + cause) from error
+            log.warning("root not cross-signed", error=str(error))
+            return ()
 
     async def _new_root(self, cluster_id: str, given: ProviderConfig) -> rules.Root:
         """Generate a root, off the event loop: an RSA key takes long."""
         _, serial, _ = await self._serial(cluster_id)
-        settings, label, now = _settings(given), self._label(), self._now()
+        settings, label, now = settings_of(given), self._label(), self._now()
         try:
             return await self._runtime.disk.run_aside(
                 lambda: rules.new_root(
@@ -245,18 +307,20 @@ class CAManager:
     async def _run(self) -> None:
         pause = RETRY
         while True:
-            self._replaced.clear()
+            self._recheck.clear()
             try:
                 await self._begin()
                 await self._check_roots()
+                due = await self._check_vault()
             except RegistryError as error:
                 log.warning("connect ca not ready", error=str(error))
                 await self._clock.sleep(pause)
                 pause = min(2 * pause, MAX_RETRY)
             else:
-                await self._clock.wait(
-                    self._replaced, until=self._clock.now() + ROOT_CHECK_INTERVAL
-                )
+                if due < inf:
+                    await self._clock.sleep(RETRY)  # bounds the requests to Vault
+                until = min(due, self._clock.now() + ROOT_CHECK_INTERVAL)
+                await self._clock.wait(self._recheck, until=until)
                 pause = RETRY
 
     async def _begin(self) -> None:
@@ -273,12 +337,44 @@ class CAManager:
             create_index=0,
             modify_index=0,
         )
-        given = _checked(wanted)
+        given = checked(wanted.provider, config)
         cluster_id, _, _ = await self._serial(wanted_id)
-        root = await self._new_root(cluster_id, given)
-        shown, signer = _records(root, cluster_id)
-        if await self._submit(SetAuthority(wanted, 0, shown, signer), SERVER):
-            log.info("ca root created", root=shown.id)
+        if wanted.provider == VAULT:
+            command = await self._vault_change(wanted, 0)
+        else:
+            root = await self._new_root(cluster_id, given)
+            command = SetAuthority(wanted, 0, *records_of(root, cluster_id))
+        if await self._submit(command, SERVER) and command.root is not None:
+            log.info("ca root created", root=command.root.id, provider=wanted.provider)
+
+    async def _check_vault(self) -> float:
+        """Renew Vault's token and intermediate when they are due; return the next such instant."""
+        async with self._changing:
+            vault = self._active_vault()
+            if vault is None:
+                return inf
+            current = self._machine.state.ca_config.rows[ONLY]
+            root, signer = self._require_active()
+            token_due = await vault.client.keep_token_valid()
+            if await vault.root() != root.root_cert:
+                raise Refused("Vault has another root; write the CA configuration again to use it")
+            cluster_id, intermediate = root.external_trust_domain, await vault.intermediate()
+            if self._clock.wall() >= renewal_time(intermediate, root.root_cert):
+                await vault.prepare_intermediate()
+                intermediate = await vault.new_intermediate(cluster_id, self._label())
+            if (intermediate,) != (root.intermediate_certs or ())[-1:]:
+                records = records_of(
+                    rules.Root(root.root_cert, ""),
+                    cluster_id,
+                    cross_signed=cross_signed_of(root, signer),
+                    intermediate=intermediate,
+                )
+                if await self._submit(
+                    SetAuthority(current, current.modify_index, *records), SERVER
+                ):
+                    log.info("ca intermediate renewed", key=records[0].signing_key_id)
+            left = renewal_time(intermediate, root.root_cert) - self._clock.wall()
+            return min(token_due, self._clock.now() + min(left, ROOT_CHECK_INTERVAL))
 
     async def _check_roots(self) -> None:
         """Prune roots whose leaves have all expired; warn if the active root expires soon."""
@@ -306,8 +402,28 @@ class CAManager:
         for root in state.ca_roots.rows.values():
             if root.active:
                 signer = state.ca_signers.rows.get(root.id)
-                return (root, signer) if signer and signer.private_key else None
+                return (
+                    (root, signer) if signer and (signer.private_key or signer.provider) else None
+                )
         return None
+
+    def _require_active(self) -> tuple[CARoot, CASigner]:
+        if (active := self._active()) is None:
+            raise Refused(NOT_READY)
+        return active
+
+    def _active_vault(self) -> VaultCA | None:
+        current = self._machine.state.ca_config.rows.get(ONLY)
+        return self._vault_for(current) if current and current.provider == VAULT else None
+
+    def _vault_for(self, wanted: CAConfiguration) -> VaultCA:
+        found = next((vault for config, vault in self._vaults if config == wanted.config), None)
+        if found is None:
+            config = read_vault(wanted.config)
+            client = VaultClient(config, self._runtime, self._transport(config, self._runtime))
+            found = VaultCA(config, read(wanted.config), client)
+            self._vaults = [*self._vaults[-1:], (wanted.config, found)]
+        return found
 
     def _given(self) -> ProviderConfig:
         current = self._machine.state.ca_config.rows.get(ONLY)
@@ -325,86 +441,11 @@ class CAManager:
         return "".join(self._runtime.rng.choice(LABEL_DIGITS) for _ in range(8))
 
 
-def _checked(wanted: CAConfiguration) -> ProviderConfig:
-    """Parse and validate ``wanted``.
-
-    Raises:
-        Refused: it is invalid or unsupported.
-    """
-    if wanted.provider != CONSUL:
-        if reason := UNSUPPORTED_PROVIDERS.get(wanted.provider):
-            message = f"error configuring provider: {reason}"
-            raise Refused(message)
-        message = f'could not initialize provider: unknown CA provider "{wanted.provider}"'
-        raise Refused(message)
-    given = read(wanted.config)
-    try:
-        _settings(given).check(any_lifetime=given.skip_validate)
-    except rules.BadSettings as error:
-        message = f"error configuring provider: {error}"
-        raise Refused(message) from error
-    return given
-
-
 def _identity(given: ProviderConfig) -> tuple[str, str, str, int]:
     """The settings whose change requires a new root."""
     if given.private_key:
         return given.private_key, given.root_certificate, "", 0
     return "", "", given.key_type, given.key_bits
-
-
-def _settings(given: ProviderConfig) -> rules.Settings:
-    return rules.Settings(
-        leaf_ttl=given.leaf_ttl,
-        intermediate_ttl=given.intermediate_ttl,
-        root_ttl=given.root_ttl,
-        csr_max_per_second=given.csr_max_per_second,
-        csr_max_concurrent=given.csr_max_concurrent,
-        key_type=given.key_type,
-        key_bits=given.key_bits,
-        private_key=given.private_key,
-        root_certificate=given.root_certificate,
-    )
-
-
-def _records(
-    root: rules.Root, cluster_id: str, *, vouched: tuple[str, ...] = ()
-) -> tuple[CARoot, CASigner]:
-    """The records of ``root``: its public part and its private signer."""
-    certificate = certificates.read_certificate(root.certificate)
-    validity = certificates.validity_of(certificate)
-    kind, bits = certificates.key_kind(certificates.read_key(root.private_key))
-    shown = CARoot(
-        id=root.id,
-        name="Consul CA Root Cert",
-        serial_number=certificate.serial_number & (2**64 - 1),
-        signing_key_id=certificates.colons(certificates.subject_key_id(certificate)),
-        external_trust_domain=cluster_id,
-        not_before=instant(validity.not_before),
-        not_after=instant(validity.not_after),
-        root_cert=root.certificate,
-        intermediate_certs=vouched or None,
-        active=True,
-        private_key_type=kind,
-        private_key_bits=bits,
-        create_index=0,
-        modify_index=0,
-    )
-    signer = CASigner(
-        root=root.id, private_key=root.private_key, rotated_out_at=0, create_index=0, modify_index=0
-    )
-    return shown, signer
-
-
-def expiry_of(root: CARoot) -> float:
-    """When ``root`` expires, in seconds since the Unix epoch."""
-    return datetime.fromisoformat(root.not_after).timestamp()
-
-
-def instant(seconds: int) -> str:
-    """``seconds`` since the Unix epoch in Go's time format."""
-    moment = datetime.fromtimestamp(0, UTC) + timedelta(seconds=seconds)
-    return moment.strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def _test_state(wanted: CAConfiguration) -> dict[str, str] | None:

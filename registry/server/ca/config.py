@@ -20,9 +20,9 @@ from lictor.registry.errors import Refused
 NANOSECONDS: Final = 1e9
 CONSUL: Final = "consul"
 """The built-in provider."""
+VAULT: Final = "vault"
 
 UNSUPPORTED_PROVIDERS: Final = {
-    "vault": "must provide a Vault token",
     "aws-pca": "AWS PCA is not part of this build; use the built-in provider",
 }
 """Consul's other providers, each with the error that rejects it."""
@@ -39,6 +39,9 @@ NAMES: Final = (
     "LeafCertTTL", "IntermediateCertTTL", "RootCertTTL", "RotationPeriod", "CSRMaxPerSecond",
     "CSRMaxConcurrent", "PrivateKeyType", "PrivateKeyBits", "PrivateKey", "RootCert",
     "SkipValidate", "ClusterID",
+    "Address", "Token", "Namespace", "AuthMethod", "RootPKIPath", "RootPKINamespace",
+    "IntermediatePKIPath", "IntermediatePKINamespace", "CAFile", "CAPath", "CertFile", "KeyFile",
+    "TLSServerName", "TLSSkipVerify",
 )  # fmt: skip
 """Every key, as Consul spells it."""
 
@@ -99,8 +102,13 @@ def read(config: Mapping[str, Any] | None) -> ProviderConfig:
     return ProviderConfig(**found)
 
 
+def plain(key: str) -> str:
+    """``key`` without capitals and underscores, the form in which keys are compared."""
+    return key.replace("_", "").lower()
+
+
 def _known(key: str) -> str | None:
-    return _BY_PLAIN.get(key.replace("_", "").lower())
+    return _BY_PLAIN.get(plain(key))
 
 
 def _seconds(value: Any) -> float:

@@ -1,0 +1,65 @@
+"""The stored records of a CA root. Pure."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from lictor.connect.ca import authority as rules
+from lictor.connect.ca import certificates
+from lictor.registry.model.records import CARoot, CASigner
+
+from .config import VAULT
+
+
+def records_of(
+    root: rules.Root, cluster_id: str, *, cross_signed: tuple[str, ...] = (), intermediate: str = ""
+) -> tuple[CARoot, CASigner]:
+    """The public and the private record of ``root``. With ``intermediate``, Vault has the keys."""
+    certificate = certificates.read_certificate(root.certificate)
+    signing = certificates.read_certificate(intermediate) if intermediate else certificate
+    validity = certificates.validity_of(certificate)
+    key = certificates.public_key_of(certificate)
+    shown = CARoot(
+        id=root.id,
+        name="Vault CA Primary Cert" if intermediate else "Consul CA Root Cert",
+        serial_number=certificate.serial_number & (2**64 - 1),
+        signing_key_id=certificates.colons(certificates.subject_key_id(signing)),
+        external_trust_domain=cluster_id,
+        not_before=instant(validity.not_before),
+        not_after=instant(validity.not_after),
+        root_cert=root.certificate,
+        intermediate_certs=(*cross_signed, intermediate) if intermediate else cross_signed or None,
+        active=True,
+        private_key_type="ec" if isinstance(key, ec.EllipticCurvePublicKey) else "rsa",
+        private_key_bits=key.key_size,
+        create_index=0,
+        modify_index=0,
+    )
+    signer = CASigner(
+        root=root.id,
+        private_key=root.private_key,
+        rotated_out_at=0,
+        create_index=0,
+        modify_index=0,
+        provider=VAULT if intermediate else "",
+    )
+    return shown, signer
+
+
+def cross_signed_of(root: CARoot, signer: CASigner) -> tuple[str, ...]:
+    """The certificates by which the previous root vouches for ``root``."""
+    chain = root.intermediate_certs or ()
+    return chain[:-1] if signer.provider else chain
+
+
+def expiry_of(root: CARoot) -> float:
+    """When ``root`` expires, in seconds since the Unix epoch."""
+    return datetime.fromisoformat(root.not_after).timestamp()
+
+
+def instant(seconds: int) -> str:
+    """``seconds`` since the Unix epoch in Go's time format."""
+    moment = datetime.fromtimestamp(0, UTC) + timedelta(seconds=seconds)
+    return moment.strftime("%Y-%m-%dT%H:%M:%SZ")

@@ -1,0 +1,71 @@
+"""Validates a CA configuration for its provider."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from lictor.connect.ca import authority as rules
+from lictor.registry.errors import Refused
+
+from .config import CONSUL, UNSUPPORTED_PROVIDERS, VAULT, ProviderConfig, read
+from .vault_config import read_vault
+
+
+def checked(provider: str, config: Mapping[str, Any] | None) -> ProviderConfig:
+    """Parse and validate ``config``.
+
+    Raises:
+        Refused: it is invalid or unsupported.
+    """
+    if reason := UNSUPPORTED_PROVIDERS.get(provider):
+        raise Refused(f"error configuring provider: {reason}")
+    if provider == VAULT:
+        read_vault(config)
+    elif provider != CONSUL:
+        raise Refused(f'could not initialize provider: unknown CA provider "{provider}"')
+    given = read(config)
+    try:
+        settings_of(given).check(any_lifetime=given.skip_validate)
+    except rules.BadSettings as error:
+        raise Refused(f"error configuring provider: {error}") from error
+    return given
+
+
+def check_credential_files(wanted: Mapping[str, Any] | None, own: Mapping[str, Any]) -> None:
+    """Refuse a login with files unless the server's ``own`` settings send them to that address.
+
+    Otherwise a caller of the API could have any of the server's files sent anywhere.
+    """
+    vault = read_vault(wanted)
+    if vault.login is None or not vault.login.files:
+        return
+    try:
+        allowed = read_vault(own)
+    except Refused:
+        pass
+    else:
+        if allowed.login and (allowed.address, allowed.login.files) == (
+            vault.address,
+            vault.login.files,
+        ):
+            return
+    raise Refused(
+        "error configuring provider: an auth method that reads files needs the same Address and"
+        " files in connect.ca_config of the servers"
+    )
+
+
+def settings_of(given: ProviderConfig) -> rules.Settings:
+    """``given`` as the settings of the pure CA rules."""
+    return rules.Settings(
+        leaf_ttl=given.leaf_ttl,
+        intermediate_ttl=given.intermediate_ttl,
+        root_ttl=given.root_ttl,
+        csr_max_per_second=given.csr_max_per_second,
+        csr_max_concurrent=given.csr_max_concurrent,
+        key_type=given.key_type,
+        key_bits=given.key_bits,
+        private_key=given.private_key,
+        root_certificate=given.root_certificate,
+    )

@@ -1,0 +1,218 @@
+"""The CA provider ``vault``: a root and an intermediate PKI engine hold the keys.
+
+It uses the paths and the role name that Consul uses, so the same Vault policies apply.
+Source: Vault's API documentation of the PKI secrets engine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from math import inf
+from typing import Any, Final
+
+import structlog
+from cryptography import x509
+
+from lictor.connect.ca import authority as rules
+from lictor.connect.ca import certificates
+from lictor.connect.ca.spiffe import AgentIdentity, AuthorityIdentity, trust_domain
+
+from .config import ProviderConfig
+from .vault_client import VaultClient, VaultError
+from .vault_config import Mount, VaultConfig
+
+log = structlog.get_logger("connect")
+
+ROLE: Final = "leaf-cert"
+TEN_YEARS: Final = 87600 * 3600.0
+
+
+class VaultCA:
+    """The operations of a CA on one Vault. Certificates are PEM; each raises VaultError."""
+
+    def __init__(self, config: VaultConfig, settings: ProviderConfig, client: VaultClient) -> None:
+        self.config = config
+        self.client = client
+        self._settings = settings
+
+    async def root(self) -> str:
+        """The certificate of the root engine; empty if it has none."""
+        return await self._certificate(self.config.root)
+
+    async def intermediate(self) -> str:
+        """The certificate of the intermediate engine; empty if it has none."""
+        return await self._certificate(self.config.intermediate)
+
+    async def ensure_root(self, cluster_id: str, label: str) -> str:
+        """The root. A missing engine is mounted and an empty one gets a root; none is replaced."""
+        if existing := await self.root():
+            return existing
+        ttl = _duration(self._settings.root_ttl or TEN_YEARS)
+        await self._mount(self.config.root, "root", ttl)
+        body = {**self._subject(cluster_id, label), **self._key(), "ttl": ttl}
+        await self._post(self.config.root, "root/generate/internal", body)
+        if generated := await self.root():
+            return generated
+        raise VaultError(f"Vault: {self.config.root.path} has no default issuer")
+
+    async def prepare_intermediate(self) -> None:
+        """Mount the intermediate engine if it is missing, and write the role for leaves."""
+        mount, settings = self.config.intermediate, self._settings
+        ttl = _duration(settings.intermediate_ttl)
+        if not await self._mount(mount, "intermediate", ttl):
+            try:
+                path = f"sys/mounts/{mount.path}/tune"
+                await self.client.call(
+                    "POST", path, {"max_lease_ttl": ttl}, namespace=mount.namespace
+                )
+            except VaultError as error:  # a policy for engines that Vault's operators manage
+                log.info("vault engine not tuned", error=str(error))
+        role = {
+            "allow_any_name": True,
+            "allowed_uri_sans": "spiffe://*",
+            "enforce_hostnames": False,
+            "key_type": "any",
+            "max_ttl": _duration(settings.leaf_ttl),
+            "no_store": True,
+            "require_cn": False,
+            # only the names that we authorized, which are passed beside the CSR
+            "use_csr_common_name": False,
+            "use_csr_sans": False,
+        }
+        await self._post(mount, f"roles/{ROLE}", role)
+
+    async def new_intermediate(self, cluster_id: str, label: str) -> str:
+        """Generate an intermediate, have the root sign it, and make it the one that signs."""
+        mount, subject = self.config.intermediate, self._subject(cluster_id, label)
+        made = await self._post(mount, "intermediate/generate/internal", subject | self._key())
+        ttl = _duration(self._settings.intermediate_ttl)
+        body = {**subject, "csr": made.get("csr"), "ttl": ttl, "max_path_length": 0}
+        signed = _pem(await self._post(self.config.root, "root/sign-intermediate", body))
+        stored = await self._post(mount, "intermediate/set-signed", {"certificate": signed})
+        # since Vault 1.11 an engine has several issuers, and the new one is not the default
+        mapping = stored.get("mapping")
+        for issuer, key in mapping.items() if isinstance(mapping, dict) else ():
+            if key and key == made.get("key_id"):
+                await self._post(mount, "config/issuers", {"default": issuer})
+        if await self.intermediate() != signed:
+            raise VaultError(f"Vault: {mount.path} does not use its new intermediate")
+        return signed
+
+    async def cross_sign(self, root: str) -> str:
+        """The self-signed ``root``, signed by this CA's root."""
+        body = {"certificate": root}
+        return _pem(await self._post(self.config.root, "root/sign-self-issued", body))
+
+    async def sign(
+        self, request_pem: str, request: certificates.Request, identity: rules.LeafIdentity
+    ) -> tuple[rules.Leaf, str]:
+        """A leaf for the checked CSR, and the intermediate that signed it."""
+        names = rules.LOCAL_NAMES if isinstance(identity, AgentIdentity) else ()
+        body = {
+            "csr": request_pem,
+            "common_name": rules.leaf_name(identity),
+            "exclude_cn_from_sans": True,
+            "uri_sans": [request.uri],
+            "alt_names": ",".join(it.value for it in names if isinstance(it, x509.DNSName)),
+            "ip_sans": [str(it.value) for it in names if isinstance(it, x509.IPAddress)],
+            "ttl": _duration(self._settings.leaf_ttl),
+        }
+        signed = await self._post(self.config.intermediate, f"sign/{ROLE}", body)
+        pem = _pem(signed)
+        leaf = certificates.read_certificate(pem)
+        with _readable():
+            sans = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+            uris = sans.get_values_for_type(x509.UniformResourceIdentifier)
+        if uris != [request.uri] or leaf.public_key() != request.key:
+            raise VaultError("Vault: the certificate is not for the requested identity and key")
+        validity = certificates.validity_of(leaf)
+        return rules.Leaf(pem, leaf.serial_number, request.uri, validity), _pem(
+            signed, "issuing_ca"
+        )
+
+    async def _certificate(self, mount: Mount) -> str:
+        try:
+            content = await self.client.raw(
+                "GET", f"{mount.path}/ca/pem", namespace=mount.namespace
+            )
+        except VaultError as error:
+            if error.status in (400, 404):  # no default issuer, or no engine
+                return ""
+            raise
+        return _pem({"certificate": content.decode("ascii", "replace")}) if content.strip() else ""
+
+    async def _mount(self, mount: Mount, what: str, ttl: str) -> bool:
+        """Mount a PKI engine unless there is one; return whether it is new."""
+        try:
+            await self.client.raw("GET", f"{mount.path}/ca/pem", namespace=mount.namespace)
+        except VaultError as error:
+            if error.status == 400:
+                return False
+            if error.status != 404:
+                raise
+        else:
+            return False
+        body = {
+            "type": "pki",
+            "description": f"{what} CA of the service mesh",
+            "config": {"max_lease_ttl": ttl},
+        }
+        await self.client.call("POST", f"sys/mounts/{mount.path}", body, namespace=mount.namespace)
+        return True
+
+    async def _post(self, mount: Mount, path: str, body: Mapping[str, Any]) -> dict[str, Any]:
+        return await self.client.call(
+            "POST", f"{mount.path}/{path}", body, namespace=mount.namespace
+        )
+
+    def _subject(self, cluster_id: str, label: str) -> dict[str, Any]:
+        return {
+            "common_name": f"pri-{label}.vault.ca.{cluster_id[:8]}.consul",
+            "exclude_cn_from_sans": True,
+            "uri_sans": AuthorityIdentity(trust_domain(cluster_id)).uri,
+        }
+
+    def _key(self) -> dict[str, Any]:
+        return {"key_type": self._settings.key_type, "key_bits": self._settings.key_bits}
+
+
+def is_issued_by(certificate: str, issuer: str) -> bool:
+    """Whether ``issuer`` signed ``certificate``; false if that is empty."""
+    if not certificate:
+        return False
+    with _readable():
+        return certificates.is_signed_by(*map(certificates.read_certificate, (certificate, issuer)))
+
+
+def renewal_time(intermediate: str, root: str) -> float:
+    """When to replace ``intermediate``, in seconds since the Unix epoch: at half of its lifetime.
+
+    At once if ``root`` did not sign it, and never if it lives as long as ``root``.
+    """
+    if not is_issued_by(intermediate, root):
+        return 0.0
+    own, above = (
+        certificates.validity_of(certificates.read_certificate(pem)) for pem in (intermediate, root)
+    )
+    return own.not_before + own.length / 2 if own.not_after < above.not_after else inf
+
+
+def _pem(data: Mapping[str, Any], name: str = "certificate") -> str:
+    """The first certificate in a field of a response, in our PEM layout."""
+    with _readable():
+        certificate = certificates.read_certificate(str(data.get(name)))
+        certificates.public_key_of(certificate)
+        return certificates.certificate_pem(certificate)
+
+
+@contextmanager
+def _readable() -> Iterator[None]:
+    try:
+        yield
+    except (ValueError, x509.ExtensionNotFound) as error:
+        raise VaultError(f"Vault sent an unusable certificate: {error}") from error
+
+
+def _duration(seconds: float) -> str:
+    return f"{max(int(seconds), rules.MIN_LIFETIME)}s"

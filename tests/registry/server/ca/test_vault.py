@@ -1,0 +1,200 @@
+"""Vault as the CA provider, in virtual time. soak.vault_ca tells the same story to a real one."""
+
+import asyncio
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+from acceptance.memory_server import MemoryServer
+from cryptography import x509
+from prometheus_client import CollectorRegistry
+from structlog.testing import capture_logs
+from support.fake_vault import FakeVault
+
+from lictor.connect.ca import certificates, spiffe
+from lictor.raft.simulation.world import World
+from lictor.registry.errors import Refused
+from lictor.registry.model.questions import ReadCARoots
+from lictor.registry.model.records import CAConfiguration
+from lictor.registry.server.ca.authority import CAManager
+from lictor.registry.server.ca.metrics import AuthorityMetrics
+from lictor.registry.server.ca.validation import checked
+
+HOUR = 3600.0
+TOKEN = "hvs.the-secret"
+PATHS = {"address": "http://vault:8200", "root_pki_path": "root/", "intermediate_pki_path": "inter"}
+VAULT = {**PATHS, "token": TOKEN}
+
+
+class Mesh:
+    def __init__(self, world, provider, config):
+        self.runtime = world.host("a").runtime
+        self.server = MemoryServer(self.runtime)
+        self.vault = FakeVault(self.runtime.clock)
+        self.vault.add_token(TOKEN, HOUR)
+        self.ca = CAManager(
+            self.server.machine, self.runtime, self.server.write, datacenter="dc1",
+            provider=provider, config=config, metrics=AuthorityMetrics(CollectorRegistry()),
+            transport=lambda *_: self.vault,
+        )  # fmt: skip
+
+    @property
+    def root(self):
+        roots = self.server.machine.answers.get(ReadCARoots()).value.roots
+        return next((root for root in roots if root.active), None)
+
+    async def configure(self, provider, config, *, force=False):
+        await self.ca.configure(
+            CAConfiguration(provider=provider, config=config, state=None, create_index=0,
+                            force_without_cross_signing=force, modify_index=0)
+        )  # fmt: skip
+
+    async def trusted_by(self, *roots):
+        """Whether a new leaf's chain leads to each of ``roots``."""
+        uri = spiffe.ServiceIdentity(f"{self.root.external_trust_domain}.consul", "dc1", "web").uri
+        key = certificates.read_key(certificates.make_key())
+        leaf = await self.ca.sign(certificates.make_request(key, uri=uri, name="web"))
+        assert (leaf.service_uri, leaf.root_id) == (uri, self.root.id)
+        chain = x509.load_pem_x509_certificates(leaf.cert_pem.encode())
+        assert all(certificates.is_signed_by(*pair) for pair in pairwise(chain))
+        assert all(it.not_valid_after_utc.timestamp() > self.runtime.clock.wall() for it in chain)
+        anchors = [certificates.read_certificate(root.root_cert) for root in roots]
+        return all(any(certificates.is_signed_by(it, one) for it in chain) for one in anchors)
+
+
+def play(story, provider="vault", config=VAULT, prepare=lambda _: None):
+    async def whole(world):
+        mesh = Mesh(world, provider, config)
+        prepare(mesh)
+        mesh.ca.lead()
+        await asyncio.sleep(2.0)
+        try:
+            await story(mesh)
+        finally:
+            await mesh.ca.step_down()
+
+    with capture_logs() as logs, World(seed=1) as world:
+        world.run(whole(world), limit=1000 * HOUR)
+    assert "hvs." not in repr(logs)
+    return logs
+
+
+def test_the_token_and_the_intermediate_are_renewed_under_one_root():
+    async def story(mesh):
+        first, keys = mesh.root, set()
+        assert not any(
+            row.private_key for row in mesh.server.machine.state.ca_signers.rows.values()
+        )
+        for _ in range(10):
+            assert await mesh.trusted_by(first)
+            keys.add(mesh.root.signing_key_id)
+            await asyncio.sleep(HOUR)
+        assert (mesh.root.id, len(keys), len(mesh.root.intermediate_certs)) == (first.id, 5, 1)
+
+    play(story, config={**VAULT, "leaf_cert_ttl": "1h", "intermediate_cert_ttl": "4h"})
+
+
+def test_switching_providers_cross_signs_in_both_directions():
+    async def story(mesh):
+        other = {**VAULT, "root_pki_path": "root2", "private_key_bits": 384}
+        for provider, config in (("vault", VAULT), ("vault", other), ("consul", {})):
+            old = mesh.root
+            await mesh.configure(provider, config)
+            assert mesh.root.id != old.id
+            assert await mesh.trusted_by(old, mesh.root)
+            new = mesh.root
+            await mesh.configure(provider, config)
+            assert (mesh.root.id, mesh.root.intermediate_certs) == (new.id, new.intermediate_certs)
+
+    play(story, "consul", {})
+
+
+def test_vault_may_be_down_at_the_start_and_later():
+    async def story(mesh):
+        assert mesh.root is None
+        mesh.vault.is_up = True
+        await asyncio.sleep(61)
+        old = mesh.root
+        mesh.vault.is_up = False
+        for attempt in (mesh.trusted_by(), mesh.configure("consul", {})):
+            with pytest.raises(Refused, match="connection refused"):
+                await attempt
+        assert mesh.root == old
+        await mesh.configure("consul", {}, force=True)
+        assert await mesh.trusted_by(mesh.root)
+
+    logs = play(story, prepare=lambda mesh: setattr(mesh.vault, "is_up", False))
+    assert "connection refused" in repr(logs)
+
+
+def test_a_vault_that_lost_its_keys_gets_no_new_root_unasked():
+    async def story(mesh):
+        old = mesh.root
+        mesh.vault.mounts.clear()
+        await asyncio.sleep(2 * HOUR)
+        assert (mesh.root, mesh.vault.mounts) == (old, {})
+        with pytest.raises(Refused, match="cross-signing"):
+            await mesh.configure("vault", VAULT)
+        await mesh.configure("vault", VAULT, force=True)
+        assert await mesh.trusted_by(mesh.root)
+
+    assert "Vault has another root" in repr(play(story))
+
+
+def test_a_wrong_token_changes_nothing_and_is_not_repeated():
+    async def story(mesh):
+        old = mesh.root
+        with pytest.raises(Refused, match="403 permission denied for <hidden>"):
+            await mesh.configure("vault", {**VAULT, "token": "hvs.wrong"})
+        assert mesh.root == old
+
+    play(story, "consul", {})
+
+
+def test_an_auth_method_logs_in_again_and_namespaces_are_sent():
+    method = {"type": "kubernetes", "mount_path": "k8s", "params": [{"token_path": "/jwt"}]}
+    config = {**PATHS, "auth_method": [method], "namespace": "team", "root_pki_namespace": "top"}
+
+    async def story(mesh):
+        await asyncio.sleep(10 * HOUR)  # past the maximum TTL of two tokens
+        assert await mesh.trusted_by(mesh.root)
+        await asyncio.sleep(10)
+        mesh.vault.tokens.clear()
+        assert await mesh.trusted_by(mesh.root)
+        assert mesh.vault.requests[0] == ("auth/k8s/login", "team", {"jwt": "signed"})
+        spaces = {(path.split("/")[0], space) for path, space, _ in mesh.vault.requests}
+        assert {it for it in spaces if it[0] != "sys"} == {
+            ("auth", "team"), ("root", "top"), ("inter", "team"),
+        }  # fmt: skip
+        for changed in ({"address": "http://other"}, {"auth_method": {"type": "kubernetes"}}):
+            with pytest.raises(Refused, match="reads files"):
+                await mesh.configure("vault", config | changed)
+
+    logs = play(
+        story,
+        config=config,
+        prepare=lambda mesh: mesh.runtime.disk.write_atomic(Path("/jwt"), b"signed\n"),
+    )
+    assert not [entry for entry in logs if entry["log_level"] == "warning"]
+
+
+@pytest.mark.parametrize(
+    ("changed", "message"),
+    [
+        ({"token": ""}, "must provide a Vault token"),
+        ({"token": "a\nb"}, "control character"),
+        ({"auth_method": {"type": "approle"}}, "only one of"),
+        ({"token": "", "auth_method": {"type": "aws"}}, '"aws" is not built'),
+        ({"token": "", "auth_method": {"type": "userpass"}}, "valid username"),
+        ({"address": "vault:8200"}, "must be a URL"),
+        ({"address": "https://a:b@vault"}, "no credentials"),
+        ({"root_pki_path": "a/../sys"}, "valid RootPKIPath"),
+        ({"root_pki_path": "/inter"}, "must differ"),
+        ({"cert_file": "a.pem"}, "together"),
+        ({"tls_skip_verify": "maybe"}, "boolean"),
+        ({"leaf_cert_ttl": "1s"}, "leaf cert TTL"),
+    ],
+)
+def test_invalid_settings_are_refused_by_name(changed, message):
+    with pytest.raises(Refused, match=message):
+        checked("vault", VAULT | changed)

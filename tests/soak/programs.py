@@ -1,0 +1,97 @@
+"""Vault, Nomad and Traefik from conda-forge, run on loopback with nothing sent elsewhere."""
+
+import json
+import os
+import shutil
+import ssl
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from contextlib import contextmanager
+from pathlib import Path
+
+from acceptance.processes import peers
+
+NAMES = ("vault", "nomad", "traefik")
+ISOLATED = "LICTOR_SOAK_ISOLATED"
+
+
+def prepare(module: str) -> None:
+    """Install the programs, and go on in a network namespace with only loopback, where permitted.
+
+    Exits with 0 and says so if they cannot be had.
+    """
+    prefix = peers() / "conda"
+    if not all((prefix / "bin" / name).exists() for name in NAMES):
+        if shutil.which("micromamba") is None:
+            print(f"micromamba is not installed: skipping {module}")
+            sys.exit(0)
+        create = ["micromamba", "create", "-y", "-q", "-p", prefix, "-c", "conda-forge", *NAMES]
+        subprocess.run(create, check=True, timeout=900)
+    if ISOLATED in os.environ or not (shutil.which("unshare") and shutil.which("ip")):
+        return
+    inside = ["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+    if subprocess.run([*inside, "true"], capture_output=True, check=False).returncode == 0:
+        os.environ[ISOLATED] = "1"
+        os.execvp(inside[0], [*inside, sys.executable, "-m", module, *sys.argv[1:]])
+
+
+def command(name: str, *words) -> list[str]:
+    return [str(peers() / "conda/bin" / name), *map(str, words)]
+
+
+def environment(directory: Path) -> dict[str, str]:
+    """No credentials, addresses or proxies of the user's, and no update checks."""
+    return {
+        "PATH": os.environ["PATH"],
+        "HOME": str(directory),
+        "CHECKPOINT_DISABLE": "1",
+        "AWS_EC2_METADATA_DISABLED": "true",
+    }
+
+
+@contextmanager
+def running(directory: Path, label: str, name: str, *words):
+    """The program's process. The end of its log is printed if the block fails."""
+    log = directory / f"{label}.log"
+    with log.open("ab") as output:
+        process = subprocess.Popen(
+            command(name, *words), cwd=directory, env=environment(directory),
+            stdin=subprocess.DEVNULL, stdout=output, stderr=output,
+        )  # fmt: skip
+    try:
+        yield process
+    except Exception:
+        print(f"--- {label}", *log.read_text(errors="replace").splitlines()[-20:], sep="\n")
+        raise
+    finally:
+        process.terminate()
+        try:
+            process.wait(20)
+        except subprocess.TimeoutExpired:
+            process.kill()
+            process.wait()
+
+
+def call(url: str, method="GET", body=None, *, headers=None, ca_file=None):
+    """Status and JSON, or text, of a response; status 0 if there is none."""
+    handlers = [urllib.request.ProxyHandler({})]
+    if ca_file:
+        handlers.append(
+            urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=ca_file))
+        )
+    data = None if body is None else json.dumps(body).encode()
+    request = urllib.request.Request(url, data, headers or {}, method=method)
+    try:
+        response = urllib.request.build_opener(*handlers).open(request, timeout=30)
+    except urllib.error.HTTPError as error:
+        response = error
+    except OSError as error:
+        return 0, str(error)
+    with response:
+        text = response.read().decode(errors="replace")
+    try:
+        return response.status, json.loads(text)
+    except ValueError:
+        return response.status, text

@@ -1,0 +1,150 @@
+"""A real Vault as the mesh's CA, over TLS and with a narrow policy: ``python -m soak.vault_ca``."""
+
+import itertools
+import json
+import signal
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+from acceptance import processes
+from support.polling import wait_for
+
+from soak import programs
+
+CA = "/v1/connect/ca/configuration"
+POLICY = """
+path "sys/mounts/mesh-*" { capabilities = ["create", "read", "update"] }
+path "mesh-*" { capabilities = ["create", "read", "update"] }
+path "mesh-root/root/sign-self-issued" { capabilities = ["update", "sudo"] }
+path "mesh-root2/root/sign-self-issued" { capabilities = ["update", "sudo"] }
+"""
+
+
+class Story:
+    def __init__(self, directory: Path, port: int):
+        self.directory = directory
+        self.url = f"https://127.0.0.1:{port}"
+        self.ca_file = str(directory / "vault-ca.pem")
+        self.names = (f"service-{number}" for number in itertools.count())
+        self.agent = processes.lictor(directory / "agent")
+        self.settings = {
+            "address": self.url, "ca_file": self.ca_file, "tls_server_name": "localhost",
+            "root_pki_path": "mesh-root", "intermediate_pki_path": "mesh-inter",
+        }  # fmt: skip
+
+    def vault(self, path, body=None):
+        status, answer = programs.call(
+            f"{self.url}/v1/{path}", "GET" if body is None else "POST", body,
+            headers={"X-Vault-Token": "root"}, ca_file=self.ca_file,
+        )  # fmt: skip
+        assert status in (200, 204), (path, status, answer)
+        return answer
+
+    def root(self):
+        roots = self.agent.get("/v1/connect/ca/roots")["Roots"] or ()
+        return next((root for root in roots if root["Active"]), None)
+
+    def configure(self, provider, config, *, force=False):
+        body = {"Provider": provider, "Config": config, "ForceWithoutCrossSigning": force}
+        return self.agent.request("PUT", CA, json.dumps(body), timeout=60)
+
+    def new_leaf(self):
+        path = f"/v1/agent/connect/ca/leaf/{next(self.names)}"
+        return self.agent.request("GET", path, timeout=60)
+
+    def verify(self, what, *roots):
+        """OpenSSL accepts a new leaf with each of ``roots`` as its only trust anchor."""
+        response = self.new_leaf()
+        assert response.status == 200, response.text
+        leaf, anchor = self.directory / "leaf.pem", self.directory / "anchor.pem"
+        leaf.write_text(response.json()["CertPEM"])
+        for root, purpose in itertools.product(roots, ("sslclient", "sslserver")):
+            anchor.write_text(root["RootCert"])
+            words = ["verify", "-purpose", purpose, "-CAfile", anchor, "-untrusted", leaf, leaf]
+            subprocess.run(["openssl", *words], check=True, stdout=subprocess.DEVNULL, timeout=30)
+        print("ok:", what, flush=True)
+
+    def switch(self, what, provider, config):
+        old = self.root()
+        response = self.configure(provider, config)
+        assert response.status == 200, response.text
+        assert self.root()["ID"] != old["ID"]
+        self.verify(what, old, self.root())
+
+    def play(self, vault):
+        self.vault("sys/policies/acl/mesh", {"policy": POLICY})
+        made = self.vault("auth/token/create", {"policies": ["mesh"], "period": "20s"})
+        token = made["auth"]["client_token"]
+        began = time.monotonic()
+        brief = {"skip_validate": True, "leaf_cert_ttl": "10s", "intermediate_cert_ttl": "50s"}
+        config = {**self.settings, **brief, "token": token}
+        connect = {"enabled": True, "ca_provider": "vault", "ca_config": config}
+        (self.directory / "ca.json").write_text(json.dumps({"connect": connect}))
+        self.agent.arguments = [f"-config-file={self.directory}/ca.json", "-log-level=trace"]
+        self.agent.start()
+        first = wait_for("a root from Vault", self.root, seconds=30)
+        self.verify("a new cluster", first)
+        self.agent.kill()
+        self.agent.restart()
+        self.verify("after a restart", first)
+        wait_for(
+            "renewal",
+            lambda: self.root()["SigningKeyID"] != first["SigningKeyID"],
+            seconds=40,
+            interval=0.5,
+        )
+        time.sleep(max(0.0, began + 22 - time.monotonic()))
+        self.verify("a renewed intermediate and token", first)
+
+        self.vault("sys/auth/approle", {"type": "approle"})
+        role = "auth/approle/role/mesh"
+        self.vault(role, {"token_policies": ["mesh"]})
+        params = self.vault(f"{role}/role-id")["data"]
+        params["secret_id"] = self.vault(f"{role}/secret-id", {})["data"]["secret_id"]
+        login = {**self.settings, "auth_method": {"type": "approle", "params": params}}
+        rsa = {"root_pki_path": "mesh-root2", "private_key_type": "rsa", "private_key_bits": 2048}
+        self.switch("another root, with RSA and AppRole", "vault", login | rsa)
+        self.switch("from Vault to the built-in CA", "consul", {})
+        for wrong in ({"ca_file": ""}, {"tls_server_name": "other.test"}):
+            assert "certificate" in self.configure("vault", login | wrong).text
+        self.switch("from the built-in CA to Vault", "vault", login)
+
+        vault.send_signal(signal.SIGSTOP)
+        try:
+            assert "timed out" in self.new_leaf().text
+            assert self.root() is not None
+        finally:
+            vault.send_signal(signal.SIGCONT)
+        self.verify("after Vault hung", self.root())
+        vault.kill()
+        vault.wait()
+        assert self.configure("consul", {}).status == 500
+        assert self.configure("consul", {}, force=True).status == 200
+        self.verify("away from a Vault that is gone", self.root())
+        log = self.agent.log_path.read_text()
+        assert not [it for it in (token, "hvs.", params["secret_id"], "Traceback") if it in log]
+
+
+def main():
+    programs.prepare("soak.vault_ca")
+    with tempfile.TemporaryDirectory(prefix="lictor-vault-") as name:
+        port = processes.free_port()
+        story = Story(Path(name), port)
+        words = ["-dev-tls", f"-dev-tls-cert-dir={name}", "-dev-root-token-id=root"]
+        words += ["-dev-no-store-token", f"-dev-listen-address=127.0.0.1:{port}"]
+        with programs.running(Path(name), "vault", "vault", "server", *words) as vault:
+            log = Path(name, "vault.log")
+            wait_for("Vault", lambda: "Root Token" in log.read_text(), seconds=60)
+            try:
+                story.play(vault)
+            except Exception:
+                print(story.agent.log(lines=20))
+                raise
+            finally:
+                story.agent.kill()
+
+
+if __name__ == "__main__":
+    main()
