@@ -14,7 +14,10 @@ from lictor.cli.console.formats import format_flag, read_text_file, to_json, wan
 from lictor.cli.console.terminal import echo, echo_data
 
 from .base import Group
+from .connect_envoy import envoy
+from .connect_grpc_bootstrap import grpc_bootstrap
 from .connect_proxy import proxy
+from .connect_proxy_status import proxy_status
 from .connect_redirect import redirect_traffic
 from .connect_traffic import edges, stat, top
 
@@ -34,6 +37,9 @@ connect = Group(
 )
 
 connect.add_command(proxy)
+connect.add_command(envoy)
+connect.add_command(proxy_status)
+connect.add_command(grpc_bootstrap)
 connect.add_command(redirect_traffic)
 connect.add_command(edges)
 connect.add_command(stat)

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import os
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from ssl import SSLContext
 from typing import TYPE_CHECKING
@@ -15,6 +13,7 @@ import structlog
 from lictor.dns.server import DNSServer
 from lictor.raft.storage.interfaces import Storage
 from lictor.registry.agent.facade import AgentFacade
+from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.cluster.cluster import Cluster
 from lictor.registry.cluster.peers_json import recover_from_peers
@@ -33,6 +32,8 @@ from lictor.registry.telemetry.collector import Telemetry
 from lictor.registry.telemetry.sinks import Sink, push_metrics
 from lictor.runtime.interfaces import Listener, Runtime
 
+from .grpc_ports import GRPCPorts
+from .listeners import listener_errors, with_ipv4
 from .logs import LOGS
 from .options import dns_options, recursors, rules
 from .rpc_port import RPCPort
@@ -42,26 +43,6 @@ if TYPE_CHECKING:
     from .watch_handlers import Watch, Watches
 
 log = structlog.get_logger("agent")
-
-
-@contextmanager
-def listener_errors(what: str, address: Listen) -> Iterator[None]:
-    """Name the listener in a bind error."""
-    try:
-        yield
-    except OSError as error:
-        reason = os.strerror(error.errno).lower() if error.errno else str(error)
-        message = f"{what} on {address.text}: {reason}"
-        raise OSError(error.errno, message) from error
-
-
-def with_ipv4(addresses: Sequence[Listen]) -> list[Listen]:
-    """``addresses``, plus ``0.0.0.0`` for each ``::``.
-
-    ``::`` means dual-stack, as in Consul, but our sockets have one address family.
-    """
-    beside = [Listen("0.0.0.0", one.port) for one in addresses if one.host == "::"]  # noqa: S104
-    return [*addresses, *(one for one in beside if one not in addresses)]
 
 
 class RunningAgent:
@@ -80,6 +61,8 @@ class RunningAgent:
         runtime: Runtime,
         node_id: str,
         telemetry: Telemetry,
+        grpc: GRPCPorts,
+        tokens: AgentTokens | None,
         sinks: tuple[Sink, ...] = (),
     ) -> None:
         self.config = config
@@ -92,6 +75,8 @@ class RunningAgent:
         self._http = http
         self._dns = dns
         self._rpc = rpc
+        self._grpc = grpc
+        self._tokens = tokens
         self.port = port
         self._runtime = runtime
         self._telemetry = telemetry
@@ -116,7 +101,7 @@ class RunningAgent:
             InvalidConfig: a setting is invalid, such as a recursor or a watch. Certificates are
                 applied before service definitions; nothing else was changed.
         """
-        reloaded = reload(self.config, read_again)
+        reloaded = reload(self.config, self._grpc.served(read_again))
         others = recursors(reloaded.config)
         founding = founding_entries(reloaded.config.config_entries.bootstrap)
         watches = self._watches_of(reloaded.config)
@@ -253,6 +238,13 @@ class RunningAgent:
         for address in with_ipv4(self.config.listeners.dns):
             with listener_errors("DNS", address):
                 self.dns_addresses.append(await self._dns.serve(address.host, address.port))
+        self.host.xds = await self._grpc.start(
+            self.host,
+            self.server,
+            tokens=self._tokens,
+            metrics=self.port.metrics,
+            tls=self.port.security.grpc,
+        )
         if self._sinks:
             flushing = push_metrics(self._sinks, self._telemetry.measured, self._runtime)
             self._flushing = asyncio.get_running_loop().create_task(flushing)
@@ -297,6 +289,7 @@ class RunningAgent:
         """Stop listening, then shut down. Every acknowledged write is on disk."""
         if self._flushing is not None:
             self._flushing.cancel()
+        await self._grpc.close()  # first, so that no proxy is configured by a half-closed agent
         steps: tuple[Callable[[], Awaitable[None]], ...] = (
             self._http.close,
             self._dns.close,

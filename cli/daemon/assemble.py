@@ -56,8 +56,10 @@ from lictor.registry.telemetry.collector import Telemetry
 from lictor.registry.telemetry.read_metrics import ReadMetrics
 from lictor.runtime.interfaces import Listener, Runtime, uuid4
 
-from .agent import RunningAgent, listener_errors
+from .agent import RunningAgent
 from .diagnostics import Diagnostics
+from .grpc_ports import GRPCPorts
+from .listeners import listener_errors
 from .options import (
     acl_settings,
     agent_tokens,
@@ -123,7 +125,10 @@ async def start_agent(
         with listener_errors("RPC", config.listeners.rpc):
             rpc = await serve_calls(config.listeners.rpc, port, runtime.network)
         config = _with_rpc_port(config, rpc.address[1])
+    grpc = GRPCPorts(config, runtime)
     try:
+        grpc.bind(has_certificate=port.security.grpc() is not None or config.tls.grpc.use_auto_cert)
+        config = grpc.served(config)
         server: Server | RemoteServers
         if log_storage is None:
             server = RemoteServers(
@@ -153,11 +158,13 @@ async def start_agent(
             tokens=tokens,
             port=port,
             rpc=rpc,
+            grpc=grpc,
             node_id=node_id,
             stop=stop,
             read_config=read_config,
         )
     except BaseException:
+        await grpc.close()
         if rpc is not None:
             await rpc.close()
         raise
@@ -329,6 +336,7 @@ def _assemble_agent(
     tokens: AgentTokens | None,
     port: RPCPort,
     rpc: Listener | None,
+    grpc: GRPCPorts,
     node_id: str,
     stop: Callable[[], None],
     read_config: Callable[[], AgentConfig] | None,
@@ -418,6 +426,8 @@ def _assemble_agent(
         runtime=runtime,
         node_id=node_id,
         telemetry=telemetry,
+        grpc=grpc,
+        tokens=tokens,
         sinks=sinks(config),
     )
     return running

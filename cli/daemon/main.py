@@ -250,6 +250,7 @@ def banner(config: AgentConfig, agent: RunningAgent) -> list[str]:
     http = ", ".join(place.text for place in agent.http_addresses) or "off"
     https = ", ".join(place.text for place in agent.https_addresses) or "off"
     dns = ", ".join(f"{host}:{port}" for host, port in agent.dns_addresses) or "off"
+    grpc = (*agent.config.listeners.grpc, *agent.config.listeners.grpc_tls)
     rows = {
         "Version": f"Lictor v{__version__}",
         "Node ID": agent.node_id,
@@ -259,6 +260,7 @@ def banner(config: AgentConfig, agent: RunningAgent) -> list[str]:
         "Data": "in memory only" if config.dev else config.data_dir,
         "HTTP": http,
         "HTTPS": https,
+        "gRPC": ", ".join(place.text for place in grpc) or "off",
         "DNS": dns,
         "Encrypt": _encryption(config, agent),
     }

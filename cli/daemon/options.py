@@ -164,7 +164,6 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
         handshake_timeout=config.limits.https_handshake_timeout,
         max_connections_per_client=config.limits.http_max_conns_per_client,
         session_ttl_min=config.session_ttl_min or MIN_SESSION_TTL,
-        xds=bool(config.listeners.grpc or config.listeners.grpc_tls),
         enable_debug=config.enable_debug,
         metrics=metrics,
         prometheus_retention=config.telemetry.prometheus_retention_time,

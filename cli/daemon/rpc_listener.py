@@ -5,7 +5,7 @@ from __future__ import annotations
 from lictor.registry.config import Listen
 from lictor.runtime.interfaces import Listener, Network
 
-from .agent import with_ipv4
+from .listeners import with_ipv4
 from .rpc_port import RPCPort
 
 

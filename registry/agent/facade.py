@@ -44,6 +44,7 @@ from .remote_exec import RemoteExec
 from .responses import Leaf, ShownMember
 from .tokens import AgentTokens
 from .user_events import PREFIX, RecentEvents, UserEvent, concerns, decode, encode, index_of
+from .xds import XDSAccess
 
 if TYPE_CHECKING:
     from lictor.registry.cluster.cluster import Cluster
@@ -109,6 +110,8 @@ class AgentFacade(Agent):
         self._exec = RemoteExec(
             config.node_name, cast(Registry, own), runtime.clock, RealCommands()
         )
+        self.xds: XDSAccess | None = None
+        """Set by the startup code if a gRPC port is on."""
         self.cluster: Cluster | None = None
         """Set by the startup code once gossip is running."""
 

@@ -33,6 +33,7 @@ from lictor.registry.model.records import CRITICAL
 from lictor.registry.model.server_tags import ServerInfo, server_info
 from lictor.registry.rpc.protocol import Area
 from lictor.registry.server.reconcile import (
+    GRPC_PORTS,
     Member,
     health_of,
     is_registered,
@@ -492,4 +493,5 @@ class Cluster:
             server_port=info.port if info else 0,
             version=member.tags.get("build", "").partition(":")[0],
             read_replica=info is not None and info.read_replica,
+            grpc_ports={name: member.tags[name] for name in GRPC_PORTS if name in member.tags},
         )

@@ -37,6 +37,9 @@ def agent_tags(config: AgentConfig, *, node_id: str, raft_id: int | None = None)
         tags["use_tls"] = "1"
     if config.ports.serf_wan > 0:
         tags["wan_join_port"] = str(config.ports.serf_wan)
+    for name, port in (("grpc_port", config.ports.grpc), ("grpc_tls_port", config.ports.grpc_tls)):
+        if port > 0:
+            tags[name] = str(port)
     if config.read_replica:
         tags["nonvoter"] = tags["read_replica"] = "1"
     if config.bootstrap:

@@ -54,6 +54,7 @@ class _Contexts(NamedTuple):
     incoming: ssl.SSLContext | None
     outgoing: Outgoing | None
     https: ssl.SSLContext | None
+    grpc: ssl.SSLContext | None
     checks: dict[tuple[bool, tuple[str, ...]], ssl.SSLContext]
     """For health checks, by whether they verify and by their ALPN protocols."""
 
@@ -109,6 +110,10 @@ class Security:
         """The context for a health check that uses the agent's CAs and certificate."""
         return self._contexts.checks[verify, protocols]
 
+    def grpc(self) -> ssl.SSLContext | None:
+        """The context for the gRPC TLS port; ``None`` without a certificate."""
+        return self._contexts.grpc
+
     @property
     def required(self) -> bool:
         """Whether plain streams are refused at the server port."""
@@ -140,7 +145,13 @@ class Security:
             for verify in ((True, False) if self._for_checks else ())
             for protocols in ((), HTTP1, ("h2",))
         }
-        return _Contexts(self._server(rpc), outgoing, self._server(config.https, HTTP1), checks)
+        return _Contexts(
+            self._server(rpc),
+            outgoing,
+            self._server(config.https, HTTP1),
+            self._server(config.grpc, ("h2",)),
+            checks,
+        )
 
     def _checker(
         self, config: TLSConfig, *, verify: bool, protocols: tuple[str, ...]

@@ -26,6 +26,9 @@ RecordT = TypeVar("RecordT", NodeService, HealthCheck)
 SERVER_SERVICE = "consul"
 """The service that every server is registered as. Clients find servers by this name."""
 
+GRPC_PORTS = ("grpc_port", "grpc_tls_port")
+"""A server's gossip tags for its gRPC ports; its service has them as metadata."""
+
 
 class Member(msgspec.Struct, frozen=True, kw_only=True):
     """One agent, as gossip reports it."""
@@ -40,6 +43,8 @@ class Member(msgspec.Struct, frozen=True, kw_only=True):
     alive: bool = True
     read_replica: bool = False
     """Whether it is a non-voting server."""
+    grpc_ports: dict[str, str] = {}
+    """Those of ``GRPC_PORTS`` that are on."""
 
 
 def registration(member: Member, state: State) -> RegisterEntity:
@@ -110,6 +115,7 @@ def _server_service(member: Member) -> NodeService:
         tags=None,
         address="",
         meta={
+            **member.grpc_ports,
             "non_voter": str(member.read_replica).lower(),
             "raft_version": "3",
             "serf_protocol_current": "2",

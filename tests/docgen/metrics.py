@@ -53,10 +53,11 @@ COMPONENTS = {
     "raft": "Raft",
     "registry": "Queries and caches",
     "rpc": "RPC",
+    "xds": "xDS",
 }
 """Section titles, by the second word of a metric's name."""
 
-AGENT_SOURCE = ("raft", "registry", "dns", "cli", "src/lictor/runtime")
+AGENT_SOURCE = ("raft", "registry", "dns", "cli", "connect/xds", "src/lictor/runtime")
 REJECTIONS = ("lictor_http_refused_connections_total", "lictor_raft_refused_streams_total")
 """Counters whose name is an argument of ``Rejections``."""
 

@@ -19,13 +19,13 @@ from lictor.registry.model.records import CRITICAL, PASSING, WARNING
 from . import agent_acl
 from .agent_bodies import CheckUpdate, TokenBody
 from .agent_responses import (
-    ENVOYS,
     NO_HEALTH,
     AgentSelf,
     SelfConfig,
 )
 from .coordinate import shown_coordinate
 from .filters import agent_checks, agent_services, members
+from .xds import xds_self
 
 STATUSES: Final = frozenset({PASSING, WARNING, CRITICAL})
 HEALTH_STATUS: Final = {PASSING: 200, WARNING: 429, CRITICAL: 503, "maintenance": 503}
@@ -60,7 +60,7 @@ def read_self(request: Request) -> Reply:
             member=own,
             stats=request.agent.stats(),
             meta=request.agent.metadata(),
-            xds=ENVOYS if config.xds else None,
+            xds=xds_self(request.agent),
         )
     )
 

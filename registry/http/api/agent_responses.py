@@ -81,5 +81,3 @@ class NoHealth(Record, frozen=True, kw_only=True):
 
 
 NO_HEALTH: Final = NoHealth(aggregated_status=CRITICAL, service=None, checks=None)
-ENVOYS: Final = {"SupportedProxies": {"envoy": ["1.14.5", "1.13.6", "1.12.7", "1.11.2"]}}
-"""The Envoy versions that Consul 1.8.7 reports as supported."""

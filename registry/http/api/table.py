@@ -36,6 +36,7 @@ from . import (
     traffic,
     txn,
     version,
+    xds,
 )
 from .acl import explain as acl_explain
 from .acl import general as acl
@@ -59,6 +60,7 @@ GROUPS: Final[tuple[RouteTable, ...]] = (
     dns_explain.route,
     intentions_plan.route,
     flows.route,
+    xds.route,
     exposed_checks.route,
     traffic.route,
     doctor.route,

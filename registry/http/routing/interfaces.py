@@ -10,6 +10,7 @@ from msgspec import field
 
 from lictor.registry.agent.responses import Leaf, ShownMember
 from lictor.registry.agent.user_events import UserEvent
+from lictor.registry.agent.xds import XDSAccess
 from lictor.registry.limits import input_limits
 from lictor.registry.membership.coordinates import Coordinate
 from lictor.registry.model.operator import SelfCheck
@@ -24,6 +25,10 @@ from .metrics_proxy import MetricsProxy
 
 class AgentAccess(Protocol):
     """The local agent: its services, checks and gossip pools. Raises ``registry.errors``."""
+
+    @property
+    def xds(self) -> XDSAccess | None:
+        """The xDS server; ``None`` if no gRPC port is on."""
 
     async def register_service(
         self, definition: Any, *, replace_existing_checks: bool = False, token: str = ""
@@ -259,8 +264,6 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     idle_timeout: float = 3600.0
     """The keep-alive timeout between requests."""
     session_ttl_min: float = 10.0
-    xds: bool = True
-    """Whether this agent serves xDS."""
     enable_debug: bool = False
     """Whether profiles are served."""
     metrics: MetricNames = field(default_factory=MetricNames)

@@ -1,0 +1,95 @@
+"""How a data plane reaches the agent's gRPC port: from flags, variables, or the agent itself."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from lictor.cli.console.errors import Failure, Refused, error_prefix, open_error
+from lictor.cli.console.flags import TEXT, Flag
+from lictor.connect.proxycfg.snapshot import Address
+from lictor.connect.xds.bootstrap import parse_address
+
+from .client import Client
+from .settings import variable
+
+DEFAULT_PORT: Final = 8502
+FORBIDDEN: Final = 403
+
+
+class GRPCAddress(NamedTuple):
+    """The agent's gRPC port."""
+
+    place: Address
+    ca_files: tuple[Path, ...]
+    """The certificates to trust; empty for plaintext."""
+
+
+def grpc_flags() -> list[Flag]:
+    """The flags that :func:`grpc_address` reads."""
+    return [
+        Flag("-grpc-addr", TEXT, "The agent's gRPC address: host:port, https://host:port or"
+             " unix:///path; by default the agent is asked. Environment: LICTOR_GRPC_ADDR or"
+             " CONSUL_GRPC_ADDR.", default=""),
+        Flag("-grpc-ca-file", TEXT, "A PEM file of the CAs to trust for gRPC; by default -ca-file."
+             " Environment: LICTOR_GRPC_CACERT or CONSUL_GRPC_CACERT.", default=""),
+        Flag("-grpc-ca-path", TEXT, "A directory of such files. Environment: LICTOR_GRPC_CAPATH or"
+             " CONSUL_GRPC_CAPATH.", default=""),
+    ]  # fmt: skip
+
+
+def grpc_address(agent: Client, values: Mapping[str, Any]) -> GRPCAddress:
+    """The address that the flag ``values`` describe.
+
+    Raises:
+        BadSetting: the address is malformed.
+        Failure: the agent serves no gRPC, or TLS has no CA to trust.
+    """
+    own_ca = values["grpc_ca_file"] or values["grpc_ca_path"]
+    own_ca = own_ca or variable("GRPC_CACERT") or variable("GRPC_CAPATH")
+    ca = own_ca or agent.settings.ca_file or agent.settings.ca_path
+    text = values["grpc_addr"] or variable("GRPC_ADDR") or _advertised(agent, has_ca=bool(ca))
+    scheme, _, rest = text.rpartition("://")
+    scheme = scheme.lower()
+    if scheme not in {"", "http", "https", "unix"}:
+        raise Failure(f"==> Unknown scheme in the gRPC address: {text}")
+    if scheme == "unix" and rest:
+        place = Address(host="", port=0, path=rest)
+    else:
+        place = parse_address("-grpc-addr", rest, host="127.0.0.1")
+    if scheme == "http" or (scheme != "https" and not own_ca):
+        return GRPCAddress(place, ())
+    if not ca:
+        raise Failure("==> gRPC uses TLS, but there is no CA to trust: set -grpc-ca-file")
+    path = Path(ca)
+    try:
+        files = sorted(one for one in path.iterdir() if one.is_file()) if path.is_dir() else [path]
+    except OSError as error:
+        raise Failure(f"==> Error loading the gRPC CA: {open_error(error, ca)}") from error
+    if not files:
+        raise Failure(f"==> Error loading the gRPC CA: {ca} has no files")
+    return GRPCAddress(place, tuple(files))
+
+
+def _advertised(agent: Client, *, has_ca: bool) -> str:
+    """The port that the agent reports, at the host of its HTTP API."""
+    host = "127.0.0.1" if agent.endpoint.path else agent.endpoint.host
+    with error_prefix("==> Error asking the agent for its gRPC port"):
+        try:
+            found = agent.get("/v1/agent/self").decode(dict[str, Any])
+        except Refused as refusal:
+            if refusal.status != FORBIDDEN:
+                raise
+            return str(Address(host=host, port=DEFAULT_PORT))  # the token lacks agent:read
+    ports = (found.get("xDS") or {}).get("Ports") or {}
+    plain, tls = ports.get("Plaintext", -1), ports.get("TLS", -1)
+    if tls > 0 and (has_ca or plain <= 0):
+        return f"https://{Address(host=host, port=tls)}"
+    if plain > 0:
+        sockets = [one for one in found["DebugConfig"]["GRPCAddrs"] if one.startswith("unix://")]
+        return sockets[0] if sockets else f"http://{Address(host=host, port=plain)}"
+    raise Failure(
+        "==> The agent serves no gRPC port.",
+        "    Set ports.grpc or ports.grpc_tls, and install Lictor with the extra `envoy`.",
+    )

@@ -1,0 +1,147 @@
+"""``lictor connect grpc-bootstrap``: the xDS bootstrap of a proxyless gRPC client."""
+
+from __future__ import annotations
+
+import json
+import time
+from pathlib import Path
+from typing import Any, Final
+
+from lictor.cli.api.client import Client
+from lictor.cli.api.grpc_address import grpc_address, grpc_flags
+from lictor.cli.api.settings import Http
+from lictor.cli.console.errors import AgentError, Failure, error_prefix, open_error
+from lictor.cli.console.files import saving
+from lictor.cli.console.flags import BOOL, TEXT, Flag
+from lictor.cli.console.terminal import echo, echo_data
+from lictor.connect.proxycfg.agent_responses import CARoots, LeafCert
+from lictor.connect.xds.client import CERTIFICATE_PROVIDER, IDENTITY_KEY, PROXYLESS_KEY, TOKEN_KEY
+from lictor.connect.xds.resources.base import BadSetting
+
+from .base import Command, at_most
+
+LEAF_FILE: Final = "leaf.pem"
+"""The key and its certificates in one file, so that they are replaced together."""
+ROOTS_FILE: Final = "roots.pem"
+POLL_INTERVAL: Final = 2.0
+
+
+def _run(agent: Client, args: tuple[str, ...], **values: Any) -> None:
+    """Prints the bootstrap with which a gRPC client can dial xds:///SERVICE.
+
+    The client then balances and fails over by itself, in plaintext, among the
+    service's healthy instances. The bootstrap contains the ACL token.
+
+    $ lictor connect grpc-bootstrap -out xds.json
+    $ GRPC_XDS_BOOTSTRAP=xds.json ./client xds:///api
+
+    With -service and -cert-dir the client is a member of the mesh: it calls
+    sidecars with mutual TLS, under their intentions. -watch renews its certificate.
+
+    $ lictor connect grpc-bootstrap -service web -cert-dir certs -out xds.json -watch
+    """
+    at_most(args, 0)
+    service = values["service"]
+    directory = Path(values["cert_dir"]).absolute() if values["cert_dir"] else None
+    if directory and not service:
+        raise Failure("==> -cert-dir requires -service")
+    if values["watch"] and not (directory and values["out"]):
+        raise Failure("==> -watch requires -cert-dir and -out")
+    try:
+        document = _bootstrap(agent, values, directory)
+    except BadSetting as error:
+        raise Failure(f"==> Error preparing the bootstrap: {error}") from error
+    if directory:
+        with error_prefix("==> Error fetching the certificates"):
+            _save_certificates(agent, service, directory)
+    text = json.dumps(document, indent=2) + "\n"
+    if values["out"]:
+        _save(Path(values["out"]), text)
+    else:
+        echo_data(text)
+    while directory and values["watch"]:
+        time.sleep(POLL_INTERVAL)
+        try:
+            _save_certificates(agent, service, directory)
+        except AgentError as error:
+            echo(f"Error renewing the certificates, retrying: {error}", err=True)
+
+
+def _bootstrap(agent: Client, values: dict[str, Any], directory: Path | None) -> dict[str, Any]:
+    grpc, settings = grpc_address(agent, values), agent.settings
+    credentials: dict[str, Any] = {"type": "insecure"}
+    if len(grpc.ca_files) > 1:
+        raise BadSetting("gRPC clients need the CAs in one file: use -grpc-ca-file")
+    if grpc.ca_files:
+        files = {
+            "ca_certificate_file": str(grpc.ca_files[0]),
+            "certificate_file": settings.client_cert,
+            "private_key_file": settings.client_key,
+        }
+        paths = {name: str(Path(path).absolute()) for name, path in files.items() if path}
+        credentials = {"type": "tls", "config": paths}
+    metadata = {
+        PROXYLESS_KEY: "true",
+        IDENTITY_KEY: values["service"] if directory else "",
+        TOKEN_KEY: settings.read_token(),
+    }
+    server = {
+        "server_uri": f"unix:{grpc.place.path}" if grpc.place.path else f"dns:///{grpc.place}",
+        "channel_creds": [credentials],
+        "server_features": ["xds_v3"],
+    }
+    document: dict[str, Any] = {
+        "xds_servers": [server],
+        "node": {
+            "id": values["id"] or f"{values['service'] or 'client'}-grpc",
+            "cluster": values["service"],
+            "metadata": {name: value for name, value in metadata.items() if value},
+        },
+    }
+    if directory:
+        watched = {
+            "certificate_file": str(directory / LEAF_FILE),
+            "private_key_file": str(directory / LEAF_FILE),
+            "ca_certificate_file": str(directory / ROOTS_FILE),
+            "refresh_interval": "5s",
+        }
+        provider = {"plugin_name": "file_watcher", "config": watched}
+        document["certificate_providers"] = {CERTIFICATE_PROVIDER: provider}
+    return document
+
+
+def _save_certificates(agent: Client, service: str, directory: Path) -> None:
+    """Write the roots and the leaf of ``service``. Raises AgentError and Failure."""
+    leaf = agent.get(f"/v1/agent/connect/ca/leaf/{service}").decode(LeafCert)
+    roots = agent.get("/v1/agent/connect/ca/roots").decode(CARoots).roots or ()
+    _save(directory / ROOTS_FILE, "".join(f"{each.root_cert.strip()}\n" for each in roots))
+    _save(directory / LEAF_FILE, f"{leaf.cert_pem.strip()}\n{leaf.private_key_pem.strip()}\n")
+
+
+def _save(path: Path, text: str) -> None:
+    """Replace ``path`` if it differs; only its owner can read it. Raises Failure."""
+    try:
+        if path.is_file() and path.read_bytes() == text.encode():
+            return
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with saving(path) as file:
+            file.write(text.encode())
+    except OSError as error:
+        raise Failure(f"==> Error writing: {open_error(error, str(path))}") from error
+
+
+grpc_bootstrap: Final = Command(
+    "grpc-bootstrap",
+    summary="Print the xDS bootstrap of a proxyless gRPC client",
+    http=Http.CLIENT,
+    callback=_run,
+    params=[
+        Flag("-service", TEXT, "The client's own service name.", default=""),
+        Flag("-id", TEXT, "The client's ID in proxy-status; by default SERVICE-grpc.", default=""),
+        Flag("-cert-dir", TEXT, "Write the certificates of -service here, and use mutual TLS.",
+             default=""),
+        Flag("-out", TEXT, "Write the bootstrap to this file, readable only by you.", default=""),
+        Flag("-watch", BOOL, "Keep running, and renew the certificates."),
+        *grpc_flags(),
+    ],
+)  # fmt: skip

@@ -1,0 +1,80 @@
+"""``lictor connect proxy-status``: what each xDS client of an agent accepted or rejected."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import msgspec
+
+from lictor.cli.api.client import Client
+from lictor.cli.api.settings import Http
+from lictor.cli.console.columns import columns
+from lictor.cli.console.errors import Failure, error_prefix
+from lictor.cli.console.formats import format_flag, to_json, wants_json
+from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.connect.xds.resource import SERVICES
+from lictor.connect.xds.status import CLOSED, REJECTED, StreamStatus
+
+from .base import at_most, command
+
+
+@command(
+    "proxy-status",
+    usage="[options] [PROXY ID]",
+    http=Http.CLIENT,
+    summary="Show what each Envoy accepted or rejected",
+)
+@format_flag
+def proxy_status(agent: Client, args: tuple[str, ...], format: str) -> int:
+    """Lists the xDS streams of an agent, with the state of each resource type.
+
+    Below the table it says what a proxy rejected, which settings could not be
+    applied, and why the agent closed a stream. With a proxy ID or service name it
+    also lists the accepted resources. The exit code is 2 if a proxy rejected a
+    resource or its stream was closed.
+
+    $ lictor connect proxy-status
+    $ lictor connect proxy-status web-sidecar-proxy
+    """
+    at_most(args, 1)
+    as_json = wants_json(format)
+    with error_prefix("Error reading the xDS streams"):
+        streams = agent.get("/v1/lictor/xds").decode(list[StreamStatus])
+    if args:
+        streams = [each for each in streams if args[0] in {each.proxy_id, each.service}]
+        if not streams:
+            raise Failure(f"No proxy {args[0]} is connected to this agent")
+    if as_json:
+        echo_data(to_json(msgspec.to_builtins(streams)) + "\n")
+    elif not streams:
+        echo("No proxy is connected to this agent's gRPC port")
+    else:
+        header = ["Proxy", "Service", "Data plane", "State", *SERVICES.values()]
+        echo_block(columns([header, *map(_row, streams)]))
+        for each in streams:
+            if notes := [f"  {note}" for note in _notes(each, accepted=bool(args))]:
+                echo("", f"{each.proxy_id}:", *notes)
+    return 2 if any(each.state in {REJECTED, CLOSED} for each in streams) else 0
+
+
+def _row(stream: StreamStatus) -> list[str]:
+    types = {} if stream.state == CLOSED else stream.types
+    return [
+        stream.proxy_id,
+        stream.service or "-",
+        f"{stream.data_plane} {stream.version}",
+        stream.state,
+        *(types[name].state if name in types else "-" for name in SERVICES.values()),
+    ]
+
+
+def _notes(stream: StreamStatus, *, accepted: bool) -> Iterator[str]:
+    for service, state in stream.types.items():
+        yield from (f"rejected {service} {each.name}: {each.error}" for each in state.rejected)
+    yield from (f"not applied: {text}" for text in stream.unsupported)
+    yield from (f"error: {text}" for text in stream.errors)
+    yield from (f"asked for the unknown type {name}" for name in stream.unknown_types)
+    if stream.stale_nonces:
+        yield f"requests with a stale nonce: {stream.stale_nonces}"
+    for service, state in stream.types.items() if accepted else ():
+        yield from (f"accepted {service} {name} ({at})" for name, at in state.accepted.items())

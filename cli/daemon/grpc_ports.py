@@ -1,0 +1,215 @@
+"""The agent's gRPC ports. gRPC is imported only if one of them is on.
+
+They are bound before the agent is assembled, so that it advertises only those that it serves.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from importlib.util import find_spec
+from pathlib import Path
+from ssl import SSLContext
+from typing import TYPE_CHECKING, Any, Final
+
+import structlog
+from msgspec.structs import replace
+from prometheus_client import CollectorRegistry
+
+from lictor.registry.agent.facade import AgentFacade
+from lictor.registry.agent.tokens import AgentTokens
+from lictor.registry.backend.interface import Backend
+from lictor.registry.config import AgentConfig, Listen
+from lictor.registry.http.server.server import HTTPServer
+from lictor.registry.telemetry.collector import MetricNames
+from lictor.runtime.interfaces import Listener, Runtime
+
+from .listeners import listener_errors, with_ipv4
+from .options import http_config
+from .tls_relay import TLSRelay
+from .unix_socket import remove_stale_socket, set_permissions
+
+if TYPE_CHECKING:
+    from lictor.connect.xds.server import XDSServer
+
+log = structlog.get_logger("agent")
+
+DEV_PORT: Final = 8502
+GRPC_ENV: Final = {"GRPC_ENABLE_FORK_SUPPORT": "0", "GRPC_VERBOSITY": "NONE"}
+"""Script checks fork only to exec, and gRPC's own log does not go through ours."""
+
+
+class GRPCPorts:
+    """The listeners of the xDS server.
+
+    gRPC binds the plaintext port itself. It cannot follow ``tls.grpc`` (versions, cipher suites,
+    reloads), so the agent terminates TLS and relays to a socket in a private directory.
+    """
+
+    def __init__(self, config: AgentConfig, runtime: Runtime) -> None:
+        self._config = config
+        self._runtime = runtime
+        self._off: set[str] = set()
+        self._grpc: Any = None
+        self._xds: XDSServer | None = None
+        self._api: HTTPServer | None = None
+        self._directory: tempfile.TemporaryDirectory[str] | None = None
+        self._listeners: list[Listener] = []
+
+    def bind(self, *, has_certificate: bool) -> None:
+        """Bind the plaintext port, and turn off with a warning what cannot be served.
+
+        Raises:
+            OSError: an address cannot be bound.
+        """
+        config = self._config
+        by_default = config.dev and config.ports.grpc == DEV_PORT
+        wanted = [name for name in ("grpc", "grpc_tls") if getattr(config.listeners, name)]
+        if wanted and not all(map(find_spec, ("grpc", "xds"))):
+            quiet = by_default and wanted == ["grpc"]
+            self._turn_off(wanted, "Lictor is installed without the extra `envoy`", quiet=quiet)
+            return
+        if config.listeners.grpc_tls and not has_certificate:
+            self._turn_off(["grpc_tls"], "tls.grpc has no certificate")
+        if not set(wanted) - self._off:
+            return
+        with _environment(GRPC_ENV):
+            from lictor.connect.xds.server import grpc_server
+
+            self._grpc = grpc_server(
+                keepalive_interval=config.performance.grpc_keepalive_interval,
+                keepalive_timeout=config.performance.grpc_keepalive_timeout,
+            )
+        try:
+            for address in config.listeners.grpc:
+                self._bind(address)
+        except OSError as error:
+            if not by_default or error.errno != errno.EADDRINUSE:
+                raise
+            self._turn_off(["grpc"], f"{error.strerror}; choose another with -grpc-port")
+
+    def served(self, config: AgentConfig) -> AgentConfig:
+        """``config`` without the ports that are turned off."""
+        if not self._off:
+            return config
+        return replace(
+            config,
+            ports=replace(config.ports, **dict.fromkeys(self._off, -1)),
+            listeners=replace(config.listeners, **dict.fromkeys(self._off, ())),
+        )
+
+    async def start(
+        self,
+        host: AgentFacade,
+        backend: Backend,
+        *,
+        tokens: AgentTokens | None,
+        metrics: CollectorRegistry,
+        tls: Callable[[], SSLContext | None],
+    ) -> XDSServer | None:
+        """Serve xDS on the ports that are on; ``None`` if none is.
+
+        Raises:
+            OSError: an address cannot be bound.
+        """
+        config = self.served(self._config)
+        if not (config.listeners.grpc or config.listeners.grpc_tls):
+            return None
+        from lictor.connect.xds.local_agent import AgentFacts, LocalAgent
+        from lictor.connect.xds.server import XDSServer
+
+        # an API of its own: the restrictions and rate limits of the HTTP port are not for xDS
+        settings = replace(
+            http_config(config, "", MetricNames()),
+            pretty=False,
+            blocked_prefixes=(),
+            allow_write_from=(),
+            max_connections_per_client=0,
+            answer_lane=False,
+        )
+        self._api = HTTPServer(
+            settings, runtime=self._runtime, server=backend, agent=host, tokens=tokens
+        )
+        facts = AgentFacts(
+            node_name=config.node_name,
+            datacenter=config.datacenter,
+            default_allow=settings.default_allow,
+            down_policy=settings.down_policy,
+        )
+        agent = LocalAgent(
+            facts, self._runtime, connect=self._api.protocol, backend=backend, tokens=tokens
+        )
+        self._xds = XDSServer(agent, metrics)
+        self._grpc.add_generic_rpc_handlers(self._xds.handlers())
+        if config.listeners.grpc_tls:
+            self._directory = tempfile.TemporaryDirectory(prefix="lictor-grpc-")
+            inner = Listen(f"{self._directory.name}/socket", 0)
+            self._add_port(inner)
+            relay = TLSRelay(self._runtime, tls, inner.host, config.limits.https_handshake_timeout)
+            for address in with_ipv4(config.listeners.grpc_tls):
+                with self._binding("gRPC TLS", address):
+                    listener = await self._runtime.network.serve_stream(relay, *address)
+                self._listeners.append(listener)
+        await self._grpc.start()
+        for address in (*config.listeners.grpc, *config.listeners.grpc_tls):
+            log.info("grpc listener started", address=address.host, port=address.port)
+        return self._xds
+
+    async def close(self) -> None:
+        """Close the ports and every stream."""
+        for listener in self._listeners:
+            await listener.close()
+        if self._grpc is not None:
+            await self._grpc.stop(grace=None)
+        if self._xds is not None:
+            await self._xds.close()
+        if self._api is not None:
+            await self._api.close()
+        if self._directory is not None:
+            self._directory.cleanup()
+
+    def _turn_off(self, names: list[str], reason: str, *, quiet: bool = False) -> None:
+        self._off.update(names)
+        ports = ",".join(f"ports.{name}" for name in names)
+        (log.info if quiet else log.warning)("xDS is not served", ports=ports, reason=reason)
+
+    @contextmanager
+    def _binding(self, what: str, address: Listen) -> Iterator[None]:
+        with listener_errors(what, address):
+            if address.is_unix:
+                remove_stale_socket(Path(address.host))
+            yield
+            if address.is_unix:
+                set_permissions(Path(address.host), self._config.unix_sockets)
+
+    def _bind(self, address: Listen) -> None:
+        with self._binding("gRPC", address):
+            self._add_port(address)
+
+    def _add_port(self, address: Listen) -> None:
+        try:
+            self._grpc.add_insecure_port(
+                f"unix:{address.host}" if address.is_unix else address.text
+            )
+        except RuntimeError as error:
+            if not address.is_unix:  # gRPC does not say why; this raises the reason
+                family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
+                with socket.socket(family) as probe:
+                    probe.bind(address)
+            raise OSError(f"cannot bind {address.text}") from error
+
+
+@contextmanager
+def _environment(defaults: dict[str, str]) -> Iterator[None]:
+    """Set ``defaults`` while gRPC initializes, but not for the agent's child processes."""
+    added = {name: value for name, value in defaults.items() if name not in os.environ}
+    os.environ.update(added)
+    try:
+        yield
+    finally:
+        for name in added:
+            del os.environ[name]

@@ -1,0 +1,1 @@
+"""The xDS control plane for Envoy and proxyless gRPC clients. Serving needs the extra ``envoy``."""

@@ -1,0 +1,101 @@
+"""The access log service: Envoy's traffic becomes flows for ``intention plan``, and figures."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, Final
+
+import grpc
+import structlog
+from envoy.service.accesslog.v3.als_pb2 import StreamAccessLogsMessage
+from google.protobuf.message import DecodeError
+
+from lictor.connect.telemetry import EdgeCounters
+from lictor.registry.errors import RegistryError
+
+from .feed import Feed, StreamError, authorize
+from .local_agent import LocalAgent
+from .metrics import XDSMetrics
+from .traffic import Traffic
+
+log = structlog.get_logger("xds")
+
+INTERVAL: Final = 2.0
+"""Seconds between reports to the servers."""
+BATCH: Final = 1000
+LOOP_SHARE: Final = 0.2
+"""The share of the agent's time that entries may take. Envoy drops what is not read."""
+
+
+class AccessLogService:
+    """Receives the access log streams of one agent."""
+
+    def __init__(self, agent: LocalAgent, metrics: XDSMetrics) -> None:
+        self._agent = agent
+        self._clock = agent.runtime.clock
+        self._metrics = metrics
+        self._free_at = 0.0
+        """When the entries so far have been paid for by idle time."""
+
+    async def receive(
+        self, first: bytes, token: str, context: Any, feed_of: Callable[[Any], Feed | None]
+    ) -> None:
+        """Count the entries of one stream until it ends. ``feed_of`` finds a node's feed.
+
+        Raises:
+            StreamError: the stream is malformed or not authorized.
+        """
+        message = _decoded(first)
+        node = message.identifier.node
+        try:
+            traffic = Traffic(message.identifier.log_name)
+        except ValueError as error:
+            raise StreamError("INVALID_ARGUMENT", "the log name is not one of ours") from error
+        inbound = traffic.direction == "inbound"
+        await authorize(self._agent, token, traffic.service if inbound else "")
+        ended = asyncio.Event()
+        reporting = asyncio.create_task(self._report(traffic, token, ended))
+        try:
+            while not reporting.done():
+                began, feed = self._clock.now(), feed_of(node)
+                # figures travel in the proxy's report, which speaks only for its own service
+                own, edges = "", EdgeCounters()
+                if feed is not None and (not inbound or feed.service == traffic.service):
+                    own, edges = feed.service, feed.edges
+                count = traffic.add(message, own, edges, now=int(self._clock.wall()))
+                self._metrics.access_logs.inc(count)
+                await self._pace(began)
+                if (data := await context.read()) is grpc.aio.EOF:
+                    break
+                message = _decoded(data)
+        finally:
+            ended.set()
+            await reporting
+
+    async def _pace(self, began: float) -> None:
+        now = self._clock.now()
+        self._free_at = max(self._free_at, began) + (now - began) / LOOP_SHARE
+        await self._clock.sleep(max(self._free_at - now, 0.0))
+
+    async def _report(self, traffic: Traffic, token: str, ended: asyncio.Event) -> None:
+        """Report until ``ended``, and once more. Raises StreamError if the token is revoked."""
+        last = False
+        while not last:
+            last = await self._clock.wait(ended, until=self._clock.now() + INTERVAL)
+            while flows := traffic.flows.drain(BATCH):
+                await authorize(self._agent, token, traffic.service)
+                try:
+                    await self._agent.backend(token).report(flows)
+                except RegistryError as error:
+                    log.debug("flows not reported", service=traffic.service, error=str(error))
+                    for flow in flows:
+                        traffic.flows.add(flow)
+                    break
+
+
+def _decoded(data: bytes) -> Any:
+    try:
+        return StreamAccessLogsMessage.FromString(data)
+    except DecodeError as error:
+        raise StreamError("INVALID_ARGUMENT", "malformed access log message") from error

@@ -1,0 +1,330 @@
+"""Envoy's bootstrap configuration. Pure; needs neither gRPC nor protobuf.
+
+Source: the keys of the proxy's ``Config``, and the names of clusters and tags, are Consul's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from string import Template
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from lictor.connect.proxycfg.snapshot import Address
+from lictor.registry.compat import durations
+
+from .client import ACCESS_LOG_KEY, AGENT_CLUSTER, TOKEN_HEADER
+from .resource import JSON, TYPE_PREFIX
+from .resources.base import (
+    ADS,
+    BadSetting,
+    address,
+    duration,
+    extension,
+    is_ip,
+    parse_json,
+    parse_json_list,
+)
+from .resources.clusters import static_cluster
+from .resources.listeners import ROUTER
+
+ADMIN_CLUSTER: Final = "self_admin"
+PROMETHEUS_CLUSTER: Final = "prometheus_backend"
+REFUSED_KEYS: Final = ("envoy_bootstrap_json_tpl", "envoy_telemetry_collector_bind_socket_dir")
+
+RUNTIME: Final = {
+    "re2.max_program_size.error_level": 1 << 20,
+    # match a repeated header as one joined value, as `intention explain` does
+    "envoy.reloadable_features.rbac_match_headers_individually": False,
+}
+
+_TARGET: Final = (
+    r"^cluster\.((?:[^.~]+~)*(?:(?P<service_subset>[^.]+)\.)?(?P<service>[^.]+)"
+    r"\.(?P<namespace>[^.]+)\.(?P<datacenter>[^.]+)\.(?P<routing_type>internal|external|query)"
+    r"\.(?P<trust_domain>[^.]+)\.consul\.)"
+)
+"""The name of an upstream cluster at the start of a statistic's name."""
+_TARGET_TAGS: Final = ("service_subset", "service", "namespace", "datacenter", "routing_type")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AgentTLS:
+    """TLS to the agent's gRPC port. The values are PEM: Envoy may run where the files are not."""
+
+    ca: str
+    certificate: str = ""
+    key: str = field(default="", repr=False)
+    server_name: str = ""
+    """If set, the agent's certificate must have this name."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """What a bootstrap is made from."""
+
+    proxy_id: str
+    service: str
+    datacenter: str = ""
+    node_name: str = ""
+    token: str = field(default="", repr=False)
+    agent: Address
+    """The agent's gRPC port."""
+    agent_tls: AgentTLS | None = None
+    admin: Address
+    admin_access_log: str = ""
+    ready: Address | None = None
+    prometheus_path: str = "/metrics"
+    prometheus_backend_port: int = 0
+    """Scrapes go to this local port instead of Envoy's admin API."""
+    prometheus_tls: JSON | None = None
+    """The ``CommonTlsContext`` of the Prometheus listener."""
+    config: Mapping[str, Any] = field(default_factory=dict)
+    """The proxy's ``Config``, merged over that of ``proxy-defaults``."""
+    environment: Mapping[str, str] = field(default_factory=dict, repr=False)
+
+
+def bootstrap(options: Options) -> JSON:
+    """The bootstrap. It contains the token. Raises BadSetting."""
+    config = options.config
+    for key in REFUSED_KEYS:
+        if config.get(key):
+            raise BadSetting(f"{key} is not supported")
+    listeners = list(_admin_listeners(options))
+    clusters = [_agent_cluster(options), *(_admin_clusters(options) if listeners else ())]
+    agent: JSON = {"envoy_grpc": {"cluster_name": AGENT_CLUSTER}}
+    # by default Envoy waits up to 30 s before it reconnects
+    agent["envoy_grpc"]["retry_policy"] = {
+        "retry_back_off": {"base_interval": "0.25s", "max_interval": "3s"}
+    }
+    if options.token:
+        agent["initial_metadata"] = [{"key": TOKEN_HEADER, "value": options.token}]
+    patient = ADS | {"initial_fetch_timeout": "0s"}  # not ready before it is configured
+    document: JSON = {
+        "admin": _admin(options),
+        "node": {
+            "cluster": options.service,
+            "id": options.proxy_id,
+            "metadata": {"namespace": "default", "partition": "default", ACCESS_LOG_KEY: "true"}
+            | ({"node_name": options.node_name} if options.node_name else {}),
+        },
+        "layered_runtime": {"layers": [{"name": "base", "static_layer": RUNTIME}]},
+        "static_resources": {
+            "clusters": [*clusters, *_extra(config, "envoy_extra_static_clusters_json")],
+            "listeners": [*listeners, *_extra(config, "envoy_extra_static_listeners_json")],
+        },
+        "stats_sinks": [*_stats_sinks(options), *_extra(config, "envoy_extra_stats_sinks_json")],
+        "stats_config": _stats_config(options),
+        "dynamic_resources": {
+            "lds_config": patient,
+            "cds_config": patient,
+            "ads_config": {
+                "api_type": "DELTA_GRPC",
+                "transport_api_version": "V3",
+                "set_node_on_first_message_only": True,
+                "grpc_services": [agent],
+            },
+        },
+    }
+    if interval := _text(config, "envoy_stats_flush_interval"):
+        try:
+            document["stats_flush_interval"] = duration(durations.parse(interval))
+        except durations.InvalidDuration as error:
+            raise BadSetting(f"envoy_stats_flush_interval: {error}") from error
+    if tracing := config.get("envoy_tracing_json"):
+        document["tracing"] = parse_json("envoy_tracing_json", tracing)
+    return document
+
+
+def parse_address(what: str, text: str, *, host: str = "") -> Address:
+    """Parse ``host:port``; ``host`` is the default. Raises BadSetting, naming ``what``."""
+    given, colon, port = text.rpartition(":")
+    if not (colon and port.isascii() and port.isdecimal() and len(port) < 6 and int(port) < 65536):
+        raise BadSetting(f"{what} must be host:port, not {text!r}")
+    if not (given or host):
+        raise BadSetting(f"{what} has no host: {text!r}")
+    return Address(host=given.strip("[]") or host, port=int(port))
+
+
+def bind_address(what: str, text: str) -> Address:
+    """Parse an address to listen on. Raises BadSetting."""
+    found = parse_address(what, text, host="0.0.0.0")  # noqa: S104 - as in Go
+    if not is_ip(found.host) and found.host != "localhost":
+        raise BadSetting(f"{what} must have an IP address, not {found.host!r}")
+    return found
+
+
+def _text(config: Mapping[str, Any], key: str) -> str:
+    value = config.get(key) or ""
+    if not isinstance(value, str):
+        raise BadSetting(f"{key} must be a string")
+    return value
+
+
+def _extra(config: Mapping[str, Any], key: str) -> list[JSON]:
+    return parse_json_list(key, config.get(key) or "")
+
+
+def _admin(options: Options) -> JSON:
+    admin: JSON = {"address": address(options.admin)}
+    if options.admin_access_log not in {"", "/dev/null"}:
+        admin["access_log"] = [
+            extension(
+                "envoy.access_loggers.file",
+                "access_loggers.file.v3.FileAccessLog",
+                path=options.admin_access_log,
+            )
+        ]
+    return admin
+
+
+def _agent_cluster(options: Options) -> JSON:
+    cluster = static_cluster(AGENT_CLUSTER, options.agent, connect_timeout=1.0, protocol="http2")
+    cluster["upstream_connection_options"] = {
+        "tcp_keepalive": {"keepalive_time": 30, "keepalive_interval": 10, "keepalive_probes": 3}
+    }
+    if (tls := options.agent_tls) is None:
+        return cluster
+    validation: JSON = {"trusted_ca": {"inline_string": tls.ca}}
+    if tls.server_name:
+        matcher = {"san_type": "DNS", "matcher": {"exact": tls.server_name}}
+        validation["match_typed_subject_alt_names"] = [matcher]
+    context: JSON = {
+        "validation_context": validation,
+        "alpn_protocols": ["h2"],
+        "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
+    }
+    if tls.certificate:
+        chain, key = {"inline_string": tls.certificate}, {"inline_string": tls.key}
+        context["tls_certificates"] = [{"certificate_chain": chain, "private_key": key}]
+    cluster["transport_socket"] = extension(
+        "tls", "transport_sockets.tls.v3.UpstreamTlsContext", common_tls_context=context
+    )
+    return cluster
+
+
+# -- listeners in front of the admin API -----------------------------------------------------------
+
+
+def _admin_clusters(options: Options) -> Iterator[JSON]:
+    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(options.admin.host, options.admin.host)  # noqa: S104
+    yield static_cluster(ADMIN_CLUSTER, Address(host=host, port=options.admin.port))
+    if options.prometheus_backend_port:
+        backend = Address(host="127.0.0.1", port=options.prometheus_backend_port)
+        yield static_cluster(PROMETHEUS_CLUSTER, backend)
+
+
+def _admin_listeners(options: Options) -> Iterator[JSON]:
+    config = options.config
+    if text := _text(config, "envoy_prometheus_bind_addr"):
+        cluster = PROMETHEUS_CLUSTER if options.prometheus_backend_port else ADMIN_CLUSTER
+        yield _admin_listener(
+            "envoy_prometheus_metrics",
+            bind_address("envoy_prometheus_bind_addr", text),
+            {"path": options.prometheus_path},
+            {"cluster": cluster, "prefix_rewrite": "/stats/prometheus"},
+            options.prometheus_tls,
+        )
+    if text := _text(config, "envoy_stats_bind_addr"):
+        bind = bind_address("envoy_stats_bind_addr", text)
+        only_stats = {"safe_regex": {"regex": "/stats(/prometheus)?"}}
+        yield _admin_listener("envoy_metrics", bind, only_stats, {"cluster": ADMIN_CLUSTER})
+    ready = options.ready
+    if ready is None and (text := _text(config, "envoy_ready_bind_addr")):
+        ready = bind_address("envoy_ready_bind_addr", text)
+    if ready is not None:
+        yield _admin_listener("envoy_ready", ready, {"path": "/ready"}, {"cluster": ADMIN_CLUSTER})
+
+
+def _admin_listener(
+    name: str, bind: Address, match: JSON, action: JSON, tls: JSON | None = None
+) -> JSON:
+    """A listener that forwards what ``match`` matches, and answers 404 to the rest."""
+    routes = [
+        {"match": match, "route": action},
+        {"match": {"prefix": "/"}, "direct_response": {"status": 404}},
+    ]
+    manager = extension(
+        "envoy.filters.network.http_connection_manager",
+        "filters.network.http_connection_manager.v3.HttpConnectionManager",
+        stat_prefix=name,
+        route_config={"virtual_hosts": [{"name": name, "domains": ["*"], "routes": routes}]},
+        http_filters=[ROUTER],
+    )
+    chain: JSON = {"filters": [manager]}
+    if tls is not None:
+        chain["transport_socket"] = extension(
+            "tls", "transport_sockets.tls.v3.DownstreamTlsContext", common_tls_context=tls
+        )
+    return {"name": f"{name}_listener", "address": address(bind), "filter_chains": [chain]}
+
+
+# -- statistics ------------------------------------------------------------------------------------
+
+
+def _stats_sinks(options: Options) -> Iterator[JSON]:
+    for key, name, message in (
+        ("envoy_statsd_url", "statsd", "StatsdSink"),
+        ("envoy_dogstatsd_url", "dog_statsd", "DogStatsdSink"),
+    ):
+        if url := _text(options.config, key):
+            yield {
+                "name": f"envoy.stat_sinks.{name}",
+                "typed_config": {
+                    "@type": f"{TYPE_PREFIX}envoy.config.metrics.v3.{message}",
+                    "address": _sink_address(key, url, options.environment),
+                },
+            }
+
+
+def _sink_address(key: str, url: str, environment: Mapping[str, str]) -> JSON:
+    """Parse a sink's URL. It may be one ``$VARIABLE``, or contain ``${HOST_IP}``."""
+    if url.startswith("$") and not url.startswith("${"):
+        shown, url = url, environment.get(url[1:], "")  # its value may be anything: do not show it
+    else:
+        shown, url = url, Template(url).safe_substitute(HOST_IP=environment.get("HOST_IP", ""))
+    try:
+        parts = urlsplit(url)
+        if parts.scheme == "unix" and parts.path:
+            return {"pipe": {"path": parts.path}}
+        if parts.scheme == "udp" and parts.port and parts.hostname:
+            found = bind_address(key, parts.netloc)
+            return address(found)
+    except ValueError as error:
+        raise BadSetting(f"{key} must be udp://IP:port or unix:///path: {shown!r}") from error
+    raise BadSetting(f"{key} must be udp://IP:port or unix:///path: {shown!r}")
+
+
+def _stats_config(options: Options) -> JSON:
+    config = options.config
+    if given := config.get("envoy_stats_config_json"):
+        return parse_json("envoy_stats_config_json", given)
+    fixed = {
+        "local_cluster": options.service,
+        "consul.source.service": options.service,
+        "consul.source.namespace": "default",
+        "consul.source.partition": "default",
+        "consul.source.datacenter": options.datacenter,
+    }
+    own = config.get("envoy_stats_tags") or []
+    if not isinstance(own, list) or not all(isinstance(each, str) for each in own):
+        raise BadSetting("envoy_stats_tags must be a list of strings")
+    for tag in own:
+        name, equals, value = tag.partition("=")
+        fixed[name.lower()] = value if equals else "1"
+    tags = [
+        {"tag_name": f"consul.destination.{each}", "regex": _tag(each)} for each in _TARGET_TAGS
+    ]
+    tags.append(
+        {"tag_name": "consul.upstream.service", "regex": r"^(?:tcp|http)\.upstream\.(([^.]+)\.)"}
+    )
+    tags += [{"tag_name": name, "fixed_value": value} for name, value in fixed.items() if value]
+    return {"stats_tags": tags, "use_all_default_tags": True}
+
+
+def _tag(name: str) -> str:
+    """:data:`_TARGET` for a tag: Envoy cuts the first group out, and takes the second as value."""
+    expression = _TARGET.replace(f"?P<{name}>", "")
+    for other in (*_TARGET_TAGS, "trust_domain"):
+        expression = expression.replace(f"?P<{other}>", "?:")
+    return expression

@@ -1,0 +1,79 @@
+"""Turns the parts of a proxy's configuration into serialized resources, incrementally. Pure."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+
+import msgspec
+
+from .protos import InvalidResource, serialize
+from .resource import JSON, SERVICES, Definition, Part, Resource, Resources, Unsupported
+
+
+@dataclass(slots=True)
+class _Compiled:
+    part: Part
+    resources: list[tuple[str, Resource]]
+    unsupported: list[str]
+    expires: int = 0
+
+
+class Compiler:
+    """Holds one client's resources. Only changed parts are built, and changed ones serialized."""
+
+    def __init__(self) -> None:
+        self.resources: Resources = {type_url: {} for type_url in SERVICES}
+        self.unsupported: tuple[str, ...] = ()
+        """The settings that could not be followed."""
+        self.certificate_expiry = 0
+        """When the first certificate expires; 0 if there is none."""
+        self._parts: dict[str, _Compiled] = {}
+
+    def update(self, parts: Iterable[Part]) -> None:
+        """Replace the configuration with ``parts``."""
+        compiled = {}
+        for part in parts:
+            known = self._parts.get(part.key)
+            compiled[part.key] = known if known and known.part == part else self._compile(part)
+        resources: dict[str, dict[str, Resource]] = {type_url: {} for type_url in SERVICES}
+        for each in compiled.values():
+            for type_url, resource in each.resources:
+                resources[type_url][resource.name] = resource
+        self._parts, self.resources = compiled, resources
+        ends = (each.expires for each in compiled.values() if each.expires)
+        self.certificate_expiry = min(ends, default=0)
+        self.unsupported = tuple(
+            dict.fromkeys(text for each in compiled.values() for text in each.unsupported)
+        )
+
+    def _compile(self, part: Part) -> _Compiled:
+        compiled = _Compiled(part, [], [])
+        for built in part.build(*part.arguments):
+            if isinstance(built, Unsupported):
+                compiled.unsupported.append(built.text)
+            elif resource := self._resource(built, compiled.unsupported):
+                compiled.resources.append((built.type_url, resource))
+                compiled.expires = built.expires or compiled.expires
+        return compiled
+
+    def _resource(self, definition: Definition, errors: list[str]) -> Resource | None:
+        """``definition`` serialized; if it is invalid, its fallback or the last valid one."""
+        last = self.resources[definition.type_url].get(definition.name)
+        fallback = None
+        try:
+            if definition.fallback is not None:
+                fallback = _serialized(definition, definition.fallback, last and last.fallback)
+            return replace(_serialized(definition, definition.config, last), fallback=fallback)
+        except InvalidResource as error:
+            errors.append(f"{SERVICES[definition.type_url]} {definition.name} is invalid: {error}")
+            return fallback or last
+
+
+def _serialized(definition: Definition, config: JSON, last: Resource | None) -> Resource:
+    # hashes the JSON: protobuf orders the maps within an Any differently in each process
+    version = hashlib.sha256(msgspec.json.encode(config, order="sorted")).hexdigest()[:16]
+    if last is not None and last.version == version:
+        return last
+    return Resource(definition.name, version, serialize(definition.type_url, config))

@@ -1,0 +1,157 @@
+"""A feed: the resources of one client, kept current for as long as its token is authorized.
+
+Streams of equal clients, such as both Envoys of a hot restart, share a feed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Set
+from typing import Final
+
+import structlog
+
+from lictor.connect.proxycfg.agent_api import GRACE, NOT_FOUND, AgentFailure, AgentRefusal
+from lictor.connect.proxycfg.agent_responses import AgentService
+from lictor.connect.telemetry import EdgeCounters
+from lictor.registry.errors import RegistryError
+
+from .client import Client, Source
+from .compiler import Compiler
+from .kinds import KINDS, SourceFactory
+from .local_agent import LocalAgent
+from .proxyless import ProxylessSource
+from .resource import Part, Resources
+
+log = structlog.get_logger("xds")
+
+RECHECK_INTERVAL: Final = 2.0
+"""Seconds between checks of the token and the registration while nothing changes."""
+
+
+class StreamError(Exception):
+    """Ends a stream. ``code`` is the name of a gRPC status code."""
+
+    def __init__(self, code: str, message: str) -> None:
+        super().__init__(message)
+        self.code = code
+
+
+async def authorize(agent: LocalAgent, token: str, service: str) -> None:
+    """Require ``service:write`` on ``service``. Raises StreamError."""
+    try:
+        authorizer = await agent.authorizer(token)
+    except RegistryError as error:
+        raise StreamError("UNAUTHENTICATED", str(error)) from error
+    if service and not authorizer.allows("service", service, "write"):
+        raise StreamError("PERMISSION_DENIED", f"Permission denied: service:write on {service}")
+
+
+async def registration(agent: LocalAgent, client: Client) -> tuple[str, str]:
+    """The kind of the client's registration, and the service it acts as. Raises StreamError."""
+    await authorize(agent, client.token, "")
+    path = f"/v1/agent/service/{client.node_id}"
+    try:
+        reply = await agent.api(client.token).request("GET", path, {}, timeout=GRACE)
+        found = reply.decode(AgentService)
+    except AgentFailure as error:
+        status = error.status if isinstance(error, AgentRefusal) else 0
+        if status == NOT_FOUND:
+            message = f"no service with the ID {client.node_id} is registered with this agent"
+            raise StreamError("NOT_FOUND", message) from error
+        code = "PERMISSION_DENIED" if status == 403 else "UNAVAILABLE"
+        raise StreamError(code, str(error)) from error
+    if found.kind not in KINDS:
+        message = f"service {client.node_id} is not a proxy: its kind is {found.kind or 'typical'}"
+        raise StreamError("FAILED_PRECONDITION", message)
+    return found.kind, (found.proxy and found.proxy.destination_service_name) or found.service
+
+
+class Feed:
+    """The resources of one client. Nothing is published without a check of the token."""
+
+    def __init__(self, agent: LocalAgent, client: Client) -> None:
+        self.client = client
+        self.kind = ""
+        self.service = ""
+        self.resources: Resources | None = None
+        self._unsupported: tuple[str, ...] = ()
+        self.certificate_expiry = 0
+        self.edges = EdgeCounters()
+        """The traffic since the last report."""
+        self.error: StreamError | None = None
+        """Why the feed has ended."""
+        self.listeners: set[Callable[[], None]] = set()
+        """Called when ``resources`` or ``error`` changes."""
+        self._agent = agent
+        self._source: Source | None = None
+        self._names: Set[str] = frozenset()
+        self._parts: Iterable[Part] | None = None
+        self._changed = asyncio.Event()
+        self.task = asyncio.get_running_loop().create_task(self._run())
+
+    def subscribe(self, listeners: Set[str]) -> None:
+        """Pass on the names of the listeners that the client asks for."""
+        self._names = listeners
+        if self._source is not None:
+            self._source.subscribe(listeners)
+
+    def errors(self) -> list[str]:
+        """The watches that fail at present."""
+        return self._source.errors() if self._source is not None else []
+
+    def unsupported(self) -> list[str]:
+        """The settings that could not be followed."""
+        return [*(self._source.unsupported() if self._source else ()), *self._unsupported]
+
+    async def _run(self) -> None:
+        try:
+            self._source = (await self._check())(self._agent, self.client, self._received)
+            self._source.subscribe(self._names)
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._source.run())
+                await self._publish()
+        except* StreamError as errors:
+            self.error = next(each for each in errors.exceptions if isinstance(each, StreamError))
+        except* Exception:
+            log.exception("building the configuration failed", proxy=self.client.node_id)
+            self.error = StreamError("INTERNAL", "building the configuration failed")
+        self._notify()
+
+    async def _check(self) -> SourceFactory:
+        """Authorize the client for its current registration, and return its kind's source."""
+        if self.client.proxyless:  # it needs no registration, and sees what its token may read
+            self.service = self.client.identity
+            await authorize(self._agent, self.client.token, self.service)
+            return ProxylessSource
+        kind, service = await registration(self._agent, self.client)
+        if self.kind and (kind, service) != (self.kind, self.service):
+            raise StreamError("ABORTED", "the proxy was registered again as another service")
+        self.kind, self.service = kind, service
+        await authorize(self._agent, self.client.token, service)
+        return KINDS[kind]
+
+    def _received(self, parts: Iterable[Part]) -> None:
+        self._parts = parts
+        self._changed.set()
+
+    async def _publish(self) -> None:
+        clock, compiler = self._agent.runtime.clock, Compiler()
+        while True:
+            await clock.wait(self._changed, until=clock.now() + RECHECK_INTERVAL)
+            self._changed.clear()
+            parts, self._parts = self._parts, None
+            await self._check()
+            if parts is None:
+                continue
+            compiler.update(parts)
+            for text in compiler.unsupported:
+                if text not in self._unsupported:
+                    log.warning("setting not applied", proxy=self.client.node_id, reason=text)
+            self.certificate_expiry = compiler.certificate_expiry
+            self.resources, self._unsupported = compiler.resources, compiler.unsupported
+            self._notify()
+
+    def _notify(self) -> None:
+        for listener in tuple(self.listeners):
+            listener()

@@ -1,0 +1,115 @@
+"""The kinds of proxy: the ``Kind`` of a registration selects its watcher and its builder.
+
+To add a kind, write a watcher like ``ConfigWatcher`` and a pure function from its snapshot to
+parts, like ``sidecar.parts``, and enter them in :data:`KINDS`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Set
+from typing import Final, Generic, Protocol, TypeAlias, TypeVar
+
+from lictor.connect.proxycfg.snapshot import Snapshot
+from lictor.connect.proxycfg.watcher import ConfigWatcher, Status
+
+from . import sidecar
+from .client import Client, Publish, Source
+from .local_agent import LocalAgent
+from .resource import Part
+
+S = TypeVar("S")
+
+FIRST_HOLD: Final = 10.0
+"""Seconds for which the first snapshot waits for slow watches.
+
+An Envoy that reconnects has a working configuration, which a partial one would break.
+"""
+HOLD: Final = 0.3
+"""The same for later snapshots, such as one that routes to a new service."""
+POLL: Final = 0.02
+
+
+class Watcher(Protocol):
+    """The part of a config watcher that :class:`SnapshotSource` needs."""
+
+    @property
+    def settled(self) -> bool:
+        """Whether the latest snapshot includes a response to every watch."""
+
+    def status(self) -> Status:
+        """The current status."""
+
+    async def run(self) -> None:
+        """Watch until cancelled."""
+
+
+class SnapshotSource(Generic[S]):
+    """A :class:`~.client.Source` that builds parts from the settled snapshots of a watcher."""
+
+    def __init__(
+        self,
+        agent: LocalAgent,
+        watcher: Callable[[Callable[[S], None]], Watcher],
+        parts: Callable[[S], Iterable[Part]],
+        publish: Publish,
+    ) -> None:
+        """``watcher`` makes the watcher, given the function that receives its snapshots."""
+        self._clock = agent.runtime.clock
+        self._watcher = watcher(self._received)
+        self._parts = parts
+        self._publish = publish
+        self._snapshot: S | None = None
+        self._changed = asyncio.Event()
+
+    def _received(self, snapshot: S) -> None:
+        self._snapshot = snapshot
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Watch until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._watcher.run())
+            hold = FIRST_HOLD
+            while await self._changed.wait():
+                until, hold = self._clock.now() + hold, HOLD
+                while not self._watcher.settled and self._clock.now() < until:
+                    await self._clock.sleep(POLL)
+                self._changed.clear()
+                assert self._snapshot is not None
+                self._publish(self._parts(self._snapshot))
+
+    def subscribe(self, listeners: Set[str]) -> None:
+        """A proxy gets all its listeners."""
+
+    def errors(self) -> list[str]:
+        """The watches that fail at present."""
+        return [f"{path}: {error}" for path, error in self._watcher.status().failing.items()]
+
+    def unsupported(self) -> list[str]:
+        """The settings that the watcher has left out."""
+        status = self._watcher.status()
+        return [*status.unsupported, *status.rejected]
+
+
+def _sidecar(agent: LocalAgent, client: Client, publish: Publish) -> Source:
+    return SnapshotSource[Snapshot](
+        agent,
+        lambda received: ConfigWatcher(
+            agent.api(client.token),
+            agent.runtime.clock,
+            agent.runtime.rng,
+            client.node_id,
+            received,
+            default_allow=agent.facts.default_allow,
+            built_in=False,
+        ),
+        lambda snapshot: sidecar.parts(snapshot, client),
+        publish,
+    )
+
+
+SourceFactory: TypeAlias = Callable[[LocalAgent, Client, Publish], Source]
+
+KINDS: Final[dict[str, SourceFactory]] = {"connect-proxy": _sidecar}
+"""By the ``Kind`` of the registration."""

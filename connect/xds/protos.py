@@ -1,0 +1,86 @@
+"""Serializes resources from their JSON form, importing Envoy's message types on first use."""
+
+from __future__ import annotations
+
+import importlib
+import pkgutil
+import re
+from collections.abc import Iterator
+from functools import lru_cache
+from typing import Any, Final
+
+from google.protobuf import descriptor_pool, json_format, message_factory
+
+from .resource import ENDPOINTS, JSON, SERVICES, TYPE_PREFIX
+
+TYPE_NAME: Final = re.compile(r"((?:envoy|xds|udpa)(?:\.[a-z][a-z0-9_]*)+)(?:\.[A-Z]\w*)+")
+"""The message types that may be imported; the group is the Python package."""
+
+COMMON_TYPES: Final = (
+    "envoy.extensions.access_loggers.grpc.v3.HttpGrpcAccessLogConfig",
+    "envoy.extensions.filters.http.rbac.v3.RBAC",
+    "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
+    "envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy",
+    "envoy.extensions.upstreams.http.v3.HttpProtocolOptions",
+)
+
+
+class InvalidResource(ValueError):
+    """The JSON does not describe a message of its type."""
+
+
+def preload() -> None:
+    """Import the types that nearly every proxy needs; this takes some tenths of a second."""
+    for name in (*SERVICES, *COMMON_TYPES):
+        _message_class(name.removeprefix(TYPE_PREFIX))
+
+
+def serialize(type_url: str, config: JSON) -> bytes:
+    """``config`` as a message of ``type_url``. Raises InvalidResource."""
+    message = _message_class(type_url.removeprefix(TYPE_PREFIX))()
+    try:
+        if type_url == ENDPOINTS:
+            _parse_assignment(config, message)
+        else:
+            for name in _embedded_types(config):
+                _message_class(name)
+            json_format.ParseDict(config, message)
+    except (json_format.Error, RecursionError, TypeError, ValueError) as error:
+        raise InvalidResource(str(error).partition("\n")[0][:500]) from error
+    body: bytes = message.SerializeToString(deterministic=True)
+    return body
+
+
+def _parse_assignment(config: JSON, message: Any) -> None:
+    """Parse a ClusterLoadAssignment. ``ParseDict`` would need 100 µs for each endpoint."""
+    json_format.ParseDict(config | {"endpoints": None}, message)
+    for group in config["endpoints"]:
+        parsed = json_format.ParseDict(group | {"lb_endpoints": None}, message.endpoints.add())
+        for endpoint in group["lb_endpoints"]:
+            weight = {"value": endpoint["load_balancing_weight"]}
+            parsed.lb_endpoints.add(**endpoint | {"load_balancing_weight": weight})
+
+
+def _embedded_types(value: object) -> Iterator[str]:
+    """The type names of every ``Any`` within ``value``."""
+    if isinstance(value, dict):
+        if "@type" in value:
+            yield str(value["@type"]).rpartition("/")[2]
+        value = list(value.values())
+    if isinstance(value, list):
+        for each in value:
+            yield from _embedded_types(each)
+
+
+@lru_cache(maxsize=512)
+def _message_class(name: str) -> Any:
+    try:
+        if found := TYPE_NAME.fullmatch(name):
+            for module in pkgutil.iter_modules(importlib.import_module(found[1]).__path__):
+                if module.name.endswith("_pb2"):
+                    importlib.import_module(f"{found[1]}.{module.name}")
+        return message_factory.GetMessageClass(
+            descriptor_pool.Default().FindMessageTypeByName(name)
+        )
+    except (AttributeError, ImportError, KeyError) as error:
+        raise InvalidResource(f"unknown message type {name[:200]}") from error

@@ -1,0 +1,204 @@
+"""Proxyless gRPC: the watches and resources for clients that dial ``xds:///service``.
+
+A client with a certificate gets the mesh's endpoints and mutual TLS. One without gets the service's
+own instances, in plaintext. Source: gRFC A27 to A29, A37 and A44.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Set
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from lictor.connect.proxycfg import agent_responses as api
+from lictor.connect.proxycfg import builder
+from lictor.connect.proxycfg.agent_api import AgentFailure, Question, Reply, watch
+from lictor.connect.proxycfg.snapshot import Address, Locality, Upstream
+from lictor.connect.proxycfg.watcher import COALESCE, ROOTS
+
+from .client import CERTIFICATE_PROVIDER, Client, Publish
+from .local_agent import LocalAgent
+from .resource import CLUSTER, JSON, LISTENER, Built, Definition, Part, Unsupported
+from .resources import clusters, routes
+from .resources.base import ADS, extension, is_ip, typed
+from .resources.endpoints import endpoints_resource
+from .resources.listeners import CONNECTION_MANAGER, ROUTER
+
+MAX_SERVICES: Final = 256
+HOLD: Final = 10.0
+"""Seconds for which a change waits for the watches that it started."""
+ENVOY_ONLY: Final = ("prefix_rewrite", "request_mirror_policies", "request_headers_to_add")
+"""Members of a route that gRPC ignores."""
+
+
+class ProxylessSource:
+    """Watches the services that one gRPC client asks for; a :class:`~.client.Source`."""
+
+    def __init__(self, agent: LocalAgent, client: Client, publish: Publish) -> None:
+        self._agent = agent
+        self._client = client
+        self._publish = publish
+        self._services: list[str] = []
+        self._responses = builder.AgentResponses()
+        self._watches: dict[Question, asyncio.Task[None]] = {}
+        self._answered: set[Question] = set()
+        self._failing: dict[Question, AgentFailure] = {}
+        self._changed = asyncio.Event()
+
+    def subscribe(self, listeners: Set[str]) -> None:
+        """Each listener is a service."""
+        if (services := sorted(listeners)[:MAX_SERVICES]) != self._services:
+            self._services = services
+            self._changed.set()
+
+    def errors(self) -> list[str]:
+        """The watches that fail at present."""
+        return [f"{question.path}: {error}" for question, error in self._failing.items()]
+
+    def unsupported(self) -> list[str]:
+        """None: the parts name them."""
+        return []
+
+    async def run(self) -> None:
+        """Watch until cancelled."""
+        clock, until = self._agent.runtime.clock, None
+        async with asyncio.TaskGroup() as group:
+            while True:
+                self._changed.clear()
+                self._follow(group)
+                if self._answered < self._watches.keys():
+                    until = until or clock.now() + HOLD
+                if self._answered >= self._watches.keys() or clock.now() >= (until or 0.0):
+                    until = None
+                    self._refresh()
+                await clock.wait(self._changed, until=until)
+                await clock.sleep(COALESCE)
+
+    def _refresh(self) -> None:
+        """Publish, unless that would tell a reconnecting client that its service is gone."""
+        responses, roots = self._responses, self._responses.roots
+        known = [
+            name for name in self._services if builder.chain_question(name) in responses.chains
+        ]
+        if roots is None or not known:
+            return
+        caller = builder.Caller(roots.trust_domain, self._agent.facts.datacenter, Locality(), "")
+        specs = (builder.UpstreamSpec(name, Address(host="", port=0)) for name in known)
+        upstreams = [builder.upstream_of(each, responses, caller) for each in specs]
+        secure = bool(self._client.identity)
+        self._publish(part for each in upstreams for part in parts(each, secure=secure))
+
+    def _questions(self) -> dict[Question, Callable[[Reply], None]]:
+        responses = self._responses
+
+        def on_roots(reply: Reply) -> None:
+            responses.roots = reply.decode(api.CARoots)
+
+        def on_chain(question: Question, reply: Reply) -> None:
+            responses.chains[question] = reply.decode(api.ChainResponse).chain
+
+        def on_instances(question: Question, reply: Reply) -> None:
+            responses.instances[question] = reply.decode(tuple[api.ServiceEntry, ...])
+
+        questions: dict[Question, Callable[[Reply], None]] = {ROOTS: on_roots}
+        for question in map(builder.chain_question, self._services):
+            questions[question] = partial(on_chain, question)
+            if (chain := responses.chains.get(question)) is not None:
+                for each in builder.instances_questions(chain).values():
+                    questions[each] = partial(on_instances, each)
+        return questions
+
+    def _follow(self, group: asyncio.TaskGroup) -> None:
+        questions = self._questions()
+        for question in self._watches.keys() - questions.keys():
+            self._watches.pop(question).cancel()
+            self._answered.discard(question)
+            self._failing.pop(question, None)
+            self._responses.forget(question)
+        for question in questions.keys() - self._watches.keys():
+            self._watches[question] = group.create_task(self._watch(question, questions[question]))
+
+    async def _watch(self, question: Question, on_reply: Callable[[Reply], None]) -> None:
+        def received(reply: Reply) -> None:
+            on_reply(reply)
+            self._answered.add(question)
+            self._failing.pop(question, None)
+            self._changed.set()
+
+        asked, runtime = question, self._agent.runtime
+        if not self._client.identity:
+            path = question.path.replace("/v1/health/connect/", "/v1/health/service/", 1)
+            asked = replace(question, path=path)
+        failed = partial(self._failing.__setitem__, question)
+        agent = self._agent.api(self._client.token)
+        await watch(agent, runtime.clock, runtime.rng, asked, received, failed)
+
+
+def parts(upstream: Upstream, *, secure: bool) -> Iterator[Part]:
+    """The parts for the target ``xds:///`` and the name of ``upstream``."""
+    upstream = replace(upstream, protocol="grpc")
+    yield Part(upstream.name, _service, (clusters.without_endpoints(upstream), secure))
+    for target, cluster in upstream.clusters.items():
+        name = clusters.cluster_name(upstream, target)
+        by_address = tuple(each for each in cluster.endpoints if is_ip(each.host))
+        yield Part(f"endpoints {name}", endpoints_resource, (name, by_address))
+        if len(by_address) < len(cluster.endpoints):
+            yield Part(f"names {name}", _host_names, (name,))
+
+
+def _host_names(cluster: str) -> Built:
+    yield Unsupported(f"{cluster}: instances with a host name for an address are left out")
+
+
+def _service(upstream: Upstream, secure: bool) -> Built:  # noqa: FBT001 - a part's argument
+    name = upstream.name
+    manager = typed(
+        CONNECTION_MANAGER,
+        rds={"route_config_name": name, "config_source": ADS},
+        http_filters=[routes.FAULT_FILTER, ROUTER],
+    )
+    yield Definition(LISTENER, {"name": name, "api_listener": {"api_listener": manager}})
+    found = routes.upstream_routes(upstream)
+    for route in found:
+        action = route["route"]
+        if action["timeout"] != "0s":
+            action["max_stream_duration"] = {"max_stream_duration": action["timeout"]}
+        else:
+            action["max_stream_duration"] = None
+        if any(route.get(each) or action.get(each) for each in ENVOY_ONLY):
+            yield Unsupported(f"{name}: gRPC clients do not rewrite or mirror requests")
+    yield routes.route_configuration(name, [routes.virtual_host(name, found)])
+    for target, cluster in upstream.clusters.items():
+        config = clusters.eds_cluster(clusters.cluster_name(upstream, target), 0.0)
+        balancing = clusters.load_balancing(
+            upstream.balance, clusters.balancer_of(upstream, target)
+        )
+        if balancing["lb_policy"] == "RING_HASH":
+            config |= balancing
+        elif balancing["lb_policy"] != "ROUND_ROBIN":
+            yield Unsupported(f"{name}: gRPC clients use round_robin or ring_hash")
+        if secure:
+            config["transport_socket"] = _mutual_tls(cluster.identity, cluster.sni)
+        yield Definition(CLUSTER, config)
+    for each in clusters.failover_clusters(upstream):
+        yield Definition(CLUSTER, each.config | {"lb_policy": "ROUND_ROBIN"})
+
+
+def _mutual_tls(identity: str, sni: str) -> JSON:
+    provider = {"instance_name": CERTIFICATE_PROVIDER}
+    validation = {
+        "ca_certificate_provider_instance": provider,
+        "match_subject_alt_names": [{"exact": identity}],  # gRPC does not read the typed ones
+    }
+    return extension(
+        "envoy.transport_sockets.tls",
+        "transport_sockets.tls.v3.UpstreamTlsContext",
+        sni=sni,
+        common_tls_context={
+            "tls_certificate_provider_instance": provider,
+            "validation_context": validation,
+        },
+    )

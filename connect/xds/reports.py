@@ -1,0 +1,65 @@
+"""Reports a client's status and traffic to the servers, for the topology and ``lictor doctor``."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+import structlog
+
+from lictor.connect.telemetry import MAX_PROBLEM_LENGTH, MAX_PROBLEMS, REPORT_INTERVAL, ProxyReport
+from lictor.registry.errors import RegistryError
+from lictor.registry.model.operator import ReportProxy
+
+from .feed import Feed
+from .local_agent import LocalAgent
+from .status import StreamStatus
+
+log = structlog.get_logger("xds")
+
+FIRST_REPORT: Final = 1.0
+
+
+async def report_proxy(
+    agent: LocalAgent, feed: Feed, status: Callable[[], StreamStatus | None]
+) -> None:
+    """Report until ``feed`` ends, and then that the proxy has stopped.
+
+    ``status`` gives that of the feed's newest stream.
+    """
+    clock, ended = agent.runtime.clock, asyncio.Event()
+    feed.task.add_done_callback(lambda _: ended.set())
+    since, pause, stopped, last = clock.now(), FIRST_REPORT, False, None
+    while not stopped:
+        stopped, pause = await clock.wait(ended, until=clock.now() + pause), REPORT_INTERVAL
+        last = status() or last
+        if last is None or feed.resources is None or not feed.service:
+            continue
+        rejected = [
+            f"{service} {each.name}: {each.error}"
+            for service, state in last.types.items()
+            for each in state.rejected
+        ]
+        report = ProxyReport(
+            node=agent.facts.node_name,
+            proxy_id=last.proxy_id,
+            service=feed.service,
+            data_plane="grpc" if feed.client.proxyless else "envoy",
+            version=last.version,
+            unsupported=_shortened(last.unsupported),
+            rejected=_shortened(rejected),
+            certificate_expiry=feed.certificate_expiry,
+            stopped=stopped,
+            seconds=max(clock.now() - since, 0.001),
+            edges=feed.edges.drain(),
+        )
+        since = clock.now()
+        try:
+            await agent.backend(feed.client.token).operate(ReportProxy(report))
+        except RegistryError as error:
+            log.debug("proxy not reported", proxy=last.proxy_id, error=str(error))
+
+
+def _shortened(problems: list[str]) -> tuple[str, ...]:
+    return tuple(each[:MAX_PROBLEM_LENGTH] for each in problems[:MAX_PROBLEMS])

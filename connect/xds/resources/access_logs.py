@@ -1,0 +1,102 @@
+"""Access logs: the operator's (``AccessLogs``), and those that go to the agent."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from lictor.connect.discovery.config_entries import AccessLogs
+from lictor.connect.telemetry import Direction
+from lictor.connect.xds.client import AGENT_CLUSTER, TOKEN_HEADER, Client
+from lictor.connect.xds.resource import JSON
+
+from .base import HTTP_PROTOCOLS, extension, parse_json
+
+DEFAULT_FORMAT: Final = {
+    "start_time": "%START_TIME%",
+    "route_name": "%ROUTE_NAME%",
+    "method": "%REQ(:METHOD)%",
+    "path": "%REQ(X-ENVOY-ORIGINAL-PATH?:PATH)%",
+    "protocol": "%PROTOCOL%",
+    "response_code": "%RESPONSE_CODE%",
+    "response_flags": "%RESPONSE_FLAGS%",
+    "response_code_details": "%RESPONSE_CODE_DETAILS%",
+    "connection_termination_details": "%CONNECTION_TERMINATION_DETAILS%",
+    "bytes_received": "%BYTES_RECEIVED%",
+    "bytes_sent": "%BYTES_SENT%",
+    "duration": "%DURATION%",
+    "upstream_service_time": "%RESP(X-ENVOY-UPSTREAM-SERVICE-TIME)%",
+    "x_forwarded_for": "%REQ(X-FORWARDED-FOR)%",
+    "user_agent": "%REQ(USER-AGENT)%",
+    "request_id": "%REQ(X-REQUEST-ID)%",
+    "authority": "%REQ(:AUTHORITY)%",
+    "upstream_host": "%UPSTREAM_HOST%",
+    "upstream_cluster": "%UPSTREAM_CLUSTER%",
+    "upstream_local_address": "%UPSTREAM_LOCAL_ADDRESS%",
+    "upstream_transport_failure_reason": "%UPSTREAM_TRANSPORT_FAILURE_REASON%",
+    "downstream_local_address": "%DOWNSTREAM_LOCAL_ADDRESS%",
+    "downstream_remote_address": "%DOWNSTREAM_REMOTE_ADDRESS%",
+    "downstream_peer_uri_san": "%DOWNSTREAM_PEER_URI_SAN%",
+    "requested_server_name": "%REQUESTED_SERVER_NAME%",
+}
+"""Source: the keys are those of Consul's default format, and the caller's identity."""
+
+
+def operator_logs(settings: AccessLogs) -> list[JSON]:
+    """The ``access_log`` of an HTTP connection manager or TCP proxy. Raises BadSetting."""
+    if not settings.enabled:
+        return []
+    log_format: JSON = {"json_format": DEFAULT_FORMAT}
+    if settings.json_format:
+        log_format = {"json_format": parse_json("AccessLogs.JSONFormat", settings.json_format)}
+    elif settings.text_format:
+        text = settings.text_format.removesuffix("\n") + "\n"
+        log_format = {"text_format_source": {"inline_string": text}}
+    if settings.type == "file":
+        message = "access_loggers.file.v3.FileAccessLog"
+        return [extension("file", message, path=settings.path, log_format=log_format)]
+    stream = "Stderr" if settings.type == "stderr" else "Stdout"
+    message = f"access_loggers.stream.v3.{stream}AccessLog"
+    return [extension(stream.lower(), message, log_format=log_format)]
+
+
+def tcp_logs(settings: AccessLogs, reported: list[JSON], *, failures: bool = False) -> JSON:
+    """The members of a TCP proxy for the operator's logs, and for those of :func:`agent_logs`.
+
+    The agent hears of a connection when it begins, and with ``failures`` also if it cannot.
+    """
+    ended = {"log_type_filter": {"types": ["TcpConnectionEnd"]}}
+    began: JSON = {"log_type_filter": {"types": ["TcpUpstreamConnected"]}}
+    if failures:
+        failed = {"response_flag_filter": {"flags": ["UF", "UH", "UO", "URX", "NC"]}}
+        began = {"or_filter": {"filters": [began, failed]}}
+    return {
+        "access_log": [
+            *(each | {"filter": ended} for each in operator_logs(settings)),
+            *(each | {"filter": began} for each in reported),
+        ],
+        "access_log_options": {"flush_access_log_on_connected": bool(reported)},
+    }
+
+
+def listener_logs(settings: AccessLogs) -> list[JSON]:
+    """The ``access_log`` of a listener: the connections that match no filter chain."""
+    if settings.disable_listener_logs:
+        return []
+    only_unmatched = {"response_flag_filter": {"flags": ["NR"]}}
+    return [each | {"filter": only_unmatched} for each in operator_logs(settings)]
+
+
+def agent_logs(client: Client, direction: Direction, protocol: str, service: str) -> list[JSON]:
+    """The logger that reports the traffic to ``service`` to the access log service."""
+    if not client.reports_traffic:
+        return []
+    is_http = protocol in HTTP_PROTOCOLS
+    token = [{"key": TOKEN_HEADER, "value": client.token}] if client.token else []
+    common = {
+        "log_name": f"{direction}:{protocol if is_http else 'tcp'}:{service}",
+        "grpc_service": {"envoy_grpc": {"cluster_name": AGENT_CLUSTER}, "initial_metadata": token},
+        "transport_api_version": "V3",
+        "buffer_size_bytes": 256 << 10,
+    }
+    message = f"access_loggers.grpc.v3.{'Http' if is_http else 'Tcp'}GrpcAccessLogConfig"
+    return [extension("agent", message, common_config=common)]

@@ -1,0 +1,266 @@
+"""Clusters (CDS): static ones, and those of an upstream's targets and failovers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec.structs import replace
+
+from lictor.connect.discovery.chain import Node
+from lictor.connect.discovery.traffic_entries import LoadBalancer
+from lictor.connect.proxycfg.snapshot import Address, Cluster, Ejection, Endpoint, Upstream
+from lictor.connect.xds.resource import CLUSTER, JSON, Built, Definition, Part, Unsupported
+
+from . import tls
+from .base import (
+    ADS,
+    HTTP2,
+    HTTP_PROTOCOLS,
+    MAX_UINT32,
+    BadSetting,
+    address,
+    duration,
+    extension,
+    is_ip,
+    parse_json,
+    typed,
+)
+from .context import Context
+from .endpoints import assignment, endpoints_resource
+
+POLICIES: Final = {
+    "round_robin": "ROUND_ROBIN",
+    "random": "RANDOM",
+    "least_request": "LEAST_REQUEST",
+    "peak_ewma": "LEAST_REQUEST",
+    "ring_hash": "RING_HASH",
+    "maglev": "MAGLEV",
+}
+MAX_EJECTION_TIME: Final = 300.0
+
+
+def upstream_id(upstream: Upstream) -> str:
+    """The name of an upstream in listeners and routes. Source: Consul's form."""
+    name = upstream.name if upstream.kind == "service" else f"{upstream.kind}:{upstream.name}"
+    return f"{name}?dc={upstream.datacenter}" if upstream.datacenter else name
+
+
+def cluster_name(upstream: Upstream, target: str) -> str:
+    """The name of a target's cluster: its SNI, as in Consul.
+
+    A target of another service gets a prefix, since that service may be an upstream too, with
+    other settings.
+    """
+    sni = upstream.clusters[target].sni
+    found = upstream.chain.targets[target] if upstream.chain else None
+    if found and not found.external and found.service == upstream_id(upstream):
+        return sni
+    return sni if found is None and not upstream.datacenter else f"{upstream_id(upstream)}~{sni}"
+
+
+def resolver_cluster(upstream: Upstream, node: Node | None = None) -> str:
+    """The cluster that serves a resolver node; by default the upstream's default one."""
+    if upstream.chain is None:
+        return cluster_name(upstream, upstream.order[0])
+    node = node or upstream.chain.nodes[upstream.chain.start_node]
+    while node.resolver is None:
+        following = node.routes[-1] if node.routes else max(node.splits, key=lambda s: s.weight)
+        node = upstream.chain.nodes[following.next_node]
+    name = cluster_name(upstream, node.resolver.target)
+    return f"failover~{name}" if len(node.resolver.targets) > 1 else name
+
+
+def without_endpoints(upstream: Upstream) -> Upstream:
+    """``upstream`` as the argument of a part that endpoint changes do not concern."""
+    clusters = {name: replace(each, endpoints=()) for name, each in upstream.clusters.items()}
+    return replace(upstream, clusters=clusters, dialed_directly=())
+
+
+def protocol_options(protocol: str) -> JSON:
+    """The members of a cluster that make it speak ``protocol``."""
+    if protocol not in HTTP_PROTOCOLS:
+        return {}
+    version: JSON = {"http_protocol_options": {"enable_trailers": True}}
+    if protocol in HTTP2:
+        version = {"http2_protocol_options": {}}
+    message = "upstreams.http.v3.HttpProtocolOptions"
+    options = typed(message, explicit_http_config=version)
+    return {"typed_extension_protocol_options": {f"envoy.extensions.{message}": options}}
+
+
+def static_cluster(
+    name: str, place: Address, *, connect_timeout: float = 5.0, protocol: str = ""
+) -> JSON:
+    """A plaintext cluster with one endpoint."""
+    where = address(place)
+    by_dns = "socket_address" in where and not is_ip(where["socket_address"]["address"])
+    return {
+        "name": name,
+        "connect_timeout": duration(connect_timeout or 5.0),
+        "load_assignment": {
+            "cluster_name": name,
+            "endpoints": [{"lb_endpoints": [{"endpoint": {"address": where}}]}],
+        },
+        **(_dns() if by_dns else {"type": "STATIC"}),
+        **protocol_options(protocol),
+    }
+
+
+def _dns() -> JSON:
+    return {"type": "STRICT_DNS", "dns_lookup_family": "V4_PREFERRED"}
+
+
+def eds_cluster(name: str, connect_timeout: float) -> JSON:
+    """A plaintext cluster whose endpoints come by EDS under the same name."""
+    return {
+        "name": name,
+        "type": "EDS",
+        "eds_cluster_config": {"eds_config": ADS},
+        "connect_timeout": duration(connect_timeout or 5.0),
+        # only ejections make an endpoint unhealthy; if all are ejected, all are used
+        "common_lb_config": {"healthy_panic_threshold": {"value": 1}},
+    }
+
+
+def aggregate_cluster(name: str, members: list[str]) -> JSON:
+    """A cluster that uses the first of ``members`` that has a usable endpoint."""
+    return {
+        "name": name,
+        "lb_policy": "CLUSTER_PROVIDED",
+        "cluster_type": extension(
+            "envoy.clusters.aggregate", "clusters.aggregate.v3.ClusterConfig", clusters=members
+        ),
+    }
+
+
+def load_balancing(policy: str, balancer: LoadBalancer | None) -> JSON:
+    """The members of a cluster for a resolver's ``balancer``, or else for ``policy``."""
+    policy = POLICIES.get((balancer and balancer.policy) or policy, "ROUND_ROBIN")
+    members: JSON = {"lb_policy": policy}
+    if balancer and policy == "RING_HASH" and (ring := balancer.ring_hash_config):
+        members["ring_hash_lb_config"] = {
+            "minimum_ring_size": ring.minimum_ring_size or None,
+            "maximum_ring_size": ring.maximum_ring_size or None,
+        }
+    if balancer and policy == "LEAST_REQUEST" and (least := balancer.least_request_config):
+        members["least_request_lb_config"] = {"choice_count": max(least.choice_count, 2)}
+    return members
+
+
+def outlier_detection(ejection: Ejection) -> JSON | None:
+    """Ejection after consecutive failures, and no other kind."""
+    if not ejection.max_failures:
+        return None
+    base_time = ejection.base_time or Ejection().base_time
+    return {
+        "consecutive_5xx": min(ejection.max_failures, MAX_UINT32),
+        "enforcing_consecutive_5xx": min(ejection.enforcing, 100),
+        "enforcing_success_rate": 0,
+        "interval": duration(ejection.interval if ejection.interval > 0 else min(base_time, 10.0)),
+        "base_ejection_time": duration(base_time),
+        "max_ejection_time": duration(max(base_time, MAX_EJECTION_TIME)),
+        "max_ejection_percent": min(ejection.max_percent, 100),
+        "always_eject_one_host": ejection.max_percent > 0,
+    }
+
+
+def circuit_breakers(connections: int = 0, pending: int = 0, requests: int = 0) -> JSON:
+    """The limits of a cluster. 0 is unlimited, not Envoy's 1024; retries are limited to 20%."""
+    limits = {
+        "max_connections": connections,
+        "max_pending_requests": pending,
+        "max_requests": requests,
+    }
+    threshold = {name: min(value or MAX_UINT32, MAX_UINT32) for name, value in limits.items()}
+    return {"thresholds": [{**threshold, "retry_budget": {"min_retry_concurrency": 10}}]}
+
+
+@dataclass(frozen=True, slots=True)
+class _Discovered:
+    """What a cluster needs to know of its endpoints."""
+
+    identities: tuple[str, ...]
+    by_name: tuple[Endpoint, ...]
+    """All of them, if one has a host name: EDS can only carry IP addresses."""
+
+    @classmethod
+    def of(cls, cluster: Cluster) -> _Discovered:
+        identities = {cluster.identity} if cluster.identity else None
+        identities = identities or {each.identity for each in cluster.endpoints}
+        named = not all(is_ip(each.host) for each in cluster.endpoints)
+        return cls(tuple(sorted(identities)), cluster.endpoints if named else ())
+
+
+def upstream_parts(context: Context, upstream: Upstream) -> Iterator[Part]:
+    """The parts for the clusters and endpoints of ``upstream``."""
+    discovered = {target: _Discovered.of(each) for target, each in upstream.clusters.items()}
+    arguments = (context, without_endpoints(upstream), discovered)
+    yield Part(f"clusters {upstream_id(upstream)}", _upstream_clusters, arguments)
+    for target, cluster in upstream.clusters.items():
+        if not discovered[target].by_name:
+            name = cluster_name(upstream, target)
+            yield Part(f"endpoints {name}", endpoints_resource, (name, cluster.endpoints))
+
+
+def resolvers(upstream: Upstream) -> list[Node]:
+    """The resolver nodes of the upstream's chain."""
+    nodes = upstream.chain.nodes.values() if upstream.chain else ()
+    return [node for node in nodes if node.resolver is not None]
+
+
+def failover_clusters(upstream: Upstream) -> Iterator[Definition]:
+    """An aggregate cluster for each resolver with failover targets."""
+    for node in resolvers(upstream):
+        if node.resolver and len(node.resolver.targets) > 1:
+            members = [cluster_name(upstream, each) for each in node.resolver.targets]
+            name = resolver_cluster(upstream, node)
+            yield Definition(CLUSTER, aggregate_cluster(name, members))
+
+
+def balancer_of(upstream: Upstream, target: str) -> LoadBalancer | None:
+    """The load balancer of the resolver for ``target``, or of one that fails over to it."""
+    nodes = [(node.resolver, node.load_balancer) for node in resolvers(upstream) if node.resolver]
+    own = [balancer for resolver, balancer in nodes if resolver.target == target]
+    others = [balancer for resolver, balancer in nodes if target in resolver.targets]
+    return next(iter(own + others), None)
+
+
+def _upstream_clusters(
+    context: Context, upstream: Upstream, discovered: dict[str, _Discovered]
+) -> Built:
+    for target, cluster in upstream.clusters.items():
+        name, found = cluster_name(upstream, target), discovered[target]
+        config = eds_cluster(name, cluster.connect_timeout)
+        if found.by_name:
+            config |= _dns() | {"eds_cluster_config": None}
+            config["load_assignment"] = assignment(name, found.by_name)
+        config |= load_balancing(upstream.balance, balancer_of(upstream, target))
+        config |= protocol_options(upstream.protocol)
+        config["outlier_detection"] = outlier_detection(upstream.ejection)
+        config["circuit_breakers"] = circuit_breakers(
+            upstream.max_connections,
+            upstream.max_pending_requests,
+            upstream.max_concurrent_requests,
+        )
+        try:
+            config = _overridden(upstream, config)
+        except BadSetting as error:
+            yield Unsupported(f"upstream {upstream_id(upstream)}: {error}")
+        config["transport_socket"] = tls.upstream_socket(
+            context, sni=cluster.sni, identities=found.identities, protocol=upstream.protocol
+        )
+        yield Definition(CLUSTER, config)
+    yield from failover_clusters(upstream)
+
+
+def _overridden(upstream: Upstream, config: JSON) -> JSON:
+    """``config``, or the upstream's ``envoy_cluster_json``. Raises BadSetting."""
+    if not (given := upstream.config.get("envoy_cluster_json")):
+        return config
+    if len(upstream.clusters) > 1 or (upstream.chain and not upstream.chain.is_default):
+        raise BadSetting("envoy_cluster_json is ignored, since config entries route the service")
+    own = parse_json("envoy_cluster_json", given)
+    own.pop("transportSocket", None)  # the mesh's TLS is not optional
+    return own | {"name": config["name"]}

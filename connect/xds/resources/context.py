@@ -1,0 +1,22 @@
+"""The proxy-wide settings that every builder of listeners and clusters is given."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from lictor.connect.discovery.config_entries import AccessLogs, MeshSettings
+from lictor.connect.xds.client import Client
+from lictor.connect.xds.resource import JSON
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Context:
+    """It holds nothing that changes often: every part that gets it is rebuilt when it changes."""
+
+    client: Client
+    trust_domain: str
+    mesh: MeshSettings = field(default_factory=MeshSettings)
+    access_logs: AccessLogs = field(default_factory=AccessLogs)
+    max_request_headers_kb: int = 0
+    tracing: JSON | None = None
+    """From ``envoy_listener_tracing_json``."""

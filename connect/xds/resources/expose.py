@@ -1,0 +1,39 @@
+"""Exposed paths: listeners without mutual TLS that forward one path each."""
+
+from __future__ import annotations
+
+import re
+
+from lictor.connect.proxycfg.snapshot import Address
+from lictor.connect.records import ExposePath
+from lictor.connect.xds.resource import CLUSTER, JSON, LISTENER, Built, Definition
+
+from .base import is_ip
+from .clusters import static_cluster
+from .context import Context
+from .listeners import http_connection_manager, listener
+from .routes import route_configuration, virtual_host
+from .transparent import LOOPBACK, prefix_ranges
+
+
+def exposed_paths(
+    context: Context, paths: tuple[ExposePath, ...], bind: str, app: str, agent_address: str
+) -> Built:
+    """Listeners on the host ``bind`` for paths of the host ``app``.
+
+    Only loopback and ``agent_address`` may request the path of a health check.
+    """
+    for each in paths:
+        protocol, path = each.protocol.lower() or "http", each.path.partition("?")[0] or "/"
+        name = f"exposed_path_{re.sub('[^A-Za-z0-9]', '', path)}_{each.listener_port}"
+        cluster = f"exposed_cluster_{each.local_path_port}_{protocol}"
+        target = Address(host=app, port=each.local_path_port)
+        yield Definition(CLUSTER, static_cluster(cluster, target, protocol=protocol))
+        route = {"match": {"path": path}, "route": {"cluster": cluster}}
+        yield route_configuration(name, [virtual_host(name, [route])])
+        chain: JSON = {"filters": [http_connection_manager(context, name, name, protocol=protocol)]}
+        if each.parsed_from_check:
+            sources = [*LOOPBACK, *filter(is_ip, [agent_address])]
+            chain["filter_chain_match"] = {"source_prefix_ranges": prefix_ranges(sources)}
+        place = Address(host=bind, port=each.listener_port)
+        yield Definition(LISTENER, listener(context, name, place, [chain], inbound=True))

@@ -1,0 +1,281 @@
+"""``EnvoyExtensions``: ``builtin/lua`` and ``builtin/ext-authz``.
+
+An extension that is ``Required`` and cannot be built closes the listeners it was meant for.
+Source: the arguments are those in Consul's reference of the two extensions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final, Literal, TypeVar
+
+import msgspec
+
+from lictor.connect.discovery.config_entries import EnvoyExtension
+from lictor.connect.proxycfg.settings import seconds
+from lictor.connect.proxycfg.snapshot import Address
+from lictor.connect.xds.resource import JSON
+
+from .base import BadSetting, duration, extension, regex
+from .clusters import static_cluster
+
+T = TypeVar("T")
+
+LOOPBACK: Final = {"localhost": "127.0.0.1", "127.0.0.1": "127.0.0.1", "[::1]": "::1"}
+LISTS: Final = ("allowed", "initialmetadata", "headerstoadd", "dynamicmetadata", "metadatacontext")
+"""Prefixes of the arguments that are lists; elsewhere a list is how HCL wraps a block."""
+
+
+class _Arguments(
+    msgspec.Struct,
+    frozen=True,
+    kw_only=True,
+    forbid_unknown_fields=True,
+    rename=lambda name: name.replace("_", ""),
+):
+    """Base class; keys are compared in lower case and without underscores."""
+
+
+class _Lua(_Arguments, frozen=True):
+    script: str
+    listener: Literal["inbound", "outbound"]
+    proxy_type: str = ""
+
+
+class _Service(_Arguments, frozen=True):
+    name: str
+    namespace: Literal["", "default"] = ""
+    partition: Literal["", "default"] = ""
+
+
+class _Target(_Arguments, frozen=True):
+    service: _Service | None = None
+    uri: str = ""
+    timeout: str = ""
+
+
+class _Header(_Arguments, frozen=True):
+    key: str
+    value: str = ""
+
+
+class _Matcher(_Arguments, frozen=True):
+    exact: str = ""
+    prefix: str = ""
+    suffix: str = ""
+    contains: str = ""
+    safe_regex: str = ""
+    ignore_case: bool = False
+
+
+class _GRPCService(_Arguments, frozen=True):
+    target: _Target
+    authority: str = ""
+    initial_metadata: tuple[_Header, ...] = ()
+
+
+class _AuthorizationRequest(_Arguments, frozen=True):
+    allowed_headers: tuple[_Matcher, ...] = ()
+    headers_to_add: tuple[_Header, ...] = ()
+
+
+class _AuthorizationResponse(_Arguments, frozen=True):
+    allowed_upstream_headers: tuple[_Matcher, ...] = ()
+    allowed_upstream_headers_to_append: tuple[_Matcher, ...] = ()
+    allowed_client_headers: tuple[_Matcher, ...] = ()
+    allowed_client_headers_on_success: tuple[_Matcher, ...] = ()
+    dynamic_metadata_from_headers: tuple[_Matcher, ...] = ()
+
+
+class _HTTPService(_Arguments, frozen=True):
+    target: _Target
+    path_prefix: str = ""
+    authorization_request: _AuthorizationRequest = _AuthorizationRequest()
+    authorization_response: _AuthorizationResponse = _AuthorizationResponse()
+
+
+class _Body(_Arguments, frozen=True):
+    max_request_bytes: int
+    allow_partial_message: bool = False
+    pack_as_bytes: bool = False
+
+
+class _AuthzConfig(_Arguments, frozen=True):
+    grpc_service: _GRPCService | None = None
+    http_service: _HTTPService | None = None
+    bootstrap_metadata_labels_key: str = ""
+    clear_route_cache: bool = False
+    failure_mode_allow: bool = False
+    include_peer_certificate: bool = False
+    metadata_context_namespaces: tuple[str, ...] = ()
+    stat_prefix: str = ""
+    status_on_error: int = 403
+    with_request_body: _Body | None = None
+
+
+class _InsertOptions(_Arguments, frozen=True):
+    location: str = ""
+    filter_name: str = ""
+
+
+class _Authz(_Arguments, frozen=True):
+    config: _AuthzConfig
+    listener_type: Literal["inbound", "outbound"] = "inbound"
+    proxy_type: str = ""
+    insert_options: _InsertOptions | None = None
+
+
+@dataclass(slots=True)
+class Filters:
+    """What the extensions add to the listeners of one direction."""
+
+    http: list[JSON] = field(default_factory=list)
+    network: list[JSON] = field(default_factory=list)
+    """For TCP listeners."""
+    required: bool = False
+    """Whether a listener must rather close than serve without them."""
+    http_only: bool = False
+    """Whether a required authorization cannot be had on a TCP listener."""
+    closed: str = ""
+    """Why the listeners must deny everything."""
+
+
+@dataclass(slots=True)
+class Extensions:
+    """The result of all extensions of a proxy."""
+
+    inbound: Filters = field(default_factory=Filters)
+    outbound: Filters = field(default_factory=Filters)
+    clusters: list[JSON] = field(default_factory=list)
+    unsupported: list[str] = field(default_factory=list)
+
+
+def build(
+    extensions: Iterable[EnvoyExtension], kind: str, upstreams: Mapping[str, str]
+) -> Extensions:
+    """Build those for a proxy of ``kind``. ``upstreams`` has the cluster of each upstream."""
+    built = Extensions()
+    for each in extensions:
+        arguments = _normalized(each.arguments or {})
+        if (arguments.get("proxytype") or "connect-proxy") != kind:
+            continue
+        outbound = "outbound" in (arguments.get("listener"), arguments.get("listenertype"))
+        filters = built.outbound if outbound else built.inbound
+        filters.required |= each.required
+        try:
+            if each.consul_version or each.envoy_version:
+                built.unsupported.append(f"extension {each.name}: version constraints are ignored")
+            if each.name == "builtin/lua":
+                source = {"inline_string": _parsed(arguments, _Lua).script}
+                message = "filters.http.lua.v3.Lua"
+                name = f"envoy.filters.http.lua.{len(filters.http)}"
+                filters.http.append(extension(name, message, default_source_code=source))
+            elif each.name == "builtin/ext-authz":
+                authz = _parsed(arguments, _Authz)
+                _add_authz(built, filters, authz, upstreams)
+                filters.http_only |= each.required and authz.config.grpc_service is None
+            else:
+                raise BadSetting("only builtin/lua and builtin/ext-authz are supported")
+        except BadSetting as error:
+            text = f"extension {each.name}: {error}"
+            if each.required:
+                filters.closed = text = f"{text}; it is required, so traffic is denied"
+            built.unsupported.append(text)
+    return built
+
+
+def _normalized(value: Any, key: str = "") -> Any:
+    if isinstance(value, dict):
+        keys = {name: str(name).lower().replace("_", "") for name in value}
+        return {keys[name]: _normalized(one, keys[name]) for name, one in value.items() if one}
+    if not isinstance(value, list):
+        return value
+    items = [_normalized(each) for each in value]
+    return items[0] if len(items) == 1 and not key.startswith(LISTS) else items
+
+
+def _parsed(arguments: JSON, shape: type[T]) -> T:
+    try:
+        return msgspec.convert(arguments, shape, strict=False)
+    except msgspec.ValidationError as error:
+        raise BadSetting(f"invalid arguments: {error}") from error
+
+
+def _add_authz(
+    built: Extensions, filters: Filters, authz: _Authz, upstreams: Mapping[str, str]
+) -> None:
+    config = authz.config
+    grpc, http = config.grpc_service, config.http_service
+    service = grpc or http
+    if service is None or (grpc and http):
+        raise BadSetting("exactly one of GrpcService and HttpService must be set")
+    cluster = _cluster(built, service.target, upstreams, protocol="grpc" if grpc else "http")
+    timeout = duration(seconds(service.target.timeout, 1.0))
+    if authz.insert_options is not None:
+        built.unsupported.append("extension builtin/ext-authz: it always follows the intentions")
+    shared: JSON = {
+        "stat_prefix": config.stat_prefix or "response",
+        "transport_api_version": "V3",
+        "failure_mode_allow": config.failure_mode_allow,
+        "include_peer_certificate": config.include_peer_certificate,
+        "bootstrap_metadata_labels_key": config.bootstrap_metadata_labels_key,
+    }
+    if grpc is not None:
+        shared["grpc_service"] = {
+            "envoy_grpc": {"cluster_name": cluster, "authority": grpc.authority},
+            "timeout": timeout,
+            "initial_metadata": _headers(grpc.initial_metadata),
+        }
+        message = "filters.network.ext_authz.v3.ExtAuthz"
+        filters.network.append(extension("envoy.filters.network.ext_authz", message, **shared))
+    own: JSON = {
+        "clear_route_cache": config.clear_route_cache,
+        "metadata_context_namespaces": list(config.metadata_context_namespaces),
+        "status_on_error": {"code": config.status_on_error},
+        "with_request_body": config.with_request_body
+        and msgspec.structs.asdict(config.with_request_body),
+    }
+    if http is not None:
+        request, response = http.authorization_request, http.authorization_response
+        own["allowed_headers"] = _patterns(request.allowed_headers)
+        own["http_service"] = {
+            "server_uri": {"uri": "http://ext-authz", "cluster": cluster, "timeout": timeout},
+            "path_prefix": http.path_prefix,
+            "authorization_request": {"headers_to_add": _headers(request.headers_to_add)},
+            "authorization_response": {
+                name: _patterns(each) for name, each in msgspec.structs.asdict(response).items()
+            },
+        }
+    name = f"envoy.filters.http.ext_authz.{len(filters.http)}"
+    filters.http.append(extension(name, "filters.http.ext_authz.v3.ExtAuthz", **shared, **own))
+
+
+def _cluster(
+    built: Extensions, target: _Target, upstreams: Mapping[str, str], *, protocol: str
+) -> str:
+    if target.service is not None:
+        if target.service.name not in upstreams:
+            raise BadSetting(f"the target service {target.service.name} is not an upstream")
+        return upstreams[target.service.name]
+    host, _, port = target.uri.rpartition(":")
+    if host not in LOOPBACK or not (port.isascii() and port.isdecimal() and len(port) < 6):
+        raise BadSetting("Target needs a Service, or a URI of the form localhost:port")
+    name = f"local_ext_authz_{protocol}_{port}"
+    place = Address(host=LOOPBACK[host], port=int(port))
+    built.clusters.append(static_cluster(name, place, protocol=protocol))
+    return name
+
+
+def _headers(headers: tuple[_Header, ...]) -> list[JSON]:
+    return [{"key": each.key, "value": each.value} for each in headers]
+
+
+def _patterns(matchers: tuple[_Matcher, ...]) -> JSON | None:
+    patterns = [
+        regex(each.safe_regex)
+        if each.safe_regex
+        else {name: value for name, value in msgspec.structs.asdict(each).items() if value}
+        for each in matchers
+    ]
+    return {"patterns": patterns} if patterns else None

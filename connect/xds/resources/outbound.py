@@ -1,0 +1,80 @@
+"""The outbound side of a sidecar: a listener for each upstream."""
+
+from __future__ import annotations
+
+from lictor.connect.proxycfg.snapshot import Upstream
+from lictor.connect.xds.resource import JSON, LISTENER, Built, Definition, Unsupported
+
+from . import normalization, rbac
+from .access_logs import agent_logs, operator_logs, tcp_logs
+from .base import HTTP_PROTOCOLS, BadSetting, parse_json
+from .clusters import resolver_cluster, upstream_id
+from .context import Context
+from .extensions import Filters
+from .listeners import http_connection_manager, listener, tcp_proxy
+from .routes import FAULT_FILTER, route_configuration, upstream_routes, virtual_host
+
+
+def upstream_filters(
+    context: Context, upstream: Upstream, added: Filters, *, closed: bool = False
+) -> list[JSON]:
+    """The network filters that send a connection or its requests to ``upstream``."""
+    name = upstream_id(upstream)
+    stat_prefix = f"upstream.{name.replace('.', '_')}"
+    is_http = upstream.protocol in HTTP_PROTOCOLS
+    closed = closed or bool(added.closed) or (added.http_only and not is_http)
+    reported = agent_logs(context.client, "outbound", upstream.protocol, upstream.name)
+    if not is_http:
+        if closed:
+            return []  # Envoy closes such connections at once
+        members = tcp_logs(context.access_logs, reported, failures=True)
+        balancer = upstream.chain and upstream.chain.nodes[upstream.chain.start_node].load_balancer
+        if balancer and any(each.source_ip for each in balancer.hash_policies):
+            members["hash_policy"] = [{"source_ip": {}}]
+        proxy = tcp_proxy(context, stat_prefix, resolver_cluster(upstream), **members)
+        return [*added.network, proxy]
+    own = [rbac.deny_requests("envoy.filters.http.rbac")] if closed else added.http
+    filters = [normalization.outbound_filter(), *own, FAULT_FILTER]
+    return [
+        http_connection_manager(
+            context,
+            stat_prefix,
+            name,
+            protocol=upstream.protocol,
+            filters=filters,
+            access_log=[*operator_logs(context.access_logs), *reported],
+        )
+    ]
+
+
+def upstream_route_configuration(context: Context, upstream: Upstream) -> Built:
+    """The routes that :func:`upstream_filters` refers to, if the upstream speaks HTTP."""
+    if upstream.protocol in HTTP_PROTOCOLS:
+        name = upstream_id(upstream)
+        host = virtual_host(name, upstream_routes(upstream))
+        yield route_configuration(name, [host], validate=context.mesh.validate_clusters)
+
+
+def upstream_listener(context: Context, upstream: Upstream, added: Filters) -> Built:
+    """The listener of an upstream with a local address."""
+
+    def generated(*, closed: bool) -> JSON:
+        return listener(
+            context,
+            upstream_id(upstream),
+            upstream.bind,
+            [{"filters": upstream_filters(context, upstream, added, closed=closed)}],
+            inbound=False,
+            balance=upstream.config.get("balance_outbound_connections"),
+        )
+
+    config = generated(closed=False)
+    if (given := upstream.config.get("envoy_listener_json")) and not added.closed:
+        try:
+            if upstream.chain is not None and not upstream.chain.is_default:
+                message = "envoy_listener_json is ignored, since config entries route the service"
+                raise BadSetting(message)
+            config = parse_json("envoy_listener_json", given) | {"name": config["name"]}
+        except BadSetting as error:
+            yield Unsupported(f"upstream {upstream_id(upstream)}: {error}")
+    yield Definition(LISTENER, config, generated(closed=True) if added.required else None)

@@ -1,0 +1,155 @@
+"""Intentions as RBAC filters, and as the allow-list of the TLS handshake.
+
+They decide as :func:`lictor.connect.intentions.match.decide` does. Every filter lists what is
+allowed, so whatever is not foreseen here is denied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from lictor.connect.intentions.jwt_config import JWTProvider, JWTRequirement
+from lictor.connect.intentions.match import DEFAULT_NS, WILDCARD, matching
+from lictor.connect.intentions.permissions import HTTPPermission, Permission
+from lictor.connect.proxycfg.snapshot import Policy, Rule
+from lictor.connect.xds.resource import JSON
+
+from . import identities, jwt
+from .base import extension, header_match, method_match, regex
+
+ANY: Final[JSON] = {"any": True}
+
+
+@dataclass(frozen=True, slots=True)
+class Decisions:
+    """The rule that decides for each source of one service."""
+
+    named: dict[str, Rule]
+    others: Rule
+    """For every other source; it stands for the default policy if no intention applies."""
+    default_allow: bool
+    providers: tuple[JWTProvider, ...]
+
+    @property
+    def permissions(self) -> list[Permission]:
+        """The HTTP permissions of all the rules."""
+        rules = (*self.named.values(), self.others)
+        return [each for rule in rules for each in rule.permissions or ()]
+
+    @classmethod
+    def of(cls, policy: Policy, service: str) -> Decisions:
+        """The decisions of ``policy`` for the destination ``service``."""
+        named: dict[str, Rule] = {}
+        allow = policy.default_allow and not policy.closed
+        for rule in matching(() if policy.closed else policy.rules, by="destination", name=service):
+            if rule.source_ns not in {DEFAULT_NS, WILDCARD}:
+                continue
+            if rule.source == WILDCARD:
+                return cls(named, rule, allow, policy.jwt_providers)
+            named.setdefault(rule.source, rule)
+        default = Rule(source=WILDCARD, destination=service, action="allow" if allow else "deny")
+        return cls(named, default, allow, policy.jwt_providers)
+
+
+def _allows_all(rule: Rule) -> bool:
+    return rule.action == "allow" and not rule.permissions and not rule.jwt
+
+
+def allowed_peers(decisions: Decisions, trust_domain: str) -> list[JSON]:
+    """String matchers for the SPIFFE IDs that intentions allow without HTTP permissions."""
+    named = decisions.named
+    if _allows_all(decisions.others):
+        denied = (source for source, rule in named.items() if not _allows_all(rule))
+        return identities.all_except(trust_domain, denied)
+    allowed = (source for source, rule in named.items() if _allows_all(rule))
+    return identities.services(trust_domain, allowed)
+
+
+def network_filter(decisions: Decisions, trust_domain: str) -> JSON:
+    """The RBAC filter of a TCP listener."""
+    return extension(
+        "envoy.filters.network.rbac",
+        "filters.network.rbac.v3.RBAC",
+        stat_prefix="connect_authz",
+        rules=_rules(_layer4(decisions, trust_domain)),
+    )
+
+
+def http_filter(name: str, decisions: Decisions, trust_domain: str) -> JSON:
+    """The RBAC filter of an HTTP listener."""
+    policies = _layer4(decisions, trust_domain)
+    for source, rule in (*decisions.named.items(), (WILDCARD, decisions.others)):
+        allowed = list(_allowed(rule, decisions))
+        if _allows_all(rule) or not allowed:
+            continue
+        if source == WILDCARD:
+            peers = identities.all_except(trust_domain, decisions.named)
+        else:
+            peers = identities.services(trust_domain, [source])
+        policies[f"intentions-layer7-{identities.segment(source)}"] = _policy(peers, allowed)
+    return extension(name, "filters.http.rbac.v3.RBAC", rules=_rules(policies))
+
+
+def deny_requests(name: str) -> JSON:
+    """An HTTP filter that denies every request."""
+    return extension(name, "filters.http.rbac.v3.RBAC", rules=_rules({}))
+
+
+def _rules(policies: dict[str, JSON]) -> JSON:
+    return {"action": "ALLOW", "policies": policies}
+
+
+def _layer4(decisions: Decisions, trust_domain: str) -> dict[str, JSON]:
+    peers = allowed_peers(decisions, trust_domain)
+    return {"intentions-layer4": _policy(peers, [ANY])} if peers else {}
+
+
+def _policy(peers: list[JSON], permissions: list[JSON]) -> JSON:
+    principals = [{"authenticated": {"principal_name": each}} for each in peers]
+    return {"principals": principals, "permissions": permissions}
+
+
+def _allowed(rule: Rule, decisions: Decisions) -> Iterator[JSON]:
+    """RBAC permissions of which one matches exactly the requests that ``rule`` allows."""
+    decided: list[JSON] = []  # earlier conditions that may deny: the first match decides
+
+    def allow(condition: JSON, own: JWTRequirement | None = None) -> Iterator[JSON]:
+        all_of = [condition, *({"not_rule": each} for each in decided)]
+        for requirement in filter(None, (rule.jwt, own)):
+            if not (ways := jwt.conditions(requirement, decisions.providers)):
+                return
+            all_of.append({"or_rules": {"rules": [_all(each) for each in ways]}})
+        yield _all(all_of)
+
+    for permission in rule.permissions or ():
+        if permission.http is None:
+            continue
+        condition = _condition(permission.http)
+        if permission.action == "allow":
+            yield from allow(condition, permission.jwt)
+        if permission.action != "allow" or permission.jwt:
+            decided.append(condition)
+    if decisions.default_allow if rule.permissions else rule.action == "allow":
+        yield from allow(ANY)
+
+
+def _condition(http: HTTPPermission) -> JSON:
+    paths = [
+        http.path_exact and {"exact": http.path_exact},
+        http.path_prefix and {"prefix": http.path_prefix},
+        http.path_regex and regex(http.path_regex),
+    ]
+    conditions: list[JSON] = [{"url_path": {"path": each}} for each in paths if each]
+    if http.methods:
+        conditions.append({"header": method_match(http.methods)})
+    for header in http.header:
+        condition = {"header": header_match(header)}
+        # not invert_match, which does not match a request that lacks the header
+        conditions.append({"not_rule": condition} if header.invert else condition)
+    return _all(conditions or [ANY])
+
+
+def _all(conditions: list[JSON]) -> JSON:
+    return conditions[0] if len(conditions) == 1 else {"and_rules": {"rules": conditions}}

@@ -1,0 +1,120 @@
+"""Mutual TLS: the SDS secrets, and the transport sockets that refer to them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime
+from typing import Final
+
+from lictor.connect.discovery.config_entries import DirectionalTLS
+from lictor.connect.proxycfg.snapshot import Leaf
+from lictor.connect.xds.resource import JSON, SECRET, Built, Definition
+from lictor.registry.rpc.tls import SUITES
+
+from .base import ADS, HTTP2, HTTP_PROTOCOLS, extension
+from .context import Context
+
+LEAF: Final = "leaf"
+ROOTS: Final = "roots"
+NOBODY: Final[JSON] = {"exact": "spiffe://nobody.invalid"}
+"""Stands in for an empty list of SANs, which would admit everybody."""
+
+
+def leaf_secret(leaf: Leaf, name: str = LEAF) -> Built:
+    """The secret with the proxy's certificate and key."""
+    chain, key = {"inline_string": leaf.cert_pem}, {"inline_string": leaf.key_pem}
+    certificate = {"certificate_chain": chain, "private_key": key}
+    expires = int(datetime.fromisoformat(leaf.valid_before).timestamp())
+    yield Definition(SECRET, {"name": name, "tls_certificate": certificate}, expires=expires)
+
+
+def roots_secret(roots_pem: tuple[str, ...]) -> Built:
+    """The secret with the trusted roots."""
+    yield Definition(SECRET, {"name": ROOTS, "validation_context": _trusting(roots_pem)})
+
+
+def peers_secret(name: str, roots_pem: tuple[str, ...], peers: list[JSON]) -> Definition:
+    """A secret with the roots and an allow-list: other ``peers`` fail the TLS handshake."""
+
+    def admitting(matchers: list[JSON]) -> JSON:
+        return {"name": name, "validation_context": _trusting(roots_pem) | _sans(matchers)}
+
+    return Definition(SECRET, admitting(peers), fallback=admitting([]))
+
+
+def upstream_socket(
+    context: Context, *, sni: str, identities: Iterable[str], protocol: str, leaf: str = LEAF
+) -> JSON:
+    """The transport socket to an upstream that must present one of ``identities``."""
+    common = _common(context.mesh.tls.outgoing, leaf) | _verified(
+        [{"exact": each} for each in identities]
+    )
+    common["alpn_protocols"] = ["h2"] if protocol in HTTP2 else None
+    return extension(
+        "tls", "transport_sockets.tls.v3.UpstreamTlsContext", common_tls_context=common, sni=sni
+    )
+
+
+def downstream_socket(
+    context: Context, *, protocol: str, peers: str = "", leaf: str = LEAF
+) -> JSON:
+    """The transport socket of a mesh listener.
+
+    ``peers`` names a :func:`peers_secret`; without it, any identity of the mesh may connect.
+    """
+    common = _common(context.mesh.tls.incoming, leaf)
+    if peers:
+        common["validation_context_sds_secret_config"] = sds(peers)
+    else:
+        common |= _verified([{"prefix": f"spiffe://{context.trust_domain}/"}])
+    if protocol in HTTP_PROTOCOLS:
+        common["alpn_protocols"] = ["h2", "http/1.1"] if protocol in HTTP2 else ["http/1.1"]
+    return extension(
+        "tls",
+        "transport_sockets.tls.v3.DownstreamTlsContext",
+        common_tls_context=common,
+        require_client_certificate=True,
+    )
+
+
+def sds(name: str) -> JSON:
+    """A reference to the secret ``name``."""
+    return {"name": name, "sds_config": ADS}
+
+
+def parameters(settings: DirectionalTLS) -> JSON:
+    """The TLS versions and cipher suites. Envoy as a client would stop at TLS 1.2 by default."""
+    low, high = (
+        version if version.startswith("TLSv") else default
+        for version, default in (
+            (settings.tls_min_version, "TLSv1_2"),
+            (settings.tls_max_version, "TLSv1_3"),
+        )
+    )
+    return {
+        "tls_minimum_protocol_version": min(low, high),
+        "tls_maximum_protocol_version": high,
+        "cipher_suites": [SUITES.get(each, each) for each in settings.cipher_suites],
+    }
+
+
+def _common(settings: DirectionalTLS, leaf: str) -> JSON:
+    return {"tls_params": parameters(settings), "tls_certificate_sds_secret_configs": [sds(leaf)]}
+
+
+def _verified(matchers: list[JSON]) -> JSON:
+    return {
+        "combined_validation_context": {
+            "default_validation_context": _sans(matchers),
+            "validation_context_sds_secret_config": sds(ROOTS),
+        }
+    }
+
+
+def _trusting(roots_pem: tuple[str, ...]) -> JSON:
+    return {"trusted_ca": {"inline_string": "".join(f"{pem.strip()}\n" for pem in roots_pem)}}
+
+
+def _sans(matchers: list[JSON]) -> JSON:
+    names = [{"san_type": "URI", "matcher": each} for each in matchers or [NOBODY]]
+    return {"match_typed_subject_alt_names": names}

@@ -1,0 +1,79 @@
+"""The resources of a sidecar: a pure function of its configuration snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from msgspec import structs
+
+from lictor.connect.proxycfg.builder import ANY_ADDRESS, LOOPBACK
+from lictor.connect.proxycfg.settings import text
+from lictor.connect.proxycfg.snapshot import OUTBOUND_PORT, TRANSPARENT, Snapshot
+
+from .client import Client
+from .resource import CLUSTER, JSON, Built, Definition, Part, Unsupported
+from .resources import clusters, expose, extensions, inbound, outbound, tls, transparent
+from .resources.access_logs import operator_logs
+from .resources.base import BadSetting, parse_json
+from .resources.context import Context
+
+
+def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
+    """The parts of the sidecar that ``snapshot`` describes."""
+    notes: list[str] = []
+    context = _context(snapshot, client, notes)
+    upstreams = [each for each in snapshot.upstreams if each.clusters]
+    targets = {each.name: clusters.resolver_cluster(each) for each in upstreams}
+    added = extensions.build(snapshot.extensions, "connect-proxy", targets)
+    yield Part("extras", _extras, (added.clusters, [*notes, *added.unsupported]))
+    yield Part("leaf", tls.leaf_secret, (snapshot.leaf,))
+    yield Part("roots", tls.roots_secret, (snapshot.roots_pem,))
+    public = snapshot.public
+    if public is not None:
+        yield from inbound.parts(context, snapshot, public, added.inbound)
+    bind = public.bind.host if public else text(snapshot.config, "bind_address", ANY_ADDRESS)
+    app = (public and public.app.host) or LOOPBACK
+    exposed = (context, snapshot.expose.paths, bind, app, snapshot.agent_address)
+    yield Part("expose", expose.exposed_paths, exposed)
+    redirected = []
+    for upstream in upstreams:
+        name, settings = clusters.upstream_id(upstream), clusters.without_endpoints(upstream)
+        yield from clusters.upstream_parts(context, upstream)
+        yield Part(f"routes {name}", outbound.upstream_route_configuration, (context, settings))
+        if upstream.bind.port or upstream.bind.path:
+            own = (context, settings, added.outbound)
+            yield Part(f"listener {name} {upstream.bind}", outbound.upstream_listener, own)
+        redirected.append(structs.replace(settings, dialed_directly=upstream.dialed_directly))
+    if snapshot.mode == TRANSPARENT:
+        port = snapshot.transparent_proxy.outbound_listener_port or OUTBOUND_PORT
+        shared = (context, port, redirected, added.outbound)
+        yield Part("transparent", transparent.outbound_listener, shared)
+
+
+def _context(snapshot: Snapshot, client: Client, notes: list[str]) -> Context:
+    """The proxy-wide settings. Those that cannot be used are left out, and added to ``notes``."""
+    if str(snapshot.config.get("envoy_access_log_service")).lower() == "false":
+        client = replace(client, reports_traffic=False)
+    context = Context(
+        client=client,
+        trust_domain=snapshot.trust_domain,
+        mesh=snapshot.mesh,
+        max_request_headers_kb=snapshot.max_request_headers_kb,
+    )
+    try:
+        operator_logs(snapshot.access_logs)
+        context = replace(context, access_logs=snapshot.access_logs)
+    except BadSetting as error:
+        notes.append(str(error))
+    try:
+        if given := snapshot.config.get("envoy_listener_tracing_json"):
+            context = replace(context, tracing=parse_json("envoy_listener_tracing_json", given))
+    except BadSetting as error:
+        notes.append(str(error))
+    return context
+
+
+def _extras(static_clusters: list[JSON], unsupported: list[str]) -> Built:
+    yield from (Definition(CLUSTER, each) for each in static_clusters)
+    yield from map(Unsupported, unsupported)

@@ -1,0 +1,114 @@
+"""Counts the entries of Envoy's access logs as flows and as traffic between services. Pure."""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from typing import Any, Final
+
+from envoy.config.core.v3.base_pb2 import RequestMethod
+from envoy.data.accesslog.v3.accesslog_pb2 import TcpUpstreamConnected
+
+from lictor.connect.ca.spiffe import NotAnIdentity, ServiceIdentity, parse
+from lictor.connect.intentions.flows import MAX_NAME, OTHER_METHOD, PROTOCOLS, TCP, Flows
+from lictor.connect.telemetry import Direction, EdgeCounters, Outcome
+
+ALLOWED: Final = "allowed by Envoy's RBAC filter"
+DENIED: Final = "denied by Envoy's RBAC filter"
+METHODS: Final = {number: name for name, number in RequestMethod.items() if number}
+_REFUSED_PEER: Final = re.compile(r"SAN.matcher.*?(spiffe://[^\]\s]+)")
+"""In Envoy's reason for a failed handshake; it checks the SAN after the certificate chain."""
+
+
+class Traffic:
+    """The counts of one access log, which is named ``direction:protocol:service``.
+
+    The service is the destination: the proxy's own if inbound, and an upstream if outbound.
+    """
+
+    def __init__(self, log_name: str) -> None:
+        """Raises ValueError if the name is malformed."""
+        direction, self.protocol, self.service = log_name.split(":", 2)
+        if direction not in {"inbound", "outbound"} or self.protocol not in PROTOCOLS:
+            raise ValueError("unknown direction or protocol")
+        if not 0 < len(self.service) <= MAX_NAME:
+            raise ValueError("invalid service name")
+        self.direction: Direction = "inbound" if direction == "inbound" else "outbound"
+        self.flows = Flows()
+        """Only inbound traffic makes flows: its proxy knows who called, and decided."""
+
+    def add(self, message: Any, own: str, edges: EdgeCounters, *, now: int) -> int:
+        """Count a ``StreamAccessLogsMessage`` of the service ``own``; return its entries."""
+        for entry in message.http_logs.log_entry if self.protocol != TCP else ():
+            self._request(entry, own, edges, now)
+        for entry in message.tcp_logs.log_entry:
+            self._connection(entry.common_properties, own, edges, now)
+        return len(message.http_logs.log_entry) + len(message.tcp_logs.log_entry)
+
+    def _request(self, entry: Any, own: str, edges: EdgeCounters, now: int) -> None:
+        common, request, response = entry.common_properties, entry.request, entry.response
+        inbound = self.direction == "inbound"
+        if not (source := _peer(common) if inbound else own):
+            return
+        status, details = response.response_code.value, response.response_code_details
+        denied = inbound and details.startswith("rbac_access_denied")
+        outcome: Outcome = "denied" if denied else "ok" if 0 < status < 500 else "failed"
+        took = common.duration
+        edges.count(
+            source,
+            self.service,
+            direction=self.direction,
+            protocol="http",
+            outcome=outcome,
+            seconds=max(took.seconds + took.nanos / 1e9, 0.0),
+        )
+        undecided = status in {400, 431} and details != "via_upstream"
+        if inbound and request.path and not undecided:
+            self.flows.note(
+                source,
+                self.service,
+                now=now,
+                allowed=not denied,
+                rule=DENIED if denied else ALLOWED,
+                protocol=self.protocol,
+                method=METHODS.get(request.request_method, OTHER_METHOD),
+                path=request.path,
+            )
+
+    def _connection(self, common: Any, own: str, edges: EdgeCounters, now: int) -> None:
+        connected = common.access_log_type == TcpUpstreamConnected
+        outcome: Outcome = "ok" if connected else "failed"
+        source = own
+        if self.direction == "inbound":
+            source = _peer(common) if connected else ""
+            # the listener logs the end of every connection; only the refused ones count
+            if found := _REFUSED_PEER.search(common.downstream_transport_failure_reason[:4096]):
+                source, outcome = _service(found[1]), "denied"
+            if source:
+                rule = ALLOWED if connected else DENIED
+                self.flows.note(source, self.service, now=now, allowed=connected, rule=rule)
+        if source:
+            edges.count(
+                source,
+                self.service,
+                direction=self.direction,
+                protocol="tcp",
+                outcome=outcome,
+                seconds=None,
+            )
+
+
+def _peer(common: Any) -> str:
+    names = common.tls_properties.peer_certificate_properties.subject_alt_name
+    return _service(names[0].uri[:2048]) if names else ""
+
+
+@lru_cache(maxsize=4096)
+def _service(uri: str) -> str:
+    """The service in a SPIFFE ID; empty if there is none that a flow can hold."""
+    try:
+        identity = parse(uri)
+    except NotAnIdentity:
+        return ""
+    service = identity.service if isinstance(identity, ServiceIdentity) else ""
+    return service if len(service) <= MAX_NAME else ""

@@ -1,0 +1,41 @@
+"""``/v1/lictor/xds``: the Envoys and gRPC clients that this agent configures."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from lictor.registry.http.routing.interfaces import AgentAccess
+from lictor.registry.http.routing.outcomes import Reply
+from lictor.registry.http.routing.request import Request
+from lictor.registry.http.routing.routes import RouteTable
+
+route = RouteTable("lictor")
+
+
+def xds_self(agent: AgentAccess) -> dict[str, Any] | None:
+    """``xDS`` of ``/v1/agent/self``; ``None`` if it is not served. A port that is off is -1."""
+    if agent.xds is None:
+        return None
+    plain, tls = (agent.debug_config()[name] for name in ("GRPCPort", "GRPCTLSPort"))
+    return {
+        "SupportedProxies": {"envoy": list(agent.xds.envoy_versions)},
+        "Port": tls if tls > 0 else plain,
+        "Ports": {"Plaintext": plain, "TLS": tls},
+    }
+
+
+@route(
+    "GET", "/v1/lictor/xds", acl="service:write", local_acl=True, since="lictor", namespaced=False
+)
+def list_xds_streams(request: Request) -> Reply:
+    """List this agent's xDS streams, with the resources that each accepted or rejected.
+
+    A rejection may quote configuration, so ``agent:read`` or ``service:write`` is needed.
+    """
+    allows, xds = request.authorizer.allows, request.agent.xds
+    streams = xds.streams() if xds is not None else []
+    if not allows("agent", request.config.node_name, "read"):
+        streams = [
+            one for one in streams if one.service and allows("service", one.service, "write")
+        ]
+    return Reply.of(streams)
