@@ -54,6 +54,18 @@ class NameKeys(Question, frozen=True, tag="NameKeys"):
     """``after`` and ``limit`` are as in :class:`ListKeys`, applied to names."""
 
 
+class SearchKeys(Question, frozen=True, tag="SearchKeys"):
+    """Keys below a prefix whose rest or value contains ``text``, in any case.
+
+    Value: a ``KeySearch``.
+    """
+
+    prefix: str
+    text: str
+    start: str = ""
+    """The first key to look at: the ``next`` of the answer before."""
+
+
 class NameServices(Question, frozen=True, tag="NameServices"):
     """Service names and the union of their tags. Value: a dict."""
 

@@ -22,6 +22,22 @@ from .records import (
 )
 
 
+class KeyMatch(Record, frozen=True, kw_only=True):
+    """A key that a search found."""
+
+    key: str
+    excerpt: str
+    """The value around the match; its start if only the key matches."""
+
+
+class KeySearch(Record, frozen=True, kw_only=True):
+    """A part of the result of a search, in key order."""
+
+    matches: tuple[KeyMatch, ...]
+    next: str
+    """The key at which the search continues; empty at the end."""
+
+
 class CARoots(Record, frozen=True, kw_only=True):
     """The CA root certificates (``/v1/connect/ca/roots``), by ID."""
 

@@ -54,6 +54,7 @@ from lictor.registry.model.records import (
 from lictor.registry.model.responses import (
     CARoots,
     CatalogService,
+    KeySearch,
     NodeDump,
     NodeServiceList,
     NodeWithServices,
@@ -103,6 +104,7 @@ from .catalog import (
     service_instances,
 )
 from .kv import is_part, list_keys, name_keys, select_keys
+from .kv_search import search_keys
 from .prepared.selection import objections
 from .prepared.templates import interpolated
 from .token_resolver import EVERYTHING, Granted, resolve_accessor
@@ -400,6 +402,8 @@ def _with_token(view: View, question: q.WithToken) -> object:
         text = inner.expression if isinstance(inner, q.Filtered) else ""
         matches = compile_filter(text, KEY_FIELDS) if text else None
         return select_keys(view, asked, sees=key_filter(reader, asked.prefix), matches=matches)
+    if isinstance(asked, q.SearchKeys):
+        return search_keys(view, asked, key_filter(reader, asked.prefix))
     if isinstance(asked, q.ReadOperations) and (refused := denied_operations(reader, asked)):
         return refused
     if not isinstance(asked, q.ReadRights):
@@ -419,6 +423,7 @@ ASK: Final[dict[type[q.Question], Callable[[View, Any], object]]] = {
     q.ReadKey: _read_key,
     q.ListKeys: list_keys,
     q.NameKeys: name_keys,
+    q.SearchKeys: search_keys,
     q.NameServices: name_services,
     q.ServiceInstances: service_instances,
     q.ServiceHealth: service_health,
@@ -485,6 +490,7 @@ RESULTS: Final[dict[type[q.Question], Any]] = {
     q.ReadKey: KVEntry | None,
     q.ListKeys: list[KVEntry],
     q.NameKeys: list[str],
+    q.SearchKeys: KeySearch,
     q.NameServices: dict[str, list[str]],
     q.ServiceInstances: list[CatalogService],
     q.ServiceHealth: list[CheckServiceNode],

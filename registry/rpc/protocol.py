@@ -450,7 +450,7 @@ SINCE_3: Final = (
 )
 """Queries added in protocol version 3."""
 
-SINCE_5: Final = (ReadServers, ReportProxy, ListProxies, ReadTraffic)
+SINCE_5: Final = (ReadServers, ReportProxy, ListProxies, ReadTraffic, q.SearchKeys)
 """Calls, operator requests and queries added in protocol version 5."""
 
 

@@ -17,6 +17,7 @@ from lictor.registry.http.routing.options import check_datacenter, refuse_namesp
 from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
+from lictor.registry.limits import input_limits
 from lictor.registry.model.commands import (
     AnyCommand,
     CompareAndDeleteKey,
@@ -27,7 +28,7 @@ from lictor.registry.model.commands import (
     SetKey,
     UnlockKey,
 )
-from lictor.registry.model.questions import ListKeys, NameKeys, ReadKey
+from lictor.registry.model.questions import ListKeys, NameKeys, ReadKey, SearchKeys
 from lictor.registry.model.records import KVEntry
 from lictor.registry.queries.answer_cache import Answer
 
@@ -90,6 +91,14 @@ def _present_raw(answer: Answer) -> Reply:
     if answer.value is None:
         return Reply(404)
     return Reply(200, answer.value.value or b"", "text/plain", RAW_HEADERS)
+
+
+@route("GET", "/v1/lictor/kv/search", acl="key:read", reads_options=True, since="lictor")
+def search_keys(request: Request) -> Ask:
+    """Search the keys and values below `prefix` for `text`; continue with `Next` as `from`."""
+    query = request.query
+    input_limits.NAME.check(len(query.get("text")), "text")
+    return Ask(SearchKeys(query.get("prefix"), query.get("text"), query.get("from")), once=True)
 
 
 @route(

@@ -104,6 +104,10 @@ PARAMETERS: Final[Mapping[str, tuple[str, str]]] = {
     "method": ("string", "The request's method; GET by default."),
     "header": ("string", "A header of the request, `name:value`; may be repeated."),
     "since": ("duration", "Only flows seen within this duration."),
+    "delete": ("string", "A destination whose entry the draft deletes; may be repeated."),
+    "text": ("string", "The text to find, in any case."),
+    "prefix": ("string", "Search only the keys with this prefix."),
+    "from": ("string", "The `Next` of the response before."),
     "by": ("string", "`source` or `destination`."),
     "name": (
         "string",
@@ -153,6 +157,7 @@ _ENDS: Final = ("source", "destination")
 _KEY: Final = Details(("relay-factor",), KeyBody)
 
 DETAILS: Final[Mapping[str, Details]] = {
+    "GET /v1/lictor/kv/search": Details(("text", "prefix", "from")),
     "GET /v1/kv/{key}": Details(("recurse", "keys", "separator", "raw")),
     "PUT /v1/kv/{key}": Details(("flags", "cas", "acquire", "release"), bytes),
     "DELETE /v1/kv/{key}": Details(("recurse", "cas")),
@@ -198,7 +203,7 @@ DETAILS: Final[Mapping[str, Details]] = {
     "GET /v1/connect/intentions/match": Details(("by", "name")),
     "GET /v1/connect/intentions/check": Details(_ENDS),
     "GET /v1/lictor/intentions/explain": Details((*_ENDS, "path", "method", "header")),
-    "POST /v1/lictor/intentions/plan": Details(("since",), list[IntentionsBody]),
+    "POST /v1/lictor/intentions/plan": Details(("since", "delete"), list[IntentionsBody]),
     "GET /v1/lictor/flows": Details(_ENDS),
     "PUT /v1/lictor/flows": Details(body=list[Flow]),
     "PUT /v1/txn": Details(body=list[dict[str, Any]]),

@@ -90,11 +90,16 @@ def _changes(
 def _drafted(request: Request) -> dict[str, ServiceIntentions]:
     """The body's entries as if written in order, keyed by destination in lower case.
 
+    A destination in ``?delete`` has an entry without sources.
+
     Raises:
         StatusError: 400, they cannot be decoded.
         Refused: they are invalid.
     """
-    found: dict[str, ServiceIntentions] = {}
+    found = {
+        name.lower(): ServiceIntentions(name=name, sources=(), create_index=0, modify_index=0)
+        for name in request.query.all("delete")
+    }
     with decoding_entries():
         body = json_decode.decode_any(request.body)
         documents: list[Any] = body if isinstance(body, list) else [body]

@@ -121,6 +121,13 @@ async def test_a_plan_says_what_would_change_and_writes_nothing(agent):
     ]
 
 
+async def test_a_plan_can_delete_an_entry(agent):
+    await agent.put("/v1/config", json.dumps(draft("api", ("web", "allow"))).encode())
+    await agent.put("/v1/config", json.dumps(draft("*", ("*", "deny"))).encode())
+    await reported(agent, flow("web"))
+    assert told(await planned(agent, [], "?delete=api")) == [("breaks", "web", "api")]
+
+
 async def test_a_draft_is_about_its_destination_in_any_letter_case(agent):
     await agent.put("/v1/config", json.dumps(draft("api", ("web", "allow"))).encode())
     await reported(agent, flow("web"))

@@ -84,7 +84,7 @@ def world():
 
 
 def test_every_question_has_an_acl_filter_and_every_operator_request_a_row():
-    assert set(ACL_FILTERS) == set(RESULTS) - {q.ReadRights}
+    assert set(ACL_FILTERS) == set(RESULTS) - {q.ReadRights, q.SearchKeys}
     orders = {
         kind
         for kind in vars(operator).values()

@@ -1,0 +1,50 @@
+"""Search of keys and values. One answer costs a bounded amount of work, and says where to go on."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from lictor.registry.compat.encoding import units_of
+from lictor.registry.limits.budget import spend
+from lictor.registry.model.questions import SearchKeys
+from lictor.registry.model.responses import KeyMatch, KeySearch
+from lictor.registry.state.view import View
+
+MAX_MATCHES: Final = 100
+MAX_SCANNED: Final = 25_000
+"""Readable keys, plus KiB of their values, that one answer scans."""
+
+CONTEXT: Final = 40
+"""Characters of an excerpt before and after the match."""
+
+
+def search_keys(
+    view: View, question: SearchKeys, sees: Callable[[str], bool] = lambda _: True
+) -> KeySearch:
+    """See :class:`~.questions.SearchKeys`. Keys that fail ``sees`` do not affect the answer."""
+    table, prefix, wanted = view.state.kv, question.prefix, question.text.lower()
+    view.watch_prefix(table, prefix)
+    matches: list[KeyMatch] = []
+    scanned = 0
+    for key in table.prefix_keys(prefix, first=max(prefix, question.start)):
+        spend(1)
+        if not sees(key):
+            continue
+        if len(matches) == MAX_MATCHES or scanned >= MAX_SCANNED:
+            return KeySearch(matches=tuple(matches), next=key)
+        value = table.rows[key].value or b""
+        size = units_of(len(value))
+        scanned += 1 + size
+        if size:
+            spend(size)
+        text = value.decode(errors="replace")
+        at = text.lower().find(wanted)
+        if at >= 0 or wanted in key[len(prefix) :].lower():
+            matches.append(KeyMatch(key=key, excerpt=_excerpt(text, max(at, 0), len(wanted))))
+    return KeySearch(matches=tuple(matches), next="")
+
+
+def _excerpt(text: str, at: int, length: int) -> str:
+    start, end = max(at - CONTEXT, 0), at + length + CONTEXT
+    return ("…" if start else "") + text[start:end] + ("…" if end < len(text) else "")
