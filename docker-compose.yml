@@ -2,6 +2,7 @@
 # Each service shares its network namespace with a sidecar. A restarted service gets a new namespace, so its sidecar exits
 # and is restarted in the new one. State is in volumes and survives a kill. Only a client agent and web publish ports, on
 # loopback, so any server can be killed without cutting off access.
+# The web UI is at http://127.0.0.1:8500/ui/.
 # The agents share a gossip key, generated on the first start. It encrypts gossip and authenticates peers on the server port.
 # `lictor demo` runs the same cluster without containers (cli/demo/topology.py); `make compose-test` tests this file.
 x-lictor: &lictor
@@ -72,7 +73,7 @@ services:
       - gossip-key:/keys:ro
   client-1:
     <<: *agent
-    command: [agent, "-node=client-1", "-data-dir=/data", "-client=0.0.0.0", "-config-file=/keys/gossip.hcl",
+    command: [agent, -ui, "-node=client-1", "-data-dir=/data", "-client=0.0.0.0", "-config-file=/keys/gossip.hcl",
               "-retry-join=server-1", "-retry-join=server-2", "-retry-join=server-3"]
     ports:
       - "127.0.0.1:8500:8500"

@@ -27,6 +27,7 @@ from lictor.cli.demo.cluster import (
 from lictor.cli.demo.cluster_tour import ClusterTour
 from lictor.cli.demo.context import DemoContext
 from lictor.cli.demo.example_service import ExampleService, Sidecar, serving
+from lictor.cli.demo.load import trickling
 from lictor.cli.demo.mesh_tour import MeshTour
 from lictor.cli.demo.narrator import say
 from lictor.cli.demo.plot import require_matplotlib
@@ -93,6 +94,8 @@ def _play(
         _show(tour, plot)
         took = clock.now() - began
         if stay:
+            if mesh:  # so that the topology has traffic to show
+                running.enter_context(trickling(tour.scene.url(*tour.scene.instances("web"))))
             tour.guide(forgotten)
             tour.scene.cluster.supervise(say)
         echo("", f"The tour finished in {took:.0f} s; stopping all processes.")

@@ -132,6 +132,8 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
         ui=config.ui_config.enabled,
         ui_path=config.ui_config.content_path,
         ui_files=ui_files(config),
+        ui_dashboard=config.ui_config.dashboard_url_templates.get("service", ""),
+        trusted_origins=config.http_config.trusted_origins,
         metrics_server=metrics_server(config),
         acl_enabled=config.acl.enabled,
         down_policy=config.acl.down_policy,

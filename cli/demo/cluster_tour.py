@@ -44,6 +44,7 @@ class ClusterTour:
         scene.wait_for("a leader", lambda: scene.has_leader(first), LEADER_TIMEOUT)
         self._start(servers=False)
         scene.wait_for("all five agents to join", self._all_known, LEADER_TIMEOUT)
+        say(f"Watch the tour in the web UI: http://{scene.address}/ui/")
         scene.run("members")
         scene.run("operator raft list-peers")
 
@@ -165,6 +166,8 @@ class ClusterTour:
         if scene.sidecars:
             (web,) = scene.instances("web")
             show(f"curl {scene.url(web)}/     # through sidecars to api and db")
+        page = "dc1/topology" if scene.sidecars else ""
+        echo_styled(f"   The web UI is at http://{scene.address}/ui/{page}", bold=True)
         say(f"All data and logs are in {scene.cluster.directory}.")
         echo_styled("   Ctrl-C stops everything.", bold=True)
 

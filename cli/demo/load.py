@@ -21,6 +21,7 @@ CLIENTS: Final = 8
 PAUSE: Final = 0.02
 """Seconds between one client's requests, to limit CPU use."""
 
+TRICKLE_PAUSE: Final = 0.25
 TIMEOUT: Final = 10.0
 MAX_ANSWER: Final = 4096
 
@@ -97,6 +98,22 @@ def loading(url: str, *, clients: int = CLIENTS) -> Iterator[Load]:
         over.set()
         for thread in threads:
             thread.join(TIMEOUT)
+
+
+@contextmanager
+def trickling(url: str) -> Iterator[None]:
+    """Send a few requests a second to ``url`` until the block ends, and record nothing."""
+    over = threading.Event()
+
+    def ask() -> None:
+        while not over.wait(TRICKLE_PAUSE):
+            _answer_of(url)
+
+    threading.Thread(target=ask, daemon=True).start()
+    try:
+        yield
+    finally:
+        over.set()
 
 
 def load_for(url: str, seconds: float, *, least: int = 0) -> Sequence[Request]:

@@ -28,7 +28,7 @@ class Member(msgspec.Struct, frozen=True):
     name: str
     server: bool = False
     published: bool = False
-    """Whether its HTTP and DNS use the host's default ports."""
+    """Whether its HTTP and DNS use the host's default ports. It serves the web UI."""
 
     def command(self) -> list[str]:
         """Its arguments in a container, where names resolve and the data is in a volume."""
@@ -36,6 +36,7 @@ class Member(msgspec.Struct, frozen=True):
         return [
             "agent",
             *role,
+            *(["-ui"] if self.published else []),
             f"-node={self.name}",
             "-data-dir=/data",
             "-client=0.0.0.0",

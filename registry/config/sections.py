@@ -116,6 +116,10 @@ class HTTPConfig(Section, frozen=True):
     response_headers: Annotated[dict[str, str], Key("Headers added to every response.")] = field(
         default_factory=dict
     )
+    trusted_origins: Annotated[
+        tuple[str, ...],
+        Key("Origins of web pages that [may write](ui.md#writes-from-other-sites) to this agent."),
+    ] = ()
     use_cache: Annotated[bool, Key("Honour `?cached`.")] = True
     max_header_bytes: Annotated[Size, Key("Maximum size of headers.", default="1 MiB")] = 0
     read_header_timeout: Annotated[Duration, Key("Time to send headers.", default="10s")] = 0.0
@@ -257,13 +261,15 @@ class UIConfig(Section, frozen=True):
     enabled: Annotated[
         bool,
         Key(
-            "Serve `/ui/`: the files of `dir`, or else a list of links.",
+            "Serve the [web UI](ui.md), or else the files of `dir`.",
             default="false; true in dev mode",
         ),
     ] = False
     dir: Annotated[str, Key("Static files to serve, read at start-up.")] = ""
     content_path: Annotated[str, Key("URL path of the UI.")] = "/ui/"
-    metrics_provider: Annotated[str, Key("Source of the graphs: `prometheus`.")] = ""
+    metrics_provider: Annotated[
+        str, ignored("The UI gets its traffic figures from the proxies.")
+    ] = ""
     metrics_provider_files: Annotated[
         tuple[str, ...], ignored("The UI loads no scripts of other metrics providers.")
     ] = ()
@@ -271,9 +277,10 @@ class UIConfig(Section, frozen=True):
         str, ignored("The UI loads no scripts of other metrics providers.")
     ] = ""
     metrics_proxy: MetricsProxy = MetricsProxy()
-    dashboard_url_templates: Annotated[dict[str, str], Key("Links to dashboards.")] = field(
-        default_factory=dict
-    )
+    dashboard_url_templates: Annotated[
+        dict[str, str],
+        Key("`service`: a link on each service's page, with `{{Service.Name}}`, `{{Datacenter}}`."),
+    ] = field(default_factory=dict)
 
 
 class Telemetry(Section, frozen=True):

@@ -23,6 +23,7 @@ META_KEY: Final = 128
 META_VALUE: Final = 512
 _META_KEY: Final = re.compile(r"[a-zA-Z0-9_-]+")
 _DATACENTER: Final = re.compile(r"[a-z0-9_-]+")
+_ORIGIN: Final = re.compile(r"[a-z][a-z0-9+.-]*://[^/?#@*\s]+", re.IGNORECASE)
 _CONTENT_PATH: Final = re.compile(r"[A-Za-z0-9/_-]+")
 _VERSION: Final = re.compile(r"v[0-9]")
 _RELEASE: Final = re.compile(r"[0-9]+\.[0-9]+\.[0-9]+([-+][0-9A-Za-z.+-]{1,32})?")
@@ -96,6 +97,9 @@ def _cidrs(config: AgentConfig) -> Iterator[str]:
             yield f"{path}: {multierror([f'invalid cidr: {network}' for network in wrong])}"
     if wrong := [net for net in config.http_config.allow_write_http_from if not _is_cidr(net)]:
         yield multierror([f"allow_write_http_from: invalid cidr: {network}" for network in wrong])
+    for origin in config.http_config.trusted_origins:
+        if not _ORIGIN.fullmatch(origin):
+            yield f"http_config.trusted_origins: {origin!r} is not of the form scheme://host[:port]"
 
 
 def _is_cidr(text: str) -> bool:

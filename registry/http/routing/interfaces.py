@@ -213,7 +213,11 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     ui_path: str = "/ui/"
     """The path prefix of the web UI."""
     ui_files: Mapping[str, bytes] = {}
-    """The UI's files, by path relative to ``ui_path``."""
+    """The files of a custom UI, by path relative to ``ui_path``; empty for the built-in one."""
+    ui_dashboard: str = ""
+    """The URL template of a service's dashboard."""
+    trusted_origins: tuple[str, ...] = ()
+    """The origins of other web pages that may write."""
     ui: bool = False
     """Whether ``/`` redirects to the UI."""
     metrics_server: MetricsProxy | None = None

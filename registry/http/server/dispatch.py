@@ -113,7 +113,7 @@ class Dispatcher:
 
     def _routed(self, sent: Message, match: Match, path: str, raw_query: str) -> Work:
         """Continue with the endpoint that ``path`` matched."""
-        refusal = self._resolver.refusal(sent.method, path, sent.remote)
+        refusal = self._resolver.refusal(sent.method, path, sent.remote, sent.headers)
         if refusal is not None:
             return self._encoder.wire(sent, refusal)
         try:

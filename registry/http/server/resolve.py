@@ -7,16 +7,17 @@ unknown path, blocked path, write restriction; then malformed query string and m
 from __future__ import annotations
 
 import html
+from collections.abc import Mapping
 from ipaddress import ip_address, ip_network
 from typing import Final
 
 from lictor.registry.compat.url import clean_path, encode_path, is_printable
+from lictor.registry.http.routing import cross_origin
 from lictor.registry.http.routing.errors import unknown_path
 from lictor.registry.http.routing.interfaces import HTTPConfig
 from lictor.registry.http.routing.outcomes import JSON, Reply
 from lictor.registry.http.routing.routes import Match, Router
-
-from .static_files import page, root_of
+from lictor.registry.http.routing.web_ui import page, root_of
 
 FRONT_PAGE: Final = Reply(200, b"Consul Agent")
 READING: Final = frozenset({"GET", "HEAD", "OPTIONS"})
@@ -53,16 +54,20 @@ class RouteResolver:
             return FRONT_PAGE if path == "/" else None
         if path == "/" != self._pages:
             return _moved(method, self._pages, "")
-        return page(path, root=self._pages, files=self._config.ui_files)
+        return page(path, self._config)
 
-    def refusal(self, method: str, path: str, remote: str) -> Reply | None:
-        """The 403 for a blocked path or for a write that ``remote`` may not make; else ``None``."""
+    def refusal(
+        self, method: str, path: str, remote: str, headers: Mapping[str, str]
+    ) -> Reply | None:
+        """The 403 for a blocked path, or for a write from the wrong address or web page."""
         blocked = self._config.blocked_prefixes
         if blocked and path.startswith(blocked):
             return Reply(403, b"Endpoint is blocked by agent configuration")
-        if method not in READING and not self._may_write(remote):
+        if method in READING:
+            return None
+        if not self._may_write(remote):
             return Reply(403, b"Access is restricted")
-        return None
+        return cross_origin.refusal(headers, self._config)
 
     def _may_write(self, remote: str) -> bool:
         """Whether ``remote`` is in ``allow_write_http_from``."""

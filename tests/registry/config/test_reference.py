@@ -20,7 +20,7 @@ def test_every_setting_has_a_name_of_its_own_and_a_help_of_one_line():
 
 
 UNSEEN = {
-    "metrics_provider", "dashboard_url_templates", "use_auto_cert",
+    "use_auto_cert",
     # read under a name that is put together
     "advertise_addr_wan_ipv4", "advertise_addr_wan_ipv6",
 }  # fmt: skip
@@ -79,6 +79,7 @@ def test_every_setting_is_read_into_the_field_of_its_name():
         "serf_lan_allowed_cidrs": '["10.0.0.0/8"]',
         "serf_wan_allowed_cidrs": '["10.0.0.0/8"]',
         "http_config.allow_write_http_from": '["10.0.0.0/8"]',
+        "http_config.trusted_origins": '["https://x"]',
         "ui_config.content_path": '"/x/"',
         "ui_config.metrics_proxy.base_url": '"http://x"',
         "ui_config.metrics_proxy.path_allowlist": '["/x"]',

@@ -1,0 +1,47 @@
+"""Serves the web UI: the operator's files from ``ui_config.dir``, or else the built-in one."""
+
+from __future__ import annotations
+
+import mimetypes
+from collections.abc import Mapping
+
+from lictor.registry.ui import bundle
+
+from .interfaces import HTTPConfig
+from .outcomes import Reply
+
+
+def root_of(content_path: str) -> str:
+    """The UI's path prefix, with a slash at both ends."""
+    inner = content_path.strip("/")
+    return f"/{inner}/" if inner else "/"
+
+
+def page(path: str, config: HTTPConfig) -> Reply | None:
+    """The UI's response for ``path``; ``None`` if there is nothing at that path."""
+    root = root_of(config.ui_path)
+    if not path.startswith(root):
+        return None
+    name = path.removeprefix(root)
+    if config.ui_files:
+        return _custom(name, config.ui_files)
+    settings = bundle.Settings(
+        root=root,
+        datacenter=config.datacenter,
+        domain=config.domain.strip("."),
+        acl_enabled=config.acl_enabled,
+        default_allow=config.default_allow,
+        dashboard=config.ui_dashboard,
+    )
+    found = bundle.find(name, settings)
+    return None if found is None else Reply(200, *found)
+
+
+def _custom(name: str, files: Mapping[str, bytes]) -> Reply | None:
+    """The operator's file. Any other path gets the index page, which routes in the browser."""
+    if name not in files:
+        name = bundle.INDEX
+    if name not in files:
+        return None
+    kind = mimetypes.guess_type(name)[0] or "application/octet-stream"
+    return Reply(200, files[name], f"{kind}; charset=utf-8" if kind.startswith("text/") else kind)

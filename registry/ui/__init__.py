@@ -1,0 +1,1 @@
+"""The built-in web UI: its files in ``static/``, and the responses that are made of them."""

@@ -1,0 +1,90 @@
+/** Small marks: badges, health, tags and times. A color always comes with an icon or a word. */
+
+import { h } from "../core/dom.js";
+import { fromNow, NONE, number } from "../core/format.js";
+import { icon } from "./icons.js";
+
+/** @typedef {{passing: number, warning: number, critical: number}} Counts */
+
+/** From worst to best. */
+export const STATUSES = /** @type {const} */ (["critical", "warning", "passing"]);
+
+/** @type {Record<string, Tone>} */
+const TONES = { passing: "good", warning: "warn", critical: "bad" };
+
+/** @param {string} status */
+export const toneOf = (status) => TONES[status] ?? "plain";
+
+/**
+ * @param {Child} text
+ * @param {Tone} [tone]
+ */
+export function badge(text, tone = "plain") {
+  return h("span", { class: `badge ${tone}` }, tone !== "plain" && tone !== "info" && icon(tone), text);
+}
+
+/**
+ * @param {{Status: string}[]} checks
+ * @returns {Counts}
+ */
+export function countChecks(checks) {
+  const having = (/** @type {string} */ status) => checks.filter((check) => check.Status === status).length;
+  const [passing, warning] = [having("passing"), having("warning")];
+  return { passing, warning, critical: checks.length - passing - warning };
+}
+
+/** @param {Counts} counts */
+export const worst = (counts) => STATUSES.find((status) => counts[status]) ?? "no checks";
+
+/**
+ * A sort key that puts the worst first.
+ * @param {Counts} counts
+ */
+export const severity = (counts) => [...STATUSES, "no checks"].indexOf(worst(counts));
+
+/**
+ * The number of checks of each status.
+ * @param {Counts} counts
+ */
+export function health(counts) {
+  const present = STATUSES.filter((status) => counts[status]);
+  if (!present.length) return h("span", { class: "muted" }, "No checks");
+  return h(
+    "span",
+    { class: "cluster health" },
+    present.map((status) => badge(`${number(counts[status])} ${status}`, toneOf(status))),
+  );
+}
+
+/** @param {string[] | null | undefined} names */
+export function tags(names, most = 8) {
+  if (!names?.length) return null;
+  return h(
+    "span",
+    { class: "cluster" },
+    names.slice(0, most).map((name) => h("span", { class: "tag" }, name)),
+    names.length > most && h("span", { class: "muted" }, `+${names.length - most} more`),
+  );
+}
+
+/** @param {Meta | undefined} meta */
+export function metadata(meta) {
+  const pairs = Object.entries(meta ?? {}).filter(([, value]) => value);
+  return tags(
+    pairs.map(([name, value]) => `${name}=${value}`),
+    Infinity,
+  );
+}
+
+/**
+ * A moment relative to now, with the exact time as its tooltip.
+ * @param {string | number | Date} value
+ */
+export function time(value) {
+  const moment = new Date(value);
+  if (!(moment.getTime() > 0)) return NONE;
+  return h("time", { datetime: moment.toISOString(), title: moment.toISOString() }, fromNow(moment));
+}
+
+/** @param {Child} text */
+export const mono = (text) => h("span", { class: "mono" }, text);

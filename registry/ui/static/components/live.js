@@ -1,0 +1,83 @@
+/** Parts of a page that wait for the API, and those that follow it. */
+
+import { mayWrite } from "../core/api.js";
+import { h, patch, replace } from "../core/dom.js";
+import { navigation } from "../core/location.js";
+import { watch } from "../core/watch.js";
+import { narrow } from "./diagram.js";
+import { failure, loading, notice } from "./states.js";
+
+/**
+ * An element that shows `render` of the sources' values, again whenever a value or the query changes.
+ * @template {unknown[]} T
+ * @param {AbortSignal} signal
+ * @param {[...{[K in keyof T]: Source<T[K]>}]} sources
+ * @param {(...values: T) => Child} render
+ */
+export function live(signal, sources, render) {
+  const [status, content] = [h("div", { class: "stack" }), h("div", { class: "stack" }, loading())];
+  /** @type {unknown[]} */
+  const values = sources.map(() => undefined);
+  /** @type {(import("../core/api.js").APIError | null)[]} */
+  const errors = sources.map(() => null);
+
+  function draw() {
+    const failed = errors.findIndex(Boolean);
+    const error = errors[failed];
+    const complete = !values.includes(undefined);
+    // While the cluster is in trouble, the last data is worth more than an error alone.
+    const stale = error && complete && (error.status === 0 || error.status === 429 || error.status >= 500);
+    patch(
+      status,
+      stale && error.status > 0 && notice("warn", `This data may be out of date: ${error.message}. Retrying.`),
+    );
+    if (error && !stale) patch(content, failure(error, sources[failed].needs));
+    else if (complete) patch(content, render(.../** @type {T} */ (values)));
+  }
+
+  for (const [index, source] of sources.entries()) {
+    const onValue = (/** @type {unknown} */ value) => {
+      [values[index], errors[index]] = [value, null];
+      draw();
+    };
+    watch(source, signal, onValue, (error) => {
+      if (source.fallback === undefined) errors[index] = error;
+      else values[index] ??= source.fallback;
+      draw();
+    });
+  }
+  navigation.addEventListener("query", draw, { signal });
+  narrow.addEventListener("change", draw, { signal });
+  return h("div", { class: "stack" }, status, content);
+}
+
+/**
+ * An element that shows the result of `build` once. Forms use it: a live update must not reset them.
+ * @param {AbortSignal} signal
+ * @param {string} needs The permission that `build` needs.
+ * @param {() => Promise<Child>} build
+ */
+export function once(signal, needs, build) {
+  const element = h("div", { class: "stack" }, loading());
+  build().then(
+    (content) => replace(element, content),
+    (error) => signal.aborted || replace(element, failure(error, needs)),
+  );
+  return element;
+}
+
+/**
+ * `actions` if the user may write the resource, or else a note that names the missing permission.
+ * @param {AbortSignal} signal
+ * @param {[resource: string, name: string]} permission
+ * @param {...Child} actions
+ */
+export function ifWritable(signal, [resource, name], ...actions) {
+  const element = h("span", { class: "cluster" });
+  const note = h("span", { class: "badge plain" }, `Read-only: needs ${resource}:write`);
+  mayWrite(resource, name, signal).then(
+    (allowed) => replace(element, allowed ? actions : note),
+    () => replace(element, actions), // unknown, so the write itself will tell
+  );
+  return element;
+}

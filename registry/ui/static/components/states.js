@@ -1,0 +1,110 @@
+/** What a page shows in place of data: loading, empty, denied and failed, each with the next step. */
+
+import { APIError, UNREACHABLE } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { here, to } from "../core/location.js";
+import { settings, token } from "../core/session.js";
+import { icon } from "./icons.js";
+import { code, link, linkButton } from "./page.js";
+
+export const loading = () => h("p", { class: "loading", "aria-busy": "true" }, "Loading…");
+
+/**
+ * @param {string} title
+ * @param {Child} advice
+ * @param {...Child} more
+ */
+export function state(title, advice, ...more) {
+  return h("div", { class: "card state" }, h("h2", {}, title), h("p", {}, advice), more);
+}
+
+/**
+ * Nothing is there, or the token sees nothing: the API does not tell which.
+ * @param {string} title
+ * @param {Child} advice
+ * @param {string} [command]
+ */
+export function empty(title, advice, command) {
+  const hidden = token()
+    ? "Your token may also lack the permission to see them. "
+    : "ACLs may hide them until you log in. ";
+  return state(
+    title,
+    advice,
+    command && code("Command", command),
+    settings.aclEnabled && h("p", {}, hidden, loginLink(token() ? "Use another token" : "Log in")),
+  );
+}
+
+/** @param {string} text */
+function loginLink(text) {
+  return linkButton(text, to(["login"], { next: here() }), "small");
+}
+
+/**
+ * @param {Tone} tone
+ * @param {...Child} content
+ */
+export function notice(tone, ...content) {
+  return h(
+    "div",
+    { class: `notice ${tone}`, role: tone === "bad" ? "alert" : "status" },
+    icon(tone),
+    h("div", {}, content),
+  );
+}
+
+/**
+ * Why a read failed, and what to do.
+ * @param {unknown} error
+ * @param {string} needs The permission that it needs.
+ */
+export function failure(error, needs) {
+  if (!(error instanceof APIError)) throw error;
+  if (error.status === UNREACHABLE) {
+    return state("The agent does not respond", "Check that it is running, and that you can reach its HTTP port.");
+  }
+  if (error.message.includes("ACL not found")) {
+    return state("Token not found", "The token or record was deleted or has expired. ", loginLink("Log in"));
+  }
+  if (error.message.includes("Permission denied")) {
+    return state(
+      "Access denied",
+      `This needs a token with ${needs}.`,
+      loginLink(token() ? "Use another token" : "Log in"),
+    );
+  }
+  if (error.message.includes("No cluster leader")) {
+    const advice = [
+      "Start a majority of the servers, and check that they reach each other. See ",
+      link("Servers", to(["servers"])),
+      ".",
+    ];
+    return state("The cluster has no leader", advice);
+  }
+  if (error.message.includes("No path to datacenter")) {
+    const home = linkButton(`Go to ${settings.datacenter}`, to(["services"], {}, settings.datacenter));
+    return state("Datacenter not reachable", "Check its name, and that its servers have joined the WAN pool.", home);
+  }
+  return state(error.status === 404 ? "Not found" : "The request failed", `${error.message} (HTTP ${error.status})`);
+}
+
+/**
+ * Why a write failed. What the user entered stays in the form.
+ * @param {unknown} error
+ */
+export function writeFailure(error) {
+  if (!(error instanceof Error)) throw error;
+  if (error instanceof APIError && error.status === UNREACHABLE) {
+    return notice(
+      "bad",
+      "The agent did not respond, so the change may or may not have been made. Check before you try again.",
+    );
+  }
+  const denied = error.message.includes("Permission denied");
+  return notice(
+    "bad",
+    error.message,
+    denied && ". Your token may not make this change; log in with one that has write access.",
+  );
+}

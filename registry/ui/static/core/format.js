@@ -1,0 +1,92 @@
+/** Numbers, times and addresses as text. */
+
+export const NONE = "–";
+
+const grouped = new Intl.NumberFormat("en");
+const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+const relative = new Intl.RelativeTimeFormat("en", { numeric: "auto" });
+
+/** @type {[Intl.RelativeTimeFormatUnit, number][]} */
+const UNITS = [
+  ["year", 365 * 86400],
+  ["day", 86400],
+  ["hour", 3600],
+  ["minute", 60],
+];
+
+/** @param {number} value */
+export const number = (value) => grouped.format(value);
+
+/**
+ * @param {number} value
+ * @param {string} one
+ */
+export const count = (value, one, many = `${one}s`) => `${number(value)} ${value === 1 ? one : many}`;
+
+/** @param {number} perSecond */
+export const rate = (perSecond) => `${short.format(Math.round(perSecond * 100) / 100)}/s`;
+
+/**
+ * Rounded down, so that 100% means that nothing failed.
+ * @param {number | null} share
+ */
+export const percent = (share) => (share === null ? NONE : `${Math.floor(share * 1000 + 1e-9) / 10}%`);
+
+/** @param {number | null} seconds */
+export function latency(seconds) {
+  if (seconds === null) return NONE;
+  return seconds < 0.9995 ? `${short.format(seconds * 1000)} ms` : `${short.format(seconds)} s`;
+}
+
+/**
+ * "3 days ago", "in 2 hours".
+ * @param {Date} moment
+ */
+export function fromNow(moment) {
+  const seconds = (moment.getTime() - Date.now()) / 1000;
+  const unit = UNITS.find(([, length]) => Math.abs(seconds) >= length);
+  if (unit) return relative.format(Math.round(seconds / unit[1]), unit[0]);
+  return seconds > 5 ? "within a minute" : "just now";
+}
+
+/**
+ * @param {string} host
+ * @param {number} port
+ */
+export function hostPort(host, port) {
+  if (!port) return host;
+  return host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`;
+}
+
+/**
+ * @param {string} text
+ * @param {number} length
+ */
+export function truncate(text, length) {
+  const characters = [...text];
+  return characters.length > length ? `${characters.slice(0, length - 1).join("")}…` : text;
+}
+
+/**
+ * The conditions of a route or an HTTP permission in one line.
+ * @param {HTTPMatch} [match]
+ */
+export function httpMatch(match = {}) {
+  const path = match.PathExact || (match.PathRegex ? `~ ${match.PathRegex}` : `${match.PathPrefix || "/"}*`);
+  const fields = [
+    ...(match.Header ?? []).map(fieldMatch),
+    ...(match.QueryParam ?? []).map((each) => `?${fieldMatch(each)}`),
+  ];
+  return [`${(match.Methods ?? []).join("|")} ${path}`.trim(), ...fields].join(", ");
+}
+
+/** @param {HeaderMatch} match */
+function fieldMatch({ Name, Exact, Prefix, Suffix, Contains, Regex, Invert }) {
+  const value =
+    Exact ||
+    (Prefix && `${Prefix}*`) ||
+    (Suffix && `*${Suffix}`) ||
+    (Contains && `*${Contains}*`) ||
+    (Regex && `~ ${Regex}`);
+  return `${Invert ? "not " : ""}${Name}${value ? `: ${value}` : ""}`;
+}

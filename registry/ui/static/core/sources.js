@@ -1,0 +1,109 @@
+/** The reads of the HTTP API that the views follow, with the type of each response. */
+
+/** @type {Source<string[]>} */
+export const datacenters = { path: "catalog/datacenters", needs: "no permission", fallback: [] };
+
+/** @type {Source<ServiceSummary[]>} */
+export const services = { path: "internal/ui/services", needs: "service:read" };
+
+/** @type {Source<Record<string, unknown>>} */
+export const serviceNames = { path: "catalog/services", needs: "service:read", fallback: {} };
+
+/** @type {(name: string) => Source<Instance[]>} */
+export const instances = (name) => ({ path: `health/service/${name}`, needs: "service:read and node:read" });
+
+/** @type {(name: string) => Source<Instance[]>} */
+export const sidecars = (name) => ({ path: `health/connect/${name}`, needs: "service:read", fallback: [] });
+
+/** @type {(name: string) => Source<{Chain: Chain}>} */
+export const chain = (name) => ({ path: `discovery-chain/${name}`, needs: "service:read" });
+
+/** @type {(name: string, type: string) => Source<DNSExplanation>} */
+export const dns = (name, type) => ({
+  path: "lictor/dns/explain",
+  query: { name, type },
+  poll: 5,
+  needs: "agent:read",
+});
+
+/** @type {Source<NodeDump[]>} */
+export const nodes = { path: "internal/ui/nodes", needs: "node:read" };
+
+/** @type {(name: string) => Source<NodeDump | null>} */
+export const node = (name) => ({ path: `internal/ui/node/${name}`, missing: null, needs: "node:read" });
+
+/** @type {(name: string) => Source<Session[]>} */
+export const sessions = (name) => ({ path: `session/node/${name}`, needs: "session:read", fallback: [] });
+
+/** @type {(prefix: string, limit: number) => Source<string[]>} */
+export const keyNames = (prefix, limit) => ({
+  path: `kv/${prefix}`,
+  query: { keys: true, separator: "/", limit },
+  missing: [],
+  needs: "key:read or key:list",
+});
+
+/** @type {(key: string) => Source<KVEntry[]>} */
+export const key = (key) => ({ path: `kv/${key}`, missing: [], exact: true, needs: "key:read" });
+
+/** @type {Source<Intention[]>} */
+export const intentions = { path: "connect/intentions", needs: "intentions:read" };
+
+/** @type {(query: Query) => Source<IntentionExplanation>} */
+export const explanation = (query) => ({ path: "lictor/intentions/explain", query, poll: 5, needs: "intentions:read" });
+
+/** @type {Source<ConfigEntry[]>} */
+export const configEntries = { path: "config/", needs: "service:read" };
+
+/** @type {Source<ConfigEntry[]>} */
+export const intentionEntries = { path: "config/service-intentions", needs: "intentions:read", fallback: [] };
+
+/** @type {(kind: string, name: string) => Source<ConfigEntry | null>} */
+export const configEntry = (kind, name) => ({
+  path: `config/${kind}/${name}`,
+  missing: null,
+  exact: true,
+  needs: "service:read",
+});
+
+/** @type {Source<Traffic>} */
+export const traffic = { path: "lictor/traffic", needs: "service:read" };
+
+/** @type {Source<ProxyReport[]>} */
+export const proxies = { path: "lictor/proxies", needs: "service:read" };
+
+/** @type {Source<Roots>} */
+export const roots = { path: "connect/ca/roots", needs: "no permission" };
+
+/** @type {Source<{Checks: DoctorCheck[]}>} */
+export const doctor = { path: "lictor/doctor", poll: 30, needs: "operator:read" };
+
+/** @type {Source<AutopilotState>} */
+export const autopilot = { path: "operator/autopilot/state", poll: 3, needs: "operator:read" };
+
+/** @type {Source<AutopilotSettings>} */
+export const autopilotSettings = { path: "operator/autopilot/configuration", poll: 30, needs: "operator:read" };
+
+/** @type {Source<Member[]>} */
+export const members = { path: "agent/members", poll: 5, needs: "node:read" };
+
+/** @type {Source<Token | null>} */
+export const ownToken = { path: "acl/token/self", needs: "a token", fallback: null };
+
+/** @type {Source<Token[]>} */
+export const tokens = { path: "acl/tokens", needs: "acl:read" };
+
+/** @type {(id: string) => Source<Token>} */
+export const token = (id) => ({ path: `acl/token/${id}`, needs: "acl:read" });
+
+/** @type {Source<Policy[]>} */
+export const policies = { path: "acl/policies", needs: "acl:read" };
+
+/** @type {(id: string) => Source<Policy>} */
+export const policy = (id) => ({ path: `acl/policy/${id}`, needs: "acl:read" });
+
+/** @type {Source<Role[]>} */
+export const roles = { path: "acl/roles", needs: "acl:read" };
+
+/** @type {(id: string) => Source<Role>} */
+export const role = (id) => ({ path: `acl/role/${id}`, needs: "acl:read" });

@@ -1,0 +1,59 @@
+/** The checks of `lictor doctor`, by group, with the cause and the fix of each finding. */
+
+import { badge, mono } from "../components/badges.js";
+import { commandBlock } from "../components/form.js";
+import { live } from "../components/live.js";
+import { figures, heading, section } from "../components/page.js";
+import { h } from "../core/dom.js";
+import { count } from "../core/format.js";
+import { lictor } from "../core/shell.js";
+import * as sources from "../core/sources.js";
+
+/** @type {Record<string, Tone>} */
+const TONES = { error: "bad", warning: "warn", ok: "good", skipped: "plain" };
+
+/** @param {DoctorCheck} check */
+function item({ Code, Title, Status, Findings, Reason, Omitted = 0 }) {
+  return h(
+    "li",
+    {},
+    h(
+      "div",
+      { class: "spread" },
+      h("span", {}, badge(Status, TONES[Status]), " ", Title),
+      h("span", { class: "muted" }, mono(Code)),
+    ),
+    Reason && h("p", { class: "hint" }, Reason),
+    Findings.map(({ Subject, Cause, Fix }) =>
+      h(
+        "div",
+        { class: "finding" },
+        h("p", {}, Subject && h("strong", {}, `${Subject}: `), Cause),
+        Fix && h("p", { class: "muted" }, `Fix: ${Fix}`),
+      ),
+    ),
+    Omitted > 0 && h("p", { class: "muted" }, `And ${count(Omitted, "more finding")}.`),
+  );
+}
+
+/** @type {View} */
+export function doctor(signal) {
+  return [
+    heading("Doctor", { summary: "Checks of the servers, the catalog and the mesh, repeated every 30 seconds." }),
+    live(signal, [sources.doctor], ({ Checks: checks }) => {
+      const having = (/** @type {string} */ status) => checks.filter((check) => check.Status === status).length;
+      return [
+        figures(
+          ["Errors", having("error"), having("error") ? "bad" : undefined],
+          ["Warnings", having("warning"), having("warning") ? "warn" : undefined],
+          ["Passed", having("ok"), "good"],
+          ["Skipped", having("skipped")],
+        ),
+        [...Map.groupBy(checks, (check) => check.Group)].map(([group, members]) =>
+          section(group.charAt(0).toUpperCase() + group.slice(1), h("ul", { class: "card items" }, members.map(item))),
+        ),
+        commandBlock(lictor("doctor", {})),
+      ];
+    }),
+  ];
+}

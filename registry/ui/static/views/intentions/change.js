@@ -1,0 +1,124 @@
+/**
+ * Saves or deletes an intention, after showing its plan: the observed traffic that it would break.
+ *
+ * The destination's `service-intentions` entry is written with check-and-set, so what is saved is
+ * exactly what was planned.
+ */
+
+import { badge, mono, time } from "../../components/badges.js";
+import { confirm, toast } from "../../components/form.js";
+import { notice } from "../../components/states.js";
+import { table } from "../../components/table.js";
+import { read, request } from "../../core/api.js";
+import { count, number } from "../../core/format.js";
+import { navigate, to } from "../../core/location.js";
+import { lictor } from "../../core/shell.js";
+import * as sources from "../../core/sources.js";
+import { deleteEntry, writeCommand, writeEntry } from "../config.js";
+import { addressOf } from "./list.js";
+
+const KIND = "service-intentions";
+const MAX_CHANGES = 100;
+
+/**
+ * The entry with the intentions to `destination`; a new, empty one if there is none.
+ * @param {string} destination
+ * @returns {Promise<ConfigEntry>}
+ */
+export async function readEntry(destination) {
+  return (await read(sources.configEntry(KIND, destination))) ?? { Kind: KIND, Name: destination };
+}
+
+/**
+ * @param {ConfigEntry} entry
+ * @param {string} name
+ */
+export const sourceOf = (entry, name) =>
+  entry.Sources?.find((each) => each.Name === name && !each.Peer && (each.Namespace ?? "default") === "default");
+
+/**
+ * `entry` with the source `name` replaced, added, or else removed.
+ * @param {ConfigEntry} entry
+ * @param {string} name
+ * @param {IntentionSource} [source]
+ */
+function drafted(entry, name, source) {
+  const old = sourceOf(entry, name);
+  const all = old
+    ? (entry.Sources ?? []).map((each) => (each === old ? source : each))
+    : [...(entry.Sources ?? []), source];
+  return { ...entry, Sources: all.filter((each) => each !== undefined) };
+}
+
+/**
+ * @param {ConfigEntry} entry
+ * @param {IntentionSource} source
+ */
+export function saveCommand(entry, source) {
+  if (source.Permissions) return writeCommand(drafted(entry, source.Name, source), entry.ModifyIndex ?? 0);
+  const flags = {
+    [source.Action ?? "allow"]: true,
+    replace: Boolean(sourceOf(entry, source.Name)),
+    description: source.Description || undefined,
+    meta: Object.entries(source.LegacyMeta ?? {}).map((pair) => pair.join("=")),
+  };
+  return lictor("intention create", flags, source.Name, entry.Name);
+}
+
+/** @param {Plan} plan */
+const broken = (plan) => plan.Changes.filter((change) => change.Effect.includes("break")).length;
+
+/** @param {Plan} plan */
+function report(plan) {
+  if (!plan.Judged)
+    return notice("info", "The proxies have seen no traffic to this destination, so nothing known breaks.");
+  const flows = count(plan.Judged, "observed flow");
+  return [
+    broken(plan)
+      ? notice("bad", `This breaks, or may break, ${number(broken(plan))} of ${flows}.`)
+      : notice("good", `This breaks none of ${flows}.`),
+    plan.Changes.length > 0 &&
+      table(
+        "changed flows",
+        [
+          { name: "Flow", cell: (row) => `${row.Source} → ${row.Destination}` },
+          { name: "Effect", cell: (row) => badge(row.Effect, row.Effect.includes("break") ? "bad" : "warn") },
+          { name: "Request", cell: (row) => mono(row.Path ? `${row.Method} ${row.Path}` : row.Protocol) },
+          { name: "Count", cell: (row) => number(row.Count), numeric: true },
+          { name: "Last seen", cell: (row) => time(row.LastSeen * 1000) },
+        ],
+        plan.Changes.slice(0, MAX_CHANGES),
+      ),
+    plan.Changes.length > MAX_CHANGES && `And ${count(plan.Changes.length - MAX_CHANGES, "more flow")}.`,
+  ];
+}
+
+/**
+ * Show the plan, and make the change if the user confirms it.
+ * @param {AbortSignal} signal
+ * @param {ConfigEntry} entry
+ * @param {string} name Of the source.
+ * @param {IntentionSource} [source] Left out to delete the intention.
+ */
+export async function review(signal, entry, name, source) {
+  const draft = drafted(entry, name, source);
+  const options = draft.Sources.length ? { body: [draft] } : { body: [], query: { delete: entry.Name } };
+  /** @type {Plan} */
+  const plan = await request("POST", "lictor/intentions/plan", options);
+  const verb = source ? "Save" : "Delete";
+  confirm(signal, `${verb} ${name} → ${entry.Name}?`, {
+    detail: report(plan),
+    command: source ? saveCommand(entry, source) : lictor("intention delete", {}, name, entry.Name),
+    action: broken(plan) ? `${verb} anyway` : verb,
+    danger: !source || broken(plan) > 0,
+    async submit() {
+      const done = await (draft.Sources.length ? writeEntry(draft, entry.ModifyIndex ?? 0) : deleteEntry(entry));
+      if (!done)
+        throw new Error(
+          "Nothing was changed: the intentions of this destination have changed since the plan. Cancel, and review again.",
+        );
+      toast(`${verb}d ${name} → ${entry.Name}`);
+      navigate(source ? addressOf(name, entry.Name) : to(["intentions"]), { replace: true });
+    },
+  });
+}

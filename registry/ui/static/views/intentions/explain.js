@@ -1,0 +1,71 @@
+/** Explains whether one service may call another, and which intention decides. */
+
+import { badge } from "../../components/badges.js";
+import { field, form, input, items, row, textarea } from "../../components/form.js";
+import { live } from "../../components/live.js";
+import { heading } from "../../components/page.js";
+import { notice } from "../../components/states.js";
+import { pagedTable } from "../../components/table.js";
+import { h } from "../../core/dom.js";
+import { here, navigate, param, to } from "../../core/location.js";
+import { lictor } from "../../core/shell.js";
+import * as sources from "../../core/sources.js";
+import { serviceFields } from "./editor.js";
+import { actionBadge, intentionLink } from "./list.js";
+
+/** @param {IntentionExplanation["Considered"][number]} considered */
+function outcome({ Applies, Decides }) {
+  if (Decides) return badge("decides", "info");
+  return h("span", { class: "muted" }, Applies ? "Matches, but a higher one decides" : "For another source");
+}
+
+/** @param {IntentionExplanation} explanation */
+function decision({ Allowed, Reason, Considered }) {
+  return [
+    notice(Allowed ? "good" : "bad", h("strong", {}, Allowed ? "Allowed: " : "Denied: "), Reason),
+    Considered.length > 0 &&
+      pagedTable(
+        ["intention for this destination", "intentions for this destination"],
+        [
+          { name: "In order of evaluation", cell: ({ Rule }) => intentionLink(Rule) },
+          { name: "Action", cell: ({ Rule }) => actionBadge(Rule) },
+          { name: "Precedence", cell: ({ Rule }) => Rule.Precedence, numeric: true },
+          { name: "Outcome", cell: outcome },
+        ],
+        Considered,
+      ),
+  ];
+}
+
+/** @type {View} */
+export function explain(signal) {
+  const { source, destination, fields } = serviceFields(signal, param("source"), param("destination"));
+  const [method, path, headers] = [
+    input(param("method"), { placeholder: "GET" }),
+    input(param("path"), { placeholder: "/" }),
+    textarea(param("headers"), 2),
+  ];
+  const ends = () => ({ source: source.value, destination: destination.value });
+  const request = () => ({
+    method: method.value || undefined,
+    path: path.value || undefined,
+    header: items(headers.value, /\n/),
+  });
+  return [
+    heading("Explain", {
+      parents: [["Intentions", to(["intentions"])]],
+      summary: "Leave the method, path and headers empty to explain a TCP connection.",
+    }),
+    source.value && destination.value && live(signal, [sources.explanation({ ...ends(), ...request() })], decision),
+    form({
+      fields: [
+        fields,
+        row(field("Method", method), field("Path", path)),
+        field("Headers", headers, "One on each line, as name: value."),
+      ],
+      action: "Explain",
+      command: () => lictor("intention explain", request(), source.value, destination.value),
+      submit: async () => navigate(here({ ...ends(), method: method.value, path: path.value, headers: headers.value })),
+    }),
+  ];
+}

@@ -1,0 +1,100 @@
+/** Lists of intentions: all of them, and those of one service. */
+
+import { badge, time } from "../../components/badges.js";
+import { live } from "../../components/live.js";
+import { heading, linkButton } from "../../components/page.js";
+import { empty } from "../../components/states.js";
+import { choice, matching, results, toolbar } from "../../components/table.js";
+import { h } from "../../core/dom.js";
+import { count } from "../../core/format.js";
+import { to } from "../../core/location.js";
+import { settings } from "../../core/session.js";
+import * as sources from "../../core/sources.js";
+
+export const DEFAULT_RULE = `Traffic that no intention matches is ${settings.defaultAllow ? "allowed" : "denied"}.`;
+
+/** @param {string} name */
+export const nameOf = (name) => (name === "*" ? "All services (*)" : name);
+
+/**
+ * @param {string} source
+ * @param {string} destination
+ * @param {Query} [query]
+ */
+export const addressOf = (source, destination, query) => to(["intentions", "exact"], { source, destination, ...query });
+
+/** @param {Intention} rule */
+export const intentionLink = ({ SourceName, DestinationName }) =>
+  h("a", { href: addressOf(SourceName, DestinationName) }, `${nameOf(SourceName)} → ${nameOf(DestinationName)}`);
+
+/** @param {{Action: string, Permissions?: Permission[]}} rule */
+export function actionBadge({ Action, Permissions }) {
+  if (Permissions?.length) return badge(count(Permissions.length, "HTTP permission"), "info");
+  return badge(Action, Action === "allow" ? "good" : "bad");
+}
+
+/** @type {Column<Intention>[]} */
+const COLUMNS = [
+  { name: "Source → destination", cell: intentionLink, sort: (row) => `${row.SourceName} ${row.DestinationName}` },
+  { name: "Action", cell: actionBadge, sort: (row) => row.Action },
+  { name: "Description", cell: (row) => row.Description },
+  { name: "Precedence", cell: (row) => row.Precedence, sort: (row) => row.Precedence, numeric: true },
+  { name: "Updated", cell: (row) => time(row.UpdatedAt), sort: (row) => row.UpdatedAt },
+];
+
+/**
+ * @param {AbortSignal} signal
+ * @param {(rule: Intention) => boolean} wanted
+ * @param {Child} [actions]
+ */
+function list(signal, wanted, actions) {
+  const kinds = choice("status", "Action", [
+    ["", "Any action"],
+    ["allow", "Allow"],
+    ["deny", "Deny"],
+    ["http", "HTTP permissions"],
+  ]);
+  return [
+    toolbar("Search by service or description", kinds, actions),
+    live(signal, [sources.intentions], (all) => {
+      const rules = all.filter(wanted);
+      if (!rules.length)
+        return empty(
+          "No intentions",
+          `Intentions decide which service may call which. ${DEFAULT_RULE}`,
+          "lictor intention create -allow web api",
+        );
+      const rows = matching(
+        rules,
+        (row) => [row.SourceName, row.DestinationName, row.Description],
+        (row) => row.Action || "http",
+      );
+      return results(["intention", "intentions"], COLUMNS, rows);
+    }),
+  ];
+}
+
+/** @param {Query} query */
+const actions = (query) => [
+  linkButton("Explain", to(["intentions", "explain"], query)),
+  linkButton("Create", to(["intentions", "create"], query), "primary"),
+];
+
+/** @type {View} */
+export function intentionList(signal) {
+  return [
+    heading("Intentions", {
+      summary: `The matching intention with the highest precedence decides. ${DEFAULT_RULE}`,
+      actions: actions({}),
+    }),
+    list(signal, () => true),
+  ];
+}
+
+/** @type {View} */
+export function intentionsOf(signal, name) {
+  const concerns = (/** @type {Intention} */ rule) =>
+    [rule.SourceName, rule.DestinationName].some((end) => end === name) ||
+    (rule.SourceName === "*" && rule.DestinationName === "*");
+  return list(signal, concerns, actions({ destination: name }));
+}

@@ -1,0 +1,131 @@
+/** The editor of an intention's HTTP permissions. Fields that it does not know are kept. */
+
+import { checkbox, field, input, items, option, row, select } from "../../components/form.js";
+import { button } from "../../components/page.js";
+import { h } from "../../core/dom.js";
+
+const PATHS = /** @type {const} */ ({ PathPrefix: "Prefix", PathExact: "Exact", PathRegex: "Regular expression" });
+const MATCHERS = /** @type {const} */ (["Exact", "Prefix", "Suffix", "Contains", "Regex", "Present"]);
+
+/**
+ * An ordered list of editors, which the user can extend and shorten.
+ * @template T
+ * @param {string} noun
+ * @param {T[]} values
+ * @param {T} blank
+ * @param {(value: T) => {fields: Child, value: () => T}} edit
+ * @param {boolean} ordered Whether items can be moved.
+ */
+function repeated(noun, values, blank, edit, ordered) {
+  const list = h("ol", { class: "repeated" });
+  /** @type {Map<Element, () => T>} */
+  const readers = new Map();
+  const changed = () => list.dispatchEvent(new Event("input", { bubbles: true }));
+
+  /** @param {T} value */
+  function add(value) {
+    const editor = edit(value);
+    const remove = button(
+      `Remove ${noun}`,
+      () => {
+        item.remove();
+        more.focus();
+        changed();
+      },
+      "small",
+    );
+    const up = button(
+      "Move up",
+      () => {
+        item.after(item.previousElementSibling ?? "");
+        changed();
+      },
+      "small move-up",
+    );
+    const item = h("li", {}, editor.fields, h("div", { class: "cluster" }, remove, ordered && up));
+    readers.set(item, editor.value);
+    list.append(item);
+    return item;
+  }
+
+  const more = button(
+    `Add ${noun}`,
+    () => {
+      add(blank).querySelector("input")?.focus();
+      changed();
+    },
+    "small",
+  );
+  values.forEach(add);
+  return {
+    fields: h("div", { class: "stack tight" }, list, h("div", {}, more)),
+    value: () => [...list.children].map((item) => readers.get(item)?.() ?? blank),
+  };
+}
+
+/** @param {HeaderMatch} header */
+function headerEditor(header) {
+  const initial = MATCHERS.find((name) => header[name]) ?? "Exact";
+  const name = input(header.Name, { required: true });
+  const matcher = select(
+    MATCHERS.map((each) => [each, each]),
+    initial,
+  );
+  const text = input(initial === "Present" ? "" : (header[initial] ?? ""));
+  const invert = checkbox(header.Invert);
+  return {
+    fields: [
+      row(field("Header name", name), field("Header match", matcher), field("Header value", text)),
+      option("Invert the match", invert),
+    ],
+    value: () => ({
+      ...header,
+      [initial]: undefined,
+      Name: name.value,
+      [matcher.value]: matcher.value === "Present" || text.value,
+      Invert: invert.checked || undefined,
+    }),
+  };
+}
+
+/** @param {Permission} permission */
+function permissionEditor(permission) {
+  const http = permission.HTTP ?? {};
+  const initial = /** @type {(keyof typeof PATHS)[]} */ (Object.keys(PATHS)).find((name) => http[name]) ?? "PathPrefix";
+  const action = select(
+    [
+      ["allow", "Allow"],
+      ["deny", "Deny"],
+    ],
+    permission.Action,
+  );
+  const kind = select(Object.entries(PATHS), initial);
+  const path = input(http[initial] ?? "", { placeholder: "Any" });
+  const methods = input((http.Methods ?? []).join(" "), { placeholder: "Any, or GET POST …" });
+  const headers = repeated("header", http.Header ?? [], { Name: "" }, headerEditor, false);
+  const unlessEmpty = (/** @type {any[]} */ list) => (list.length ? list : undefined);
+  return {
+    fields: [
+      row(field("Decision", action), field("Path match", kind), field("Path", path), field("Methods", methods)),
+      headers.fields,
+    ],
+    value: () => ({
+      ...permission,
+      Action: action.value,
+      HTTP: {
+        ...http,
+        [initial]: undefined,
+        [kind.value]: path.value || undefined,
+        Methods: unlessEmpty(items(methods.value.toUpperCase())),
+        Header: unlessEmpty(headers.value()),
+      },
+    }),
+  };
+}
+
+/** @param {Permission[] | undefined} permissions */
+export function permissionsEditor(permissions) {
+  /** @type {Permission} */
+  const blank = { Action: "allow", HTTP: { PathPrefix: "/" } };
+  return repeated("permission", permissions ?? [blank], blank, permissionEditor, true);
+}

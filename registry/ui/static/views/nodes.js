@@ -1,0 +1,123 @@
+/** The list of nodes, and one node. */
+
+import { badge, countChecks, health, metadata, mono, severity, tags, worst } from "../components/badges.js";
+import { checkList } from "../components/checks.js";
+import { live } from "../components/live.js";
+import { facts, heading, link, section } from "../components/page.js";
+import { empty } from "../components/states.js";
+import { healthChoice, matching, pagedTable, results, sortBy, table, toolbar } from "../components/table.js";
+import { h } from "../core/dom.js";
+import { hostPort, number } from "../core/format.js";
+import { to } from "../core/location.js";
+import * as sources from "../core/sources.js";
+import { instanceLink } from "./service.js";
+import { serviceLink } from "./services.js";
+
+/** @param {NodeDump} node */
+const isServer = (node) => (node.Services ?? []).some((service) => service.ID === "consul");
+
+/** @type {Column<NodeDump & {counts: import("../components/badges.js").Counts}>[]} */
+const COLUMNS = [
+  {
+    name: "Node",
+    cell: (row) =>
+      h(
+        "span",
+        { class: "cluster" },
+        link(row.Node, to(["nodes", row.Node])),
+        isServer(row) && badge("server", "info"),
+      ),
+    sort: (row) => row.Node,
+  },
+  { name: "Health", cell: (row) => health(row.counts), sort: (row) => severity(row.counts) },
+  { name: "Address", cell: (row) => mono(row.Address), sort: (row) => row.Address },
+  {
+    name: "Instances",
+    cell: (row) => number(row.Services?.length ?? 0),
+    sort: (row) => row.Services?.length ?? 0,
+    numeric: true,
+  },
+  { name: "Metadata", cell: (row) => metadata(row.Meta) },
+];
+
+/** @type {View} */
+export function nodeList(signal) {
+  return [
+    heading("Nodes"),
+    toolbar("Search by name, address or metadata", healthChoice()),
+    live(signal, [sources.nodes], (nodes) => {
+      if (!nodes.length)
+        return empty(
+          "No nodes",
+          "An agent registers its node when it joins.",
+          "lictor agent -data-dir=data -retry-join=SERVER",
+        );
+      const rows = matching(
+        nodes.map((node) => ({ ...node, counts: countChecks(node.Checks ?? []) })),
+        (row) => [row.Node, row.Address, ...Object.entries(row.Meta ?? {}).map((pair) => pair.join("="))],
+        (row) => worst(row.counts),
+      );
+      return results(
+        ["node", "nodes"],
+        COLUMNS,
+        sortBy(rows, (row) => Math.min(severity(row.counts), 2)),
+      );
+    }),
+  ];
+}
+
+/** @type {View} */
+export function node(signal, name) {
+  return [
+    heading(name, { parents: [["Nodes", to(["nodes"])]] }),
+    live(signal, [sources.node(name), sources.sessions(name)], (found, sessions) => {
+      if (!found) return empty("Node not found", "It may have left the cluster.");
+      const checks = Map.groupBy(found.Checks ?? [], (check) => check.ServiceID);
+      const countsOf = (/** @type {Service} */ service) => countChecks(checks.get(service.ID) ?? []);
+      return [
+        facts(
+          ["Health", health(countChecks(found.Checks ?? []))],
+          ["Address", mono(found.Address)],
+          ["ID", found.ID && mono(found.ID)],
+          ["Metadata", metadata(found.Meta)],
+        ),
+        section(
+          "Health checks",
+          checkList(
+            (found.Checks ?? []).filter((check) => !check.ServiceID || check.Status !== "passing").slice(0, 100),
+          ),
+        ),
+        found.Services?.length
+          ? section(
+              "Service instances",
+              pagedTable(
+                ["instance", "instances"],
+                [
+                  { name: "Instance", cell: (row) => instanceLink(found.Node, row), sort: (row) => row.ID },
+                  { name: "Health", cell: (row) => health(countsOf(row)), sort: (row) => severity(countsOf(row)) },
+                  { name: "Service", cell: (row) => serviceLink(row.Service), sort: (row) => row.Service },
+                  { name: "Address", cell: (row) => mono(hostPort(row.Address || found.Address, row.Port)) },
+                  { name: "Tags", cell: (row) => tags(row.Tags) },
+                ],
+                found.Services,
+              ),
+            )
+          : null,
+        sessions.length > 0 &&
+          section(
+            "Sessions",
+            table(
+              "sessions",
+              [
+                { name: "ID", cell: (row) => mono(row.ID) },
+                { name: "Name", cell: (row) => row.Name },
+                { name: "TTL", cell: (row) => row.TTL },
+                { name: "On invalidation", cell: (row) => `${row.Behavior} its keys` },
+              ],
+              sessions,
+            ),
+          ),
+      ];
+    }),
+  ];
+}

@@ -1,0 +1,88 @@
+/** A service's discovery chain as a diagram: router, splitters, targets and failover. */
+
+import { mono } from "../components/badges.js";
+import { diagram } from "../components/diagram.js";
+import { live } from "../components/live.js";
+import { link } from "../components/page.js";
+import { notice } from "../components/states.js";
+import { table } from "../components/table.js";
+import { httpMatch } from "../core/format.js";
+import { to } from "../core/location.js";
+import * as sources from "../core/sources.js";
+
+/** @typedef {Chain["Targets"][string]} Target */
+
+/** @param {Target} target */
+const addressOf = (target) => to(["services", target.Service, "instances"], {}, target.Datacenter);
+
+/**
+ * A resolver and its target are drawn as one box.
+ * @param {string} name
+ * @param {Chain} chain
+ */
+function graph(name, chain) {
+  const idOf = (/** @type {string} */ key) => chain.Nodes[key].Resolver?.Target ?? key;
+  /** @type {import("../components/diagram.js").Box[]} */
+  const boxes = [{ id: "start", title: name, detail: `${chain.Protocol} traffic`, tone: "info" }];
+  /** @type {import("../components/diagram.js").Arrow[]} */
+  const arrows = [{ from: "start", to: idOf(chain.StartNode), lines: [] }];
+  for (const [key, { Type, Name, Routes, Splits, Resolver }] of Object.entries(chain.Nodes)) {
+    const owner = Name.replace(/(\.default)+$/, "");
+    if (!Resolver) {
+      const title = Type === "router" ? "Router" : "Splitter";
+      boxes.push({ id: key, title, detail: owner, tone: "info", href: to(["config", `service-${Type}`, owner]) });
+    }
+    for (const [index, route] of (Routes ?? []).entries()) {
+      const lines = `${index + 1}. ${httpMatch(route.Definition.Match?.HTTP)}`.split(", ");
+      arrows.push({ from: key, to: idOf(route.NextNode), lines });
+    }
+    for (const split of Splits ?? [])
+      arrows.push({ from: key, to: idOf(split.NextNode), lines: [`${split.Weight ?? 0}%`] });
+    for (const [index, target] of (Resolver?.Failover?.Targets ?? []).entries()) {
+      arrows.push({ from: idOf(key), to: target, lines: [`failover ${index + 1}`], dashed: true });
+    }
+  }
+  for (const [id, target] of Object.entries(chain.Targets)) {
+    const detail = `${target.ServiceSubset ? `subset ${target.ServiceSubset}` : "all"} in ${target.Datacenter}`;
+    boxes.push({ id, title: target.Service, detail, href: addressOf(target) });
+  }
+  return diagram(
+    `Routing of ${name}`,
+    boxes,
+    arrows.filter((arrow) => arrow.from !== arrow.to),
+  );
+}
+
+/** @type {View} */
+export function routing(signal, name) {
+  return live(signal, [sources.chain(name)], ({ Chain: chain }) => {
+    const resolvers = new Map(Object.values(chain.Nodes).map((node) => [node.Resolver?.Target, node.Resolver]));
+    const create = (/** @type {string} */ kind) =>
+      link(kind, to(["config", "create"], { kind: `service-${kind}`, name }));
+    return [
+      chain.Nodes[chain.StartNode].Resolver?.Default &&
+        notice(
+          "info",
+          "All traffic goes to the healthy instances. To change that, add a ",
+          create("router"),
+          ", a ",
+          create("splitter"),
+          " or a ",
+          create("resolver"),
+          ".",
+        ),
+      graph(name, chain),
+      table(
+        "targets",
+        [
+          { name: "Target", cell: (row) => link(row.Service, addressOf(row)) },
+          { name: "Subset", cell: (row) => row.ServiceSubset },
+          { name: "Filter", cell: (row) => row.Subset.Filter && mono(row.Subset.Filter) },
+          { name: "Datacenter", cell: (row) => row.Datacenter },
+          { name: "Connect timeout", cell: (row) => resolvers.get(row.ID)?.ConnectTimeout },
+        ],
+        Object.values(chain.Targets),
+      ),
+    ];
+  });
+}

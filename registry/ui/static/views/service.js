@@ -1,0 +1,143 @@
+/** One service: its tabs, and its instances. */
+
+import { badge, countChecks, health, mono, severity, tags, worst } from "../components/badges.js";
+import { live } from "../components/live.js";
+import { heading, link, linkButton, tabs } from "../components/page.js";
+import { empty } from "../components/states.js";
+import { healthChoice, matching, results, sortBy, toolbar } from "../components/table.js";
+import { h } from "../core/dom.js";
+import { hostPort, truncate } from "../core/format.js";
+import { datacenter, to } from "../core/location.js";
+import { settings } from "../core/session.js";
+import { lictor } from "../core/shell.js";
+import * as sources from "../core/sources.js";
+import { dns } from "./dns.js";
+import { intentionsOf } from "./intentions/list.js";
+import { routing } from "./routing.js";
+import { serviceTopology } from "./topology/page.js";
+
+/** @type {[path: string, text: string, view: View][]} */
+const TABS = [
+  ["instances", "Instances", instances],
+  ["topology", "Topology", serviceTopology],
+  ["routing", "Routing", routing],
+  ["intentions", "Intentions", intentionsOf],
+  ["dns", "DNS", dns],
+];
+
+/** @type {View} */
+export function service(signal, name, tab) {
+  const [, current, view] = TABS.find(([path]) => path === tab) ?? TABS[0];
+  const actions = [dashboard(name), linkButton("Config entries", to(["config"], { filter: name }))];
+  return [
+    heading(name, { parents: [["Services", to(["services"])]], actions }),
+    tabs(
+      TABS.map(([path, text]) => [text, to(["services", name, path])]),
+      current,
+    ),
+    view(signal, name),
+  ];
+}
+
+/**
+ * The link to `ui_config.dashboard_url_templates.service`: the only one that leaves the agent.
+ * @param {string} name
+ */
+function dashboard(name) {
+  if (!/^https?:\/\//i.test(settings.dashboard)) return null;
+  const values = new Map([
+    ["Service.Name", name],
+    ["Datacenter", datacenter()],
+  ]);
+  const anchor = h("a", { class: "button", target: "_blank", rel: "noopener noreferrer" }, "Open dashboard");
+  anchor.href = settings.dashboard.replace(/\{\{\s*([\w.]+)\s*\}\}/g, (_, variable) =>
+    encodeURIComponent(values.get(variable) ?? "default"),
+  );
+  return anchor;
+}
+
+/**
+ * @param {string} node
+ * @param {{Service: string, ID: string}} service
+ */
+export function instanceLink(node, { Service, ID }) {
+  return link(ID, to(["services", Service, "instances", node, ID, "health-checks"]));
+}
+
+/** @param {Instance} instance */
+export const addressOf = ({ Node, Service }) => hostPort(Service.Address || Node.Address, Service.Port);
+
+/**
+ * A function that finds the sidecar of an instance among `proxies`.
+ * @param {Instance[]} proxies
+ */
+export function sidecarFinder(proxies) {
+  const byInstance = new Map(
+    proxies.map((each) => [`${each.Node.Node}\n${each.Service.Proxy?.DestinationServiceID}`, each]),
+  );
+  return (/** @type {Instance} */ { Node, Service }) => byInstance.get(`${Node.Node}\n${Service.ID}`);
+}
+
+/** @type {View} */
+function instances(signal, name) {
+  return [
+    toolbar("Search by ID, node, address or tag", healthChoice()),
+    live(signal, [sources.instances(name), sources.sidecars(name)], (found, proxies) => {
+      if (!found.length) {
+        return empty(
+          "No instances",
+          "No instance of this service is registered.",
+          lictor("services register", { datacenter: false, name, port: 8080 }),
+        );
+      }
+      const sidecarOf = sidecarFinder(proxies);
+      const all = found.map((each) => {
+        const sidecar = sidecarOf(each);
+        const checks = [...each.Checks, ...(sidecar?.Checks.filter((check) => check.ServiceID) ?? [])];
+        return {
+          ...each,
+          sidecar,
+          counts: countChecks(checks),
+          failing: checks.find((check) => check.Status !== "passing"),
+        };
+      });
+      const rows = matching(
+        all,
+        (row) => [row.Service.ID, row.Node.Node, addressOf(row), ...(row.Service.Tags ?? [])],
+        (row) => worst(row.counts),
+      );
+      return results(
+        ["instance", "instances"],
+        [
+          {
+            name: "Instance",
+            cell: (row) =>
+              h(
+                "span",
+                { class: "cluster" },
+                instanceLink(row.Node.Node, row.Service),
+                row.sidecar && badge("sidecar", "info"),
+              ),
+            sort: (row) => row.Service.ID,
+          },
+          {
+            name: "Health",
+            cell: ({ counts, failing }) => [
+              health(counts),
+              failing && h("p", { class: "hint" }, truncate(failing.Output || failing.Notes || failing.Name, 120)),
+            ],
+            sort: (row) => severity(row.counts),
+          },
+          {
+            name: "Node",
+            cell: (row) => link(row.Node.Node, to(["nodes", row.Node.Node])),
+            sort: (row) => row.Node.Node,
+          },
+          { name: "Address", cell: (row) => mono(addressOf(row)), sort: addressOf },
+          { name: "Tags", cell: (row) => tags(row.Service.Tags) },
+        ],
+        sortBy(rows, (row) => severity(row.counts)),
+      );
+    }),
+  ];
+}

@@ -1,0 +1,156 @@
+/** Draws the mesh: with figures on every edge while it is small, and as a grid of names when it is large. */
+
+import { canvas, diagram, edgePath } from "../../components/diagram.js";
+import { h, patch, svg } from "../../core/dom.js";
+import { latency, number, percent, rate, truncate } from "../../core/format.js";
+import { columns, curve } from "../../core/layout.js";
+import { byImportance, servicesOf, toneOf, total } from "./traffic.js";
+
+/** The most edges that are drawn with labels, and the most that the grid draws at all. */
+const MAX_LABELLED = 60;
+const MAX_DRAWN = 120;
+const MAX_PROBLEMS = 40;
+const PILL = { width: 104, height: 19 };
+
+/**
+ * @typedef {object} Style
+ * @property {(name: string) => string} href
+ * @property {(name: string) => Tone} tone The service's health.
+ * @property {(name: string) => boolean} dimmed
+ * @property {string} selected
+ */
+
+/** @param {Edge} edge */
+function figuresOf(edge) {
+  const served = edge.SuccessRate !== null && edge.Requests > 0;
+  const lines = served ? [`${rate(edge.Rate)} · ${percent(edge.SuccessRate)}`] : [];
+  if (served && edge.P95 !== null) lines.push(`p95 ${latency(edge.P95)}`);
+  if (edge.Denied) lines.push(`${number(edge.Denied)} denied`);
+  return lines.length ? lines : ["idle"];
+}
+
+/**
+ * @param {Edge[]} edges
+ * @param {Style} style
+ */
+export function graph(edges, style) {
+  const names = servicesOf(edges);
+  // The order decides ties in the layout, which must not change with the figures.
+  const key = (/** @type {Edge} */ edge) => `${edge.Source}\n${edge.Destination}\n${edge.Protocol}`;
+  const drawn = edges.filter((edge) => edge.Source !== edge.Destination).sort((a, b) => (key(a) < key(b) ? -1 : 1));
+  if (drawn.length > MAX_LABELLED || names.length > MAX_LABELLED + 1) return grid(names, drawn, style);
+
+  const incoming = Map.groupBy(edges, (edge) => edge.Destination);
+  const outgoing = Map.groupBy(edges, (edge) => edge.Source);
+  const boxes = names.map((name) => ({
+    id: name,
+    title: name,
+    detail: `${rate(total(incoming.get(name) ?? outgoing.get(name) ?? []).Rate)} ${incoming.has(name) ? "in" : "out"}`,
+    href: style.href(name),
+    tone: style.tone(name),
+    selected: name === style.selected,
+    dimmed: style.dimmed(name),
+  }));
+  const arrows = drawn.map((edge) => ({
+    from: edge.Source,
+    to: edge.Destination,
+    lines: figuresOf(edge),
+    tone: toneOf(edge),
+    dashed: edge.Denied > 0,
+  }));
+  return diagram("Services and their traffic", boxes, arrows);
+}
+
+/** The service under the pointer or with the focus; a live update keeps its edges. */
+let pointed = "";
+
+/**
+ * @param {string[]} names
+ * @param {Edge[]} edges
+ * @param {Style} style
+ */
+function grid(names, edges, style) {
+  const layout = columns(
+    names,
+    edges.map((edge) => ({ from: edge.Source, to: edge.Destination })),
+    PILL,
+  );
+  const at = (/** @type {string} */ name) => layout.nodes.get(name) ?? { x: 0, y: 0 };
+  const problems = byImportance(edges.filter((edge) => toneOf(edge) !== "plain"));
+  const usual = edges.length <= MAX_DRAWN ? edges : problems.slice(0, MAX_PROBLEMS);
+
+  /** @type {(edge: Edge, tone: Tone) => Child} */
+  const line = (edge, tone) => {
+    const [from, to] = [at(edge.Source), at(edge.Destination)];
+    const ends = [
+      { x: from.x + PILL.width / 2, y: from.y },
+      { x: to.x - PILL.width / 2, y: to.y },
+    ];
+    return edgePath(curve(ends), { tone, dashed: edge.Denied > 0 });
+  };
+  /** @param {string} name */
+  const box = (name) => [
+    svg("rect", { ...PILL, rx: 5 }),
+    svg("circle", { cx: 9, cy: PILL.height / 2, r: 3 }),
+    svg("text", { x: 17, y: 13.5 }, truncate(name, 14)),
+  ];
+  const place = (/** @type {string} */ name) =>
+    `translate(${at(name).x - PILL.width / 2} ${at(name).y - PILL.height / 2})`;
+
+  function highlight() {
+    const own = edges.filter((edge) => edge.Source === pointed || edge.Destination === pointed);
+    return [
+      own.map((edge) => line(edge, toneOf(edge) === "plain" ? "info" : toneOf(edge))),
+      servicesOf(own).map((name) =>
+        svg("g", { class: `node selected ${style.tone(name)}`, transform: place(name) }, box(name)),
+      ),
+    ];
+  }
+  /** @param {string} name */
+  const point = (name) => (/** @type {Event} */ event) => {
+    pointed = name;
+    const layer = /** @type {Element} */ (event.currentTarget).closest("svg")?.querySelector(".highlight");
+    if (layer) patch(layer, highlight());
+  };
+
+  const nodes = names.map((name) =>
+    svg(
+      "a",
+      {
+        href: style.href(name),
+        class: `node ${style.tone(name)}${name === style.selected ? " selected" : ""}${style.dimmed(name) ? " dimmed" : ""}`,
+        transform: place(name),
+        onpointerenter: point(name),
+        onfocus: point(name),
+        onpointerleave: point(""),
+        onblur: point(""),
+        onclick: point(""),
+      },
+      svg("title", {}, name),
+      box(name),
+    ),
+  );
+  const drawn =
+    usual === edges
+      ? ""
+      : `Of ${number(edges.length)} edges, ${problems.length > MAX_PROBLEMS ? `the ${MAX_PROBLEMS} worst` : "only failing and denied ones"} are drawn. `;
+  return [
+    h(
+      "p",
+      { class: "hint" },
+      `Callers are on the left. ${drawn}Point at a service to see its edges, and select it to see their figures.`,
+    ),
+    canvas(
+      "Services and their traffic",
+      layout,
+      "grid",
+      svg(
+        "g",
+        { class: "usual" },
+        usual.map((edge) => line(edge, toneOf(edge))),
+      ),
+      svg("g", { class: "usual" }, nodes),
+      svg("g", { class: "highlight", "aria-hidden": "true" }, highlight()),
+    ),
+  ];
+}

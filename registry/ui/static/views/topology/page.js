@@ -1,0 +1,136 @@
+/** The topology: the traffic of the whole mesh, or around one service, as a graph and as a table. */
+
+import { badge, toneOf as healthTone, worst } from "../../components/badges.js";
+import { live } from "../../components/live.js";
+import { figures, heading, link, linkButton } from "../../components/page.js";
+import { empty, notice } from "../../components/states.js";
+import { choice, matching, noMatch, pagedTable, toolbar } from "../../components/table.js";
+import { h } from "../../core/dom.js";
+import { latency, NONE, number, percent, rate } from "../../core/format.js";
+import { param, to } from "../../core/location.js";
+import * as sources from "../../core/sources.js";
+import { withSidecars } from "../services.js";
+import { graph } from "./graph.js";
+import { around, byImportance, servicesOf, toneOf, total } from "./traffic.js";
+
+/** @param {string} service */
+const focusOn = (service) => to(["topology"], { service });
+
+/**
+ * @param {"P50" | "P95" | "P99"} name
+ * @returns {Column<Edge>}
+ */
+const percentile = (name) => ({
+  name: name.toLowerCase(),
+  cell: (edge) => latency(edge[name]),
+  sort: (edge) => edge[name] ?? -1,
+  numeric: true,
+});
+
+/** @param {Edge} edge */
+function denied({ Denied, Source: source, Destination: destination }) {
+  if (!Denied) return NONE;
+  return h(
+    "a",
+    { href: to(["intentions", "explain"], { source, destination }), title: "Explain the decision" },
+    badge(`${number(Denied)} denied`, "bad"),
+  );
+}
+
+/** @type {Column<Edge>[]} */
+const COLUMNS = [
+  { name: "Source", cell: (edge) => link(edge.Source, focusOn(edge.Source)), sort: (edge) => edge.Source },
+  {
+    name: "Destination",
+    cell: (edge) => link(edge.Destination, focusOn(edge.Destination)),
+    sort: (edge) => edge.Destination,
+  },
+  { name: "Protocol", cell: (edge) => edge.Protocol },
+  { name: "Rate", cell: (edge) => rate(edge.Rate), sort: (edge) => edge.Rate, numeric: true },
+  {
+    name: "Success",
+    cell: (edge) => h("span", { class: `text-${toneOf({ ...edge, Denied: 0 })}` }, percent(edge.SuccessRate)),
+    sort: (edge) => edge.SuccessRate ?? 2,
+    numeric: true,
+  },
+  percentile("P50"),
+  percentile("P95"),
+  percentile("P99"),
+  { name: "Denied", cell: denied, sort: (edge) => edge.Denied, numeric: true },
+];
+
+/**
+ * @param {Traffic} traffic
+ * @param {ServiceSummary[]} summaries
+ * @param {string} focus A service, or empty for the whole mesh.
+ */
+function content({ Edges, Window, Truncated }, summaries, focus) {
+  const scope = focus ? around(Edges, focus, Number(param("hops")) || 1) : Edges;
+  if (!scope.length) {
+    const advice =
+      "Proxies report the requests and connections that they carry. Start the sidecars, and send a request through them.";
+    return empty(`No traffic in the last ${Window} seconds`, advice, "lictor connect proxy -sidecar-for=web");
+  }
+  const statusOf = (/** @type {Edge} */ edge) => (toneOf(edge) === "plain" ? "healthy" : "problems");
+  const found = new Set(matching(servicesOf(scope), (name) => [name]));
+  const edges = scope.filter(
+    (edge) => (found.has(edge.Source) || found.has(edge.Destination)) && [statusOf(edge), ""].includes(param("status")),
+  );
+  if (!edges.length) return noMatch("edges");
+  const health = new Map(withSidecars(summaries).map((row) => [row.Name, healthTone(worst(row.counts))]));
+  const sum = total(edges);
+  return [
+    figures(
+      ["Services · edges", `${number(servicesOf(edges).length)} · ${number(edges.length)}`],
+      ["Requests", rate(sum.Rate)],
+      ["Success", percent(sum.SuccessRate), toneOf({ ...sum, Denied: 0 })],
+      [`Denied in ${Window} s`, number(sum.Denied), sum.Denied ? "bad" : "plain"],
+    ),
+    Truncated && notice("warn", "The mesh has more edges than the servers keep figures for, so some are missing."),
+    graph(edges, {
+      href: (name) => (name === focus ? to(["services", name, "instances"]) : focusOn(name)),
+      tone: (name) => health.get(name) ?? "plain",
+      dimmed: (name) => !found.has(name),
+      selected: focus,
+    }),
+    pagedTable(["edge", "edges"], COLUMNS, byImportance(edges)),
+  ];
+}
+
+/** @type {View} */
+export function serviceTopology(signal, focus) {
+  return [
+    toolbar(
+      "Search by service",
+      choice("status", "Edges", [
+        ["", "All edges"],
+        ["problems", "Failing or denied"],
+      ]),
+      focus &&
+        choice("hops", "Distance", [
+          ["", "Neighbours"],
+          ["2", "Two hops"],
+          ["Infinity", "Whole paths"],
+        ]),
+    ),
+    live(signal, [sources.traffic, { ...sources.services, fallback: [] }], (traffic, summaries) =>
+      content(traffic, summaries, focus),
+    ),
+  ];
+}
+
+/** @type {View} */
+export function topology(signal) {
+  const focus = param("service");
+  const summary = "The last minute, as the proxies report it. For TCP, a request is a connection.";
+  return [
+    focus
+      ? heading(focus, {
+          parents: [["Topology", to(["topology"])]],
+          summary,
+          actions: linkButton("Open service", to(["services", focus, "instances"])),
+        })
+      : heading("Topology", { summary }),
+    serviceTopology(signal, focus),
+  ];
+}

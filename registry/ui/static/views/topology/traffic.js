@@ -1,0 +1,69 @@
+/** What the topology derives from the traffic figures. No DOM. */
+
+/** Success rates below which an edge is shown as degraded, and as failing. */
+const DEGRADED = 0.99;
+const FAILING = 0.9;
+
+/**
+ * @param {{Denied: number, SuccessRate: number | null}} edge
+ * @returns {Tone}
+ */
+export function toneOf({ Denied, SuccessRate }) {
+  if (Denied || (SuccessRate ?? 1) < FAILING) return "bad";
+  return (SuccessRate ?? 1) < DEGRADED ? "warn" : "plain";
+}
+
+/**
+ * Failing and denied edges first, then the busiest.
+ * @param {Edge[]} edges
+ */
+export function byImportance(edges) {
+  const weight = (/** @type {Edge} */ edge) => ["bad", "warn", "plain"].indexOf(toneOf(edge));
+  return edges.toSorted((a, b) => weight(a) - weight(b) || b.Rate - a.Rate);
+}
+
+/**
+ * The sorted names of the services at the ends of `edges`.
+ * @param {Edge[]} edges
+ */
+export function servicesOf(edges) {
+  return [...new Set(edges.flatMap((edge) => [edge.Source, edge.Destination]))].sort();
+}
+
+/**
+ * The edges on the paths of at most `depth` hops that lead to `service`, and away from it.
+ * @param {Edge[]} edges
+ * @param {string} service
+ * @param {number} depth
+ */
+export function around(edges, service, depth) {
+  const found = new Set();
+  for (const [near, far] of /** @type {const} */ ([
+    ["Source", "Destination"],
+    ["Destination", "Source"],
+  ])) {
+    const byEnd = Map.groupBy(edges, (edge) => edge[near]);
+    const hops = new Map([[service, 0]]);
+    for (const [name, distance] of hops) {
+      for (const edge of distance < depth ? (byEnd.get(name) ?? []) : []) {
+        found.add(edge);
+        if (!hops.has(edge[far])) hops.set(edge[far], distance + 1);
+      }
+    }
+  }
+  return edges.filter((edge) => found.has(edge));
+}
+
+/**
+ * The sums of `edges`; the success rate is weighted by their requests.
+ * @param {Edge[]} edges
+ */
+export function total(edges) {
+  const sum = (/** @type {(edge: Edge) => number} */ value) => edges.reduce((all, edge) => all + value(edge), 0);
+  const rated = sum((edge) => (edge.SuccessRate === null ? 0 : edge.Requests));
+  return {
+    Rate: sum((edge) => edge.Rate),
+    Denied: sum((edge) => edge.Denied),
+    SuccessRate: rated ? sum((edge) => (edge.SuccessRate ?? 0) * edge.Requests) / rated : null,
+  };
+}

@@ -1,0 +1,373 @@
+// The types that the modules in static/ share, and the parts of the HTTP API that they read.
+
+type Child = Node | string | number | false | null | undefined | Child[];
+type Query = Record<string, string | number | boolean | string[] | null | undefined>;
+type Tone = "good" | "warn" | "bad" | "info" | "plain";
+
+/** A view gets the variable parts of its path, and a signal that ends when the user leaves it. */
+type View = (signal: AbortSignal, ...parts: string[]) => Child;
+
+/** A read of the HTTP API that a view follows. */
+interface Source<T> {
+  path: string;
+  query?: Query;
+  /** For a route without blocking queries: the seconds between reads. */
+  poll?: number;
+  /** The value that a 404 stands for. */
+  missing?: T;
+  /** The value to go on with if the read fails: the view works without it. */
+  fallback?: T;
+  /** Keep integers above 2^53 exact, for values that are written back. */
+  exact?: boolean;
+  /** The permission that the read needs, for the message when it is denied. */
+  needs: string;
+}
+
+interface Column<T> {
+  name: string;
+  cell: (row: T) => Child;
+  sort?: (row: T) => string | number;
+  numeric?: boolean;
+}
+
+interface Settings {
+  root: string;
+  datacenter: string;
+  domain: string;
+  aclEnabled: boolean;
+  defaultAllow: boolean;
+  dashboard: string;
+}
+
+interface JSON {
+  rawJSON(text: string): unknown;
+  parse(text: string, reviver: (key: string, value: unknown, context: { source: string }) => unknown): unknown;
+}
+
+// -- catalog
+
+type Meta = Record<string, string> | null;
+
+interface ServiceSummary {
+  Name: string;
+  Kind?: string;
+  Tags: string[] | null;
+  InstanceCount: number;
+  ProxyFor?: string[];
+  ChecksPassing: number;
+  ChecksWarning: number;
+  ChecksCritical: number;
+}
+
+interface Check {
+  CheckID: string;
+  Name: string;
+  Status: string;
+  Notes: string;
+  Output: string;
+  ServiceID: string;
+  Type: string;
+}
+
+interface Service {
+  ID: string;
+  Service: string;
+  Kind?: string;
+  Tags: string[] | null;
+  Address: string;
+  Port: number;
+  Meta: Meta;
+  Proxy?: {
+    DestinationServiceID?: string;
+    Upstreams?: { DestinationName: string; Datacenter: string; LocalBindPort: number }[];
+  };
+}
+
+interface CatalogNode {
+  ID: string;
+  Node: string;
+  Address: string;
+  Meta: Meta;
+}
+
+interface NodeDump extends CatalogNode {
+  Services: Service[] | null;
+  Checks: Check[] | null;
+}
+
+interface Instance {
+  Node: CatalogNode;
+  Service: Service;
+  Checks: Check[];
+}
+
+interface Session {
+  ID: string;
+  Name: string;
+  TTL: string;
+  Behavior: string;
+}
+
+interface DNSExplanation {
+  Rcode: string;
+  Reason: string;
+  Notes: string[];
+  TTL: number | null;
+  Truncated: boolean;
+  Answers: string[];
+  Considered: {
+    Node: string;
+    ServiceID: string;
+    Service: string;
+    Address: string;
+    Port: number;
+    Status: string;
+    Answered: boolean;
+    Reason?: string;
+  }[];
+}
+
+// -- key/value
+
+interface KVEntry {
+  Key: string;
+  Value: string | null;
+  /** An unsigned 64-bit integer: a number, or raw JSON. */
+  Flags: unknown;
+  Session?: string;
+  ModifyIndex: number;
+}
+
+interface KeySearch {
+  Matches: { Key: string; Excerpt: string }[];
+  Next: string;
+}
+
+// -- mesh
+
+interface HeaderMatch {
+  Name: string;
+  Present?: boolean;
+  Exact?: string;
+  Prefix?: string;
+  Suffix?: string;
+  Contains?: string;
+  Regex?: string;
+  Invert?: boolean;
+}
+
+interface HTTPMatch {
+  PathExact?: string;
+  PathPrefix?: string;
+  PathRegex?: string;
+  Methods?: string[];
+  Header?: HeaderMatch[];
+  QueryParam?: HeaderMatch[];
+}
+
+interface Permission {
+  Action: string;
+  HTTP?: HTTPMatch;
+}
+
+interface Intention {
+  ID: string;
+  SourceName: string;
+  DestinationName: string;
+  Description: string;
+  Action: string;
+  Permissions?: Permission[];
+  Precedence: number;
+  Meta: Meta;
+  UpdatedAt: string;
+}
+
+interface IntentionSource {
+  Name: string;
+  Namespace?: string;
+  Peer?: string;
+  Action?: string;
+  Description?: string;
+  Permissions?: Permission[];
+  LegacyMeta?: Meta;
+}
+
+interface ConfigEntry {
+  Kind: string;
+  Name: string;
+  CreateIndex?: number;
+  ModifyIndex?: number;
+  Sources?: IntentionSource[];
+}
+
+interface IntentionExplanation {
+  Allowed: boolean;
+  Reason: string;
+  Considered: { Rule: Intention; Applies: boolean; Decides: boolean }[];
+}
+
+interface Plan {
+  Judged: number;
+  Changes: {
+    Effect: string;
+    Source: string;
+    Destination: string;
+    Protocol: string;
+    Method?: string;
+    Path?: string;
+    Count: number;
+    LastSeen: number;
+  }[];
+}
+
+interface ChainNode {
+  Type: string;
+  Name: string;
+  Routes?: { Definition: { Match?: { HTTP?: HTTPMatch } }; NextNode: string }[];
+  Splits?: { Weight?: number; NextNode: string }[];
+  Resolver?: { Default?: boolean; ConnectTimeout: string; Target: string; Failover?: { Targets: string[] } };
+}
+
+interface Chain {
+  Protocol: string;
+  StartNode: string;
+  Nodes: Record<string, ChainNode>;
+  Targets: Record<
+    string,
+    { ID: string; Service: string; ServiceSubset?: string; Datacenter: string; Subset: { Filter?: string } }
+  >;
+}
+
+interface Edge {
+  Source: string;
+  Destination: string;
+  Protocol: string;
+  Requests: number;
+  Failures: number;
+  Denied: number;
+  Rate: number;
+  SuccessRate: number | null;
+  P50: number | null;
+  P95: number | null;
+  P99: number | null;
+}
+
+interface Traffic {
+  Window: number;
+  Truncated: boolean;
+  Edges: Edge[];
+}
+
+interface ProxyReport {
+  Node: string;
+  ProxyID: string;
+  Service: string;
+  DataPlane: string;
+  Version: string;
+  Unsupported: string[];
+  Rejected: string[];
+  CertificateExpiry: number;
+}
+
+interface Roots {
+  TrustDomain: string;
+  Roots:
+    | {
+        ID: string;
+        Name: string;
+        Active: boolean;
+        NotBefore: string;
+        NotAfter: string;
+        RootCert: string;
+        IntermediateCerts: string[] | null;
+        PrivateKeyType: string;
+        PrivateKeyBits: number;
+      }[]
+    | null;
+}
+
+// -- operations
+
+interface Server {
+  ID: string;
+  Name: string;
+  Address: string;
+  NodeStatus: string;
+  Version: string;
+  LastContact: string;
+  LastTerm: number;
+  LastIndex: number;
+  Healthy: boolean;
+  StableSince: string;
+  Status: string;
+}
+
+interface AutopilotState {
+  Healthy: boolean;
+  FailureTolerance: number;
+  Leader: string;
+  Servers: Record<string, Server>;
+}
+
+interface AutopilotSettings {
+  CleanupDeadServers: boolean;
+  LastContactThreshold: string;
+  MaxTrailingLogs: number;
+  MinQuorum: number;
+  ServerStabilizationTime: string;
+}
+
+interface Member {
+  Name: string;
+  Addr: string;
+  Status: number;
+  Tags: Record<string, string>;
+}
+
+interface DoctorCheck {
+  Code: string;
+  Group: string;
+  Title: string;
+  Status: string;
+  Reason?: string;
+  Omitted?: number;
+  Findings: { Subject: string; Cause: string; Fix: string }[];
+}
+
+// -- ACL
+
+interface ACLLink {
+  ID: string;
+  Name: string;
+}
+
+interface Grants {
+  Policies?: ACLLink[];
+  Roles?: ACLLink[];
+  ServiceIdentities?: { ServiceName: string; Datacenters?: string[] }[];
+  NodeIdentities?: { NodeName: string; Datacenter: string }[];
+  TemplatedPolicies?: { TemplateName: string }[];
+}
+
+interface Token extends Grants {
+  AccessorID: string;
+  SecretID?: string;
+  Description: string;
+  Local: boolean;
+  AuthMethod?: string;
+  CreateTime: string;
+  ExpirationTime?: string;
+  ModifyIndex: number;
+}
+
+interface Role extends Grants, ACLLink {
+  Description: string;
+  ModifyIndex: number;
+}
+
+interface Policy extends ACLLink {
+  Description: string;
+  Rules?: string;
+  Datacenters?: string[] | null;
+  ModifyIndex: number;
+}
