@@ -81,6 +81,7 @@ class AgentService(Record, frozen=True, kw_only=True):
 class ServiceDefaultsEntry(ProxySettings, frozen=True, kw_only=True):
     """A ``service-defaults`` entry."""
 
+    protocol: str = ""
     upstream_config: dict[str, Any] | None = None
     max_inbound_connections: int = 0
     local_connect_timeout_ms: int = 0

@@ -256,6 +256,8 @@ def assemble(
         return None
     spec = _with_defaults(replace(spec, upstreams=responses.upstreams), service, proxies)
     own = responses.chains.get(chain_question(spec.service))
+    # known without the chain, or a new proxy would accept HTTP as TCP, past its rate limits
+    usual = own.protocol if own else text(proxies.config or {}, "protocol", TCP)
     datacenter = responses.datacenter
     mutual_tls, expose = spec.settings.mutual_tls_mode, spec.settings.expose
     if mutual_tls == PERMISSIVE and not mesh.allow_enabling_permissive_mutual_tls:
@@ -286,7 +288,7 @@ def assemble(
             jwt_providers=tuple(filter(None, responses.jwt_providers.values())),
             key_sets=dict(responses.key_sets),
         ),
-        public=_public(spec, own, service),
+        public=_public(spec, service.protocol or usual, service),
         upstreams=tuple(upstream_of(each, responses, caller) for each in spec.upstreams),
         bounds=bounds,
         locality=spec.locality,
@@ -344,7 +346,7 @@ def _rule(entry: api.IntentionEntry) -> Rule:
     )
 
 
-def _public(spec: ProxySpec, own: Chain | None, service: api.ServiceDefaultsEntry) -> Public | None:
+def _public(spec: ProxySpec, protocol: str, service: api.ServiceDefaultsEntry) -> Public | None:
     if spec.public is None or spec.app is None:
         return None
     config = spec.config
@@ -352,7 +354,7 @@ def _public(spec: ProxySpec, own: Chain | None, service: api.ServiceDefaultsEntr
     return Public(
         bind=spec.public,
         app=spec.app,
-        protocol=text(config, "protocol", own.protocol if own else TCP).lower(),
+        protocol=text(config, "protocol", protocol).lower(),
         connect_timeout=number(config, "local_connect_timeout_ms", 5000) / 1000,
         request_timeout=number(config, "local_request_timeout_ms", 15_000) / 1000,
         max_connections=int(number(config, "max_inbound_connections", 0)),

@@ -8,7 +8,10 @@ import time
 import pytest
 from support.polling import wait_for, wait_for_more
 
+from acceptance.processes import free_port
 from acceptance.sidecars import dial, read_all
+
+from .data_planes import BUILT_IN
 
 pytestmark = pytest.mark.acceptance
 
@@ -214,6 +217,10 @@ def test_a_hash_keeps_a_key_on_one_instance(mesh, policy):
 def test_a_hash_of_the_source_address(mesh):
     hash_by(mesh, "ring_hash", {"SourceIP": True})
     assert_sticky(lambda key: mesh.instances(4, source=f"127.0.0.{key}"))
+    if mesh.caller is BUILT_IN:  # it also hashes TCP connections
+        over_tcp = {"port": mesh.tcp_port}
+        mesh.until("TCP too", lambda: len(mesh.instances(4, **over_tcp)) == 1)
+        assert_sticky(lambda key: mesh.instances(4, source=f"127.0.0.{key}", **over_tcp))
 
 
 def test_a_generated_cookie_keeps_a_client_on_its_instance(mesh):
@@ -328,6 +335,25 @@ def test_the_callers_identity_is_forwarded_unless_sanitized(mesh):
     assert "/svc/web" in mesh.ask().seen.headers[name][-1]
     mesh.write("mesh", "mesh", HTTP={"SanitizeXForwardedClientCert": True})
     mesh.until("it is gone", lambda: name not in mesh.ask("/", {name: "URI=x"}).seen.headers)
+
+
+# -- what a data plane lacks -----------------------------------------------------------------------
+
+
+def test_a_required_authorizer_is_never_bypassed(mesh):
+    if mesh.callee is not BUILT_IN:
+        pytest.skip("the row is for a data plane without extensions")
+    target = {"HttpService": {"Target": {"URI": f"127.0.0.1:{free_port()}"}}}
+    extension = {"Name": "builtin/ext-authz", "Required": True, "Arguments": {"Config": target}}
+    entry = {"Protocol": "http", "EnvoyExtensions": [extension]}
+    mesh.write("service-defaults", **entry)
+    mesh.until("requests are denied", lambda: mesh.ask().status == 403)
+    assert mesh.ask().attempts == []
+    proxy = mesh.proxies["v1"]
+    status = proxy.status()
+    assert (status["Ready"], status["Unsupported"]) == (False, [status["Closed"]])
+    assert "builtin/ext-authz" in status["Closed"]
+    assert "builtin/ext-authz" in proxy.log_path.read_text()
 
 
 # -- changes ---------------------------------------------------------------------------------------

@@ -156,3 +156,9 @@ def test_a_new_chain_waits_for_its_instances_but_not_for_ever(delay):
     early, late = in_virtual_time(main)
     assert (early.order, len(early.endpoints)) == (("db.default.dc1",), 2)
     assert (late.order, len(late.endpoints)) == (("other.default.dc1",), int(delay == 1))
+
+
+def test_the_protocol_and_its_rate_limits_arrive_together():
+    entry = {"Protocol": "http", "RateLimits": {"InstanceLevel": {"RequestsPerSecond": 1}}}
+    ((snapshot, status),) = after((DEFAULTS, entry))
+    assert (snapshot.public.protocol, status.unsupported) == ("http", ())
