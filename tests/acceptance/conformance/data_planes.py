@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
+from support.envoy import HAS_ENVOY, Envoy, xds_arguments
+
 from acceptance.processes import Agent
 from acceptance.sidecars import Sidecar
 
@@ -35,7 +37,14 @@ def _start_built_in(agent: Agent, instance: str, directory: Path) -> Proxy:
     return sidecar
 
 
+def _start_envoy(agent: Agent, instance: str, directory: Path) -> Proxy:
+    return Envoy(agent, [f"-sidecar-for={instance}"], directory).launch()
+
+
 BUILT_IN = DataPlane("built-in", _start_built_in)
+ENVOY = DataPlane("envoy", _start_envoy, xds_arguments)
 
 COLUMNS = [(BUILT_IN, BUILT_IN)]
 """The data plane of the caller and that of the callees."""
+if HAS_ENVOY:
+    COLUMNS += [(ENVOY, ENVOY), (BUILT_IN, ENVOY), (ENVOY, BUILT_IN)]

@@ -1,0 +1,235 @@
+"""The xDS server of an agent with ACLs, against scripted clients on loopback."""
+
+import asyncio
+import socket
+from contextlib import asynccontextmanager
+
+import aiohttp
+import pytest
+import trustme
+from acceptance.processes import free_port
+from support.polling import eventually
+
+from lictor.cli.daemon import grpc_ports
+from lictor.connect.xds.resource import CLUSTER, ENDPOINTS, LISTENER, SECRET
+from lictor.testing import running_agent
+
+grpc = pytest.importorskip("grpc")
+pytestmark = pytest.mark.acceptance
+
+from support.xds_client import DeltaClient  # noqa: E402
+
+from lictor.connect.xds import feed, server, session  # noqa: E402
+
+ROOT = "00000000-0000-0000-0000-000000000001"
+PROXY = "web-sidecar-proxy"
+ACLS = {
+    "acl.enabled": True,
+    "acl.default_policy": "deny",
+    "acl.tokens.initial_management": ROOT,
+    "acl.tokens.agent": ROOT,
+    "telemetry.prometheus_retention_time": "60s",
+}
+
+
+class Agent:
+    def __init__(self, http, port):
+        self.http, self.port = http, port
+        self.channel = None
+
+    async def ask(self, method, path, body=None, token=ROOT):
+        headers = {"X-Consul-Token": token}
+        async with self.http.request(method, path, json=body, headers=headers) as response:
+            assert response.status == 200, await response.text()
+            is_json = response.content_type == "application/json"
+            return await (response.json() if is_json else response.text())
+
+    async def token(self, service):
+        body = {"ServiceIdentities": [{"ServiceName": service}]}
+        return await self.ask("PUT", "/v1/acl/token", body)
+
+    async def register(self, name, instance, *upstreams):
+        wanted = [{"DestinationName": n, "LocalBindPort": 1 + at} for at, n in enumerate(upstreams)]
+        sidecar = {"Checks": [{"TTL": "1h", "Status": "passing"}], "Proxy": {"Upstreams": wanted}}
+        body = {"Name": name, "ID": instance, "Port": 80, "Connect": {"SidecarService": sidecar}}
+        await self.ask("PUT", "/v1/agent/service/register", body)
+
+    async def streams(self, token=ROOT):
+        return await self.ask("GET", "/v1/lictor/xds", token=token)
+
+    def client(self, token=ROOT, proxy=PROXY):
+        return DeltaClient(self.channel, proxy, token)
+
+
+@asynccontextmanager
+async def serving(**settings):
+    port = free_port()
+    async with (
+        running_agent({"ports.grpc": port, **ACLS, **settings}) as running,
+        aiohttp.ClientSession(running.http_url) as http,
+    ):
+        agent = Agent(http, port)
+
+        async def has_roots():
+            async with http.get("/v1/connect/ca/roots", headers={"X-Consul-Token": ROOT}) as found:
+                return found.status == 200 and (await found.json())["Roots"]
+
+        await eventually(has_roots, interval=0.02)
+        await agent.register("web", "web", "api", "db")
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as agent.channel:
+            yield agent
+
+
+@pytest.fixture
+async def agent(monkeypatch):
+    monkeypatch.setattr(feed, "RECHECK_INTERVAL", 0.05)
+    async with serving(**{"http_config.block_endpoints": ["/v1/agent/connect"]}) as served:
+        yield served
+
+
+async def test_a_service_identity_gets_its_certificate_and_only_changed_endpoints(agent):
+    client = agent.client((await agent.token("web"))["SecretID"])
+    await client.warm_up()
+    assert b"PRIVATE KEY" in (await client.fetch(SECRET, "leaf")).resources[0].resource.value
+    await agent.register("unrelated", "unrelated")
+    await agent.register("db", "db-1")
+    response = await client.accept()
+    assert response.type_url == ENDPOINTS
+    assert [each.name.partition(".")[0] for each in response.resources] == ["db"]
+
+
+async def test_a_stream_is_refused_with_its_reason(agent):
+    other = (await agent.token("api"))["SecretID"]
+    for token, proxy, code in (
+        ("", PROXY, "PERMISSION_DENIED"),
+        (other, PROXY, "PERMISSION_DENIED"),
+        ("00000000-0000-0000-0000-00000000dead", PROXY, "UNAUTHENTICATED"),
+        (ROOT, "nobody", "NOT_FOUND"),
+        (ROOT, "web", "FAILED_PRECONDITION"),
+        (ROOT, "", "INVALID_ARGUMENT"),
+    ):
+        client = agent.client(token, proxy)
+        await client.send(SECRET, resource_names_subscribe=["leaf"])
+        assert (await client.ending())[0] == code
+    assert {each["State"] for each in await agent.streams()} == {"closed"}
+    assert await agent.streams(other) == []
+
+
+@pytest.mark.parametrize("change", ["deleted", "narrowed"])
+async def test_a_stream_ends_when_its_token_is(agent, change):
+    token = await agent.token("web")
+    client, path = agent.client(token["SecretID"]), f"/v1/acl/token/{token['AccessorID']}"
+    await client.warm_up()
+    if change == "deleted":
+        await agent.ask("DELETE", path)
+    else:
+        await agent.ask("PUT", path, {"ServiceIdentities": [{"ServiceName": "api"}]})
+    code, why = await client.ending()
+    assert code == ("UNAUTHENTICATED" if change == "deleted" else "PERMISSION_DENIED")
+    assert (await agent.streams())[0]["Errors"] == [f"{code}: {why}"]
+
+
+async def test_a_nack_a_stale_nonce_and_an_unknown_type_are_reported(agent):
+    client = agent.client()
+    await client.send(SECRET, resource_names_subscribe=["roots"])
+    nonce = (await client.receive()).nonce
+    await client.send(SECRET, response_nonce=nonce, error_detail={"message": f"bad {ROOT}"})
+    await client.send(SECRET, response_nonce=nonce)
+    await client.send("type.googleapis.com/unheard.Of")
+    assert (await client.fetch(LISTENER)).type_url == LISTENER  # and the secret is not sent again
+    (stream,) = await agent.streams()
+    assert (stream["State"], stream["StaleNonces"]) == ("rejected", 1)
+    assert stream["UnknownTypes"] == ["type.googleapis.com/unheard.Of"]
+    assert stream["Types"]["SDS"]["Rejected"][0]["Error"] == "bad <token>"
+    metrics = await agent.ask("GET", "/v1/agent/metrics?format=prometheus")
+    for outcome in ("nack", "stale_nonce", "unknown_type"):
+        assert f'lictor_xds_requests_total{{outcome="{outcome}"}} 1' in metrics
+
+
+async def test_a_client_that_never_reads_is_closed_and_holds_up_nobody(agent, monkeypatch):
+    await agent.register("web", "web", *(f"service-{number}" for number in range(40)))
+    options = [("grpc.http2.lookahead_bytes", 1024), ("grpc.http2.bdp_probe", 0)]
+    async with grpc.aio.insecure_channel(f"127.0.0.1:{agent.port}", options) as channel:
+        silent, other = DeltaClient(channel, PROXY, ROOT), agent.client()
+        await silent.send(CLUSTER)
+        await silent.send(SECRET, resource_names_subscribe=["leaf"])
+        await other.warm_up()
+
+        async def states(*wanted):
+            return sorted(each["State"] for each in await agent.streams()) == list(wanted)
+
+        await eventually(lambda: states("pending", "synced"), interval=0.02)
+        monkeypatch.setattr(session, "ACK_TIMEOUT", 0.0)
+        await silent.send(LISTENER)
+        await eventually(lambda: states("closed", "synced"), interval=0.02)
+        assert "did not acknowledge" in str(await agent.streams())
+
+
+async def test_streams_are_bounded_and_leave_nothing_behind(agent, monkeypatch):
+    monkeypatch.setattr(server, "MAX_STREAMS_PER_CLIENT", 2)
+    clients = [agent.client() for _ in range(3)]
+    for client in clients[:2]:
+        await client.fetch(CLUSTER)
+    await clients[2].send(CLUSTER)
+    assert (await clients[2].ending())[0] == "RESOURCE_EXHAUSTED"
+    for client in clients[:2]:
+        client.call.cancel()
+
+    def watching():
+        return [each for each in asyncio.all_tasks() if "ConfigWatcher" in repr(each)]
+
+    assert watching()
+    await eventually(lambda: not watching(), interval=0.02, within=10)
+
+
+async def test_the_ports_are_advertised_as_nomad_reads_them(agent):
+    found = await agent.ask("GET", "/v1/agent/self")
+    assert (found["DebugConfig"]["GRPCPort"], found["DebugConfig"]["GRPCTLSPort"]) == (
+        agent.port,
+        -1,
+    )
+    assert found["xDS"]["Ports"] == {"Plaintext": agent.port, "TLS": -1}
+    (own,) = await eventually(lambda: agent.ask("GET", "/v1/catalog/service/consul"))
+    assert own["ServiceMeta"]["grpc_port"] == str(agent.port)
+
+
+async def test_the_tls_port_verifies_clients(tmp_path):
+    ca, port = trustme.CA(), free_port()
+    ours, theirs = ca.issue_cert("127.0.0.1"), ca.issue_cert("envoy")
+    ca.cert_pem.write_to_path(tmp_path / "ca")
+    ours.private_key_and_cert_chain_pem.write_to_path(tmp_path / "agent")
+    files = {"ca_file": "ca", "cert_file": "agent", "key_file": "agent"}
+    settings = {f"tls.grpc.{key}": str(tmp_path / name) for key, name in files.items()}
+    settings |= {"ports.grpc": -1, "ports.grpc_tls": port, "tls.grpc.verify_incoming": True}
+    identity = (theirs.private_key_pem.bytes(), theirs.cert_chain_pems[0].bytes())
+
+    def channel(*identity):
+        credentials = grpc.ssl_channel_credentials(ca.cert_pem.bytes(), *identity)
+        return grpc.aio.secure_channel(f"127.0.0.1:{port}", credentials)
+
+    async with serving(**settings), channel(*identity) as known, channel() as anonymous:
+        await DeltaClient(known, PROXY, ROOT).warm_up()
+        assert (await DeltaClient(anonymous, PROXY, ROOT).ending())[0] == "UNAVAILABLE"
+
+
+async def advertised(settings):
+    async with (
+        running_agent(settings) as running,
+        aiohttp.ClientSession(running.http_url) as http,
+    ):
+        found = await Agent(http, 0).ask("GET", "/v1/agent/self")
+    ports = [found["DebugConfig"][name] for name in ("GRPCPort", "GRPCTLSPort")]
+    return ports, "xDS" in found, "grpc_port" in found["Member"]["Tags"]
+
+
+async def test_what_cannot_be_served_is_not_advertised(monkeypatch):
+    nothing = ([-1, -1], False, False)
+    assert await advertised({"ports.grpc_tls": free_port()}) == nothing  # no certificate
+    with socket.create_server(("127.0.0.1", free_port())) as taken:
+        port = taken.getsockname()[1]
+        with pytest.raises(OSError, match=f"gRPC on 127.0.0.1:{port}: address already in use"):
+            await advertised({"ports.grpc": port})
+        monkeypatch.setattr(grpc_ports, "DEV_PORT", port)  # as for a second dev agent
+        assert await advertised({"ports.grpc": port}) == nothing
+    monkeypatch.setattr(grpc_ports, "find_spec", lambda _: None)
+    assert await advertised({"ports.grpc": free_port()}) == nothing

@@ -1,0 +1,149 @@
+"""Real Envoys behind ``lictor connect envoy``, and agents that serve xDS."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import os
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass
+from http.server import BaseHTTPRequestHandler
+from importlib.util import find_spec
+
+import pytest
+from acceptance import processes
+from acceptance.processes import Agent, free_port
+from acceptance.sidecars import PATIENCE, Sidecar
+
+from lictor.cli.daemon.envoy import packaged_binary
+from support.polling import wait_for
+
+# the tests fork only to exec, which gRPC need not prepare for
+os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
+
+HAS_ENVOY = bool(packaged_binary() and find_spec("grpc") and find_spec("xds"))
+needs_envoy = pytest.mark.skipif(not HAS_ENVOY, reason="there is no Envoy wheel for this platform")
+
+
+def xds_arguments(port=None):
+    """The arguments that make an agent serve xDS."""
+    return ["-hcl=connect { enabled = true }", f"-grpc-port={port or free_port()}"]
+
+
+def xds_agent(directory, *arguments, name="xds") -> Agent:
+    """A started server with the mesh and a gRPC port."""
+    agent = processes.lictor(directory, name=name)
+    agent.arguments = [*xds_arguments(), processes.METRICS, *arguments]
+    agent.start()
+    return agent
+
+
+def streams(agent, token=""):
+    """The agent's xDS streams, by proxy ID."""
+    found = agent.request("GET", "/v1/lictor/xds", headers={"X-Consul-Token": token})
+    assert found.status == 200, found.text
+    return {each["ProxyID"]: each for each in found.json()}
+
+
+@dataclass
+class Envoy(Sidecar):
+    """``connect envoy``, with the interface of the built-in sidecar."""
+
+    def launch(self):
+        environment = {**os.environ, "PYTHONSAFEPATH": "1", "CONSUL_HTTP_TOKEN": self.token}
+        command = [
+            *(*self.command, "connect", "envoy", f"-http-addr={self.agent.address}"),
+            *(f"-admin-bind=127.0.0.1:{self.admin}", f"-envoy-binary={packaged_binary()}"),
+            *self.arguments,
+            *("--", "--concurrency", "1", "-l", "warn", "--file-flush-interval-msec", "50"),
+            *("--drain-time-s", "1"),
+        ]
+        with self.log_path.open("ab") as log:
+            self.process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment
+            )
+        return self
+
+    def start(self, *, seconds=PATIENCE):
+        """Start it unless it was launched, and wait until it serves."""
+        if self.process is None:
+            self.launch()
+        self.until(lambda: self.ask("/ready") == b"LIVE\n", "a ready Envoy", seconds=seconds)
+        return self
+
+    def stat(self, pattern):
+        """The sum of the statistics whose names match."""
+        found = json.loads(self.ask(f"/stats?format=json&filter={pattern}"))["stats"]
+        return sum(each.get("value", 0) for each in found)
+
+    def kill(self):
+        process, self.process = self.process, None
+        if process is not None:
+            process.kill()
+            process.wait()
+
+
+class Reflect(BaseHTTPRequestHandler):
+    """Answers with the path and the headers that it got."""
+
+    protocol_version = "HTTP/1.1"
+    wbufsize = -1
+
+    def do_GET(self):
+        headers = {name.lower(): value for name, value in self.headers.items()}
+        body = json.dumps({"path": self.path, "headers": headers}).encode()
+        self.send_response(403 if "x-refuse" in headers and self.path.startswith("/authz") else 200)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    do_POST = do_DELETE = do_GET  # noqa: N815
+
+    def log_message(self, *_):
+        pass
+
+
+@contextmanager
+def grpc_application(name):
+    """A gRPC server whose every method answers with ``name``; yields its port."""
+    import grpc
+
+    class Any(grpc.GenericRpcHandler):
+        def service(self, _):
+            return grpc.unary_unary_rpc_method_handler(lambda *_: name.encode())
+
+    with ThreadPoolExecutor(2) as threads:
+        server = grpc.server(threads, handlers=[Any()])
+        port = server.add_insecure_port("127.0.0.1:0")
+        server.start()
+        try:
+            yield port
+        finally:
+            server.stop(None).wait()
+
+
+def get(port, path="/", headers=None, method="GET"):
+    """One HTTP request on a new connection: the status, the headers and the body."""
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
+    try:
+        connection.request(method, path, headers=headers or {})
+        response = connection.getresponse()
+        names = {name.lower(): value for name, value in response.getheaders()}
+        return processes.Response(response.status, names, response.read())
+    finally:
+        connection.close()
+
+
+def wait_for_status(port, status, path="/", headers=None):
+    """The first response with ``status``."""
+
+    def has_status():
+        try:
+            response = get(port, path, headers)
+        except (OSError, http.client.HTTPException):
+            return None
+        return response.status == status and response
+
+    return wait_for(f"status {status} for {path}", has_status, seconds=20)
