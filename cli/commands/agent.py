@@ -31,10 +31,13 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
     $ lictor agent -server -bootstrap-expect 3 -data-dir /var/lib/lictor -retry-join 10.0.0.1
     """
     # Imported lazily, to keep `lictor agent -h` fast.
-    from lictor.cli.daemon.host_env import load_here
-    from lictor.cli.daemon.preflight import check_settings
-    from lictor.registry.config import Loaded
-    from lictor.registry.errors import InvalidConfig
+    from lictor.cli.daemon.gc_tuning import paused
+
+    with paused():
+        from lictor.cli.daemon.host_env import load_here
+        from lictor.cli.daemon.preflight import check_settings
+        from lictor.registry.config import Loaded
+        from lictor.registry.errors import InvalidConfig
 
     if args:
         raise Failure(f"==> Unexpected extra arguments: [{' '.join(args)}]")
@@ -59,7 +62,8 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
             raise Failure(f"==> {error}", *_HINTS.get(str(error), ())) from error
         for warning in loaded.warnings:
             echo(f"==> {warning}", err=True)
-        from lictor.cli.daemon.main import run_agent
+        with paused():
+            from lictor.cli.daemon.main import run_agent
 
         return run_agent(loaded.config, loaded.warnings, lambda: read().config, paths)
 

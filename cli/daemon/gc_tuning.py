@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import gc
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Final
 
 SLOW_COLLECTION: Final = 0.005
@@ -16,6 +17,16 @@ SLOW_COLLECTION: Final = 0.005
 
 FULL: Final = 2
 """The generation of a full collection."""
+
+
+@contextmanager
+def paused() -> Iterator[None]:
+    """No collections meanwhile. Imports create many objects and little garbage."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.enable()
 
 
 class Collector:

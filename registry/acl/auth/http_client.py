@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import re
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 from urllib.parse import urlsplit
 
-import aiohttp
 import msgspec
 
 from lictor.registry.errors import Refused
+from lictor.runtime.imports import preload
 from lictor.runtime.tls_context import HTTP1, client_context
+
+if TYPE_CHECKING:
+    import aiohttp
 
 TIMEOUT: Final = 10.0
 """Seconds for one document, redirects included."""
@@ -45,6 +48,9 @@ class RealHTTPClient:
 
     async def ask(self, url: str, *, ca_cert: str, token: str = "", body: Any = None) -> Any:
         """See :class:`HTTPClient`."""
+        await preload("aiohttp")
+        import aiohttp
+
         method = "GET" if body is None else "POST"
         try:
             timeout = self._timeout or TIMEOUT
@@ -63,6 +69,8 @@ class RealHTTPClient:
 async def _fetch(
     method: str, url: str, ca_cert: str, token: str, body: Any, timeout: float
 ) -> bytearray:
+    import aiohttp
+
     headers = {"Accept-Encoding": "identity"}  # so that MAX_BYTES bounds the memory
     if token:
         headers["Authorization"] = f"Bearer {token}"

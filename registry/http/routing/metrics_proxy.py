@@ -12,10 +12,10 @@ from collections.abc import Iterable
 from typing import Final
 from urllib.parse import quote
 
-import aiohttp
 import structlog
 
 from lictor.registry.compat.url import Query
+from lictor.runtime.imports import preload
 from lictor.runtime.tls_context import HTTP1, client_context
 
 from .errors import StatusError
@@ -53,6 +53,9 @@ class MetricsProxy:
         Raises:
             StatusError: 403 (path not allowed), 429 (concurrency limit) or 502 (upstream failure).
         """
+        await preload("aiohttp")
+        import aiohttp
+
         if path not in self._paths:  # M1
             raise StatusError(403, "path is not in ui_config.metrics_proxy.path_allowlist")
         if self._under_way >= MAX_ACTIVE:
@@ -70,6 +73,8 @@ class MetricsProxy:
             self._under_way -= 1
 
     async def _get(self, url: str) -> Reply:
+        import aiohttp
+
         timeout = aiohttp.ClientTimeout(total=TIMEOUT)
         connector = aiohttp.TCPConnector(ssl=client_context(protocols=HTTP1))
         async with (

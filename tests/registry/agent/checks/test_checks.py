@@ -17,7 +17,8 @@ import trustme
 
 from lictor.registry.agent.checks.http import HTTPResponse, evaluate, probe, request_of
 from lictor.registry.agent.checks.http2 import PING_PAYLOAD, probe_grpc, probe_h2ping
-from lictor.registry.agent.checks.probers import RealHTTP, RealScripts
+from lictor.registry.agent.checks.http_client import RealHTTP
+from lictor.registry.agent.checks.probers import RealScripts
 from lictor.registry.agent.checks.result import Tail, cut
 from lictor.registry.agent.checks.runner import RUN
 from lictor.registry.agent.checks.script import CommandResult
