@@ -59,11 +59,9 @@ soak: $(STAMP)  ## Run long randomized tests: fault injection, fuzzing and crash
 	@if $(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock --only-binary atheris -e '.[soak]'; \
 		then PYTHONPATH=tests $(BIN)/python -m soak.dns_guided --seed $(SEED); \
 		else echo "atheris is not available: skipping coverage-guided DNS fuzzing"; fi
-	LICTOR_SOAK=1 $(BIN)/pytest -n auto --dist loadfile --timeout 1800 -p no:cacheprovider \
-		--hypothesis-seed=$(SEED) tests/connect tests/runtime tests/raft tests/registry tests/dns \
-		tests/acceptance/test_dns_beside.py tests/acceptance/test_kill.py tests/acceptance/test_demo.py \
-		tests/acceptance/test_mesh_cluster.py
 	@tests/acceptance/get_peers.sh || true
+	LICTOR_SOAK=1 $(BIN)/pytest -n auto --dist loadfile --timeout 1800 -p no:cacheprovider \
+		--hypothesis-seed=$(SEED)
 	PYTHONPATH=tests $(BIN)/python -m soak.schema --seed $(SEED)
 	PYTHONPATH=tests $(BIN)/python -m soak.sidecars
 	PYTHONPATH=tests $(BIN)/python -m soak.locks

@@ -2,7 +2,7 @@
 
 Not random at all in the gate, as much as time allows in a soak: ``make soak`` sets
 ``LICTOR_SOAK=1``, and every Hypothesis test then draws from the seed it is given, and tries many
-more examples than the number written at the test.
+more examples than the number written at the test. Tests marked ``soak`` run only then.
 
 Tests marked ``acceptance`` run in a pass of their own (``gate.sh``). Everything in the folder
 ``acceptance`` has the marker; any other test fails if it starts an agent without it.
@@ -14,7 +14,6 @@ is a short one.
 
 from __future__ import annotations
 
-import os
 import re
 import signal
 import subprocess
@@ -26,7 +25,10 @@ from typing import Any, Final
 import pytest
 from hypothesis import settings
 
-SOAK: Final = os.environ.get("LICTOR_SOAK") == "1"
+pytest.register_assert_rewrite("support")
+
+from support.soak import SOAK  # noqa: E402 - after the registration
+
 MORE_EXAMPLES: Final = 20
 ACCEPTANCE: Final = Path(__file__).parent / "acceptance"
 AGENT_COMMAND: Final = re.compile(r"\b(lictor(\.[\w.]+)?|consul) (agent|demo|connect proxy)\b")
@@ -38,7 +40,6 @@ OF_A_TEST: Final = "_hypothesis_internal_use_settings"
 # A shell has its background jobs ignore SIGINT, and what they start would ignore it, too.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-pytest.register_assert_rewrite("support")
 
 settings.register_profile("gate", derandomize=True, deadline=None)
 settings.load_profile("gate")
@@ -85,6 +86,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     slow_files_first(items)
     if SOAK:
         soak(items)
+    else:
+        items[:] = [item for item in items if not item.get_closest_marker("soak")]
 
 
 def soak(items: list[pytest.Item]) -> None:

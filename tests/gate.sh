@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # What `make test` runs: every check and every test, once. Any failure fails the gate.
 #
-# The tests run in two passes with one worker a core: first the pure and simulated ones, then those
-# marked `acceptance`, which wait for real processes under deadlines and must not be starved.
-# The peers are fetched during the first pass. The static checks use what the second leaves idle.
+# The tests run in three passes, each with one worker a core. `acceptance` waits for real processes
+# under deadlines, so nothing of equal priority runs beside it. It leaves the cores idle a third of
+# the time, which the static checks and `simulated` use: virtual time does not care how slow it is.
 set -uo pipefail
 cd "$(dirname "$0")/.."
 
@@ -11,36 +11,41 @@ bin=${1:-.venv/bin}
 logs=$(mktemp -d)
 trap 'rm -rf "$logs"' EXIT
 failed=()
+simulated=(tests/simulated tests/registry/membership tests/raft/test_*.py)
 
 run_tests() {
-  local name=$1
+  local niceness=$1
   shift
-  "$bin/pytest" -n logical --dist loadfile --no-loadscope-reorder --timeout 120 --durations 10 -rfEs "$@" |
-    tee "$logs/$name" || failed+=("$name")
+  nice -n "$niceness" "$bin/pytest" -q -n logical --dist loadfile --no-loadscope-reorder --durations 10 -rfEs "$@"
 }
 
 "$bin/ruff" format --check . && "$bin/ruff" check . || exit 1
 
 tests/acceptance/get_peers.sh &
 peers=$!
-run_tests simulated -m "not acceptance" --ignore tests/acceptance
+run_tests 0 --timeout 120 -m "not acceptance" --ignore tests/acceptance "${simulated[@]/#/--ignore=}" |
+  tee "$logs/unit" || failed+=(unit)
 wait "$peers" # a failure is reported by the script, and the tests that need a peer are skipped
 
 { nice -n 19 "$bin/lint-imports" && nice -n 19 "$bin/mypy"; } >"$logs/static" 2>&1 &
 static=$!
-run_tests acceptance -m acceptance
+run_tests 19 --timeout 600 -m "not acceptance" "${simulated[@]}" >"$logs/simulated" 2>&1 &
+background=$!
+run_tests 0 --timeout 120 -m acceptance | tee "$logs/acceptance" || failed+=(acceptance)
+wait "$background" || failed+=(simulated)
 wait "$static" || failed+=(static)
-cat "$logs/static"
+cat "$logs/simulated" "$logs/static"
 
 if ((${#failed[@]})); then
   echo "make test: FAILED: ${failed[*]}"
 else
   tests/acceptance/get_peers.sh --summary
 fi
-# The closing lines of both passes; that of a failed pass comes last.
-if [[ ${failed[0]:-} == simulated ]]; then
-  tail -qn 1 "$logs/acceptance" "$logs/simulated"
-else
-  tail -qn 1 "$logs/simulated" "$logs/acceptance"
-fi
+# The closing lines of the passes; those of failed passes come last.
+for pass in unit simulated acceptance; do
+  [[ " ${failed[*]} " == *" $pass "* ]] || tail -n 1 "$logs/$pass"
+done
+for pass in "${failed[@]}"; do
+  tail -n 1 "$logs/$pass"
+done
 ((${#failed[@]} == 0))

@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[1]
-ROOMS = ("raft", "registry", "dns", "connect", "cli")
-FOLDERS = [*(ROOT / room for room in ROOMS), ROOT / "src" / "lictor" / "runtime"]
+PACKAGES = ("raft", "registry", "dns", "connect", "cli")
+FOLDERS = [*(ROOT / package for package in PACKAGES), ROOT / "src" / "lictor" / "runtime"]
 MODULES = sorted(path for folder in FOLDERS for path in folder.rglob("*.py"))
 
 RUNTIMES = {
@@ -155,7 +155,7 @@ def violations(path: Path, banned: set[str]) -> list[str]:
     ]
 
 
-def test_time_network_disk_and_randomness_come_in_through_one_door():
+def test_time_network_disk_and_randomness_come_from_the_runtime():
     wrong = []
     for path in MODULES:
         name = name_of(path)
@@ -221,13 +221,13 @@ def imported(path: Path) -> Iterator[tuple[int, str]]:
             yield node.lineno, node.module
 
 
-def test_rooms_are_imported_by_their_full_name():
+def test_packages_are_imported_by_their_full_name():
     tests = sorted((ROOT / "tests").rglob("*.py"))
     wrong = [
         f"{name_of(path)}:{line}: import {name}; say lictor.{name}"
         for path in [*MODULES, *tests]
         for line, name in imported(path)
-        if name.split(".")[0] in ROOMS
+        if name.split(".")[0] in PACKAGES
     ]
     assert wrong == []
 
@@ -244,23 +244,23 @@ def test_neighbours_are_imported_by_a_dot():
     assert wrong == []
 
 
-@pytest.mark.parametrize("room", ROOMS)
-def test_the_import_name_links_to_the_room(room):
-    link = ROOT / "src" / "lictor" / room
+@pytest.mark.parametrize("package", PACKAGES)
+def test_the_import_name_links_to_the_package(package):
+    link = ROOT / "src" / "lictor" / package
     assert link.is_symlink()
-    assert link.resolve() == ROOT / room
+    assert link.resolve() == ROOT / package
 
 
-def test_an_idea_has_a_name():
+def test_no_module_has_a_generic_name():
     nameless = {"utils", "util", "helpers", "helper", "common", "misc", "manager", "tools_misc"}
     assert [name_of(path) for path in MODULES if path.stem in nameless] == []
 
 
 OUR_OWN = {"acceptance", "bench", "formats", "scenarios", "simulated"}
-"""Folders of tests that mirror no room."""
+"""Folders of tests that mirror no package."""
 
 
-def test_tests_mirror_the_rooms():
+def test_tests_mirror_the_packages():
     wrong = []
     for path in sorted((ROOT / "tests").rglob("test_*.py")):
         folders = path.relative_to(ROOT / "tests").parts[:-1]

@@ -22,6 +22,8 @@ from lictor.registry.rpc.tls import Security
 from lictor.registry.server.server import Server
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection
 from lictor.runtime.interfaces import Runtime
+from lictor.registry.config.exposure import self_check
+from lictor.registry.model.operator import SelfCheck
 from lictor.runtime.rejections import Rejections
 from lictor.runtime.tls import SecuredNetwork
 
@@ -105,6 +107,10 @@ class RPCPort:
         self._config = config
         self.arrivals.per_source = config.limits.rpc_max_conns_per_client
         self.limiter.configure(rate_limits(config))
+
+    def self_check(self) -> SelfCheck:
+        """What the current configuration exposes, for ``lictor doctor``."""
+        return self_check(self._config, self._runtime.disk)
 
     def _handshake(self, purpose: str, datacenter: str = "") -> Handshake:
         config = self._config

@@ -8,7 +8,6 @@ by all, also at client agents and where what no rule speaks of is allowed.
 from __future__ import annotations
 
 import json
-import os
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -19,6 +18,7 @@ import pytest
 from support.error_wording import without_denial_details
 from support.newer_fields import as_in_1_8
 from support.polling import attempts
+from support.soak import SOAK
 
 from acceptance import processes
 from acceptance.acl_matrix import (
@@ -47,7 +47,6 @@ pytestmark = [
     ),
 ]
 
-SOAK = os.environ.get("LICTOR_SOAK") == "1"
 THIRDS = 1 if SOAK else 3
 PLACES = [("deny", False), *([("deny", True), ("allow", False), ("allow", True)] if SOAK else [])]
 """The default policy, and whether a client agent is asked."""

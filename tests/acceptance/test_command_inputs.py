@@ -17,6 +17,7 @@ from pathlib import Path
 
 import click
 import pytest
+from support.soak import SOAK
 
 from acceptance import processes
 from lictor.cli import main
@@ -26,7 +27,7 @@ from lictor.cli.commands import debug
 
 pytestmark = pytest.mark.acceptance
 
-THOROUGH = bool(os.environ.get("LICTOR_SOAK"))
+THOROUGH = SOAK
 TOKEN = "11111111-1111-4111-8111-111111111111"
 OTHER = "22222222-2222-4222-8222-222222222222"
 KEY = b64encode(bytes(32)).decode()

@@ -7,12 +7,12 @@ import json
 import pytest
 
 from acceptance import processes
-from acceptance.damage_sweep import ROLES, sweep
+from acceptance.damage_sweep import sweep
 
 pytestmark = [pytest.mark.slow, pytest.mark.acceptance]
 
 
-@pytest.mark.parametrize("role", ROLES)
+@pytest.mark.parametrize("role", ["single", "leader, one down"])  # make soak sweeps all roles
 def test_no_acknowledged_write_is_lost_silently(role, tmp_path):
     sample = 1 if role.endswith("down") else 2
     assert sweep(role, 0, tmp_path, sample=sample).total() == sample

@@ -153,7 +153,7 @@ def test_after_the_tour_a_server_that_the_user_kills_comes_back(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif("LICTOR_SOAK" not in os.environ, reason="takes a minute; make soak runs it")
+@pytest.mark.soak
 def test_the_tour_of_the_mesh_keeps_every_promise(tmp_path):
     process = demo(tmp_path, "-tour")
     try:

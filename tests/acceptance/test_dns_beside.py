@@ -30,6 +30,7 @@ from support.dns_comparison import (
     told,
 )
 from support.dns_deviations import is_intended
+from support.soak import SOAK
 
 from acceptance import processes
 from acceptance.processes import Agent, free_port
@@ -172,7 +173,7 @@ def test_both_answer_alike(name: str, tmp_path: Path) -> None:
     assert strange == [], "\n".join(map(str, strange[:10]))
 
 
-STRANGERS = 20_000 if os.environ.get("LICTOR_SOAK") else 500
+STRANGERS = 20_000 if SOAK else 500
 
 
 def strangers(agents: list[Agent], rng: Random) -> list[object]:

@@ -6,18 +6,17 @@ import asyncio
 import base64
 import hashlib
 import json
-import os
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 import pytest
+from support.soak import SOAK
 
 from acceptance.processes import Agent
 
 WRITES = 10_000
 CONNECTIONS = 8
-SOAK = os.environ.get("LICTOR_SOAK") == "1"
 KILL_AFTER = (150, 900, 2_000, 3_500, 5_000) * 10 if SOAK else (150, 900, 2_000)
 """Acknowledged writes after which the process is killed, one round each."""
 

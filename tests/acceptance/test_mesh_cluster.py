@@ -23,7 +23,7 @@ from lictor.connect.ca import authority
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.xdist_group("mesh-cluster"),
-    pytest.mark.skipif("LICTOR_SOAK" not in os.environ, reason="make soak runs it"),
+    pytest.mark.soak,
 ]
 
 

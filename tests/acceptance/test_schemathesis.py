@@ -12,6 +12,8 @@ import pytest
 
 pytest.importorskip("schemathesis", reason="it is in the dev extra")
 
+from support.soak import SOAK
+
 from acceptance.processes import new_agent
 from acceptance.schema_requests import LEAVE, operations
 from acceptance.schema_state import Furnished
@@ -19,7 +21,7 @@ from acceptance.schema_trial import Trial
 
 pytestmark = pytest.mark.slow
 
-EXAMPLES = 4
+EXAMPLES = 4 if SOAK else 2
 """Of each operation: so many that keep to its description, and so many that do not."""
 
 

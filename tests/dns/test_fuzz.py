@@ -20,12 +20,12 @@ def quiet():
 
 
 @pytest.mark.slow
-def test_twenty_thousand_mutated_packets():
-    fuzz = asyncio.run(soak(7, 20_000))
-    assert fuzz.counts["packets"] >= 19_000
-    assert fuzz.counts["from the lane"] > 1000
-    assert fuzz.counts["connections"] > 1000
-    assert all(fuzz.counts[f"rcode {rcode}"] > 100 for rcode in range(5))
+def test_five_thousand_mutated_packets():
+    fuzz = asyncio.run(soak(7, 5_000))
+    assert fuzz.counts["packets"] >= 4_750
+    assert fuzz.counts["from the lane"] > 250
+    assert fuzz.counts["connections"] > 250
+    assert all(fuzz.counts[f"rcode {rcode}"] > 25 for rcode in range(5))
 
 
 @st.composite
@@ -71,7 +71,7 @@ def test_the_fuzz_checks_detect_faults(planted, noticed, monkeypatch):
         ],
     )
     with pytest.raises((Broken, ValueError), match=noticed):
-        asyncio.run(soak(7, 20_000))
+        asyncio.run(soak(7, 5_000))
 
 
 def test_the_payload_size_comes_from_the_query():

@@ -7,7 +7,6 @@ then gets a handshake for every connection and the bytes of every request.
 from __future__ import annotations
 
 import json
-import os
 from collections import Counter, defaultdict
 from contextlib import asynccontextmanager
 from functools import cache
@@ -21,12 +20,13 @@ from meshworld.authority import authority, uri
 from meshworld.policies import a_call, a_policy, by_hand
 from meshworld.world import APP, PUBLIC, Peer, World, client_context, snapshot
 from msgspec.structs import replace
+from support.soak import SOAK
 
 from lictor.connect.proxycfg import builder
 from lictor.connect.proxycfg.agent_responses import IntentionEntry
 from lictor.connect.proxycfg.snapshot import Policy, Public
 
-POLICIES = 250 if "LICTOR_SOAK" in os.environ else 25
+POLICIES = 250 if SOAK else 25
 CALLS = 40
 """For each policy: 10,000 pairs where there is time."""
 

@@ -1,6 +1,5 @@
 """Every file of a Raft directory, damaged in every way: the loss is detected, or there is none."""
 
-import os
 import shutil
 import sqlite3
 from contextlib import closing
@@ -9,6 +8,7 @@ from random import Random
 
 import pytest
 from support.damage import KINDS, contents, damaged, replace
+from support.soak import SOAK
 
 from lictor.raft.errors import CorruptStorage, StorageError
 from lictor.raft.membership import Configuration
@@ -20,7 +20,7 @@ from lictor.raft.storage.watermark_files import NAMES, WatermarkFiles
 ME = 1
 ALONE, THREE = Configuration(voters=(ME,)), Configuration(voters=(ME, 2, 3))
 STATES = ("log only", "snapshots", "checkpointed", "closed")
-TRIES = 300 if os.environ.get("LICTOR_SOAK") else 6
+TRIES = 300 if SOAK else 6
 
 
 @pytest.fixture(autouse=True)

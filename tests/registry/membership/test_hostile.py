@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import os
 import tracemalloc
 from random import Random
 from time import process_time
 
 import pytest
 from prometheus_client import CollectorRegistry
+from support.soak import SOAK
 
 from lictor.raft.simulation.world import World
 from lictor.registry.membership import lzw, wire
@@ -30,7 +30,6 @@ from lictor.registry.membership.streams import MAX_STREAM, encode_stream
 
 from .mutations import KEY, hostile_datagram, hostile_stream, inside, recorded, sealed
 
-SOAK = os.environ.get("LICTOR_SOAK") == "1"
 ROUNDS = 100 if SOAK else 1
 PACKETS = 1500
 STREAMS = 150
@@ -308,6 +307,7 @@ def test_an_unread_response_is_released():
     among_hostile_peers(None, work)
 
 
+@pytest.mark.soak
 def test_memory_stays_flat_however_long_it_goes_on():
     async def work(victim):
         rng = Random(5)

@@ -150,6 +150,7 @@ def test_the_same_accuser_counts_once():
 
 
 @pytest.mark.slow
+@pytest.mark.soak
 def test_two_hundred_members_find_twenty_failures_and_invent_none():
     """``make soak`` plays five hundred, for an hour (``bench.gossip``)."""
     pool = SimulatedPool(200, seed=11, loss=0.05)

@@ -306,6 +306,7 @@ def test_a_snapshot_carries_the_authority():
 
 
 @pytest.mark.slow
+@pytest.mark.soak
 def test_a_year_of_leaves_and_roots():
     """A root a quarter, leaves of three days: nobody ever holds a leaf that does not verify."""
 
