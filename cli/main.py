@@ -23,6 +23,7 @@ from .console.terminal import echo, echo_block, echo_error, finish_streams, prep
 COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "acl": ("acl", "Manage ACL tokens, policies, roles and auth methods"),
     "agent": ("agent", "Run a Lictor agent"),
+    "apply": ("plan", "Write the keys and config entries of a folder"),
     "catalog": ("catalog", "List the datacenters, nodes and services in the catalog"),
     "config": ("config", "Manage configuration entries"),
     "connect": ("connect", "Run sidecar proxies and manage the service mesh CA and gateways"),
@@ -49,6 +50,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "monitor": ("monitor", "Stream the agent's log"),
     "operator": ("operator", "Manage Raft peers and autopilot, and show usage"),
     "peering": ("not_built", "Not available: cluster peering is not built"),
+    "plan": ("plan", "Show how the cluster differs from a folder"),
     "reload": ("membership", "Reload the agent's configuration"),
     "resource": ("not_built", "Not available: generic resources are not built"),
     "rtt": ("rtt", "Estimate the round trip time between two nodes"),
