@@ -31,7 +31,6 @@ from lictor.registry.backend.token_scoped import TokenScopedBackend
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.cluster.pools import load_keyring
 from lictor.registry.config import AgentConfig, InvalidConfig, Listen
-from lictor.registry.config.exposure import self_check
 from lictor.registry.config_entries.bootstrap import founding_entries
 from lictor.registry.datadir.checksums import ChecksummedDisk
 from lictor.registry.fsm.fsm import FSM
@@ -303,7 +302,7 @@ def _assemble_server(
         datacenters=datacenters,
         gossip=gossip,
         acl=None if settings is None else ACLEnforcer(settings, replica),
-        self_check=lambda: self_check(config, runtime.disk),
+        self_check=port.self_check,
         primary=primary,
     )
     port.open(transport, server)

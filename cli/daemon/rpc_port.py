@@ -11,8 +11,10 @@ from prometheus_client import CollectorRegistry
 from lictor.raft.transport.handshake import RAFT_VERSIONS, Handshake
 from lictor.raft.transport.tcp import PeerTransport
 from lictor.registry.config import AgentConfig
+from lictor.registry.config.exposure import self_check
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.membership.keyring import Keyring
+from lictor.registry.model.operator import SelfCheck
 from lictor.registry.rpc.admission import limited
 from lictor.registry.rpc.connection import Callee
 from lictor.registry.rpc.listener import PortMultiplexer
@@ -22,8 +24,6 @@ from lictor.registry.rpc.tls import Security
 from lictor.registry.server.server import Server
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection
 from lictor.runtime.interfaces import Runtime
-from lictor.registry.config.exposure import self_check
-from lictor.registry.model.operator import SelfCheck
 from lictor.runtime.rejections import Rejections
 from lictor.runtime.tls import SecuredNetwork
 
