@@ -9,7 +9,7 @@ from typing import Any, Final, NoReturn, TypeVar
 
 import msgspec
 
-from lictor.registry.compat.text import hint
+from lictor.registry.compat.text import json_hint
 from lictor.registry.compat.unsupported import feature_of
 
 T = TypeVar("T")
@@ -75,7 +75,7 @@ def parse_json(text: str) -> Any:
         if not text[error.pos :].strip():
             raise ValueError("unexpected end of JSON input") from error
         where = f"{error.lineno}:{error.colno}"
-        raise ValueError(f"{error.msg} at {where}{hint(text[error.pos])}") from error
+        raise ValueError(f"{error.msg} at {where}{json_hint(text, error.pos)}") from error
 
 
 def parse_hcl(text: str) -> dict[str, Any]:

@@ -40,6 +40,7 @@ from .rpc_port import RPCPort
 from .unix_socket import remove_stale_socket, set_permissions
 
 if TYPE_CHECKING:
+    from .auto_encrypt import AutoEncrypt
     from .watch_handlers import Watch, Watches
 
 log = structlog.get_logger("agent")
@@ -83,6 +84,7 @@ class RunningAgent:
         self._sinks = sinks
         self._flushing: asyncio.Task[None] | None = None
         self.cluster: Cluster | None = None
+        self.auto_encrypt: AutoEncrypt | None = None
         self._leaving: asyncio.Task[None] | None = None
         self._watches: Watches | None = None
         self._never: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
@@ -301,6 +303,8 @@ class RunningAgent:
             self._watches.end()
         if isinstance(self.server, Server):
             await self.server.hand_over()  # while requests are still served
+        if self.auto_encrypt is not None:
+            await self.auto_encrypt.close()
         if self._rpc is not None:
             await self._rpc.close()
         for step in steps:

@@ -78,6 +78,8 @@ from .rpc_port import RPCPort
 if TYPE_CHECKING:
     from lictor.registry.server.ca.authority import CAManager, Submit
 
+    from .auto_encrypt import AutoEncrypt
+
 
 def open_storage(config: AgentConfig) -> Storage:
     """Raft's log: on disk, or in memory for an agent without a data directory."""
@@ -162,6 +164,8 @@ async def start_agent(
             stop=stop,
             read_config=read_config,
         )
+        if config.auto_encrypt.tls and isinstance(server, RemoteServers):
+            running.auto_encrypt = _auto_encrypt(running, runtime, server, tokens)
     except BaseException:
         await grpc.close()
         if rpc is not None:
@@ -179,12 +183,37 @@ async def _started(
                 await running.recover(storage)
             await running.server.start()
         await running.join(give_up)
+        if running.auto_encrypt is not None:
+            await running.auto_encrypt.start()
         await running.host.begin()
         await running.listen()
     except BaseException:
         await running.close()
         raise
     return running
+
+
+def _auto_encrypt(
+    running: RunningAgent, runtime: Runtime, servers: RemoteServers, tokens: AgentTokens | None
+) -> AutoEncrypt:
+    from .auto_encrypt import AutoEncrypt  # loads cryptography
+
+    config, port = running.config, running.port
+    issuer = RemoteServers(
+        runtime,
+        running.servers,
+        callers=port.auto_encrypt_callers(),
+        hold=config.performance.rpc_hold_timeout,
+    )
+    return AutoEncrypt(
+        config,
+        runtime,
+        port.security,
+        issuer=issuer,
+        servers=servers,
+        tokens=tokens,
+        on_first=running.host.server_joined,
+    )
 
 
 def _assemble_server(

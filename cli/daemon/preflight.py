@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
+from importlib.util import find_spec
 
 from lictor.registry.agent.identity import configured_definitions, configured_identity
 from lictor.registry.agent.registrations import validate_configured
 from lictor.registry.agent.sidecar import with_sidecar
 from lictor.registry.config import AgentConfig, InvalidConfig
+from lictor.registry.config.cloud_join import PROVIDERS, parse_query
 from lictor.registry.config.startup_checks import check_start
 from lictor.registry.config_entries.bootstrap import founding_entries
 from lictor.registry.errors import RegistryError
@@ -27,6 +29,10 @@ from .unix_socket import permissions
 def check_settings(config: AgentConfig) -> None:
     """Check what does not depend on this host. Raises InvalidConfig."""
     check_start(config)
+    for query in filter(None, map(parse_query, (*config.retry_join, *config.retry_join_wan))):
+        if find_spec(PROVIDERS[query.provider].module) is None:
+            name = query.provider
+            raise InvalidConfig(f"provider={name} needs an extra: pip install 'lictor[{name}]'")
     recursors(config)
     sinks(config)
     if config.server:

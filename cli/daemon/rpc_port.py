@@ -17,7 +17,7 @@ from lictor.registry.membership.keyring import Keyring
 from lictor.registry.model.operator import SelfCheck
 from lictor.registry.rpc.admission import limited
 from lictor.registry.rpc.connection import Callee
-from lictor.registry.rpc.listener import PortMultiplexer
+from lictor.registry.rpc.listener import AUTO_ENCRYPT_PREFACE, PortMultiplexer, ProtocolFactory
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.protocol import VERSIONS
 from lictor.registry.rpc.tls import Security
@@ -25,7 +25,7 @@ from lictor.registry.server.server import Server
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.rejections import Rejections
-from lictor.runtime.tls import SecuredNetwork
+from lictor.runtime.tls import Outgoing, SecuredNetwork
 
 from .options import rate_limits
 
@@ -83,9 +83,22 @@ class RPCPort:
     def callers(self, datacenter: str = "") -> ConnectionPool:
         """A connection pool for RPC to the servers of ``datacenter``, by default our own."""
         greeter, clock = self._handshake(RPC, datacenter), self._runtime.clock
-        secured = partial(self.security.outgoing, datacenter)
-        network = SecuredNetwork(self._plain, clock, secured)
+        network = SecuredNetwork(self._plain, clock, partial(self._outgoing, datacenter))
         return ConnectionPool(network, clock, greeter, self._refusals)
+
+    def _outgoing(self, datacenter: str) -> Outgoing | None:
+        config = self._config
+        has_certificate = config.tls.internal_rpc.cert_file or self.security.auto_certificate
+        if config.auto_encrypt.tls and not has_certificate:
+            raise ConnectionRefusedError("auto_encrypt: no certificate yet")
+        return self.security.outgoing(datacenter)
+
+    def auto_encrypt_callers(self) -> ConnectionPool:
+        """A connection pool for certificate requests. It presents no certificate."""
+        clock = self._runtime.clock
+        network = SecuredNetwork(self._plain, clock, self.security.anonymous)
+        greeter = self._handshake(RPC)
+        return ConnectionPool(network, clock, greeter, self._refusals, AUTO_ENCRYPT_PREFACE)
 
     def open(self, transport: PeerTransport, server: Server) -> None:
         """Start accepting connections: Raft streams for ``transport``, and RPC for ``server``."""
@@ -95,7 +108,16 @@ class RPCPort:
         def calls(arrival: AdmittedConnection) -> Callee:
             return Callee(server.handle, greeter, arrival, server, begin)
 
-        self.gate.open(raft=transport.accept, calls=calls)
+        signing = self._serve_auto_encrypt(server) if self._config.auto_encrypt.allow_tls else None
+        self.gate.open(raft=transport.accept, calls=calls, auto_encrypt=signing)
+
+    def _serve_auto_encrypt(self, server: Server) -> ProtocolFactory:
+        from .auto_encrypt import only_signing, trust_roots  # loads cryptography
+
+        self.security.before_auto_encrypt = lambda: trust_roots(self.security, server.machine.state)
+        handle, greeter = only_signing(server.handle), self._handshake(RPC)
+        begin = limited(lambda *_: False, self.limiter, is_leader=lambda: server.raft.is_leader)
+        return lambda arrival: Callee(handle, greeter, arrival, None, begin)
 
     def apply_config(self, config: AgentConfig) -> None:
         """Apply a reloaded configuration, and reread its TLS files.

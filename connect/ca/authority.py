@@ -44,7 +44,7 @@ MIN_INTERMEDIATE_TTL: Final = 3 * HOUR
 MAX_NAME: Final = 64
 """Characters of a common name. Source: X.520, ub-common-name."""
 
-LOCAL_NAMES: Final[Sequence[x509.GeneralName]] = (
+LOCAL_NAMES: Final[Sequence[x509.DNSName | x509.IPAddress]] = (
     x509.DNSName("localhost"),
     x509.IPAddress(ipaddress.ip_address("127.0.0.1")),
     x509.IPAddress(ipaddress.ip_address("::1")),
@@ -235,7 +235,7 @@ def check_request(pem: str, *, cluster_id: str, datacenter: str) -> tuple[Reques
     ours = trust_domain(cluster_id)
     if isinstance(identity, AgentIdentity):
         identity = AgentIdentity(ours, identity.datacenter, identity.agent)
-        request = Request(request.key, identity.uri)
+        request = Request(request.key, identity.uri, _agent_names(request, datacenter))
     elif not isinstance(identity, ServiceIdentity):
         raise NotSigned("SPIFFE ID in CSR must be a service or agent ID")
     elif identity.trust_domain.lower() != ours:
@@ -253,6 +253,17 @@ def check_request(pem: str, *, cluster_id: str, datacenter: str) -> tuple[Reques
     return request, identity
 
 
+def _agent_names(request: Request, datacenter: str) -> tuple[x509.DNSName | x509.IPAddress, ...]:
+    """The SANs of an agent's leaf. Raises NotSigned for one that would pass as a server's."""
+    for name in request.names:
+        if isinstance(name, x509.DNSName):
+            first, *rest = name.value.lower().rstrip(".").split(".")
+            is_ours = rest[:1] == [datacenter] or rest[1:] == ["consul"]
+            if is_ours and (first == "server" or "*" in first):
+                raise NotSigned(f"the name {name.value} is reserved for servers")
+    return tuple(dict.fromkeys((*LOCAL_NAMES, *request.names)))
+
+
 def sign(
     root: Root, request: Request, identity: LeafIdentity, *, serial: int, now: int, ttl: float
 ) -> Leaf:
@@ -267,7 +278,7 @@ def sign(
     life = max(int(ttl), MIN_LIFETIME)
     start = now - min(BACKDATING, life // 10)
     validity = Validity(start, start + life)
-    extra = LOCAL_NAMES if isinstance(identity, AgentIdentity) else ()
+    extra = request.names if isinstance(identity, AgentIdentity) else ()
     pem = certificates.sign_leaf(
         _issuer(root),
         request,

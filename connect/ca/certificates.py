@@ -13,6 +13,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
 from typing import Final, TypeAlias
 
 from cryptography import x509
@@ -178,16 +179,23 @@ class Request:
     key: PublicKey
     uri: str
     """Its only URI SAN."""
+    names: tuple[x509.DNSName | x509.IPAddress, ...] = ()
+    """Its DNS and IP SANs."""
 
 
-def make_request(key: PrivateKey, *, uri: str, name: str) -> str:
-    """A CSR for ``uri`` with the common name ``name``, as PEM."""
+def make_request(
+    key: PrivateKey, *, uri: str, name: str, dns: Sequence[str] = (), ips: Sequence[str] = ()
+) -> str:
+    """A CSR for ``uri`` with the common name ``name`` and further SANs, as PEM."""
+    names = [
+        x509.UniformResourceIdentifier(uri),
+        *map(x509.DNSName, dns),
+        *(x509.IPAddress(ip_address(each)) for each in ips),
+    ]
     return (
         x509.CertificateSigningRequestBuilder()
         .subject_name(_common_name(name))
-        .add_extension(
-            x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)]), critical=False
-        )
+        .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .sign(key, hashes.SHA256())
         .public_bytes(serialization.Encoding.PEM)
         .decode()
@@ -222,7 +230,8 @@ def read_request(pem: str) -> Request:
         raise Unusable(message)
     if not isinstance(key, ec.EllipticCurvePublicKey | rsa.RSAPublicKey):
         raise Unusable("the requested key is neither RSA nor elliptic")
-    return Request(key, uris[0])
+    hosts = tuple(each for each in names if isinstance(each, x509.DNSName | x509.IPAddress))
+    return Request(key, uris[0], hosts)
 
 
 # -- certificates ----------------------------------------------------------------------------------

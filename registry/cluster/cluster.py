@@ -46,6 +46,7 @@ from lictor.runtime.interfaces import Runtime
 from .autopilot import LEFT, ServerMember
 from .autopilot_loop import AutopilotLoop
 from .bootstrap import Founders, founders
+from .cloud_join import join_addresses
 from .keyring import KeyringPool
 from .metrics import AutopilotMetrics
 from .operator import Operator
@@ -105,10 +106,13 @@ class Cluster:
         self._met_server = met_server
         self._config = config
         self._clock = runtime.clock
+        self._offload = runtime.offload
         self._pool = pool
         self._server = server
         self.federation = (
-            WANPool(config, runtime.clock, wan, neighbours=pool.members) if wan else None
+            WANPool(config, runtime.clock, wan, neighbours=pool.members, offload=runtime.offload)
+            if wan
+            else None
         )
         """The WAN pool; ``None`` on client agents and if WAN gossip is disabled."""
         self.founders: tuple[int, ...] = ()
@@ -246,7 +250,9 @@ class Cluster:
         while True:
             attempts += 1
             try:
-                contacted = await self._pool.join(self._config.retry_join)
+                contacted = await self._pool.join(
+                    await join_addresses(self._config.retry_join, self._offload)
+                )
             except (MembershipError, OSError) as error:
                 log.warning("join failed", error=str(error), attempt=attempts)
             else:

@@ -20,7 +20,9 @@ from lictor.registry.membership.pool import Pool
 from lictor.registry.model.records import NodeCoordinate
 from lictor.registry.model.server_tags import ServerInfo, server_info
 from lictor.registry.rpc.protocol import Area
-from lictor.runtime.interfaces import Clock
+from lictor.runtime.interfaces import Clock, Offload
+
+from .cloud_join import join_addresses
 
 log = structlog.get_logger("cluster")
 
@@ -41,11 +43,13 @@ class WANPool:
         pool: Pool,
         *,
         neighbours: Callable[[], list[Member]],
+        offload: Offload,
     ) -> None:
         """``neighbours`` returns the LAN members."""
         self._config = config
         self._clock = clock
         self.pool = pool
+        self._offload = offload
         self._neighbours = neighbours
         self._changed = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
@@ -83,7 +87,9 @@ class WANPool:
         while True:
             attempts += 1
             try:
-                contacted = await self.pool.join(config.retry_join_wan)
+                contacted = await self.pool.join(
+                    await join_addresses(config.retry_join_wan, self._offload)
+                )
             except (MembershipError, OSError) as error:
                 log.warning("join failed", pool="wan", error=str(error), attempt=attempts)
             else:

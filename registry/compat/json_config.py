@@ -8,7 +8,7 @@ from typing import Any
 
 from lictor.registry.errors import RegistryError
 
-from .text import hint
+from .text import json_hint
 
 
 class MalformedJSON(RegistryError):
@@ -39,7 +39,7 @@ def parse_json(text: str, *, repeated: Callable[[str], None] = lambda _: None) -
             object_pairs_hook=members,
         )
     except json.JSONDecodeError as error:
-        problem = error.msg.removesuffix(" at").lower() + hint(text[error.pos : error.pos + 1])
+        problem = error.msg.removesuffix(" at").lower() + json_hint(text, error.pos)
         message = f"invalid JSON at line {error.lineno}, column {error.colno}: {problem}"
         raise MalformedJSON(message) from error
     except (RecursionError, ValueError) as error:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import re
 import unicodedata
 from typing import Final
 
@@ -14,6 +15,8 @@ _MARKS: Final = (
     (codecs.BOM_UTF8, "UTF-8"),
 )
 _CURLY_QUOTES: Final = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb"
+_LONE_CR: Final = re.compile(r"\r(?!\n)")
+"""A line end that our parsers would not see: a comment would swallow the lines after it."""
 
 
 class NotText(ValueError):
@@ -30,7 +33,7 @@ def decode_text(content: bytes) -> str:
     """
     content, encoding = _encoding(content)
     try:
-        return content.decode(encoding)
+        return _LONE_CR.sub("\n", content.decode(encoding))
     except UnicodeDecodeError as error:
         line = content[: error.start].decode(encoding, "replace").count("\n") + 1
         raise NotText(
@@ -48,6 +51,15 @@ def _encoding(content: bytes) -> tuple[bytes, str]:
     if zeros == [False, True, False, True]:
         return content, "UTF-16LE"
     return content, "UTF-16BE" if zeros == [True, False, True, False] else "UTF-8"
+
+
+def json_hint(text: str, at: int) -> str:
+    """:func:`hint` for a JSON syntax error at the offset ``at`` of ``text``."""
+    if text.startswith(("#", "//", "/*"), at):
+        return ": JSON has no comments"
+    if text.startswith(("}", "]"), at) and text[:at].rstrip().endswith(","):
+        return ": JSON allows no comma before a closing bracket"
+    return hint(text[at : at + 1])
 
 
 def hint(char: str) -> str:

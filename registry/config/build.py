@@ -109,6 +109,10 @@ def _fill_in(merged: dict[str, Any], *, hostname: str) -> None:
         for path in (f"tls.{interface}.{name}" for interface in ("internal_rpc", "https", "grpc")):
             if look(merged, path) is None:
                 put(merged, path, value)
+    if look(merged, "auto_encrypt.allow_tls"):
+        put(merged, "connect.enabled", True)  # noqa: FBT003 - the setting's value
+    if look(merged, "auto_encrypt.tls"):
+        put(merged, "tls.internal_rpc.verify_outgoing", True)  # noqa: FBT003 - likewise
     _fold_numbers(merged)
 
 

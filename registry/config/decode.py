@@ -138,6 +138,7 @@ class _Decoder:
 
     def _scalar(self, value: Any, kind: str, path: str) -> Any:
         is_number = isinstance(value, int | float) and not isinstance(value, bool)
+        is_whole = is_number and value % 1 == 0
         match kind:
             case "string" | "duration" if isinstance(value, str):
                 return value
@@ -145,9 +146,9 @@ class _Decoder:
                 return value
             case "float" if is_number:
                 return max(-sys.float_info.max, min(sys.float_info.max, value)) + 0.0
-            case "int" if is_number and -_INT_LIMIT <= value < _INT_LIMIT:
+            case "int" if is_whole and -_INT_LIMIT <= value < _INT_LIMIT:
                 return int(value)
-            case "unsigned" if is_number and 0 <= value < _INT_LIMIT:
+            case "unsigned" if is_whole and 0 <= value < _INT_LIMIT:
                 return int(value)
             case _:
                 self.wrong.append(f"'{path}' must be {_EXPECTED[kind]}")

@@ -134,10 +134,10 @@ class TLSConfig(Section, frozen=True):
 class AutoEncrypt(Section, frozen=True):
     """Automatic client certificates from the servers' CA."""
 
-    tls: Annotated[bool, refused("It is not built yet.")] = False
-    allow_tls: Annotated[bool, ignored("It is not built yet.")] = False
-    dns_san: Annotated[tuple[str, ...], ignored("It is not built yet.")] = ()
-    ip_san: Annotated[tuple[str, ...], ignored("It is not built yet.")] = ()
+    tls: Annotated[bool, Key("Client agents: get a certificate from the servers.")] = False
+    allow_tls: Annotated[bool, Key("Servers: issue them. Enables `connect`.")] = False
+    dns_san: Annotated[tuple[str, ...], Key("Names besides `localhost`.")] = ()
+    ip_san: Annotated[tuple[str, ...], Key("Addresses besides 127.0.0.1 and ::1.")] = ()
 
 
 class AutoConfigStatic(Section, frozen=True):

@@ -9,7 +9,9 @@ from typing import Final
 
 from lictor.registry.errors import InvalidConfig
 
+from .addresses import is_ip
 from .agent import AgentConfig
+from .cloud_join import parse_query
 
 LOG_LEVELS: Final = ("TRACE", "DEBUG", "INFO", "WARN", "ERR", "ERROR")
 KEY_SIZES: Final = frozenset({16, 24, 32})
@@ -20,8 +22,8 @@ RAFT_PROTOCOLS: Final = (1, 3)
 _TLS_VERSIONS: Final = frozenset({"", "TLSv1_0", "TLSv1_1", "TLSv1_2", "TLSv1_3", "TLS_AUTO"})
 _DOWN_POLICIES: Final = frozenset({"allow", "deny", "extend-cache", "async-cache"})
 _UUID: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
+_DNS_NAME: Final = re.compile(r"[A-Za-z0-9*_.-]{1,253}")
 _UUID_LENGTH: Final = 36
-_PROVIDER: Final = re.compile(r"\bprovider=\w*")
 
 
 def check_start(config: AgentConfig) -> None:
@@ -38,6 +40,7 @@ def _problems(config: AgentConfig) -> Iterator[str]:
     if config.log_level.upper() not in LOG_LEVELS:
         known = " ".join(LOG_LEVELS)
         yield f"Invalid log level: {config.log_level}. Valid log levels are: [{known}]"
+    yield from _auto_encrypt(config)
     yield from _tls(config)
     yield from _joining(config)
     if config.node_id and not _UUID.fullmatch(config.node_id):
@@ -70,11 +73,28 @@ def _joining(config: AgentConfig) -> Iterator[str]:
         ("retry_join_wan", config.retry_join_wan),
     ):
         for place in places:
-            if found := _PROVIDER.search(place):  # the rest of it may be a secret
-                yield (
-                    f"{path}: cloud auto-join ({found[0]}) is not supported. List the addresses, "
-                    "or a DNS name that resolves to them."
-                )
+            try:
+                parse_query(place)
+            except InvalidConfig as error:
+                yield f"{path}: {error}"
+    if any("=" in place for place in (*config.start_join, *config.start_join_wan)):
+        yield "cloud auto-join works in retry_join and retry_join_wan only"
+
+
+def _auto_encrypt(config: AgentConfig) -> Iterator[str]:
+    wanted, rpc = config.auto_encrypt, config.tls.internal_rpc
+    if wanted.tls and config.server:
+        yield "auto_encrypt.tls can only be used on a client."
+    if wanted.tls and not (rpc.ca_file or rpc.ca_path):
+        yield "auto_encrypt.tls needs ca_file or ca_path, to verify the servers."
+    if wanted.allow_tls and not (rpc.cert_file and rpc.key_file):
+        yield "auto_encrypt.allow_tls needs the server's own cert_file and key_file."
+    for address in wanted.ip_san:
+        if not is_ip(address):
+            yield f'auto_encrypt.ip_san: "{address}" is not an IP address'
+    for name in wanted.dns_san:
+        if not _DNS_NAME.fullmatch(name):
+            yield f'auto_encrypt.dns_san: "{name}" is not a DNS name'
 
 
 def _tls(config: AgentConfig) -> Iterator[str]:
@@ -98,5 +118,3 @@ def _tls(config: AgentConfig) -> Iterator[str]:
                 "VerifyIncoming requires either a Cert and Key pair in the configuration file, "
                 "or auto_encrypt/auto_config be enabled"
             )
-    if config.auto_encrypt.tls and config.server:
-        yield "auto_encrypt.tls can only be used on a client."

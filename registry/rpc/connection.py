@@ -125,8 +125,9 @@ class Caller(_Framed):
 
     limit = RESULT_LIMIT
 
-    def __init__(self, handshake: Handshake) -> None:
+    def __init__(self, handshake: Handshake, preface: bytes = PREFACE) -> None:
         super().__init__(self._refused)
+        self._preface = preface
         self._calls: dict[int, asyncio.Future[Outcome]] = {}
         self._next = 0
         self._opening = handshake.open()
@@ -172,7 +173,7 @@ class Caller(_Framed):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         assert self.transport is not None
-        self.transport.write(PREFACE + handshake_frame(self._opening.hello))
+        self.transport.write(self._preface + handshake_frame(self._opening.hello))
 
     async def call(self, call: Call) -> Outcome:
         """Make one call and wait for its outcome.

@@ -1,6 +1,9 @@
 """The server port: multiplexes Raft and RPC connections by their first bytes.
 
 TLS is detected in the same way, so a cluster can enable or disable it one server at a time.
+
+A client with ``auto_encrypt`` names :data:`~.tls.AUTO_ENCRYPT_ALPN` in its ClientHello, and gets
+another TLS context. Without a certificate it may only send :data:`AUTO_ENCRYPT_PREFACE`.
 """
 
 from __future__ import annotations
@@ -20,9 +23,17 @@ from lictor.runtime.tls import FIRST_BYTE as TLS_FIRST_BYTE
 from lictor.runtime.tls import SecureStream, describe_tls_error
 
 from .protocol import PREFACE, handshake_frame
+from .tls import AUTO_ENCRYPT_ALPN
 
 ProtocolFactory: TypeAlias = Callable[[AdmittedConnection], asyncio.Protocol]
 """Creates the protocol for an admitted connection; the protocol reports its handshake and close."""
+
+AUTO_ENCRYPT_PREFACE: Final = b"LENC\x01"
+"""Replaces the RPC preface, and has its length. The frames that follow are those of RPC."""
+
+TLS_HEADER: Final = 5
+TLS_RECORD: Final = 1 << 14
+"""Bytes of a record's header, and the most that follow it. Source: RFC 8446, section 5.1."""
 
 WAITING_LIMIT: Final = HANDSHAKE_FRAME_LIMIT + len(PREFACE)
 """Bytes buffered per connection until its protocol is known."""
@@ -34,12 +45,18 @@ class PortSecurity(Protocol):
     def incoming(self) -> ssl.SSLContext | None:
         """The context for incoming TLS; ``None`` if TLS is not configured."""
 
+    def incoming_auto_encrypt(self) -> ssl.SSLContext | None:
+        """The context for client agents with ``auto_encrypt``."""
+
     @property
     def required(self) -> bool:
         """Whether plain streams are refused."""
 
     def is_server(self, stream: ssl.SSLObject | None) -> bool:
         """Whether the peer of ``stream`` is authorized for Raft."""
+
+    def is_agent(self, stream: ssl.SSLObject | None) -> bool:
+        """Whether the peer of ``stream`` is authorized for RPC."""
 
 
 class PortMultiplexer:
@@ -50,10 +67,18 @@ class PortMultiplexer:
         self._security = security
         self._raft: ProtocolFactory | None = None
         self._calls: ProtocolFactory | None = None
+        self._auto_encrypt: ProtocolFactory | None = None
         self._waiting: dict[_Undecided, None] = {}
 
-    def open(self, *, raft: ProtocolFactory, calls: ProtocolFactory) -> None:
-        """Start dispatching connections to ``raft`` or ``calls``."""
+    def open(
+        self,
+        *,
+        raft: ProtocolFactory,
+        calls: ProtocolFactory,
+        auto_encrypt: ProtocolFactory | None = None,
+    ) -> None:
+        """Start dispatching connections to ``raft``, ``calls`` or ``auto_encrypt``."""
+        self._auto_encrypt = auto_encrypt
         self._raft = raft
         self._calls = calls
         for undecided in list(self._waiting):
@@ -63,6 +88,12 @@ class PortMultiplexer:
         """The protocol of a new connection."""
         return _Undecided(self)
 
+    def needs_more(self, first: bytes) -> bool:
+        """Whether :meth:`secure` needs the rest of the TLS record that ``first`` begins."""
+        if self._auto_encrypt is None or first[0] != TLS_FIRST_BYTE:
+            return False
+        return len(first) < TLS_HEADER + min(int.from_bytes(first[3:TLS_HEADER]), TLS_RECORD)
+
     def secure(self, first: bytes) -> ssl.SSLContext | None:
         """The TLS context for a connection that began with ``first``; ``None`` for plaintext.
 
@@ -71,7 +102,10 @@ class PortMultiplexer:
         """
         security = self._security
         if first[0] == TLS_FIRST_BYTE:
-            context = security.incoming() if security is not None else None
+            context = None
+            if security is not None:
+                is_auto = self._auto_encrypt is not None and AUTO_ENCRYPT_ALPN.encode() in first
+                context = security.incoming_auto_encrypt() if is_auto else security.incoming()
             if context is None:
                 raise Rejected(Reason.TLS, "no certificate is configured here")
             return context
@@ -83,7 +117,7 @@ class PortMultiplexer:
         """The handler for a connection that began with ``first``; ``None`` while undecided.
 
         Raises:
-            Rejected: the protocol is unknown, or the TLS ``stream`` is not authorized for Raft.
+            Rejected: the protocol is unknown, or the TLS ``stream`` is not authorized for it.
         """
         if self._raft is None or self._calls is None:
             return None
@@ -92,8 +126,14 @@ class PortMultiplexer:
                 raise Rejected(Reason.STRANGER, "only servers speak Raft, by their certificate")
             return self._raft
         if first.startswith(PREFACE):
+            if self._security is not None and not self._security.is_agent(stream):
+                raise Rejected(Reason.STRANGER, "RPC needs an agent's certificate")
             return self._calls
-        if PREFACE.startswith(first):
+        if first.startswith(AUTO_ENCRYPT_PREFACE):
+            if self._auto_encrypt is None or stream is None:
+                raise Rejected(Reason.STRANGER, "auto_encrypt.allow_tls is not set on the server")
+            return self._auto_encrypt
+        if PREFACE.startswith(first) or AUTO_ENCRYPT_PREFACE.startswith(first):
             return None
         raise Rejected(Reason.MALFORMED, "neither Raft nor RPC")
 
@@ -137,7 +177,7 @@ class _Undecided(asyncio.Protocol):
         arrival, transport = self._arrival, self._transport
         assert arrival is not None
         assert transport is not None
-        if not self._first:
+        if not self._first or (not self._is_secured and self._gate.needs_more(self._first)):
             return
         try:
             context = None if self._is_secured else self._gate.secure(self._first)
@@ -154,7 +194,8 @@ class _Undecided(asyncio.Protocol):
             close_gracefully(transport)
             return
         if taker is not None:
-            self._become(taker(arrival), transport, self._first.removeprefix(PREFACE))
+            skipped = 0 if self._first[0] == FIRST_BYTE else len(PREFACE)
+            self._become(taker(arrival), transport, self._first[skipped:])
 
     def _become(self, chosen: asyncio.Protocol, transport: asyncio.Transport, rest: bytes) -> None:
         self._gate.forget(self)
@@ -184,4 +225,8 @@ def _rejection(first: bytes, reason: str) -> bytes:
     """A rejection in the protocol that ``first`` indicates; empty if that is unknown."""
     if first[0] == FIRST_BYTE:
         return control_frame(Refused(reason))
-    return handshake_frame(Refused(reason)) if first.startswith(PREFACE) else b""
+    return (
+        handshake_frame(Refused(reason))
+        if first.startswith((PREFACE, AUTO_ENCRYPT_PREFACE))
+        else b""
+    )

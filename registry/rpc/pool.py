@@ -13,7 +13,7 @@ from lictor.runtime.interfaces import Clock, Network
 from lictor.runtime.rejections import Reason, Rejections
 
 from .connection import Caller
-from .protocol import Call, Outcome
+from .protocol import PREFACE, Call, Outcome
 
 log = structlog.get_logger("client")
 
@@ -31,8 +31,14 @@ class ConnectionPool:
     """The connections of one agent, which identifies itself with ``handshake``."""
 
     def __init__(
-        self, network: Network, clock: Clock, handshake: Handshake, refusals: Rejections
+        self,
+        network: Network,
+        clock: Clock,
+        handshake: Handshake,
+        refusals: Rejections,
+        preface: bytes = PREFACE,
     ) -> None:
+        self._preface = preface
         self._network = network
         self._clock = clock
         self._handshake = handshake
@@ -107,7 +113,10 @@ class ConnectionPool:
     async def _open(self, address: str) -> Caller:
         host, _, port = address.rpartition(":")
         _, caller = await self._network.connect_stream(
-            lambda: Caller(self._handshake), host.strip("[]"), int(port), timeout=CONNECT_TIMEOUT
+            lambda: Caller(self._handshake, self._preface),
+            host.strip("[]"),
+            int(port),
+            timeout=CONNECT_TIMEOUT,
         )
         await self._clock.wait(caller.settled, until=self._clock.now() + CONNECT_TIMEOUT)
         if not caller.handshake_done:

@@ -13,6 +13,9 @@ from acceptance import processes
 from acceptance.differential import OWN_NODE
 from acceptance.processes import Agent
 
+AS_OLD_AS_THE_ORACLE = '-hcl=version = "1.8.7"'
+"""So that the versions in the answers of both sides are equal."""
+
 
 def knows_itself(agent: Agent) -> bool:
     """Whether the agent's own node is in the catalog as it always will be."""
@@ -32,7 +35,7 @@ def running(
     ready: Callable[[Agent], bool] = knows_itself,
 ) -> Iterator[Agent]:
     """A new agent with these flags, once it is ``ready``; stopped afterwards."""
-    agent = make(directory, name=OWN_NODE, arguments=arguments)
+    agent = make(directory, name=OWN_NODE, arguments=(AS_OLD_AS_THE_ORACLE, *arguments))
     agent.start()
     wait_for("a ready agent", lambda: ready(agent), seconds=20)
     yield agent

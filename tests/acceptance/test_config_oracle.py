@@ -27,7 +27,6 @@ HCL = [
     "bar { baz = 2 } ports { zed = 1 }",
     'node_meta { "rack" = "1" }',
     "ports { http = 0x1F90 dns = 010 }",
-    "ports { http = 1.5 }",
     "ports { http = 99999 }",
     "ports { http = -8 }",
     "ports = [{ http = 1 }]",

@@ -90,6 +90,9 @@ def test_a_service_is_registered_however_it_is_spelled(run, name, text):
     ("command", "name", "text", "reason"),
     [
         ("services", "a.json", '{"ID": "a1", "Name": "a"}', "invalid config key Name"),
+        ("services", "a.json", '{"service": {"port": 1.5}}', "must be a 64-bit integer"),
+        ("services", "a.json", '{"service": {},}', "comma"),
+        ("services", "a.json", '// web\n{"service": {}}', "JSON has no comments"),
         ("services", "a.json", "{}", 'defines no "service"'),
         ("services", "a.txt", 'service { name = "a" }', "extension must be .hcl or .json"),
         ("validate", "a.txt", 'data_dir = "/d"', "extension must be .hcl or .json"),
@@ -123,3 +126,13 @@ def test_kv_import_takes_other_spellings(run, entry, written):
 def test_an_intention_is_read_in_any_letter_case(run):
     outcome, _ = run("intention", '{"sourceName": "a", "destination_name": "b", "ACTION": "deny"}')
     assert outcome.stdout == "Created: a => b (deny)\n"
+
+
+@pytest.mark.parametrize("command", ["validate", "services", "config", "policy"])
+def test_a_comment_ends_at_a_lone_carriage_return(run, command):
+    text = "# a note\n" + COMMANDS[command][1]
+    assert run(command, text.replace("\n", "\r")) == run(command, text)
+
+
+def test_an_empty_file_of_rules_gets_a_warning(run):
+    assert "has no rules" in run("policy", "\n")[0].stderr

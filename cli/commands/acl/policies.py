@@ -36,7 +36,10 @@ MISSING: Final = "Must specify either the -id or -name parameters"
 
 
 def _rules(text: str) -> str:
-    return read_text(text, failing="Error loading rules: Failed to read file")
+    rules = read_text(text, failing="Error loading rules: Failed to read file")
+    if text and not rules.strip():
+        echo(f"Warning: {text} has no rules", err=True)
+    return rules
 
 
 @group.command("create", usage="-name NAME [options]", http=Http.SERVER, summary="Create a policy")

@@ -1,11 +1,13 @@
 """The one place where TLS contexts are made, so that all verify alike on every Python.
 
-Imports nothing but ``ssl``: proxy workers and the command line use it too.
+Imports little besides ``ssl``: proxy workers and the command line use it too.
 """
 
 from __future__ import annotations
 
+import os
 import ssl
+from contextlib import ExitStack
 from functools import lru_cache
 from typing import Final
 
@@ -53,6 +55,29 @@ def add_trust_anchors(context: ssl.SSLContext, pem: bytes) -> None:
     """
     # bundles have comments between their certificates, in any encoding
     context.load_verify_locations(cadata=pem.decode("ascii", "ignore"))
+
+
+def load_identity(context: ssl.SSLContext, chain_pem: str, key_pem: str) -> None:
+    """Have ``context`` present a certificate whose key is in memory only.
+
+    ``ssl`` reads nothing but paths, so both are passed through pipes.
+
+    Raises:
+        OSError: they are unusable (``ssl.SSLError``), or longer than a pipe holds.
+    """
+    with ExitStack() as stack:
+        paths: list[str] = []
+        for content in (chain_pem.encode(), key_pem.encode()):
+            reading, writing = os.pipe()
+            stack.callback(os.close, reading)
+            try:
+                os.set_blocking(writing, False)
+                if os.write(writing, content) < len(content):
+                    raise OSError("the certificate chain is too long")
+            finally:
+                os.close(writing)
+            paths.append(f"/dev/fd/{reading}")
+        context.load_cert_chain(paths[0], paths[1], password="")
 
 
 @lru_cache(maxsize=64)

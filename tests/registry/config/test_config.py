@@ -145,8 +145,8 @@ def test_a_list_of_one_object_is_an_object():
     assert config("ports = [{ http = 1 }]").ports.http == 1
 
 
-def test_keys_ignore_case_and_integers_drop_their_fraction():
-    found = config("SERVER = true Ports { HTTP = 1.5 dns = 0x10 }")
+def test_keys_ignore_case_and_integers_may_have_a_point():
+    found = config("SERVER = true Ports { HTTP = 1.0 dns = 0x10 }")
     assert (found.server, found.ports.http, found.ports.dns) == (True, 1, 16)
 
 

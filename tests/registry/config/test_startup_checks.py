@@ -18,8 +18,8 @@ from ..config_builders import config, loaded
             "Invalid log level: zzz. Valid log levels are: [TRACE DEBUG INFO WARN ERR ERROR]",
         ),
         (
-            'retry_join = ["provider=aws tag_key=a secret_access_key=b"]',
-            "retry_join: cloud auto-join (provider=aws) is not supported. "
+            'retry_join = ["provider=gce tag_key=a secret_access_key=b"]',
+            "retry_join: cloud auto-join (provider=gce) is not built; only aws and k8s are. "
             "List the addresses, or a DNS name that resolves to them.",
         ),
         (
@@ -30,6 +30,15 @@ from ..config_builders import config, loaded
             "verify_incoming = true",
             "VerifyIncoming set but no CA certificates were provided",
         ),
+        (
+            "auto_encrypt { tls = true }",
+            "auto_encrypt.tls needs ca_file or ca_path, to verify the servers.",
+        ),
+        (
+            "server = true auto_encrypt { tls = true }",
+            "auto_encrypt.tls can only be used on a client.",
+        ),
+        ('auto_encrypt { ip_san = ["a"] }', 'auto_encrypt.ip_san: "a" is not an IP address'),
         ("verify_outgoing = true", "VerifyOutgoing set, and no CA certificate provided!"),
         ("verify_server_hostname = true", "VerifyOutgoing set, and no CA certificate provided!"),
         (
