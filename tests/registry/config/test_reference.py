@@ -20,7 +20,6 @@ def test_every_setting_has_a_name_of_its_own_and_a_help_of_one_line():
 
 
 UNSEEN = {
-    "use_auto_cert",
     # read under a name that is put together
     "advertise_addr_wan_ipv4", "advertise_addr_wan_ipv6",
 }  # fmt: skip
