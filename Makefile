@@ -36,6 +36,7 @@ lint: $(STAMP)  ## Check format, lint, types and imports only
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
+	tests/registry/ui/lint.sh
 
 docs: $(STAMP)  ## Regenerate the reference pages: commands, configuration, HTTP API, metrics
 	PYTHONPATH=tests $(BIN)/python -m docgen

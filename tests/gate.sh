@@ -27,7 +27,8 @@ run_tests 0 --timeout 120 -m "not acceptance" --ignore tests/acceptance "${simul
   tee "$logs/unit" || failed+=(unit)
 wait "$peers" # a failure is reported by the script, and the tests that need a peer are skipped
 
-{ nice -n 19 "$bin/lint-imports" && nice -n 19 "$bin/mypy"; } >"$logs/static" 2>&1 &
+tests/registry/ui/lint.sh --install >/dev/null || failed+=(npm) # the browser tests need axe-core
+{ nice -n 19 "$bin/lint-imports" && nice -n 19 "$bin/mypy" && nice -n 19 tests/registry/ui/lint.sh; } >"$logs/static" 2>&1 &
 static=$!
 run_tests 19 --timeout 600 -m "not acceptance" "${simulated[@]}" >"$logs/simulated" 2>&1 &
 background=$!
