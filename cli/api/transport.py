@@ -109,7 +109,10 @@ class Endpoint:
 
 def _dial_tcp(wanted: str, port: int, timeout: float) -> socket.socket:
     try:
-        found = socket.getaddrinfo(wanted or "localhost", port, type=socket.SOCK_STREAM)
+        name = wanted or "localhost"  # as bytes, it needs no IDNA codec, which is slow to import
+        found = socket.getaddrinfo(
+            name.encode() if name.isascii() else name, port, type=socket.SOCK_STREAM
+        )
     except (socket.gaierror, UnicodeError) as error:
         raise DialFailed(f"dial tcp: lookup {wanted}: no such host") from error
     # IPv4 first: Go names the address it tried first, and an agent's own default is IPv4

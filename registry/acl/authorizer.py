@@ -222,7 +222,10 @@ class Authorizer:
                     into[name] = held._replace(access=access)
 
     def allows(self, resource: Resource, name: str, access: Access) -> bool:
-        """Whether ``access`` to the resource ``name`` is allowed. Cached."""
+        """Whether ``access`` to the resource ``name`` is allowed. Cached, except for keys."""
+        if resource == "key":  # too many to cache
+            table = self._tables[resource]
+            return access in _IMPLIES[(table.exact.get(name) or table.find_prefix(name)).access]
         if len(name) > MAX_CACHED_NAME:  # callers choose the names, so bound the cache
             return self._find(resource, name, access).gives(access)
         return self._allows(resource, name, access)

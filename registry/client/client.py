@@ -8,7 +8,6 @@ server keeps current (:mod:`.subscriptions`); its freshness is confirmed by a sm
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 from random import Random
@@ -84,13 +83,19 @@ LEADER_CALLS: Final = (Write, Renew, Operate)
 REPEAT_WINDOW: Final = 10.0
 """A read that is repeated within this many seconds gets a subscription."""
 
+READER_PERIOD: Final = 0.1
+"""Seconds for which one-off reads go to the same server without consulting the server list."""
+
 RELAY_PERIOD: Final = 30.0
 """Seconds until an unreachable leader is tried directly again."""
 
 LOCAL_ONLY: Final = "this request cannot be forwarded to another datacenter"
 
 MAX_CACHED_LENGTH: Final = 4096
-"""Length in characters above which a question is neither cached nor remembered."""
+"""Length in characters above which a question gets no subscription."""
+
+FEW_COPIES: Final = 64
+"""With this many subscriptions, a question needs two repeats to get another."""
 
 MAX_RECENT_READS: Final = 4096
 """Most questions remembered for detecting a repeat."""
@@ -141,7 +146,10 @@ class RemoteServers(WriteAPI):
             agents=agents,
             insists=insists,
         )
-        self._asked: OrderedDict[q.Question, float] = OrderedDict()
+        self._asked: dict[int, tuple[float, int]] = {}
+        """By the hash of a question: when it was last read from a server, and how often."""
+        self._reader = ("", 0.0)
+        """The server for one-off reads, and until when."""
         self._reading: dict[tuple[q.Question, q.Mode], asyncio.Task[Answer]] = {}
         """Reads about to be sent, shared by all callers that want them."""
         self._leader = ""
@@ -228,16 +236,23 @@ class RemoteServers(WriteAPI):
         self, question: q.Question, mode: q.Mode = "default"
     ) -> asyncio.Future[Answer | None] | None:
         """Send a one-off read to a connected server; see :class:`~.interface.Backend`."""
-        if self._limiter.enabled or self._is_hot(question) or not can_ask(question):
+        if self._limiter.enabled or self._is_hot(question):
             return None
-        call = reading_call(question, mode=mode, index=0, wait=0.0)
-        address = next(iter(self._in_order(call)), "")
-        sent = self._callers.begin(address, call)
+        call, now = reading_call(question, mode=mode, index=0, wait=0.0), self._clock.now()
+        address, until = self._reader
+        if mode == "stale" or now >= until:
+            address = next(iter(self._in_order(call)), "")
+            if mode != "stale":
+                self._reader = (address, now + READER_PERIOD)
+        try:
+            sent = self._callers.begin(address, call)
+        except UnicodeEncodeError:  # see can_ask()
+            return None
         if sent is None:
             return None
         self._note_read(question)
         done: asyncio.Future[Answer | None] = asyncio.get_running_loop().create_future()
-        sent.add_done_callback(partial(self._arrived, question, address, self._clock.now(), done))
+        sent.add_done_callback(partial(self._arrived, question, address, now, done))
         return done
 
     def _arrived(
@@ -262,7 +277,7 @@ class RemoteServers(WriteAPI):
             return
         if outcome is None:
             self._leave(address)
-        self._asked.pop(question, None)  # the retry is no repeat
+        self._asked.pop(hash(question), None)  # the retry is no repeat
         done.set_result(None)
 
     async def read(
@@ -300,17 +315,19 @@ class RemoteServers(WriteAPI):
         """Whether ``question`` has a subscription or should get one."""
         if question in self.copies:
             return True
-        before = self._asked.get(question)
-        return before is not None and self._clock.now() - before <= REPEAT_WINDOW
+        before = self._asked.get(hash(question))
+        if before is None or self._clock.now() - before[0] > REPEAT_WINDOW:
+            return False
+        # among many keys a second read is often chance, which is not worth a watch
+        is_repeated = before[1] > 1 or len(self.copies) < FEW_COPIES
+        return is_repeated and q.plain_question(question) not in self._synced
 
     def _note_read(self, question: q.Question) -> None:
         """Remember a one-off read, so that a repeat gets a subscription."""
-        if q.plain_question(question) in self._synced or q.length_of(question) > MAX_CACHED_LENGTH:
-            return
-        self._asked[question] = self._clock.now()
-        self._asked.move_to_end(question)
-        if len(self._asked) > MAX_RECENT_READS:
-            self._asked.popitem(last=False)
+        asked, digest = self._asked, hash(question)
+        if len(asked) >= MAX_RECENT_READS:
+            asked.clear()
+        asked[digest] = (self._clock.now(), asked[digest][1] + 1 if digest in asked else 1)
 
     async def _current(self, question: q.Question, mode: q.Mode) -> Answer:
         """The cached answer if it is as fresh as ``mode`` requires, else one from a server."""
@@ -540,14 +557,18 @@ class RemoteServers(WriteAPI):
     def _failure(self, address: str, outcome: Failed) -> Exception:
         """The error of the server at ``address``. One without a leader is tried last from now."""
         if KINDS.get(outcome.kind) is NoLeader:
-            self._rotation.failed(address)
+            self._leave_for_reads(address)
         return raised(outcome)
 
     def _leave(self, address: str) -> None:
         """Move the server at ``address`` to the end of the list."""
-        self._rotation.failed(address)
+        self._leave_for_reads(address)
         if address == self._leader:
             self._leader = ""
+
+    def _leave_for_reads(self, address: str) -> None:
+        self._rotation.failed(address)
+        self._reader = ("", 0.0)
 
 
 class RelayedServers(RemoteServers):

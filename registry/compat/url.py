@@ -30,11 +30,12 @@ class BadNumber(RegistryError):
 class Query:
     """Query parameters. A name may repeat, and its values stay in order."""
 
-    __slots__ = ("_values", "raw")
+    __slots__ = ("_values", "names", "raw")
 
     def __init__(self, raw: str, values: dict[str, list[str]]) -> None:
         self.raw = raw
         self._values = values
+        self.names = values.keys()
 
     def __contains__(self, name: str) -> bool:
         return name in self._values
@@ -52,7 +53,7 @@ class Query:
 
     def any(self, *names: str) -> bool:
         """Whether one of ``names`` is present, whatever its value."""
-        return bool(self._values) and any(name in self._values for name in names)
+        return not self.names.isdisjoint(names)
 
     def encoded(self, *, without: Iterable[str] = ()) -> str:
         """The query string, sorted by name."""

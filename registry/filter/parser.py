@@ -70,7 +70,10 @@ def parse(text: str) -> Expression:
         raise Malformed(f"{position(text, error.start)}: invalid encoding") from None
     if size > MAX_SIZE_BYTES:
         raise Malformed(f"the expression is longer than {MAX_SIZE_BYTES} bytes")
-    return _Parser(text).parse()
+    try:
+        return _Parser(text, explains=False).parse()
+    except _NoMatch:
+        return _Parser(text, explains=True).parse()
 
 
 def position(text: str, at: int) -> str:
@@ -83,10 +86,16 @@ def position(text: str, at: int) -> str:
     return f"{line}:{column} ({len(text[:at].encode())})"
 
 
+class _NoMatch(Exception):
+    """The text does not parse, and what was expected was not recorded."""
+
+
 class _Parser:
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, *, explains: bool) -> None:
+        """Recording what was expected takes most of the time, and only an error needs it."""
         self._text = text
-        self._farthest = 0
+        self._explains = explains
+        self._farthest = 0 if explains else len(text) + 1
         self._wanted: set[str] = set()
         self._errors: dict[str, None] = {}
         self._depth = 0
@@ -101,6 +110,8 @@ class _Parser:
             self._miss(end, "EOF")
         if self._errors:
             raise Malformed("\n".join(self._errors))
+        if not self._explains:
+            raise _NoMatch
         *most, last = sorted(self._wanted - {"EOF"}) + ["EOF"] * ("EOF" in self._wanted)
         wanted = f"{', '.join(most)} or {last}" if most else last
         raise Malformed(f"{position(text, self._farthest)}: no match found, expected: {wanted}")
@@ -120,14 +131,16 @@ class _Parser:
     def _literal(self, at: int, literal: str) -> int | None:
         if self._text.startswith(literal, at):
             return at + len(literal)
-        self._miss(at, quoted(literal))
+        if self._explains:
+            self._miss(at, quoted(literal))
         return None
 
     def _blank(self, at: int) -> int:
         """The end of the blanks at ``at``, if any."""
         match = _BLANK.match(self._text, at)
         assert match is not None
-        self._miss(match.end(), r"[ \t\r\n]")
+        if self._explains:
+            self._miss(match.end(), r"[ \t\r\n]")
         return match.end()
 
     def _blanks(self, at: int) -> int | None:

@@ -493,9 +493,12 @@ class WithToken(Question, frozen=True, tag="Seen"):
         return f"Seen({self.question!r})"
 
 
+_WRAPPERS = (WithToken, Filtered, Near)
+
+
 def plain_question(question: Question) -> Question:
     """The inner question, without its token, filter and sort wrappers."""
-    while isinstance(question, WithToken | Filtered | Near):
+    while isinstance(question, _WRAPPERS):
         question = question.question
     return question
 

@@ -9,7 +9,7 @@ Source: observed on Consul 1.8.7.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sized
-from functools import cached_property, partial
+from functools import partial
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -60,20 +60,27 @@ class Caller:
         self.view = view
         self.settings = settings
         self._secret = secret
+        # not cached_property, whose lock costs more than a resolution
+        self._granted: Granted | None = None
+        self._authorizer: Authorizer | None = None
 
-    @cached_property
+    @property
     def granted(self) -> Granted:
         """The token's grants.
 
         Raises:
             NoToken: the token does not exist.
         """
-        return resolve(self.view, self._secret, self.settings)
+        if self._granted is None:
+            self._granted = resolve(self.view, self._secret, self.settings)
+        return self._granted
 
-    @cached_property
+    @property
     def authorizer(self) -> Authorizer:
         """The token's authorizer."""
-        return self.granted.authorizer
+        if self._authorizer is None:
+            self._authorizer = self.granted.authorizer
+        return self._authorizer
 
     def require(self, resource: Resource, name: str, access: Access) -> None:
         """Require ``access`` to the resource ``name``.

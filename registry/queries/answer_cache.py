@@ -28,7 +28,7 @@ from lictor.registry.state.store import State
 from lictor.registry.state.table import Topic
 from lictor.registry.state.view import View
 
-from .evaluate import ask
+from .evaluate import ask, split_filter
 
 MAX_ANSWERS: Final = 20_000
 MAX_BYTES: Final = 64 * 1024 * 1024
@@ -279,12 +279,24 @@ class AnswerCache:
 
         The answer is cached, and live, if it may be ``watched`` or the question was asked recently.
         """
-        answer = evaluate(self.state, question, self)
+        split = None if watched else split_filter(question)
+        answer = self._derive(question, *split) if split else evaluate(self.state, question, self)
         self.evaluations += 1
         if watched or self._is_repeat(question):
             self._keep(answer)
         else:
             answer.live = False
+        return answer
+
+    def _derive(self, question: Question, whole: Question, keep: Callable[[Any], object]) -> Answer:
+        """Answer a filtered ``question`` from the ``whole`` one, which all its filters share."""
+        base = self.cached(whole) or self.compute(whole, watched=False)
+        spend(base.weight if base.is_large else 0)
+        before = spent()
+        answer = Answer(question, keep(base.value), base.index, base.topics, self)
+        answer.version, answer.filtered = base.version, base.filtered
+        answer.weight = base.weight + spent() - before
+        answer.evaluated_at = self.state.index - self.state.offset
         return answer
 
     def _is_repeat(self, question: Question) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable
 from ipaddress import ip_address
+from operator import attrgetter
 from typing import Final
 
 from msgspec.structs import replace
@@ -38,6 +39,9 @@ from lictor.registry.state import mesh_config
 from lictor.registry.state.view import View
 
 from . import central_config
+
+_ONLY_PASSING: Final = frozenset({PASSING})
+_status: Final = attrgetter("status")
 
 VIRTUAL_TAG: Final = "consul-virtual"
 """The tagged address under which a mesh instance shows the virtual IP of its service."""
@@ -91,9 +95,9 @@ def instances(
     for row in rows:
         node = view.get(view.state.nodes, row.node.lower())
         is_short = len(wanted) > len(row.service.tags or ())  # bounds the cost by what is stored
-        if not node or is_short or missing_tags(row.service, wanted):
+        if not node or is_short or (wanted and missing_tags(row.service, wanted)):
             continue
-        if _has_meta(node, question.node_meta):
+        if not question.node_meta or _has_meta(node, question.node_meta):
             in_mesh = row.service.kind or row.service.connect.native
             yield node, _with_virtual_ip(view, row) if in_mesh else row
 
@@ -143,7 +147,7 @@ def service_health(view: View, question: q.ServiceHealth) -> list[CheckServiceNo
     result: list[CheckServiceNode] = []
     for node, row in instances(view, question):
         checks = _checks_of(view, node, row)
-        if question.passing and any(check.status != PASSING for check in checks):
+        if question.passing and not _ONLY_PASSING.issuperset(map(_status, checks)):
             continue
         result.append(
             CheckServiceNode(node=node, service=listed_service(row.service), checks=checks)
@@ -153,7 +157,7 @@ def service_health(view: View, question: q.ServiceHealth) -> list[CheckServiceNo
 
 def _checks_of(view: View, node: Node, row: ServiceInstance) -> tuple[HealthCheck, ...]:
     """The checks of an instance and its node, in list format."""
-    return tuple(listed_check(check) for check in checks_on(view, node, row.service.id))
+    return tuple(map(listed_check, checks_on(view, node, row.service.id)))
 
 
 def checks_on(view: View, node: Node, instance: str) -> list[HealthCheck]:
@@ -162,7 +166,7 @@ def checks_on(view: View, node: Node, instance: str) -> list[HealthCheck]:
     own: list[HealthCheck] = []
     for service_id in ("", instance):
         found = view.by(view.state.checks, "instance", (name, service_id))
-        own += sorted(found, key=lambda check: check.check_id.lower())
+        own += sorted(found, key=lambda check: check.check_id.lower()) if found[1:] else found
     return own
 
 

@@ -6,6 +6,7 @@ Handlers read through a :class:`~lictor.registry.state.view.View`, which tracks 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from math import inf
 from typing import Any, Final
 
@@ -174,7 +175,26 @@ def _filtered(view: View, question: q.Filtered) -> object:
         return name_services(view, question.question, matches)
     if isinstance(question.question, q.ListKeys | q.NameKeys):
         return select_keys(view, question.question, matches=matches)
-    value: Any = ask(view, question.question)
+    return _matching(ask(view, question.question), matches)
+
+
+def split_filter(question: q.Question) -> tuple[q.Question, Callable[[Any], object]] | None:
+    """If ``question`` only filters the answer to another: that one, and the filter.
+
+    Raises:
+        Refused: the expression is invalid.
+    """
+    filtered = question.question if type(question) is q.WithToken else question
+    if type(filtered) is not q.Filtered or isinstance(filtered.question, _FILTERED_WITHIN):
+        return None
+    whole = filtered.question
+    matches = compile_filter(filtered.expression, FILTERS[type(q.plain_question(whole))])
+    if type(question) is q.WithToken:
+        whole = replace(question, question=whole)
+    return whole, partial(_matching, matches=matches)
+
+
+def _matching(value: Any, matches: Callable[[Any], bool]) -> object:
     if isinstance(value, NodeWithServices):
         kept = {name: service for name, service in value.services.items() if matches(service)}
         return NodeWithServices(node=value.node, services=kept)
@@ -390,8 +410,25 @@ _FILTERED_WITHIN: Final = (q.NameServices, q.ListKeys, q.NameKeys)
 """Questions that must be filtered during evaluation: their answers are aggregated or truncated."""
 
 
+_NOT_FILTERED_AFTERWARDS: Final = frozenset(
+    {q.Near, q.Filtered, q.WithToken, q.ListKeys, q.NameKeys, q.ReadOperations, q.ReadRights}
+)
+"""Questions for which ACLs can do more than filter the answer."""
+
+
+def _visible(reader: Caller, question: q.Question) -> object:
+    """What ``reader`` may see of the answer to the plain ``question``."""
+    value = ASK[type(question)](reader.view, question)
+    shown = filter_answer(reader, question, value)
+    if shown is not value and is_filtered(question, value, shown):
+        reader.note_filtered()
+    return shown
+
+
 def _with_token(view: View, question: q.WithToken) -> object:
     inner = question.question
+    if type(inner) not in _NOT_FILTERED_AFTERWARDS:
+        return _visible(Caller(view, question.secret, question.manner), inner)
     if isinstance(inner, q.Near) or (
         isinstance(inner, q.Filtered) and not isinstance(inner.question, _FILTERED_WITHIN)
     ):  # unreadable records must not affect the result
@@ -407,12 +444,10 @@ def _with_token(view: View, question: q.WithToken) -> object:
     if isinstance(asked, q.ReadOperations) and (refused := denied_operations(reader, asked)):
         return refused
     if not isinstance(asked, q.ReadRights):
-        value = ask(view, inner)
-        shown = filter_answer(reader, asked, value)
-        # not after ?filter, which could otherwise probe the content of hidden records
-        if inner is asked and is_filtered(asked, value, shown):
-            reader.note_filtered()
-        return shown
+        if inner is asked:
+            return _visible(reader, asked)
+        # not noted after ?filter, which could otherwise probe the content of hidden records
+        return filter_answer(reader, asked, ask(view, inner))
     if not asked.accessor:
         return reader.granted
     reader.require("acl", "", "read")

@@ -88,14 +88,14 @@ class Evaluator:
             if budget.spent > SMALL_QUESTION_UNITS and budget.limit == LOOP_BUDGET:
                 self._charge(budget.spent)
 
-    async def read(self, question: Question) -> Answer:
-        """The answer (I1). It is not live if the state changed during its evaluation.
+    async def read(self, question: Question, *, watched: bool = True) -> Answer:
+        """The answer (I1), as from :meth:`find`. It is not live if the state changed meanwhile.
 
         Raises:
             RegistryError: the question is refused.
         """
         asked_at = self._answers.state.index
-        while (answer := self.find(question)) is None:
+        while (answer := self.find(question, watched=watched)) is None:
             if question not in self._long:
                 await self._next_iteration()
                 continue

@@ -11,6 +11,7 @@ Raft's streams share the port; their first byte is never ``L``.
 
 from __future__ import annotations
 
+from functools import cache
 from struct import Struct
 from typing import Any, Final, TypeAlias, Union, get_args
 
@@ -384,7 +385,7 @@ class Forward(msgspec.Struct, frozen=True, array_like=True, tag=19):
 
 def plain_call(call: Call) -> Call:
     """``call`` without its forwarding and token wrappers."""
-    while isinstance(call, Forward | AuthenticatedCall):
+    while type(call) is AuthenticatedCall or type(call) is Forward:
         call = call.call
     return call
 
@@ -672,7 +673,12 @@ def question_of(call: Read | Watch) -> q.Question:
 
 def value_of(question: q.Question, reading: Reading) -> Any:
     """The answer's value, typed as the question promises."""
-    return msgspec.msgpack.decode(reading.value, type=RESULTS[type(q.plain_question(question))])
+    return _result_decoder(type(q.plain_question(question))).decode(reading.value)
+
+
+@cache
+def _result_decoder(asked: type[q.Question]) -> msgspec.msgpack.Decoder[Any]:
+    return msgspec.msgpack.Decoder(RESULTS[asked])
 
 
 def answer_of(question: q.Question, reading: Reading, owner: AnswerCache) -> Answer:

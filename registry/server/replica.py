@@ -149,7 +149,9 @@ class Replica:
             await self.evaluator.admit()
             return await self.evaluator.read(question)
 
-        return await self._blocking.run(await self.evaluator.read(question), index, wait, current)
+        # DNS reads stale, and can cache only what is live
+        first = await self.evaluator.read(question, watched=bool(index) or mode == "stale")
+        return await self._blocking.run(first, index, wait, current)
 
     async def confirm(self, mode: Mode = "default", *, patient: bool = True) -> None:
         """Wait until the local state is as fresh as the consistency ``mode`` requires.

@@ -42,13 +42,15 @@ class View:
         """The record under a primary key."""
         spend(1)
         self.topics.add((table.name, "key", key))
-        self.at_least(table.key_index(key))
+        if (changed := table.key_index(key)) > self.index:
+            self.index = changed
         return table.rows.get(key)
 
     def by(self, table: Table[R], index: str, entry: Hashable) -> list[R]:
         """The records in one entry of a secondary index, unordered."""
         self.topics.add((table.name, index, entry))
-        self.at_least(table.entry_index(index, entry))
+        if (changed := table.entry_index(index, entry)) > self.index:
+            self.index = changed
         rows = list(table.by(index, entry))
         spend(len(rows) or 1)
         return rows

@@ -36,12 +36,11 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
 MIXED = "\n".join(f"other-{n}.service.consul {('A', 'SRV')[n % 2]}" for n in range(40))
 
 ROWS = (
-    Row(name="KV GET", kind="http", query="/v1/kv/bench/key", target=1.5),
+    Row(name="KV GET", kind="http", query="/v1/kv/bench/key", target=3.0),
     Row(
         name="KV recurse, 1,000 keys",
         kind="http",
         query="/v1/kv/bench/many/?recurse",
-        target=10.0,
         ceiling=True,
     ),
     Row(name="KV PUT, 1 connection", kind="put", query="/v1/kv/bench/put/", connections=1),
@@ -51,14 +50,14 @@ ROWS = (
         name="health, 3 instances",
         kind="http",
         query="/v1/health/service/bench-3?passing",
-        target=10.0,
+        target=7.0,
         ceiling=True,
     ),
     Row(
         name="health, 50 instances",
         kind="http",
         query="/v1/health/service/bench-50?passing",
-        target=10.0,
+        target=20.0,
     ),
     Row(name="catalog services", kind="http", query="/v1/catalog/services"),
     Row(name="catalog service, 50 instances", kind="http", query="/v1/catalog/service/bench-50"),

@@ -1,6 +1,6 @@
 """Every benchmark of ``make bench``, one after the other; fails at the end if any missed a target.
 
-``--quick`` runs each at a small size. Other arguments go to the first one, ``python -m bench``.
+``--quick`` runs each at a small size. Other arguments go to ``python -m bench``.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ class Benchmark(NamedTuple):
 
 
 BENCHMARKS = (
+    Benchmark("bench.production", "--short"),
     Benchmark("bench", "--quick"),
     Benchmark("bench.dns", "--rounds 1 --seconds 1"),
     Benchmark("bench.clusters", "--quick"),
@@ -39,14 +40,11 @@ BENCHMARKS = (
 
 def commands(arguments: list[str]) -> list[list[str]]:
     """What follows ``python -m``, for each benchmark that ``arguments`` ask for."""
-    first, *others = BENCHMARKS
     if {"-h", "--help"} & set(arguments):
-        others = []
+        return [["bench", *arguments]]
     quick = "--quick" in arguments
-    return [
-        [first.module, *arguments],
-        *([each.module, *(each.quick if quick else each.full).split()] for each in others),
-    ]
+    own = {each.module: (each.quick if quick else each.full).split() for each in BENCHMARKS}
+    return [[module, *words] for module, words in (own | {"bench": arguments}).items()]
 
 
 def main(arguments: list[str]) -> int:

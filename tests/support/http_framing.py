@@ -8,7 +8,8 @@ from itertools import accumulate, pairwise
 import h11
 from hypothesis import strategies as st
 
-from lictor.registry.http.server.parser import BadRequest, RequestParser
+from lictor.registry.http.server.headers import BadRequest
+from lictor.registry.http.server.parser import RequestParser
 
 _NON_ASCII_TARGET = re.compile(rb"[^ \n]+ [^ \n]*[\x80-\xff]")
 
@@ -22,13 +23,14 @@ def ours(data, cuts=()):
             parser.buffer += data[start:end]
             while parser.buffer:
                 if message is not None:
-                    parser.read_body(message)
+                    parser.read_body(message.body)
                 elif (message := parser.read_head()) is None:
                     break
-                if message.complete:
+                if message.body is None or message.body.complete:
                     at = end - len(parser.buffer)
-                    found.append((message.method, message.target, message.take_body(), at))
-                    if not message.keep_alive:
+                    body = message.body.take() if message.body else b""
+                    found.append((message.method, message.target, body, at))
+                    if not message.head.keep_alive:
                         return found
                     message = None
     except BadRequest:

@@ -67,11 +67,12 @@ class Client:
         self.network = world.host("client").runtime.network
         self.address = address
 
-    async def http(self, method, path, body=b""):
+    async def http(self, method, path, body=b"", headers=None):
         transport, exchange = await self.network.connect_stream(
             Exchange, self.address, HTTP, timeout=5.0
         )
         head = f"{method} {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n"
+        head += "".join(f"{name}: {value}\r\n" for name, value in (headers or {}).items())
         transport.write(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
         error = await exchange.closed
         if error is not None:

@@ -15,7 +15,7 @@ from lictor.registry.errors import PermissionDenied, Refused
 from lictor.registry.model.questions import ReadRights
 
 from .options import UnknownDatacenter
-from .outcomes import Outcome
+from .outcomes import Ask, Outcome
 from .request import Request
 from .routes import Route
 
@@ -43,7 +43,9 @@ def call_with_acls(route: Route, request: Request) -> Outcome | Awaitable[Outcom
         outcome = route.handler(request)
     except Refused as refusal:
         return _refuse(request, refusal)
-    return _awaited(request, outcome) if isinstance(outcome, Awaitable) else outcome
+    if type(outcome) is Ask or not isinstance(outcome, Awaitable):  # the second test is slow
+        return outcome
+    return _awaited(request, outcome)
 
 
 async def _awaited(request: Request, outcome: Awaitable[Outcome]) -> Outcome:

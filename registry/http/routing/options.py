@@ -58,10 +58,13 @@ class ReadOptions(msgspec.Struct, frozen=True):
 
 DEFAULT: Final = ReadOptions()
 
+_PARAMETERS: Final = frozenset({"stale", "consistent", "max_stale", "cached", "wait", "index"})
+"""Those that :class:`ReadOptions` is made from."""
+
 
 def read_options(query: Query, headers: Mapping[str, str]) -> ReadOptions:
     """Parse the read options from ``query`` and the ``Cache-Control`` header."""
-    if not query.raw and not headers.get("Cache-Control"):
+    if _PARAMETERS.isdisjoint(query.names) and not headers.get("Cache-Control"):
         return DEFAULT
     mode, max_stale, cached = consistency(query, headers)
     cache_control = headers.get("Cache-Control")
@@ -165,6 +168,8 @@ def _is_whole(text: str) -> bool:
 
 def node_meta(query: Query) -> tuple[tuple[str, str], ...]:
     """The ``?node-meta`` filters as pairs; a bare ``key`` matches an empty value."""
+    if "node-meta" not in query:
+        return ()
     pairs = dict(_pair(text) for text in query.all("node-meta"))
     return tuple(sorted(pairs.items()))
 
@@ -183,18 +188,22 @@ def check_datacenter(query: Query, datacenter: str) -> None:
 
 def refuse_namespace(query: Query, headers: Mapping[str, str]) -> None:
     """Reject with 400 a request that names a namespace, which is a Consul Enterprise feature."""
-    if unsupported.NAMESPACES.is_requested(headers.get("X-Consul-Namespace")):
+    named = headers.get("X-Consul-Namespace")
+    if named and unsupported.NAMESPACES.is_requested(named):
         raise bad_request(NAMESPACE_HEADER_REFUSED)
-    if unsupported.NAMESPACES.is_requested(query.get("ns")):
+    if "ns" in query and unsupported.NAMESPACES.is_requested(query.get("ns")):
         raise bad_request(NAMESPACE_REFUSED)
 
 
 def refuse_unsupported(query: Query, headers: Mapping[str, str], path: str = "") -> None:
     """Reject with 400 a request that names a peer, a partition or a sameness group."""
-    if unsupported.PARTITIONS.is_requested(headers.get("X-Consul-Partition")):
+    named = headers.get("X-Consul-Partition")
+    if named and unsupported.PARTITIONS.is_requested(named):
         reason = unsupported.PARTITIONS.reason
         raise bad_request(f'Bad request: Invalid header: "X-Consul-Partition" - {reason}')
-    for name, feature in unsupported.PARAMETERS.items() if query.raw else ():
+    if unsupported.PARAMETERS.keys().isdisjoint(query.names):
+        return
+    for name, feature in unsupported.PARAMETERS.items():
         if name == "ns" or name not in query or (path, name) == PEER_AS_FILTER:
             continue  # a namespace is for refuse_namespace(), whose place depends on the route
         if feature.is_requested(query.all(name)):

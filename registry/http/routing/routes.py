@@ -169,6 +169,9 @@ class Router:
             assert row.method not in endpoint.methods, f"two rows for {row.method} {row.path}"
             endpoint.methods[row.method] = row
         self._longest_subtree = max(map(len, self._subtrees), default=0)
+        slashless = {path[:-1] for path in self._subtrees if path.endswith("/")}
+        self.lacks_slash = slashless.difference(self._exact).__contains__
+        """Whether a path has no exact route, but names a subtree once a slash is added."""
 
     def find(self, path: str) -> Match | None:
         """The most specific endpoint that matches ``path``."""
@@ -185,7 +188,3 @@ class Router:
                 return Match(endpoint, path[end:])
             end = path.rfind("/", 0, end - 1) + 1
         return None
-
-    def lacks_slash(self, path: str) -> bool:
-        """Whether ``path`` has no exact route, but names a subtree once a slash is added."""
-        return path not in self._exact and f"{path}/" in self._subtrees

@@ -32,14 +32,15 @@ class BodyReader:
         Raises:
             TooLarge: it exceeds the route's limit.
         """
-        if route.method == "GET" or route.streams_body:
+        body, length = sent.body, sent.head.length
+        if body is None or route.method == "GET" or route.streams_body:
             return b""
-        if sent.length is None:  # chunked; Consul then limits only transactions
+        if length is None:  # chunked; Consul then limits only transactions
             return self._read(sent, TXN_LIMIT if route.body_limit == TXN_LIMIT else DEFAULT_LIMIT)
         limit: int = getattr(self._config, route.body_limit)
-        if sent.length > limit:
-            raise _too_large(f"({sent.length} bytes)", limit, route.body_limit)
-        return sent.take_body() if sent.complete else self._read(sent, route.body_limit)
+        if length > limit:
+            raise _too_large(f"({length} bytes)", limit, route.body_limit)
+        return body.take() if body.complete else self._read(sent, route.body_limit)
 
     async def _read(self, sent: Message, setting: str) -> bytes:
         limit: int = getattr(self._config, setting)
@@ -52,19 +53,22 @@ class BodyReader:
 
     async def pieces(self, sent: Message, *, since: float | None = None) -> AsyncIterator[bytes]:
         """Yield the body as it arrives. Its timeout counts from ``since``, or from each piece."""
-        if sent.headers.get("Expect") and not (sent.complete or sent.is_http_1_0):
-            sent.send(b"HTTP/1.1 100 Continue\r\n\r\n")
+        body, head = sent.body, sent.head
+        if body is None:
+            return
+        if head.headers.get("Expect") and not (body.complete or head.is_http_1_0):
+            body.send(b"HTTP/1.1 100 Continue\r\n\r\n")
         arrived = asyncio.Event()
-        sent.on_body = arrived.set
-        while sent.body or not sent.complete:
-            if sent.body:
-                yield sent.take_body()
+        body.on_data = arrived.set
+        while body.parts or not body.complete:
+            if body.parts:
+                yield body.take()
                 continue
-            sent.body_since = self._clock.now() if since is None else since
+            body.since = self._clock.now() if since is None else since
             arrived.clear()
-            sent.resume()
+            body.resume()
             await arrived.wait()
-            sent.body_since = None
+            body.since = None
 
 
 def _too_large(size: str, limit: int, setting: str) -> TooLarge:

@@ -22,8 +22,9 @@ from lictor.registry.http.routing.response import LARGE, Dates, Wire
 
 from .encode import Streamed, rejection
 from .exchange import Pending, Work, abandon, finished
+from .headers import BadRequest
 from .limits import ConnectionLimiter
-from .parser import BadRequest, Message, RequestParser
+from .parser import Body, Message, RequestParser
 
 log = structlog.get_logger("http")
 
@@ -117,7 +118,6 @@ class Connection(asyncio.Protocol):
         self._transport = None
         self._limiter.dismiss(self, self._address)
         self._abandon_request()
-        self._parser.close()
         if self._linger is not None:
             self._linger.cancel()
 
@@ -159,10 +159,10 @@ class Connection(asyncio.Protocol):
         transport, parser = self._transport, self._parser
         if transport is None or self._linger is not None:
             return
-        began = self._clock.now()
+        buffer, now = parser.buffer, self._clock.now()
         try:
-            while parser.buffer and not transport.is_closing() and self._step(transport, began):
-                if parser.buffer and self._clock.now() - began > SLICE:
+            while buffer and self._step(transport, now):
+                if buffer and self._clock.now() - now > SLICE:
                     self._yield()
                     return
         except BadRequest as error:
@@ -170,36 +170,43 @@ class Connection(asyncio.Protocol):
         except Exception:
             log.exception("request failed")
             self.abort()
-        if parser.buffer or self._eof or not self._reading:
+        if buffer or self._eof or not self._reading:
             self._suspend(transport)
 
     def _step(self, transport: asyncio.Transport, now: float) -> bool:
         """Parse a head or a part of a body; return whether that was possible."""
-        parser, request = self._parser, self._request
-        if request is not None:
-            if request.complete or request.unread_bytes > MAX_BUFFERED:
-                return False
-            parser.read_body(request)
-            if self._waiting is None:  # it is answered already
-                request.take_body()
-                self._request = None if request.complete else request
-            elif request.on_body is not None:
-                request.on_body()
-            return True
-        if self._drained is not None:
+        parser = self._parser
+        if self._request is not None:
+            return self._read_body(self._request.body)
+        if self._drained is not None or transport.is_closing():
             return False
-        request = parser.read_head()
+        request = parser.read_head(self._address)
         if request is None:
             if self.head_since is None and parser.buffer:
                 self.head_since = now
             return False
         self._request, self._used_at, self.head_since = request, now, None
-        request.remote = self._address
-        if not request.complete:
-            request.send, request.resume = transport.write, self._yield
+        if (body := request.body) is not None:
             if parser.buffer:
-                parser.read_body(request)
-        self._proceed(self._handle(request))
+                parser.read_body(body)
+            if not body.complete:
+                body.send, body.resume = transport.write, self._yield
+        work = self._handle(request)
+        if type(work) is Wire:
+            self._respond(transport, request, work)
+        else:
+            self._proceed(work)
+        return True
+
+    def _read_body(self, body: Body | None) -> bool:
+        if body is None or body.complete or body.unread_bytes > MAX_BUFFERED:
+            return False
+        self._parser.read_body(body)
+        if self._waiting is None:  # the request is answered already
+            body.take()
+            self._request = None if body.complete else self._request
+        elif body.on_data is not None:
+            body.on_data()
         return True
 
     def _suspend(self, transport: asyncio.Transport) -> None:
@@ -211,7 +218,9 @@ class Connection(asyncio.Protocol):
         elif request is None or self._waiting is None:
             if not (is_busy and buffered):
                 transport.close()
-        elif _LONG_LIVED.search(request.target) or not (request.complete or buffered):
+        elif _LONG_LIVED.search(request.target) or not (
+            request.body is None or request.body.complete or buffered
+        ):
             transport.close()  # the client has gone, or the body will never end
 
     def _yield(self) -> None:
@@ -245,7 +254,9 @@ class Connection(asyncio.Protocol):
     def _proceed(self, work: Work) -> None:
         """Send the response now, or when it is ready."""
         if isinstance(work, Wire):
-            self._respond(work)
+            transport, request = self._transport, self._request
+            if transport is not None and request is not None and not transport.is_closing():
+                self._respond(transport, request, work)
             return
         if isinstance(work, Streamed):
             work = Pending(asyncio.ensure_future(self._stream(work)), self._streamed)
@@ -259,6 +270,7 @@ class Connection(asyncio.Protocol):
         if future is not self._waiting or then is None:
             return
         self._waiting = self._then = None
+        self._used_at = self._clock.now()
         try:
             if future.cancelled():
                 self.abort()
@@ -270,24 +282,23 @@ class Connection(asyncio.Protocol):
         if (self._parser.buffer or self._eof or not self._reading) and not self._yielded:
             self._serve()
 
-    def _respond(self, wire: Wire) -> None:
-        transport, request = self._transport, self._request
-        if transport is None or request is None or transport.is_closing():
-            return
-        # the rest of a refused body may never come, and the next request would be taken for it
-        stays = request.keep_alive and (
-            request.complete or (wire.status != 413 and "Expect" not in request.headers)
-        )
+    def _respond(self, transport: asyncio.Transport, request: Message, wire: Wire) -> None:
+        head, body = request.head, request.body
+        stays, is_read = head.keep_alive, body is None or body.complete
+        if not is_read and (wire.status == 413 or "Expect" in head.headers):
+            stays = False  # the rest may never come, and the next request would be taken for it
         end = b"Connection: close\r\n\r\n"
         if stays:
-            end = b"Connection: keep-alive\r\n\r\n" if request.is_http_1_0 else b"\r\n"
+            end = b"Connection: keep-alive\r\n\r\n" if head.is_http_1_0 else b"\r\n"
         date = _dates.line(self._clock.wall())
-        body = b"" if request.method == "HEAD" else wire.body
-        if len(body) < LARGE:
-            transport.write(b"".join((wire.head, date, wire.tail, end, body)))
+        content = b"" if request.method == "HEAD" else wire.body
+        if len(content) < LARGE:
+            transport.write(b"".join((wire.head, date, wire.tail, end, content)))
         else:
-            transport.writelines((b"".join((wire.head, date, wire.tail, end)), body))
-        self._answered(transport, request, stays=stays)
+            transport.writelines((b"".join((wire.head, date, wire.tail, end)), content))
+        self._request = None
+        if not (stays and is_read):
+            self._answered(transport, request, stays=stays)
 
     async def _stream(self, streamed: Streamed) -> bool:
         """Send a response as fast as the client reads it; return whether the connection stays."""
@@ -295,8 +306,8 @@ class Connection(asyncio.Protocol):
         try:
             if transport is None or request is None:
                 return False
-            chunked = not request.is_http_1_0
-            stays = chunked and request.keep_alive
+            chunked = not request.head.is_http_1_0
+            stays = chunked and request.head.keep_alive
             end = b"Transfer-Encoding: chunked\r\n" if chunked else b""
             end += b"\r\n" if stays else b"Connection: close\r\n\r\n"
             transport.write(streamed.head + _dates.line(self._clock.wall()) + end)
@@ -319,14 +330,14 @@ class Connection(asyncio.Protocol):
             self._answered(transport, request, stays=stays)
 
     def _answered(self, transport: asyncio.Transport, request: Message, *, stays: bool) -> None:
-        self._request = None
-        self._used_at = self._clock.now()
-        if request.complete:
+        """Close the connection, or skip the rest of the body, if that is needed."""
+        self._request, body = None, request.body
+        if body is None or body.complete:
             if not stays:
                 self._end(transport, LINGER_TIMEOUT if self._parser.buffer else 0.0)
         elif stays:
-            self._request, request.body_since = request, self._used_at
-            request.take_body()
+            self._request, body.since = request, self._clock.now()
+            body.take()
         else:
             self._end(transport, BODY_LINGER_TIMEOUT)
 
@@ -358,7 +369,8 @@ class Connection(asyncio.Protocol):
     @property
     def body_since(self) -> float | None:
         """When the wait for a body began."""
-        return None if self._request is None else self._request.body_since
+        request = self._request
+        return None if request is None or request.body is None else request.body.since
 
     def stalled(self, now: float, config: HTTPConfig) -> bool:
         """Whether the write, header, body or idle timeout has expired."""

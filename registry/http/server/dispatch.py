@@ -34,8 +34,9 @@ from . import large_bodies
 from .admission import operation_of
 from .body import BodyReader
 from .exchange import Exchange, Pending, Work
+from .headers import BadRequest
 from .metrics import HTTPMetrics
-from .parser import BadRequest, Message
+from .parser import Message
 from .reads import Reads
 from .resolve import RouteResolver, unsupported_method
 from .responder import Responder
@@ -83,17 +84,15 @@ class Dispatcher:
             BadRequest: the target is malformed.
         """
         if sent.method == "GET" and (found := self._cache.find(sent)) is not None:
-            if isinstance(found, Wire):
-                return found
-            return Pending(found, partial(self._confirmed, sent))
+            return found if isinstance(found, Wire) else Pending(found, partial(self._retry, sent))
         return self._route(sent)
 
-    def _confirmed(self, sent: Message, confirmation: asyncio.Future[bool]) -> Work:
+    def _retry(self, sent: Message, confirmation: asyncio.Future[bool]) -> Work:
         found = self._cache.find_confirmed(sent) if confirmation.result() else None
         return found or self._route(sent)
 
     def _route(self, sent: Message) -> Work:
-        if sent.method == "HEAD" and sent.length:  # as in Go's server
+        if sent.method == "HEAD" and sent.head.length:  # as in Go's server
             raise BadRequest
         raw_path, _, raw_query = sent.target.partition("?")
         try:
@@ -102,7 +101,7 @@ class Dispatcher:
             if len(raw_path) > input_limits.PATH.most:
                 too_long = Reply(414, input_limits.PATH.exceeded().encode())
                 return self._encoder.wire(sent, too_long, routed=False)
-            path = decode_path(raw_path)
+            path = decode_path(raw_path) if "%" in raw_path else raw_path
         except ValueError as error:
             raise BadRequest from error
         reply, match = self._resolver.find(sent.method, path, raw_query)
@@ -113,7 +112,8 @@ class Dispatcher:
 
     def _routed(self, sent: Message, match: Match, path: str, raw_query: str) -> Work:
         """Continue with the endpoint that ``path`` matched."""
-        refusal = self._resolver.refusal(sent.method, path, sent.remote, sent.headers)
+        head = sent.head
+        refusal = self._resolver.refusal(sent.method, path, sent.remote, head.headers)
         if refusal is not None:
             return self._encoder.wire(sent, refusal)
         try:
@@ -123,23 +123,24 @@ class Dispatcher:
         except TooLarge as error:
             return self._encoder.wire(sent, Reply(400, str(error).encode()))
         route, context = match.endpoint.methods.get(sent.method), self._context
+        pretty = context.config.pretty or "pretty" in query.names
         if route is None:
-            pretty = context.config.pretty or "pretty" in query
             return self._encoder.wire(sent, unsupported_method(sent.method, match), pretty=pretty)
         request = Request(
             method=sent.method,
             path=path,
             rest=match.rest,
             query=query,
-            headers=sent.headers,
+            headers=head.headers,
             body=b"",
             remote=sent.remote,
             context=context,
             pieces=self._bodies.pieces(sent) if route.streams_body else None,
         )
-        exchange = Exchange(sent, route, query, request, token_of(sent.headers, query))
+        token = token_of(head.headers, query) if "token" in query.names else head.token
+        exchange = Exchange(sent, route, query, request, token, pretty)
         try:
-            body = b"" if sent.length == 0 else self._bodies.whole(sent, route)
+            body = b"" if sent.body is None else self._bodies.whole(sent, route)
             if isinstance(body, bytes):
                 return self._admit(exchange, body)
         except Exception as error:  # noqa: BLE001 - becomes a response; logged if unexpected
@@ -171,11 +172,12 @@ class Dispatcher:
         request, route = exchange.request, exchange.route
         if route.group.gate is not None:
             route.group.gate(request)
-        if route.namespaced:
-            options.refuse_namespace(exchange.query, request.headers)
-        options.refuse_unsupported(exchange.query, request.headers, request.path)
-        if route.blocking or route.reads_options:
-            request.read_options  # noqa: B018 - its errors come before the handler's
+        if exchange.query.raw or exchange.sent.head.has_options:
+            if route.namespaced:
+                options.refuse_namespace(exchange.query, request.headers)
+            options.refuse_unsupported(exchange.query, request.headers, request.path)
+            if route.blocking or route.reads_options:
+                request.read_options  # noqa: B018 - its errors come before the handler's
         decide = route.handler if self._context.tokens is None else partial(call_with_acls, route)
         if request.body and large_bodies.is_large(route, request.body):
             decide = partial(large_bodies.handled, route, decide)

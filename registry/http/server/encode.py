@@ -8,22 +8,17 @@ from functools import lru_cache
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
-from multidict import istr
-
 from lictor.registry.compat.encoding import indent_json
 from lictor.registry.http.routing.interfaces import HTTPConfig
 from lictor.registry.http.routing.outcomes import JSON, TEXT, Parts, Reply, Stream
 from lictor.registry.http.routing.response import (
     GzipCache,
     Wire,
-    accepts_gzip,
     canonical,
     index_headers,
 )
 
 from .parser import Message
-
-ACCEPT_ENCODING: Final = istr("Accept-Encoding")
 
 OCTETS: Final = "application/octet-stream"
 SNIFFED: Final = 512
@@ -76,8 +71,7 @@ class ResponseEncoder:
             body = indent_json(body)
         if body and not content_type:
             guessed = OCTETS if _BINARY.search(body, 0, SNIFFED) else TEXT
-        accepted = sent.headers.get(ACCEPT_ENCODING) if routed and body else None
-        zipped = accepted is not None and accepts_gzip(accepted)
+        zipped = sent.head.accepts_gzip and routed and body != b""
         if zipped:  # Consul's gzip handler sniffs the type before Go's server would
             body, content_type, guessed = self._zipper.zipped(body), content_type or guessed, ""
         form = (reply.status, content_type, routed, zipped, read)

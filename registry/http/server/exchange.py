@@ -28,6 +28,8 @@ class Exchange(msgspec.Struct):
     """What the handler gets. Its body is set when that has been read."""
     token: str
     """The ACL token that was sent, if any."""
+    pretty: bool
+    """Whether JSON is indented."""
 
 
 class Pending(msgspec.Struct):

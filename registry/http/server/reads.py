@@ -18,7 +18,7 @@ from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.options import ReadOptions
 from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
 from lictor.registry.http.routing.request import ServerContext
-from lictor.registry.http.routing.response import Wire, accepts_gzip, cache_headers
+from lictor.registry.http.routing.response import Wire, cache_headers
 from lictor.registry.limits.budget import spend
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.model.questions import Filtered, Near, Question
@@ -33,6 +33,9 @@ from .response_cache import Freshness, ResponseCache
 
 MIN_WAIT: Final = 0.001
 """The wait in seconds of a blocking query at its deadline, since 0 would mean the default."""
+
+ONE_RECORD: Final = 1
+"""The weight of an answer that cannot be too slow to encode on the event loop."""
 
 DISCOVERY: Final = ("/v1/catalog", "/v1/health")
 """The routes to which ``discovery_max_stale`` applies."""
@@ -50,6 +53,7 @@ class Reads:
     ) -> None:
         self._context = context
         self._responder = responder
+        self._encoder = responder.encoder
         self._cache = cache
         self._limiter = limiter
         self._pages = pagination.PageCache()
@@ -158,8 +162,13 @@ class Reads:
         if read.mode == "stale":
             server = context.server
             status = (server.known_leader, server.last_contact, answer.filtered, effective)
-        build = partial(self._encode, exchange, ask, answer, status, None)
-        work = self._responder.render(exchange, build, answer)
+        work: Work
+        if answer.weight <= ONE_RECORD and ask.kept:
+            work = self._encode(exchange, ask, answer, status, None)
+            self._responder.count(exchange, work.status)
+        else:
+            build = partial(self._encode, exchange, ask, answer, status, None)
+            work = self._responder.render(exchange, build, answer)
         # local only: our servers do not see changes in other datacenters
         if answer.live and read.plain and ask.kept and not (ask.once or context.is_remote):
             freshness: Freshness = "stale" if read.mode == "stale" else "default"
@@ -209,13 +218,13 @@ class Reads:
             try:
                 reply = ask.present(answer)
             except StatusError as error:
-                accepted = exchange.sent.headers.get("Accept-Encoding", "")
-                if str(error) or not accepts_gzip(accepted):
+                if str(error) or not exchange.sent.head.accepts_gzip:
                     raise
                 reply = Reply(error.status)
         if headers:
             reply = replace(reply, headers={**headers, **reply.headers})
-        return self._responder.encode(exchange, reply, status, answer.index)
+        sent, pretty = exchange.sent, exchange.pretty
+        return self._encoder.wire(sent, reply, status, answer.index, pretty=pretty)
 
 
 def _refined(exchange: Exchange, plain: Question) -> Question:

@@ -34,7 +34,7 @@ class RouteResolver:
 
     def find(self, method: str, path: str, raw_query: str) -> tuple[Reply | None, Match | None]:
         """The match for ``path``, or else the reply to send."""
-        if self._config.filter_unprintable and not is_printable(path):
+        if self._config.filter_unprintable and not (path.isprintable() or is_printable(path)):
             return Reply(400), None
         if path == "*":
             return Reply(200 if method == "OPTIONS" else 400), None

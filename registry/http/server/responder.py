@@ -21,7 +21,7 @@ from lictor.registry.limits.rate_limits import retry_after
 from lictor.registry.limits.workers import Workers
 from lictor.registry.queries.answer_cache import Answer
 
-from .encode import ReadStatus, ResponseEncoder, Streamed
+from .encode import ResponseEncoder, Streamed
 from .exchange import Exchange, Pending, Work, finished
 from .metrics import HTTPMetrics
 
@@ -42,12 +42,9 @@ class Responder:
         self._counts = metrics.answers
         self._workers = Workers(context.runtime.offload)
 
-    def encode(
-        self, exchange: Exchange, reply: Reply, read: ReadStatus | None = None, index: int = 0
-    ) -> Wire:
+    def encode(self, exchange: Exchange, reply: Reply) -> Wire:
         """``reply`` as bytes; also from a worker thread."""
-        pretty = self._config.pretty or (bool(exchange.query.raw) and "pretty" in exchange.query)
-        return self.encoder.wire(exchange.sent, reply, read, index, pretty=pretty)
+        return self.encoder.wire(exchange.sent, reply, pretty=exchange.pretty)
 
     def count(self, exchange: Exchange, status: int) -> None:
         """Count a response in the metrics."""

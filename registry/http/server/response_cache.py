@@ -1,6 +1,6 @@
 """The response cache: the encoded responses of repeated reads.
 
-The key is what a read depends on: its target, the headers in :data:`VARY`, and the caller's
+The key is what a read depends on: its target, the headers in ``headers.VARY``, and the caller's
 authorizer. Tokens with the same permissions share entries. Where the authorizer is not known
 without an RPC, as on a client agent, the token itself takes its place.
 
@@ -21,12 +21,10 @@ from collections.abc import Hashable
 from typing import Final, Literal
 
 import msgspec
-from multidict import istr
 
 from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.backend.interface import Backend
 from lictor.registry.errors import RegistryError
-from lictor.registry.http.routing.request import token_of
 from lictor.registry.http.routing.response import Wire, contact_lines
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.model.questions import WithToken
@@ -35,15 +33,6 @@ from lictor.runtime.interfaces import Clock
 
 from .exchange import Exchange
 from .parser import Message
-
-VARY: Final = (
-    istr("Accept-Encoding"),
-    istr("Cache-Control"),
-    istr("User-Agent"),
-    istr("X-Consul-Namespace"),
-    istr("X-Consul-Partition"),
-)
-"""The headers that can affect a cacheable read, besides those that carry the token."""
 
 MAX_KEY: Final = 2048
 """The most characters of a cacheable target, token and headers together."""
@@ -131,7 +120,7 @@ class ResponseCache:
         if isinstance(question, WithToken) and question.secret != secret:
             return  # the agent's default token has changed meanwhile
         key = self._key(sent)
-        key_size = sum(len(part) for part in key if isinstance(part, str))
+        key_size = len(sent.target) + len(sent.head.vary) + len(sent.head.token)
         size = key_size + len(wire.head) + len(wire.tail) + len(wire.body)
         if key_size > MAX_KEY or size > self._max_bytes // 8:
             return
@@ -155,9 +144,9 @@ class ResponseCache:
         """A ``?token`` is part of the target, and takes precedence over the caller named here."""
         caller: Hashable = None
         if self._tokens is not None:
-            secret = token_of(sent.headers) or self._tokens.default
+            secret = sent.head.token or self._tokens.default
             caller = self._servers.authorizer_of(secret) or secret
-        return (sent.target, caller, *map(sent.headers.get, VARY))
+        return (sent.target, caller, sent.head.vary)
 
     def _live_entry(self, sent: Message) -> _Entry | None:
         key = self._key(sent)

@@ -14,7 +14,7 @@ from lictor.registry.errors import Unavailable
 from lictor.registry.http import api
 from lictor.registry.http.server import server
 from lictor.registry.http.server.connection import MAX_BUFFERED
-from lictor.registry.http.server.response_cache import VARY
+from lictor.registry.http.server.headers import VARY
 
 
 async def warm(client, path):
@@ -297,7 +297,7 @@ def test_every_header_that_a_handler_reads_is_in_the_key_or_not_for_a_cached_rea
     read = set(re.findall(r'headers\.get\(\s*"([\w-]+)"', text))
     tokens = {"X-Consul-Token", "Authorization"}
     uncached = {"Accept", "Expect", "Host", "Origin", "Sec-Fetch-Site", "X-Forwarded-For"}
-    assert tokens <= read <= {*map(str, VARY), *tokens, *uncached}
+    assert tokens <= read <= {*VARY, *tokens, *uncached}
 
 
 async def test_the_oldest_responses_are_evicted(monkeypatch):

@@ -10,7 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from support import http_framing
 
-from lictor.registry.http.server.parser import MAX_HEAD, MAX_HEADERS, BadRequest, RequestParser
+from lictor.registry.http.server.headers import MAX_HEADERS, BadRequest
+from lictor.registry.http.server.parser import MAX_HEAD, RequestParser
 
 GET = b"GET /v1/kv/a?raw HTTP/1.1\r\nHost: x\r\nX-Consul-Token: t \r\n\r\n"
 PUT = b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\nContent-Length: 3\r\n\r\n\r\n\x00"
@@ -22,22 +23,26 @@ def parse(data):
     parser = RequestParser()
     parser.buffer += data
     message = parser.read_head()
-    while message is not None and parser.buffer and not message.complete:
-        parser.read_body(message)
+    while message is not None and message.body and parser.buffer and not message.body.complete:
+        parser.read_body(message.body)
     return message
 
 
 def test_a_request_is_read():
     request = parse(GET)
-    assert (request.method, request.target, request.complete) == ("GET", "/v1/kv/a?raw", True)
-    assert request.headers["x-consul-token"] == "t"
-    assert request.keep_alive
-    assert not parse(GET.replace(b"Host: x", b"Host: x\r\nConnection: Close")).keep_alive
+    assert (request.method, request.target, request.body) == ("GET", "/v1/kv/a?raw", None)
+    assert request.head.headers["x-consul-token"] == "t"
+    assert request.head.keep_alive
+    assert not parse(GET.replace(b"Host: x", b"Host: x\r\nConnection: Close")).head.keep_alive
 
 
 def test_a_body_may_be_any_bytes():
     request = parse(PUT + GET)
-    assert (request.take_body(), request.length, request.complete) == (b"\r\n\x00", 3, True)
+    assert (request.body.take(), request.head.length, request.body.complete) == (
+        b"\r\n\x00",
+        3,
+        True,
+    )
 
 
 def test_a_method_may_be_any_word():
@@ -47,8 +52,8 @@ def test_a_method_may_be_any_word():
 
 def test_a_trailer_is_not_a_header():
     request = parse(CHUNKED + b"1\r\na\r\n0\r\nX-Consul-Token: t\r\n\r\n")
-    assert (request.take_body(), request.complete) == (b"a", True)
-    assert "X-Consul-Token" not in request.headers
+    assert (request.body.take(), request.body.complete) == (b"a", True)
+    assert "X-Consul-Token" not in request.head.headers
 
 
 @pytest.mark.parametrize(
