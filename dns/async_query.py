@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
-from lictor.registry.errors import RegistryError
+from lictor.registry.errors import NoLeader, RegistryError
 from lictor.registry.model.questions import Question
 from lictor.registry.queries.answer_cache import Answer
 from lictor.runtime.interfaces import Clock
@@ -60,13 +61,18 @@ class AsyncQuery:
         enough: int,
         client: str = "",
         trace: Trace = NO_TRACE,
+        needs: NeedsFetch | None = None,
     ) -> Reply:
         """The reply to ``query``, before truncation. The other arguments go into its context.
+
+        ``needs`` is what an earlier attempt found missing.
 
         Raises:
             RegistryError: the registry cannot answer.
         """
         reply = Reply(rcode=SERVFAIL)
+        if needs is not None:
+            await self._read(needs)
         for _ in range(MAX_ROUNDS):
             wall = self._clock.wall()
             context = Context(
@@ -111,7 +117,11 @@ class AsyncQuery:
             return
         question, datacenter = unread.question, unread.datacenter
         try:
-            found = await self._source.read(question, datacenter, until=self._until)
+            found = None
+            if unread.sent is not None:
+                with suppress(NoLeader):  # the read below waits for one
+                    found = await asyncio.shield(unread.sent)
+            found = found or await self._source.read(question, datacenter, until=self._until)
         except RegistryError as error:
             self._known[question, datacenter] = error
         else:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, Protocol
 
@@ -39,15 +40,16 @@ class RemoteRegistry(Protocol):
 class Registry(Protocol):
     """What DNS needs of the registry."""
 
-    def ask(self, question: Question) -> Answer:
-        """A fresh answer from local state, without waiting.
+    def try_read(
+        self, question: Question, mode: Mode = "default"
+    ) -> Answer | asyncio.Future[Answer | None] | None:
+        """The answer, a read that is under way, or ``None`` if :meth:`read` must be used.
 
-        Raises:
-            NoLeader: freshness cannot be guaranteed now; :meth:`read` may succeed.
+        What is asked once is neither cached nor watched, so its answer is not live.
         """
 
     def may_answer(self) -> bool:
-        """Whether :meth:`ask` may be used now."""
+        """Whether a live answer may be reused now, in the default consistency mode."""
 
     def may_be_stale(self) -> bool:
         """Whether a live answer may be reused when stale reads are allowed."""
@@ -98,7 +100,6 @@ class DNSBackend:
         self._cached = cached
         self._runtime = runtime
         self.options = options
-        self.ask = registry.ask
         self.stale = 0
         """Answers served after more than ``STALE_THRESHOLD`` seconds without leader contact."""
 
@@ -106,6 +107,28 @@ class DNSBackend:
         """Whether a cached answer that is still live may be served."""
         registry = self._registry
         return registry.may_answer() or (registry.may_be_stale() and self._may_be_stale())
+
+    def ask(self, question: Question) -> Answer:
+        """The answer from the local state.
+
+        Raises:
+            NeedsFetch: it takes time.
+            RegistryError: the registry refuses.
+        """
+        registry = self._registry
+        if registry.may_answer():
+            found = registry.try_read(question)
+        elif self.options.use_cache:
+            found = None
+        else:
+            stale = self._may_be_stale()
+            found = registry.try_read(question, "stale" if stale else "default")
+            self.stale += stale and found is not None and registry.last_contact > STALE_THRESHOLD
+        if isinstance(found, Answer):
+            return found
+        if found is not None:  # nobody awaits it if the query is shed
+            found.add_done_callback(lambda done: done.cancelled() or done.exception())
+        raise NeedsAnswer(question, sent=found)
 
     async def read(
         self, question: Question, datacenter: str = "", *, until: float
@@ -146,7 +169,7 @@ class DNSBackend:
             raise NeedsAnswer(question, datacenter)
 
     def datacenters(self) -> Sequence[str]:
-        """Always raises :class:`Unread`: the list of datacenters must be fetched."""
+        """Always raises :class:`NeedsFetch`: the list of datacenters must be fetched."""
         raise NeedsDatacenters
 
     async def read_datacenters(self) -> list[str]:

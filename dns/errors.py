@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from lictor.registry.model.questions import Question
+from lictor.registry.queries.answer_cache import Answer
 
 
 class DNSError(Exception):
@@ -32,8 +35,15 @@ class NeedsDatacenters(NeedsFetch):
 class NeedsAnswer(NeedsFetch):
     """A registry answer must be fetched."""
 
-    def __init__(self, question: Question, datacenter: str = "") -> None:
-        super().__init__(f"not read yet: {question}")
+    def __init__(
+        self,
+        question: Question,
+        datacenter: str = "",
+        sent: asyncio.Future[Answer | None] | None = None,
+    ) -> None:
+        super().__init__("not read yet")
         self.question = question
         self.datacenter = datacenter
         """Empty for the local datacenter."""
+        self.sent = sent
+        """The read, if it is under way. Without a result it must be repeated."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from lictor.registry.model.questions import Question
 from lictor.registry.queries.answer_cache import Answer
 
 from .names import Name
@@ -46,6 +47,8 @@ class Reply:
     """Scope prefix length of the EDNS client subnet, in bits."""
     reason: str = ""
     """Why the reply is empty or an error."""
+    absent_from: Question | None = None
+    """A listing that alone decides this NXDOMAIN: it lacks the first label of the name."""
     depends_on: list[Answer] = field(default_factory=list)
     """The reply is valid while all of these are live."""
     missing: set[tuple[Name, int]] = field(default_factory=set)

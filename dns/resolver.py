@@ -42,6 +42,9 @@ NO_GATEWAY: Final = "no ingress gateway exposes the service"
 NO_TYPE: Final = "the name has no record of this type"
 NAMES_BELOW: Final = "the name only has names below it"
 
+_SERVICES: Final = q.NameServices()
+_NODES: Final = q.ListNodes()
+
 _CLASSES: Final = (b"\0\1", b"\0\xff")
 """IN and ANY, as the last bytes of a question."""
 
@@ -174,6 +177,8 @@ class Resolver:
         if not answer.value and self._has_tags_below(lookup, context, reply):
             self._no_data(reply, context, NAMES_BELOW)
             return
+        if not (answer.value or tags or lookup.connect) and self._is_local(lookup.datacenter):
+            reply.absent_from = _SERVICES
         if context.trace.wanted and tags:
             untagged = msgspec.structs.replace(question, tags=())
             everybody = self._ask(untagged, lookup.datacenter, context, reply)
@@ -245,10 +250,12 @@ class Resolver:
             return
         node: Node | None = answer.value
         if node is None:
-            if self._is_parent(q.ListNodes(), lookup, context, reply):
+            if self._is_parent(_NODES, lookup, context, reply):
                 self._no_data(reply, context, NAMES_BELOW)
             else:
                 self._deny(reply, context, f'there is no node "{lookup.name}"')
+                if "." not in lookup.name and self._is_local(lookup.datacenter):
+                    reply.absent_from = _NODES
             return
         ttl = self._trace_ttl(self._ttls.node, context)
         if qtype != TXT:
@@ -333,7 +340,7 @@ class Resolver:
             found = answer.value if answer is not None else ()
             return lookup.tag in parents(tag for it in found for tag in it.service.tags or ())
         return lookup.name.startswith("_") and (
-            lookup.name == "_tcp" or self._is_parent(q.NameServices(), lookup, context, reply)
+            lookup.name == "_tcp" or self._is_parent(_SERVICES, lookup, context, reply)
         )
 
     # -- instances ---------------------------------------------------------------------------------

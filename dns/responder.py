@@ -6,11 +6,13 @@ A reply that has to wait, such as for a recursor, is returned as a coroutine.
 from __future__ import annotations
 
 from collections.abc import Coroutine
+from contextlib import suppress
 from typing import Final, TypeAlias
 
 import structlog
 
-from lictor.registry.errors import NoLeader, RegistryError
+from lictor.registry.errors import RegistryError
+from lictor.registry.model.questions import Question
 from lictor.runtime.interfaces import Runtime
 
 from . import wire
@@ -20,12 +22,13 @@ from .context import Context
 from .errors import NeedsFetch
 from .explanation import Evidence, Explanation, explain
 from .metrics import DNSMetrics
+from .negative_cache import Listing
 from .options import DNSOptions
 from .records import AAAA, CNAME, A
 from .recursors import Recursors
 from .reply import Reply
 from .resolver import Resolver
-from .response_cache import NAME_OFFSET, ResponseCache
+from .response_cache import ResponseCache
 from .shuffle import MAX_PERMUTED, Shuffler, ring_of
 from .trace import RecordingTrace
 from .truncation import MAX_TCP_ANSWERS, enough, fit, shorten, udp_size
@@ -66,6 +69,7 @@ class Responder:
         wall, may_repeat = runtime.clock.wall, self._source.may_repeat
         self.udp = ResponseCache(runtime.rng, wall, may_repeat)
         self.tcp = ResponseCache(runtime.rng, wall, may_repeat)
+        self._listings: dict[Question, Listing] = {}
         metrics.caches = (self.udp, self.tcp)
         metrics.source = self._source
 
@@ -80,6 +84,7 @@ class Responder:
         """Clear the response caches."""
         self.udp.clear()
         self.tcp.clear()
+        self._listings.clear()
 
     def respond(self, packet: bytes, *, tcp: bool, client: str = "") -> bytes | Deferred | None:
         """The reply to ``packet`` from address ``client``, possibly deferred; ``None`` to drop it.
@@ -105,13 +110,20 @@ class Responder:
         )
         try:
             reply = self._resolver.resolve(query, context)
-        except (NoLeader, NeedsFetch):
-            return self._respond_later(packet, query, shuffler, tcp=tcp, client=client)
+        except NeedsFetch as needs:
+            needs.__traceback__ = None  # or its frames would live until a garbage collection
+            return self._respond_later(packet, query, shuffler, needs, tcp=tcp, client=client)
         except Exception as error:  # noqa: BLE001 - logged, and answered with wire.SERVFAIL
             reply = _failed(error)
         if self._recursors and (reply.outside or reply.missing):
-            return self._respond_later(packet, query, shuffler, tcp=tcp, client=client)
-        return self._finish(packet, query, reply, shuffler, tcp=tcp)
+            return self._respond_later(packet, query, shuffler, None, tcp=tcp, client=client)
+        encoded = self._finish(packet, query, reply, shuffler, tcp=tcp)
+        if (listing := self._due_listing(packet, encoded, reply, tcp=tcp)) is None:
+            return encoded
+        with suppress(NeedsFetch, RegistryError):  # the read below tries again
+            listing.load(self._source.ask(listing.question))
+            return encoded
+        return self._load(listing, encoded)
 
     def refuse(self, packet: bytes) -> bytes | None:
         """The reply to a query that is shed because too many are pending."""
@@ -160,13 +172,20 @@ class Responder:
         return rejected.reply
 
     async def _respond_later(
-        self, packet: bytes, query: wire.Query, shuffler: Shuffler, *, tcp: bool, client: str
+        self,
+        packet: bytes,
+        query: wire.Query,
+        shuffler: Shuffler,
+        needs: NeedsFetch | None,
+        *,
+        tcp: bool,
+        client: str,
     ) -> bytes:
         needed = self._needed(query, shuffler, tcp=tcp)
         async_query = self._async_query()
         try:
             reply = await async_query.reply(
-                query, order=shuffler.order, enough=needed, client=client
+                query, order=shuffler.order, enough=needed, client=client, needs=needs
             )
         except Exception as error:  # noqa: BLE001 - logged, and answered with wire.SERVFAIL
             reply = _failed(error)
@@ -181,7 +200,34 @@ class Responder:
                 self._metrics.relayed += 1
                 too_long = not tcp and len(upstream) > udp_size(query)
                 return wire.truncated_reply(upstream, query) if too_long else upstream
-        return self._finish(packet, query, reply, shuffler, tcp=tcp)
+        encoded = self._finish(packet, query, reply, shuffler, tcp=tcp)
+        listing = self._due_listing(packet, encoded, reply, tcp=tcp)
+        return encoded if listing is None else await self._load(listing, encoded)
+
+    def _due_listing(
+        self, packet: bytes, encoded: bytes, reply: Reply, *, tcp: bool
+    ) -> Listing | None:
+        """Give a denial to the negative cache; return its listing if that should be read now."""
+        question = reply.absent_from
+        if question is None:
+            return None
+        listing = self._listings.get(question)
+        if listing is None:
+            listing = self._listings[question] = Listing(question)
+        if listing.answer is not None:
+            self._cache(tcp=tcp).negative.store(packet[2:], encoded[2:], listing, reply.second)
+        return listing if listing.is_due(reply.second) else None
+
+    async def _load(self, listing: Listing, encoded: bytes) -> bytes:
+        """Read ``listing``, and then return ``encoded``, the reply that waits for that."""
+        try:
+            answer = await self._source.read(listing.question, until=self._runtime.clock.now())
+        except RegistryError as error:
+            log.debug("dns listing not read", error=str(error))
+        else:
+            if answer is not None:
+                listing.load(answer)
+        return encoded
 
     def _finish(
         self, packet: bytes, query: wire.Query, reply: Reply, shuffler: Shuffler, *, tcp: bool
@@ -192,9 +238,11 @@ class Responder:
         self._metrics.resolved[reply.rcode] += 1
         if reply.uncacheable or reply.rcode == wire.SERVFAIL:
             return encoded
+        if not all(answer.live for answer in reply.depends_on):  # asked for the first time
+            return encoded
         ring = None
         if len(listed) == reply.orders > MAX_PERMUTED:  # every instance has its own record
-            at = NAME_OFFSET + len(query.question)
+            at = wire.NAME_OFFSET + len(query.question)
             ring = ring_of(listed, encoded[2:], at=at, shown=len(reply.answers))
         self._cache(tcp=tcp).store(
             packet[2:],

@@ -20,8 +20,9 @@ from typing import Final, TypeAlias
 
 from lictor.registry.queries.answer_cache import Answer
 
+from .negative_cache import NegativeCache
 from .shuffle import TURNS_BYTES, Ring, Shuffler, orders_wanted, turns
-from .wire import HEADER_SIZE
+from .wire import NAME_OFFSET
 
 CacheKey: TypeAlias = bytes | tuple[bytes, bytes, bytes]
 """A query without its id or, for mixed case, (header, lower-cased name, remainder)."""
@@ -30,9 +31,6 @@ MAX_ENTRIES: Final = 8192
 MAX_BYTES: Final = 32 * 1024 * 1024
 MAX_KEY: Final = 512
 """Bytes of the largest query whose reply is cached."""
-
-NAME_OFFSET: Final = HEADER_SIZE - 2
-"""Offset of the name in a query or reply without its id."""
 
 _OVERHEAD: Final = 400
 """Estimated bytes per entry besides its packets."""
@@ -79,6 +77,7 @@ class ResponseCache:
         max_bytes: int = MAX_BYTES,
     ) -> None:
         self.hits = 0
+        self.negative = NegativeCache()
         self._random = rng.random
         self._rng = rng
         self._wall = wall
@@ -113,8 +112,9 @@ class ResponseCache:
             if entry is None and (folded := fold(key)) is not None:
                 entry = get(folded)
             if entry is None or entry.turns is None:
-                found.append(None)
-                missed += 1
+                denial = self.negative.find(key, now) if may_answer else None
+                found.append(denial)
+                missed += denial is None
                 continue
             wire = next(entry.turns, None)
             for answer in entry.answers:  # I1, inlined: this is the whole cost of a hit
@@ -194,6 +194,7 @@ class ResponseCache:
     def clear(self) -> None:
         """Drop every entry."""
         self._entries.clear()
+        self.negative.clear()
         self._bytes = 0
 
     def _cache_key(self, key: bytes) -> CacheKey:

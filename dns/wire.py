@@ -22,6 +22,9 @@ from .records import CNAME, MX, NS, OPT, PTR, SOA, SRV, Record
 HEADER_SIZE: Final = 12
 MAX_MESSAGE: Final = 65535
 
+NAME_OFFSET: Final = HEADER_SIZE - 2
+"""Offset of the name in a query or reply without its id."""
+
 QR: Final = 0x8000
 AA: Final = 0x0400
 TC: Final = 0x0200

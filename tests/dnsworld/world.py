@@ -11,6 +11,7 @@ from lictor.dns.options import DNSOptions
 from lictor.dns.recursors import Recursors
 from lictor.dns.responder import Responder
 from lictor.dns.zone import Zone
+from lictor.registry.errors import NoLeader
 from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.rpc.protocol import Area
 
@@ -37,6 +38,9 @@ class FixtureRegistry:
         if self.error:
             raise self.error
         return self.answers.get(question)
+
+    def try_read(self, question, mode="default"):
+        return None if isinstance(self.error, NoLeader) else self.ask(question)
 
     async def read(self, question, *, mode="default"):
         self.reads.append(mode)
