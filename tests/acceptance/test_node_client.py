@@ -9,6 +9,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from support.newer_fields import as_in_1_8
 
 from acceptance.beside import sides
 from acceptance.processes import REPOSITORY, Agent
@@ -57,7 +58,7 @@ def story(client: Path, agent: Agent) -> list[tuple[str, str]]:
         timeout=60,
         check=True,
     )
-    steps = [json.loads(line) for line in told.stdout.splitlines()]
+    steps = [as_in_1_8(json.loads(line)) for line in told.stdout.splitlines()]
     return [
         (name, INDEX.sub(r'"\1":0', UUID.sub("<id>", json.dumps(came, separators=(",", ":")))))
         for name, came in steps

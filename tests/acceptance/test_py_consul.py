@@ -310,8 +310,10 @@ class TestQuery:
         assert client.query.update(made, "consul", name="pyc-renamed")
         assert client.query.get(made)[0]["Name"] == "pyc-renamed"
 
-    def test_a_query_is_executed_by_id_and_by_name(self, client, made):
-        for query in (made, "pyc-query", "PYC-query"):
+    def test_a_query_is_executed_by_name(self, client, made):
+        with pytest.raises(consul.ConsulException, match="not by ID"):
+            client.query.execute(made)  # this client makes every named query a template
+        for query in ("pyc-query", "PYC-query"):
             found = client.query.execute(query)
             assert found["Service"] == "consul"
             assert [one["Service"]["ID"] for one in found["Nodes"]] == ["consul"]

@@ -366,10 +366,11 @@ def transaction(trial: Trial, size: int) -> None:
     read_catalog(trial, node)
 
 
-@case("transaction: one large value read 64 times", limits.KV_VALUE.most)
+@case("transaction: one large value read by every operation", limits.KV_VALUE.most)
 def repeated_reads(trial: Trial, size: int) -> None:
     ask(trial, "PUT /v1/kv/value", noise(size).encode())
-    ask(trial, "PUT /v1/txn", [{"KV": {"Verb": "get", "Key": "value"}}] * 64)
+    read = {"KV": {"Verb": "get", "Key": "value"}}
+    ask(trial, "PUT /v1/txn", [read] * limits.TXN_OPERATIONS.most)
 
 
 # -- the catalog ----------------------------------------------------------------------------------

@@ -8,6 +8,9 @@ from dataclasses import dataclass
 from support.error_wording import without_reasons
 
 MASKS = [
+    # the read-only policy of later versions, in a list and in JSON
+    (re.compile(r"builtin/global-read-only:\n(   .*\n)+"), ""),
+    (re.compile(r' +\{\n.*\n +"Name": "builtin/global-read-only",[^}]+\},\n'), ""),
     (re.compile(r'\s*"RootCertTTL": "87600h",'), ""),  # a default of later versions
     (re.compile(r", consul-version=[0-9.]+"), ""),  # node metadata of later versions
     (re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}"), "<id>"),
