@@ -15,7 +15,7 @@ from lictor.cli.console.errors import Failure, Refused, error_prefix
 from lictor.cli.console.flags import BOOL, INT, PAIR, TEXT, Flag
 from lictor.cli.console.formats import read_file
 from lictor.cli.console.terminal import echo, echo_data
-from lictor.cli.daemon.envoy import exec_envoy, find_binary, version_of
+from lictor.cli.daemon.envoy import exec_envoy, find_binary, has_ipv6, version_of
 from lictor.cli.daemon.host_env import interface_addresses
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.xds.bootstrap import AgentTLS, Options, bind_address, bootstrap, parse_address
@@ -85,6 +85,7 @@ def _options(agent: Client, kind: str, values: Mapping[str, Any]) -> Options:
         service=destination or found.get("Service") or values["service"] or proxy_id,
         datacenter=found.get("Datacenter", ""),
         node_name=values["node_name"],
+        has_ipv6=not values["bootstrap"] and has_ipv6(),
         token=agent.settings.read_token(),
         agent=grpc.place,
         agent_tls=_agent_tls(agent, grpc),

@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import tempfile
 from collections.abc import Sequence
@@ -71,6 +72,16 @@ def version_of(binary: str) -> str:
         raise Failure(f"==> Couldn't get the version of {binary}: {error}") from error
     found = VERSION.search(done.stdout.decode(errors="replace"))
     return found[1] if found else ""
+
+
+def has_ipv6() -> bool:
+    """Whether this process can listen on the IPv6 loopback address."""
+    try:
+        with socket.socket(socket.AF_INET6) as probe:
+            probe.bind(("::1", 0))
+    except OSError:
+        return False
+    return True
 
 
 def exec_envoy(binary: str, bootstrap: bytes, arguments: Sequence[str]) -> NoReturn:

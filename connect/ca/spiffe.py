@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final, TypeAlias
 from urllib.parse import quote, unquote, urlsplit
 
@@ -142,6 +143,7 @@ def trust_domain(cluster_id: str) -> str:
     return f"{cluster_id}.consul".lower()
 
 
+@lru_cache(maxsize=4096)  # every endpoint of a service has the same one
 def _uri(host: str, *segments: str) -> str:
     return f"{SCHEME}://{host}" + "".join(f"/{quote(one, safe=SAFE)}" for one in segments)
 

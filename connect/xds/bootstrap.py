@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.registry.compat import durations
 
-from .client import ACCESS_LOG_KEY, AGENT_CLUSTER, TOKEN_HEADER
+from .client import ACCESS_LOG_KEY, AGENT_CLUSTER, IPV6_KEY, TOKEN_HEADER
 from .resource import JSON, TYPE_PREFIX
 from .resources.base import (
     ADS,
@@ -67,6 +67,8 @@ class Options:
     service: str
     datacenter: str = ""
     node_name: str = ""
+    has_ipv6: bool = False
+    """Whether Envoy is known to run where it can listen on IPv6 addresses."""
     token: str = field(default="", repr=False)
     agent: Address
     """The agent's gRPC port."""
@@ -106,6 +108,7 @@ def bootstrap(options: Options) -> JSON:
             "cluster": options.service,
             "id": options.proxy_id,
             "metadata": {"namespace": "default", "partition": "default", ACCESS_LOG_KEY: "true"}
+            | ({IPV6_KEY: "true"} if options.has_ipv6 else {})
             | ({"node_name": options.node_name} if options.node_name else {}),
         },
         "layered_runtime": {"layers": [{"name": "base", "static_layer": RUNTIME}]},

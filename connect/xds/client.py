@@ -16,6 +16,7 @@ CERTIFICATE_PROVIDER: Final = "lictor"
 
 # keys of the node metadata in our bootstraps
 ACCESS_LOG_KEY: Final = "lictor_access_log_service"
+IPV6_KEY: Final = "lictor_ipv6"
 PROXYLESS_KEY: Final = "lictor_proxyless"
 IDENTITY_KEY: Final = "lictor_service"
 TOKEN_KEY: Final = "lictor_token"  # noqa: S105 - its name
@@ -32,6 +33,8 @@ class Client:
     token: str = field(default="", repr=False)
     reports_traffic: bool = False
     """Whether its bootstrap has :data:`AGENT_CLUSTER`, for the access log service."""
+    has_ipv6: bool = False
+    """Whether it can listen on IPv6 addresses."""
     proxyless: bool = False
     identity: str = ""
     """The service that a proxyless client has a certificate of; empty for plaintext."""

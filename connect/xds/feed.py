@@ -11,9 +11,8 @@ from typing import Final
 
 import structlog
 
-from lictor.connect.proxycfg.agent_api import GRACE, NOT_FOUND, AgentFailure, AgentRefusal
-from lictor.connect.proxycfg.agent_responses import AgentService
 from lictor.connect.telemetry import EdgeCounters
+from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import RegistryError
 
 from .client import Client, Source
@@ -37,34 +36,35 @@ class StreamError(Exception):
         self.code = code
 
 
-async def authorize(agent: LocalAgent, token: str, service: str) -> None:
-    """Require ``service:write`` on ``service``. Raises StreamError."""
+async def authorize(agent: LocalAgent, token: str, service: str) -> Authorizer:
+    """Require a known token, with ``service:write`` on ``service`` if given. Raises StreamError."""
     try:
         authorizer = await agent.authorizer(token)
     except RegistryError as error:
         raise StreamError("UNAUTHENTICATED", str(error)) from error
     if service and not authorizer.allows("service", service, "write"):
         raise StreamError("PERMISSION_DENIED", f"Permission denied: service:write on {service}")
+    return authorizer
 
 
-async def registration(agent: LocalAgent, client: Client) -> tuple[str, str]:
+async def authorize_proxy(agent: LocalAgent, client: Client) -> tuple[str, str]:
     """The kind of the client's registration, and the service it acts as. Raises StreamError."""
-    await authorize(agent, client.token, "")
-    path = f"/v1/agent/service/{client.node_id}"
-    try:
-        reply = await agent.api(client.token).request("GET", path, {}, timeout=GRACE)
-        found = reply.decode(AgentService)
-    except AgentFailure as error:
-        status = error.status if isinstance(error, AgentRefusal) else 0
-        if status == NOT_FOUND:
-            message = f"no service with the ID {client.node_id} is registered with this agent"
-            raise StreamError("NOT_FOUND", message) from error
-        code = "PERMISSION_DENIED" if status == 403 else "UNAVAILABLE"
-        raise StreamError(code, str(error)) from error
+    authorizer, found = await authorize(agent, client.token, ""), agent.service(client.node_id)
+    service = (found.proxy.destination_service_name or found.name) if found else ""
+    if not (
+        authorizer.allows("service", service, "write")
+        if found
+        else authorizer.allows_any("service", "write")
+    ):
+        message = "Permission denied: the token needs service:write on the proxy's service"
+        raise StreamError("PERMISSION_DENIED", message)
+    if found is None:
+        message = f"no service with the ID {client.node_id} is registered with this agent"
+        raise StreamError("NOT_FOUND", message)
     if found.kind not in KINDS:
         message = f"service {client.node_id} is not a proxy: its kind is {found.kind or 'typical'}"
         raise StreamError("FAILED_PRECONDITION", message)
-    return found.kind, (found.proxy and found.proxy.destination_service_name) or found.service
+    return found.kind, service
 
 
 class Feed:
@@ -106,6 +106,7 @@ class Feed:
 
     async def _run(self) -> None:
         try:
+            await self._agent.take_turn()
             self._source = (await self._check())(self._agent, self.client, self._received)
             self._source.subscribe(self._names)
             async with asyncio.TaskGroup() as group:
@@ -124,11 +125,10 @@ class Feed:
             self.service = self.client.identity
             await authorize(self._agent, self.client.token, self.service)
             return ProxylessSource
-        kind, service = await registration(self._agent, self.client)
+        kind, service = await authorize_proxy(self._agent, self.client)
         if self.kind and (kind, service) != (self.kind, self.service):
             raise StreamError("ABORTED", "the proxy was registered again as another service")
         self.kind, self.service = kind, service
-        await authorize(self._agent, self.client.token, service)
         return KINDS[kind]
 
     def _received(self, parts: Iterable[Part]) -> None:
@@ -138,7 +138,8 @@ class Feed:
     async def _publish(self) -> None:
         clock, compiler = self._agent.runtime.clock, Compiler()
         while True:
-            await clock.wait(self._changed, until=clock.now() + RECHECK_INTERVAL)
+            if await clock.wait(self._changed, until=clock.now() + RECHECK_INTERVAL):
+                await self._agent.take_turn()
             self._changed.clear()
             parts, self._parts = self._parts, None
             await self._check()

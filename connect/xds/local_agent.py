@@ -18,8 +18,10 @@ from typing_extensions import override
 from lictor.connect.proxycfg.agent_api import AgentRefusal, AgentUnreachable, Query, Reply
 from lictor.registry.acl.authorizer import MANAGEMENT, Authorizer
 from lictor.registry.agent.acl_cache import ACLCache
+from lictor.registry.agent.local_state import LocalState
 from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.backend.interface import Backend
+from lictor.registry.model.records import NodeService
 from lictor.runtime.interfaces import Runtime
 
 
@@ -118,6 +120,7 @@ class LocalAgent:
         runtime: Runtime,
         *,
         connect: Callable[[], asyncio.Protocol],
+        local: LocalState,
         backend: Backend,
         tokens: AgentTokens | None,
     ) -> None:
@@ -125,7 +128,9 @@ class LocalAgent:
         self.facts = facts
         self.runtime = runtime
         self._connect = connect
+        self._local = local
         self._backend = backend
+        self._turns = asyncio.Lock()
         self._tokens = tokens
         self._acls = None
         if tokens is not None:
@@ -133,6 +138,19 @@ class LocalAgent:
                 tokens, runtime.clock, node=facts.node_name, down_policy=facts.down_policy
             )
         self._reads: dict[bytes, _Exchange] = {}
+
+    async def take_turn(self) -> None:
+        """Wait before some milliseconds of work; one caller proceeds per turn of the event loop.
+
+        After a restart all proxies connect at once, and must not hold up Raft and gossip.
+        """
+        async with self._turns:
+            await self.runtime.clock.sleep(0)
+
+    def service(self, service_id: str) -> NodeService | None:
+        """A registration with this agent, whatever the token."""
+        found = self._local.services.get(service_id)
+        return found.record if found else None
 
     def api(self, token: str) -> TokenAPI:
         """The HTTP API for the holder of ``token``, which must be printable ASCII."""

@@ -15,7 +15,7 @@ from prometheus_client import CollectorRegistry
 
 from . import protos
 from .access_log_service import AccessLogService
-from .client import ACCESS_LOG_KEY, IDENTITY_KEY, PROXYLESS_KEY, TOKEN_HEADER, TOKEN_KEY, Client
+from .client import ACCESS_LOG_KEY, IDENTITY_KEY, IPV6_KEY, PROXYLESS_KEY, TOKEN_HEADER, TOKEN_KEY, Client
 from .feed import Feed, StreamError
 from .local_agent import LocalAgent
 from .metrics import XDSMetrics
@@ -224,6 +224,7 @@ def _client(node: Any, token: str) -> Client:
         # gRPC's own xDS client cannot send headers
         token=_checked_token(token or metadata.get(TOKEN_KEY, "")),
         reports_traffic=ACCESS_LOG_KEY in metadata,
+        has_ipv6=IPV6_KEY in metadata,
         proxyless=PROXYLESS_KEY in metadata,
         identity=metadata.get(IDENTITY_KEY, "")[:MAX_TEXT],
     )

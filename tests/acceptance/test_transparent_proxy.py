@@ -13,6 +13,7 @@ from threading import Thread
 from types import SimpleNamespace
 
 import pytest
+from support.envoy import Envoy, needs_envoy
 from support.namespaces import Namespace
 from support.polling import wait_for
 
@@ -24,7 +25,7 @@ pytestmark = pytest.mark.acceptance
 
 FRONT, BACK, OUTSIDE = "10.99.0.1", "10.99.0.2", "10.99.0.3"
 FRONT6, BACK6 = "fd99::1", "fd99::2"
-API_PORT, OUTSIDE_PORT, EXPOSED_PORT = 8080, 9090, 8081
+API_PORT, OUTSIDE_PORT, EXPOSED_PORT, GRPC_PORT = 8080, 9090, 8081, 8502
 APPLICATION = 4242
 """A user ID."""
 
@@ -87,12 +88,13 @@ def connect(stack):
     return front, back
 
 
-@pytest.fixture(scope="module")
-def mesh(tmp_path_factory):
+@pytest.fixture(scope="module", params=[Sidecar, pytest.param(Envoy, marks=needs_envoy)])
+def mesh(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp("transparent")
     with ExitStack() as stack:
         front, back = connect(stack)
         flags = ["-client=0.0.0.0", "-hcl=connect { enabled = true }"]
+        flags += [f"-grpc-port={GRPC_PORT}"] if request.param is Envoy else []
         agent = back(
             stack.enter_context,
             contextmanager(running)(processes.lictor, directory, *flags, ready=has_root),
@@ -114,7 +116,7 @@ def mesh(tmp_path_factory):
             service["Connect"] = {"SidecarService": sidecar}
             back(agent.put, "/v1/agent/service/register", service)
             flags = [f"-sidecar-for={name}", f"-http-addr={BACK}:{agent.ports.http}"]
-            proxy = Sidecar(agent, flags, directory)
+            proxy = request.param(agent, flags, directory)
             stack.callback(proxy.stop)
             side(proxy.start)
         for port in (API_PORT, OUTSIDE_PORT, OUTSIDE_PORT + 1):
@@ -122,6 +124,7 @@ def mesh(tmp_path_factory):
         redirect(
             back, agent, "-proxy-id=api-sidecar-proxy", f"-exclude-inbound-port={agent.ports.http}",
             f"-exclude-inbound-port={OUTSIDE_PORT}:{OUTSIDE_PORT + 1}",
+            f"-exclude-inbound-port={GRPC_PORT}",
         )  # fmt: skip
         redirect(front, agent, "-proxy-inbound-port=1")  # replaced by the next
         redirect(

@@ -9,7 +9,7 @@ from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.xds.resource import JSON, TYPE_PREFIX
 
 from .access_logs import listener_logs, operator_logs
-from .base import ADS, HTTP2, address, extension
+from .base import ADS, HTTP2, address, extension, socket_address
 from .context import Context
 
 ROUTER: Final = extension("envoy.filters.http.router", "filters.http.router.v3.Router")
@@ -19,6 +19,7 @@ GRPC_FILTERS: Final = (
               stats_for_all_methods=True),
     extension("envoy.filters.http.grpc_http1_bridge", "filters.http.grpc_http1_bridge.v3.Config"),
 )  # fmt: skip
+IPV6_TWINS: Final = {"0.0.0.0": "::", "127.0.0.1": "::1"}  # noqa: S104 - translated, not bound
 DEFAULT_HEADERS_KB: Final = 64
 """The limit of the built-in proxy."""
 
@@ -33,9 +34,11 @@ def listener(
     balance: object = None,
 ) -> JSON:
     """A listener called ``name:host:port``, as in Consul. ``balance`` may be ``exact_balance``."""
+    ipv6 = IPV6_TWINS.get(bind.host) if bind.dual_stack and context.client.has_ipv6 else None
     return {
         "name": f"{name}:{bind}",
         "address": address(bind),
+        "additional_addresses": [{"address": socket_address(ipv6, bind.port)}] if ipv6 else None,
         "traffic_direction": "INBOUND" if inbound else "OUTBOUND",
         "filter_chains": filter_chains,
         "access_log": listener_logs(context.access_logs),

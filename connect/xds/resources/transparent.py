@@ -22,6 +22,7 @@ RESTORE_DESTINATION: Final = extension(
     "envoy.filters.listener.original_dst", "filters.listener.original_dst.v3.OriginalDst"
 )
 LOOPBACK: Final = ("127.0.0.0/8", "::1/128")
+VIRTUAL: Final = "240.0.0.0/4"
 
 
 def prefix_ranges(networks: Iterable[str]) -> list[JSON]:
@@ -47,9 +48,9 @@ def outbound_listener(
         proxy = tcp_proxy(context, f"upstream.{cluster.replace('.', '_')}", cluster)
         return [] if added.closed or added.http_only else [*added.network, proxy]
 
-    # a connection to the listener itself would be forwarded to it for ever
-    refuse_loop = {"filter_chain_match": {"prefix_ranges": prefix_ranges(LOOPBACK)}}
-    chains: list[JSON] = [refuse_loop]
+    # never passed through: the listener itself, and virtual addresses that no upstream has
+    refused = {"filter_chain_match": {"prefix_ranges": prefix_ranges((*LOOPBACK, VIRTUAL))}}
+    chains: list[JSON] = [refused]
     for upstream in upstreams:
         chains += chain(upstream.virtual_addresses, upstream_filters(context, upstream, added))
         if direct := upstream.dialed_directly:
@@ -58,10 +59,10 @@ def outbound_listener(
             socket = tls.upstream_socket(context, sni="", identities=identities, protocol="tcp")
             yield Definition(CLUSTER, _original_destination(name) | {"transport_socket": socket})
             chains += chain((each.host for each in direct), forwarding(name))
-    bind = Address(host="127.0.0.1", port=port)
+    bind = Address(host="127.0.0.1", port=port, dual_stack=True)
     config = listener(context, "outbound_listener", bind, chains, inbound=False)
     config["listener_filters"] = [RESTORE_DESTINATION]
-    closed = config | {"filter_chains": [refuse_loop]}
+    closed = config | {"filter_chains": [refused]}
     if not context.mesh.transparent_proxy.mesh_destinations_only:
         yield Definition(CLUSTER, _original_destination(ORIGINAL_DESTINATION))
         config["default_filter_chain"] = {"filters": forwarding(ORIGINAL_DESTINATION)}
