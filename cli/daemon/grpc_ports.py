@@ -141,7 +141,12 @@ class GRPCPorts:
             down_policy=settings.down_policy,
         )
         agent = LocalAgent(
-            facts, self._runtime, connect=self._api.protocol, local=host.local, backend=backend, tokens=tokens
+            facts,
+            self._runtime,
+            connect=self._api.protocol,
+            local=host.local,
+            backend=backend,
+            tokens=tokens,
         )
         self._xds = XDSServer(agent, metrics)
         self._grpc.add_generic_rpc_handlers(self._xds.handlers())

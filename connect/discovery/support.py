@@ -154,8 +154,10 @@ BALANCE: Final = _row(
 )
 ESCAPE_HATCH: Final = _row(_DEFAULTS, "`envoy_*` in `Config`, `Envoy*JSON`", IGNORED)
 PUBLIC_LISTENER: Final = _row(_DEFAULTS, "`envoy_public_listener_json`", CLOSED)
-EXTENSION: Final = _row(_DEFAULTS, "`EnvoyExtensions`", IGNORED)
-GUARD: Final = _row(_DEFAULTS, "an extension that is `Required`, or `builtin/ext-authz`", CLOSED)
+EXTENSION: Final = _row(_DEFAULTS, "`builtin/lua` in `EnvoyExtensions`", IGNORED)
+GUARD: Final = _row(_DEFAULTS, "`builtin/ext-authz`, or `builtin/lua` that is `Required`", CLOSED)
+OTHER_EXTENSION: Final = _row(_DEFAULTS, "any other extension", IGNORED, IGNORED)
+OTHER_GUARD: Final = _row(_DEFAULTS, "any other extension that is `Required`", CLOSED, CLOSED)
 _row("`mesh`", "`TLS`, `HTTP`, `TransparentProxy`, `AllowEnablingPermissiveMutualTLS`")
 VALIDATE_CLUSTERS: Final = _row("`mesh`", "`ValidateClusters`", IGNORED)
 PEERING: Final = _row(
@@ -225,12 +227,15 @@ def in_extensions(extensions: Iterable[EnvoyExtension]) -> Iterator[Use]:
         given = {k.replace("_", "").lower(): value for k, value in (each.arguments or {}).items()}
         if str(given.get("proxytype")).endswith("-gateway"):
             continue
+        built = each.name in {"builtin/ext-authz", "builtin/lua"}
         if each.required or each.name == "builtin/ext-authz":
             outbound = "outbound" in (given.get("listenertype"), given.get("listener"))
             required = "required " if each.required else ""
-            yield Use(GUARD, f'the {required}extension "{each.name}" in EnvoyExtensions', outbound)
+            field = f'the {required}extension "{each.name}" in EnvoyExtensions'
+            yield Use(GUARD if built else OTHER_GUARD, field, outbound)
         else:
-            yield Use(EXTENSION, f'the extension "{each.name}" in EnvoyExtensions')
+            field = f'the extension "{each.name}" in EnvoyExtensions'
+            yield Use(EXTENSION if built else OTHER_EXTENSION, field)
 
 
 def in_rate_limits(limits: InstanceRateLimits, protocol: str) -> Iterator[Use]:

@@ -15,7 +15,15 @@ from prometheus_client import CollectorRegistry
 
 from . import protos
 from .access_log_service import AccessLogService
-from .client import ACCESS_LOG_KEY, IDENTITY_KEY, IPV6_KEY, PROXYLESS_KEY, TOKEN_HEADER, TOKEN_KEY, Client
+from .client import (
+    ACCESS_LOG_KEY,
+    IDENTITY_KEY,
+    IPV6_KEY,
+    PROXYLESS_KEY,
+    TOKEN_HEADER,
+    TOKEN_KEY,
+    Client,
+)
 from .feed import Feed, StreamError
 from .local_agent import LocalAgent
 from .metrics import XDSMetrics

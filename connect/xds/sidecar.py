@@ -34,7 +34,8 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
         yield from inbound.parts(context, snapshot, public, added.inbound)
     bind = public.bind.host if public else text(snapshot.config, "bind_address", ANY_ADDRESS)
     app = (public and public.app.host) or LOOPBACK
-    exposed = (context, snapshot.expose.paths, bind, app, snapshot.agent_address)
+    paths = () if snapshot.policy.closed or added.inbound.closed else snapshot.expose.paths
+    exposed = (context, paths, bind, app, snapshot.agent_address)
     yield Part("expose", expose.exposed_paths, exposed)
     redirected = []
     for upstream in upstreams:

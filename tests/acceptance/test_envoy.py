@@ -4,10 +4,11 @@ import http.client
 import json
 import os
 import re
+import socket
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from http.server import ThreadingHTTPServer
 from types import SimpleNamespace
 
@@ -196,7 +197,7 @@ def test_lua_and_external_authorization_run_on_inbound_requests(mesh):
 
 def test_a_required_extension_that_is_not_built_denies_everything(mesh):
     extend(mesh, "builtin/wasm")
-    (why,) = wait_for("why", lambda: streams(mesh.agent)["api-sidecar-proxy"]["Unsupported"])
+    why, *_ = wait_for("why", lambda: streams(mesh.agent)["api-sidecar-proxy"]["Unsupported"])
     wait_for("the denial", lambda: get(mesh.api).text == "RBAC: access denied")
     assert "builtin/wasm" in why
 
@@ -214,6 +215,75 @@ def test_a_rejected_required_script_closes_the_listener_and_is_reported(mesh):
     assert re.search("rejected LDS public_listener:.*script load error", shown.stdout)
     assert "proxy rejected its configuration" in mesh.agent.log()
     wait_for("the report", lambda: "script load" in str(mesh.agent.get("/v1/lictor/proxies")))
+
+
+def register_again(mesh, **proxy):
+    """Change the registration of ``api``'s sidecar; returns the function that undoes it."""
+    found = mesh.agent.get("/v1/agent/service/api-sidecar-proxy")
+    body = {name: found[name] for name in ("Kind", "ID", "Address", "Port", "Proxy")}
+    body["Name"] = found["Service"]
+    mesh.agent.put("/v1/agent/service/register", body | {"Proxy": body["Proxy"] | proxy})
+    return lambda: mesh.agent.put("/v1/agent/service/register", body)
+
+
+def test_an_operators_own_listener_still_gets_mutual_tls_and_intentions(mesh):
+    types = "type.googleapis.com/envoy.extensions.filters."
+    route = {"match": {"prefix": "/"}, "directResponse": {"status": 202}}
+    manager = {
+        "@type": types + "network.http_connection_manager.v3.HttpConnectionManager",
+        "statPrefix": "own",
+        "routeConfig": {"virtualHosts": [{"name": "all", "domains": ["*"], "routes": [route]}]},
+        "httpFilters": [{"name": "r", "typedConfig": {"@type": types + "http.router.v3.Router"}}],
+    }
+    port = mesh.agent.get("/v1/agent/service/api-sidecar-proxy")["Port"]
+    own = {
+        "@type": "type.googleapis.com/envoy.config.listener.v3.Listener",
+        "address": {"socketAddress": {"address": "127.0.0.1", "portValue": port}},
+        "filterChains": [{"filters": [{"name": "http", "typedConfig": manager}]}],
+    }
+
+    def override(listener):
+        config = {"bind_address": "127.0.0.1", "envoy_public_listener_json": json.dumps(listener)}
+        return register_again(mesh, Config=config)
+
+    undo = override(own)
+    try:
+        wait_for_status(mesh.api, 202)
+        intend(mesh.agent, "web", "api", "deny")
+        wait_for_status(mesh.api, 403)
+        override(own | {"noSuchField": 1})
+        wait_for_status(mesh.api, 503)
+        assert "noSuchField" in str(streams(mesh.agent)["api-sidecar-proxy"]["Unsupported"])
+    finally:
+        undo()
+
+
+def test_an_upstream_on_a_unix_socket_with_a_limit_and_outlier_detection(mesh, tmp_path):
+    path = str(tmp_path / "db")
+    config = {"limits": {"max_connections": 1}, "passive_health_check": {"max_failures": 1}}
+    upstream = {"DestinationName": "db", "LocalBindSocketPath": path, "Config": config}
+    dead = {"Kind": "connect-proxy", "Service": "db-proxy", "Port": free_port()}
+    dead["Proxy"] = {"DestinationServiceName": "db"}
+
+    def greeted(stack):
+        connected = stack.enter_context(socket.socket(socket.AF_UNIX))
+        connected.settimeout(10)
+        return connected.connect_ex(path) == 0 and connected.recv(100) == BANNER
+
+    def greeted_alone():
+        with ExitStack() as stack:
+            return greeted(stack)
+
+    with ExitStack() as stack:
+        stack.callback(register_again(mesh, Upstreams=[upstream]))
+        stack.callback(mesh.agent.put, "/v1/catalog/deregister", {"Node": "gone"})
+        mesh.agent.put(
+            "/v1/catalog/register", {"Node": "gone", "Address": "127.0.0.1", "Service": dead}
+        )
+        envoy = mesh.envoys["api"]
+        wait_for("an ejection", lambda: greeted_alone() and envoy.stat("ejections_active"))
+        wait_for("the one connection", lambda: greeted(stack))
+        assert not greeted(stack)
 
 
 def test_a_path_is_exposed_and_requests_are_logged(mesh, tmp_path):

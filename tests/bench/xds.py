@@ -127,7 +127,7 @@ class Fleet:
         return max(arrivals().values()) - began, len(self.received) - len(interested)
 
     async def measure(self, rounds: int) -> tuple[list[float], int, float, float]:
-        """The delays, the spare responses, CPU seconds for a change, and the idle share of a core."""
+        """The delays, the spare responses, CPU seconds per change, and the idle load."""
         before = cpu_seconds(self.agent)
         await asyncio.sleep(10)  # a multiple of every periodic task's interval
         idle = (cpu_seconds(self.agent) - before) / 10

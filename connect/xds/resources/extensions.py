@@ -1,6 +1,6 @@
 """``EnvoyExtensions``: ``builtin/lua`` and ``builtin/ext-authz``.
 
-An extension that is ``Required`` and cannot be built closes the listeners it was meant for.
+One that authorizes or is ``Required``, and cannot be built, closes the listeners it was meant for.
 Source: the arguments are those in Consul's reference of the two extensions.
 """
 
@@ -162,7 +162,8 @@ def build(
             continue
         outbound = "outbound" in (arguments.get("listener"), arguments.get("listenertype"))
         filters = built.outbound if outbound else built.inbound
-        filters.required |= each.required
+        required = each.required or each.name == "builtin/ext-authz"
+        filters.required |= required
         try:
             if each.consul_version or each.envoy_version:
                 built.unsupported.append(f"extension {each.name}: version constraints are ignored")
@@ -179,8 +180,8 @@ def build(
                 raise BadSetting("only builtin/lua and builtin/ext-authz are supported")
         except BadSetting as error:
             text = f"extension {each.name}: {error}"
-            if each.required:
-                filters.closed = text = f"{text}; it is required, so traffic is denied"
+            if required:
+                filters.closed = text = f"{text}; traffic is denied without it"
             built.unsupported.append(text)
     return built
 

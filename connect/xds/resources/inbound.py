@@ -160,11 +160,17 @@ def parts(context: Context, snapshot: Snapshot, public: Public, added: Filters) 
     if added.http_only and public.protocol not in HTTP_PROTOCOLS:
         closed = "a required ext-authz HttpService cannot authorize TCP, so traffic is denied"
         policy = replace(policy, closed=closed)
-        yield Part("http only", lambda: [Unsupported(closed)], ())
+        yield Part("http only", _unsupported, (closed,))
+    elif public.protocol not in HTTP_PROTOCOLS and len(added.http) > len(added.network):
+        yield Part("http only", _unsupported, ("HTTP extensions have no effect on a TCP service",))
     yield Part("authorization", authorization, (context, destination, policy, snapshot.roots_pem))
     yield Part("application", _application, (public, config))
     arguments = (context, destination, public, policy, config, added, snapshot.mutual_tls_mode)
     yield Part("public", _public_listener, arguments)
+
+
+def _unsupported(text: str) -> Built:
+    yield Unsupported(text)
 
 
 def _application(public: Public, config: Mapping[str, Any]) -> Built:
@@ -250,7 +256,8 @@ def _public_listener(
         )
         chain["filters"].insert(0, limit)
     generated = with_chain(chain)
-    if mutual_tls_mode == PERMISSIVE and public.app.port not in {0, public.bind.port}:
+    permissive = mutual_tls_mode == PERMISSIVE and not policy.closed
+    if permissive and public.app.port not in {0, public.bind.port}:
         # plaintext for the application's own port, which iptables redirects here
         proxy = tcp_proxy(context, "permissive_public_listener", LOCAL_APP)
         match = {"destination_port": public.app.port}

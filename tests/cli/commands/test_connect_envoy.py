@@ -52,7 +52,10 @@ def test_the_form_that_nomad_calls(lictor, config):
 def test_the_agent_is_asked_for_its_port(lictor, agent, config, reply):
     words = ("connect", "envoy", "-sidecar-for=web", "-bootstrap")
     for answer, port in (
-        ({"xDS": {"Ports": {"Plaintext": 18502, "TLS": -1}}, "DebugConfig": {"GRPCAddrs": []}}, 18502),
+        (
+            {"xDS": {"Ports": {"Plaintext": 18502, "TLS": -1}}, "DebugConfig": {"GRPCAddrs": []}},
+            18502,
+        ),
         (reply(403, b"Permission denied"), 8502),
     ):
         agent.answers["GET /v1/agent/self"] = answer
@@ -148,7 +151,14 @@ status = os.stat(sys.argv[2])
 print(json.dumps([sys.argv, dict(os.environ), open(sys.argv[2]).read(), status[0], status[3]]))
 """)
     fake.chmod(0o755)
-    words = ("-sidecar-for=web", "-grpc-addr=127.0.0.1:1", f"-envoy-binary={fake}", "--", "-l", "off")
+    words = (
+        "-sidecar-for=web",
+        "-grpc-addr=127.0.0.1:1",
+        f"-envoy-binary={fake}",
+        "--",
+        "-l",
+        "off",
+    )
     done = subprocess.run(
         [*lictor_command(), "connect", "envoy", *words],
         env={**os.environ, "CONSUL_HTTP_TOKEN": "s3cr3t-t0ken"},
