@@ -9,6 +9,7 @@ import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import partial
+from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
 
@@ -140,7 +141,8 @@ def _ecs_tasks(arguments: Arguments) -> Iterator[str]:
 
 def _pods(arguments: Arguments) -> Iterator[str]:
     """Uses ``kubeconfig``, ``KUBECONFIG`` or ``~/.kube/config``, or else the pod's account."""
-    from kubernetes import client, config
+    # as modules of any type: only some releases have annotations, and those are partial
+    client, config = import_module("kubernetes.client"), import_module("kubernetes.config")
 
     settings = client.Configuration()
     named = arguments.get("kubeconfig") or os.environ.get("KUBECONFIG")

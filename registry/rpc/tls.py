@@ -194,7 +194,7 @@ class Security:
             anonymous.context.set_alpn_protocols([AUTO_ENCRYPT_ALPN])
             if self._identify(outgoing.context, rpc) and not (rpc.cert_file and rpc.key_file):
                 outgoing.context.set_alpn_protocols([AUTO_ENCRYPT_ALPN])
-        checks = {
+        checks: dict[tuple[bool, tuple[str, ...]], ssl.SSLContext] = {
             (verify, protocols): self._checker(config, verify=verify, protocols=protocols)
             for verify in ((True, False) if self._for_checks else ())
             for protocols in ((), HTTP1, ("h2",))

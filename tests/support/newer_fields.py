@@ -8,6 +8,9 @@ NEWER_HEADERS = {
     "X-Consul-Results-Filtered-By-Acls",
 }
 
+VERSIONS = {"1.22.0": "1.8.7", "1.22.0:": "1.8.7:"}
+"""The reported version, and the gossip tag that has it."""
+
 NEWER_FIELDS = (
     ({"consul-network-segment"}, {"consul-version"}),
     ({"CheckID", "Definition"}, {"Interval", "Timeout", "ExposedPort"}),
@@ -37,7 +40,7 @@ def as_in_1_8(value):
     if isinstance(value, list):
         return [as_in_1_8(_as_listed(item)) for item in value if not _is_read_only_policy(item)]
     if isinstance(value, str):
-        return without_denial_details(value)
+        return VERSIONS.get(value) or without_denial_details(value)
     if not isinstance(value, dict):
         return value
     newer = {name for marks, names in NEWER_FIELDS if marks <= value.keys() for name in names}
