@@ -55,6 +55,8 @@ bench-proxy: $(STAMP)  ## Benchmark sidecar pairs: Lictor, Consul, Envoy and no 
 soak: $(STAMP)  ## Run long randomized tests: fault injection, fuzzing and crashes (SEED=n SECONDS=n)
 	PYTHONPATH=tests $(BIN)/python -m soak --seed $(SEED) --seconds $(SECONDS)
 	PYTHONPATH=tests $(BIN)/python -m soak.upgrade
+	PYTHONPATH=tests $(BIN)/python -m soak.lowest
+	PYTHONPATH=tests $(BIN)/python -m soak.vault_ca
 	PYTHONPATH=tests $(BIN)/python -m soak.dns --seed $(SEED)
 	PYTHONPATH=tests $(BIN)/python -m soak.dns_live --seed $(SEED)
 	@if $(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock --only-binary atheris -e '.[soak]'; \
@@ -79,8 +81,8 @@ beside: $(STAMP)  ## Compare Lictor with a real Consul on generated API requests
 lock: $(STAMP)  ## Regenerate requirements.lock with the newest compatible versions
 	rm -rf $(VENV)-lock
 	$(PYTHON) -m venv $(VENV)-lock
-	$(VENV)-lock/bin/pip install --quiet -e '.[dev,bench,bench-proxy,soak]'
-	$(VENV)-lock/bin/pip freeze --exclude-editable --exclude lictor | grep -v '^#' > requirements.lock
+	$(VENV)-lock/bin/pip install --quiet -e '.[image,dev,bench,bench-proxy,soak]'
+	$(VENV)-lock/bin/pip freeze --all --exclude pip --exclude-editable --exclude lictor | grep -v '^#' > requirements.lock
 	rm -rf $(VENV)-lock
 
 clean:  ## Remove the virtual environment, caches and build output

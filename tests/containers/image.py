@@ -91,7 +91,10 @@ def _wheels() -> Path:
 def _requirements() -> list[str]:
     """What the image's ``pip install`` needs: to build, and to run."""
     project = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())
-    return [*project["build-system"]["requires"], *project["project"]["dependencies"]]
+    needed = (
+        project["project"]["dependencies"] + project["project"]["optional-dependencies"]["image"]
+    )
+    return [*project["build-system"]["requires"], *needed]
 
 
 def _make_system() -> None:

@@ -1,0 +1,20 @@
+"""Finds the packages. All other metadata is in pyproject.toml.
+
+``src/lictor`` has symbolic links to the top-level packages. In a zip archive, or a checkout
+without links, they are small text files, so those packages are taken from their own folders.
+"""
+
+from pathlib import Path
+
+from setuptools import find_packages, setup
+
+LINKED = ("cli", "connect", "dns", "raft", "registry")
+
+unlinked = [name for name in LINKED if not Path("src", "lictor", name).is_dir()]
+below = [f"{name}.{inner}" for name in unlinked for inner in find_packages(name)]
+
+setup(
+    packages=[*find_packages("src"), *(f"lictor.{name}" for name in (*unlinked, *below))],
+    package_dir={"": "src", **{f"lictor.{name}": name for name in unlinked}},
+    package_data={"": ["py.typed", "static/**/*"]},
+)

@@ -1,0 +1,37 @@
+"""A wheel has every file of the packages, with and without symbolic links in the sources."""
+
+import subprocess
+import sys
+import zipfile
+
+import pytest
+from support.source_archive import PACKAGES, without_links
+
+
+@pytest.mark.parametrize("links", [False, True])
+def test_the_wheel_is_complete(tmp_path, links):
+    source = without_links(tmp_path / "source")
+    package = source / "src/lictor"
+    expected = {
+        f"lictor/{path.relative_to(root)}"
+        for root, folder in [(package, package), *((source, source / name) for name in PACKAGES)]
+        for path in folder.rglob("*")
+        if path.is_file() and not (path.parent == package and path.name in PACKAGES)
+    }
+    expected -= {"lictor/registry/ui/types.d.ts", "lictor/registry/ui/biome.json"}  # for linters
+    for name in PACKAGES if links else ():
+        (package / name).unlink()
+        (package / name).symlink_to(f"../../{name}")
+    build = f"from setuptools import build_meta; build_meta.build_wheel({str(tmp_path)!r})"
+    done = subprocess.run(
+        [sys.executable, "-P", "-c", build],
+        cwd=source,
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    (wheel,) = tmp_path.glob("*.whl")
+    with zipfile.ZipFile(wheel) as archive:
+        assert {name for name in archive.namelist() if name.startswith("lictor/")} == expected
