@@ -17,7 +17,6 @@ import click
 from .commands.base import Command, Group
 from .console.crashes import report, report_thread
 from .console.errors import BadFlag, Failure, UsageError, error_prefix
-from .console.glibc import restart_with_tunables
 from .console.terminal import echo, echo_block, echo_error, finish_streams, prepare_streams
 
 COMMANDS: Final[dict[str, tuple[str, str]]] = {
@@ -71,8 +70,6 @@ EXIT_UNKNOWN_COMMAND: Final = 127
 
 def main() -> None:
     """The entry point of the ``lictor`` script."""
-    if sys.argv[1:3] == ["connect", "proxy"]:
-        restart_with_tunables()
     prepare_streams()
     threading.excepthook = report_thread
     code = run(sys.argv[1:])

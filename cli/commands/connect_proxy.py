@@ -12,6 +12,7 @@ from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, TEXT, UINT, Flag, Kind
 from lictor.cli.console.platforms import require_linux
 from lictor.cli.console.terminal import echo
+from lictor.cli.daemon import proxy_launch
 from lictor.cli.daemon.logs import LEVELS
 from lictor.cli.daemon.proxy_options import Plan, Registration
 from lictor.connect.proxycfg.builder import ANY_ADDRESS, LOOPBACK, QUERY, ProxySpec, UpstreamSpec
@@ -73,9 +74,7 @@ def _run(agent: Client, args: tuple[str, ...], **values: Any) -> int:
     require_linux("The built-in proxy")
     echo("==> Lictor Connect proxy starting...")
     plan = plan_of(agent, values)
-    from lictor.cli.daemon.proxy import run_proxy  # the worker's modules
-
-    return run_proxy(agent, plan)
+    return proxy_launch.exec_proxy(agent, plan)
 
 
 def plan_of(agent: Client, values: Mapping[str, Any]) -> Plan:

@@ -14,10 +14,6 @@ import sys
 from contextlib import suppress
 from typing import Final
 
-import click
-
-from .errors import Failure, go_error
-
 _UNSAFE: Final = (
     r"\x00-\x08\x0b-\x1f\x7f-\x9f"  # C0 but tab and newline, DEL, C1
     r"\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069"  # bidirectional controls
@@ -79,6 +75,8 @@ def echo_data(data: bytes | str) -> None:
 
 def echo_styled(line: str, *, bold: bool = False, color: str | None = None) -> None:
     """Print one line, with emphasis where stdout is a terminal."""
+    import click  # a proxy uses this module, but not click
+
     text = escape(line)
     _write((click.style(text, bold=bold or None, fg=color) if is_terminal() else text) + "\n")
 
@@ -106,6 +104,8 @@ def _write(content: str | bytes, *, err: bool = False) -> None:
         stream.flush()
     except OSError as error:
         if not err:  # a stderr failure cannot be reported; the exit code remains
+            from .errors import Failure, go_error  # loads click
+
             raise Failure(f"Error writing to stdout: {go_error(error)}") from error
 
 

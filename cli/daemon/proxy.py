@@ -1,4 +1,7 @@
-"""The ``lictor connect proxy`` process: config watcher, workers, signals and exit code."""
+"""The ``lictor connect proxy`` process: config watcher, workers, signals and exit code.
+
+``proxy_launch.py`` starts this module. What it imports is in the memory of every sidecar.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,7 @@ import asyncio
 import os
 import signal
 import socket
+import sys
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
@@ -15,8 +19,7 @@ import msgspec
 import structlog
 
 from lictor import __version__
-from lictor.cli.api.client import Client
-from lictor.cli.console.terminal import echo
+from lictor.cli.console.terminal import echo, finish_streams, prepare_streams
 from lictor.connect.proxy.parent.flow_reporter import report_flows, report_once
 from lictor.connect.proxy.parent.status_reporter import StatusReporter
 from lictor.connect.proxy.parent.supervisor import Supervisor
@@ -29,11 +32,11 @@ from lictor.registry.acl.auth.provider_keys import load_key_set
 from lictor.runtime.interfaces import Clock, Runtime
 from lictor.runtime.system import system_runtime
 
-from .logs import LOGS
+from .logs import LOGS, write_stdout
 from .proxy_access_log import AccessLogFailed, AccessLogger
 from .proxy_admin import AdminFailed, serve_admin
 from .proxy_agent import HttpAgent
-from .proxy_options import Plan, Registration
+from .proxy_options import AgentAddress, Plan, Registration
 from .proxy_workers import Workers
 
 TTL: Final = 30.0
@@ -55,14 +58,24 @@ KILL_AFTER: Final = 5.0
 log = structlog.get_logger("proxy")
 
 
-def run_proxy(client: Client, plan: Plan) -> int:
+def main() -> None:
+    """Run the proxy with the options in the file descriptor that the first argument names."""
+    prepare_streams()
+    with os.fdopen(int(sys.argv[1]), "rb") as file:
+        address, plan = msgspec.json.decode(file.read(), type=tuple[AgentAddress, Plan])
+    code = run_proxy(address, plan)
+    finish_streams()
+    sys.exit(code)
+
+
+def run_proxy(address: AgentAddress, plan: Plan) -> int:
     """Run the proxy until a signal ends it; return the exit code."""
-    runtime = system_runtime()
+    runtime = system_runtime(batched_udp=False)
     LOGS.configure(plan.log_level, json=plan.log_json, wall=runtime.clock.wall)
-    echo("", "==> Log data will now stream in as it occurs:", "")
+    write_stdout("\n==> Log data will now stream in as it occurs:\n")
     try:
         with closing(AccessLogger(runtime.clock, plan.access_log)) as logger:
-            return asyncio.run(_serve(client, plan, runtime, logger))
+            return asyncio.run(_serve(address, plan, runtime, logger))
     except AccessLogFailed as failure:
         echo(f"Error with the access log: {failure}", err=True)
         return 1
@@ -71,7 +84,7 @@ def run_proxy(client: Client, plan: Plan) -> int:
         return 1
 
 
-async def _serve(client: Client, plan: Plan, runtime: Runtime, logger: AccessLogger) -> int:
+async def _serve(address: AgentAddress, plan: Plan, runtime: Runtime, logger: AccessLogger) -> int:
     clock, rng = runtime.clock, runtime.rng
     loop = asyncio.get_running_loop()
     stopping = asyncio.Event()
@@ -83,7 +96,7 @@ async def _serve(client: Client, plan: Plan, runtime: Runtime, logger: AccessLog
 
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stop)
-    with closing(HttpAgent(client)) as agent:
+    with closing(HttpAgent(address)) as agent:
         workers = Workers(plan.workers, grace=plan.drain_timeout + 1.0)
         supervisor = Supervisor(workers.start, clock, plan.workers, logger)
         feed = ConfigWatcher(
@@ -106,7 +119,7 @@ async def _serve(client: Client, plan: Plan, runtime: Runtime, logger: AccessLog
             asyncio.ensure_future(feed.run()),
             asyncio.ensure_future(reporter.run()),
             asyncio.ensure_future(report_flows(agent, clock, supervisor.flows)),
-            asyncio.ensure_future(wait_for_network_loss(clock, client.endpoint.host)),
+            asyncio.ensure_future(wait_for_network_loss(clock, address.host)),
         ]
         registered: list[asyncio.Task[None]] = []
         if plan.registration is not None:
@@ -115,7 +128,7 @@ async def _serve(client: Client, plan: Plan, runtime: Runtime, logger: AccessLog
         ended = asyncio.ensure_future(stopping.wait())
         try:
             await asyncio.wait([ended, running, *duties], return_when=asyncio.FIRST_COMPLETED)
-            echo("==> Lictor Connect proxy shutdown")
+            write_stdout("==> Lictor Connect proxy shutdown")
             for duty in registered:  # deregister first, so no new connections arrive
                 duty.cancel()
             await asyncio.gather(*registered, return_exceptions=True)
@@ -249,3 +262,7 @@ def _definition(registration: Registration) -> dict[str, Any]:
             "Status": "passing",
         },
     }
+
+
+if __name__ == "__main__":
+    main()

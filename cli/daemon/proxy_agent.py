@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from typing import Final, TypeAlias
+from urllib.parse import quote, urlencode
 
 import httptools
 
-from lictor.cli.api.client import Client
 from lictor.connect.proxycfg.agent_api import (
     MAX_RESPONSE,
     AgentRefusal,
@@ -15,6 +16,8 @@ from lictor.connect.proxycfg.agent_api import (
     Query,
     Reply,
 )
+
+from .proxy_options import AgentAddress
 
 OK: Final = 200
 MAX_IDLE: Final = 4
@@ -62,20 +65,31 @@ class _Response:
 
 
 class HttpAgent:
-    """The agent at the endpoint of ``client``, with its token, TLS and HTTP proxy settings."""
+    """The agent at ``address``."""
 
-    def __init__(self, client: Client) -> None:
-        self._client = client
+    def __init__(self, address: AgentAddress) -> None:
+        self._address = address
         self._idle: list[Connection] = []
+        self._tls: tuple[ssl.SSLContext | None, str] = (None, "")
+        if address.tls is not None:  # these load much of the CLI
+            from lictor.cli.api.settings import Settings
+            from lictor.cli.api.transport import endpoint_from
+
+            endpoint = endpoint_from(Settings(**address.tls))
+            self._tls = (endpoint.context, endpoint.server_name)
 
     async def request(
         self, method: str, path: str, query: Query, *, body: bytes = b"", timeout: float
     ) -> Reply:
         """See :class:`~lictor.connect.proxycfg.agent_api.Agent`."""
-        endpoint = self._client.endpoint
-        headers = {"Host": endpoint.host_header, **self._client.headers, **endpoint.proxy_headers}
-        headers |= {"Accept-Encoding": "identity", "Content-Length": str(len(body))}
-        target = endpoint.request_target(self._client.target(method, path, query))
+        address = self._address
+        headers = address.headers | {
+            "Accept-Encoding": "identity",
+            "Content-Length": str(len(body)),
+        }
+        stale = {"stale": ""} if address.stale and method == "GET" else {}
+        encoded = urlencode(sorted({**address.query, **stale, **query}.items()))
+        target = address.target_prefix + quote(path) + (f"?{encoded}" if encoded else "")
         try:
             async with asyncio.timeout(timeout):
                 response = await self._exchange(_head(f"{method} {target}", headers) + body)
@@ -115,18 +129,19 @@ class HttpAgent:
                     writer.transport.abort()
 
     async def _connect(self) -> Connection:
-        endpoint = self._client.endpoint
-        if endpoint.path:
-            reader, writer = await asyncio.open_unix_connection(endpoint.path)
+        address, proxy = self._address, self._address.http_proxy
+        if address.path:
+            reader, writer = await asyncio.open_unix_connection(address.path)
         else:
-            host, port = endpoint.proxy[:2] if endpoint.proxy else (endpoint.host, endpoint.port)
+            host, port = proxy[:2] if proxy else (address.host, address.port)
             reader, writer = await asyncio.open_connection(host or "localhost", port)
-        if endpoint.context is None:
+        context, server_name = self._tls
+        if context is None:
             return reader, writer
         try:
-            if endpoint.proxy is not None:
-                await _tunnel((reader, writer), endpoint.host_header, endpoint.proxy.authorization)
-            await writer.start_tls(endpoint.context, server_hostname=endpoint.server_name)
+            if proxy is not None:
+                await _tunnel((reader, writer), address.headers["Host"], proxy[2])
+            await writer.start_tls(context, server_hostname=server_name)
         except BaseException:
             writer.transport.abort()
             raise

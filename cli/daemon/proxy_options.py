@@ -2,10 +2,30 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 
 from lictor.connect.proxycfg.builder import ProxySpec
 from lictor.connect.proxycfg.snapshot import Address
+
+
+class AgentAddress(msgspec.Struct, frozen=True, kw_only=True):
+    """How the proxy reaches its agent."""
+
+    host: str
+    port: int
+    path: str
+    """Of a Unix socket, if it is one."""
+    target_prefix: str
+    """The agent's URL, where an HTTP proxy needs absolute request targets."""
+    headers: dict[str, str]
+    query: dict[str, str]
+    stale: bool
+    http_proxy: tuple[str, int, str] | None
+    """Its host, port and ``Proxy-Authorization``."""
+    tls: dict[str, Any] | None
+    """For HTTPS: the CLI's ``Settings``, which name the certificates."""
 
 
 class Registration(msgspec.Struct, frozen=True, kw_only=True):

@@ -17,17 +17,10 @@ from acceptance.sidecars import Sidecar, application, outcome, register
 
 pytestmark = pytest.mark.acceptance
 
-LIBRARIES = {"click", "httptools", "lictor", "msgspec", "structlog", "typing_extensions"}
+LIBRARIES = {"httptools", "lictor", "msgspec", "structlog", "typing_extensions"}
 """Everything outside the standard library that an idle proxy may load."""
 REGISTRY = re.compile(r"lictor\.registry(\.(errors|compat.*|acl(\.auth(\.provider_keys)?)?))?")
 """The parts of the registry that it may load."""
-LIST_MODULES = """
-import atexit, sys
-before = set(sys.modules)
-atexit.register(lambda: print("modules:", *sys.modules.keys() - before))
-from lictor.cli.main import main
-main()
-"""
 
 
 @pytest.fixture(scope="module")
@@ -40,8 +33,7 @@ def agent(tmp_path_factory):
 def serving(agent, directory, *flags):
     """A proxy that has carried a connection to itself, and the port of that upstream."""
     port = processes.free_port()
-    command = [sys.executable, "-c", LIST_MODULES]
-    sidecar = Sidecar(agent, ["-sidecar-for=web", *flags], directory, command)
+    sidecar = Sidecar(agent, ["-sidecar-for=web", *flags], directory)
     with application() as app:
         register(agent, "web", app.port, upstreams={"web": port})
         try:
@@ -52,16 +44,18 @@ def serving(agent, directory, *flags):
             sidecar.stop()
 
 
-def test_an_idle_proxy_is_two_processes_with_few_libraries(agent, tmp_path):
+def test_an_idle_proxy_is_two_processes_with_few_libraries(agent, tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTHONVERBOSE", "1")
     with serving(agent, tmp_path) as (sidecar, _):
-        (worker,) = sidecar.workers()
-        mapped = Path(f"/proc/{worker}/maps").read_text()
-    listed = sidecar.log().rpartition("modules:")[2].split()
-    modules = [name for name in listed if "cython" not in name]  # parts of httptools
+        assert len(sidecar.workers()) == 1
+        # both processes write to the log; the first interpreter only parsed the command line
+        log = sidecar.log_path.read_text().rpartition("import _frozen_importlib # frozen")[2]
+    loaded = re.findall(r"^import '([\w.]+)' #", log, re.MULTILINE)
+    modules = [name for name in loaded if name != "sitecustomize" and not name.startswith("_")]
     assert {name.partition(".")[0] for name in modules} - sys.stdlib_module_names == LIBRARIES
     registry = [name for name in modules if name.startswith("lictor.registry")]
     assert [name for name in registry if not REGISTRY.fullmatch(name)] == []
-    assert set(re.findall(r"site-packages/(\w+)", mapped)) <= LIBRARIES
+    assert {"http.client", "tempfile", "lictor.runtime.linux.mmsg"}.isdisjoint(modules)
 
 
 def test_a_worker_drains_and_ends_when_its_parent_is_killed(agent, tmp_path):

@@ -136,9 +136,7 @@ def mesh(request, tmp_path_factory):
             return front.as_user(uid, greeting, host, port)
 
         def until(expected, host, port, uid=APPLICATION):
-            wait_for(
-                f"{expected!r} from {host}", lambda: call(host, port, uid) == expected, seconds=3
-            )
+            wait_for(f"{expected!r} from {host}", lambda: call(host, port, uid) == expected)
 
         (instance,) = back(agent.get, "/v1/health/connect/api")
         virtual = instance["Service"]["TaggedAddresses"]["consul-virtual"]["Address"]

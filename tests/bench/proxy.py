@@ -35,6 +35,8 @@ REWRITES = [
 """Every request is rewritten; all but the streams first pass a route that does not match."""
 REWRITING_TARGET = 0.85
 """Of the request rate without a route."""
+MEMORY_LIMIT = 1.5
+"""Of the proportional memory of Consul's idle pair."""
 IDLE = 1000
 """Connections that do nothing while memory is measured."""
 
@@ -46,6 +48,8 @@ class Column(msgspec.Struct):
     unit: str
     target: float | None = None
     """At least so many times Consul's."""
+    limit: float | None = None
+    """At most so many times Consul's."""
     sides: dict[str, float] = {}
     cpu: dict[str, float] = {}
     """Microseconds of both proxies' processor time for one of what was counted."""
@@ -151,7 +155,12 @@ def memories(sides: dict[str, Side]) -> list[Column]:
     print("  memory ...", file=sys.stderr, flush=True)
     proxies = {name: side for name, side in sides.items() if side.pids()}
     return [
-        Column("memory", "MB", sides={name: side.memory() for name, side in proxies.items()}),
+        Column(
+            "memory",
+            "MB",
+            limit=MEMORY_LIMIT,
+            sides={name: side.memory() for name, side in proxies.items()},
+        ),
         Column(
             f"for {IDLE} idle", "MB", sides={name: idle(side) for name, side in proxies.items()}
         ),
@@ -204,9 +213,8 @@ def missed(columns: Sequence[Column]) -> list[str]:
     return [
         column.name
         for column in columns
-        if column.target is not None
-        and (ratio := column.ratio(THEIRS)) is not None
-        and ratio < column.target
+        if (ratio := column.ratio(THEIRS)) is not None
+        and not (column.target or 0) <= ratio <= (column.limit or ratio)
     ] + [
         f"{column.name}, with a rewrite"
         for column in columns
@@ -216,10 +224,24 @@ def missed(columns: Sequence[Column]) -> list[str]:
     ]
 
 
+def verdicts(columns: Sequence[Column]) -> str:
+    """Each target beside its figure."""
+    lines, misses = (
+        ["| lictor : Consul | target | measured | |", "|---|---|---:|---|"],
+        missed(columns),
+    )
+    for column in columns:
+        if (column.target or column.limit) and (ratio := column.ratio(THEIRS)) is not None:
+            target = f"at least {column.target}x" if column.target else f"at most {column.limit}x"
+            result = "missed" if column.name in misses else "met"
+            lines.append(f"| {column.name}, {column.unit} | {target} | {ratio:.2f}x | {result} |")
+    return "\n".join(lines)
+
+
 def document(columns: Sequence[Column], *, rounds: int, seconds: float) -> str:
     """The page of the documentation."""
     method = f"medians of {rounds} rounds of {seconds:g} s, each side in turn"
-    return DOCUMENT.format(table=table(columns), method=method)
+    return DOCUMENT.format(table=table(columns), verdicts=verdicts(columns), method=method)
 
 
 DOCUMENT = """\
@@ -228,11 +250,15 @@ DOCUMENT = """\
 `make bench-proxy` puts two sidecars between a client and a server on one machine: client, proxy,
 mutual TLS, proxy, server. Lictor's and Consul's proxies are configured by their agents. Envoy has
 a static configuration and one worker thread. Lictor uses its default number of workers, which is
-two on two cores. In the "HTTP" rows the proxies parse requests, which Consul's proxy cannot do.
+one. In the "HTTP" rows the proxies parse requests, which Consul's proxy cannot do.
 "64 kept" means 64 keep-alive connections. "With a rewrite" adds a router whose route has a
 `PrefixRewrite`; it must keep 85% of the request rate.
 
 {table}
+
+"Memory" is the proportional set size (PSS) of all processes of an idle pair.
+
+{verdicts}
 
 The client and the server share the CPUs with the proxies.
 The figures are {method}.
@@ -241,8 +267,8 @@ When other processes compete for the CPUs, compare processor time rather than ra
 proxies have more threads and get a larger share: beside two busy processes, Lictor's rate on 64
 keep-alive connections was 0.80x of Consul's, at about the same processor time.
 
-After a burst of 2,000 connections, each of two workers retains 4 to 7 MB (a single worker 7 to
-10 MB), mostly in Python's allocator. Later bursts reuse that memory.
+After a burst of 2,000 connections, a worker retains 7 to 10 MB,
+mostly in Python's allocator. Later bursts reuse that memory.
 """
 
 
@@ -286,13 +312,15 @@ def main() -> None:
         columns = rates(sides, rounds=given.rounds, seconds=given.seconds)
         columns += latencies(sides, rounds=given.rounds, seconds=given.seconds)
         columns += memory
-    print(table(columns))
+    print(table(columns), verdicts(columns), sep="\n\n")
     if given.json is not None:
         given.json.write_bytes(msgspec.json.encode(columns))
     if given.write_docs:
         page = document(columns, rounds=given.rounds, seconds=given.seconds)
         (processes.REPOSITORY / "docs" / "bench-sidecars.md").write_text(page)
-    sys.exit(1 if missed(columns) else 0)
+    if THEIRS not in columns[0].sides:
+        sys.exit("Consul is not installed, so the targets were not checked")
+    sys.exit(f"missed: {'; '.join(missed(columns))}" if missed(columns) else 0)
 
 
 if __name__ == "__main__":

@@ -6,7 +6,6 @@ import asyncio
 import errno
 import os
 import socket
-import tempfile
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -18,9 +17,8 @@ from threading import Thread
 from typing import Any, BinaryIO, TypeVar, cast
 
 from .directories import make_directory, sync_directory, sync_file
-from .interfaces import BoundListener, Listener, Runtime
+from .interfaces import BoundListener, Listener, Network, Runtime
 from .linux.sendfile import pin
-from .linux.udp_batch import BatchedNetwork
 from .offload import offload
 
 KEEPALIVE_IDLE = 30
@@ -195,6 +193,8 @@ class SystemDisk:
 
     def scratch(self, directory: Path | None) -> BinaryIO:
         """An anonymous temporary file, deleted when closed."""
+        import tempfile  # loads the compression libraries, which a proxy does not need
+
         return cast(BinaryIO, tempfile.TemporaryFile(dir=directory))
 
     def free_bytes(self, path: Path) -> int:
@@ -312,13 +312,18 @@ class SystemNetwork:
         return await loop.create_datagram_endpoint(factory, remote_addr=(host, port))
 
 
-def system_runtime() -> Runtime:
+def system_runtime(*, batched_udp: bool = True) -> Runtime:
     """The real runtime. The rng is seeded by the kernel."""
+    network: Network = SystemNetwork()
+    if batched_udp:
+        from .linux.udp_batch import BatchedNetwork  # its buffers take 4 MB
+
+        network = BatchedNetwork(network)
     return Runtime(
         clock=SystemClock(),
         rng=Random(int.from_bytes(os.urandom(32), "big")),  # noqa: S311 - keys use `secrets`
         disk=SystemDisk(),
-        network=BatchedNetwork(SystemNetwork()),
+        network=network,
         pin=pin,
         offload=partial(offload, now=SystemClock.now),
     )

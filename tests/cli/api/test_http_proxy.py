@@ -13,6 +13,7 @@ from lictor.cli.api.http_proxy import HTTPProxy, proxy_for
 from lictor.cli.api.settings import Settings
 from lictor.cli.console.errors import BadSettings, Unreachable
 from lictor.cli.daemon.proxy_agent import HttpAgent
+from lictor.cli.daemon.proxy_launch import agent_address
 
 OURS = {"http_proxy": "http://me:s%40fe@proxy:3128", "HTTPS_PROXY": "proxy"}
 
@@ -90,7 +91,7 @@ async def test_a_sidecar_reaches_a_remote_agent_through_the_proxy(agent, monkeyp
     monkeypatch.setenv("http_proxy", f"http://me:s%40fe@{agent.address}")
     agent.answers["GET http://agent.invalid:8500/v1/x"] = "found"
     client = Client(Settings(address="agent.invalid:8500"))
-    with closing(HttpAgent(client)) as sidecar:
+    with closing(HttpAgent(agent_address(client))) as sidecar:
         reply = await sidecar.request("GET", "/v1/x", {}, timeout=10)
     assert reply.decode(str) == "found"
     (headers,) = agent.headers.values()
@@ -142,7 +143,7 @@ def test_tls_goes_through_a_tunnel(tunnel):
 async def test_a_sidecar_goes_through_a_tunnel_as_well(tunnel):
     heard = tunnel(b"HTTP/1.1 200 Connection established\r\n\r\n")
     client = Client(Settings(address="https://agent.invalid:8501", ca_file=tunnel.authority))
-    with closing(HttpAgent(client)) as sidecar:
+    with closing(HttpAgent(agent_address(client))) as sidecar:
         reply = await sidecar.request("GET", "/v1/x", {}, timeout=10)
     assert reply.decode(int) == 1
     assert heard[0].startswith(b"CONNECT agent.invalid:8501 HTTP/1.1\r\n")

@@ -5,7 +5,7 @@ import pytest
 from meshworld.agent import LoopClock, in_virtual_time
 from structlog.testing import capture_logs
 
-from lictor.cli.daemon import proxy
+from lictor.cli.daemon import proxy, proxy_launch
 from lictor.cli.daemon.proxy_access_log import AccessLogger
 from lictor.cli.daemon.proxy_options import Registration
 from lictor.connect.proxy.access_log import Access
@@ -23,7 +23,7 @@ def plans(monkeypatch):
         ran.append(plan)
         return 0
 
-    monkeypatch.setattr(proxy, "run_proxy", run)
+    monkeypatch.setattr(proxy_launch, "exec_proxy", run)
     monkeypatch.delenv("CONNECT_PROXY_ID", raising=False)
     monkeypatch.delenv("CONNECT_SIDECAR_FOR", raising=False)
     return ran
@@ -88,7 +88,7 @@ def test_a_proxy_may_be_described_by_flags(lictor, agent, plans):
     assert plan.proxy == ProxySpec(
         "web-proxy-7",
         "web",
-        at("0.0.0.0", 8443, dual_stack=True),
+        Address("0.0.0.0", 8443, dual_stack=True),
         at("127.0.0.1", 80),
         (
             UpstreamSpec("db", at("127.0.0.1", 9001)),
@@ -97,7 +97,10 @@ def test_a_proxy_may_be_described_by_flags(lictor, agent, plans):
         ),
     )
     assert plan.registration == Registration(
-        id="web-proxy-7", name="web-proxy", service="web", address=at("0.0.0.0", 8443)
+        id="web-proxy-7",
+        name="web-proxy",
+        service="web",
+        address=Address("0.0.0.0", 8443, dual_stack=True),
     )
     assert (plan.admin, plan.fail_closed_after) == (at("127.0.0.1", 19000), 300.0)
 

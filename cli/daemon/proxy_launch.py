@@ -1,0 +1,52 @@
+"""Replaces the command-line process by the proxy, so that it does not keep the CLI's modules."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import Final, NoReturn
+
+import msgspec
+
+from lictor.cli.api.client import Client
+from lictor.cli.console.terminal import finish_streams
+from lictor.runtime.linux.memfd import memory_file
+
+from .proxy_options import AgentAddress, Plan
+
+DEFAULT_ENV: Final = {"GLIBC_TUNABLES": f"glibc.cpu.x86_rep_movsb_threshold={1 << 30}"}
+"""Makes glibc copy with vector instructions. It otherwise uses ``rep movsb`` for large copies,
+which is up to twelve times slower on AMD processors when the target's page offset is a few bytes
+above the source's.
+"""
+SECRETS: Final = frozenset({"CONSUL_HTTP_TOKEN", "CONSUL_HTTP_AUTH"})
+
+
+def agent_address(client: Client) -> AgentAddress:
+    """How ``client`` reaches its agent. Raises BadSettings."""
+    endpoint, settings = client.endpoint, client.settings
+    common = {"dc": settings.datacenter, "ns": settings.namespace, "partition": settings.partition}
+    return AgentAddress(
+        host=endpoint.host,
+        port=endpoint.port,
+        path=endpoint.path,
+        target_prefix=endpoint.request_target(""),
+        headers=client.headers | endpoint.proxy_headers,
+        query={name: value for name, value in common.items() if value},
+        stale=settings.stale,
+        http_proxy=endpoint.proxy,
+        tls=msgspec.to_builtins(settings) if endpoint.context else None,
+    )
+
+
+def exec_proxy(client: Client, plan: Plan) -> NoReturn:
+    """Become the proxy. Its options, which include the token, go through an in-memory file."""
+    fd = memory_file("options")
+    os.write(fd, msgspec.json.encode((agent_address(client), plan)))
+    os.lseek(fd, 0, os.SEEK_SET)
+    os.set_inheritable(fd, True)
+    environment = {name: value for name, value in os.environ.items() if name not in SECRETS}
+    finish_streams()
+    # the original arguments follow only to be seen in a process list
+    command = [sys.executable, "-P", "-m", f"{__package__}.proxy", str(fd), *sys.argv]
+    os.execve(sys.executable, command, DEFAULT_ENV | environment)  # noqa: S606 - our interpreter
