@@ -35,7 +35,7 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
 
     with paused():
         from lictor.cli.daemon.host_env import load_here
-        from lictor.cli.daemon.preflight import check_settings
+        from lictor.cli.daemon.preflight import check_settings, doubts
         from lictor.registry.config import Loaded
         from lictor.registry.errors import InvalidConfig
 
@@ -53,7 +53,7 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
             config_format=values["config_format"],
         )
         check_settings(loaded.config)
-        return loaded
+        return Loaded(loaded.config, (*loaded.warnings, *doubts(loaded.config)))
 
     with reloads_blocked():
         try:

@@ -6,15 +6,18 @@ check is the function that the agent itself uses for that setting.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import closing
 from importlib.util import find_spec
+from typing import Any
 
 from lictor.registry.agent.identity import configured_definitions, configured_identity
 from lictor.registry.agent.registrations import validate_configured
 from lictor.registry.agent.sidecar import with_sidecar
 from lictor.registry.config import AgentConfig, InvalidConfig
 from lictor.registry.config.cloud_join import PROVIDERS, parse_query
+from lictor.registry.config.fates import no_effect
+from lictor.registry.config.keys import OBSOLETE
 from lictor.registry.config.startup_checks import check_start
 from lictor.registry.config_entries.bootstrap import founding_entries
 from lictor.registry.errors import RegistryError
@@ -71,8 +74,26 @@ def check_host(config: AgentConfig) -> None:
         permissions(config.unix_sockets)
 
 
+def _about_ca(provider: str, given: Mapping[str, Any]) -> Iterator[str]:
+    from lictor.registry.server.ca.config import NAMES, plain
+    from lictor.registry.server.ca.validation import checked  # loads OpenSSL
+
+    known = set(map(plain, NAMES))
+    for key in given:
+        if plain(key) not in known:
+            yield no_effect(f"connect.ca_config.{key}", "No CA provider has this key.")
+        elif plain(key) == "rotationperiod":
+            yield no_effect(f"connect.ca_config.{key}", OBSOLETE.help)
+    try:
+        checked(provider, given)
+    except RegistryError as error:  # a cluster that has a CA does not read these settings
+        yield f"connect.ca_config: a new cluster cannot create its CA: {error}"
+
+
 def doubts(config: AgentConfig) -> Iterator[str]:
-    """Warnings about what stops an agent unless its data directory provides it."""
+    """Warnings that need more than the configuration package knows."""
+    if config.server and config.connect.enabled and config.connect.ca_config:
+        yield from _about_ca(config.connect.ca_provider or "consul", config.connect.ca_config)
     services, checks = configured_definitions(config)
     known = {each.instance_id for service in services for each in with_sidecar(service)}
     for check in checks:

@@ -24,7 +24,6 @@ def _not_built(feature: unsupported.Feature) -> Key:
 _NAMESPACES: Final = _not_built(unsupported.NAMESPACES)
 _PARTITIONS: Final = _not_built(unsupported.PARTITIONS)
 _TENANCY: Final = {"namespace": _NAMESPACES, "partition": _PARTITIONS}
-_SOCKETS: Final = refused("Proxies do not use Unix sockets.")
 _EXPOSED: Final = ignored("Use `proxy.expose.checks`.", unless=("",))
 
 _CHECK: Final[dict[str, Kind]] = {
@@ -103,8 +102,6 @@ _UPSTREAM: Final = Shape(
     },
     camel=True,
     keys={
-        "local_bind_socket_path": _SOCKETS,
-        "local_bind_socket_mode": _SOCKETS,
         "destination_namespace": _NAMESPACES,
         "destination_partition": _PARTITIONS,
         "destination_peer": _not_built(unsupported.PEERING),
@@ -141,7 +138,6 @@ _PROXY: Final = Shape(
         ),
     },
     camel=True,
-    keys={"local_service_socket_path": _SOCKETS},
 )
 _SERVICE: Final[dict[str, Kind]] = {
     **dict.fromkeys(_TENANCY, "string"),

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from .agent import AgentConfig
 from .exposure import open_port_reason
+from .fates import no_effect
 
 """Relative to the data directory."""
 
@@ -74,6 +75,8 @@ def _about_names(config: AgentConfig) -> Iterator[str]:
 
 
 def _about_checks(config: AgentConfig) -> Iterator[str]:
+    if config.server_name and not config.enable_agent_tls_for_checks:
+        yield no_effect("server_name", "Only `enable_agent_tls_for_checks` uses it.")
     for service in config.services:
         yield from about_service(service)
     for check in config.checks:

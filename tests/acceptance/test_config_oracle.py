@@ -210,7 +210,7 @@ NEWER = {
 }  # fmt: skip
 NEWER_GROUPS = ("limits.request_limits", "locality", "peering", "raft_logstore", "rpc.", "tls.",
                 "ui_config", "xds")  # fmt: skip
-OURS = ("connect.flows.", "dns_config.udp_sockets")
+OURS = ("http_config.trusted_origins", "connect.flows.", "dns_config.udp_sockets")
 VALUES = {
     "string": "", "bool": True, "int": 1, "unsigned": 1, "float": 1.0, "duration": "1s",
     "strings": [], "map": {}, "durations": {}, "any": {}, "objects": [],
@@ -262,4 +262,5 @@ def test_the_running_configuration_is_shown_as_consul_shows_it(tmp_path):
     assert ours.pop("EnableCentralServiceConfig") is not theirs.pop("EnableCentralServiceConfig")
     assert (ours.pop("Version"), theirs.pop("Version")) == ("1.22.0", "1.8.7")
     assert (ours.pop("DefaultIntentionPolicy"), ours.pop("AutoReloadConfig")) == ("", False)
+    assert (ours.pop("GRPCTLSAddrs"), ours.pop("GRPCTLSPort")) == ([], -1)
     assert ours == theirs

@@ -25,6 +25,9 @@ The names are Consul's. *Reload* means that `lictor reload` or SIGHUP applies a 
 settings need a restart. Keys of Consul that Lictor does not implement are listed at the end, as
 [refused](#refused) or [without effect](#without-effect).
 
+With `auto_reload_config`, the agent reloads about a second after a configuration file or a TLS file
+has changed. If a file is invalid, it logs why and keeps its configuration.
+
 Files may be UTF-8 or UTF-16, with or without a byte order mark. Keys and file extensions match in
 any letter case.
 

@@ -74,6 +74,14 @@ def test_files_and_directories_are_read_in_the_order_given(lictor, started, tmp_
     )
 
 
+def test_a_flag_has_the_fate_of_its_setting_and_its_help_says_so(lictor):
+    fates = {row.path: row.key.fate for row in table(AgentConfig)}
+    prefixes = {"Refused": "refused", "No effect": "ignored"}
+    for name, path, _, text in SETTINGS:
+        assert prefixes.get(text.partition(":")[0], "implemented") == fates[path], name
+    assert '"segment" is not supported' in lictor("agent", "-dev", "-segment=a").stderr
+
+
 def test_warnings_are_printed_and_handed_on(lictor, started):
     outcome = lictor("agent", "-dev", "-hcl", "peering { enabled = true }")
     text = (

@@ -52,3 +52,21 @@ def test_the_files_of_another_host_need_not_exist(lictor, tmp_path):
     text = 'data_dir = "/d" bind_addr = "127.0.0.1" ca_file = "/nonexistent/ca.pem"'
     (tmp_path / "a.hcl").write_text(text)
     assert lictor("validate", "-skip-host-checks", str(tmp_path)).code == 0
+
+
+@pytest.mark.parametrize(
+    ("text", "warning"),
+    [
+        (
+            'connect { enabled = true ca_config { leaf_ttl = "1h" } }',
+            '"connect.ca_config.leaf_ttl"',
+        ),
+        ("connect { enabled = true ca_config { private_key_bits = 1 } }", "cannot create its CA"),
+        ('check { name = "a" ttl = "1s" service_id = "web" }', 'no service "web" is defined'),
+    ],
+)
+def test_what_depends_on_stored_data_is_a_warning(lictor, tmp_path, text, warning):
+    (tmp_path / "a.hcl").write_text(f'data_dir = "/d" bind_addr = "::1" server = true {text}')
+    outcome = lictor("validate", str(tmp_path))
+    assert outcome.code == 0
+    assert warning in outcome.stderr

@@ -130,6 +130,7 @@ def test_a_value_that_asks_for_nothing_is_accepted_in_silence(text):
 @pytest.mark.parametrize(
     ("text", "named"),
     [
+        ('server_name = "a"', '"server_name"'),
         ("raft_boltdb { NoFreelistSync = true }", '"raft_boltdb.NoFreelistSync"'),
         ('snapshot_agent { aws_storage { s3_bucket = "b" } }', '"snapshot_agent.aws_storage"'),
         ('check { name = "a" http = "h" tcp = "t" interval = "1s" }', '"tcp" has no effect'),
