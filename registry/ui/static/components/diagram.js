@@ -13,9 +13,35 @@ import { layered } from "../core/layout.js";
 export const narrow = matchMedia("(width < 720px)");
 
 const TONES = ["plain", "good", "warn", "bad", "info"];
-const CHARACTER = 6.4;
 const LINE = 15;
-const MAX_LABEL = 30;
+/** The fonts of diagram.css. */
+const NAME = "600 13.5px";
+export const SMALL = "11.5px";
+/** A diagram shrinks this far to fit; a larger one scrolls. */
+const MIN_SCALE = 0.75;
+
+const ruler = /** @type {CanvasRenderingContext2D} */ (h("canvas").getContext("2d"));
+let rulerFont = "";
+
+/**
+ * `text`, shortened to at most `most` pixels, and its width. SVG text does neither by itself.
+ * @param {string} text
+ * @param {string} font Weight and size.
+ * @param {number} most
+ */
+export function fitted(text, font, most) {
+  if (font !== rulerFont) ruler.font = `${font} ${getComputedStyle(document.body).fontFamily}`;
+  rulerFont = font;
+  let shown = truncate(text, 80);
+  while (ruler.measureText(shown).width > most) shown = truncate(shown, [...shown].length - 1);
+  return { text: shown, width: ruler.measureText(shown).width };
+}
+
+/**
+ * Widths grow in steps, so that a changing figure seldom moves the layout.
+ * @param {number} width
+ */
+const stepped = (width) => Math.ceil(width / 16) * 16;
 
 /**
  * A scrollable drawing with arrowheads for its edges.
@@ -63,50 +89,57 @@ export function edgePath(d, { tone = "plain", dashed }) {
  * @param {Arrow[]} arrows
  */
 export function diagram(label, boxes, arrows) {
-  const vertical = narrow.matches;
-  const longest = Math.max(...boxes.map((box) => Math.max(box.title.length * 7.6, box.detail.length * CHARACTER)));
-  const size = { width: Math.round(Math.min(Math.max(longest + 40, 120), vertical ? 156 : 220)), height: 52 };
-  const links = arrows.map(({ from, to, lines }) => {
-    const characters = Math.min(Math.max(0, ...lines.map((line) => line.length)), MAX_LABEL);
-    return { from, to, label: { width: Math.ceil(characters * CHARACTER) + 12, height: lines.length * LINE + 8 } };
+  const most = narrow.matches ? 116 : 180;
+  const sized = boxes.map((box) => {
+    const [name, note] = [fitted(box.title, NAME, most), fitted(box.detail, SMALL, most)];
+    return { ...box, name, note, width: Math.max(stepped(Math.max(name.width, note.width) + 38), 112), height: 52 };
   });
-  const layout = layered(
-    boxes.map((box) => box.id),
-    links,
-    size,
-    vertical,
-  );
+  const links = arrows.map((arrow) => {
+    const rows = arrow.lines.map((line) => fitted(line, SMALL, most));
+    const width = rows.length ? stepped(Math.max(...rows.map((row) => row.width)) + 10) : 0;
+    return { ...arrow, rows, label: { width, height: rows.length * LINE + 8 } };
+  });
+  const fits = (/** @type {{width: number}} */ { width }) =>
+    width * MIN_SCALE < innerWidth - (narrow.matches ? 42 : 282);
+  const [across, down] = [layered(sized, links, false), layered(sized, links, true)];
+  const layout = (!narrow.matches && fits(across)) || across.width <= down.width ? across : down;
 
-  const labels = arrows.map(({ lines, tone = "plain" }, index) => {
-    const [{ x, y }, { width, height }] = [layout.links[index].label, links[index].label];
+  const labels = links.map(({ lines, rows, tone = "plain", label: { width, height } }, index) => {
+    const { x, y } = layout.links[index].label;
     return (
-      lines.length > 0 &&
+      rows.length > 0 &&
       svg(
         "g",
         { class: `label ${tone}`, transform: `translate(${x} ${y - height / 2})` },
         svg("title", {}, lines.join("\n")),
         svg("rect", { x: -width / 2, width, height, rx: 6 }),
-        lines.map((line, row) => svg("text", { y: (row + 1) * LINE }, truncate(line, MAX_LABEL))),
+        rows.map((row, number) => svg("text", { y: (number + 1) * LINE }, row.text)),
       )
     );
   });
-  const nodes = boxes.map(({ id, title, detail, href, tone = "plain", selected, dimmed }) => {
-    const { x = 0, y = 0 } = layout.nodes.get(id) ?? {};
+  const nodes = sized.map(({ title, detail, name, note, href, tone = "plain", selected, dimmed }, index) => {
+    const { x, y, width, height } = layout.nodes[index];
     return svg(
       href ? "a" : "g",
       {
         href,
         class: `node ${tone}${selected ? " selected" : ""}${dimmed ? " dimmed" : ""}`,
-        transform: `translate(${x - size.width / 2} ${y - size.height / 2})`,
+        transform: `translate(${x} ${y})`,
       },
       svg("title", {}, `${title}: ${detail}`),
-      svg("rect", { ...size, rx: 9 }),
+      svg("rect", { width, height, rx: 9 }),
       svg("circle", { cx: 16, cy: 18, r: 4 }),
-      svg("text", { x: 27, y: 22.5, class: "name" }, truncate(title, Math.round((size.width - 40) / 7.6))),
-      svg("text", { x: 27, y: 40, class: "detail" }, truncate(detail, Math.round((size.width - 36) / CHARACTER))),
+      svg("text", { x: 27, y: 22.5, class: "name" }, name.text),
+      svg("text", { x: 27, y: 40, class: "detail" }, note.text),
     );
   });
   const edges = arrows.map((arrow, index) => edgePath(layout.links[index].path, arrow));
-  const fits = layout.width * 0.75 < innerWidth - (vertical ? 32 : 280);
-  return canvas(label, layout, fits ? "fit" : "", svg("g", {}, edges), svg("g", {}, labels), svg("g", {}, nodes));
+  return canvas(
+    label,
+    layout,
+    fits(layout) ? "fit" : "",
+    svg("g", {}, edges),
+    svg("g", {}, labels),
+    svg("g", {}, nodes),
+  );
 }

@@ -1,13 +1,12 @@
 /** Tables, and lists with search, filters, order and pages, all of which are kept in the address. */
 
 import { h } from "../core/dom.js";
-import { count, number } from "../core/format.js";
+import { count, naturally, number } from "../core/format.js";
 import { param, setParams } from "../core/location.js";
 import { button } from "./page.js";
 import { state } from "./states.js";
 
 const PAGE_SIZE = 100;
-const collator = new Intl.Collator("en", { numeric: true });
 
 /**
  * @template T
@@ -97,7 +96,7 @@ export function sortBy(rows, key, descending = false) {
   const sign = descending ? -1 : 1;
   keyed.sort(
     ({ value: a }, { value: b }) =>
-      sign * (typeof a === "number" && typeof b === "number" ? a - b : collator.compare(String(a), String(b))),
+      sign * (typeof a === "number" && typeof b === "number" ? a - b : naturally(String(a), String(b))),
   );
   return keyed.map(({ row }) => row);
 }

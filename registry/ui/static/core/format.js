@@ -2,6 +2,9 @@
 
 export const NONE = "–";
 
+/** Compares names, with `web-2` before `web-10`. */
+export const naturally = new Intl.Collator("en", { numeric: true }).compare;
+
 const grouped = new Intl.NumberFormat("en");
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 const relative = new Intl.RelativeTimeFormat("en", { numeric: "auto" });

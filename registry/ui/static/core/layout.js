@@ -53,14 +53,16 @@ export function ranks(ids, links) {
 }
 
 /**
- * The centers of the nodes and labels, and the SVG path of each link. No link may be a loop.
- * @param {string[]} ids
+ * The rectangle of each node, and the SVG path and label center of each link. No link may be a loop.
+ * @param {(Size & {id: string})[]} nodes
  * @param {(Link & {label: Size})[]} links
- * @param {Size} size Of every node.
  * @param {boolean} vertical Whether layers go from top to bottom, and not from left to right.
  */
-export function layered(ids, links, size, vertical) {
-  const rank = ranks(ids, links);
+export function layered(nodes, links, vertical) {
+  const rank = ranks(
+    nodes.map((node) => node.id),
+    links,
+  );
   /** @type {Slot[][]} */
   const layers = [];
   /** @type {(layer: number, size: Size) => Slot} */
@@ -72,7 +74,7 @@ export function layered(ids, links, size, vertical) {
     return slot;
   };
   const layerOf = (/** @type {string} */ id) => 2 * (rank.get(id) ?? 0);
-  const slots = new Map(ids.map((id) => [id, add(layerOf(id), size)]));
+  const slots = new Map(nodes.map((node) => [node.id, add(layerOf(node.id), node)]));
   const chains = links.map((link) => {
     const backward = layerOf(link.from) > layerOf(link.to);
     const [first, last] = backward ? [link.to, link.from] : [link.from, link.to];
@@ -97,7 +99,10 @@ export function layered(ids, links, size, vertical) {
   return {
     width: extent.x,
     height: extent.y,
-    nodes: new Map([...slots].map(([id, slot]) => [id, center(slot)])),
+    nodes: [...slots.values()].map((slot) => {
+      const size = point(slot.along, slot.across);
+      return { ...point(slot.start, slot.at - slot.across / 2), width: size.x, height: size.y };
+    }),
     links: chains.map(({ chain, backward }) => {
       const sides = chain.flatMap((slot) => [point(slot.start, slot.at), point(slot.start + slot.along, slot.at)]);
       const points = sides.slice(1, -1);
@@ -205,23 +210,22 @@ export function columns(ids, links, size) {
   const rank = ranks(ids, links);
   const layers = [...Map.groupBy(ids, (id) => rank.get(id) ?? 0)].sort(([a], [b]) => a - b).map(([, layer]) => layer);
   const rows = Math.max(18, Math.ceil(Math.sqrt(ids.length * 5)));
-  const stacks = (layers.length > 10 ? [layers.flat()] : layers).flatMap((layer) => {
+  const tiers = (layers.length > 10 ? [layers.flat()] : layers).map((layer) => {
     const height = Math.ceil(layer.length / Math.ceil(layer.length / rows));
     return [...Map.groupBy(layer, (_, index) => Math.floor(index / height)).values()];
   });
-  const step = { x: size.width + (stacks.length > 6 ? 22 : 72), y: size.height + 5 };
-  const tallest = Math.max(...stacks.map((stack) => stack.length));
+  const [step, gap] = [{ x: size.width + 5, y: size.height + 4 }, tiers.flat().length > 6 ? 36 : 90];
+  const tallest = Math.max(...tiers.map(([first]) => first.length));
   /** @type {Map<string, Point>} */
   const nodes = new Map();
-  for (const [column, stack] of stacks.entries()) {
-    const top = MARGIN + size.height / 2 + Math.floor((tallest - stack.length) / 2) * step.y;
-    for (const [row, id] of stack.entries()) {
-      nodes.set(id, { x: MARGIN + size.width / 2 + column * step.x, y: top + row * step.y });
+  let left = MARGIN;
+  for (const stacks of tiers) {
+    const top = MARGIN + size.height / 2 + Math.floor((tallest - stacks[0].length) / 2) * step.y;
+    for (const stack of stacks) {
+      for (const [row, id] of stack.entries()) nodes.set(id, { x: left + size.width / 2, y: top + row * step.y });
+      left += step.x;
     }
+    left += gap;
   }
-  return {
-    nodes,
-    width: 2 * MARGIN + (stacks.length - 1) * step.x + size.width,
-    height: 2 * MARGIN + tallest * step.y,
-  };
+  return { nodes, width: left - gap + MARGIN, height: 2 * MARGIN + tallest * step.y };
 }

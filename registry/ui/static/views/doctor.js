@@ -1,4 +1,4 @@
-/** The checks of `lictor doctor`, by group, with the cause and the fix of each finding. */
+/** The checks of `lictor doctor`, the failed ones first, with the cause and the fix of each finding. */
 
 import { badge, mono } from "../components/badges.js";
 import { commandBlock } from "../components/form.js";
@@ -42,6 +42,8 @@ export function doctor(signal) {
     heading("Doctor", { summary: "Checks of the servers, the catalog and the mesh, repeated every 30 seconds." }),
     live(signal, [sources.doctor], ({ Checks: checks }) => {
       const having = (/** @type {string} */ status) => checks.filter((check) => check.Status === status).length;
+      const failed = ["error", "warning"].flatMap((status) => checks.filter((check) => check.Status === status));
+      const others = checks.filter((check) => !failed.includes(check));
       return [
         figures(
           ["Errors", having("error"), having("error") ? "bad" : undefined],
@@ -49,7 +51,8 @@ export function doctor(signal) {
           ["Passed", having("ok"), "good"],
           ["Skipped", having("skipped")],
         ),
-        [...Map.groupBy(checks, (check) => check.Group)].map(([group, members]) =>
+        failed.length > 0 && section("Needs attention", h("ul", { class: "card items" }, failed.map(item))),
+        [...Map.groupBy(others, (check) => check.Group)].map(([group, members]) =>
           section(group.charAt(0).toUpperCase() + group.slice(1), h("ul", { class: "card items" }, members.map(item))),
         ),
         commandBlock(lictor("doctor", {})),

@@ -1,8 +1,8 @@
 /** Draws the mesh: with figures on every edge while it is small, and as a grid of names when it is large. */
 
-import { canvas, diagram, edgePath } from "../../components/diagram.js";
+import { canvas, diagram, edgePath, fitted, SMALL } from "../../components/diagram.js";
 import { h, patch, svg } from "../../core/dom.js";
-import { latency, number, percent, rate, truncate } from "../../core/format.js";
+import { latency, number, percent, rate } from "../../core/format.js";
 import { columns, curve } from "../../core/layout.js";
 import { byImportance, servicesOf, toneOf, total } from "./traffic.js";
 
@@ -10,7 +10,6 @@ import { byImportance, servicesOf, toneOf, total } from "./traffic.js";
 const MAX_LABELLED = 60;
 const MAX_DRAWN = 120;
 const MAX_PROBLEMS = 40;
-const PILL = { width: 104, height: 19 };
 
 /**
  * @typedef {object} Style
@@ -70,10 +69,12 @@ let pointed = "";
  * @param {Style} style
  */
 function grid(names, edges, style) {
+  const labels = new Map(names.map((name) => [name, fitted(name, SMALL, 140)]));
+  const pill = { width: Math.ceil(Math.max(...[...labels.values()].map((label) => label.width))) + 25, height: 20 };
   const layout = columns(
     names,
     edges.map((edge) => ({ from: edge.Source, to: edge.Destination })),
-    PILL,
+    pill,
   );
   const at = (/** @type {string} */ name) => layout.nodes.get(name) ?? { x: 0, y: 0 };
   const problems = byImportance(edges.filter((edge) => toneOf(edge) !== "plain"));
@@ -83,19 +84,19 @@ function grid(names, edges, style) {
   const line = (edge, tone) => {
     const [from, to] = [at(edge.Source), at(edge.Destination)];
     const ends = [
-      { x: from.x + PILL.width / 2, y: from.y },
-      { x: to.x - PILL.width / 2, y: to.y },
+      { x: from.x + pill.width / 2, y: from.y },
+      { x: to.x - pill.width / 2, y: to.y },
     ];
     return edgePath(curve(ends), { tone, dashed: edge.Denied > 0 });
   };
   /** @param {string} name */
   const box = (name) => [
-    svg("rect", { ...PILL, rx: 5 }),
-    svg("circle", { cx: 9, cy: PILL.height / 2, r: 3 }),
-    svg("text", { x: 17, y: 13.5 }, truncate(name, 14)),
+    svg("rect", { ...pill, rx: 5 }),
+    svg("circle", { cx: 9, cy: pill.height / 2, r: 3 }),
+    svg("text", { x: 17, y: 14 }, labels.get(name)?.text),
   ];
   const place = (/** @type {string} */ name) =>
-    `translate(${at(name).x - PILL.width / 2} ${at(name).y - PILL.height / 2})`;
+    `translate(${at(name).x - pill.width / 2} ${at(name).y - pill.height / 2})`;
 
   function highlight() {
     const own = edges.filter((edge) => edge.Source === pointed || edge.Destination === pointed);

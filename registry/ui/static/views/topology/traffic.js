@@ -1,5 +1,7 @@
 /** What the topology derives from the traffic figures. No DOM. */
 
+import { naturally } from "../../core/format.js";
+
 /** Success rates below which an edge is shown as degraded, and as failing. */
 const DEGRADED = 0.99;
 const FAILING = 0.9;
@@ -14,12 +16,14 @@ export function toneOf({ Denied, SuccessRate }) {
 }
 
 /**
- * Failing and denied edges first, then the busiest.
+ * Failing and denied edges first, then by name, so that rows stay in place as their figures change.
  * @param {Edge[]} edges
  */
 export function byImportance(edges) {
   const weight = (/** @type {Edge} */ edge) => ["bad", "warn", "plain"].indexOf(toneOf(edge));
-  return edges.toSorted((a, b) => weight(a) - weight(b) || b.Rate - a.Rate);
+  return edges.toSorted(
+    (a, b) => weight(a) - weight(b) || naturally(a.Source, b.Source) || naturally(a.Destination, b.Destination),
+  );
 }
 
 /**
@@ -27,7 +31,7 @@ export function byImportance(edges) {
  * @param {Edge[]} edges
  */
 export function servicesOf(edges) {
-  return [...new Set(edges.flatMap((edge) => [edge.Source, edge.Destination]))].sort();
+  return [...new Set(edges.flatMap((edge) => [edge.Source, edge.Destination]))].sort(naturally);
 }
 
 /**
