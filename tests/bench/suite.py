@@ -36,6 +36,7 @@ BENCHMARKS = (
     Benchmark("bench.worst_inputs", "--servers 1 --only ^URL"),
     Benchmark("bench.large_state", "--keys 30000 --records 3000 --only txn"),
     Benchmark("bench.worst_wire", "--only dns:"),
+    Benchmark("bench.ui", "--tries 1 --without-consul"),
 )
 
 

@@ -71,7 +71,7 @@ export function pagedTable(noun, columns, rows) {
   const turn = (text, to) =>
     h(
       "button",
-      { type: "button", class: "button small", disabled: to < 1 || to > pages, onclick: () => setParams({ page: to }) },
+      { type: "button", class: "button small", disabled: to < 1 || to > pages, onclick: () => turnTo(to) },
       text,
     );
   const range = pages > 1 ? `${number(first + 1)}–${number(first + shown.length)} of ` : "";
@@ -84,6 +84,12 @@ export function pagedTable(noun, columns, rows) {
       pages > 1 && h("span", { class: "cluster" }, turn("Previous", page - 1), turn("Next", page + 1)),
     ),
   ];
+}
+
+/** @param {number} page */
+function turnTo(page) {
+  setParams({ page });
+  document.querySelector(".table:has(+ .pager button)")?.scrollIntoView();
 }
 
 /**

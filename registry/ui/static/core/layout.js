@@ -15,6 +15,7 @@
 
 const MARGIN = 16;
 const SWEEPS = 8;
+const MAX_TIERS = 7;
 
 /**
  * Each node's rank: the longest path to it, without the links that close a cycle.
@@ -127,7 +128,7 @@ function arrange(layers) {
       for (const slot of layer) {
         const side = down ? slot.before : slot.after;
         const near = sweep < SWEEPS ? side : [...slot.before, ...slot.after];
-        if (near.length) slot.at = near.reduce((sum, other) => sum + other.at, 0) / near.length;
+        if (near.length) slot.at = barycenter(near);
       }
       if (sweep < SWEEPS) layer.sort((a, b) => a.at - b.at);
       pack(
@@ -140,6 +141,15 @@ function arrange(layers) {
   const least = Math.min(...all.map((slot) => slot.at - slot.across / 2));
   for (const slot of all) slot.at = Math.round(slot.at + MARGIN - least);
   return Math.max(...all.map((slot) => slot.at + slot.across / 2)) + MARGIN;
+}
+
+/**
+ * A slot with many links counts for less, so that a label lines up with the end that has few.
+ * @param {Slot[]} slots
+ */
+function barycenter(slots) {
+  const weights = slots.map((slot) => (slot.before.length + slot.after.length) ** -2);
+  return slots.reduce((sum, slot, index) => sum + slot.at * weights[index], 0) / weights.reduce((a, b) => a + b);
 }
 
 /**
@@ -200,17 +210,25 @@ export function curve(points, vertical = false) {
 }
 
 /**
- * The centers of the nodes in a grid. A rank starts a column, unless there are too many ranks for
- * that; within it the nodes keep the order of `ids`, so that a name is easy to find.
+ * The centers of the nodes in a grid. Ranks form tiers, small ones together; within a tier the
+ * nodes keep the order of `ids`, so that a name is easy to find.
  * @param {string[]} ids
  * @param {Link[]} links
  * @param {Size} size
  */
 export function columns(ids, links, size) {
   const rank = ranks(ids, links);
-  const layers = [...Map.groupBy(ids, (id) => rank.get(id) ?? 0)].sort(([a], [b]) => a - b).map(([, layer]) => layer);
+  const sizes = [...Map.groupBy(ids, (id) => rank.get(id) ?? 0)].sort(([a], [b]) => a - b);
+  const least = sizes.length > MAX_TIERS ? ids.length / MAX_TIERS : 1;
+  /** @type {Set<string>[]} */
+  const layers = [];
+  for (const [, members] of sizes) {
+    if (!layers.length || layers[layers.length - 1].size >= least) layers.push(new Set());
+    for (const id of members) layers[layers.length - 1].add(id);
+  }
   const rows = Math.max(18, Math.ceil(Math.sqrt(ids.length * 5)));
-  const tiers = (layers.length > 10 ? [layers.flat()] : layers).map((layer) => {
+  const tiers = layers.map((members) => {
+    const layer = ids.filter((id) => members.has(id));
     const height = Math.ceil(layer.length / Math.ceil(layer.length / rows));
     return [...Map.groupBy(layer, (_, index) => Math.floor(index / height)).values()];
   });

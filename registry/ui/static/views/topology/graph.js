@@ -148,9 +148,14 @@ function grid(names, edges, style) {
       svg(
         "g",
         { class: "usual" },
-        usual.map((edge) => line(edge, toneOf(edge))),
+        usual.filter((edge) => toneOf(edge) === "plain").map((edge) => line(edge, "plain")),
       ),
       svg("g", { class: "usual" }, nodes),
+      svg(
+        "g",
+        { class: "usual" },
+        usual.filter((edge) => toneOf(edge) !== "plain").map((edge) => line(edge, toneOf(edge))),
+      ),
       svg("g", { class: "highlight", "aria-hidden": "true" }, highlight()),
     ),
   ];
