@@ -60,8 +60,9 @@ soak: $(STAMP)  ## Run long randomized tests: fault injection, fuzzing and crash
 	PYTHONPATH=tests $(BIN)/python -m soak.dns --seed $(SEED)
 	PYTHONPATH=tests $(BIN)/python -m soak.dns_live --seed $(SEED)
 	@if $(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock --only-binary atheris -e '.[soak]'; \
-		then PYTHONPATH=tests $(BIN)/python -m soak.dns_guided --seed $(SEED); \
-		else echo "atheris is not available: skipping coverage-guided DNS fuzzing"; fi
+		then PYTHONPATH=tests $(BIN)/python -m soak.dns_guided --seed $(SEED) \
+			&& PYTHONPATH=tests $(BIN)/python -m soak.http_framing --seed $(SEED); \
+		else echo "atheris is not available: skipping coverage-guided fuzzing"; fi
 	@tests/acceptance/get_peers.sh || true
 	LICTOR_SOAK=1 $(BIN)/pytest -n auto --dist loadfile --timeout 1800 -p no:cacheprovider \
 		--hypothesis-seed=$(SEED)

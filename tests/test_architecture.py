@@ -26,7 +26,6 @@ RUNTIMES = {
     "raft/simulation/network.py",
     "raft/simulation/streams.py",
     "raft/simulation/world.py",
-    "src/lictor/runtime/linux/sendfile.py",
     "src/lictor/runtime/linux/udp_batch.py",
     "src/lictor/runtime/offload.py",
     "src/lictor/runtime/supervision.py",

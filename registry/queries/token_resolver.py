@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import lru_cache
-from typing import Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -34,8 +34,6 @@ from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Table, Topic
 from lictor.registry.state.view import View
-
-R = TypeVar("R")
 
 MAX_RESOLUTIONS: Final = 8192
 """Tokens whose resolution is cached."""
@@ -143,7 +141,7 @@ def _remember(
 ) -> _Resolution:
     """Cache the resolution of ``token``, for which ``own`` has read the records."""
 
-    def read_from(table: Table[R]) -> tuple[tuple[str, R | None], ...]:
+    def read_from(table: Table[Any]) -> tuple[tuple[str, Any], ...]:
         keys = (str(topic[2]) for topic in own.topics if topic[0] == table.name)
         return tuple((key, table.rows.get(key)) for key in keys)
 

@@ -186,8 +186,8 @@ def test_an_answer_under_way_is_not_kept_for_the_next_default_token():
             path, body = "/v1/agent/token/default", json.dumps({"Token": secret}).encode()
             assert (await cluster.request_as(RECOVERY, "c", "PUT", path, body))[0] == 200
 
-        async def read():
-            async with session.get(f"http://{client.address}:8500/v1/kv/a/x") as response:
+        async def read(query=""):
+            async with session.get(f"http://{client.address}:8500/v1/kv/a/x{query}") as response:
                 return response.status
 
         client = cluster.client("c")
@@ -195,7 +195,6 @@ def test_an_answer_under_way_is_not_kept_for_the_next_default_token():
         await cluster.request_as(WRITER, "c", "PUT", "/v1/kv/a/x", b"1")
         await use(READER)
         assert [await read() for _ in range(3)] == [200] * 3
-        await use(READER)  # nothing is kept now, so that the servers are asked how fresh it is
         uplink = cluster.agents["c"].server.uplink
         confirm = uplink.confirm
 
@@ -205,8 +204,8 @@ def test_an_answer_under_way_is_not_kept_for_the_next_default_token():
             await confirm(mode)
 
         uplink.confirm = change_meanwhile
-        assert await read() == 200
-        assert await read() == 403
+        assert await read("?raw") == 200  # its answer is watched, but its response is not cached
+        assert await read("?raw") == 403
         await session.close()
 
     play(story, size=1)

@@ -130,7 +130,8 @@ parse_short_headers: Final = lru_cache(maxsize=MAX_REMEMBERED)(parse_headers)
 def _normalized(block: bytes) -> bytes:
     """The header lines ``block`` as httptools accepts them. Conflicting lengths stay."""
     lines = _unfolded([line.removesuffix(b"\r") for line in block.split(b"\n")[:-1]])
-    kept, lengths = [], set()
+    kept: list[bytes] = []
+    lengths: set[bytes] = set()
     chunked = any(map(_CHUNKED.fullmatch, lines))
     for line in lines:
         name, _, value = line.lower().partition(b":")

@@ -206,7 +206,7 @@ class Runtime:
     disk: Disk
     network: Network
     pin: Callable[[bytes], Pinned | None] = lambda _: None
-    """Pins bytes; returns ``None`` if the system cannot."""
+    """A released field, which Lictor no longer uses or provides."""
     offload: Offload = run_inline
 
 

@@ -18,7 +18,6 @@ from typing import Any, BinaryIO, TypeVar, cast
 
 from .directories import make_directory, sync_directory, sync_file
 from .interfaces import BoundListener, Listener, Network, Runtime
-from .linux.sendfile import pin
 from .offload import offload
 
 KEEPALIVE_IDLE = 30
@@ -324,6 +323,5 @@ def system_runtime(*, batched_udp: bool = True) -> Runtime:
         rng=Random(int.from_bytes(os.urandom(32), "big")),  # noqa: S311 - keys use `secrets`
         disk=SystemDisk(),
         network=network,
-        pin=pin,
         offload=partial(offload, now=SystemClock.now),
     )
