@@ -26,8 +26,8 @@ class Ports(Section, frozen=True):
     proxy_max_port: Annotated[int, OBSOLETE] = 20255
     sidecar_min_port: Annotated[int, Key("First port given to sidecars; 0 for none.")] = 21000
     sidecar_max_port: Annotated[int, Key("Last port given to sidecars; 0 for none.")] = 21255
-    expose_min_port: Annotated[int, ignored("No ports are assigned to exposed checks.")] = 21500
-    expose_max_port: Annotated[int, ignored("No ports are assigned to exposed checks.")] = 21755
+    expose_min_port: Annotated[int, Key("First port for exposed checks.")] = 21500
+    expose_max_port: Annotated[int, Key("Last port for exposed checks.")] = 21755
 
 
 class Addresses(Section, frozen=True):

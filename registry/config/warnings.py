@@ -85,6 +85,8 @@ def _about_checks(config: AgentConfig) -> Iterator[str]:
 
 def about_service(service: Mapping[str, Any]) -> Iterator[str]:
     """The warnings about a service definition that has the API's names."""
+    if (name := service.get("Name", "")) != name.strip():
+        yield f'service "{name}": the white space around its name is part of the name'
     for check in (service.get("Check", {}), *service.get("Checks", ())):
         yield from _several_types(check, f'a check of service "{service.get("Name", "")}"')
 

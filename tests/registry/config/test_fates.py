@@ -54,7 +54,7 @@ def test_every_key_of_consul_has_its_fate():
             fate, said = "ignored", "\n".join(warned("server = true", json.dumps(value)))
         except InvalidConfig as error:
             fate, said = "refused", str(error)
-        if path[-1] not in {"enable_mesh_gateway_wan_federation", "expose_max_port"}:  # not alone
+        if path[-1] != "enable_mesh_gateway_wan_federation":  # it needs other settings too
             assert fate == key.fate, (path, said)
         assert path[-1].replace(".", "_") in said
     assert len(fates) > 500
@@ -141,6 +141,10 @@ def test_a_value_that_asks_for_nothing_is_accepted_in_silence(text):
 def test_what_is_not_used_is_named(text, named):
     (warning,) = warned(text)
     assert named in warning
+
+
+def test_white_space_around_a_service_name_is_pointed_out():
+    assert "white space" in warned('service { name = "web " }')[0]
 
 
 def test_a_warning_does_not_show_the_value():
