@@ -56,6 +56,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "services": ("services", "Register and deregister services with the agent"),
     "snapshot": ("snapshot", "Save, restore and inspect snapshots of the cluster state"),
     "tls": ("tls", "Create a CA and certificates for agent TLS"),
+    "troubleshoot": ("troubleshoot", "Check ports, and the upstreams of an Envoy sidecar"),
     "validate": ("validate", "Check configuration files without starting an agent"),
     "version": ("version", "Print the version"),
     "watch": ("watch", "Run a command when cluster data changes"),

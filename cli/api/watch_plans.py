@@ -92,6 +92,8 @@ def view_of(kind: str, parameters: Parameters) -> View:
     if extra := [name for name in parameters if name not in plan.takes]:
         raise Failure(f"Invalid parameters: [{' '.join(extra)}]")
     path, query = plan.ask(parameters)
+    if expression := parameters.get("filter"):
+        query = {**query, "filter": expression}
     return View(kind, path, query, plan.shape, by_hash=kind == AGENT_SERVICE)
 
 
@@ -167,12 +169,15 @@ PLANS: Final = {
         _entries,
         "prefix",
     ),
-    "services": Plan(frozenset(), lambda _: ("/v1/catalog/services", {})),
-    "nodes": Plan(frozenset(), lambda _: ("/v1/catalog/nodes", {})),
+    "services": Plan(frozenset({"filter"}), lambda _: ("/v1/catalog/services", {})),
+    "nodes": Plan(frozenset({"filter"}), lambda _: ("/v1/catalog/nodes", {})),
     "service": Plan(
-        frozenset({"service", "tag", "passingonly"}), _ask_service, _health, needs="service"
+        frozenset({"service", "tag", "passingonly", "filter"}),
+        _ask_service,
+        _health,
+        needs="service",
     ),
-    "checks": Plan(frozenset({"service", "state"}), _ask_checks, _checks),
+    "checks": Plan(frozenset({"service", "state", "filter"}), _ask_checks, _checks),
     "event": Plan(frozenset({"name"}), lambda p: ("/v1/event/list", {"name": p.get("name")})),
     AGENT_SERVICE: Plan(
         frozenset({"service_id"}),

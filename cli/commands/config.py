@@ -59,14 +59,7 @@ def write(agent: Client, args: tuple[str, ...], cas: bool, modify_index: int) ->
         raise Failure(
             "Must provide exactly one positional argument to specify the config entry to write"
         )
-    failing = "Failed to load data: Failed to read file"
-    text = read_text_file(args[0], failing=failing)
-    try:
-        document = parse_either(text)
-    except ValueError as error:
-        message = "Failed to decode config entry input"
-        raise Failure(f"{message}: {message}: {error}") from error
-    entry = as_json(document)
+    entry = _read_entry(args[0])
     label = _label(entry)
     try:
         with error_prefix(f"Error writing config entry {label}"):
@@ -83,6 +76,17 @@ def write(agent: Client, args: tuple[str, ...], cas: bool, modify_index: int) ->
     echo(f"Config entry written: {label}")
     for warning in _warnings(agent, entry):
         echo(f"Warning: {warning}", err=True)
+
+
+def _read_entry(path: str) -> dict[str, Any]:
+    failing = "Failed to load data: Failed to read file"
+    text = read_text_file(path, failing=failing)
+    try:
+        document = parse_either(text)
+    except ValueError as error:
+        message = "Failed to decode config entry input"
+        raise Failure(f"{message}: {message}: {error}") from error
+    return as_json(document)
 
 
 def _warnings(agent: Client, document: dict[str, Any]) -> list[str]:
@@ -171,6 +175,7 @@ def list_(agent: Client, args: tuple[str, ...], kind: str, filter: str, format: 
 @config.command("delete", http=Http.SERVER, summary="Delete an entry")
 @flag("-kind", TEXT, "The kind of the entry.", default="")
 @flag("-name", TEXT, "The name of the entry.", default="")
+@flag("-filename", TEXT, "A file with the entry, instead of -kind and -name.", default="")
 @flag("-cas", BOOL, "Delete only if the entry is still at -modify-index.")
 @flag("-modify-index", UINT, "The ModifyIndex that -cas expects.", default=0)
 def delete(
@@ -178,6 +183,7 @@ def delete(
     args: tuple[str, ...],
     kind: str,
     name: str,
+    filename: str,
     cas: bool,
     modify_index: int,
 ) -> None:
@@ -185,6 +191,11 @@ def delete(
 
     $ lictor config delete -kind=service-defaults -name=web
     """
+    if filename:
+        if kind or name:
+            raise Failure("-filename cannot be used with -kind or -name")
+        kind, _, name = _label(_read_entry(filename)).partition("/")
+        name = name or ("mesh" if kind == "mesh" else "")  # the one kind whose files have no name
     _needs(kind, name)
     if cas and not modify_index:
         raise Failure("Must specify a -modify-index greater than 0 with -cas")

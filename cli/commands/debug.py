@@ -65,6 +65,7 @@ class Self(msgspec.Struct, frozen=True, rename="pascal"):
 @flag("-capture", TEXT, f"Capture only: {', '.join(ALL)}. May be repeated.", multiple=True)
 @flag("-output", TEXT, "The directory or archive to write, without extension.", default="")
 @flag("-archive", BOOL, "Pack everything into one .tar.gz.", default=True)
+@flag("-since", DURATION, "Capture once, now, and do not wait for -duration.", default=0.0)
 def debug(
     agent: Client,
     args: tuple[str, ...],
@@ -73,6 +74,7 @@ def debug(
     capture: tuple[str, ...],
     output: str,
     archive: bool,
+    since: float,
 ) -> None:
     """Captures the agent's state, metrics, logs and profiles into an archive.
 
@@ -110,7 +112,12 @@ def debug(
         make_directory(directory)
         _write(directory / "index.json", _index(version, duration, interval, targets))
         _take_static(agent, directory, targets)
-        _take_repeatedly(agent, directory, targets, duration=duration, interval=interval)
+        if since:
+            _take_now(agent, directory, targets)
+            if LOGS in targets:
+                echo_error("==> No log was captured: with -since, take it from the agent's output")
+        else:
+            _take_repeatedly(agent, directory, targets, duration=duration, interval=interval)
         if archive:
             _pack(directory, packed)
         else:
@@ -161,6 +168,14 @@ def _take_static(agent: Client, directory: Path, targets: list[str]) -> None:
             _take(agent, path, directory / f"{target}.json", wan)
 
 
+def _take_now(agent: Client, place: Path, targets: list[str]) -> None:
+    if METRICS in targets:
+        _take(agent, "/v1/agent/metrics", place / "metrics.json")
+    if PROFILES in targets:
+        for profile in PROFILED:
+            _take(agent, f"/debug/pprof/{profile}", place / f"{profile}.prof")
+
+
 def _take_repeatedly(
     agent: Client, directory: Path, targets: list[str], *, duration: float, interval: float
 ) -> None:
@@ -172,11 +187,7 @@ def _take_repeatedly(
             _following_log(agent, place / "consul.log", wanted=LOGS in targets),
             _sampling(agent, place, interval, wanted=PROFILES in targets),
         ):
-            if METRICS in targets:
-                _take(agent, "/v1/agent/metrics", place / "metrics.json")
-            if PROFILES in targets:
-                for profile in PROFILED:
-                    _take(agent, f"/debug/pprof/{profile}", place / f"{profile}.prof")
+            _take_now(agent, place, targets)
             echo(f"==> Capture successful {_now():%Y-%m-%d %H:%M:%S} +0000 UTC ({count})")
             pause(interval)
 

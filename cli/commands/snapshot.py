@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from msgspec import to_builtins
+
 from lictor.cli.api.client import Client, Upload
 from lictor.cli.api.settings import Http
+from lictor.cli.console.columns import columns
 from lictor.cli.console.errors import Failure, error_prefix, go_error, open_error
 from lictor.cli.console.files import saving
-from lictor.cli.console.flags import DURATION, INT, TEXT, flag
+from lictor.cli.console.flags import BOOL, DURATION, INT, TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.progress import progress
-from lictor.cli.console.terminal import echo, echo_data
+from lictor.cli.console.terminal import echo, echo_block, echo_data
 from lictor.registry.snapshots.archive import Damaged, Meta, verify
 
 from .base import Group, at_most
@@ -163,25 +168,70 @@ def restore(agent: Client, args: tuple[str, ...]) -> None:
 
 
 @snapshot.command("inspect", usage="[options] FILE", summary="Show a snapshot file's metadata")
+@flag("-kvdetails", BOOL, "Also show the number and size of the keys, by prefix.")
+@flag("-kvdepth", UINT, "With -kvdetails, the segments of a prefix; 0 is all.", default=2)
+@flag("-kvfilter", TEXT, "Show the details of the keys with this prefix only.", default="")
 @format_flag
-def inspect(args: tuple[str, ...], format: str) -> None:
+def inspect(
+    args: tuple[str, ...], kvdetails: bool, kvdepth: int, kvfilter: str, format: str
+) -> None:
     """Verifies a snapshot file and prints its metadata.
 
     $ lictor snapshot inspect backup.snap
+    $ lictor snapshot inspect -kvdetails -kvdepth=3 -kvfilter=vault/ backup.snap
     """
     as_json = wants_json(format)
-    path = _only(args)
+    usage = None
+    with _reading(_only(args)) as file:
+        if kvdetails or kvfilter:
+            from .snapshot_contents import key_usage, load  # slow to import
+
+            meta, state, _ = load(file)
+            usage = key_usage(state, depth=kvdepth, prefix=kvfilter)
+        else:
+            meta = verify(file)
+    total = sum(each.sum for each in usage or ())
+    if as_json:
+        keys = {} if usage is None else {"StatsKV": to_builtins(usage), "TotalSizeKV": total}
+        echo_data(to_json({"Meta": _facts(meta), **keys}))
+        return
+    echo(*(f"{name:<13}{value}" for name, value in _facts(meta).items()), "")
+    if usage is not None:
+        rows = [[each.name, str(each.count), f"{each.sum}B"] for each in usage]
+        last = ["Total", str(sum(each.count for each in usage)), f"{total}B"]
+        echo_block(columns([["Key Name", "Count", "Size"], *rows, last]))
+
+
+@snapshot.command("decode", usage="FILE", summary="Print a snapshot file's records as JSON")
+def decode(args: tuple[str, ...]) -> None:
+    """Prints each record of a snapshot file as one line of JSON, with its Type and Data.
+
+    The output contains secrets, such as ACL tokens. A snapshot of Consul's is
+    shown as it would be restored.
+
+    $ lictor snapshot decode backup.snap | jq 'select(.Type == "KVS") | .Data.Key'
+    """
+    from lictor.registry.snapshots.restore import listed
+
+    from .snapshot_contents import json_lines, load
+
+    with _reading(_only(args)) as file:
+        meta, state, left_out = load(file)
+    for line in json_lines(_facts(meta), state):
+        echo_data(line)
+    if left_out:
+        echo(f"Skipped unsupported data: {listed(left_out)}", err=True)
+
+
+@contextmanager
+def _reading(path: str) -> Iterator[BinaryIO]:
     try:
         with Path(path).open("rb") as file:
-            meta = verify(file)
+            yield file
     except OSError as error:
         raise Failure(f"Error opening snapshot file: {open_error(error, path)}") from error
     except Damaged as error:
         raise Failure(f"Error verifying snapshot: {error}") from error
-    if as_json:
-        echo_data(to_json({"Meta": _facts(meta)}))
-        return
-    echo(*(f"{name:<13}{value}" for name, value in _facts(meta).items()), "")
 
 
 def _facts(meta: Meta) -> dict[str, str | int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 from collections.abc import Iterable
 from datetime import UTC, datetime
 from itertools import count
@@ -67,12 +68,16 @@ cert = Group(
 @flag(
     "-additional-name-constraint", VALUE, "Also permit this name. May be repeated.", multiple=True
 )
+@flag("-common-name", TEXT, "The CA's common name; by default one with its serial.", default="")
+@flag("-cluster-id", TEXT, "Add the URI spiffe://<cluster-id>.<domain> to the CA.", default="")
 def create_ca(
     args: tuple[str, ...],
     domain: str,
     days: int,
     name_constraint: bool,
     additional_name_constraint: tuple[str, ...],
+    common_name: str,
+    cluster_id: str,
 ) -> None:
     """Creates a certificate authority: <domain>-agent-ca.pem and <domain>-agent-ca-key.pem.
 
@@ -87,9 +92,16 @@ def create_ca(
             raise Failure(f"{path} already exists.")
     constraints = (*additional_name_constraint, domain, LOCALHOST) if name_constraint else ()
     _check_names(constraints)
-    _save(
-        make_authority(days=days, now=datetime.now(UTC), constraints=constraints), certificate, key
+    if len(common_name.encode(errors="replace")) > MAX_COMMON_NAME or not common_name.isprintable():
+        raise Failure(f"-common-name must be at most {MAX_COMMON_NAME} bytes of printable text")
+    uri = f"spiffe://{cluster_id}.{domain}" if cluster_id else ""
+    if uri and not re.fullmatch(r"spiffe://[A-Za-z0-9._-]+", uri):
+        raise Failure(f"{uri} is not a valid SPIFFE ID")
+    now = datetime.now(UTC)
+    made = make_authority(
+        days=days, now=now, constraints=constraints, common_name=common_name, uri=uri
     )
+    _save(made, certificate, key)
 
 
 @cert.command("create", summary="Create a certificate")

@@ -46,14 +46,23 @@ class Wanted:
     usages: Sequence[x509.ObjectIdentifier]
 
 
-def make_authority(*, days: int, now: datetime, constraints: Sequence[str] = ()) -> Pair:
+def make_authority(
+    *,
+    days: int,
+    now: datetime,
+    constraints: Sequence[str] = (),
+    common_name: str = "",
+    uri: str = "",
+) -> Pair:
     """A new CA, valid for ``days``. ``constraints`` are the DNS names it may sign for."""
     key = ec.generate_private_key(ec.SECP256R1())
     serial = x509.random_serial_number()
     name = x509.Name(
         [
             x509.NameAttribute(NameOID.ORGANIZATION_NAME, ORGANISATION),
-            x509.NameAttribute(NameOID.COMMON_NAME, f"{ORGANISATION} Agent CA {serial}"),
+            x509.NameAttribute(
+                NameOID.COMMON_NAME, common_name or f"{ORGANISATION} Agent CA {serial}"
+            ),
         ]
     )
     builder = _builder(name, name, key.public_key(), serial, days=days, now=now)
@@ -61,6 +70,9 @@ def make_authority(*, days: int, now: datetime, constraints: Sequence[str] = ())
     usage = _key_usage(signs_certificates=True)
     builder = builder.add_extension(usage, critical=True)
     builder = builder.add_extension(_authority_identifier(key.public_key()), critical=False)
+    if uri:
+        names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)])
+        builder = builder.add_extension(names, critical=False)
     if constraints:
         permitted = [x509.DNSName(one) for one in constraints]
         limits = x509.NameConstraints(permitted_subtrees=permitted, excluded_subtrees=None)

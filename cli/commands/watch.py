@@ -34,6 +34,7 @@ TYPES: Final = tuple(kind for kind in PLANS if kind not in ELSEWHERE)
 @flag("-passingonly", TEXT, "If true, only instances whose checks all pass.", default="")
 @flag("-state", TEXT, "The check state, for -type=checks.", default="")
 @flag("-name", TEXT, "The event name, for -type=event.", default="")
+@flag("-filter", TEXT, "A filter expression for services, nodes, service or checks.", default="")
 @flag("-shell", BOOL, "Run CHILD through $SHELL, or /bin/sh if it is unset.", default=True)
 def watch(agent: Client, args: tuple[str, ...], type: str, shell: bool, **given: Any) -> None:
     """Watches keys, services, nodes, checks or events for changes.

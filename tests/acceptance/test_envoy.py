@@ -370,3 +370,18 @@ def test_leaves_follow_a_new_root_one_by_one_and_cost_no_request(mesh):
     with load(mesh):
         rotate_root(mesh, 256)
         wait_for("new leaves", lambda: not serials(mesh) & leaves, seconds=90, interval=0.2)
+
+
+def test_troubleshoot_reads_the_admin_api(mesh):
+    def troubleshoot(*words):
+        flag = f"-envoy-admin-endpoint=127.0.0.1:{mesh.envoys['web'].admin}"
+        command = [*lictor_command(), "troubleshoot", *words, flag]
+        return subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
+
+    assert {"api", "db"} <= set(troubleshoot("upstreams").stdout.splitlines())
+    for name in ("api", "db"):
+        said = troubleshoot("proxy", f"-upstream-envoy-id={name}").stdout
+        assert " ✓ Certificates are valid" in said
+        assert " ✓ Envoy is connected" in said
+        assert re.search(rf' ✓ Cluster "{name}.*" has 1 healthy', said), said
+    assert troubleshoot("proxy", "-upstream-envoy-id=other").returncode == 1

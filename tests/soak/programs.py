@@ -14,6 +14,7 @@ from pathlib import Path
 from acceptance.processes import peers
 
 NAMES = ("vault", "nomad", "traefik")
+NOBODY = 65534
 ISOLATED = "LICTOR_SOAK_ISOLATED"
 
 
@@ -48,16 +49,25 @@ def environment(directory: Path) -> dict[str, str]:
         "HOME": str(directory),
         "CHECKPOINT_DISABLE": "1",
         "AWS_EC2_METADATA_DISABLED": "true",
+        "DOCKER_HOST": f"unix://{directory}/no-docker",
     }
 
 
 @contextmanager
-def running(directory: Path, label: str, name: str, *words):
-    """The program's process. The end of its log is printed if the block fails."""
+def running(directory: Path, label: str, name: str, *words, unprivileged=False):
+    """The program's process. The end of its log is printed if the block fails.
+
+    With ``unprivileged``, root runs it as nobody: Nomad would otherwise set up the host's cgroups.
+    """
+    line, user = command(name, *words), {}
+    if unprivileged and os.geteuid() == 0:
+        line[0] = shutil.copy(line[0], directory)  # root's cache is closed to others
+        os.chown(directory, NOBODY, NOBODY)
+        user = {"user": NOBODY, "group": NOBODY, "extra_groups": []}
     log = directory / f"{label}.log"
     with log.open("ab") as output:
         process = subprocess.Popen(
-            command(name, *words), cwd=directory, env=environment(directory),
+            line, cwd=directory, env=environment(directory), **user,
             stdin=subprocess.DEVNULL, stdout=output, stderr=output,
         )  # fmt: skip
     try:

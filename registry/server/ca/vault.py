@@ -6,6 +6,7 @@ Source: Vault's API documentation of the PKI secrets engine.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from math import inf
@@ -26,6 +27,8 @@ log = structlog.get_logger("connect")
 
 ROLE: Final = "leaf-cert"
 TEN_YEARS: Final = 87600 * 3600.0
+
+_HOST_NAME: Final = re.compile(r"[A-Za-z0-9*._-]+")
 
 
 class VaultCA:
@@ -108,13 +111,17 @@ class VaultCA:
         self, request_pem: str, request: certificates.Request, identity: rules.LeafIdentity
     ) -> tuple[rules.Leaf, str]:
         """A leaf for the checked CSR, and the intermediate that signed it."""
-        names = rules.LOCAL_NAMES if isinstance(identity, AgentIdentity) else ()
+        names = request.names if isinstance(identity, AgentIdentity) else ()
+        hosts = [it.value for it in names if isinstance(it, x509.DNSName)]
+        for host in hosts:  # Vault would split at a comma, and sign names that nobody checked
+            if not _HOST_NAME.fullmatch(host):
+                raise rules.NotSigned(f"the name {host!r} is not a host name")
         body = {
             "csr": request_pem,
             "common_name": rules.leaf_name(identity),
             "exclude_cn_from_sans": True,
             "uri_sans": [request.uri],
-            "alt_names": ",".join(it.value for it in names if isinstance(it, x509.DNSName)),
+            "alt_names": ",".join(hosts),
             "ip_sans": [str(it.value) for it in names if isinstance(it, x509.IPAddress)],
             "ttl": _duration(self._settings.leaf_ttl),
         }

@@ -131,3 +131,11 @@ def test_write_warns_of_a_router_for_grpc(lictor, agent, tmp_path):
     }
     stderr = lictor("config", "write", str(tmp_path / "entry.json")).stderr
     assert stderr.startswith("Warning: service-router/a for the protocol grpc has no effect")
+
+
+def test_delete_takes_kind_and_name_from_a_file(lictor, agent, tmp_path):
+    (tmp_path / "r.hcl").write_text(ROUTER)
+    agent.answers["DELETE /v1/config/service-router/web"] = {}
+    words = ("config", "delete", f"-filename={tmp_path}/r.hcl")
+    assert lictor(*words).stdout == "Config entry deleted: service-router/web\n"
+    assert (lictor(*words, "-name=other").code, len(agent.requests)) == (1, 1)

@@ -92,3 +92,9 @@ def test_nothing_is_overwritten(lictor, answers, tmp_path):
     outcome = lictor("debug", f"-output={tmp_path}")
     assert outcome.code == 1
     assert "already exists" in outcome.stderr
+
+
+def test_since_captures_once_without_waiting(lictor, answers, tmp_path, pauses):
+    done = lictor("debug", "-since=1h", "-archive=false", f"-output={tmp_path}/now")
+    assert (done.code, pauses, "No log was captured" in done.stderr) == (0, [], True)
+    assert {"agent.json", "metrics.json"} <= {path.name for path in (tmp_path / "now").iterdir()}

@@ -2,6 +2,7 @@ import hashlib
 import io
 import json
 import tarfile
+from pathlib import Path
 
 META = json.dumps({"Version": 1, "ID": "2-9-17", "Index": 9, "Term": 2, "Size": 5}).encode()
 STATE = b"state" * 1000
@@ -95,3 +96,38 @@ def test_the_snapshot_agent_reports_failures(lictor, agent, tmp_path):
     assert broken.code == 1
     assert "Error verifying snapshot file" in broken.stderr
     assert list(tmp_path.iterdir()) == []
+
+
+RELEASED = str(Path(__file__).parents[2] / "formats/v2/archive.snap")
+
+
+def test_decode_prints_every_record_but_no_generated_key(lictor):
+    done = lictor("snapshot", "decode", RELEASED)
+    lines = [json.loads(line) for line in done.stdout.splitlines()]
+    assert (done.code, lines[0]["Type"]) == (0, "SnapshotHeader")
+    assert {"Register", "KVS", "ACLToken", "ConfigEntry"} <= {line["Type"] for line in lines}
+    signers = [line["Data"] for line in lines if line["Type"] == "ConnectCAProviderState"]
+    assert signers
+    assert "PRIVATE KEY" not in json.dumps(signers)
+
+
+def test_inspect_groups_keys_by_prefix(lictor):
+    lines = map(json.loads, lictor("snapshot", "decode", RELEASED).stdout.splitlines())
+    keys = [line["Data"]["Key"] for line in lines if line["Type"] == "KVS"]
+
+    def groups(*flags):
+        shown = json.loads(lictor("snapshot", "inspect", "-format=json", *flags, RELEASED).stdout)
+        return {each["Name"]: each["Count"] for each in shown["StatsKV"]}
+
+    assert groups("-kvdetails", "-kvdepth=0") == dict.fromkeys(keys, 1)
+    top = next(key for key in keys if "/" in key).split("/")[0]
+    count = sum(key.startswith(f"{top}/") for key in keys)
+    assert groups("-kvdepth=1", f"-kvfilter={top}/") == {top: count}
+    table = lictor("snapshot", "inspect", "-kvdetails", RELEASED).stdout
+    assert table.splitlines()[-1].split()[:2] == ["Total", str(len(keys))]
+
+
+def test_an_unreadable_state_is_one_line(lictor, tmp_path):
+    (tmp_path / "x.snap").write_bytes(archive())
+    done = lictor("snapshot", "decode", str(tmp_path / "x.snap"))
+    assert (done.code, done.stdout, done.stderr[:24]) == (1, "", "Error verifying snapshot")

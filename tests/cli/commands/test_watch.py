@@ -154,3 +154,11 @@ def test_a_child_that_cannot_be_started(lictor, key):
     key(("dg==", 7))
     outcome = lictor("watch", "-type=key", "-key=k", "-shell=false", "/nope")
     assert outcome.stderr == "Error starting handler: fork/exec /nope: no such file or directory\n"
+
+
+def test_a_filter_is_sent_where_the_type_has_one(lictor, agent, reply):
+    agent.answers["GET /v1/agent/self"] = {}
+    agent.answers["GET /v1/catalog/nodes"] = reply(200, b"[]", {"X-Consul-Index": "1"})
+    assert lictor("watch", "-type=nodes", "-filter=Node==a").code == 0
+    assert "filter=Node%3D%3Da" in agent.requests[-1]
+    assert "[filter]" in lictor("watch", "-type=key", "-key=a", "-filter=x").stderr

@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 from acceptance.memory_server import MemoryServer
 from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding
 from prometheus_client import CollectorRegistry
 from structlog.testing import capture_logs
 from support.fake_vault import FakeVault
@@ -139,6 +141,27 @@ def test_a_vault_that_lost_its_keys_gets_no_new_root_unasked():
         assert await mesh.trusted_by(mesh.root)
 
     assert "Vault has another root" in repr(play(story))
+
+
+def test_only_an_agents_checked_names_are_passed_to_vault():
+    async def story(mesh):
+        domain = f"{mesh.root.external_trust_domain}.consul"
+        key = certificates.read_key(certificates.make_key())
+
+        async def names_for(identity, name):
+            sans = [x509.UniformResourceIdentifier(identity.uri), x509.DNSName(name)]
+            builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
+            request = builder.add_extension(x509.SubjectAlternativeName(sans), critical=True)
+            await mesh.ca.sign(request.sign(key, SHA256()).public_bytes(Encoding.PEM).decode())
+            return mesh.vault.requests[-1][2]["alt_names"]
+
+        agent = spiffe.AgentIdentity(domain, "dc1", "n1")
+        assert await names_for(agent, "n1.example") == "localhost,n1.example"
+        assert await names_for(spiffe.ServiceIdentity(domain, "dc1", "web"), "n1.example") == ""
+        with pytest.raises(Refused, match="not a host name"):
+            await names_for(agent, "a,server.dc1.consul")
+
+    play(story)
 
 
 def test_a_wrong_token_changes_nothing_and_is_not_repeated():
