@@ -57,7 +57,7 @@ async def serve_admin(
         host = None if address.dual_stack else address.host
         return await asyncio.start_server(serve, host, address.port)
     except OSError as error:
-        reason = os.strerror(error.errno).lower() if (error.errno or 0) > 0 else str(error)
+        reason = os.strerror(error.errno).lower() if error.errno and error.errno > 0 else str(error)
         raise AdminFailed(f"{address}: {reason}") from error
 
 

@@ -30,7 +30,7 @@ class _Response:
     """Collects what the parser finds."""
 
     def __init__(self) -> None:
-        self.parser = httptools.HttpResponseParser(self)  # type: ignore[arg-type]
+        self.parser = httptools.HttpResponseParser(self)
         self.headers: dict[str, str] = {}
         self.body = bytearray()
         self.received = self.status = 0
