@@ -20,6 +20,18 @@ class NotFound(RegistryError):
     """The requested resource does not exist."""
 
 
+class Gone(NotFound):
+    """The history does not reach back that far. The message ends with the oldest index."""
+
+    def __init__(self, message: str, oldest: int | None = None) -> None:
+        super().__init__(message if oldest is None else f"{message}; the oldest index is {oldest}")
+
+    @property
+    def oldest(self) -> int:
+        """The oldest index that can be read."""
+        return int(str(self).rpartition(" ")[2])
+
+
 class PermissionDenied(Refused):
     """The ACL token lacks a required permission."""
 

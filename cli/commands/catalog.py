@@ -13,6 +13,7 @@ from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data, escape
 
 from .base import Group, at_most
+from .history import timeline
 
 SHORT_ID = 8
 """Characters of a node's ID that the short listing shows."""
@@ -29,6 +30,7 @@ catalog = Group(
     $ lictor catalog services -tags
     """,
 )
+catalog.add_command(timeline)
 
 
 class NodeRow(msgspec.Struct, frozen=True, rename="pascal"):

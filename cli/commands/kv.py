@@ -16,6 +16,7 @@ from lictor.cli.console.formats import format_flag, read_data, read_text, to_jso
 from lictor.cli.console.progress import progress
 from lictor.cli.console.terminal import as_text, echo, echo_data, escape, is_terminal
 
+from . import history
 from .base import Group, at_most
 
 kv = Group(
@@ -35,6 +36,10 @@ kv = Group(
         $ lictor kv get -keys redis/
     """,
 )
+
+
+for _command in history.KV_COMMANDS:
+    kv.add_command(_command)
 
 
 class Entry(msgspec.Struct, frozen=True, rename="pascal"):

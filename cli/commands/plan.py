@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -12,9 +11,10 @@ import msgspec
 
 from lictor.cli.api.changes import Change, changes_between, orphans
 from lictor.cli.api.client import Client
-from lictor.cli.api.folder import INTENTIONS, KV, Item, read_folder
+from lictor.cli.api.folder import INTENTIONS, KV, read_folder
 from lictor.cli.api.live_state import INVENTORY_PREFIX, Inventory, Stale, read_items, write_changes
 from lictor.cli.api.settings import Http
+from lictor.cli.console.diff import diff_lines, echo_diff
 from lictor.cli.console.errors import Failure, error_prefix, open_error
 from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import format_flag, read_file, to_json, wants_json
@@ -26,7 +26,6 @@ from .intention_plan import PLAN, Plan
 EXIT_DRIFT: Final = 2
 UNKNOWN_INDEX: Final = 2**53
 """Stands in for a create index before the write; no index has more digits."""
-COLORS: Final = {"+": "green", "-": "red"}
 
 
 class SavedPlan(msgspec.Struct, frozen=True, rename="pascal"):
@@ -171,8 +170,7 @@ def _traffic(agent: Client, changes: Sequence[Change]) -> Any:
 def _print(found: Difference, traffic: Plan | None) -> None:
     for change in found.changes:
         echo_styled(f"{change.action} {change.id}", bold=True)
-        for line in _diff(change):
-            echo_styled(f"  {line}", color=COLORS.get(line[:1]))
+        echo_diff(_diff(change))
         echo("")
     if traffic is not None:
         for flow in traffic.changes:
@@ -184,18 +182,7 @@ def _print(found: Difference, traffic: Plan | None) -> None:
 
 
 def _diff(change: Change) -> list[str]:
-    lines = difflib.unified_diff(_lines(change.old), _lines(change.new), lineterm="")
-    return [line for line in list(lines)[2:] if not line.startswith("@@")]
-
-
-def _lines(item: Item | None) -> list[str]:
-    if item is None:
-        return []
-    try:
-        *lines, last = item.content.decode().split("\n")
-    except UnicodeDecodeError:
-        return [f"(binary, {len(item.content)} bytes, {Change('', None, item).fingerprint[2:14]})"]
-    return [*lines, f"{last} (no newline at the end)"] if last else lines
+    return diff_lines(*(item.content if item else None for item in (change.old, change.new)))
 
 
 def _summary(changes: Sequence[Change]) -> str:

@@ -20,11 +20,13 @@ from lictor.cli.console.terminal import echo_error
 from lictor.raft.errors import StorageError
 from lictor.registry.config import AgentConfig
 from lictor.registry.errors import RegistryError
+from lictor.registry.server.server import Server
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import SystemDisk, system_runtime
 
 from .agent import RunningAgent
 from .assemble import start_agent
+from .audit_file import AuditFile
 from .auto_reload import reload_on_change, stamps
 from .file_limit import raise_file_limit
 from .gc_tuning import Collector
@@ -162,6 +164,7 @@ async def _serve(
     unblock_reloads()
     check_absence(config, runtime)
     files = stamps(paths, config) if config.auto_reload_config else {}
+    audit_file = AuditFile(Path(config.history.audit_file)) if config.history.audit_file else None
     agent = await start_agent(
         config,
         runtime,
@@ -176,6 +179,9 @@ async def _serve(
             files, lambda: stamps(paths, agent.config), reloads.ask, runtime.clock
         )
         tasks.append(loop.create_task(watching))
+    if audit_file is not None and isinstance(server := agent.server, Server):
+        following = audit_file.follow(lambda: server.machine.state.audit, runtime.clock)
+        tasks.append(loop.create_task(following))
     collector = Collector()
     collector.start()
     try:

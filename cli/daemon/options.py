@@ -18,6 +18,7 @@ from lictor.registry.http.routing.interfaces import HTTPConfig
 from lictor.registry.http.routing.metrics_proxy import MetricsProxy
 from lictor.registry.limits.rate_limits import Limit, RateLimits
 from lictor.registry.model.acl_settings import ACLSettings
+from lictor.registry.model.history import Retention
 from lictor.registry.rpc.tls import Security
 from lictor.registry.snapshots.schedule import Schedule
 from lictor.registry.telemetry.collector import MetricNames, PrefixFilter
@@ -178,6 +179,14 @@ def check_tls(config: AgentConfig, security: Security) -> CheckTLS:
         return SYSTEM_TLS
     names = (config.server_name,) if config.server_name else (config.node_name, "")
     return CheckTLS(security.for_checks, names)
+
+
+def history_retention(config: AgentConfig) -> Retention:
+    """The limits of history and audit log that this server sets when it leads."""
+    history = config.history
+    if not history.enabled:
+        return Retention()
+    return Retention(int(history.max_age * 1e9), history.max_bytes, history.audit_max_bytes)
 
 
 def rate_limits(config: AgentConfig) -> RateLimits:

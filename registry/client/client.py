@@ -101,6 +101,12 @@ MAX_RECENT_READS: Final = 4096
 """Most questions remembered for detecting a repeat."""
 
 
+def _reads_history(question: q.Question) -> bool:
+    """Whether a subscription to ``question`` would only be woken by eviction, or never reused."""
+    inner = question.question if isinstance(question, q.WithToken) else question
+    return isinstance(inner, q.At | q.ReadChanges | q.PlanRollback)
+
+
 class RemoteServers(WriteAPI):
     """The servers of a datacenter, over RPC. Implements :class:`~.interface.Backend`.
 
@@ -288,7 +294,7 @@ class RemoteServers(WriteAPI):
             self._limiter.admit(operation_of_question(question))
         if question not in self.copies and not can_ask(question):
             return await self._read_nothing(question, index=index, wait=wait)
-        if q.length_of(question) > MAX_CACHED_LENGTH:
+        if q.length_of(question) > MAX_CACHED_LENGTH or _reads_history(question):
             return await self._read_once(question, mode=mode, index=index, wait=wait)
         if not index and not self._is_hot(question):
             self._note_read(question)

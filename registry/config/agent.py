@@ -20,6 +20,7 @@ from .sections import (
     DNSConfig,
     GossipLAN,
     GossipWAN,
+    HistoryConfig,
     HTTPConfig,
     Limits,
     Locality,
@@ -212,6 +213,7 @@ class AgentConfig(Section, frozen=True):
     raft_logstore: Annotated[dict[str, Any], _ONE_LOG_STORE] = field(default_factory=dict)
     raft_boltdb: Annotated[dict[str, Any], _ONE_LOG_STORE] = field(default_factory=dict)
     autopilot: Autopilot = Autopilot()
+    history: HistoryConfig = HistoryConfig()
     snapshot_agent: SnapshotAgent = SnapshotAgent()
 
     # Services and checks

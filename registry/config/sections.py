@@ -61,6 +61,16 @@ class SnapshotAgent(Section, frozen=True):
     local_storage: LocalStorage = LocalStorage()
 
 
+class HistoryConfig(Section, frozen=True):
+    """History and audit log, on servers. The leader's limits apply to all of them."""
+
+    enabled: Annotated[bool, Key("Keep a history and an audit log.")] = True
+    max_age: Annotated[Duration, Key("Drop what is older, from both.")] = 2_592_000.0
+    max_bytes: Annotated[Size, Key("Bytes of memory for the history.")] = 32 << 20
+    audit_max_bytes: Annotated[Size, Key("Bytes of memory for the audit log; 0: none.")] = 16 << 20
+    audit_file: Annotated[str, Key("Also append audit records to this file, as JSON lines.")] = ""
+
+
 class UnixSockets(Section, frozen=True):
     """Ownership and permissions of the Unix sockets in `addresses`."""
 

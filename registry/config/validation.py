@@ -50,6 +50,7 @@ def _problems(config: AgentConfig, read: Callable[[Path], bytes]) -> Iterator[st
     yield from _identity(config, read)
     yield from _servers(config)
     yield from _limits(config)
+    yield from _history(config)
     yield from _meta(config)
     yield from _mesh(config)
     yield from _encryption(config)
@@ -154,6 +155,16 @@ def _servers(config: AgentConfig) -> Iterator[str]:
 
 MAX_UDP_SOCKETS: Final = 16
 _NOT_NEGATIVE: Final = "Must be greater than or equal to zero"
+
+
+def _history(config: AgentConfig) -> Iterator[str]:
+    history = config.history
+    if not (0 < history.max_age < 2**32 and 0 < history.max_bytes < 2**40):
+        yield "history.max_age and history.max_bytes must be positive; history.enabled turns it off"
+    if not 0 <= history.audit_max_bytes < 2**40:
+        yield f"history.audit_max_bytes cannot be {history.audit_max_bytes}. {_NOT_NEGATIVE}"
+    if history.audit_file and not (config.server and history.enabled and history.audit_max_bytes):
+        yield "history.audit_file needs a server with the audit log turned on"
 
 
 def _limits(config: AgentConfig) -> Iterator[str]:

@@ -23,6 +23,7 @@ from lictor.registry.state import (
     policies,
     prepared_queries,
     restore,
+    rollback,
     sessions,
     tokens,
     txn,
@@ -31,6 +32,8 @@ from lictor.registry.state import (
 from lictor.registry.state.store import State, Transaction
 from lictor.registry.state.table import Topic
 from lictor.registry.state.weights import WEIGHTS
+
+from .audit import audit, record_events
 
 log = structlog.get_logger("registry")
 
@@ -57,6 +60,10 @@ APPLY: Final[dict[type[commands.Command], Callable[[Transaction, Any], object]]]
     commands.RecordFlows: flows.record,
     commands.SetAutopilot: autopilot.set_autopilot,
     commands.SetManualVirtualIPs: virtual_ips.set_manual,
+    commands.SetRetention: rollback.set_retention,
+    commands.RollBackKeys: rollback.roll_back,
+    commands.PurgeHistory: rollback.purge,
+    commands.RecordAudit: record_events,
     commands.BeginRestore: restore.begin,
     commands.StageRestore: restore.stage,
     commands.CompleteRestore: restore.complete,
@@ -134,4 +141,9 @@ def apply_in_order(
                 "fsm failed to apply command", index=tx.index, command=type(command).__name__
             )
             results.append(RegistryError(f"internal error: {error}"))
+        if state.retention.max_bytes:
+            tx.record_history(entry.origin.accessor)
+        if state.retention.audit_max_bytes:
+            audit(tx, entry, refused=isinstance(results[-1], RegistryError))
+            state.audit.evict(state.retention, state.time)
     return results, tx.commit()

@@ -21,6 +21,8 @@ from lictor.connect.intentions.flows import Flow
 from lictor.connect.intentions.match import DEFAULT_NS
 
 from .acl import ACLPolicy, ACLRole, ACLToken, AuthMethod, BindingRule
+from .audit import AuditEvent
+from .history import Retention
 from .prepared_query import PreparedQuery
 from .records import (
     AutopilotSettings,
@@ -348,6 +350,37 @@ class PruneRoot(Command, frozen=True, tag="ca-forget"):
     id: str
 
 
+class SetRetention(Command, frozen=True, tag="history-retention"):
+    """Set the limits of the history and the audit log, which turns them on or off."""
+
+    retention: Retention
+
+
+class RollBackKeys(Command, frozen=True, tag="kv-rollback"):
+    """Give a key, or all below a prefix, the values that they had at the index ``to``.
+
+    Result: false, with nothing changed, if one of them has changed after the index ``expected``.
+    """
+
+    key: str
+    recurse: bool
+    to: int
+    expected: int
+
+
+class PurgeHistory(Command, frozen=True, tag="kv-purge"):
+    """Erase the past values of a key, or of all below a prefix. Result: their number."""
+
+    key: str
+    recurse: bool
+
+
+class RecordAudit(Command, frozen=True, tag="audit"):
+    """Add requests that have no command of their own to the audit log."""
+
+    events: tuple[AuditEvent, ...]
+
+
 class BeginRestore(Command, frozen=True, tag="restore-begin"):
     """Begin a snapshot restore. Each attempt has a new ``id``."""
 
@@ -518,6 +551,10 @@ AnyCommand: TypeAlias = (
     | RecordFlows
     | SetAutopilot
     | SetManualVirtualIPs
+    | SetRetention
+    | RollBackKeys
+    | PurgeHistory
+    | RecordAudit
     | BeginRestore
     | StageRestore
     | CompleteRestore

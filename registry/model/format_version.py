@@ -13,7 +13,9 @@ import msgspec
 
 T = TypeVar("T")
 
-NEW_TYPES: Final[frozenset[str]] = frozenset({"SetManualVirtualIPs"})
+NEW_TYPES: Final[frozenset[str]] = frozenset(
+    {"SetManualVirtualIPs", "SetRetention", "RollBackKeys", "PurgeHistory", "RecordAudit"}
+)
 """The classes that the last release cannot decode."""
 
 NEW_FIELDS: Final[dict[str, tuple[str, ...]]] = {

@@ -134,6 +134,28 @@ class ReadTraffic(OperatorRequest, frozen=True, tag="ReadTraffic"):
     """Only the edges from and to this service."""
 
 
+class AuditedRequest(msgspec.Struct, frozen=True):
+    """An HTTP request for the audit log. The leader replaces ``secret`` by its accessor."""
+
+    secret: str
+    address: str
+    operation: str
+    objects: tuple[str, ...]
+    denied: bool
+
+    @override
+    def __repr__(self) -> str:
+        return f"AuditedRequest({self.operation!r})"
+
+
+class ReportAudit(OperatorRequest, frozen=True, tag="ReportAudit"):
+    """Give the leader requests for the audit log. Result: ``True``."""
+
+    requests: tuple[AuditedRequest, ...]
+    left_out: int = 0
+    """How many more the agent could not queue."""
+
+
 TokenOrder: TypeAlias = BootstrapToken | LogIn | LogOut
 MeshOrder: TypeAlias = ReportProxy | ListProxies | ReadTraffic
 
@@ -147,6 +169,7 @@ AnyOperatorRequest: TypeAlias = (
     | ChangeRings
     | ReadReplication
     | ReadServers
+    | ReportAudit
     | TokenOrder
     | MeshOrder
 )
@@ -330,6 +353,7 @@ RESULTS: Final[dict[type[OperatorRequest], Any]] = {
     LogOut: bool,
     ReadServers: list[ServerReport],
     ReportProxy: bool,
+    ReportAudit: bool,
     ListProxies: Proxies,
     ReadTraffic: Traffic,
 }

@@ -452,6 +452,64 @@ class ReadRights(Question, frozen=True, tag="ReadRights"):
     """Resolve this token instead of the caller's; requires ``acl:read``."""
 
 
+class ReadHistoryStatus(Question, frozen=True, tag="ReadHistoryStatus"):
+    """How far back the history reaches. Value: ``HistoryStatus``."""
+
+
+class ListRevisions(Question, frozen=True, tag="ListRevisions"):
+    """The revisions of a key (kind ``kv``) or config entry. Value: a list, newest first."""
+
+    kind: str
+    name: str
+    limit: int
+
+
+class ReadTimeline(Question, frozen=True, tag="ReadTimeline"):
+    """The status changes of a service's checks. Value: a list of ``StatusChange``, newest first."""
+
+    service: str
+    limit: int
+
+
+class PlanRollback(Question, frozen=True, tag="PlanRollback"):
+    """How keys differ from their past, given as in :class:`At`. Value: ``RollbackPlan``."""
+
+    key: str
+    recurse: bool
+    index: int
+    time: int
+
+
+class ReadChanges(Question, frozen=True, tag="ReadChanges"):
+    """The changes below ``prefixes`` and of ``services``. Value: ``ChangePage``."""
+
+    prefixes: tuple[str, ...]
+    services: tuple[str, ...]
+    after: int | None
+    """An index; ``None`` for the current state as one event."""
+    attempt: int = 0
+    """Makes a repeated question a new one, so that ``through`` is not that of a cached answer."""
+
+
+class ReadAudit(Question, frozen=True, tag="ReadAudit"):
+    """Audit records after the number ``after``, or the newest. Value: ``AuditPage``."""
+
+    after: int | None
+    limit: int
+
+
+class At(Question, frozen=True, tag="At"):
+    """A question about the state at ``index``, or at ``time`` (nanoseconds) if that is not 0.
+
+    Raises:
+        Gone: on evaluation, if the history does not have it.
+    """
+
+    question: Question
+    index: int
+    time: int
+
+
 class Near(Question, frozen=True, tag="Near"):
     """A question in :data:`NEAR`, with its answer sorted by round-trip time to ``node``.
 
@@ -493,11 +551,11 @@ class WithToken(Question, frozen=True, tag="Seen"):
         return f"Seen({self.question!r})"
 
 
-_WRAPPERS = (WithToken, Filtered, Near)
+_WRAPPERS = (WithToken, Filtered, Near, At)
 
 
 def plain_question(question: Question) -> Question:
-    """The inner question, without its token, filter and sort wrappers."""
+    """The inner question, without its token, time, filter and sort wrappers."""
     while isinstance(question, _WRAPPERS):
         question = question.question
     return question

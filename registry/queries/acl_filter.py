@@ -23,6 +23,14 @@ from lictor.registry.limits.budget import metered
 from lictor.registry.model import questions as q
 from lictor.registry.model.acl import ANONYMOUS_ID, ACLToken
 from lictor.registry.model.acl_settings import ACLSettings
+from lictor.registry.model.history import (
+    ChangeEvent,
+    ChangePage,
+    KeyDelta,
+    RollbackPlan,
+    ServiceDelta,
+    StatusChange,
+)
 from lictor.registry.model.prepared_query import PreparedQuery, QueryMatch, is_named
 from lictor.registry.model.records import (
     AnyConfigEntry,
@@ -463,6 +471,62 @@ def _neighbours(caller: Caller, found: Iterable[Neighbour]) -> tuple[Neighbour, 
     )
 
 
+# -- history --------------------------------------------------------------------------------------
+
+
+def _revisions(caller: Caller, question: q.ListRevisions, value: object) -> object:
+    if question.kind == "kv":
+        caller.require("key", question.name, "read")
+    else:
+        _entry(caller, q.ReadConfigEntry(question.kind, question.name), None)
+    return value
+
+
+def _timeline(caller: Caller, question: q.ReadTimeline, value: list[StatusChange]) -> object:
+    caller.require("service", question.service, "read")
+    return [row for row in value if caller.authorizer.allows("node", row.node, "read")]
+
+
+def _rollback(caller: Caller, question: q.PlanRollback, plan: RollbackPlan) -> RollbackPlan:
+    if not question.recurse:
+        caller.require("key", question.key, "read")
+        return plan
+    sees = key_filter(caller, question.key)
+    return RollbackPlan(to=plan.to, changes=tuple(c for c in metered(plan.changes) if sees(c.key)))
+
+
+def _changes(caller: Caller, question: q.ReadChanges, page: ChangePage) -> ChangePage:
+    allows = caller.authorizer.allows
+    for prefix in question.prefixes if caller.settings.lists_keys else ():
+        caller.require("key", prefix, "list")
+
+    def shown(event: ChangeEvent) -> ChangeEvent:
+        keys, services = event.kv, event.services
+        return msgspec.structs.replace(
+            event,
+            kv=KeyDelta(
+                added=[e for e in metered(keys.added) if allows("key", e.key, "read")],
+                changed=[e for e in metered(keys.changed) if allows("key", e.key, "read")],
+                deleted=[key for key in metered(keys.deleted) if allows("key", key, "read")],
+                purged=[key for key in metered(keys.purged) if allows("key", key, "read")],
+            ),
+            services=ServiceDelta(
+                added=[row for row in metered(services.added) if _healthy(caller, row)],
+                changed=[row for row in metered(services.changed) if _healthy(caller, row)],
+                deleted=[i for i in services.deleted if caller.instance(i.node, i.service_name)],
+            ),
+        )
+
+    return ChangePage(page.through, [e for e in map(shown, page.events) if not e.is_empty])
+
+
+def _audit(caller: Caller, _: q.ReadAudit, value: object) -> object:
+    """The records name keys, services and accessors of all kinds."""
+    caller.require("acl", "", "read")
+    caller.require("operator", "", "read")
+    return value
+
+
 _acl: Final = _given("acl", _unnamed)
 
 ACL_FILTERS: Final[dict[type[q.Question], ACLFilter]] = {
@@ -504,6 +568,12 @@ ACL_FILTERS: Final[dict[type[q.Question], ACLFilter]] = {
     q.GatewayIntentions: _gateway_intentions,
     q.ReadTopology: _topology,
     q.NameExported: _rows(lambda caller, name: caller.authorizer.allows("service", name, "read")),
+    q.ReadHistoryStatus: _open,
+    q.ListRevisions: _revisions,
+    q.ReadTimeline: _timeline,
+    q.PlanRollback: _rollback,
+    q.ReadChanges: _changes,
+    q.ReadAudit: _audit,
     q.ReadCARoots: _open,
     q.ReadToken: _read_token,
     q.ReadOwnToken: _open,

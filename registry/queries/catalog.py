@@ -155,6 +155,14 @@ def service_health(view: View, question: q.ServiceHealth) -> list[CheckServiceNo
     return result
 
 
+def instance_health(view: View, node: Node, row: ServiceInstance) -> CheckServiceNode:
+    """One instance as :func:`service_health` lists it."""
+    if row.service.kind or row.service.connect.native:
+        row = _with_virtual_ip(view, row)
+    checks = _checks_of(view, node, row)
+    return CheckServiceNode(node=node, service=listed_service(row.service), checks=checks)
+
+
 def _checks_of(view: View, node: Node, row: ServiceInstance) -> tuple[HealthCheck, ...]:
     """The checks of an instance and its node, in list format."""
     return tuple(map(listed_check, checks_on(view, node, row.service.id)))

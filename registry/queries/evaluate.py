@@ -33,6 +33,15 @@ from lictor.registry.filter import (
 from lictor.registry.limits.budget import ordered
 from lictor.registry.model import questions as q
 from lictor.registry.model.acl import ACLPolicy, ACLRole, ACLToken, AuthMethod, BindingRule
+from lictor.registry.model.audit import AuditPage
+from lictor.registry.model.history import (
+    ChangePage,
+    HistoryStatus,
+    Retention,
+    Revision,
+    RollbackPlan,
+    StatusChange,
+)
 from lictor.registry.model.prepared_query import (
     PreparedQuery,
     QueryFailover,
@@ -64,11 +73,14 @@ from lictor.registry.model.responses import (
     Usage,
 )
 from lictor.registry.state import mesh_config, prepared_queries
+from lictor.registry.state.past import state_at
+from lictor.registry.state.rollback import resolve as resolve_past
 from lictor.registry.state.store import State
 from lictor.registry.state.txn_reads import read, settle
 from lictor.registry.state.view import View
 from lictor.registry.state.weights import check_trees
 
+from . import history
 from .acl import (
     list_auth_methods,
     list_binding_rules,
@@ -104,6 +116,7 @@ from .catalog import (
     service_health,
     service_instances,
 )
+from .changes import read_changes
 from .kv import is_part, list_keys, name_keys, select_keys
 from .kv_search import search_keys
 from .prepared.selection import objections
@@ -425,11 +438,24 @@ def _visible(reader: Caller, question: q.Question) -> object:
     return shown
 
 
+def _at(view: View, question: q.At) -> object:
+    index = resolve_past(view.state, question.index, question.time)
+    live, view.state = view.state, state_at(view.state, index)
+    try:
+        value = ask(view, question.question)
+    finally:
+        view.state = live
+    resolve_past(live, index)  # a long evaluation may have been overtaken by eviction
+    history.watch_history(view)
+    view.index = index
+    return value
+
+
 def _with_token(view: View, question: q.WithToken) -> object:
     inner = question.question
     if type(inner) not in _NOT_FILTERED_AFTERWARDS:
         return _visible(Caller(view, question.secret, question.manner), inner)
-    if isinstance(inner, q.Near) or (
+    if isinstance(inner, q.Near | q.At) or (
         isinstance(inner, q.Filtered) and not isinstance(inner.question, _FILTERED_WITHIN)
     ):  # unreadable records must not affect the result
         return ask(view, replace(inner, question=replace(question, question=inner.question)))
@@ -514,6 +540,13 @@ ASK: Final[dict[type[q.Question], Callable[[View, Any], object]]] = {
     q.ReadBindingRule: read_binding_rule,
     q.ListBindingRules: list_binding_rules,
     q.ReadRights: _read_rights,
+    q.ReadHistoryStatus: history.read_status,
+    q.ListRevisions: history.list_revisions,
+    q.ReadTimeline: history.read_timeline,
+    q.PlanRollback: history.plan_rollback,
+    q.ReadAudit: history.read_audit,
+    q.ReadChanges: read_changes,
+    q.At: _at,
     q.WithToken: _with_token,
     q.Near: _near,
     q.Filtered: _filtered,
@@ -581,6 +614,12 @@ RESULTS: Final[dict[type[q.Question], Any]] = {
     q.ReadBindingRule: BindingRule | None,
     q.ListBindingRules: list[BindingRule],
     q.ReadRights: Granted,
+    q.ReadHistoryStatus: HistoryStatus,
+    q.ListRevisions: list[Revision],
+    q.ReadTimeline: list[StatusChange],
+    q.PlanRollback: RollbackPlan,
+    q.ReadAudit: AuditPage,
+    q.ReadChanges: ChangePage,
 }
 """The type of each answer, for decoding over RPC. :class:`Filtered`, :class:`Near` and
 :class:`WithToken` have the type of the question that they wrap.
@@ -588,6 +627,7 @@ RESULTS: Final[dict[type[q.Question], Any]] = {
 
 
 _EMPTY: Final = State()
+_EMPTY.retention = Retention(max_bytes=1)
 
 
 def authorize(state: State, question: q.Question) -> None:
@@ -601,6 +641,12 @@ def authorize(state: State, question: q.Question) -> None:
         reader = Caller(View(state), question.secret, question.manner)
         if isinstance(asked, q.DumpNodes | q.ListIntentions):
             reader.granted  # noqa: B018 - these resolve the token at their first row
+        if isinstance(asked, q.ReadChanges | q.PlanRollback):  # an empty state lacks their index
+            asked = (
+                replace(asked, after=None)
+                if isinstance(asked, q.ReadChanges)
+                else replace(asked, index=0, time=0)
+            )
         filter_answer(reader, asked, ask(View(_EMPTY), asked))
 
 

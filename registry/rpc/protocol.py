@@ -43,6 +43,7 @@ from lictor.registry.model.operator import (
     ReadReplication,
     ReadServers,
     ReadTraffic,
+    ReportAudit,
     ReportProxy,
     SelfCheck,
 )
@@ -137,6 +138,9 @@ class Read(msgspec.Struct, frozen=True, array_like=True, tag=4):
     secret: str = ""
     """The caller's ACL token; empty for anonymous."""
 
+    at: tuple[int, int] | None = None
+    """The index and time of a read of the past. Since version 5."""
+
     # a repr ends up in tracebacks and logs
     @override
     def __repr__(self) -> str:
@@ -181,6 +185,8 @@ class Watch(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
     secret: str = ""
     """Likewise."""
+
+    at: tuple[int, int] | None = None
 
     @override
     def __repr__(self) -> str:
@@ -451,7 +457,20 @@ SINCE_3: Final = (
 )
 """Queries added in protocol version 3."""
 
-SINCE_5: Final = (ReadServers, ReportProxy, ListProxies, ReadTraffic, q.SearchKeys)
+SINCE_5: Final = (
+    ReportAudit,
+    q.ReadHistoryStatus,
+    q.ListRevisions,
+    q.ReadTimeline,
+    q.PlanRollback,
+    q.ReadChanges,
+    q.ReadAudit,
+    ReadServers,
+    ReportProxy,
+    ListProxies,
+    ReadTraffic,
+    q.SearchKeys,
+)
 """Calls, operator requests and queries added in protocol version 5."""
 
 
@@ -463,7 +482,7 @@ def _is_since_5(call: Call) -> bool:
             return True
         return False
     if isinstance(call, Read | Watch):
-        return isinstance(call.question, SINCE_5)
+        return call.at is not None or isinstance(call.question, SINCE_5)
     return isinstance(call.order if isinstance(call, Operate) else call, SINCE_5)
 
 
@@ -542,6 +561,7 @@ KINDS: Final[dict[str, type[RegistryError]]] = {
     "Unavailable": errors.Unavailable,
     "TooLarge": errors.TooLarge,
     "InvalidConfig": errors.InvalidConfig,
+    "Gone": errors.Gone,  # only calls of version 5 fail with it
 }
 """The error classes by their tag in :attr:`Failed.kind`. A tag never changes.
 
@@ -629,14 +649,14 @@ def decode_outcome(payload: bytes) -> Outcome:
 
 def reading_call(question: q.Question, *, mode: q.Mode, index: int, wait: float) -> Read:
     """The :class:`Read` call for ``question``."""
-    asked, expression, near, secret = _parts(question)
-    return Read(asked, expression, mode, index, wait, near, secret)
+    asked, expression, near, secret, at = _parts(question)
+    return Read(asked, expression, mode, index, wait, near, secret, at)
 
 
 def watch_call(question: q.Question, *, index: int, as_of: int) -> Watch:
     """The :class:`Watch` call for ``question``."""
-    asked, expression, near, secret = _parts(question)
-    return Watch(asked, expression, index, as_of, near, secret)
+    asked, expression, near, secret, at = _parts(question)
+    return Watch(asked, expression, index, as_of, near, secret, at)
 
 
 def can_ask(question: q.Question) -> bool:
@@ -648,11 +668,15 @@ def can_ask(question: q.Question) -> bool:
     return True
 
 
-def _parts(question: q.Question) -> tuple[q.Question, str, str, str]:
-    """Unwrap a query into the plain query, its filter, its ``near`` node and its token."""
+def _parts(question: q.Question) -> tuple[q.Question, str, str, str, tuple[int, int] | None]:
+    """Unwrap a query into the plain query, its filter, ``near`` node, token and past moment."""
     near = expression = secret = ""
     if isinstance(question, q.WithToken):
         secret = question.secret
+        question = question.question
+    at = None
+    if isinstance(question, q.At):
+        at = (question.index, question.time)
         question = question.question
     if isinstance(question, q.Near):
         near = question.node
@@ -660,7 +684,7 @@ def _parts(question: q.Question) -> tuple[q.Question, str, str, str]:
     if isinstance(question, q.Filtered):
         expression = question.expression
         question = question.question
-    return question, expression, near, secret
+    return question, expression, near, secret, at
 
 
 def question_of(call: Read | Watch) -> q.Question:
@@ -668,7 +692,9 @@ def question_of(call: Read | Watch) -> q.Question:
     asked: q.Question = call.question
     if call.expression:
         asked = q.Filtered(asked, call.expression)
-    return q.Near(asked, call.near) if call.near else asked
+    if call.near:
+        asked = q.Near(asked, call.near)
+    return asked if call.at is None else q.At(asked, *call.at)
 
 
 def value_of(question: q.Question, reading: Reading) -> Any:

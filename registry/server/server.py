@@ -33,7 +33,13 @@ from lictor.registry.compat.encoding import pack
 from lictor.registry.errors import NoLeader, Overloaded, Refused, RegistryError, Unavailable
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import AnyCommand, Origin
-from lictor.registry.model.operator import MeshOrder, ReadReplication, SelfCheck, TokenOrder
+from lictor.registry.model.operator import (
+    MeshOrder,
+    ReadReplication,
+    ReportAudit,
+    SelfCheck,
+    TokenOrder,
+)
 from lictor.registry.model.responses import Settled
 from lictor.registry.queries import Mode, Question, WithToken
 from lictor.registry.queries.answer_cache import Answer, AnswerCache
@@ -201,7 +207,7 @@ class Server(WriteAPI):
         if isinstance(call, Renew | UpdateCoordinate | Report | SignLeaf | ConfigureAuthority):
             return await self.leader.execute(call)
         if isinstance(call, Operate):
-            if isinstance(call.order, TokenOrder | ReadReplication | MeshOrder):
+            if isinstance(call.order, TokenOrder | ReadReplication | MeshOrder | ReportAudit):
                 return await self.leader.operate(call.order)
             if (gossip := self._gossip()) is None:
                 raise NotLeader(None)

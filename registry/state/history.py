@@ -1,77 +1,253 @@
-"""The history of superseded records, newest last, bounded by number, size and age.
+"""The history: for each log entry, the records that it replaced. Bounded by age and size.
 
-Serves ``?at=`` reads, health timelines and ``kv history``. It is derived from the log and held only
-in memory: it is not part of a snapshot, and a restart begins it anew.
+It is part of the replicated state and a pure function of the log, so every server has the same.
+The state at an index is the live state with all later entries undone (``past.py``).
+
+Invariants
+    I1  Every change to a tracked table after ``floor`` has a :class:`Version`.
+    I2  A list only grows, or is replaced by a shorter copy: another thread may be reading it. It
+        may therefore begin with a few items at or below ``floor``, which readers skip.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Hashable, Sequence
+from bisect import bisect_left, bisect_right
+from collections.abc import Hashable, Iterable, Iterator, Mapping
+from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
 
-DEFAULT_RECORDS: Final = 10_000
-DEFAULT_BYTES: Final = 16 * 1024 * 1024
-DEFAULT_AGE: Final = 24 * 3600 * 1_000_000_000
-"""Nanoseconds."""
+from lictor.registry.errors import Gone, InvalidRequest
+from lictor.registry.model.history import Retention, timestamp
+from lictor.registry.model.records import KVEntry
 
-RECORD_COST: Final = 512
-"""Estimated bytes of a record, excluding its value."""
+from .table import Table, Topic
+
+TOPIC: Final[Topic] = ("history",)
+"""Touched when the past changes: by eviction or a purge."""
+
+COMMIT_COST: Final = 200
+VERSION_COST: Final = 300
+DECODED_FACTOR: Final = 5
+"""Estimates of memory: bytes of the two structs, and of a record per byte of its encoding."""
+
+MAX_COMMIT_COST: Final = 64 << 20
+"""A larger entry would not fit in a snapshot frame. The history begins anew after it."""
+
+SLACK: Final = 16
+"""A list is shortened once this fraction of it is evicted (I2)."""
+
+INDEX: Final = attrgetter("index")
+_TIME: Final = attrgetter("time")
+_encode: Final = msgspec.msgpack.Encoder().encode
 
 
-class Superseded(msgspec.Struct, frozen=True, gc=False):
-    """A record that was current until ``index``. Neither it nor the record is part of a cycle."""
+class Version(msgspec.Struct, array_like=True, gc=False):
+    """``key`` held ``old`` until the entry at ``index``; ``None`` if it did not exist."""
 
     table: str
-    key: Hashable
-    record: Any
+    key: Any
+    index: int
+    old: Any
+    purged: bool = False
+    """Whether it did exist, and ``old`` was erased."""
+
+
+class Commit(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The changes of one log entry."""
+
     index: int
     time: int
-    """When it was superseded: nanoseconds since the Unix epoch."""
+    accessor: str
+    cost: int
+    versions: tuple[Version, ...]
+
+
+class Gap(msgspec.Struct, frozen=True, array_like=True):
+    """What lies between a snapshot and its restore, both excluded. The history does not have it."""
+
+    saved_index: int
+    saved_time: int
+    restored_index: int
+    restored_time: int
+
+
+class Extent(msgspec.Struct, array_like=True):
+    """How far back the history reaches."""
+
+    floor: int = 0
+    """The oldest index that can be read."""
+    floor_time: int = 0
+    purged_at: int = 0
+    """The index of the last purge."""
+    gaps: tuple[Gap, ...] = ()
 
 
 class History:
-    """The newest superseded records of all tables."""
+    """The retained commits, and their versions by key."""
 
-    def __init__(
-        self,
-        *,
-        max_records: int = DEFAULT_RECORDS,
-        max_bytes: int = DEFAULT_BYTES,
-        max_age: int = DEFAULT_AGE,
-    ) -> None:
-        self.max_records = max_records
-        self._max_bytes = max_bytes
-        self._max_age = max_age
-        self._queue: deque[Superseded] = deque()
-        self._costs: deque[int] = deque()
-        """The estimated size of each record in bytes."""
-        self._bytes = 0
+    def __init__(self, tables: Iterable[Table[Any]]) -> None:
+        """``tables`` are the tracked ones. Only their definitions are used, not their rows."""
+        self.extent = Extent()
+        self.size_bytes = 0
+        self.commits: list[Commit] = []
+        self._evicted = 0
+        """How many of ``commits`` are."""
+        self._entries_of = {table.name: table.public_indexes for table in tables}
+        self.versions: dict[str, dict[Hashable, list[Version]]] = {n: {} for n in self._entries_of}
+        """By table and key, ascending."""
+        self._former: dict[Topic, dict[Hashable, int]] = {}
+        """By entry of a secondary index: the keys whose old records were in it, and how often."""
 
-    def extend(self, items: Sequence[Superseded], *, time: int) -> None:
-        """Append ``items``, superseded at ``time``, and evict what exceeds the bounds.
+    # -- reading ----------------------------------------------------------------------------------
 
-        Writes are far more frequent than reads, so there is no index.
+    def resolve(self, index: int, time: int, *, now: int) -> int:
+        """``index``, or the last index at ``time`` if that is given. ``now`` is the live index.
+
+        Raises:
+            Gone: the history does not have it.
+            InvalidRequest: the index is in the future.
         """
-        queue, costs = self._queue, self._costs
-        items = items[-self.max_records - 1 :]
-        added = [RECORD_COST + len(getattr(item.record, "value", None) or b"") for item in items]
-        queue += items
-        costs += added
-        size = self._bytes + sum(added)
-        eldest = time - self._max_age
-        while queue and (
-            len(queue) > self.max_records or size > self._max_bytes or queue[0].time < eldest
-        ):
-            queue.popleft()
-            size -= costs.popleft()
-        self._bytes = size
+        extent = self.extent
+        if time:
+            commits = self.commits
+            at = bisect_right(commits, time, key=_TIME)
+            restores = (gap.restored_index for gap in extent.gaps if gap.restored_time <= time)
+            index = min(now, max(commits[at - 1].index if at else 0, extent.floor, *restores))
+        if index > now:
+            raise InvalidRequest(f"index {index} is in the future; the latest is {now}")
+        if index < extent.floor or 0 < time < extent.floor_time:
+            raise self.gone()
+        for gap in extent.gaps:
+            if gap.saved_index < index < gap.restored_index or (
+                gap.saved_time < time < gap.restored_time
+            ):
+                raise Gone("A snapshot restore replaced that state", gap.restored_index)
+        return index
 
-    def of(self, table: str, key: Hashable) -> list[Superseded]:
-        """The history of one key, oldest first. Scans the whole history."""
-        return [item for item in self._queue if item.key == key and item.table == table]
+    def gone(self) -> Gone:
+        """The error for a read before the retained history."""
+        since = timestamp(self.extent.floor_time)
+        return Gone(f"The history begins at {since}", self.extent.floor)
 
-    def __len__(self) -> int:
-        return len(self._queue)
+    def after(self, table: str, key: Hashable, index: int) -> Version | None:
+        """The first change of ``key`` after ``index``."""
+        versions = self.versions[table].get(key)
+        if versions is None:
+            return None
+        at = bisect_right(versions, index, key=INDEX)
+        return versions[at] if at < len(versions) else None
+
+    def of(self, table: str, key: Hashable, *, through: int) -> list[Version]:
+        """The retained changes of ``key`` up to the index ``through``, ascending."""
+        versions = self.versions[table].get(key, [])
+        first = bisect_right(versions, self.extent.floor, key=INDEX)
+        return versions[first : bisect_right(versions, through, key=INDEX)]
+
+    def since(self, index: int, *, through: int) -> Iterator[Commit]:
+        """The commits after ``index`` and up to ``through``, ascending."""
+        commits = self.commits
+        first, end = (bisect_right(commits, each, key=INDEX) for each in (index, through))
+        return map(commits.__getitem__, range(first, end))
+
+    def retained(self) -> list[Commit]:
+        """A copy of the commits that are not evicted."""
+        return self.commits[self._evicted :]
+
+    def commit_at(self, index: int) -> Commit | None:
+        """The commit with this index."""
+        commits = self.commits
+        at = bisect_left(commits, index, key=INDEX)
+        return commits[at] if at < len(commits) and commits[at].index == index else None
+
+    def former(self, table: str, index: str, entry: Hashable) -> list[Hashable]:
+        """The keys of the retained records that were in one entry of a secondary index."""
+        return list(self._former.get((table, index, entry), ()))
+
+    # -- writing ----------------------------------------------------------------------------------
+
+    def record(self, index: int, time: int, accessor: str, versions: list[Version]) -> None:
+        """Add the changes of one entry, which has each key once."""
+        cost = COMMIT_COST
+        for version in versions:
+            old = version.old
+            if type(old) is KVEntry:
+                cost += VERSION_COST + 2 * len(old.key) + len(old.value or b"")
+            elif old is None:
+                cost += VERSION_COST + len(str(version.key))
+            else:
+                cost += VERSION_COST + DECODED_FACTOR * len(_encode(old))
+        if cost > MAX_COMMIT_COST:
+            self.clear(index, time)
+        else:
+            self.add(Commit(index, time, accessor, cost, tuple(versions)))
+
+    def add(self, commit: Commit) -> None:
+        """Append ``commit``, which may come from a snapshot."""
+        for version in commit.versions:
+            self.versions[version.table].setdefault(version.key, []).append(version)
+            if version.old is not None and self._entries_of[version.table]:
+                self._count_former(version, 1)
+        self.commits.append(commit)
+        self.size_bytes += commit.cost
+
+    def evict(self, retention: Retention, time: int) -> bool:
+        """Drop the oldest commits while a limit is exceeded; return whether there were any."""
+        commits, extent, before = self.commits, self.extent, self._evicted
+        while self._evicted < len(commits):
+            commit = commits[self._evicted]
+            if self.size_bytes <= retention.max_bytes and commit.time >= time - retention.max_age:
+                break
+            extent.floor, extent.floor_time = commit.index, commit.time
+            self._evicted += 1
+            self.size_bytes -= commit.cost
+            for version in commit.versions:
+                self._forget(version)
+        if self._evicted == before:
+            return False
+        if extent.gaps:
+            extent.gaps = tuple(gap for gap in extent.gaps if gap.restored_index > extent.floor)
+        if self._evicted * SLACK >= len(commits):
+            self.commits, self._evicted = commits[self._evicted :], 0
+        return True
+
+    def clear(self, index: int, time: int) -> None:
+        """Begin anew with the state at ``index``."""
+        self.extent = Extent(index, time, self.extent.purged_at)
+        self.commits, self._evicted, self.size_bytes = [], 0, 0
+        self.versions = {name: {} for name in self.versions}
+        self._former = {}
+
+    def purge(self, table: str, keys: Iterable[Hashable], *, index: int) -> int:
+        """Erase the past records of ``keys``, in a table without indexes; return their number."""
+        count = 0
+        for key in keys:
+            for version in self.versions[table].get(key, ()):
+                if version.old is not None:
+                    count += version.index > self.extent.floor
+                    version.purged, version.old = True, None
+        self.extent.purged_at = index
+        return count
+
+    def _forget(self, version: Version) -> None:
+        by_key = self.versions[version.table]
+        versions = by_key[version.key]
+        if versions[-1] is version:
+            del by_key[version.key]
+        elif versions[len(versions) // SLACK].index <= version.index:
+            by_key[version.key] = versions[bisect_right(versions, version.index, key=INDEX) :]
+        if version.old is not None and self._entries_of[version.table]:
+            self._count_former(version, -1)
+
+    def _count_former(self, version: Version, change: int) -> None:
+        indexes: Mapping[str, Any] = self._entries_of[version.table]
+        for name, entries_of in indexes.items():
+            for entry in entries_of(version.old):
+                keys = self._former.setdefault((version.table, name, entry), {})
+                if count := keys.get(version.key, 0) + change:
+                    keys[version.key] = count
+                else:
+                    del keys[version.key]
+                    if not keys:
+                        del self._former[version.table, name, entry]

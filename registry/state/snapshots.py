@@ -14,13 +14,18 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from copy import copy
 from itertools import accumulate
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final, Generic, Protocol, TypeVar
 
 import msgspec
 
+from lictor.registry.model.history import Retention
+
+from .audit_log import AuditLine, AuditLog
 from .gc_untracked import untracked
+from .history import Commit, Extent, History, Version
 
 if TYPE_CHECKING:
     from .table import Table
@@ -68,11 +73,7 @@ class Tombstones(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Changes(msgspec.Struct, frozen=True, array_like=True):
-    """Load the content of one frame.
-
-    Raises:
-        ValueError: the frame is unexpected.
-    """
+    """A batch of secondary index entries, with the index of their last change."""
 
     table: str
     changes: list[tuple[str, Any, int]]
@@ -106,8 +107,35 @@ class End(msgspec.Struct, frozen=True, array_like=True):
     frames: int
 
 
+class HistoryHead(msgspec.Struct, frozen=True, array_like=True):
+    """Precedes the history and the audit log. Absent until they were first turned on."""
+
+    retention: Retention
+    extent: Extent
+    audit_last: int
+    audit_hash: str
+
+
+class Commits(msgspec.Struct, frozen=True, array_like=True):
+    """A batch of the history's commits."""
+
+    commits: msgspec.Raw
+
+
+class AuditLines(msgspec.Struct, frozen=True, array_like=True):
+    """A batch of audit records."""
+
+    lines: list[AuditLine]
+
+
+_STORED_COMMITS: Final = msgspec.msgpack.Decoder(
+    list[tuple[int, int, str, int, list[tuple[str, Any, int, msgspec.Raw, bool]]]]
+)
+"""``list[Commit]``, with each record left for the decoder of its table."""
+
 KINDS: Final[tuple[type[Any], ...]] = (
     Head, TableHead, Tombstones, Changes, Rows, Staged, StagedEnd, End,
+    HistoryHead, Commits, AuditLines,
 )  # fmt: skip
 """A frame's kind is its struct's position here; new ones go last."""
 
@@ -146,6 +174,9 @@ class Store(Protocol):
     restored_at: int
     time: int
     lock_delays: dict[str, int]
+    retention: Retention
+    history: History
+    audit: AuditLog
 
     @property
     def tables(self) -> Sequence[Table[Any]]:
@@ -180,6 +211,10 @@ class StateCopy:
         self._tables = [
             (table.name, untracked(table.rows.values()), table.memory()) for table in state.tables
         ]
+        history, audit = state.history, state.audit
+        self._history = HistoryHead(state.retention, copy(history.extent), audit.last, audit.hash)
+        self._commits = history.retained()
+        self._audit_lines = audit.read(0)
         staged = state.staged if with_staged else None
         self._staged = staged.loader.progress(staged.id, staged.parts) if staged else None
         self._inner = StateCopy(staged.loader.state) if staged is not None else None
@@ -221,6 +256,14 @@ class StateCopy:
                 yield Changes(name, some_entries)
             for some in _batches(rows):
                 yield from _row_frames(name, some)
+        if self._history.retention.max_bytes or self._history.audit_last:
+            yield self._history
+            for commits in _batches(self._commits, sizes_of=lambda some: [c.cost for c in some]):
+                yield Commits(msgspec.Raw(_encoder.encode(commits)))
+            for lines in _batches(
+                self._audit_lines, sizes_of=lambda some: [len(x.line) for x in some]
+            ):
+                yield AuditLines(lines)
         if self._staged is not None and self._inner is not None:
             yield self._staged
             yield from self._inner._contents()  # noqa: SLF001 - another of the same
@@ -289,7 +332,11 @@ class Loader(Generic[StoreT]):
             table.name: msgspec.msgpack.Decoder(list[table.record])  # type: ignore[name-defined]
             for table in state.tables
         }
-        self._heads: dict[str, TableHead] = {}
+        self._past_decoders = {
+            table.name: msgspec.msgpack.Decoder(table.record | None)
+            for table in state.tables
+            if table.name in state.history.versions
+        }
         self._buffer = bytearray()
         self._frames = 0
         self._inner: Loader[Any] | None = None
@@ -385,8 +432,31 @@ class Loader(Generic[StoreT]):
             self._inner = state.stage(content.id, parts=content.parts)
             self._inner.resume(content)
         else:
+            self._keep_history(content)
+
+    def _keep_history(self, content: Any) -> None:
+        state = self.state
+        if isinstance(content, HistoryHead):
+            state.retention, state.history.extent = content.retention, content.extent
+            state.audit.last, state.audit.hash = content.audit_last, content.audit_hash
+        elif isinstance(content, Commits):
+            for index, time, accessor, cost, stored in _STORED_COMMITS.decode(content.commits):
+                versions = tuple(map(self._version, stored))
+                if self._store_records:
+                    state.history.add(Commit(index, time, accessor, cost, versions))
+        elif isinstance(content, AuditLines):
+            for line in content.lines if self._store_records else ():
+                state.audit.add(line)
+        else:
             message = f"unexpected {type(content).__name__} frame in the snapshot"
             raise ValueError(message)  # noqa: TRY004 - the stream is wrong, not our types
+
+    def _version(self, stored: tuple[str, Any, int, msgspec.Raw, bool]) -> Version:
+        table, key, index, old, purged = stored
+        if table not in self._past_decoders:
+            raise ValueError(f"the snapshot has a history of {table!r}, which this version lacks")
+        name = self._tables[table].name  # one string for all versions
+        return Version(name, _key(key), index, self._past_decoders[table].decode(old), purged)
 
     def _named(self, table: str) -> Table[Any]:
         found = self._tables.get(table)

@@ -9,10 +9,9 @@ Invariants
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable, Iterable
+from collections.abc import Collection, Hashable, Iterable, Iterator
 from copy import copy
 from dataclasses import dataclass
-from itertools import islice
 from operator import attrgetter
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -29,6 +28,7 @@ from lictor.registry.model.acl import (
     Bootstrap,
     secret_digest,
 )
+from lictor.registry.model.history import Retention
 from lictor.registry.model.prepared_query import PreparedQuery
 from lictor.registry.model.records import (
     AutopilotSettings,
@@ -47,7 +47,8 @@ from lictor.registry.model.records import (
     destination_key,
 )
 
-from .history import History, Superseded
+from .audit_log import AuditLog
+from .history import TOPIC, Gap, History, Version
 from .snapshots import Loader, StateCopy, load
 from .table import Table, Topic, plain
 
@@ -55,6 +56,17 @@ R = TypeVar("R")
 
 ONLY: Final = ""
 """The key of a singleton table's record."""
+
+TRACKED: Final = (
+    "nodes",
+    "services",
+    "checks",
+    "kv",
+    "intentions",
+    "config_entries",
+    "virtual_addresses",
+)
+"""The tables that have a history, as attributes of :class:`State`. None holds a token."""
 
 
 def _instance(record: ServiceInstance, create_index: int, modify_index: int) -> ServiceInstance:
@@ -162,14 +174,12 @@ class State:
             record=NodeCoordinate,
             key_of=lambda row: (row.node.lower(), row.segment),
             indexes={"node": lambda row: (row.node.lower(),)},
-            remembered=False,
         )
         self.flows: Table[Flow] = Table(
             "flows",
             record=Flow,
             key_of=attrgetter("key"),
             indexes={"pair": lambda flow: (flow.pair,)},
-            remembered=False,
         )
         self.autopilot: Table[AutopilotSettings] = Table(
             "autopilot",
@@ -187,14 +197,12 @@ class State:
         )
         self.ca_roots: Table[CARoot] = Table("ca-roots", record=CARoot, key_of=lambda root: root.id)
         self.ca_signers: Table[CASigner] = Table(
-            "ca-signers", record=CASigner, key_of=lambda signer: signer.root, remembered=False
+            "ca-signers", record=CASigner, key_of=lambda signer: signer.root
         )
         self.ca_config: Table[CAConfiguration] = Table(
-            "ca-config", record=CAConfiguration, key_of=lambda _: ONLY, remembered=False
+            "ca-config", record=CAConfiguration, key_of=lambda _: ONLY
         )
-        self.ca_trust: Table[CATrust] = Table(
-            "ca-trust", record=CATrust, key_of=lambda _: ONLY, remembered=False
-        )
+        self.ca_trust: Table[CATrust] = Table("ca-trust", record=CATrust, key_of=lambda _: ONLY)
         self.tokens: Table[ACLToken] = Table(
             "acl-tokens",
             record=ACLToken,
@@ -206,7 +214,6 @@ class State:
                 "method": lambda token: (token.auth_method,) if token.auth_method else (),
                 "expiring": lambda token: (ONLY,) if token.expires_at else (),
             },
-            remembered=False,
         )
         self.policies: Table[ACLPolicy] = Table(
             "acl-policies",
@@ -227,7 +234,6 @@ class State:
             "acl-auth-methods",
             record=AuthMethod,
             key_of=lambda method: method.name.lower(),
-            remembered=False,
         )
         self.binding_rules: Table[BindingRule] = Table(
             "acl-binding-rules",
@@ -247,7 +253,9 @@ class State:
         )
         self.lock_delays: dict[str, int] = {}
         """The end of each key's lock delay, in log time (nanoseconds)."""
-        self.history = History()
+        self.retention = Retention()
+        self.history = History(getattr(self, name) for name in TRACKED)
+        self.audit = AuditLog()
 
     @property
     def tables(self) -> tuple[Table[Any], ...]:
@@ -283,7 +291,8 @@ class State:
         """A constant-time copy for another thread; end it with :meth:`release` or :meth:`adopt`.
 
         Until then the first write to a table, on either side, copies that table's containers. The
-        history and a staged restore are shared: only the side that applies commands may use them.
+        history, the audit log and a staged restore are shared: only the side that applies commands
+        may change them.
         """
         fork = copy(self)
         for name, table in vars(self).items():
@@ -325,12 +334,17 @@ class State:
         """Replace this state with ``other``, as the log entry at ``index``.
 
         Records keep their indexes. The state's index continues from the higher of the two, by a
-        larger ``offset``, so that it never decreases.
+        larger ``offset``, so that it never decreases. The history becomes that of ``other``; the
+        audit log and the retention stay, so that a restore cannot erase its own trace.
         """
         at = max(index, other.index + 1)
         offset = self.offset + at - index
         time = max(self.time, other.time)
-        self.__dict__.update(other.__dict__)
+        if self.retention.max_bytes and other.retention.max_bytes:
+            other.history.extent.gaps += (Gap(other.index, other.time, at, time),)
+        else:
+            other.history.clear(at, time)
+        self.__dict__.update(other.__dict__, retention=self.retention, audit=self.audit)
         self.time = time
         self.index = self.restored_at = at
         self.offset = offset
@@ -353,8 +367,8 @@ def _session_checks(session: Session) -> Collection[tuple[str, str]]:
     return [(node, name) for name in session.check_ids]
 
 
-_Change: TypeAlias = tuple[Table[Any], Hashable, Any, int | None, int, int, int]
-"""Undo record: table, key, previous record, tombstone and table index; entry index and time."""
+_Change: TypeAlias = tuple[Table[Any], Hashable, Any, int | None, int]
+"""Undo record: table, key, previous record, tombstone and table index."""
 
 
 class Transaction:
@@ -414,7 +428,7 @@ class Transaction:
     def replace(self, table: Table[R], key: Hashable, old: R | None, new: R) -> None:
         """Replace ``old`` under ``key`` with ``new``, whose indexes are already set."""
         tombstone = table.tombstone_of(key) if old is None else None  # a live key has none
-        self._changes.append((table, key, old, tombstone, table.index, self.index, self.time))
+        self._changes.append((table, key, old, tombstone, table.index))
         self._topics += table.replace(key, old, new, self.index)
 
     def delete(self, table: Table[R], key: Hashable) -> R | None:
@@ -422,7 +436,7 @@ class Transaction:
         old = table.rows.get(key)
         if old is not None:
             spend(2)
-            self._changes.append((table, key, old, None, table.index, self.index, self.time))
+            self._changes.append((table, key, old, None, table.index))
             self._topics += table.delete(key, index=self.index)
         return old
 
@@ -438,22 +452,35 @@ class Transaction:
         indexes: dict[Table[Any], int] = {}
         for change in metered(self._changes[self._changes_before :]):
             indexes.setdefault(change[0], change[4])  # the earliest stays
-        for table, key, old, tombstone, _, _, _ in popped(self._changes, self._changes_before):
+        for table, key, old, tombstone, _ in popped(self._changes, self._changes_before):
             table.revert(key, old, index=indexes[table], tombstone=tombstone)
         if self._lock_delays is not None:
             self.state.lock_delays = self._lock_delays
         truncate(self._topics, self._topics_before)
 
+    def changed_keys(self) -> Iterator[tuple[str, Hashable]]:
+        """The table and key of each change of the current entry."""
+        changes = map(self._changes.__getitem__, range(self._changes_before, len(self._changes)))
+        return ((change[0].name, change[1]) for change in changes)
+
+    def touch(self, topic: Topic) -> None:
+        """Invalidate the answers that depend on ``topic``, which belongs to no table."""
+        self._topics.append(topic)
+
+    def record_history(self, accessor: str) -> None:
+        """End the current entry: add its changes to the history, and evict what is too old."""
+        state = self.state
+        history, versions = state.history, {}
+        changes = self._changes[self._changes_before :]
+        for table, key, old, _, _ in changes if len(changes) < 2 else metered(reversed(changes)):
+            if table.name in history.versions:  # the first change of a key is the one that stays
+                versions[table.name, key] = Version(table.name, key, self.index, old)
+        if versions:
+            history.record(self.index, state.time, accessor, [*reversed(versions.values())])
+        if history.evict(state.retention, state.time):
+            self._topics.append(TOPIC)
+
     def commit(self) -> list[Topic]:
         """Commit all entries; return the topics that they touched, in order and with repeats."""
-        restored_at = self.state.restored_at  # earlier changes belong to the replaced state
-        history = self.state.history
-        newest_first = (
-            Superseded(table.name, key, old, index, time)
-            for table, key, old, _, _, index, time in reversed(self._changes)
-            if old is not None and table.remembered and index > restored_at
-        )
-        if superseded := list(islice(newest_first, history.max_records)):
-            history.extend(superseded[::-1], time=self.time)
         truncate(self._changes)
         return self._topics

@@ -69,7 +69,6 @@ class Table(Generic[R]):
         indexes: Mapping[str, Callable[[R], Collection[Hashable]]] | None = None,
         private: Collection[str] = (),
         ordered: bool = False,
-        remembered: bool = True,
         bulk: Callable[[list[R]], int] | None = None,
     ) -> None:
         self.name = name
@@ -81,8 +80,6 @@ class Table(Generic[R]):
         self.stamped = stamped
         """``stamped(record, create_index, modify_index)``: the record with these indexes."""
         self.ordered = ordered
-        self.remembered = remembered
-        """Whether superseded records go to the history; never for records with secrets."""
         self.bulk = bulk
         self.index = 0
         """The index of the last change to any record."""
@@ -94,6 +91,7 @@ class Table(Generic[R]):
         """Keys of records that are being loaded; empty at any other time."""
         self._indexes = dict(indexes or {})
         self._private = frozenset(private)
+        self.public_indexes = {n: of for n, of in self._indexes.items() if n not in private}
         self._entries: dict[str, dict[Hashable, dict[Hashable, R]]] = {n: {} for n in self._indexes}
         self._tombstones: dict[Any, int] = {}
         """The deletion index of each deleted key, oldest first."""
@@ -226,6 +224,10 @@ class Table(Generic[R]):
             name = key if cut < 0 else key[: cut + len(separator)]
             yield name
             start = key + "\0" if cut < 0 else _past(name)
+
+    def deleted_keys(self, prefix: str) -> Iterator[str]:
+        """The keys below ``prefix`` that were deleted after ``floor``, ascending."""
+        return self._tombstone_keys.irange(prefix, _past(prefix), inclusive=(True, False))
 
     def tombstone_index(self, prefix: str) -> int:
         """The highest tombstone index below ``prefix``; 0 if there is none.

@@ -152,6 +152,11 @@ WEIGHTS: Final[dict[type[commands.Command], Callable[[State, Any], int]]] = {
     commands.DeleteKeys: lambda state, command: state.kv.count_prefix(
         command.prefix, first=command.first, end=command.end
     ),
+    commands.RollBackKeys: lambda state, command: (
+        command.recurse
+        * (state.kv.count_prefix(command.key) + len(state.history.versions[state.kv.name]))
+    ),
+    commands.PurgeHistory: lambda state, _: len(state.history.commits) // SCANNED_PER_CHANGE,
     commands.DestroySession: _destroy,
     commands.ApplyOperations: _operations,
     commands.DeleteAuthMethod: _auth_method,

@@ -3,7 +3,8 @@
 import msgspec
 
 from lictor.registry.fsm.apply import apply
-from lictor.registry.model.commands import SERVER, Entry, encode
+from lictor.registry.model.commands import SERVER, Entry, SetRetention, encode
+from lictor.registry.model.history import Retention
 from lictor.registry.model.records import (
     DEFAULT_WEIGHTS,
     NO_CONNECT,
@@ -29,9 +30,13 @@ class Log:
         self.index = 0
         self.time = 0
 
-    def do(self, command):
+    def with_history(self, max_bytes=1 << 20, max_age=3600 * SECOND):
+        self.do(SetRetention(Retention(max_age, max_bytes, max_bytes)))
+        return self
+
+    def do(self, command, origin=SERVER):
         self.index += 1
-        entry = encode(Entry(self.time, SERVER, command))
+        entry = encode(Entry(self.time, origin, command))
         (result,), topics = apply(self.state, [(self.index, entry)])
         self.answers.touch(topics)
         self.touched = topics

@@ -8,6 +8,7 @@ from lictor.registry.agent.definitions import CheckDefinition, ServiceDefinition
 from lictor.registry.agent.sidecar import with_sidecar
 from lictor.registry.compat.url import quoted
 from lictor.registry.errors import Refused
+from lictor.registry.http.routing import audited
 from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.options import refuse_namespace, waiting
 from lictor.registry.http.routing.outcomes import Render, Reply
@@ -102,6 +103,7 @@ async def join(request: Request) -> Reply:
 async def leave(request: Request) -> Reply:
     """Leave the cluster and stop."""
     agent_acl.require_agent(request, "write")
+    audited.report_request(request, audited.LEAVE, denied=False)
     await request.agent.leave()
     return DONE
 

@@ -43,6 +43,7 @@ from lictor.registry.http.api.mesh_services import ManualVirtualIPsBody
 from lictor.registry.http.api.operator import AutopilotBody
 from lictor.registry.http.api.query import QueryBody
 from lictor.registry.http.api.session import SessionBody
+from lictor.registry.http.routing.past import has_history
 from lictor.registry.http.routing.routes import Route
 
 VERSION: Final = "3.1.0"
@@ -108,6 +109,9 @@ PARAMETERS: Final[Mapping[str, tuple[str, str]]] = {
     "text": ("string", "The text to find, in any case."),
     "prefix": ("string", "Search only the keys with this prefix."),
     "from": ("string", "The `Next` of the response before."),
+    "at": ("string", "Read the state at this index or RFC 3339 time; 410 if it is too old."),
+    "to": ("string", "The index, or for a GET also the RFC 3339 time, to go back to."),
+    "kv": ("string", "Stream the keys below this prefix; may be repeated."),
     "by": ("string", "`source` or `destination`."),
     "name": (
         "string",
@@ -121,7 +125,10 @@ PARAMETERS: Final[Mapping[str, tuple[str, str]]] = {
     "resource": ("string", "The ACL resource, such as `service`."),
     "access": ("string", "`read`, `list` or `write`."),
     "node": ("string", "Only agents whose node name matches this regular expression."),
-    "service": ("string", "Only agents with a service that matches this regular expression."),
+    "service": (
+        "string",
+        "A service. For events: a regular expression that one of an agent must match.",
+    ),
     "peer": ("string", "Only services exported to this peer."),
     "pem": ("boolean", "Return only the certificates, as a PEM chain."),
     "compile-dc": ("string", "Compile the chain for this datacenter."),
@@ -204,6 +211,16 @@ DETAILS: Final[Mapping[str, Details]] = {
     "GET /v1/connect/intentions/check": Details(_ENDS),
     "GET /v1/lictor/intentions/explain": Details((*_ENDS, "path", "method", "header")),
     "POST /v1/lictor/intentions/plan": Details(("since", "delete"), list[IntentionsBody]),
+    "GET /v1/lictor/traffic": Details(("service",)),
+    "PUT /v1/lictor/proxies": Details(body=dict[str, Any]),
+    "GET /v1/lictor/history/kv/{key}": Details(("limit",)),
+    "DELETE /v1/lictor/history/kv/{key}": Details(("recurse",)),
+    "GET /v1/lictor/history/config/{entry}": Details(("limit",)),
+    "GET /v1/lictor/history/health/{service}": Details(("limit",)),
+    "GET /v1/lictor/rollback/kv/{key}": Details(("to", "recurse")),
+    "PUT /v1/lictor/rollback/kv/{key}": Details(("to", "recurse", "cas")),
+    "GET /v1/lictor/audit": Details(("after", "limit")),
+    "GET /v1/lictor/stream": Details(("kv", "service", "after"), text=True),
     "GET /v1/lictor/flows": Details(_ENDS),
     "PUT /v1/lictor/flows": Details(body=list[Flow]),
     "PUT /v1/txn": Details(body=list[dict[str, Any]]),
@@ -282,6 +299,8 @@ def parameters(row: Route) -> list[str]:
         names += ["index", "wait"]
     if row.blocking or row.reads_options:
         names += ["stale", "consistent"]
+    if has_history(row):
+        names.append("at")
     if row.cacheable:
         names.append("cached")
     if not row.path.startswith(_LOCAL):

@@ -7,6 +7,7 @@ from typing import Final
 from lictor.registry.compat import unsupported
 from lictor.registry.compat.uuids import uuid_problem
 from lictor.registry.errors import (
+    Gone,
     InvalidConfig,
     InvalidRequest,
     NoLeader,
@@ -30,6 +31,7 @@ STATUS: Final[dict[type[RegistryError], int]] = {
     InvalidConfig: 400,
     PermissionDenied: 403,
     NotFound: 404,
+    Gone: 410,
     TooLarge: 413,
     Overloaded: 429,
     Refused: 500,  # as in Consul, whose clients inspect the text

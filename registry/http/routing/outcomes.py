@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from math import inf
 from typing import Protocol, TypeAlias
 
 from lictor.registry.model.commands import AnyCommand, Command
@@ -85,6 +86,8 @@ class Stream:
     content_type: str
     """Empty for none."""
     headers: Mapping[str, str]
+    write_timeout: float = inf
+    """Seconds for which the client may stop reading, if that is less than the server allows."""
 
 
 Outcome: TypeAlias = "Question | Command | Ask | Propose | Render | Reply | Stream"

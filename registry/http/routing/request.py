@@ -12,6 +12,7 @@ from prometheus_client.registry import CollectorRegistry
 
 from lictor.registry.acl.authorizer import MANAGEMENT, Access, Authorizer, Resource
 from lictor.registry.acl.permissions import require
+from lictor.registry.agent.audit_reporter import AuditReporter
 from lictor.registry.agent.cache import Cache
 from lictor.registry.compat.durations import InvalidDuration
 from lictor.registry.compat.json_decode import decode
@@ -97,6 +98,7 @@ class ServerContext:
     """The agent's own tokens; ``None`` if ACLs are disabled."""
     acl_cache: ACLCache | None = None
     """Resolves tokens for agent-local authorization; ``None`` if ACLs are disabled."""
+    audit: AuditReporter | None = None
 
 
 def token_of(headers: Mapping[str, str], query: Query | None = None) -> str:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Callable
+from math import inf
 from typing import Any, Final, cast
 
 import structlog
@@ -40,7 +41,7 @@ LINGER_TIMEOUT: Final = 0.5
 BODY_LINGER_TIMEOUT: Final = 10.0
 """The same for the rest of a rejected body: many clients read only after they have sent it."""
 
-_LONG_LIVED: Final = re.compile(r"[?&](?:index|hash)=[^&]|/v1/agent/(?:monitor|metrics/stream)")
+_LONG_LIVED: Final = re.compile(r"[?&](?:index|hash)=[^&]|/v1/(?:agent/monitor|\S+/stream)")
 """Matches the target of a blocking query or an endless stream."""
 
 _dates: Final = Dates()
@@ -314,7 +315,7 @@ class Connection(asyncio.Protocol):
             while (piece := await streamed.pieces.next()) and not transport.is_closing():
                 transport.write(b"%x\r\n%b\r\n" % (len(piece), piece) if chunked else piece)
                 if self._drained is not None:
-                    await self._drained.wait()
+                    await self._await_reader(self._drained, streamed.write_timeout)
             if chunked and not transport.is_closing():
                 transport.write(b"0\r\n\r\n")
         except (RegistryError, OSError):
@@ -323,6 +324,16 @@ class Connection(asyncio.Protocol):
         finally:
             await streamed.pieces.close()
         return stays
+
+    async def _await_reader(self, drained: asyncio.Event, timeout: float) -> None:
+        """Wait until the buffer has drained; disconnect a client that reads none of it in time."""
+        while (transport := self._transport) is not None and timeout < inf:
+            waiting = transport.get_write_buffer_size()
+            if await self._clock.wait(drained, until=self._clock.now() + timeout):
+                return
+            if transport.get_write_buffer_size() >= waiting:
+                raise TimeoutError
+        await drained.wait()
 
     def _streamed(self, done: asyncio.Future[bool]) -> None:
         stays, transport, request = done.result(), self._transport, self._request

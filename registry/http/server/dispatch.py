@@ -19,7 +19,7 @@ from lictor.registry.agent.acl_cache import ACLCache
 from lictor.registry.compat.url import BadEscape, decode_path, parse_query
 from lictor.registry.errors import RegistryError, TooLarge
 from lictor.registry.http.api.lists import listing_of
-from lictor.registry.http.routing import datacenter, options, pagination
+from lictor.registry.http.routing import datacenter, options, pagination, past
 from lictor.registry.http.routing.acl_precedence import call_with_acls
 from lictor.registry.http.routing.outcomes import Ask, Outcome, Propose, Render, Reply, Stream
 from lictor.registry.http.routing.request import Request, ServerContext, token_of
@@ -178,6 +178,8 @@ class Dispatcher:
             options.refuse_unsupported(exchange.query, request.headers, request.path)
             if route.blocking or route.reads_options:
                 request.read_options  # noqa: B018 - its errors come before the handler's
+        if exchange.query.raw and "at" in exchange.query:
+            past.check(request, route)
         decide = route.handler if self._context.tokens is None else partial(call_with_acls, route)
         if request.body and large_bodies.is_large(route, request.body):
             decide = partial(large_bodies.handled, route, decide)

@@ -40,6 +40,7 @@ class Streamed(NamedTuple):
 
     head: bytes
     pieces: Parts
+    write_timeout: float
 
 
 class ResponseEncoder:
@@ -86,7 +87,7 @@ class ResponseEncoder:
     def stream(self, stream: Stream) -> Streamed:
         """The response for a streamed body."""
         head, _ = self._head((200, stream.content_type, True, False, None), stream.headers)
-        return Streamed(head, stream.pieces)
+        return Streamed(head, stream.pieces, stream.write_timeout)
 
     def _head(
         self,

@@ -13,7 +13,7 @@ from lictor.registry.agent.cache import Cached
 from lictor.registry.backend.interface import Backend
 from lictor.registry.backend.token_scoped import TokenScopedBackend
 from lictor.registry.errors import MustWait
-from lictor.registry.http.routing import options, pagination
+from lictor.registry.http.routing import options, pagination, past
 from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.options import ReadOptions
 from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
@@ -237,7 +237,7 @@ def _refined(exchange: Exchange, plain: Question) -> Question:
     near = query.get("near")
     if near and type(plain) in NEAR and not context.is_remote:
         question = Near(question, context.config.node_name if near == "_agent" else near)
-    return question
+    return past.at(exchange.request, question)
 
 
 def _at_once(server: Backend, question: Question) -> Answer | None:

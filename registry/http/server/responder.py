@@ -9,8 +9,8 @@ from typing import Any, Final, TypeVar
 
 import structlog
 
-from lictor.registry.errors import Overloaded, RegistryError
-from lictor.registry.http.routing import datacenter
+from lictor.registry.errors import Gone, Overloaded, RegistryError
+from lictor.registry.http.routing import audited, datacenter
 from lictor.registry.http.routing.errors import StatusError, status_of
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import ServerContext
@@ -46,13 +46,15 @@ class Responder:
         """``reply`` as bytes; also from a worker thread."""
         return self.encoder.wire(exchange.sent, reply, pretty=exchange.pretty)
 
-    def count(self, exchange: Exchange, status: int) -> None:
-        """Count a response in the metrics."""
+    def count(self, exchange: Exchange, status: int, body: bytes = b"") -> None:
+        """Count a response in the metrics, and report it for the audit log if that needs it."""
+        if exchange.route.method != "GET":
+            audited.report(exchange.request, exchange.route, status, body)
         self._counts[exchange.route.group.name, status // 100] += 1
 
     def reply(self, exchange: Exchange, reply: Reply) -> Wire:
         """The response for a short ``reply``."""
-        self.count(exchange, reply.status)
+        self.count(exchange, reply.status, reply.body)
         return self.encode(exchange, reply)
 
     def render(
@@ -68,7 +70,7 @@ class Responder:
         return self._rendered(exchange, wire)
 
     def _rendered(self, exchange: Exchange, wire: Wire) -> Wire:
-        self.count(exchange, wire.status)
+        self.count(exchange, wire.status, wire.body)
         return wire
 
     async def later(
@@ -112,6 +114,8 @@ def _failure(route: Route, error: RegistryError) -> Reply:
     reads = route.blocking or (route.reads_options and route.group.shows_consistency)
     if reads and route.group.index_on_failure and not isinstance(error, StatusError):
         headers = index_headers(0, known_leader=False, last_contact=0.0)
+    if isinstance(error, Gone):
+        headers["X-Lictor-Oldest-Index"] = str(error.oldest)
     if isinstance(error, Overloaded):
         headers["Retry-After"] = str(retry_after(error))
     text = str(error)[:MAX_ERROR].encode("utf-8", "surrogateescape")

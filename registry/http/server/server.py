@@ -10,6 +10,7 @@ from functools import partial
 from prometheus_client.registry import CollectorRegistry
 
 from lictor.registry.agent.acl_cache import ACLCache
+from lictor.registry.agent.audit_reporter import AuditReporter
 from lictor.registry.agent.cache import Cache
 from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.backend.interface import Backend
@@ -81,6 +82,7 @@ class HTTPServer:
             acl_cache = ACLCache(
                 tokens, runtime.clock, node=config.node_name, down_policy=config.down_policy
             )
+        self._audit = AuditReporter(server, runtime.clock)
         context = ServerContext(
             config=config,
             runtime=runtime,
@@ -94,6 +96,7 @@ class HTTPServer:
             cache=self.cache,
             tokens=tokens,
             acl_cache=acl_cache,
+            audit=self._audit,
         )
         self._dispatcher = Dispatcher(
             self.router, context, self.response_cache, self.metrics, limiter
@@ -168,5 +171,6 @@ class HTTPServer:
         await self.connection_limiter.close(grace)
         await self._dispatcher.reads.blocking.close()
         await self.response_cache.close()
+        await self._audit.close()
         await self.cache.close()
         self._connections = None

@@ -46,8 +46,10 @@ from lictor.registry.model.commands import (
     LockKey,
     NodeOperation,
     Operation,
+    PurgeHistory,
     RegisterEntity,
     ReplaceIntention,
+    RollBackKeys,
     ServiceOperation,
     SetAutopilot,
     SetConfigEntry,
@@ -74,6 +76,7 @@ from lictor.registry.model.operator import (
     ReadState,
     ReadTraffic,
     RemovePeer,
+    ReportAudit,
     ReportProxy,
     Traffic,
     TransferLeader,
@@ -434,6 +437,13 @@ def _unnamed(_: object) -> str:
     return ""
 
 
+def _key_or_tree(acl: PermissionCheck, command: RollBackKeys | PurgeHistory) -> None:
+    if command.recurse:
+        _delete_tree(acl, DeleteTree(command.key))
+    else:
+        acl.require("key", command.key)
+
+
 COMMANDS: Final[dict[type[Command], Requirement]] = {
     RegisterEntity: _register,
     DeregisterEntity: _deregister,
@@ -445,6 +455,8 @@ COMMANDS: Final[dict[type[Command], Requirement]] = {
     CompareAndDeleteKey: _requires("key", _key),
     DeleteTree: _delete_tree,
     DeleteKeys: _delete_tree,
+    RollBackKeys: _key_or_tree,
+    PurgeHistory: _key_or_tree,
     CreateSession: _create_session,
     DestroySession: _end_session,
     SetIntention: _requires("intentions", lambda command: command.destination),
@@ -472,6 +484,7 @@ ORDERS: Final[dict[type[OperatorRequest], Requirement]] = {
     ReportProxy: _report_proxy,
     ListProxies: _filtered,
     ReadTraffic: _filtered,
+    ReportAudit: _public,
     ReadReplication: _public,
     BootstrapToken: _public,
     LogIn: _public,

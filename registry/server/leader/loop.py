@@ -10,8 +10,15 @@ import structlog
 
 from lictor.raft.errors import NotLeader
 from lictor.registry.errors import NotFound, Refused, RegistryError
+from lictor.registry.model import history as history_model
 from lictor.registry.model.commands import AnyCommand
-from lictor.registry.model.operator import MeshOrder, ReadReplication, Replication, TokenOrder
+from lictor.registry.model.operator import (
+    MeshOrder,
+    ReadReplication,
+    Replication,
+    ReportAudit,
+    TokenOrder,
+)
 from lictor.registry.model.records import Session
 from lictor.registry.rpc.protocol import (
     ConfigureAuthority,
@@ -29,6 +36,7 @@ from lictor.runtime.interfaces import Runtime
 
 from .coordinates import CoordinateBatcher, CoordinateLimits
 from .flows import FlowBatcher, Retention
+from .history import HistoryRoutine
 from .proxy_reports import ProxyReports
 from .session_ttl import SessionExpiry
 
@@ -67,6 +75,7 @@ class LeaderLoop:
         schedule: Schedule | None,
         coordinates: CoordinateLimits,
         flows: Retention,
+        history: history_model.Retention,
         bootstrap_entries: tuple[AnyCommand, ...],
         authority: CAManager | None,
         tokens: TokenLifecycle | None,
@@ -97,8 +106,11 @@ class LeaderLoop:
         self._coordinates = CoordinateBatcher(runtime.clock, submit, coordinates)
         self._flows = FlowBatcher(machine, runtime.clock, submit, flows)
         self._proxies = ProxyReports(runtime.clock, replica.evaluator.workers)
+        self._history = HistoryRoutine(
+            machine, runtime.clock, submit, history, acls_enabled=tokens is not None
+        )
         batchers = (self._coordinates, self._flows, self._proxies)
-        routines = (self._sessions, authority, tokens, primary, *batchers)
+        routines = (self._history, self._sessions, authority, tokens, primary, *batchers)
         self._routines: list[Routine] = [each for each in routines if each is not None]
         self._tasks: set[asyncio.Task[None]] = set()
         machine.listen(self._on_change)
@@ -195,8 +207,14 @@ class LeaderLoop:
             self._flows.note(call.flows)
         return None
 
-    async def operate(self, order: TokenOrder | ReadReplication | MeshOrder) -> object:
-        """Execute an authorized ACL or mesh request; raises as :meth:`execute`."""
+    async def operate(
+        self, order: TokenOrder | ReadReplication | MeshOrder | ReportAudit
+    ) -> object:
+        """Execute an authorized ACL, mesh or audit request; raises as :meth:`execute`."""
+        if isinstance(order, ReportAudit):
+            self.require_leadership()
+            self._history.report(order.requests, left_out=order.left_out)
+            return True
         if isinstance(order, MeshOrder):
             self.require_leadership()
             return await self._proxies.execute(order)

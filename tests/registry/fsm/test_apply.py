@@ -444,14 +444,6 @@ def test_an_unknown_command_stops_the_process(log):
         apply(log.state, [(1, newer)])
 
 
-def test_history_keeps_what_was_superseded(log):
-    log.do(SetKey("a", b"1"))
-    log.do(SetKey("a", b"2"))
-    log.do(DeleteKey("a"))
-    kept = log.state.history.of("kv", "a")
-    assert [(item.record.value, item.index) for item in kept] == [(b"1", 2), (b"2", 3)]
-
-
 def test_autopilot_cas_requires_the_current_index():
     log = Log()
     given = settings_of(Autopilot())
@@ -488,5 +480,3 @@ def test_entries_applied_together_do_what_they_do_one_by_one(transactions):
     assert results == [result for (result,), _ in each]
     assert touched == set().union(*(topics for _, topics in each))
     assert (together.kv.rows, together.kv.memory()) == (apart.kv.rows, apart.kv.memory())
-    for key in "abc":
-        assert together.history.of("kv", key) == apart.history.of("kv", key)

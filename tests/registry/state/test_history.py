@@ -1,33 +1,305 @@
-"""The bounds of the history of superseded records."""
+"""The history against a replay of the log, its bounds, rollback, purge, and the audit chain."""
 
-from types import SimpleNamespace
+from __future__ import annotations
+
+import json
 
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from support.catalog import SECOND, Log, check, node, service, session
 
-from lictor.registry.state.history import RECORD_COST, History, Superseded
+from lictor.registry.config_entries.intentions import read_intentions
+from lictor.registry.config_entries.validation import read_entry
+from lictor.registry.errors import Gone, InvalidRequest, Refused
+from lictor.registry.fsm.apply import apply
+from lictor.registry.model import commands as c
+from lictor.registry.model import questions as q
+from lictor.registry.model.audit import BrokenChain, ExportEnd, verify
+from lictor.registry.model.history import Retention
+from lictor.registry.state import table
+from lictor.registry.state.store import State
+
+SESSION = "aaaaaaaa-0000-0000-0000-000000000001"
+KEYS = st.sampled_from(["a", "a/b", "a/c", "a/d/e", "b"])
+NODES, NAMES = st.sampled_from(["n1", "N2"]), st.sampled_from(["web", "db"])
+IDS, STATUSES = st.sampled_from(["i1", "i2"]), st.sampled_from(["passing", "critical"])
+VALUES = st.sampled_from([b"", b"1", b"2"])
 
 
-def items(*numbers):
-    """One superseded record for each of ``numbers``: its index, its time, and the size it has."""
-    return [
-        Superseded("kv", "a", SimpleNamespace(value=b"x" * number), number, number)
-        for number in numbers
+def register(host, address, name, instance, status):
+    checks = (
+        check(host, instance, service_id=instance, status=status),
+        check(host, "serfHealth", status="passing" if address else status),
+    )
+    return c.RegisterEntity(
+        node(host, address=f"10.0.0.{address}"), service(name, id=instance), checks
+    )
+
+
+def defaults(name, protocol):
+    return c.SetConfigEntry(read_entry("service-defaults", {"Name": name, "Protocol": protocol}))
+
+
+def intend(name, action):
+    return c.SetServiceIntentions(
+        read_intentions({"Name": name, "Sources": [{"Name": "web", "Action": action}]})
+    )
+
+
+STEPS = st.builds(
+    c.KeyOperation, st.sampled_from(["set", "delete", "delete-tree", "get"]), KEYS, VALUES
+)
+COMMANDS = st.one_of(
+    st.builds(c.SetKey, KEYS, VALUES),
+    st.builds(c.DeleteKey, KEYS),
+    st.builds(c.DeleteTree, KEYS),
+    st.builds(c.LockKey, KEYS, VALUES, st.just(SESSION)),
+    st.builds(c.ApplyOperations, st.lists(STEPS, min_size=1, max_size=3).map(tuple)),
+    st.builds(c.RollBackKeys, KEYS, st.booleans(), st.integers(1, 20), st.just(1000)),
+    st.builds(register, NODES, st.integers(0, 2), NAMES, IDS, STATUSES),
+    st.builds(c.DeregisterEntity, NODES, st.sampled_from(["", "i1"])),
+    st.builds(c.CreateSession, st.builds(session, st.just(SESSION), NODES, lock_delay=st.just(0))),
+    st.builds(defaults, NAMES, st.sampled_from(["tcp", "http"])),
+    st.builds(
+        c.DeleteConfigEntry, st.sampled_from(["service-defaults", "service-intentions"]), NAMES
+    ),
+    st.builds(intend, NAMES, st.sampled_from(["allow", "deny"])),
+)
+QUESTIONS = [
+    q.ReadKey("a"), q.ListKeys(""), q.ListKeys("a/", after="a/b", limit=2), q.NameKeys("", "/"),
+    q.NameKeys("a/"), q.NameServices(), q.ServiceInstances("web"), q.ServiceHealth("db"),
+    q.ServiceHealth("web", passing=True), q.ListNodes(), q.NodeServices("n2"), q.NodeChecks("n1"),
+    q.ListNodeServices("n1"), q.ServiceChecks("web"), q.ChecksInState("critical"),
+    q.ChecksInState("any"), q.ListIntentions(), q.MatchIntentions("db"), q.ListConfigEntries(""),
+    q.ReadConfigEntry("service-defaults", "web"), q.ListConfigEntries("service-defaults"),
+    q.Filtered(q.ServiceHealth("web"), 'Node.Address == "10.0.0.1"'),
+]  # fmt: skip
+
+
+def read(log, question, at=None):
+    return log.answers.get(question if at is None else q.At(question, at, 0)).value
+
+
+def frames(state):
+    return list(state.snapshot().frames())
+
+
+def reloaded(log):
+    log.state = State.restored(frames(log.state))
+    log.answers.reset(log.state)
+
+
+@pytest.mark.slow
+@settings(max_examples=60)
+@given(
+    st.lists(COMMANDS, min_size=8, max_size=25),
+    st.sampled_from([8_000, 1 << 20]),
+    st.sampled_from([1, 100]),
+)
+def test_the_state_at_a_retained_index_is_what_the_log_gave_then(commands, max_bytes, tombstones):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(table, "MAX_TOMBSTONES", tombstones)
+        log, was = Log().with_history(max_bytes), {}
+        for number, command in enumerate(commands):
+            log.do(command)
+            was[log.index] = [read(log, question) for question in QUESTIONS]
+            if number == len(commands) // 2:
+                reloaded(log)
+        assert log.state.history.size_bytes <= max_bytes
+        for index, expected in was.items():
+            if index >= log.state.history.extent.floor:
+                assert [read(log, question, index) for question in QUESTIONS] == expected
+            else:
+                with pytest.raises(Gone):
+                    read(log, QUESTIONS[0], index)
+
+
+@pytest.mark.slow
+@settings(max_examples=60)
+@given(st.lists(COMMANDS, min_size=8, max_size=25))
+def test_the_events_of_the_stream_add_up_to_the_state_at_each_index(commands):
+    log = Log().with_history()
+    for command in commands:
+        log.do(command)
+    events = {e.index: e for e in read(log, q.ReadChanges(("a/",), ("web",), 1)).events}
+    keys, instances = {}, {}
+    for index in range(2, log.index + 1):
+        if event := events.get(index):
+            assert not {entry.key for entry in event.kv.added} & keys.keys()
+            for key in event.kv.deleted:
+                del keys[key]
+            for gone in event.services.deleted:
+                del instances[gone.node, gone.service_id]
+            keys |= {entry.key: entry for entry in event.kv.added + event.kv.changed}
+            for each in event.services.added + event.services.changed:
+                instances[each.node.name, each.service.id] = each
+        assert keys == {entry.key: entry for entry in read(log, q.ListKeys("a/"), index)}
+        healthy = read(log, q.ServiceHealth("web"), index)
+        assert instances == {(each.node.name, each.service.id): each for each in healthy}
+
+
+@settings(max_examples=20)
+@given(st.lists(COMMANDS, max_size=25))
+def test_history_and_audit_do_not_depend_on_batches_or_snapshots(commands):
+    commands = [c.SetRetention(Retention(10 * SECOND, 8_000, 3_000)), *commands]
+    origin = c.Origin("someone", "10.0.0.9")
+    entries = [
+        (at, c.encode(c.Entry(at * SECOND, origin, each))) for at, each in enumerate(commands, 1)
+    ]
+    together, apart = State(), State()
+    apply(together, entries)
+    for entry in entries:
+        apply(apart, [entry])
+        apart = State.restored(frames(apart))
+    for state in (together, apart):
+        assert state.audit.size_bytes <= 3_000
+    assert together.history.retained() == apart.history.retained()
+    assert together.history.extent == apart.history.extent
+    assert together.audit.read(0) == apart.audit.read(0)
+
+
+def test_a_time_names_the_last_write_at_or_before_it_and_age_evicts():
+    log = Log().with_history(max_age=100 * SECOND)
+    for second in (10, 20, 30):
+        log.time = second * SECOND
+        log.do(c.SetKey("a", b"%d" % second))
+
+    def at(time):
+        return read(log, q.At(q.ReadKey("a"), 0, time))
+
+    assert [at(t * SECOND).value for t in (10, 19, 20, 99)] == [b"10", b"10", b"20", b"30"]
+    assert at(9 * SECOND) is None
+    log.time = 125 * SECOND
+    log.do(c.SetKey("b", b""))
+    with pytest.raises(Gone, match=r"the oldest index is 3$"):
+        at(19 * SECOND)
+    assert at(20 * SECOND).value == b"20"
+    with pytest.raises(InvalidRequest):
+        read(log, q.ReadKey("a"), 99)
+
+
+def test_the_history_of_an_older_state_begins_when_it_is_turned_on():
+    log = Log()
+    log.do(c.SetKey("a", b"old"))
+    assert not any(frame[4] > 7 for frame in frames(log.state))  # older servers can load it
+    with pytest.raises(Refused, match="history is off"):
+        read(log, q.ReadKey("a"), 1)
+    log.with_history().do(c.SetKey("a", b"new"))
+    revisions = read(log, q.ListRevisions("kv", "a", 9))
+    assert [(r.index, r.action, r.kv.value) for r in revisions] == [
+        (3, "update", b"new"),
+        (1, "create", b"old"),
+    ]
+    with pytest.raises(Gone):
+        read(log, q.ReadKey("a"), 1)
+
+
+def test_a_rollback_is_atomic_and_refused_after_a_change():
+    log = Log().with_history()
+    for command in (
+        c.SetKey("p/a", b"1", 7),
+        c.SetKey("p/b", b"1"),
+        c.SetKey("p/a", b"2"),
+        c.DeleteKey("p/b"),
+        c.SetKey("p/c", b"3"),
+        c.SetKey("q", b"3"),
+    ):
+        log.do(command)
+    planned = log.answers.get(q.PlanRollback("p/", True, 3, 0))
+    assert [change.key for change in planned.value.changes] == ["p/a", "p/b", "p/c"]
+    log.do(c.DeleteKey("p/c"))
+    assert log.do(c.RollBackKeys("p/", True, 3, planned.index)) is False
+    assert log.do(c.RollBackKeys("p/", True, 3, log.index)) is True
+    found = [(e.key, e.value, e.flags, e.modify_index) for e in read(log, q.ListKeys(""))]
+    assert found == [("p/a", b"1", 7, log.index), ("p/b", b"1", 0, log.index), ("q", b"3", 0, 7)]
+
+
+def test_a_purge_erases_past_values_from_every_read_and_from_snapshots():
+    log = Log().with_history()
+    for command in (
+        c.SetKey("p/other", b"1"),
+        c.SetKey("p/key", b"hunter2"),
+        c.SetKey("p/key", b"new"),
+    ):
+        log.do(command)
+    questions = [
+        q.At(q.ReadKey("p/key"), 3, 0), q.At(q.ListKeys("p/"), 3, 0),
+        q.ListRevisions("kv", "p/key", 9), q.ReadChanges(("p/",), (), 1),
+        q.PlanRollback("p/", True, 3, 0),
+    ]  # fmt: skip
+    assert all("hunter2" in repr(read(log, question)) for question in questions)
+    assert log.do(c.PurgeHistory("p/key", False)) == 1
+    assert not any("hunter2" in repr(read(log, question)) for question in questions)
+    assert b"hunter2" not in b"".join(frames(log.state))
+    assert [entry.key for entry in read(log, questions[1])] == ["p/other"]
+    assert log.do(c.RollBackKeys("p/", True, 3, log.index))
+    assert read(log, q.ReadKey("p/key")).value == b"new"
+
+
+def test_a_restore_brings_its_history_and_leaves_the_audit_log():
+    log = Log().with_history()
+    for value in (b"1", b"2"):
+        log.do(c.SetKey("a", value))
+    saved = b"".join(frames(log.state))
+    log.do(c.SetKey("a", b"lost"))
+    for command in (c.BeginRestore("r"), c.StageRestore("r", 0, saved), c.CompleteRestore("r", 1)):
+        log.do(command)
+    log.answers.reset(log.state)
+    assert [read(log, q.ReadKey("a"), at).value for at in (2, 3, 7)] == [b"1", b"2", b"2"]
+    for question in (q.At(q.ReadKey("a"), 4, 0), q.ReadChanges(("",), (), 3)):
+        with pytest.raises(Gone):
+            read(log, question)
+    lines = [each.line for each in log.state.audit.read(0)]
+    assert verify(lines)[0].last == 5
+    assert json.loads(lines[-1])["Operation"] == "restore-complete"
+
+
+def test_a_timeline_has_changes_of_status_also_of_instances_that_are_gone():
+    log = Log().with_history()
+    for status in ("passing", "critical", "critical"):
+        log.do(register("n1", 1, "web", "i1", status))
+    log.do(c.DeregisterEntity("n1", "i1"))
+    found = [
+        (e.index, e.check_id, e.previous, e.status) for e in read(log, q.ReadTimeline("WEB", 9))
+    ]
+    assert found == [
+        (5, "i1", "critical", ""),
+        (3, "i1", "passing", "critical"),
+        (2, "i1", "", "passing"),
+        (2, "serfHealth", "", "passing"),
     ]
 
 
-@pytest.mark.parametrize(
-    ("bounds", "left"),
-    [
-        ({}, [1, 2, 3]),
-        ({"max_records": 2}, [2, 3]),
-        ({"max_records": 0}, []),
-        ({"max_bytes": 2 * RECORD_COST + 5}, [2, 3]),
-        ({"max_age": 10}, [2, 3]),
-    ],
-)
-def test_the_oldest_are_forgotten_beyond_any_bound(bounds, left):
-    history = History(**bounds)
-    history.extend(items(1, 2), time=2)
-    history.extend(items(3), time=12)
-    assert [item.index for item in history.of("kv", "a")] == left
-    assert history.of("kv", "b") == history.of("nodes", "a") == []
+@pytest.fixture(scope="module")
+def export():
+    log = Log().with_history()
+    for number in range(3):
+        log.do(c.SetKey(f"k{number}\n\u00e9", b"hunter2"), c.Origin("accessor", "10.0.0.9"))
+    lines = [each.line for each in log.state.audit.read(0)]
+    assert b"hunter2" not in b"".join(lines)
+    return [*lines, ExportEnd(1, 4, log.state.audit.hash).line]
+
+
+def test_verify_names_the_entry_of_any_flipped_byte(export):
+    assert verify(export)[1]
+    content = b"\n".join(export)
+    for at in range(len(content)):
+        entry = content.count(b"\n", 0, at) + 1
+        named = (
+            "the first entry"
+            if entry == 1
+            else f"entry {entry} "
+            if entry < 5
+            else "end line|entry 5"
+        )
+        for bit in (1, 32, 128):
+            damaged = content[:at] + bytes([content[at] ^ bit]) + content[at + 1 :]
+            with pytest.raises(BrokenChain, match=named):
+                verify(damaged.split(b"\n"))
+
+
+@pytest.mark.parametrize("removed", [1, 2, 3, 4])
+def test_verify_names_a_removed_entry(export, removed):
+    with pytest.raises(BrokenChain, match=f"entry {removed} is missing"):
+        verify(export[: removed - 1] + export[removed:])

@@ -169,10 +169,11 @@ def test_an_auth_method_takes_its_rules_and_tokens_with_it(log):
 
 def test_secrets_are_in_no_history_topic_or_repr(log):
     log.do(SetToken(token()))
+    log.with_history()
     log.do(SetToken(token(description="new"), exists=True))
     topics = repr(log.touched)
     log.do(DeleteToken(uid(1)))
-    remembered = repr(list(log.state.history.of("acl-tokens", uid(1))))
+    remembered = repr((log.state.history.commits, log.state.audit.read(0)))
     commands = repr([SetToken(token()), BootstrapACL(token()), ReadOwnToken(uid(101))])
     assert uid(101) not in topics + remembered + commands + repr(log.state.tokens.memory())
 

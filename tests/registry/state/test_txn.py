@@ -75,7 +75,6 @@ def test_one_failure_rolls_back_and_all_errors_are_reported(log):
     assert log.state.kv.rows["a"].session == ""
     assert log.state.lock_delays == {}
     assert log.touched == set()
-    assert not log.state.history.of("kv", "a")
 
 
 @pytest.mark.parametrize(

@@ -26,6 +26,7 @@ from lictor.registry.http.routing.errors import (
 )
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Ask, Propose, Reply
+from lictor.registry.http.routing.past import at
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
@@ -336,7 +337,7 @@ def _service(text: str, parameter: str = "name") -> tuple[str, str]:
 async def _answer(request: Request) -> Answer:
     check_datacenter(request.query, request.config.datacenter)
     mode = request.read_options.mode if request.method == "GET" else "default"
-    return await request.server.read(ListIntentions(), mode=mode)
+    return await request.server.read(at(request, ListIntentions()), mode=mode)
 
 
 async def _watched(request: Request, text: str, namespace: str, name: str) -> Reply:
@@ -344,7 +345,10 @@ async def _watched(request: Request, text: str, namespace: str, name: str) -> Re
     check_datacenter(request.query, request.config.datacenter)
     read = request.read_options
     answer = await request.server.read(
-        MatchIntentions(name, namespace), mode=read.mode, index=read.index, wait=read.wait
+        at(request, MatchIntentions(name, namespace)),
+        mode=read.mode,
+        index=read.index,
+        wait=read.wait,
     )
     found = await matching_intentions(request, answer, namespace, name)
     headers = {"X-Consul-Index": str(max(answer.index, 1))}
@@ -361,7 +365,7 @@ async def matching_intentions(
 async def read_matching(request: Request, destination: str, namespace: str) -> Answer:
     """Query the intentions that match ``destination``."""
     check_datacenter(request.query, request.config.datacenter)
-    question = MatchIntentions(destination, namespace)
+    question = at(request, MatchIntentions(destination, namespace))
     return await request.server.read(question, mode=request.read_options.mode)
 
 
@@ -443,7 +447,7 @@ def _is_for(rule: Intention, wanted: Ends) -> bool:
 
 async def _find(request: Request) -> Intention | None:
     """The intention whose ID is in the path."""
-    question = ReadIntention(request.rest.lower())
+    question = at(request, ReadIntention(request.rest.lower()))
     mode = request.read_options.mode if request.method == "GET" else "default"
     return next(iter(intentions((await request.server.read(question, mode=mode)).value)), None)
 

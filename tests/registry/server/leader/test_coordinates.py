@@ -65,7 +65,7 @@ def test_coordinates_go_with_their_node(log):
 
 def test_coordinates_are_in_snapshots_and_not_in_the_history(log):
     log.do(UpdateCoordinates((at("a", 1.5),)))
-    assert log.state.history.of("coordinates", ("a", "")) == []
+    assert "coordinates" not in log.state.history.versions
     chunks = []
     log.state.snapshot().write_to(chunks.append)
     restored = State.restored(chunks)

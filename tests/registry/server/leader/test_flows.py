@@ -80,7 +80,7 @@ def test_flows_are_in_snapshots_and_not_in_the_history(log):
     chunks = []
     log.state.snapshot().write_to(chunks.append)
     assert State.restored(chunks).flows.rows == log.state.flows.rows
-    assert not log.state.history.of("flows", flow().key)
+    assert "flows" not in log.state.history.versions
 
 
 def test_a_report_crosses_the_wire():

@@ -1,0 +1,60 @@
+"""Reads the change stream, and resumes it after a broken connection."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final
+
+from lictor.cli.console.errors import AgentError, Failure, Refused
+
+from .client import Client, decode
+
+STREAM: Final = "/v1/lictor/stream"
+SILENCE_TIMEOUT: Final = 30.0
+"""Seconds. The agent sends a heartbeat every few."""
+RETRY_INTERVAL: Final = 1.0
+
+
+def follow_changes(
+    agent: Client, selector: Mapping[str, str], after: str, *, on_error: Callable[[str], None]
+) -> Iterator[tuple[str, Any]]:
+    """Each event with its index, without end.
+
+    Raises:
+        Failure: the first request failed, or the stream cannot go on without a gap.
+    """
+    was_connected = False
+    while True:
+        query = {**selector, "after": after or None}
+        try:
+            with agent.open("GET", STREAM, query, timeout=SILENCE_TIMEOUT) as response:
+                was_connected = True
+                for event in _events(iter(response.readline, b"")):
+                    data = decode(event[b"data"], dict[str, Any])
+                    if event.get(b"event") == b"error":
+                        raise Refused(data.get("Status", 0), data.get("Error", ""))
+                    after = event.get(b"id", b"").decode(errors="replace")
+                    yield after, data
+        except AgentError as error:
+            if not was_connected or (isinstance(error, Refused) and _is_final(error.status)):
+                raise Failure(f"Error reading the change stream: {error}") from error
+            on_error(str(error))
+        time.sleep(RETRY_INTERVAL)
+
+
+def _is_final(status: int) -> bool:
+    return status < 500 and status != 429
+
+
+def _events(lines: Iterator[bytes]) -> Iterator[dict[bytes, bytes]]:
+    """The fields of each complete server-sent event that has data."""
+    fields: dict[bytes, bytes] = {}
+    for line in lines:
+        if line != b"\n":
+            name, _, value = line.rstrip(b"\n").partition(b": ")
+            fields[name] = value
+            continue
+        if b"data" in fields:
+            yield fields
+        fields = {}

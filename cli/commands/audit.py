@@ -1,0 +1,139 @@
+"""``lictor audit``: the log of who changed what."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from lictor.cli.api.client import Client, decode
+from lictor.cli.api.settings import Http
+from lictor.cli.console.columns import columns
+from lictor.cli.console.errors import Failure, error_prefix, open_error
+from lictor.cli.console.flags import TEXT, UINT, flag
+from lictor.cli.console.formats import format_flag, to_json, wants_json
+from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.registry.model.audit import AuditRecord, BrokenChain, ExportEnd
+from lictor.registry.model.audit import verify as verify_chain
+
+from .base import Group, at_most
+
+AUDIT: Final = "/v1/lictor/audit"
+PAGE: Final = 1000
+MAX_LINE: Final = 1 << 20
+EXIT_BROKEN: Final = 2
+
+audit = Group(
+    "audit",
+    help="""
+    Reads the audit log: every change with its time, token accessor and address,
+    and denied attempts. The records are chained by their hashes.
+
+    $ lictor audit list
+    $ lictor audit export > audit.jsonl
+    $ lictor audit verify audit.jsonl
+    """,
+)
+
+
+class Sealed(msgspec.Struct, frozen=True, rename="pascal"):
+    """What links a record into the chain."""
+
+    seq: int
+    hash: str
+
+
+@audit.command("list", http=Http.SERVER, summary="List audit records")
+@flag("-after", TEXT, "Begin after this record number; by default, show the newest.", default="")
+@flag("-limit", UINT, f"The number of records, at most {PAGE}.", default=50)
+@format_flag
+def list_(agent: Client, args: tuple[str, ...], after: str, limit: int, format: str) -> None:
+    """Lists audit records, oldest first.
+
+    $ lictor audit list -limit=200
+    """
+    as_json = wants_json(format)
+    at_most(args, 0)
+    with error_prefix("Error reading the audit log"):
+        response = agent.get(AUDIT, {"after": after or None, "limit": str(limit)})
+        records = response.decode(list[AuditRecord])
+    if as_json:
+        echo_data(to_json(response.value()))
+        return
+    rows = [
+        (
+            str(r.seq),
+            r.time,
+            r.accessor or "-",
+            r.address or "-",
+            r.operation,
+            r.outcome,
+            " ".join(r.objects),
+        )
+        for r in records
+    ]
+    echo_block(
+        columns([("Seq", "Time", "Accessor", "Address", "Operation", "Outcome", "Objects"), *rows])
+    )
+
+
+@audit.command("export", http=Http.SERVER, summary="Print the audit log as JSON lines")
+@flag("-after", UINT, "Begin after this record number.", default=0)
+def export(agent: Client, args: tuple[str, ...], after: int) -> None:
+    """Prints the retained records, one per line, and then a line that marks the end.
+
+    $ lictor audit export > audit.jsonl
+    """
+    at_most(args, 0)
+    for line in _exported(agent, after):
+        echo_data(line)
+
+
+@audit.command("verify", usage="[options] [FILE]", http=Http.SERVER, summary="Check the hash chain")
+def verify(agent: Client, args: tuple[str, ...]) -> None:
+    """Checks the cluster's audit log, or an export or audit file; - is stdin.
+
+    Exits 2, naming the entry, if one was changed, removed or moved. Keep the hash
+    that it prints elsewhere: someone who rewrites the whole chain changes it.
+
+    $ lictor audit verify /var/log/lictor/audit.jsonl
+    """
+    at_most(args, 1)
+    try:
+        found, has_end = verify_chain(_read(args[0]) if args else _exported(agent, 0))
+    except BrokenChain as error:
+        raise Failure(f"Error: {error}", code=EXIT_BROKEN) from error
+    if not found.last:
+        raise Failure("Error: there are no audit records")
+    echo(f"Entries {found.first} to {found.last} are intact. Last hash: {found.hash}")
+    if not has_end:
+        echo("Warning: without an end line, entries may be missing at either end.", err=True)
+
+
+def _exported(agent: Client, after: int) -> Iterator[bytes]:
+    """The records up to the one that is the newest now, and the end line."""
+    with error_prefix("Error reading the audit log"):
+        newest = agent.get(AUDIT, {"limit": "1"}).decode(list[Sealed])
+        first, last = 0, Sealed(after, "")
+        while newest and last.seq < newest[0].seq:
+            query = {"after": str(last.seq), "limit": str(PAGE)}
+            lines = list(map(bytes, agent.get(AUDIT, query).decode(list[msgspec.Raw])))
+            begins = decode(lines[0], Sealed).seq if lines else 0
+            if not lines or (first and begins != last.seq + 1):
+                raise Failure("Error: records were evicted during the export; try again")
+            first, last = first or begins, decode(lines[-1], Sealed)
+            yield from lines
+    if first:
+        yield ExportEnd(first, last.seq, last.hash).line
+
+
+def _read(path: str) -> Iterable[bytes]:
+    try:
+        with sys.stdin.buffer if path == "-" else Path(path).open("rb") as file:
+            for line in iter(lambda: file.readline(MAX_LINE), b""):
+                yield line.removesuffix(b"\n")
+    except OSError as error:
+        raise Failure(f"Error reading the audit file: {open_error(error, path)}") from error

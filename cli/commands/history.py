@@ -1,0 +1,367 @@
+"""``history``, ``diff``, ``rollback`` and ``purge`` of keys and entries; health timelines."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from lictor.cli.api.client import Client, Response
+from lictor.cli.api.settings import Http
+from lictor.cli.console.columns import columns
+from lictor.cli.console.diff import diff_lines, echo_diff
+from lictor.cli.console.errors import Failure, Refused, error_prefix
+from lictor.cli.console.flags import BOOL, TEXT, UINT, flag
+from lictor.cli.console.formats import format_flag, to_json, wants_json
+from lictor.cli.console.terminal import as_text, echo, echo_block, echo_data, echo_styled
+
+from .base import at_most, command
+
+HISTORY: Final = "/v1/lictor/history"
+ROLLBACK: Final = "/v1/lictor/rollback/kv"
+CHANGED: Final = "Error! It has changed meanwhile; nothing was rolled back"
+MOMENT: Final = "an index or an RFC 3339 time"
+MAX_SHOWN: Final = 60
+"""Characters of a value in a table."""
+
+
+class Key(msgspec.Struct, frozen=True, rename="pascal"):
+    """A key's content."""
+
+    value: bytes | None = None
+    flags: int = 0
+
+
+class Revision(msgspec.Struct, frozen=True, rename="pascal"):
+    """One write of a key or an entry."""
+
+    index: int
+    time: str
+    accessor: str
+    action: str
+    purged: bool = False
+    kv: Key | None = msgspec.field(name="KV", default=None)
+
+
+class KeyChange(msgspec.Struct, frozen=True, rename="pascal"):
+    """A key that differs from its past."""
+
+    key: str
+    current: Key | None
+    restored: Key | None
+    purged: bool = False
+
+
+class RollbackPlan(msgspec.Struct, frozen=True, rename="pascal"):
+    """The keys that differ from what they were at the index ``to``."""
+
+    to: int
+    changes: tuple[KeyChange, ...]
+
+
+def _limit_flag(function: Callable[..., Any]) -> Callable[..., Any]:
+    return flag("-limit", UINT, "The number of rows, newest first.", default=100)(
+        format_flag(function)
+    )
+
+
+def _rollback_flags(function: Callable[..., Any]) -> Callable[..., Any]:
+    to = flag("-to", TEXT, f"Where to go back to: {MOMENT}.", default="")
+    dry_run = flag("-dry-run", BOOL, "Print what would change, and write nothing.")
+    index = flag("-modify-index", UINT, "Refuse if it changed after this index.", default=0)
+    return to(dry_run(index(function)))
+
+
+def _entry_flags(function: Callable[..., Any]) -> Callable[..., Any]:
+    kind = flag("-kind", TEXT, "The kind of the entry.", default="")
+    return kind(flag("-name", TEXT, "The name of the entry.", default="")(function))
+
+
+_from_flag: Final = flag(
+    "-from", TEXT, f"Compare with {MOMENT}, not with the previous revision.", default=""
+)
+_recurse_flag: Final = flag("-recurse", BOOL, "KEY is a prefix.")
+
+
+@command("history", usage="[options] KEY", http=Http.SERVER, summary="List a key's revisions")
+@_limit_flag
+def key_history(agent: Client, args: tuple[str, ...], limit: int, format: str) -> None:
+    """Lists who changed a key, when, and to what. The index works for -to and -from.
+
+    $ lictor kv history app/config
+    """
+    as_json = wants_json(format)
+    _print_revisions(_revisions(agent, f"kv/{_key(args)}", limit), as_json=as_json)
+
+
+@command("diff", usage="[options] KEY", http=Http.SERVER, summary="Compare a key with its past")
+@_from_flag
+@_recurse_flag
+@format_flag
+def key_diff(
+    agent: Client, args: tuple[str, ...], recurse: bool, format: str, **given: str
+) -> None:
+    """Prints the last change of a key, or all that changed since -from.
+
+    $ lictor kv diff app/config
+    $ lictor kv diff -recurse -from=2026-03-01T09:00:00Z app/
+    """
+    as_json, key, since = wants_json(format), _key(args, recurse=recurse), given["from"]
+    if recurse and not since:
+        raise Failure("Error! -recurse needs -from")
+    response, plan = _plan(agent, key, since or _before_last(agent, f"kv/{key}"), recurse=recurse)
+    if as_json:
+        echo_data(to_json(response.value()))
+    for change in () if as_json else plan.changes:
+        _print_change(change, change.restored, change.current)
+
+
+@command("rollback", usage="[options] KEY", http=Http.SERVER, summary="Restore a key's past value")
+@_rollback_flags
+@_recurse_flag
+def key_rollback(
+    agent: Client, args: tuple[str, ...], to: str, dry_run: bool, modify_index: int, recurse: bool
+) -> None:
+    """Gives a key, or all keys below a prefix, the values that they had at -to.
+
+    Keys that did not exist then are deleted. It is one atomic write, which is
+    refused if a key changes between the printed difference and the write.
+
+    $ lictor kv rollback -to=1042 -recurse -dry-run app/
+    """
+    key = _key(args, recurse=recurse)
+    response, plan = _plan(agent, key, _required(to, "-to"), recurse=recurse)
+    if not recurse and any(change.purged for change in plan.changes):
+        raise Failure(f"Error! The value of {key} at index {plan.to} was purged")
+    for change in plan.changes:
+        _print_change(change, change.current, change.restored)
+    count = sum(not change.purged for change in plan.changes)
+    if dry_run or not count:
+        echo(_not_written(count, response.index))
+        return
+    query = {"to": str(plan.to), "cas": str(modify_index or response.index)}
+    with error_prefix("Error rolling back"):
+        if not agent.put(f"{ROLLBACK}/{key}", query | _recursing(recurse=recurse)).decode(bool):
+            raise Failure(CHANGED)
+    echo(f"Success! Keys rolled back to index {plan.to}: {count}")
+
+
+@command("purge", usage="[options] KEY", http=Http.SERVER, summary="Erase a key's past values")
+@_recurse_flag
+def key_purge(agent: Client, args: tuple[str, ...], recurse: bool) -> None:
+    """Erases every past value of a key from the history, on all servers.
+
+    The current value stays, so overwrite or delete a leaked secret first. Saved
+    snapshots keep it, and so do the servers' disks until their logs are compacted.
+
+    $ lictor kv delete app/password && lictor kv purge app/password
+    """
+    key = _key(args, recurse=recurse)
+    with error_prefix("Error purging"):
+        count = agent.delete(f"{HISTORY}/kv/{key}", _recursing(recurse=recurse)).decode(int)
+    if not count:
+        raise Failure(
+            f"Error! The history has no past value of {key}; a current value is not purged"
+        )
+    echo(f"Success! Past values purged: {count}")
+
+
+@command("history", http=Http.SERVER, summary="List an entry's revisions")
+@_entry_flags
+@_limit_flag
+def entry_history(
+    agent: Client, args: tuple[str, ...], kind: str, name: str, limit: int, format: str
+) -> None:
+    """Lists who changed a configuration entry, and when.
+
+    $ lictor config history -kind=service-router -name=web
+    """
+    as_json = wants_json(format)
+    _print_revisions(_revisions(agent, _entry(args, kind, name), limit), as_json=as_json)
+
+
+@command("diff", http=Http.SERVER, summary="Compare an entry with its past")
+@_entry_flags
+@_from_flag
+@format_flag
+def entry_diff(
+    agent: Client, args: tuple[str, ...], kind: str, name: str, format: str, **given: str
+) -> None:
+    """Prints the last change of a configuration entry, or all that changed since -from.
+
+    $ lictor config diff -kind=service-router -name=web
+    """
+    as_json, path = wants_json(format), _entry(args, kind, name)
+    past = _read_entry(agent, path, given["from"] or _before_last(agent, path))
+    current = _read_entry(agent, path)
+    if as_json:
+        echo_data(to_json({"Past": past, "Current": current}))
+    else:
+        echo_diff(diff_lines(_content(past), _content(current)))
+
+
+@command("rollback", http=Http.SERVER, summary="Restore an entry's past content")
+@_entry_flags
+@_rollback_flags
+def entry_rollback(
+    agent: Client,
+    args: tuple[str, ...],
+    kind: str,
+    name: str,
+    to: str,
+    dry_run: bool,
+    modify_index: int,
+) -> None:
+    """Writes a configuration entry as it was at -to, or deletes it if it did not exist then.
+
+    The write uses check-and-set, and is validated like any other.
+
+    $ lictor config rollback -kind=service-intentions -name=db -to=1042
+    """
+    path = _entry(args, kind, name)
+    past, current = _read_entry(agent, path, _required(to, "-to")), _read_entry(agent, path)
+    lines = diff_lines(_content(current), _content(past))
+    echo_diff(lines)
+    index = current.get("ModifyIndex", 0) if current else 0
+    if dry_run or not lines:
+        echo(_not_written(int(bool(lines)), str(index)))
+        return
+    query = {"cas": str(min(modify_index or index, index))}
+    with error_prefix("Error rolling back"):
+        done = (
+            agent.put("/v1/config", query, body=past)
+            if past
+            else agent.delete(f"/v1/{path}", query)
+        )
+        if not done.decode(bool):
+            raise Failure(CHANGED)
+    echo(f"Config entry rolled back: {kind}/{name}")
+
+
+@command(
+    "timeline",
+    usage="[options] SERVICE",
+    http=Http.SERVER,
+    summary="List a service's health changes",
+)
+@_limit_flag
+def timeline(agent: Client, args: tuple[str, ...], limit: int, format: str) -> None:
+    """Lists each change of status of a service's checks, and of those of its nodes.
+
+    $ lictor catalog timeline web
+    """
+    as_json = wants_json(format)
+    at_most(args, 1)
+    response = _revisions(agent, f"health/{_required(''.join(args), 'SERVICE')}", limit)
+    with error_prefix("Error reading the history"):
+        changes = response.decode(list[dict[str, int | str]])
+    if as_json:
+        echo_data(to_json(changes))
+        return
+    names = ("Index", "Time", "Node", "CheckID", "Previous", "Status", "Output")
+    rows = [[_short(str(change.get(name) or "-")) for name in names] for change in changes]
+    echo_block(columns([names, *rows]))
+
+
+KV_COMMANDS: Final = (key_history, key_diff, key_rollback, key_purge)
+CONFIG_COMMANDS: Final = (entry_history, entry_diff, entry_rollback)
+
+
+def _required(value: str, name: str) -> str:
+    if not value:
+        raise Failure(f"Error! Missing {name}")
+    return value
+
+
+def _key(args: tuple[str, ...], *, recurse: bool = False) -> str:
+    at_most(args, 1, prefix="Error! ")
+    if not args:
+        raise Failure("Error! Missing KEY argument")
+    key = args[0].removeprefix("/")
+    return key if recurse else _required(key, "KEY argument")
+
+
+def _entry(args: tuple[str, ...], kind: str, name: str) -> str:
+    at_most(args, 0)
+    return f"config/{_required(kind, '-kind')}/{_required(name, '-name')}"
+
+
+def _recursing(*, recurse: bool) -> dict[str, str]:
+    return {"recurse": ""} if recurse else {}
+
+
+def _not_written(count: int, index: str) -> str:
+    if not count:
+        return "Nothing to roll back."
+    return f"Dry run. To apply exactly this, replace -dry-run by -modify-index={index}."
+
+
+def _revisions(agent: Client, path: str, limit: int) -> Response:
+    with error_prefix("Error reading the history"):
+        return agent.get(f"{HISTORY}/{path}", {"limit": str(limit)})
+
+
+def _before_last(agent: Client, path: str) -> str:
+    """The index before the last change."""
+    with error_prefix("Error reading the history"):
+        found = _revisions(agent, path, 1).decode(list[Revision])
+    if not found or not found[0].time:
+        raise Failure(f"Error! The history has no change of {path}")
+    return str(found[0].index - 1)
+
+
+def _print_revisions(response: Response, *, as_json: bool) -> None:
+    with error_prefix("Error reading the history"):
+        found = response.decode(list[Revision])
+    if as_json:
+        echo_data(to_json(response.value()))
+        return
+    if not found:
+        raise Failure("Error! It does not exist, and the history has no change of it")
+    rows: list[Sequence[str]] = [
+        ("Index", "Time", "Accessor", "Action", "Value" * any(r.kv or r.purged for r in found))
+    ]
+    for each in found:
+        value = _short(as_text(each.kv.value or b"")) if each.kv else "(purged)" * each.purged
+        rows.append((str(each.index), each.time or "-", each.accessor or "-", each.action, value))
+    echo_block(columns(rows))
+
+
+def _short(text: str) -> str:
+    return text if len(text) <= MAX_SHOWN else f"{text[: MAX_SHOWN - 3]}..."
+
+
+def _plan(agent: Client, key: str, to: str, *, recurse: bool) -> tuple[Response, RollbackPlan]:
+    with error_prefix("Error reading the history"):
+        response = agent.get(f"{ROLLBACK}/{key}", {"to": to} | _recursing(recurse=recurse))
+        return response, response.decode(RollbackPlan)
+
+
+def _print_change(change: KeyChange, old: Key | None, new: Key | None) -> None:
+    if change.purged:
+        echo_styled(f"skip {change.key}: its past value was purged", bold=True)
+        return
+    echo_styled(
+        f"{'update' if old and new else 'create' if new else 'delete'} {change.key}", bold=True
+    )
+    echo_diff(diff_lines(*(None if each is None else each.value or b"" for each in (old, new))))
+    if old and new and old.flags != new.flags:
+        echo(f"  flags {old.flags} -> {new.flags}")
+
+
+def _read_entry(agent: Client, path: str, at: str = "") -> dict[str, Any] | None:
+    with error_prefix("Error reading the config entry"):
+        try:
+            return agent.get(f"/v1/{path}", {"at": at or None}).decode(dict[str, Any])
+        except Refused as refused:
+            if refused.status == 404:
+                return None
+            raise
+
+
+def _content(entry: dict[str, Any] | None) -> bytes | None:
+    if entry is None:
+        return None
+    fields = {key: value for key, value in entry.items() if not key.endswith("Index")}
+    return f"{to_json(fields, indent=2)}\n".encode()

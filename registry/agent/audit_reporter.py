@@ -1,0 +1,64 @@
+"""Sends the leader the requests that belong in the audit log and leave no command in Raft."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+import structlog
+
+from lictor.registry.backend.interface import Backend
+from lictor.registry.errors import Refused, RegistryError
+from lictor.registry.model.operator import AuditedRequest, ReportAudit
+from lictor.runtime.interfaces import Clock
+
+log = structlog.get_logger("agent")
+
+MAX_PENDING: Final = 1024
+MAX_PENDING_FOR_DENIALS: Final = 128
+"""A denial is queued only below this length, so that denials cannot displace the rest."""
+BATCH: Final = 256
+
+INTERVAL: Final = 0.1
+RETRY_INTERVAL: Final = 2.0
+
+
+class AuditReporter:
+    """A bounded queue with a sender. Requests never wait for it."""
+
+    def __init__(self, servers: Backend, clock: Clock) -> None:
+        self._servers = servers
+        self._clock = clock
+        self._pending: list[AuditedRequest] = []
+        self._left_out = 0
+        self._task: asyncio.Task[None] | None = None
+
+    def report(self, request: AuditedRequest) -> None:
+        """Queue ``request``, or count it if the queue is full."""
+        if len(self._pending) < (MAX_PENDING_FOR_DENIALS if request.denied else MAX_PENDING):
+            self._pending.append(request)
+        else:
+            self._left_out += 1
+        if self._task is None or self._task.done():
+            self._task = asyncio.get_running_loop().create_task(self._send())
+
+    async def close(self) -> None:
+        """Stop sending."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+
+    async def _send(self) -> None:
+        while self._pending:
+            order = ReportAudit(tuple(self._pending[:BATCH]), self._left_out)
+            try:
+                await self._servers.operate(order)
+            except Refused as error:  # the servers are older, and have no audit log
+                log.debug("audit events refused", error=str(error))
+            except RegistryError as error:
+                log.debug("audit events not sent", error=str(error))
+                await self._clock.sleep(RETRY_INTERVAL)
+                continue
+            del self._pending[: len(order.requests)]
+            self._left_out -= order.left_out
+            await self._clock.sleep(INTERVAL)

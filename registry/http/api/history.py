@@ -1,0 +1,109 @@
+"""``/v1/lictor/history``, ``/rollback`` and ``/audit``."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from lictor.connect.discovery.config_entries import KINDS
+from lictor.registry.http.routing.errors import bad_request
+from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
+from lictor.registry.http.routing.past import moment
+from lictor.registry.http.routing.request import Request
+from lictor.registry.http.routing.routes import RouteTable
+from lictor.registry.model import questions as q
+from lictor.registry.model.audit import AuditPage
+from lictor.registry.model.commands import PurgeHistory, RollBackKeys
+from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.history import KV, MAX_LIMIT
+from lictor.registry.state.mesh_config import INTENTIONS
+
+DEFAULT_LIMIT: Final = 100
+MISSING_KEY: Final = "Missing key name"
+
+route = RouteTable("lictor")
+
+
+@route("GET", "/v1/lictor/history", blocking=True, since="lictor")
+def read_status(request: Request) -> q.Question:
+    """Read the oldest index and time of the history, and its size."""
+    return q.ReadHistoryStatus()
+
+
+@route("GET", "/v1/lictor/history/kv/{key}", acl="key:read", blocking=True, since="lictor")
+def list_key_revisions(request: Request) -> q.Question:
+    """List a key's revisions, newest first."""
+    return q.ListRevisions(KV, request.required(MISSING_KEY), _limit(request))
+
+
+@route("DELETE", "/v1/lictor/history/kv/{key}", acl="key:write", since="lictor")
+def purge_key(request: Request) -> PurgeHistory:
+    """Erase the past values of a key, or with ``?recurse`` of a prefix; return their number."""
+    return PurgeHistory(*_keys(request))
+
+
+@route(
+    "GET", "/v1/lictor/history/config/{entry}", acl="service:read", blocking=True, since="lictor"
+)
+def list_entry_revisions(request: Request) -> q.Question:
+    """List the revisions of the config entry ``kind/name``, newest first."""
+    kind, _, name = request.rest.partition("/")
+    if not name or (kind not in KINDS and kind != INTENTIONS):
+        raise bad_request("Must provide the kind and the name of a config entry")
+    return q.ListRevisions(kind, name, _limit(request))
+
+
+@route(
+    "GET",
+    "/v1/lictor/history/health/{service}",
+    acl="node:read,service:read",
+    blocking=True,
+    since="lictor",
+)
+def read_timeline(request: Request) -> q.Question:
+    """List the status changes of a service's checks and those of its nodes, newest first."""
+    return q.ReadTimeline(request.required("Missing service name"), _limit(request))
+
+
+@route("GET", "/v1/lictor/rollback/kv/{key}", acl="key:read", blocking=True, since="lictor")
+def plan_rollback(request: Request) -> q.Question:
+    """List how a key, or with ``?recurse`` a prefix, differs from what it was at ``?to``."""
+    return q.PlanRollback(*_keys(request), *moment(request.query.get("to"), "to"))
+
+
+@route("PUT", "/v1/lictor/rollback/kv/{key}", acl="key:write", since="lictor")
+def roll_back(request: Request) -> RollBackKeys:
+    """Atomically restore keys to the index ``?to``; ``false`` if one changed after ``?cas``."""
+    to, time = moment(request.query.get("to"), "to")
+    cas, cas_time = moment(request.query.get("cas"), "cas")
+    if time or cas_time:
+        raise bad_request("?to and ?cas must be indexes: To and X-Consul-Index of the GET request")
+    return RollBackKeys(*_keys(request), to=to, expected=cas)
+
+
+@route("GET", "/v1/lictor/audit", acl="acl:read,operator:read", blocking=True, since="lictor")
+def read_audit(request: Request) -> Ask:
+    """Read the newest audit records, or those after the number ``?after``, oldest first."""
+    after = None
+    if "after" in request.query:
+        after, time = moment(request.query.get("after"), "after")
+        if time:
+            raise bad_request("Invalid after: it must be the Seq of a record")
+
+    def present(answer: Answer) -> Reply:
+        page: AuditPage = answer.value
+        # the charset turns off pretty-printing: the hashes cover these very bytes
+        return Reply(200, b"[%b]" % b",\n".join(page.lines), f"{JSON}; charset=utf-8")
+
+    return Ask(q.ReadAudit(after, _limit(request)), present)
+
+
+def _keys(request: Request) -> tuple[str, bool]:
+    recurse = "recurse" in request.query
+    return request.rest if recurse else request.required(MISSING_KEY), recurse
+
+
+def _limit(request: Request) -> int:
+    text = request.query.get("limit") or str(DEFAULT_LIMIT)
+    if not (text.isascii() and text.isdigit() and len(text) < 9 and 0 < int(text) <= MAX_LIMIT):
+        raise bad_request(f"Invalid limit: it must be between 1 and {MAX_LIMIT}")
+    return int(text)

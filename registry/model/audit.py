@@ -1,0 +1,136 @@
+"""The audit log's records, their hash chain, and its verification.
+
+A record is one line of JSON. Its last member, ``Hash``, is the SHA-256 of the line without that
+member, and the next record repeats it as ``Prev``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from hashlib import sha256
+from typing import Final
+
+import msgspec
+
+GENESIS: Final = "0" * 64
+"""``Prev`` of the first record."""
+
+MAX_OBJECTS: Final = 128
+MAX_TEXT: Final = 512
+"""Characters of an object's name."""
+
+_HASH_START: Final = b',"Hash":"'
+_HASH_LENGTH: Final = len(_HASH_START) + 64 + len(b'"}')
+_END_START: Final = b'{"End":'
+
+
+class AuditRecord(msgspec.Struct, frozen=True, rename="pascal", gc=False):
+    """One mutation, or one denied attempt. It never holds a value or a secret."""
+
+    seq: int
+    index: int
+    time: str
+    accessor: str
+    address: str
+    operation: str
+    objects: list[str]
+    outcome: str
+    """``changed``, ``unchanged``, ``refused`` or ``denied``."""
+    prev: str
+
+
+class AuditEvent(msgspec.Struct, frozen=True):
+    """A request that leaves no command in the Raft log, as an agent reports it."""
+
+    accessor: str
+    address: str
+    operation: str
+    objects: tuple[str, ...]
+    denied: bool
+
+
+class AuditPage(msgspec.Struct, frozen=True):
+    """Consecutive records. ``last`` is the number of the newest one in the log."""
+
+    last: int
+    lines: list[bytes]
+
+
+class ExportEnd(msgspec.Struct, frozen=True, rename="pascal"):
+    """The last line of an export, which shows that no record is missing at either end."""
+
+    first: int
+    last: int
+    hash: str
+
+    @property
+    def line(self) -> bytes:
+        """Its line, without the newline."""
+        return _END_START + msgspec.json.encode(self) + b"}"
+
+
+class BrokenChain(Exception):
+    """An audit log was changed. The message names the entry."""
+
+
+_encode: Final = msgspec.json.Encoder().encode
+_decode: Final = msgspec.json.Decoder(AuditRecord).decode
+
+
+def sealed(record: AuditRecord) -> tuple[bytes, str]:
+    """The line of ``record``, and its hash."""
+    body = _encode(record)
+    digest = sha256(body).hexdigest()
+    return b'%b,"Hash":"%b"}' % (body[:-1], digest.encode()), digest
+
+
+def _unsealed(line: bytes) -> tuple[AuditRecord, str] | None:
+    """The record of ``line`` and its hash; ``None`` if the hash does not match."""
+    body = line[:-_HASH_LENGTH] + b"}"
+    digest = sha256(body).hexdigest()
+    if line[-_HASH_LENGTH:] != b'%b%b"}' % (_HASH_START, digest.encode()):
+        return None
+    try:
+        return _decode(body), digest
+    except (ValueError, RecursionError):
+        return None
+
+
+def verify(lines: Iterable[bytes]) -> tuple[ExportEnd, bool]:
+    """The extent of an intact chain, and whether it has the end line of an export.
+
+    Raises:
+        BrokenChain: a line is damaged, or an entry is missing or out of place.
+    """
+    found, has_end = ExportEnd(0, 0, ""), False
+    for number, line in enumerate(lines, 1):
+        if has_end:
+            raise BrokenChain(f"line {number} follows the end of the export")
+        if line.startswith(_END_START):
+            _check_end(line, found)
+            has_end = True
+            continue
+        unsealed = _unsealed(line)
+        if unsealed is None:
+            entry = f"entry {found.last + 1}" if found.last else "the first entry"
+            raise BrokenChain(f"{entry} (line {number}) is damaged: its hash does not match")
+        record, digest = unsealed
+        if found.last and record.seq > found.last + 1:
+            raise BrokenChain(f"entry {found.last + 1} is missing before line {number}")
+        if found.last and (record.seq, record.prev) != (found.last + 1, found.hash):
+            raise BrokenChain(f"entry {record.seq} (line {number}) does not follow {found.last}")
+        found = ExportEnd(found.first or record.seq, record.seq, digest)
+    return found, has_end
+
+
+def _check_end(line: bytes, found: ExportEnd) -> None:
+    if line == found.line:
+        return
+    try:
+        end = msgspec.json.decode(line[len(_END_START) : -1], type=ExportEnd)
+    except (ValueError, RecursionError):
+        end = found
+    if end.first < found.first or end.last > found.last:
+        missing = found.last + 1 if end.first == found.first else end.first
+        raise BrokenChain(f"entry {missing} is missing, or the end line is damaged")
+    raise BrokenChain(f"entry {found.last} does not match the end line")

@@ -1,0 +1,133 @@
+"""What the history, the change stream and rollbacks return."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from functools import lru_cache
+
+import msgspec
+
+from .records import AnyConfigEntry, CheckServiceNode, KVEntry, Record
+
+
+def timestamp(nanoseconds: int) -> str:
+    """A log time in RFC 3339, rounded up to a microsecond so that ``?at`` it includes the entry."""
+    seconds, microseconds = divmod(-(-nanoseconds // 1000), 1_000_000)
+    return f"{_second(seconds)}.{microseconds:06}Z"
+
+
+@lru_cache(maxsize=1)
+def _second(seconds: int) -> str:
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}"
+
+
+class Retention(msgspec.Struct, frozen=True):
+    """The replicated limits of history and audit log. The defaults turn both off."""
+
+    max_age: int = 0
+    """Nanoseconds."""
+    max_bytes: int = 0
+    audit_max_bytes: int = 0
+
+
+class HistoryStatus(Record, frozen=True, kw_only=True):
+    """How far back the history reaches."""
+
+    enabled: bool
+    oldest_index: int
+    oldest_time: str
+    size_bytes: int
+    audit_size_bytes: int
+
+
+class Revision(Record, frozen=True, kw_only=True):
+    """A key or a config entry as one write left it."""
+
+    index: int
+    time: str
+    """Empty if the write is older than the history."""
+    accessor: str
+    action: str
+    """``create``, ``update`` or ``delete``."""
+    purged: bool = False
+    kv: KVEntry | None = msgspec.field(name="KV", default=None)
+    entry: AnyConfigEntry | None = None
+
+
+class StatusChange(Record, frozen=True, kw_only=True):
+    """A health check's change of status. A status is empty while the check does not exist."""
+
+    index: int
+    time: str
+    node: str
+    check_id: str
+    service_id: str
+    previous: str
+    status: str
+    output: str
+
+
+class KeyChange(Record, frozen=True, kw_only=True):
+    """What a rollback does to one key. An entry is ``None`` where the key does not exist."""
+
+    key: str
+    current: KVEntry | None
+    restored: KVEntry | None
+    purged: bool = False
+    """Whether the past value was purged. The key is then left as it is."""
+
+
+class RollbackPlan(Record, frozen=True, kw_only=True):
+    """The keys that differ from what they were at the index ``to``."""
+
+    to: int
+    changes: tuple[KeyChange, ...]
+
+
+class KeyDelta(Record, frozen=True, kw_only=True):
+    """The keys that one index changed."""
+
+    added: list[KVEntry]
+    changed: list[KVEntry]
+    deleted: list[str]
+    purged: list[str] = msgspec.field(default_factory=list)
+    """Keys that it set to a value that was purged since. A later event has their next value."""
+
+
+class InstanceID(Record, frozen=True, kw_only=True):
+    """Names a service instance."""
+
+    node: str
+    service_id: str
+    service_name: str
+
+
+class ServiceDelta(Record, frozen=True, kw_only=True):
+    """The instances that one index changed, with their nodes and checks."""
+
+    added: list[CheckServiceNode]
+    changed: list[CheckServiceNode]
+    deleted: list[InstanceID]
+
+
+class ChangeEvent(Record, frozen=True, kw_only=True):
+    """One event of the change stream."""
+
+    index: int
+    snapshot: bool = False
+    """Whether it holds the whole state, as added, and not a change."""
+    kv: KeyDelta = msgspec.field(name="KV")
+    services: ServiceDelta
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether it has nothing to report."""
+        parts = (*msgspec.structs.astuple(self.kv), *msgspec.structs.astuple(self.services))
+        return not self.snapshot and not any(parts)
+
+
+class ChangePage(msgspec.Struct, frozen=True):
+    """All events up to the index ``through``, ascending."""
+
+    through: int
+    events: list[ChangeEvent]

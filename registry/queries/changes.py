@@ -1,0 +1,152 @@
+"""The change stream: what each index did to some keys and services, read from the history."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from lictor.registry.compat.encoding import units_of
+from lictor.registry.errors import Gone
+from lictor.registry.limits.budget import metered, spend
+from lictor.registry.model import questions as q
+from lictor.registry.model.history import (
+    ChangeEvent,
+    ChangePage,
+    InstanceID,
+    KeyDelta,
+    ServiceDelta,
+)
+from lictor.registry.model.records import CheckServiceNode
+from lictor.registry.state.history import Commit, Version
+from lictor.registry.state.past import PastRows, state_at
+from lictor.registry.state.rollback import resolve
+from lictor.registry.state.store import State
+from lictor.registry.state.view import View
+
+from .catalog import instance_health, service_health
+from .history import watch_history
+
+MAX_EVENTS: Final = 256
+MAX_BYTES: Final = 4 << 20
+"""A page ends after this many events, or bytes of values."""
+
+
+def read_changes(view: View, question: q.ReadChanges) -> ChangePage:
+    """See :class:`~.questions.ReadChanges`. The answer's index is that of the last change."""
+    state, after = view.state, question.after
+    resolve(state, state.index)
+    services = frozenset(name.lower() for name in question.services)
+    instances = [
+        row for name in sorted(services) for row in service_health(view, q.ServiceHealth(name))
+    ]
+    if after is None:
+        keys = {e.key: e for prefix in question.prefixes for e in view.prefix(state.kv, prefix)}
+        event = ChangeEvent(
+            index=state.index,
+            snapshot=True,
+            kv=KeyDelta(added=list(keys.values()), changed=[], deleted=[]),
+            services=ServiceDelta(added=instances, changed=[], deleted=[]),
+        )
+        return ChangePage(state.index, [event])
+    for prefix in question.prefixes:
+        view.watch_prefix(state.kv, prefix)
+    if not state.restored_at <= after <= state.index:
+        raise Gone(
+            "The state was replaced since", max(state.restored_at, state.history.extent.floor)
+        )
+    if view.index <= after:  # however old that is, nothing is missed
+        return ChangePage(state.index, [])
+    resolve(state, after)
+    page = _page(
+        state, state.history.since(after, through=state.index), question.prefixes, services
+    )
+    resolve(state, after)  # a long evaluation may have been overtaken by eviction
+    watch_history(view)
+    return page
+
+
+def _page(
+    state: State, commits: Iterable[Commit], prefixes: tuple[str, ...], services: frozenset[str]
+) -> ChangePage:
+    events, size = [], 0
+    for commit in metered(commits):
+        keys = [v for v in commit.versions if v.table == "kv" and v.key.startswith(prefixes)]
+        nodes = _nodes(state, commit, services) if services else ()
+        if not keys and not nodes:
+            continue
+        event = ChangeEvent(
+            index=commit.index,
+            kv=_key_delta(state, commit.index, keys),
+            services=_service_delta(state, commit.index, nodes, services),
+        )
+        if not event.is_empty:
+            events.append(event)
+        length = sum(len(entry.value or b"") for entry in (*event.kv.added, *event.kv.changed))
+        spend(len(keys) + units_of(length))
+        size += length
+        if len(events) >= MAX_EVENTS or size >= MAX_BYTES:
+            return ChangePage(commit.index, events)
+    return ChangePage(state.index, events)
+
+
+def _key_delta(state: State, index: int, versions: Iterable[Version]) -> KeyDelta:
+    delta, rows = (
+        KeyDelta(added=[], changed=[], deleted=[]),
+        PastRows(state.kv, state.history, index),
+    )
+    for version in versions:
+        existed = version.old is not None or version.purged
+        if (entry := rows.get(version.key)) is not None:
+            (delta.changed if existed else delta.added).append(entry)
+        elif (later := state.history.after("kv", version.key, index)) and later.purged:
+            delta.purged.append(version.key)
+        elif existed:
+            delta.deleted.append(version.key)
+    return delta
+
+
+def _nodes(state: State, commit: Commit, services: frozenset[str]) -> list[str]:
+    """The nodes on which ``commit`` may have changed an instance of ``services``."""
+    nodes = set()
+    for version in commit.versions:
+        if version.table == "nodes":
+            nodes.add(version.key)
+        elif version.table in {"services", "checks"}:
+            new = PastRows(getattr(state, version.table), state.history, commit.index).get(
+                version.key
+            )
+            for row in filter(None, (version.old, new)):
+                name = row.service.name if version.table == "services" else row.service_name
+                if not name or name.lower() in services:
+                    nodes.add(version.key[0])
+    return sorted(nodes)
+
+
+def _service_delta(
+    state: State, index: int, nodes: Iterable[str], services: frozenset[str]
+) -> ServiceDelta:
+    delta = ServiceDelta(added=[], changed=[], deleted=[])
+    for node in nodes:
+        before, now = (_instances(state_at(state, at), node, services) for at in (index - 1, index))
+        for key, found in now.items():
+            if before.get(key) != found:
+                (delta.changed if key in before else delta.added).append(found)
+        delta.deleted.extend(
+            InstanceID(node=old.node.name, service_id=old.service.id, service_name=old.service.name)
+            for key, old in before.items()
+            if key not in now
+        )
+    return delta
+
+
+def _instances(
+    state: State, name: str, services: frozenset[str]
+) -> dict[tuple[str, str], CheckServiceNode]:
+    """The instances of ``services`` on one node, by ID and service."""
+    view, node = View(state), state.nodes.rows.get(name)
+    rows = sorted(view.by(state.services, "node", name), key=lambda row: row.service.id)
+    return {
+        (row.service.id, row.service.name): instance_health(view, node, row)
+        for row in rows
+        if node is not None and row.service.name.lower() in services
+    }

@@ -1,0 +1,124 @@
+"""The leader's part in history and audit: it replicates the limits, and what agents report."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from typing import Any, Final
+
+import structlog
+
+from lictor.registry.errors import RegistryError
+from lictor.registry.fsm.fsm import FSM
+from lictor.registry.limits.rate_limits import Limit, TokenBucket
+from lictor.registry.model.acl import ANONYMOUS_ID, secret_digest
+from lictor.registry.model.audit import MAX_TEXT, AuditEvent
+from lictor.registry.model.commands import AnyCommand, RecordAudit, SetRetention
+from lictor.registry.model.history import Retention
+from lictor.registry.model.operator import AuditedRequest
+from lictor.runtime.interfaces import Clock
+
+from .routine import LeaderRoutine
+
+log = structlog.get_logger("leader")
+
+RETRY_INTERVAL: Final = 5.0
+"""Seconds between two attempts to write the limits, which older servers prevent."""
+WRITE_INTERVAL: Final = 0.1
+MAX_PENDING: Final = 512
+
+DENIALS: Final = Limit("denied writes", 1.0, 100)
+"""The rate at which denials are recorded, so that they cannot flush the audit log."""
+SUMMARY_INTERVAL: Final = 10.0
+"""Seconds between two records of how many events were left out."""
+
+UNKNOWN_TOKEN: Final = "unknown"  # noqa: S105 - stands in for an accessor
+
+
+class HistoryRoutine:
+    """Writes the leader's ``retention`` if the state has another, and batches audit events."""
+
+    def __init__(
+        self,
+        machine: FSM,
+        clock: Clock,
+        submit: Callable[[AnyCommand], Awaitable[object]],
+        retention: Retention,
+        *,
+        acls_enabled: bool,
+    ) -> None:
+        self._machine = machine
+        self._clock = clock
+        self._submit = submit
+        self._retention = retention
+        self._acls_enabled = acls_enabled
+        self._denials = TokenBucket(DENIALS, now=clock.now())
+        self._pending: list[AuditEvent] = []
+        self._left_out = 0
+        self._wake = asyncio.Event()
+        self._routine = LeaderRoutine("history")
+
+    def lead(self) -> None:
+        """Start the routine."""
+        self._routine.begin(self._run)
+
+    def step_down(self) -> Coroutine[Any, Any, None]:
+        """Stop; see :meth:`LeaderRoutine.end`. Unwritten events wait for the next leadership."""
+        return self._routine.end()
+
+    def report(self, requests: Sequence[AuditedRequest], *, left_out: int) -> None:
+        """Queue ``requests``. ``left_out`` counts those that the agent could not queue."""
+        if not self._machine.state.retention.audit_max_bytes:
+            return
+        self._left_out += max(0, left_out)
+        for each in requests:
+            is_limited = each.denied and not self._denials.take(now=self._clock.now())
+            if is_limited or len(self._pending) >= MAX_PENDING:
+                self._left_out += 1
+                continue
+            objects = tuple(name[:MAX_TEXT] for name in each.objects[:2])
+            texts = (each.address[:MAX_TEXT], each.operation[:MAX_TEXT])
+            self._pending.append(
+                AuditEvent(self._accessor(each.secret), *texts, objects, each.denied)
+            )
+        self._wake.set()
+
+    def _accessor(self, secret: str) -> str:
+        if not self._acls_enabled:
+            return ""
+        tokens = self._machine.state.tokens.by("secret", secret_digest(secret))
+        return (
+            next((each.accessor_id for each in tokens), UNKNOWN_TOKEN) if secret else ANONYMOUS_ID
+        )
+
+    async def _run(self) -> None:
+        while self._machine.state.retention != self._retention:
+            try:
+                await self._submit(SetRetention(self._retention))
+            except RegistryError as error:
+                log.debug("history limits not written", error=str(error))
+                await self._clock.sleep(RETRY_INTERVAL)
+        next_summary = 0.0
+        while True:
+            if self._left_out:
+                await self._clock.wait(self._wake, until=next_summary)
+            elif not self._pending:
+                await self._wake.wait()
+            self._wake.clear()
+            if self._left_out and self._clock.now() >= next_summary:
+                count, self._left_out = self._left_out, 0
+                self._pending.append(AuditEvent("", "", "left-out", (str(count),), denied=True))
+                next_summary = self._clock.now() + SUMMARY_INTERVAL
+            await self._write()
+            await self._clock.sleep(WRITE_INTERVAL)
+
+    async def _write(self) -> None:
+        events = tuple(self._pending)
+        try:
+            if events:
+                await self._submit(RecordAudit(events))
+        except RegistryError as error:
+            log.warning("audit events not written", error=str(error))
+            await self._clock.sleep(RETRY_INTERVAL)
+        else:
+            del self._pending[: len(events)]

@@ -1,0 +1,140 @@
+"""The state at a retained index: the live tables, seen through the history. Nothing is copied."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Iterator, Mapping
+from copy import copy
+from heapq import merge
+from itertools import groupby
+from typing import Any, Generic, TypeVar, cast
+
+from typing_extensions import override
+
+from lictor.registry.limits.budget import metered, ordered, spend
+
+from .history import History
+from .store import TRACKED, State
+from .table import Table
+
+R = TypeVar("R")
+
+
+def state_at(state: State, index: int) -> State:
+    """A read-only view of ``state`` at ``index``. Untracked tables, such as ACLs, are current."""
+    past = copy(state)
+    for name in TRACKED:
+        setattr(past, name, PastTable(getattr(state, name), state.history, index))
+    return past
+
+
+class PastRows(Mapping[Hashable, R]):
+    """The records of a table at an index. A purged record is absent."""
+
+    def __init__(self, live: Table[R], history: History, index: int) -> None:
+        self._live = live
+        self._history = history
+        self._index = index
+        self._all: dict[Hashable, R] | None = None
+
+    @override
+    def get(self, key: Hashable, default: Any = None) -> Any:
+        live = self._live
+        row = live.rows.get(key)
+        if row is None or live.modified(row) > self._index:
+            version = self._history.after(live.name, key, self._index)
+            row = row if version is None else version.old
+        return default if row is None else row
+
+    @override
+    def __getitem__(self, key: Hashable) -> R:
+        row: R | None = self.get(key)
+        if row is None:
+            raise KeyError(key)
+        return row
+
+    @override
+    def __iter__(self) -> Iterator[Hashable]:
+        return iter(self._whole())
+
+    @override
+    def __len__(self) -> int:
+        return len(self._whole())
+
+    @override
+    def values(self) -> Any:
+        return self._whole().values()
+
+    def _whole(self) -> dict[Hashable, R]:
+        if self._all is None:
+            spend(len(self._live.rows))
+            self._all = rows = dict(self._live.rows)
+            for key in metered(list(self._history.versions[self._live.name])):
+                if (row := self.get(key)) is None:
+                    rows.pop(key, None)
+                else:
+                    rows[key] = row
+        return self._all
+
+
+class PastTable(Table[R], Generic[R]):
+    """The reading methods of a table, at an index. Its change indexes are those of the live one."""
+
+    def __init__(self, live: Table[R], history: History, index: int) -> None:
+        self.__dict__.update(live.__dict__)
+        self._live = live
+        self._history = history
+        self._at = index
+        if live.index > index:
+            self.rows = cast("dict[Hashable, R]", PastRows(live, history, index))
+
+    @override
+    def by(self, index: str, entry: Hashable) -> Iterable[R]:
+        live = self._live
+        if live.entry_index(index, entry) <= self._at:
+            return live.by(index, entry)
+        keys = {*map(live.key_of, live.by(index, entry))}
+        keys.update(self._history.former(live.name, index, entry))
+        entries_of = live.public_indexes[index]
+        rows = map(self.rows.get, metered(keys))
+        return [row for row in rows if row is not None and entry in entries_of(row)]
+
+    @override
+    def count(self, index: str, entry: Hashable) -> int:
+        return len(list(self.by(index, entry)))
+
+    @override
+    def entries(self, index: str) -> Iterable[Hashable]:
+        entries_of = self._live.public_indexes[index]
+        return {entry for row in metered(self.rows.values()) for entry in entries_of(row)}
+
+    @override
+    def prefix_keys(
+        self, prefix: str, *, first: str | None = None, end: str | None = None
+    ) -> Iterator[str]:
+        return filter(self.rows.get, self.candidates(prefix, first=first, end=end))
+
+    def candidates(
+        self, prefix: str, *, first: str | None = None, end: str | None = None
+    ) -> Iterator[str]:
+        """The keys below ``prefix`` that exist now, and at least those that existed, ascending."""
+        live = self._live
+        deleted: Iterable[str] = live.deleted_keys(prefix)
+        if self._at < live.floor:  # tombstones of that time may be gone
+            changed = cast("list[str]", list(self._history.versions[live.name]))
+            deleted = ordered(k for k in metered(changed) if k.startswith(prefix))
+        deleted = [
+            key
+            for key in metered(deleted)
+            if (first is None or key >= first) and (end is None or key < end)
+            if key not in live.rows
+        ]
+        keys = live.prefix_keys(prefix, first=first, end=end)
+        return metered(merge(keys, deleted) if deleted else keys)
+
+    @override
+    def names(self, prefix: str, separator: str, *, first: str | None = None) -> Iterator[str]:
+        def name_of(key: str) -> str:
+            cut = key.find(separator, len(prefix))
+            return key if cut < 0 else key[: cut + len(separator)]
+
+        return (name for name, _ in groupby(self.prefix_keys(prefix, first=first), key=name_of))

@@ -1,0 +1,231 @@
+"""Every mutating route is audited; and the past over HTTP, under today's ACLs."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+import pytest
+from support.operated_cluster import told
+from support.simulated_acl import READER, WRITER, accessor, play, policy, token
+
+from lictor.registry.fsm.audit import NOT_AUDITED
+from lictor.registry.http.api.table import GROUPS
+from lictor.registry.http.routing.audited import NOT_MUTATING, REPLICATED
+
+pytestmark = pytest.mark.slow
+
+ROOT = "aaaaaaaa-0000-0000-0000-00000000000f"
+KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
+OTHER_KEY = {"Key": "HS5lJ+XuTlYKWaeGYyG+/A=="}
+NODE = {"Node": "n", "Address": "10.9.0.1"}
+INTENTION = {"SourceName": "a", "DestinationName": "b", "Action": "allow"}
+RULE = {"AuthMethod": "m", "BindType": "service", "BindName": "web"}
+CA = {"Provider": "consul", "Config": {"LeafCertTTL": "9h"}}
+AUTOPILOT = {"MaxTrailingLogs": 300, "LastContactThreshold": "1s"}
+QUERY = {"Service": {"Service": "web"}}
+
+# method and route, the rest of the request ($name: an earlier response), its body
+REQUESTS = [
+    ("PUT /v1/kv/{key}", "k", "hunter2"),
+    ("PUT /v1/lictor/rollback/kv/{key}", "k?to=$index&cas=99999", None),
+    ("DELETE /v1/kv/{key}", "k", None),
+    ("DELETE /v1/lictor/history/kv/{key}", "k", None),
+    ("PUT /v1/txn", "", [{"KV": {"Verb": "set", "Key": "t", "Value": "aHVudGVyMg=="}}]),
+    ("PUT /v1/catalog/register", "", NODE),
+    ("PUT /v1/catalog/deregister", "", {"Node": "n"}),
+    ("PUT /v1/session/create", "", {}),
+    ("PUT /v1/session/destroy/{session}", "$ID", None),
+    ("POST /v1/query", "", QUERY),
+    ("PUT /v1/query/{query}", "$ID", QUERY | {"Name": "q"}),
+    ("DELETE /v1/query/{query}", "$ID", None),
+    ("PUT /v1/config", "", {"Kind": "service-defaults", "Name": "web", "Mode": "transparent"}),
+    ("PUT /v1/internal/service-virtual-ip", "", {"ServiceName": "web", "ManualVIPs": ["1.1.1.1"]}),
+    ("DELETE /v1/config/{entry}", "service-defaults/web", None),
+    ("POST /v1/connect/intentions", "", INTENTION),
+    ("PUT /v1/connect/intentions/{id}", "$ID", INTENTION | {"Action": "deny"}),
+    ("DELETE /v1/connect/intentions/{id}", "$ID", None),
+    ("PUT /v1/connect/intentions/exact", "?source=a&destination=b", {"Action": "allow"}),
+    ("DELETE /v1/connect/intentions/exact", "?source=a&destination=b", None),
+    ("PUT /v1/connect/ca/configuration", "", CA),
+    ("PUT /v1/operator/autopilot/configuration", "", AUTOPILOT),
+    ("POST /v1/operator/keyring", "", OTHER_KEY),
+    ("PUT /v1/operator/keyring", "", {"Key": KEY}),
+    ("DELETE /v1/operator/keyring", "", OTHER_KEY),
+    ("PUT /v1/event/fire/{name}", "deploy", "hunter2"),
+    ("PUT /v1/agent/service/register", "", {"Name": "web"}),
+    ("PUT /v1/agent/service/maintenance/{service}", "web?enable=true", None),
+    ("PUT /v1/agent/service/deregister/{service}", "web", None),
+    ("PUT /v1/agent/check/register", "", {"Name": "c", "TTL": "1h"}),
+    ("PUT /v1/agent/check/pass/{check}", "c", None),
+    ("PUT /v1/agent/check/warn/{check}", "c", None),
+    ("PUT /v1/agent/check/fail/{check}", "c", None),
+    ("PUT /v1/agent/check/update/{check}", "c", {"Status": "passing"}),
+    ("PUT /v1/agent/check/deregister/{check}", "c", None),
+    ("PUT /v1/agent/maintenance", "?enable=false", None),
+    ("PUT /v1/agent/token/{kind}", "replication", {"Token": "hunter2"}),
+    ("PUT /v1/agent/join/{address}", "s1", None),
+    ("PUT /v1/agent/force-leave/{node}", "s9", None),
+    ("PUT /v1/agent/reload", "", None),
+    ("PUT /v1/acl/policy", "", {"Name": "p"}),
+    ("PUT /v1/acl/policy/{id}", "$ID", {"Name": "q"}),
+    ("DELETE /v1/acl/policy/{id}", "$ID", None),
+    ("PUT /v1/acl/role", "", {"Name": "r"}),
+    ("PUT /v1/acl/role/{id}", "$ID", {"Name": "s"}),
+    ("DELETE /v1/acl/role/{id}", "$ID", None),
+    ("PUT /v1/acl/token", "", {}),
+    ("PUT /v1/acl/token/{accessor}", "$AccessorID", {"Description": "d"}),
+    ("PUT /v1/acl/token/{accessor}/clone", "$AccessorID", {}),
+    ("DELETE /v1/acl/token/{accessor}", "$AccessorID", None),
+    ("PUT /v1/acl/create", "", {"ID": "hunter2", "Type": "client"}),
+    ("PUT /v1/acl/update", "", {"ID": "hunter2", "Type": "client", "Name": "n"}),
+    ("PUT /v1/acl/clone/{id}", "hunter2", None),
+    ("PUT /v1/acl/destroy/{id}", "hunter2", None),
+    ("PUT /v1/acl/auth-method", "", "$method"),
+    ("PUT /v1/acl/auth-method/{name}", "m", "$method"),
+    ("PUT /v1/acl/binding-rule", "", RULE),
+    ("POST /v1/acl/login", "", "$login"),
+    ("POST /v1/acl/logout", "", None),
+    ("PUT /v1/acl/binding-rule/{id}", "$ID", RULE | {"BindName": "db"}),
+    ("DELETE /v1/acl/binding-rule/{id}", "$ID", None),
+    ("DELETE /v1/acl/auth-method/{name}", "m", None),
+    ("PUT /v1/acl/bootstrap", "", None),
+    ("PUT /v1/snapshot", "", "$snapshot"),
+    ("POST /v1/operator/raft/transfer-leader", "", None),
+    ("PUT /v1/operator/raft/transfer-leader", "", None),
+    ("DELETE /v1/operator/raft/peer", "?address=$peer", None),
+    ("PUT /v1/agent/leave", "", None),
+]  # fmt: skip
+
+
+def login_bodies(now):
+    import jwt
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+    key = ec.generate_private_key(ec.SECP256R1())
+    pem = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
+    config = {"JWTValidationPubKeys": [pem], "JWTSupportedAlgs": ["ES256"]}
+    proof = jwt.encode({"exp": int(now) + 9999, "iat": int(now)}, key, "ES256")
+    method = {"Name": "m", "Type": "jwt", "Config": config}
+    return {"method": method, "login": {"AuthMethod": "m", "BearerToken": proof}}
+
+
+def test_every_mutating_route_has_a_request_here():
+    rows = [row for group in GROUPS for row in group.rows if row.method != "GET"]
+    mutating = {f"{r.method} {r.path}" for r in rows if not r.path.startswith(NOT_MUTATING)}
+    assert mutating ^ {route for route, _, _ in REQUESTS} == set()
+    assert all(any(row.path.startswith(each) for row in rows) for each in NOT_MUTATING + REPLICATED)
+    assert len(NOT_AUDITED) == 6, "a command that is not audited needs a reason in docs/history.md"
+
+
+def test_every_mutating_route_leaves_a_record_without_a_value_or_a_secret():
+    async def story(cluster, world):
+        async def records(after=0):
+            path = f"/v1/lictor/audit?after={after}&limit=1000&token={ROOT}"
+            return await cluster.get("s1", path)
+
+        await asyncio.sleep(5)
+        known = login_bodies(world.host("s0").runtime.clock.wall())
+        known["index"] = (await records())[-1]["Index"]
+        known["peer"] = f"{world.host('s2').address}:8300"
+        known["snapshot"] = (await cluster.request_as(ROOT, "s0", "GET", "/v1/snapshot"))[1]
+        for route, rest, body in REQUESTS:
+            last = (await records())[-1]["Seq"]
+            method, path = route.split()
+            for name, value in known.items():
+                rest = rest.replace(f"${name}", str(value))
+            start, brace, end = path.partition("{")
+            path = start + rest + (end.partition("}")[2] if brace else "")
+            body = known[body[1:]] if isinstance(body, str) and body[0] == "$" else body
+            sent = (
+                body
+                if isinstance(body, bytes)
+                else b""
+                if body is None
+                else json.dumps(body).encode()
+            )
+            secret = known["SecretID"] if "logout" in path else ROOT
+            status, text = await cluster.request_as(secret, "s0", method, path, sent)
+            assert status == (403 if "bootstrap" in path else 200), (route, text)
+            known |= json.loads(text) if text.startswith(b"{") else {}
+            await asyncio.sleep(2)
+            new = await records(last)
+            by_caller = [each for each in new if each["Address"] == world.host("client").address]
+            assert by_caller or (new and "/agent/check/" in path), route
+            assert all(
+                each["Accessor"] for each in by_caller if "/acl/log" not in path and status == 200
+            ), route
+        everything = json.dumps(await records())
+        assert [
+            each
+            for each in ("hunter2", "aHVudGVyMg", ROOT, known["SecretID"])
+            if each in everything
+        ] == []
+
+    flags = {
+        "acl.enabled": True,
+        "acl.default_policy": "allow",
+        "connect.enabled": True,
+        "encrypt": KEY,
+    }
+    tokens = {"acl.tokens.initial_management": ROOT, "acl.tokens.agent": ROOT}
+
+    async def with_failed_member(cluster, world):
+        await cluster.start("s9", server=None, bootstrap_expect=None)
+        await asyncio.sleep(3)
+        cluster.crash("s9")
+        await story(cluster, world)
+
+    told(3, with_failed_member, **flags, **tokens)
+
+
+def test_denied_writes_are_recorded_at_a_bounded_rate():
+    async def story(cluster, world):
+        await cluster.change(policy(ROOT, 'acl = "read" operator = "read"'))
+        await cluster.change(token(ROOT, ROOT))
+        assert (await cluster.request_as(WRITER, "c", "GET", "/v1/lictor/audit"))[0] == 403
+        for _ in range(300):
+            assert (await cluster.request_as(READER, "c", "PUT", "/v1/kv/a/x", b"1"))[0] == 403
+        await asyncio.sleep(15)
+        found = await cluster.get("c", f"/v1/lictor/audit?limit=1000&token={ROOT}")
+        denied = [each for each in found if each["Operation"] == "PUT /v1/kv/{key}"]
+        assert {(e["Accessor"], e["Outcome"], e["Objects"][1]) for e in denied} == {
+            (accessor(READER), "denied", "a/x")
+        }
+        left_out = sum(int(each["Objects"][0]) for each in found if each["Operation"] == "left-out")
+        assert (100 <= len(denied) < 120, len(denied) + left_out) == (True, 300)
+
+    play(story, size=1)
+
+
+def test_todays_permissions_apply_to_the_past_at_every_agent():
+    async def story(cluster, world):
+        for key, value in (("a/x", b"1"), ("b", b"1"), ("a/x", b"2")):
+            await cluster.request_as(WRITER, "c", "PUT", f"/v1/kv/{key}", value)
+        revisions = await cluster.get("c", f"/v1/lictor/history/kv/a/x?token={READER}")
+        assert [each["Accessor"] for each in revisions] == [accessor(WRITER)] * 2
+        then = revisions[0]["Index"] - 1
+        for name in cluster.agents:
+            for moment in (then, revisions[1]["Time"]):
+                assert await cluster.request_as(
+                    READER, name, "GET", f"/v1/kv/a/x?raw&at={moment}"
+                ) == (200, b"1")
+            assert await cluster.get(name, f"/v1/kv/?keys&at={then}&token={READER}") == ["a/x"]
+            for method, path, status in (
+                ("GET", f"/v1/kv/b?at={then}", 403),
+                ("GET", "/v1/lictor/history/kv/b", 403),
+                ("DELETE", "/v1/lictor/history/kv/a/x", 403),
+                ("PUT", f"/v1/lictor/rollback/kv/a/x?to={then}&cas=999", 403),
+                ("GET", "/v1/kv/a/x?at=1", 410),
+                ("GET", "/v1/kv/a/x?at=2001-01-01T00:00:00+01:00", 410),
+                ("GET", "/v1/kv/a/x?at=yesterday", 400),
+                ("GET", "/v1/kv/a/x?at=99999", 400),
+                ("GET", f"/v1/session/list?at={then}", 400),
+                ("GET", f"/v1/connect/intentions?at={then}", 200),
+            ):
+                assert (await cluster.request_as(READER, name, method, path))[0] == status, path
+        await cluster.change(policy(READER, ""))
+        assert (await cluster.request_as(READER, "c", "GET", f"/v1/kv/a/x?raw&at={then}"))[0] == 403
+
+    play(story)
