@@ -424,7 +424,7 @@ _FILTERED_WITHIN: Final = (q.NameServices, q.ListKeys, q.NameKeys)
 
 
 _NOT_FILTERED_AFTERWARDS: Final = frozenset(
-    {q.Near, q.Filtered, q.WithToken, q.ListKeys, q.NameKeys, q.ReadOperations, q.ReadRights}
+    {q.Near, q.At, q.Filtered, q.WithToken, q.ListKeys, q.NameKeys, q.ReadOperations, q.ReadRights}
 )
 """Questions for which ACLs can do more than filter the answer."""
 

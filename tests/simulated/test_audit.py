@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import json
+from functools import partial
 
 import pytest
 from support.operated_cluster import told
-from support.simulated_acl import READER, WRITER, accessor, play, policy, token
+from support.simulated_acl import READER, WRITER, Guarded, accessor, play, policy, token
 
 from lictor.registry.fsm.audit import NOT_AUDITED
 from lictor.registry.http.api.table import GROUPS
@@ -121,6 +122,8 @@ def test_every_mutating_route_has_a_request_here():
 
 def test_every_mutating_route_leaves_a_record_without_a_value_or_a_secret():
     async def story(cluster, world):
+        ask = partial(Guarded.request_as, cluster)
+
         async def records(after=0):
             path = f"/v1/lictor/audit?after={after}&limit=1000&token={ROOT}"
             return await cluster.get("s1", path)
@@ -129,7 +132,7 @@ def test_every_mutating_route_leaves_a_record_without_a_value_or_a_secret():
         known = login_bodies(world.host("s0").runtime.clock.wall())
         known["index"] = (await records())[-1]["Index"]
         known["peer"] = f"{world.host('s2').address}:8300"
-        known["snapshot"] = (await cluster.request_as(ROOT, "s0", "GET", "/v1/snapshot"))[1]
+        known["snapshot"] = (await ask(ROOT, "s0", "GET", "/v1/snapshot"))[1]
         for route, rest, body in REQUESTS:
             last = (await records())[-1]["Seq"]
             method, path = route.split()
@@ -146,7 +149,7 @@ def test_every_mutating_route_leaves_a_record_without_a_value_or_a_secret():
                 else json.dumps(body).encode()
             )
             secret = known["SecretID"] if "logout" in path else ROOT
-            status, text = await cluster.request_as(secret, "s0", method, path, sent)
+            status, text = await ask(secret, "s0", method, path, sent)
             assert status == (403 if "bootstrap" in path else 200), (route, text)
             known |= json.loads(text) if text.startswith(b"{") else {}
             await asyncio.sleep(2)
