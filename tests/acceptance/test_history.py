@@ -73,7 +73,9 @@ def test_a_config_entry_is_rolled_back_to_a_revision_and_to_before_it_existed(ag
 
 def test_watch_prints_only_what_changed_and_the_timeline_has_it(agent, lictor):
     command = [*processes.lictor_command(), "watch", f"-http-addr={agent.address}", "-delta"]
-    with subprocess.Popen([*command, "-type=service", "-service=web"], stdout=subprocess.PIPE) as watch:
+    with subprocess.Popen(
+        [*command, "-type=service", "-service=web"], stdout=subprocess.PIPE
+    ) as watch:
         try:
             assert json.loads(watch.stdout.readline())["Snapshot"]
             for status, part in (("passing", "Added"), ("critical", "Changed")):
@@ -84,7 +86,12 @@ def test_watch_prints_only_what_changed_and_the_timeline_has_it(agent, lictor):
                 assert instance["Checks"][0]["Status"] == status
         finally:
             watch.terminate()
-    assert lictor("catalog timeline", "web")[1].splitlines()[1].split()[2:6] == ["n", "c", "passing", "critical"]
+    assert lictor("catalog timeline", "web")[1].splitlines()[1].split()[2:6] == [
+        "n",
+        "c",
+        "passing",
+        "critical",
+    ]
 
 
 def test_the_audit_log_its_export_and_its_file_are_one_chain(agent, lictor, audit_file, tmp_path):
@@ -98,4 +105,7 @@ def test_the_audit_log_its_export_and_its_file_are_one_chain(agent, lictor, audi
     assert lictor("audit verify")[0] == lictor("audit verify", str(audit_file))[0] == 0
     assert audit_file.read_text().startswith("".join(lines[:3]))
     (tmp_path / "cut").write_text("".join(lines[:1] + lines[2:]))
-    assert lictor("audit verify", str(tmp_path / "cut")) == (2, "Error: entry 2 is missing before line 2\n")
+    assert lictor("audit verify", str(tmp_path / "cut")) == (
+        2,
+        "Error: entry 2 is missing before line 2\n",
+    )

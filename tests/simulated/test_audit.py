@@ -24,7 +24,7 @@ INTENTION = {"SourceName": "a", "DestinationName": "b", "Action": "allow"}
 RULE = {"AuthMethod": "m", "BindType": "service", "BindName": "web"}
 CA = {"Provider": "consul", "Config": {"LeafCertTTL": "9h"}}
 AUTOPILOT = {"MaxTrailingLogs": 300, "LastContactThreshold": "1s"}
-QUERY = {"Service": {"Service": "web"}}
+QUERY = {"Name": "p", "Service": {"Service": "web"}}
 
 # method and route, the rest of the request ($name: an earlier response), its body
 REQUESTS = [
