@@ -23,6 +23,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "acl": ("acl", "Manage ACL tokens, policies, roles and auth methods"),
     "agent": ("agent", "Run a Lictor agent"),
     "apply": ("plan", "Write the keys and config entries of a folder"),
+    "audit": ("audit", "List, export and verify the audit log"),
     "catalog": ("catalog", "List the datacenters, nodes and services in the catalog"),
     "config": ("config", "Manage configuration entries"),
     "connect": ("connect", "Run sidecar proxies and manage the service mesh CA and gateways"),

@@ -15,6 +15,7 @@ from lictor.cli.console.flags import BOOL, TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, read_text_file, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data
 
+from . import history
 from .base import Group
 
 config = Group(
@@ -28,6 +29,9 @@ config = Group(
     $ lictor config list -kind=service-resolver
     """,
 )
+
+for _command in history.CONFIG_COMMANDS:
+    config.add_command(_command)
 
 REQUEST_DECODING: Final = "Bad request: Request decoding failed: "
 """The prefix of the server's error for an entry that it cannot decode."""

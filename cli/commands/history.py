@@ -99,15 +99,13 @@ def key_history(agent: Client, args: tuple[str, ...], limit: int, format: str) -
 @_from_flag
 @_recurse_flag
 @format_flag
-def key_diff(
-    agent: Client, args: tuple[str, ...], recurse: bool, format: str, **given: str
-) -> None:
+def key_diff(agent: Client, args: tuple[str, ...], recurse: bool, format: str, from_: str) -> None:
     """Prints the last change of a key, or all that changed since -from.
 
     $ lictor kv diff app/config
     $ lictor kv diff -recurse -from=2026-03-01T09:00:00Z app/
     """
-    as_json, key, since = wants_json(format), _key(args, recurse=recurse), given["from"]
+    as_json, key, since = wants_json(format), _key(args, recurse=recurse), from_
     if recurse and not since:
         raise Failure("Error! -recurse needs -from")
     response, plan = _plan(agent, key, since or _before_last(agent, f"kv/{key}"), recurse=recurse)
@@ -186,14 +184,14 @@ def entry_history(
 @_from_flag
 @format_flag
 def entry_diff(
-    agent: Client, args: tuple[str, ...], kind: str, name: str, format: str, **given: str
+    agent: Client, args: tuple[str, ...], kind: str, name: str, format: str, from_: str
 ) -> None:
     """Prints the last change of a configuration entry, or all that changed since -from.
 
     $ lictor config diff -kind=service-router -name=web
     """
     as_json, path = wants_json(format), _entry(args, kind, name)
-    past = _read_entry(agent, path, given["from"] or _before_last(agent, path))
+    past = _read_entry(agent, path, from_ or _before_last(agent, path))
     current = _read_entry(agent, path)
     if as_json:
         echo_data(to_json({"Past": past, "Current": current}))

@@ -7,6 +7,7 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any, Final
 
+from lictor.cli.api.change_stream import follow_changes
 from lictor.cli.api.client import Client
 from lictor.cli.api.settings import Http
 from lictor.cli.api.watch_loop import Watcher
@@ -22,6 +23,8 @@ from .base import command
 
 ELSEWHERE: Final = frozenset({"connect_roots", "connect_leaf", AGENT_SERVICE})
 """Watch types that Consul's CLI does not support."""
+DELTA_TYPES: Final = {"keyprefix": ("prefix", "kv"), "service": ("service", "service")}
+"""The flag and the stream's parameter of each type that has -delta."""
 TYPES: Final = tuple(kind for kind in PLANS if kind not in ELSEWHERE)
 
 
@@ -35,19 +38,37 @@ TYPES: Final = tuple(kind for kind in PLANS if kind not in ELSEWHERE)
 @flag("-state", TEXT, "The check state, for -type=checks.", default="")
 @flag("-name", TEXT, "The event name, for -type=event.", default="")
 @flag("-filter", TEXT, "A filter expression for services, nodes, service or checks.", default="")
+@flag("-delta", BOOL, "Pass only what changed, for -type=keyprefix or service.")
+@flag("-after", TEXT, "With -delta: begin after this index, not with the whole state.", default="")
 @flag("-shell", BOOL, "Run CHILD through $SHELL, or /bin/sh if it is unset.", default=True)
-def watch(agent: Client, args: tuple[str, ...], type: str, shell: bool, **given: Any) -> None:
+def watch(
+    agent: Client,
+    args: tuple[str, ...],
+    type: str,
+    shell: bool,
+    delta: bool,
+    after: str,
+    **given: Any,
+) -> None:
     """Watches keys, services, nodes, checks or events for changes.
 
     Without CHILD, prints the current data as JSON and exits. Otherwise runs CHILD
     at once and after every change, with the data as JSON on stdin and its index
     in CONSUL_INDEX. The watch ends if CHILD fails.
 
+    With -delta the data is one event of the change stream, and no change is
+    skipped. Without CHILD, each event is printed as a line until Ctrl-C.
+
     $ lictor watch -type=service -service=web -passingonly=true ./reload-balancer
     $ lictor watch -type=key -key=app/config 'jq -r .Value | base64 -d > app.conf'
     """
     if not type:
         raise UsageError("Watch type must be specified")
+    if delta:
+        _watch_delta(agent, args, _selector(type, given), after, shell=shell)
+        return
+    if after:
+        raise UsageError("-after needs -delta")
     if type in ELSEWHERE:
         raise Failure(f"Type {type} is not supported in the CLI tool")
     view = view_of(type, _parameters(given))
@@ -62,6 +83,27 @@ def watch(agent: Client, args: tuple[str, ...], type: str, shell: bool, **given:
         while True:
             index, value = watcher.next()
             _run(args, interrupts, shell=shell, index=index, value=value)
+
+
+def _selector(kind: str, given: dict[str, Any]) -> dict[str, str]:
+    """The query of the change stream for a watch of this kind."""
+    flag_name, parameter = DELTA_TYPES.get(kind, ("", ""))
+    if not flag_name:
+        raise Failure(f"-delta works with -type={' and -type='.join(DELTA_TYPES)}")
+    if others := [name for name, value in given.items() if value and name != flag_name]:
+        raise Failure(f"-delta cannot be combined with -{others[0]}")
+    return {parameter: given[flag_name].removeprefix("/")}
+
+
+def _watch_delta(
+    agent: Client, words: tuple[str, ...], selector: dict[str, str], after: str, *, shell: bool
+) -> None:
+    with suppress(KeyboardInterrupt), termination_interrupts() as interrupts:
+        for index, event in follow_changes(agent, selector, after, on_error=_log_error):
+            if words:
+                _run(words, interrupts, shell=shell, index=index, value=event)
+            else:
+                echo_data(to_json(event, indent=None))
 
 
 def _parameters(given: dict[str, Any]) -> Parameters:

@@ -54,6 +54,7 @@ from lictor.registry.rpc.protocol import (
     ConfigureAuthority,
     Fence,
     FenceResult,
+    FinishRestore,
     FireEvent,
     Forward,
     OpenRestore,
@@ -305,6 +306,8 @@ class Server(WriteAPI):
         if not self.raft.is_leader:
             return await restore_remote(self._pool, self._forward, pieces, origin, secret=secret)
         await self._authorize(secret, OpenRestore())
+        attributed = await self._authorize(secret, FinishRestore(0, origin))
+        origin = cast(FinishRestore, attributed.call).origin
         upload = self.snapshots.upload()
         try:
             async for piece in pieces:

@@ -23,6 +23,7 @@ BENCHMARKS = (
     Benchmark("bench", "--quick"),
     Benchmark("bench.dns", "--rounds 1 --seconds 1"),
     Benchmark("bench.clusters", "--quick"),
+    Benchmark("bench.history", "--quick"),
     Benchmark("bench.failover", "--tries 1 --without-consul"),
     Benchmark("bench.gossip", "--members 50 --failures 3 --duration 120", "--duration 120"),
     Benchmark("bench.virtual_fleet", "--agents 10 --ended 2 --hold 10"),

@@ -36,9 +36,10 @@ from lictor.raft.transport.handshake import (
     Versions,
 )
 from lictor.registry.errors import PermissionDenied
+from lictor.registry.model import format_version
 from lictor.registry.model.commands import Command
 from lictor.registry.model.operator import OperatorRequest
-from lictor.registry.model.questions import Filtered, Near, Question, WithToken
+from lictor.registry.model.questions import At, Filtered, Near, Question, WithToken
 from lictor.registry.rpc import protocol as rpc_protocol
 
 SAMPLES = stored_samples()
@@ -86,9 +87,31 @@ def test_every_format_type_field_and_enum_member_has_a_fixture():
     assert wanted - met == set(), HOW_TO_ADD
 
 
+def test_the_format_gate_knows_all_that_a_command_has_gained_since_version_2():
+    samples = [each for each in stored_samples("v[12]") if each["format"] == "log-entry"]
+    old = {goal for each in samples for goal in goals_met(decoded(each), type_of("log-entry"))}
+    old_types = {kind for kind, _ in old}
+    declared = (format_version.NEW_FIELDS, format_version.OPTIONAL_FIELDS)
+    missing = set()
+    for struct in reachable(type_of("log-entry")):
+        if not isinstance(struct, types.StructType) or struct.cls not in old_types:
+            continue
+        name = struct.cls.__name__
+        for field in struct.fields:
+            if (struct.cls, field.name) in old:
+                options = getattr(field.type, "item_type", field.type)
+                for option in getattr(options, "types", ()):
+                    is_new = isinstance(option, types.StructType) and option.cls not in old_types
+                    if is_new and option.cls.__name__ not in format_version.NEW_TYPES:
+                        missing.add(option.cls.__name__)
+            elif not any(field.name in table.get(name, ()) for table in declared):
+                missing.add(f"{name}.{field.name}")
+    assert not missing, f"add to registry/model/format_version.py: {sorted(missing)}"
+
+
 @pytest.mark.parametrize("base", [Command, Question, OperatorRequest, Message])
 def test_every_command_question_order_and_raft_message_is_part_of_a_format(base):
-    local = {Filtered, Near, WithToken}  # sent as fields of the call
+    local = {At, Filtered, Near, WithToken}  # sent as fields of the call
     shipped = {kind for kind in base.__subclasses__() if kind.__module__.startswith("lictor.")}
     assert shipped - local - wire_structs() == set()
 
@@ -135,7 +158,8 @@ def test_released_errors_keep_their_tags_and_base_classes():
 
 
 def test_every_error_tag_is_known_to_the_last_release():
-    assert set(rpc_protocol.KINDS) == set(released("errors.json")[-1])
+    answers_only_newer_calls = {"Gone"}
+    assert set(rpc_protocol.KINDS) - answers_only_newer_calls <= set(released("errors.json")[-1])
 
 
 def test_an_error_without_a_tag_is_sent_as_its_nearest_base_class():

@@ -9,6 +9,7 @@ from functools import partial
 import pytest
 from support.operated_cluster import told
 from support.simulated_acl import READER, WRITER, Guarded, accessor, play, policy, token
+from support.simulated_snapshots import unchunked
 
 from lictor.registry.fsm.audit import NOT_AUDITED
 from lictor.registry.http.api.table import GROUPS
@@ -132,7 +133,7 @@ def test_every_mutating_route_leaves_a_record_without_a_value_or_a_secret():
         known = login_bodies(world.host("s0").runtime.clock.wall())
         known["index"] = (await records())[-1]["Index"]
         known["peer"] = f"{world.host('s2').address}:8300"
-        known["snapshot"] = (await ask(ROOT, "s0", "GET", "/v1/snapshot"))[1]
+        known["snapshot"] = unchunked((await ask(ROOT, "s0", "GET", "/v1/snapshot"))[1])
         for route, rest, body in REQUESTS:
             last = (await records())[-1]["Seq"]
             method, path = route.split()
@@ -156,9 +157,7 @@ def test_every_mutating_route_leaves_a_record_without_a_value_or_a_secret():
             new = await records(last)
             by_caller = [each for each in new if each["Address"] == world.host("client").address]
             assert by_caller or (new and "/agent/check/" in path), route
-            assert all(
-                each["Accessor"] for each in by_caller if "/acl/log" not in path and status == 200
-            ), route
+            assert all(each["Accessor"] for each in by_caller if status == 200), route
         everything = json.dumps(await records())
         assert [
             each

@@ -25,6 +25,7 @@ from lictor.registry.queries.token_resolver import Granted
 from lictor.registry.rpc.protocol import (
     AbortTransfer,
     AuthenticatableCall,
+    ConfigureAuthority,
     FinishRestore,
     FireEvent,
     OpenSnapshot,
@@ -110,6 +111,8 @@ class ACLEnforcer:
         CALLS[type(call)](check, call)
         if isinstance(call, Operate) and isinstance(call.order, ListProxies | ReadTraffic):
             return Authorized(call, granted.authorizer)
+        if isinstance(call, ConfigureAuthority | FinishRestore):
+            return Authorized(replace(call, origin=replace(call.origin, accessor=granted.accessor)))
         if not isinstance(call, Write):
             return Authorized(call)
         write = Write(call.command, replace(call.origin, accessor=granted.accessor))

@@ -19,12 +19,14 @@ from lictor.registry.errors import NoToken, PermissionDenied, RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.acl import ACLToken
 from lictor.registry.model.commands import (
+    SERVER,
     AnyCommand,
     BootstrapACL,
     CopyPolicies,
     DeleteToken,
     ExpireTokens,
     InitializeACL,
+    Origin,
     SetToken,
 )
 from lictor.registry.model.operator import BootstrapToken, LogIn, LogOut, TokenOrder
@@ -50,6 +52,11 @@ MAX_SLEEP: Final = 60.0
 """Most seconds between two checks of the wall clock, which may be stepped."""
 
 
+def _as_holder(origin: Origin, token: ACLToken) -> Origin:
+    """``origin``, attributed to the token that the request creates or destroys."""
+    return Origin(token.accessor_id, origin.address, origin.request_id)
+
+
 class TokenLifecycle:
     """Creates the built-in tokens and deletes expired ones. Idle on a follower."""
 
@@ -57,7 +64,7 @@ class TokenLifecycle:
         self,
         machine: FSM,
         runtime: Runtime,
-        submit: Callable[[AnyCommand], Awaitable[object]],
+        submit: Callable[[AnyCommand, Origin], Awaitable[object]],
         *,
         datacenter: str,
         web: HTTPClient,
@@ -115,13 +122,13 @@ class TokenLifecycle:
     async def _run_once(self) -> float:
         """Write the built-in records and expire tokens; return the seconds until the next round."""
         if not self._is_founded:
-            await self._submit(self._founding)
+            await self._submit(self._founding, SERVER)
             if READ_ONLY.id not in self._machine.state.policies.rows:
                 # a copy, because every release applies that command in the same way
-                await self._submit(CopyPolicies(written=(READ_ONLY,)))
+                await self._submit(CopyPolicies(written=(READ_ONLY,)), SERVER)
             self._is_founded = True
         if self._next_end() <= 0:
-            log.info("tokens expired", count=await self._submit(ExpireTokens()))
+            log.info("tokens expired", count=await self._submit(ExpireTokens(), SERVER))
         return min(MAX_SLEEP, max(0.0, self._next_end()))
 
     def _next_end(self) -> float:
@@ -140,15 +147,15 @@ class TokenLifecycle:
             RegistryError: it failed; the text is Consul's.
         """
         if isinstance(order, BootstrapToken):
-            return await self._make_first(order.secret or secret_uuid())
+            return await self._make_first(order.secret or secret_uuid(), order.origin)
         if isinstance(order, LogIn):
             return await self._log_in(order)
         return await self._log_out(order)
 
-    async def _make_first(self, secret: str) -> ACLToken:
+    async def _make_first(self, secret: str, origin: Origin) -> ACLToken:
         token = self._first(secret, "Bootstrap Token (Global Management)")
         reset = self._allowed_reset()
-        accessor = await self._submit(BootstrapACL(token, reset))
+        accessor = await self._submit(BootstrapACL(token, reset), _as_holder(origin, token))
         if reset and self._reset is not None:
             self._runtime.disk.remove(self._reset)
         log.info("acl bootstrap completed", accessor=accessor)
@@ -207,7 +214,7 @@ class TokenLifecycle:
         )
         ttl = method.max_token_ttl
         command = SetToken(token, ttl=ttl, long_lived=ttl > MAX_TOKEN_TTL)
-        return self._written(await self._submit(command))
+        return self._written(await self._submit(command, _as_holder(order.origin, token)))
 
     async def _log_out(self, order: LogOut) -> bool:
         token = self._machine.answers.get(ReadOwnToken(order.secret)).value
@@ -215,7 +222,7 @@ class TokenLifecycle:
             raise NoToken("ACL not found")
         if not token.auth_method:
             raise PermissionDenied("Permission denied")
-        await self._submit(DeleteToken(token.accessor_id))
+        await self._submit(DeleteToken(token.accessor_id), _as_holder(order.origin, token))
         return True
 
     def _written(self, accessor: object) -> ACLToken:
