@@ -14,26 +14,48 @@ import msgspec
 T = TypeVar("T")
 
 NEW_TYPES: Final[frozenset[str]] = frozenset(
-    {"SetManualVirtualIPs", "SetRetention", "RollBackKeys", "PurgeHistory", "RecordAudit"}
+    {
+        "JWTProvider",
+        "SetManualVirtualIPs",
+        "SetRetention",
+        "RollBackKeys",
+        "PurgeHistory",
+        "RecordAudit",
+    }
 )
 """The classes that the last release cannot decode."""
 
 NEW_FIELDS: Final[dict[str, tuple[str, ...]]] = {
     "ACLToken": ("name",),
     "AuthMethod": ("token_name_format",),
+    "CASigner": ("provider",),
     "CheckDefinition": (
-        "tcp_use_tls", "udp", "h2ping", "h2ping_use_tls", "os_service", "disable_redirects",
+        "tcp_use_tls",
+        "udp",
+        "h2ping",
+        "h2ping_use_tls",
+        "os_service",
+        "disable_redirects",
         "session_name",
     ),
+    "Failover": ("policy",),
     "HealthCheck": ("exposed_port",),
+    "Mesh": ("validate_clusters",),
     "NodeService": ("ports",),
-    "Proxy": ("envoy_extensions", "access_logs"),
+    "Permission": ("jwt",),
+    "Proxy": ("envoy_extensions", "access_logs", "local_service_socket_path"),
+    "ProxyDefaults": ("failover_policy", "prioritize_by_locality"),
+    "RouteDestination": ("fault", "mirror"),
+    "ServiceDefaults": ("max_request_headers_kb", "rate_limits"),
+    "ServiceIntentions": ("jwt",),
+    "ServiceResolver": ("prioritize_by_locality",),
     "SetAuthMethod": ("long_lived",),
     "SetBindingRule": ("binds_policy",),
     "SetPolicy": ("allows_slash",),
     "SetToken": ("long_lived",),
+    "Upstream": ("local_bind_socket_mode", "local_bind_socket_path"),
     "VirtualAddress": ("manual",),
-}  # fmt: skip
+}
 """By class, the fields that it does not know, and that a caller sets on purpose."""
 
 OPTIONAL_FIELDS: Final[dict[str, tuple[str, ...]]] = {"HealthCheck": ("interval", "timeout")}

@@ -42,7 +42,11 @@ def resident(agent: Agent) -> int:
 
 
 def snapshot_bytes(agent: Agent) -> int:
-    files = (path for path in agent.data_dir.rglob("*") if "snap" in str(path.relative_to(agent.data_dir)))
+    files = (
+        path
+        for path in agent.data_dir.rglob("*")
+        if "snap" in str(path.relative_to(agent.data_dir))
+    )
     return sum(path.stat().st_size for path in files if path.is_file())
 
 
@@ -57,7 +61,10 @@ def write_rate(directory: Path, *, rounds: int, seconds: float, fill: float) -> 
             write(side, connections=32, seconds=fill)  # so that every write also evicts
         found = measure(sides, connections=32, rounds=rounds, seconds=seconds)
     on, off = found["on"].rate, found["off"].rate
-    yield f"3 servers, 32 clients: {on:,.0f} writes/s, {off:,.0f} without: {on / off:.0%}", on >= KEPT_RATE * off
+    yield (
+        f"3 servers, 32 clients: {on:,.0f} writes/s, {off:,.0f} without: {on / off:.0%}",
+        on >= KEPT_RATE * off,
+    )
 
 
 def bounds(directory: Path, *, writes: int) -> Iterator[Row]:
@@ -76,14 +83,23 @@ def bounds(directory: Path, *, writes: int) -> Iterator[Row]:
                     break
         used[name] = [max(column) for column in zip(*samples, strict=True)]
     memory, disk = (on - off for on, off in zip(used["on"], used["off"], strict=True))
-    yield f"{writes:,} writes: peak memory +{memory / MIB:.0f} MiB, limit {BOUND // MIB}", memory <= BOUND
-    yield f"{writes:,} writes: snapshots +{disk / MIB:.0f} MiB, limit {SNAPSHOTS} x {BOUND // MIB}", disk <= SNAPSHOTS * BOUND
+    yield (
+        f"{writes:,} writes: peak memory +{memory / MIB:.0f} MiB, limit {BOUND // MIB}",
+        memory <= BOUND,
+    )
+    yield (
+        f"{writes:,} writes: snapshots +{disk / MIB:.0f} MiB, limit {SNAPSHOTS} x {BOUND // MIB}",
+        disk <= SNAPSHOTS * BOUND,
+    )
 
 
 def set_keys(agent: Agent, keys: range, value: bytes) -> None:
     encoded = base64.b64encode(value).decode()
     for start in range(0, len(keys), 128):
-        steps = [{"KV": {"Verb": "set", "Key": f"big/{n:06}", "Value": encoded}} for n in keys[start : start + 128]]
+        steps = [
+            {"KV": {"Verb": "set", "Key": f"big/{n:06}", "Value": encoded}}
+            for n in keys[start : start + 128]
+        ]
         agent.put("/v1/txn", steps)
 
 
@@ -158,7 +174,9 @@ def main(arguments: list[str]) -> int:
     scratch.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=scratch) as name:
         parts = {
-            "rate": write_rate(Path(name), rounds=1 if quick else 5, seconds=4, fill=1 if quick else 12),
+            "rate": write_rate(
+                Path(name), rounds=1 if quick else 5, seconds=4, fill=1 if quick else 12
+            ),
             "bounds": bounds(Path(name), writes=50_000 if quick else 1_000_000),
             "reads": reads(Path(name), keys=10_000 if quick else 100_000),
         }

@@ -24,8 +24,8 @@ log = structlog.get_logger("leader")
 
 RETRY_INTERVAL: Final = 5.0
 """Seconds between two attempts to write the limits, which older servers prevent."""
-WRITE_INTERVAL: Final = 0.1
-MAX_PENDING: Final = 512
+MAX_EVENTS: Final = 256
+"""In one report."""
 
 DENIALS: Final = Limit("denied writes", 1.0, 100)
 """The rate at which denials are recorded, so that they cannot flush the audit log."""
@@ -36,7 +36,7 @@ UNKNOWN_TOKEN: Final = "unknown"  # noqa: S105 - stands in for an accessor
 
 
 class HistoryRoutine:
-    """Writes the leader's ``retention`` if the state has another, and batches audit events."""
+    """Writes the leader's ``retention`` if the state has another, and audit events."""
 
     def __init__(
         self,
@@ -53,7 +53,6 @@ class HistoryRoutine:
         self._retention = retention
         self._acls_enabled = acls_enabled
         self._denials = TokenBucket(DENIALS, now=clock.now())
-        self._pending: list[AuditEvent] = []
         self._left_out = 0
         self._wake = asyncio.Event()
         self._routine = LeaderRoutine("history")
@@ -63,25 +62,34 @@ class HistoryRoutine:
         self._routine.begin(self._run)
 
     def step_down(self) -> Coroutine[Any, Any, None]:
-        """Stop; see :meth:`LeaderRoutine.end`. Unwritten events wait for the next leadership."""
+        """Stop; see :meth:`LeaderRoutine.end`."""
         return self._routine.end()
 
-    def report(self, requests: Sequence[AuditedRequest], *, left_out: int) -> None:
-        """Queue ``requests``. ``left_out`` counts those that the agent could not queue."""
+    async def report(self, requests: Sequence[AuditedRequest], *, left_out: int) -> None:
+        """Record ``requests``. ``left_out`` counts those that the agent could not queue.
+
+        Raises:
+            RegistryError: they may not be recorded; the agent sends them again.
+        """
         if not self._machine.state.retention.audit_max_bytes:
             return
-        self._left_out += max(0, left_out)
-        for each in requests:
-            is_limited = each.denied and not self._denials.take(now=self._clock.now())
-            if is_limited or len(self._pending) >= MAX_PENDING:
-                self._left_out += 1
-                continue
-            objects = tuple(name[:MAX_TEXT] for name in each.objects[:2])
-            texts = (each.address[:MAX_TEXT], each.operation[:MAX_TEXT])
-            self._pending.append(
-                AuditEvent(self._accessor(each.secret), *texts, objects, each.denied)
+        now = self._clock.now()
+        events = tuple(
+            AuditEvent(
+                self._accessor(each.secret),
+                each.address[:MAX_TEXT],
+                each.operation[:MAX_TEXT],
+                tuple(name[:MAX_TEXT] for name in each.objects[:2]),
+                each.denied,
             )
-        self._wake.set()
+            for each in requests[:MAX_EVENTS]
+            if not each.denied or self._denials.take(now=now)
+        )
+        if events:
+            await self._submit(RecordAudit(events))
+        self._left_out += max(0, left_out) + len(requests) - len(events)
+        if self._left_out:
+            self._wake.set()
 
     def _accessor(self, secret: str) -> str:
         if not self._acls_enabled:
@@ -98,27 +106,17 @@ class HistoryRoutine:
             except RegistryError as error:
                 log.debug("history limits not written", error=str(error))
                 await self._clock.sleep(RETRY_INTERVAL)
-        next_summary = 0.0
         while True:
-            if self._left_out:
-                await self._clock.wait(self._wake, until=next_summary)
-            elif not self._pending:
-                await self._wake.wait()
-            self._wake.clear()
-            if self._left_out and self._clock.now() >= next_summary:
-                count, self._left_out = self._left_out, 0
-                self._pending.append(AuditEvent("", "", "left-out", (str(count),), denied=True))
-                next_summary = self._clock.now() + SUMMARY_INTERVAL
-            await self._write()
-            await self._clock.sleep(WRITE_INTERVAL)
-
-    async def _write(self) -> None:
-        events = tuple(self._pending)
-        try:
-            if events:
-                await self._submit(RecordAudit(events))
-        except RegistryError as error:
-            log.warning("audit events not written", error=str(error))
-            await self._clock.sleep(RETRY_INTERVAL)
-        else:
-            del self._pending[: len(events)]
+            await self._wake.wait()
+            await self._clock.sleep(SUMMARY_INTERVAL)
+            count = self._left_out
+            try:
+                await self._submit(
+                    RecordAudit((AuditEvent("", "", "left-out", (str(count),), denied=True),))
+                )
+            except RegistryError as error:
+                log.warning("audit summary not written", error=str(error))
+                continue
+            self._left_out -= count
+            if not self._left_out:
+                self._wake.clear()

@@ -213,7 +213,7 @@ class LeaderLoop:
         """Execute an authorized ACL, mesh or audit request; raises as :meth:`execute`."""
         if isinstance(order, ReportAudit):
             self.require_leadership()
-            self._history.report(order.requests, left_out=order.left_out)
+            await self._history.report(order.requests, left_out=order.left_out)
             return True
         if isinstance(order, MeshOrder):
             self.require_leadership()
