@@ -124,7 +124,8 @@ def stream_bytes(agent: Agent, keys: int) -> Iterator[Row]:
             set_keys(agent, range(count), b"%064d" % count)
             sizes.append(len(next(line for line in response if line.startswith(b"data:"))))
     whole = len(agent.request("GET", "/v1/kv/big/?recurse").body)
-    text = f"stream of {keys:,} keys: {sizes[0]} B for 1 change, {sizes[1]:,} for 100; a watch gets {whole:,}"
+    text = f"stream of {keys:,} keys: {sizes[0]} B for 1 change, {sizes[1]:,} for 100"
+    text += f"; a watch gets {whole:,}"
     yield text, sizes[0] < 1000 and sizes[1] < 100 * sizes[0]
 
 
@@ -159,8 +160,8 @@ def reads(directory: Path, *, keys: int) -> Iterator[Row]:
         ):
             live = read_seconds(agent, paths)
             past = read_seconds(agent, [f"{path}at={then}" for path in paths])
-            text = f"read of {name}: past {past * 1e6:.0f} us, live {live * 1e6:.0f} us: {past / live:.2f}x"
-            yield text, past <= PAST_COST * live
+            text = f"read of {name}: past {past * 1e6:.0f} us, live {live * 1e6:.0f} us"
+            yield f"{text}: {past / live:.2f}x", past <= PAST_COST * live
         yield from stream_bytes(agent, keys)
 
 
