@@ -57,6 +57,7 @@ soak: $(STAMP)  ## Run long randomized tests: fault injection, fuzzing and crash
 	PYTHONPATH=tests $(BIN)/python -m soak.upgrade
 	PYTHONPATH=tests $(BIN)/python -m soak.lowest
 	PYTHONPATH=tests $(BIN)/python -m soak.vault_ca
+	PYTHONPATH=tests $(BIN)/python -m soak.ecosystem
 	PYTHONPATH=tests $(BIN)/python -m soak.dns --seed $(SEED)
 	PYTHONPATH=tests $(BIN)/python -m soak.dns_live --seed $(SEED)
 	@if $(BIN)/pip install --quiet --disable-pip-version-check -c requirements.lock --only-binary atheris -e '.[soak]'; \
