@@ -8,7 +8,7 @@ from typing import Final
 import structlog
 
 from lictor.registry.backend.interface import Backend
-from lictor.registry.errors import Refused, RegistryError
+from lictor.registry.errors import RegistryError
 from lictor.registry.model.operator import AuditedRequest, ReportAudit
 from lictor.runtime.interfaces import Clock
 
@@ -53,8 +53,6 @@ class AuditReporter:
             order = ReportAudit(tuple(self._pending[:BATCH]), self._left_out)
             try:
                 await self._servers.operate(order)
-            except Refused as error:  # the servers are older, and have no audit log
-                log.debug("audit events refused", error=str(error))
             except RegistryError as error:
                 log.debug("audit events not sent", error=str(error))
                 await self._clock.sleep(RETRY_INTERVAL)
