@@ -40,6 +40,7 @@ from .routes import NO_TIMEOUT, route_configuration, route_match, virtual_host
 from .transparent import RESTORE_DESTINATION
 
 PUBLIC: Final = "public_listener"
+PLAINTEXT: Final = "permissive_public_listener"
 LOCAL_APP: Final = "local_app"
 RATE_LIMIT: Final = "envoy.filters.http.local_ratelimit"
 RATE_LIMIT_MESSAGE: Final = "filters.http.local_ratelimit.v3.LocalRateLimit"
@@ -164,8 +165,9 @@ def parts(context: Context, snapshot: Snapshot, public: Public, added: Filters) 
     elif public.protocol not in HTTP_PROTOCOLS and len(added.http) > len(added.network):
         yield Part("http only", _unsupported, ("HTTP extensions have no effect on a TCP service",))
     yield Part("authorization", authorization, (context, destination, policy, snapshot.roots_pem))
-    yield Part("application", _application, (public, config))
-    arguments = (context, destination, public, policy, config, added, snapshot.mutual_tls_mode)
+    permissive = snapshot.mutual_tls_mode == PERMISSIVE and not policy.closed
+    yield Part("application", _application, (public, config, permissive))
+    arguments = (context, destination, public, policy, config, added, permissive)
     yield Part("public", _public_listener, arguments)
 
 
@@ -173,7 +175,7 @@ def _unsupported(text: str) -> Built:
     yield Unsupported(text)
 
 
-def _application(public: Public, config: Mapping[str, Any]) -> Built:
+def _application(public: Public, config: Mapping[str, Any], permissive: bool) -> Built:  # noqa: FBT001
     cluster = static_cluster(
         LOCAL_APP, public.app, connect_timeout=public.connect_timeout, protocol=public.protocol
     )
@@ -191,6 +193,9 @@ def _application(public: Public, config: Mapping[str, Any]) -> Built:
         action["idle_timeout"] = duration(public.idle_timeout)
     routes = [each | {"route": action} for each in _rate_limited(public.rate_limits)]
     yield route_configuration(PUBLIC, [virtual_host(PUBLIC, routes)])
+    if not permissive:  # for the plaintext connections that are still draining
+        routes = [{"match": route_match(None), "direct_response": {"status": 403}}]
+    yield route_configuration(PLAINTEXT, [virtual_host(PLAINTEXT, routes)])
 
 
 def _rate_limited(limits: InstanceRateLimits) -> Iterator[JSON]:
@@ -232,7 +237,7 @@ def _public_listener(
     policy: Policy,
     config: Mapping[str, Any],
     added: Filters,
-    mutual_tls_mode: str,
+    permissive: bool,  # noqa: FBT001 - a part's argument
 ) -> Built:
     def with_chain(chain: JSON) -> JSON:
         balance = config.get("balance_inbound_connections")
@@ -256,13 +261,8 @@ def _public_listener(
         )
         chain["filters"].insert(0, limit)
     generated = with_chain(chain)
-    permissive = mutual_tls_mode == PERMISSIVE and not policy.closed
-    if permissive and public.app.port not in {0, public.bind.port}:
-        # plaintext for the application's own port, which iptables redirects here
-        proxy = tcp_proxy(context, "permissive_public_listener", LOCAL_APP)
-        match = {"destination_port": public.app.port}
-        generated["filter_chains"].append({"filter_chain_match": match, "filters": [proxy]})
-        generated["listener_filters"] = [RESTORE_DESTINATION]
+    if permissive:
+        _admit_plaintext(generated, context, public, limiter)
     if public.protocol not in HTTP_PROTOCOLS:  # the denied never reach the TCP proxy's log
         generated["access_log"] += agent_logs(context.client, "inbound", "tcp", destination.service)
     closed = with_chain({"filters": []})  # Envoy closes such connections at once
@@ -276,6 +276,25 @@ def _public_listener(
         yield Unsupported(f"{error}; inbound traffic is denied")
         own = closed
     yield Definition(LISTENER, own, closed)
+
+
+def _admit_plaintext(config: JSON, context: Context, public: Public, limiter: JSON) -> None:
+    """Add the filter chains of permissive mode to the public listener ``config``."""
+    forwarding = tcp_proxy(context, PLAINTEXT, LOCAL_APP)
+    if public.protocol in HTTP_PROTOCOLS:  # which drops a forged identity header
+        forwarding = http_connection_manager(
+            context, PLAINTEXT, PLAINTEXT, protocol=public.protocol, filters=[limiter]
+        )
+    inspector = extension(
+        "envoy.filters.listener.tls_inspector", "filters.listener.tls_inspector.v3.TlsInspector"
+    )
+    matches: list[JSON] = [{"transport_protocol": "raw_buffer"}]
+    if (port := public.app.port) not in {0, public.bind.port}:
+        # redirected from the application's port: plaintext, in which the server may speak first
+        matches.append({"destination_port": port})
+        inspector["filter_disabled"] = {"destination_port_range": {"start": port, "end": port + 1}}
+    config["listener_filters"] = [RESTORE_DESTINATION, inspector]
+    config["filter_chains"] += [{"filter_chain_match": m, "filters": [forwarding]} for m in matches]
 
 
 def _secure(

@@ -109,10 +109,9 @@ def _provider(provider: JWTProvider, inspected: Container[str]) -> JSON:
         "from_params": [each.query_param.name for each in locations if each.query_param],
         "from_cookies": [each.cookie.name for each in locations if each.cookie],
         "forward": any(one.forward or one.name.lower() in inspected for one in headers),
-        "jwt_cache_config": {
-            "jwt_cache_size": provider.cache_config and provider.cache_config.size
-        },
     }
+    if provider.cache_config is not None:  # not by default: a cached token outlives its key
+        config["jwt_cache_config"] = {"jwt_cache_size": provider.cache_config.size}
     if provider.forwarding is not None:
         config["forward_payload_header"] = provider.forwarding.header_name
         config["pad_forward_payload_header"] = provider.forwarding.pad_forward_payload_header

@@ -16,6 +16,8 @@ from support.polling import wait_for
 from acceptance.processes import free_port
 from acceptance.sidecars import application, echo
 
+from .data_planes import BUILT_IN
+
 pytestmark = pytest.mark.acceptance
 
 STAFF = {"Providers": [{"Name": "staff"}]}
@@ -165,7 +167,7 @@ def test_a_permissive_service_accepts_plaintext_until_it_is_strict_again(mesh):
         assert "x-forwarded-client-cert" not in seen.headers
         mesh.write("service-defaults", Protocol="http", MutualTLSMode="strict")
         mesh.until("plaintext fails", lambda: mesh.ask(port=port).status == 0)
-        assert mesh.ask(connection=kept).status == 0
+        assert mesh.ask(connection=kept).status in {0, 403}
 
 
 @pytest.fixture
@@ -249,7 +251,8 @@ def test_unix_sockets_on_both_sides(mesh, tmp_path_factory):
         with mesh.upstream(DestinationName="unix", **bound):
             mesh.until("it echoes", lambda: exchange() == b"ping")
             assert stat.S_IMODE(upstream.stat().st_mode) == 0o640
-        wait_for("the file is removed", lambda: not upstream.exists())
+        if mesh.caller is BUILT_IN:  # Envoy leaves it
+            wait_for("the file is removed", lambda: not upstream.exists())
 
 
 def test_a_sidecar_without_an_address_of_its_own_is_reached_over_ipv6(mesh):
@@ -294,6 +297,10 @@ def test_traffic_and_denials_are_reported(mesh):
         sent[name] += 1
         return mesh.ask(path, port=ports[name]).status
 
+    def edges():
+        found = mesh.agent.get("/v1/lictor/traffic?service=counter")["Edges"]
+        return [(each["Protocol"], each["Total"], each["Denied"]) for each in found]
+
     with (
         mesh.service("http", Port=app),
         mesh.service("tcp", Port=app),
@@ -302,8 +309,10 @@ def test_traffic_and_denials_are_reported(mesh):
         wait_for("both answer", lambda: status("http") == status("tcp") == 200)
         assert status("http", "/denied") == 403
         assert "web" in {each["Service"] for each in mesh.agent.get("/v1/lictor/proxies")}
-    edges = mesh.agent.get("/v1/lictor/traffic?service=counter")["Edges"]  # stopping reports
-    assert [(each["Protocol"], each["Total"], each["Denied"]) for each in edges] == [
-        ("http", sent["http"], 1),
-        ("tcp", sent["tcp"], 0),
-    ]
+        if not mesh.caller is mesh.callee is BUILT_IN:
+            # Envoy reports nothing as it stops, and was not waited for: some calls were refused
+            wanted = [("http", 1), ("tcp", 0)]
+            wait_for("the figures", lambda: [(one[0], one[2]) for one in edges()] == wanted)
+            assert all(0 < total <= sent[protocol] for protocol, total, _ in edges())
+            return
+    assert edges() == [("http", sent["http"], 1), ("tcp", sent["tcp"], 0)]  # stopping reports

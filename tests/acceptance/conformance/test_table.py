@@ -217,10 +217,9 @@ def test_a_hash_keeps_a_key_on_one_instance(mesh, policy):
 def test_a_hash_of_the_source_address(mesh):
     hash_by(mesh, "ring_hash", {"SourceIP": True})
     assert_sticky(lambda key: mesh.instances(4, source=f"127.0.0.{key}"))
-    if mesh.caller is BUILT_IN:  # it also hashes TCP connections
-        over_tcp = {"port": mesh.tcp_port}
-        mesh.until("TCP too", lambda: len(mesh.instances(4, **over_tcp)) == 1)
-        assert_sticky(lambda key: mesh.instances(4, source=f"127.0.0.{key}", **over_tcp))
+    over_tcp = {"port": mesh.tcp_port}
+    mesh.until("TCP too", lambda: len(mesh.instances(4, **over_tcp)) == 1)
+    assert_sticky(lambda key: mesh.instances(4, source=f"127.0.0.{key}", **over_tcp))
 
 
 def test_a_generated_cookie_keeps_a_client_on_its_instance(mesh):
