@@ -9,6 +9,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
+from support.newer_fields import as_in_1_8
 from support.polling import attempts, wait_for
 
 from acceptance import processes
@@ -105,5 +106,5 @@ def test_handlers_are_told_the_same(heard: tuple[str, list[list[object]]], tmp_p
         agent = make(tmp_path / make.__name__, name=OWN_NODE)
         told.append(lived(agent, url, news, tmp_path / f"{make.__name__}.log"))
         news.clear()
-    theirs, ours = (Masks(free_indexes=True).value(each) for each in told)
+    theirs, ours = (Masks(free_indexes=True).value(as_in_1_8(each)) for each in told)
     assert ours == theirs
