@@ -90,7 +90,8 @@ def _read_entry(path: str) -> dict[str, Any]:
     except ValueError as error:
         message = "Failed to decode config entry input"
         raise Failure(f"{message}: {message}: {error}") from error
-    return as_json(document)
+    entry: dict[str, Any] = as_json(document)
+    return entry
 
 
 def _warnings(agent: Client, document: dict[str, Any]) -> list[str]:

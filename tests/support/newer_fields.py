@@ -12,6 +12,10 @@ VERSIONS = {"1.22.0": "1.8.7", "1.22.0:": "1.8.7:"}
 """The reported version, and the gossip tag that has it."""
 
 NEWER_FIELDS = (
+    (
+        {"ACLsEnabled"},
+        {"DefaultIntentionPolicy", "AutoReloadConfig", "GRPCTLSAddrs", "GRPCTLSPort"},
+    ),
     ({"consul-network-segment"}, {"consul-version"}),
     ({"CheckID", "Definition"}, {"Interval", "Timeout", "ExposedPort"}),
     ({"Service", "EnableTagOverride"}, {"Datacenter"}),
