@@ -20,7 +20,7 @@ NEWER_FIELDS = (
     ({"CheckID", "Definition"}, {"Interval", "Timeout", "ExposedPort"}),
     ({"Service", "EnableTagOverride"}, {"Datacenter"}),
     ({"ReplicationType"}, {"LastErrorMessage"}),
-    ({"NodeName", "Revision"}, {"PrimaryDatacenter", "BuildDate"}),
+    ({"NodeName", "Revision", "Server"}, {"PrimaryDatacenter", "BuildDate"}),
     ({"LeafCertTTL", "RotationPeriod"}, {"RootCertTTL"}),
     ({"StartNode"}, {"Default", "AutoVirtualIPs", "ManualVirtualIPs"}),
 )
