@@ -1,10 +1,12 @@
-"""Tests the lower bounds in pyproject.toml: ``python -m soak.lowest [PYTEST ARGUMENTS]``.
+"""Tests the lower bounds in pyproject.toml: ``python -m soak.lowest [--venv DIR] [TEST...]``.
 
 It installs a zip archive of the sources into a new environment, with each dependency at its lowest
-allowed version, and runs tests against that installation. It needs PyPI.
+allowed version, and runs tests and the demo's tour against that installation. It needs PyPI.
 """
 
+import argparse
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -16,38 +18,49 @@ from acceptance.processes import REPOSITORY
 from support.source_archive import without_links
 
 TESTS = ["tests/cli", "tests/connect", "tests/dns", "tests/registry", "tests/runtime"]
-TOOLS = ("dev", "bench", "bench-proxy", "soak", "image")
-"""The extras that users do not install. They get whichever versions fit."""
+OWN_EXTRAS = ("dev", "bench", "bench-proxy", "soak", "image")
+"""The extras that users do not install."""
+
+UNUSED_TOOLS = {"import-linter", "lictor", "mypy", "playwright", "ruff", "schemathesis"}
+"""Development tools that these tests do without. Some need newer libraries than Lictor does."""
+
+
+def requirements() -> list[str]:
+    """What users install, each at its lower bound, and the test tools at any version."""
+    project = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]
+    extras = project["optional-dependencies"]
+    optional = [one for name, each in extras.items() if name not in OWN_EXTRAS for one in each]
+    tools = [one for one in extras["dev"] if re.match(r"[\w-]+", one)[0] not in UNUSED_TOOLS]
+    return [*(one.replace(">=", "==", 1) for one in [*project["dependencies"], *optional]), *tools]
+
+
+def install(venv: Path, scratch: Path) -> None:
+    archive = shutil.make_archive(f"{scratch}/lictor", "zip", without_links(scratch / "source"))
+    subprocess.run([sys.executable, "-m", "venv", venv], check=True)
+    pip = [venv / "bin/pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]
+    subprocess.run([*pip, archive, *requirements()], check=True)
 
 
 def main() -> int:
-    project = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]
-    extras = {k: v for k, v in project["optional-dependencies"].items() if k not in TOOLS}
-    needed = [*project["dependencies"], *(one for each in extras.values() for one in each)]
-    lowest = [one.replace(">=", "==", 1) for one in needed if not one.startswith("lictor")]
-    with tempfile.TemporaryDirectory(prefix="lictor-lowest-") as name:
-        directory = Path(name)
-        archive = shutil.make_archive(f"{name}/lictor", "zip", without_links(directory / "source"))
-        python = directory / "venv/bin/python"
-        subprocess.run([sys.executable, "-m", "venv", directory / "venv"], check=True)
-        install = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
-        subprocess.run([*install, "--no-compile", f"{archive}[dev]", *lowest], check=True)
-        print("installed:", *lowest, flush=True)
-        path = f"{python.parent}{os.pathsep}{os.environ['PATH']}"
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--venv", type=Path, help="keep the environment here, or reuse it")
+    parser.add_argument("tests", nargs="*", help="run only these, and not the tour")
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory(prefix="lictor-lowest-") as scratch:
+        venv = (options.venv or Path(scratch, "venv")).absolute()
+        if not (venv / "bin/lictor").exists():
+            install(venv, Path(scratch))
         # old libraries may warn of each other
-        pytest = [python, "-P", "-m", "pytest", "-q", "-p", "no:cacheprovider", "-W", "default"]
-        tests = sys.argv[1:] or [*TESTS, "-n", "auto", "--dist", "loadfile", "--timeout", "300"]
-        steps = [[*pytest, *tests]]
-        if not sys.argv[1:]:
-            steps.append([python.with_name("lictor"), "demo", "-tour"])
-        return max(
-            subprocess.run(
-                step, cwd=REPOSITORY, env=os.environ | {"PATH": path}, check=False
-            ).returncode
-            != 0
-            for step in steps
-        )
+        pytest = [venv / "bin/pytest", "-q", "-p", "no:cacheprovider", "-W", "default"]
+        everything = [*pytest, *TESTS, "-n", "auto", "--dist", "loadfile", "--timeout", "300"]
+        tour = [venv / "bin/lictor", "demo", "-tour"]
+        variables = os.environ | {"PATH": f"{venv}/bin{os.pathsep}{os.environ['PATH']}"}
+        codes = [
+            subprocess.run(step, cwd=REPOSITORY, env=variables, check=False).returncode
+            for step in ([[*pytest, *options.tests]] if options.tests else [everything, tour])
+        ]
+    return int(any(codes))
 
 
 if __name__ == "__main__":
-    sys.exit(int(main()))
+    sys.exit(main())
