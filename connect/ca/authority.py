@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final, TypeAlias
@@ -219,10 +219,17 @@ def cross_sign(old: Root, new: str, *, cluster_id: str, serial: int, now: int) -
     )
 
 
-def check_request(pem: str, *, cluster_id: str, datacenter: str) -> tuple[Request, LeafIdentity]:
+def check_request(
+    pem: str,
+    *,
+    cluster_id: str,
+    datacenter: str,
+    ingress_hosts: Callable[[str], Container[str] | None] = lambda _: None,
+) -> tuple[Request, LeafIdentity]:
     """Parse and validate a CSR.
 
-    An agent's trust domain is replaced by ours, because it does not know it yet.
+    An agent's trust domain is replaced by ours, because it does not know it yet. A service keeps
+    DNS SANs only if it is an ingress gateway, for which ``ingress_hosts`` gives its hosts.
 
     Raises:
         NotSigned: the CSR is malformed, or for another cluster.
@@ -244,6 +251,9 @@ def check_request(pem: str, *, cluster_id: str, datacenter: str) -> tuple[Reques
             f"{identity.trust_domain}, we are {ours}"
         )
         raise NotSigned(message)
+    else:
+        names = _ingress_names(request, ingress_hosts(identity.service), datacenter)
+        request = Request(request.key, request.uri, names)
     if identity.datacenter != datacenter:
         message = (
             "SPIFFE ID in CSR from a different datacenter: "
@@ -256,12 +266,28 @@ def check_request(pem: str, *, cluster_id: str, datacenter: str) -> tuple[Reques
 def _agent_names(request: Request, datacenter: str) -> tuple[x509.DNSName | x509.IPAddress, ...]:
     """The SANs of an agent's leaf. Raises NotSigned for one that would pass as a server's."""
     for name in request.names:
-        if isinstance(name, x509.DNSName):
-            first, *rest = name.value.lower().rstrip(".").split(".")
-            is_ours = rest[:1] == [datacenter] or rest[1:] == ["consul"]
-            if is_ours and (first == "server" or "*" in first):
-                raise NotSigned(f"the name {name.value} is reserved for servers")
+        if isinstance(name, x509.DNSName) and _is_reserved(name.value, datacenter):
+            raise NotSigned(f"the name {name.value} is reserved for servers")
     return tuple(dict.fromkeys((*LOCAL_NAMES, *request.names)))
+
+
+def _is_reserved(name: str, datacenter: str) -> bool:
+    first, *rest = name.lower().rstrip(".").split(".")
+    is_ours = rest[:1] == [datacenter] or rest[1:] == ["consul"]
+    return is_ours and (first == "server" or "*" in first)
+
+
+def _ingress_names(
+    request: Request, hosts: Container[str] | None, datacenter: str
+) -> tuple[x509.DNSName, ...]:
+    """The DNS SANs that an ingress gateway with ``hosts`` may have; none without ``hosts``."""
+    return tuple(
+        name
+        for name in request.names
+        if hosts is not None and isinstance(name, x509.DNSName)
+        if (name.value.startswith("*.ingress.") and datacenter != "ingress")
+        or (name.value in hosts and not _is_reserved(name.value, datacenter))
+    )
 
 
 def sign(
@@ -278,14 +304,13 @@ def sign(
     life = max(int(ttl), MIN_LIFETIME)
     start = now - min(BACKDATING, life // 10)
     validity = Validity(start, start + life)
-    extra = request.names if isinstance(identity, AgentIdentity) else ()
     pem = certificates.sign_leaf(
         _issuer(root),
         request,
         name=leaf_name(identity),
         serial=serial,
         validity=validity,
-        extra=extra,
+        extra=request.names,
     )
     return Leaf(pem, serial, request.uri, validity)
 

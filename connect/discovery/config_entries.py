@@ -15,6 +15,13 @@ import msgspec
 from lictor.connect.intentions.jwt_config import JWTProvider
 from lictor.connect.records import Entry, Expose, GoDuration, MeshGateway, Record, Uint32
 
+from .gateway_entries import (
+    APIGateway,
+    FileSystemCertificate,
+    HTTPRoute,
+    InlineCertificate,
+    TCPRoute,
+)
 from .traffic_entries import (
     FailoverPolicy,
     HeaderModifiers,
@@ -182,6 +189,20 @@ class ProxyDefaults(Entry, frozen=True, kw_only=True, tag="proxy-defaults"):
 # -- gateways --------------------------------------------------------------------------------------
 
 
+class SDSConfig(Record, frozen=True, kw_only=True):
+    """A certificate from the operator's own secret discovery service. Since Consul 1.11."""
+
+    cluster_name: str = ""
+    """A static cluster in the gateway's bootstrap."""
+    cert_resource: str = ""
+
+
+class ServiceTLS(Record, frozen=True, kw_only=True):
+    """The certificate for the hosts of one service behind an ingress gateway."""
+
+    sds: SDSConfig | None = msgspec.field(name="SDS", default=None)
+
+
 class GatewayTLS(Record, frozen=True, kw_only=True):
     """Whether a gateway's listeners use TLS."""
 
@@ -189,6 +210,7 @@ class GatewayTLS(Record, frozen=True, kw_only=True):
     tls_min_version: str = ""
     tls_max_version: str = ""
     cipher_suites: tuple[str, ...] = ()
+    sds: SDSConfig | None = msgspec.field(name="SDS", default=None)
 
 
 class ListenerTLS(Record, frozen=True, kw_only=True):
@@ -198,6 +220,7 @@ class ListenerTLS(Record, frozen=True, kw_only=True):
     tls_min_version: str = ""
     tls_max_version: str = ""
     cipher_suites: tuple[str, ...] = ()
+    sds: SDSConfig | None = msgspec.field(name="SDS", default=None)
 
 
 class IngressDefaults(Record, frozen=True, kw_only=True):
@@ -221,6 +244,12 @@ class IngressService(Record, frozen=True, kw_only=True):
     max_pending_requests: int = 0
     max_concurrent_requests: int = 0
     passive_health_check: PassiveHealthCheck | None = None
+    tls: ServiceTLS | None = None
+
+    @property
+    def sds(self) -> SDSConfig | None:
+        """Its own certificate, if it has one."""
+        return self.tls.sds if self.tls and self.tls.sds != SDSConfig() else None
 
 
 class IngressListener(Record, frozen=True, kw_only=True):
@@ -242,6 +271,27 @@ class IngressGateway(Entry, frozen=True, kw_only=True, tag="ingress-gateway"):
     meta: dict[str, str] | None = None
     create_index: int
     modify_index: int
+
+    def sds_of(self, listener: IngressListener) -> SDSConfig:
+        """The SDS settings of ``listener``, with the gateway's for those that it lacks."""
+        usual = self.tls.sds or SDSConfig()
+        own = (listener.tls and listener.tls.sds) or usual
+        return SDSConfig(
+            cluster_name=own.cluster_name or usual.cluster_name,
+            cert_resource=own.cert_resource or usual.cert_resource,
+        )
+
+    @property
+    def host_names(self) -> frozenset[str]:
+        """The ``Hosts`` of all its services, without ports."""
+        services = (each for listener in self.listeners or () for each in listener.services or ())
+        return frozenset(host_name(host) for each in services for host in each.hosts or ())
+
+
+def host_name(host: str) -> str:
+    """One of an ingress service's ``Hosts``, in lower case and without its port."""
+    name, _, port = host.rpartition(":")
+    return (name if name and port.isdecimal() else host).lower()
 
 
 class LinkedService(Record, frozen=True, kw_only=True):
@@ -385,11 +435,20 @@ AnyEntry: TypeAlias = (
     | Mesh
     | ExportedServices
     | JWTProvider
+    | APIGateway
+    | HTTPRoute
+    | TCPRoute
+    | InlineCertificate
+    | FileSystemCertificate
 )
 
 KINDS: Final[dict[str, type[Any]]] = {
+    "api-gateway": APIGateway,
     "exported-services": ExportedServices,
+    "file-system-certificate": FileSystemCertificate,
+    "http-route": HTTPRoute,
     "ingress-gateway": IngressGateway,
+    "inline-certificate": InlineCertificate,
     "jwt-provider": JWTProvider,
     "mesh": Mesh,
     "proxy-defaults": ProxyDefaults,
@@ -397,6 +456,7 @@ KINDS: Final[dict[str, type[Any]]] = {
     "service-resolver": ServiceResolver,
     "service-router": ServiceRouter,
     "service-splitter": ServiceSplitter,
+    "tcp-route": TCPRoute,
     "terminating-gateway": TerminatingGateway,
 }
 """Every kind except ``service-intentions``, which is stored with the intentions."""

@@ -123,10 +123,16 @@ class AgentFacade(Agent):
         await super().close()
 
     async def leaf(
-        self, service: str, *, index: int = 0, wait: float = 0.0, token: str = ""
+        self,
+        service: str,
+        *,
+        index: int = 0,
+        wait: float = 0.0,
+        token: str = "",
+        names: tuple[str, ...] = (),
     ) -> tuple[Leaf, bool, float]:
         """A service's certificate; see :meth:`.leaf_certs.LeafCerts.get`."""
-        return await self.leaves.get(service, index=index, wait=wait, token=token)
+        return await self.leaves.get(service, index=index, wait=wait, token=token, names=names)
 
     async def begin(self) -> None:
         """Start with the configured definitions; raises RegistryError for an invalid one."""

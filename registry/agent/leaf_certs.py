@@ -67,6 +67,8 @@ class _Entry:
 
     service: str
     token: str
+    names: tuple[str, ...] = ()
+    """The DNS SANs that are asked for."""
     leaf: Leaf | None = None
     root: str = ""
     fetched_at: float = 0.0
@@ -92,7 +94,7 @@ class LeafCerts:
         self._servers = servers
         self._datacenter = datacenter
         self._make_key = make_key
-        self._entries: dict[str, _Entry] = {}
+        self._entries: dict[tuple[str, tuple[str, ...]], _Entry] = {}
         self._rescheduled = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -109,23 +111,29 @@ class LeafCerts:
         return [entry.expires - now for entry in self._entries.values() if entry.leaf]
 
     async def get(
-        self, service: str, *, index: int = 0, wait: float = 0.0, token: str = ""
+        self,
+        service: str,
+        *,
+        index: int = 0,
+        wait: float = 0.0,
+        token: str = "",
+        names: tuple[str, ...] = (),
     ) -> tuple[Leaf, bool, float]:
         """The leaf of ``service``, whether it was a cache hit, and its age in seconds.
 
         With an ``index`` it blocks for at most ``wait`` seconds until the leaf's index exceeds it;
-        a request that blocked counts as a miss.
+        a request that blocked counts as a miss. ``names`` are DNS SANs, for an ingress gateway.
 
         Raises:
             RegistryError: no valid leaf is cached, and signing failed.
         """
         if not service:
             raise Refused(NO_NAME)
-        entry = self._entries.get(service)
+        entry = self._entries.get((service, names))
         if entry is None:
             if len(self._entries) >= MAX_LEAVES:
                 raise Refused("this agent caches too many leaf certificates")
-            entry = self._entries[service] = _Entry(service, token)
+            entry = self._entries[service, names] = _Entry(service, token, names)
         entry.used_at = self._clock.now()
         if token:
             entry.token = token
@@ -135,7 +143,7 @@ class LeafCerts:
                 await self._fetch(entry, unless=self._valid)
             except RegistryError:
                 if entry.leaf is None and not entry.turn.locked():
-                    self._entries.pop(service, None)
+                    self._entries.pop((service, names), None)
                 raise
         self._begin()
         if index:
@@ -164,7 +172,7 @@ class LeafCerts:
         async with entry.turn:
             if unless(entry) is not None:
                 return
-            key, request = await self._request(entry.service)
+            key, request = await self._request(entry.service, entry.names)
             issued = await self._servers.sign_leaf(request, token=entry.token)
             entry.leaf = Leaf(
                 serial_number=issued.serial_number,
@@ -188,7 +196,7 @@ class LeafCerts:
             changed.set()
             self._rescheduled.set()
 
-    async def _request(self, service: str) -> tuple[str, str]:
+    async def _request(self, service: str, names: tuple[str, ...]) -> tuple[str, str]:
         """A new private key and CSR for ``service``, both PEM."""
         from lictor.connect.ca import certificates, spiffe  # saves 7 MB without a mesh
         from lictor.connect.ca.authority import leaf_name
@@ -202,7 +210,7 @@ class LeafCerts:
             raise Refused(f"SPIFFE ID is not in the expected format: {beyond}")
         key = self._make_key()
         request = certificates.make_request(
-            certificates.read_key(key), uri=identity.uri, name=leaf_name(identity)
+            certificates.read_key(key), uri=identity.uri, name=leaf_name(identity), dns=names
         )
         return key, request
 
@@ -221,7 +229,7 @@ class LeafCerts:
             now, wall = self._clock.now(), self._clock.wall()
             for entry in [e for e in self._entries.values() if e.leaf and e.renew_at <= wall]:
                 if now - entry.used_at > FORGET_AFTER:
-                    del self._entries[entry.service]
+                    del self._entries[entry.service, entry.names]
                 else:
                     await self._renew(entry)
             nearest = min(

@@ -30,6 +30,13 @@ from lictor.connect.discovery.config_entries import (
     ServiceDefaults,
     TerminatingGateway,
 )
+from lictor.connect.discovery.gateway_entries import (
+    APIGateway,
+    FileSystemCertificate,
+    HTTPRoute,
+    InlineCertificate,
+    TCPRoute,
+)
 from lictor.connect.discovery.route_rules import route_problems
 from lictor.connect.discovery.traffic_entries import (
     HTTPMatch,
@@ -44,7 +51,7 @@ from lictor.registry.compat.mapstructure import MAX_FLOAT32, MIN_INT64, decode
 from lictor.registry.errors import InvalidRequest, Refused
 from lictor.registry.filter import HEALTH_FIELDS, compile_filter
 
-from . import validation_1_9, validation_mesh
+from . import validation_1_9, validation_gateways, validation_mesh
 from .bodies import IntentionsBody
 from .jwt import check_provider
 
@@ -98,7 +105,8 @@ def decode_entry(kind: str, document: Mapping[str, Any]) -> AnyEntry | Intention
     type_ = TYPES.get(kind)
     if type_ is None:
         raise InvalidRequest(f"invalid config entry kind: {kind}")
-    entry: AnyEntry | IntentionsBody = decode(document, type_, ignored=INDEXES)
+    ignored = INDEXES | {"status"} if "status" in type_.__struct_fields__ else INDEXES
+    entry: AnyEntry | IntentionsBody = decode(document, type_, ignored=ignored)
     return entry
 
 
@@ -393,7 +401,9 @@ def _ingress(entry: IngressGateway) -> IngressGateway:
             _refuse(f"port {listener.port} declared on two listeners")
         ports.add(listener.port)
         _check_listener(listener, tls=entry.tls.enabled)
-    return msgspec.structs.replace(entry, listeners=listeners)
+    entry = msgspec.structs.replace(entry, listeners=listeners)
+    _refuse_first(validation_gateways.ingress_problems(entry))
+    return entry
 
 
 def _check_listener(listener: IngressListener, *, tls: bool) -> None:
@@ -521,5 +531,10 @@ CHECKS: Final[dict[type[Any], Callable[[Any], Any]]] = {
     Mesh: _mesh,
     ExportedServices: _exported,
     JWTProvider: check_provider,
+    APIGateway: validation_gateways.check_gateway,
+    HTTPRoute: validation_gateways.check_http_route,
+    TCPRoute: validation_gateways.check_tcp_route,
+    InlineCertificate: validation_gateways.check_inline_certificate,
+    FileSystemCertificate: validation_gateways.check_file_certificate,
 }
 """One validator per kind."""

@@ -27,7 +27,7 @@ UNDERSCORES: Final = ("ALLOW", "REJECT_REQUEST", "DROP_HEADER")
 def mesh_problems(settings: MeshSettings) -> Iterator[str]:
     """Validation errors of the mesh entry."""
     for name, tls in (("Incoming", settings.tls.incoming), ("Outgoing", settings.tls.outgoing)):
-        yield from (f"TLS.{name}.{problem}" for problem in _tls_problems(tls))
+        yield from (f"TLS.{name}.{problem}" for problem in tls_problems(tls))
     given = settings.http.incoming.request_normalization
     if given is None:
         return
@@ -39,7 +39,8 @@ def mesh_problems(settings: MeshSettings) -> Iterator[str]:
             yield f"HTTP.Incoming.RequestNormalization.{name} must be one of {', '.join(known)}"
 
 
-def _tls_problems(tls: DirectionalTLS) -> Iterator[str]:
+def tls_problems(tls: DirectionalTLS) -> Iterator[str]:
+    """Validation errors of TLS versions and cipher suites."""
     least, most = tls.tls_min_version, tls.tls_max_version
     for name, version in (("TLSMinVersion", least), ("TLSMaxVersion", most)):
         if version not in (*AUTO, *VERSIONS):

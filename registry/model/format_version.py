@@ -15,6 +15,11 @@ T = TypeVar("T")
 
 NEW_TYPES: Final[frozenset[str]] = frozenset(
     {
+        "APIGateway",
+        "FileSystemCertificate",
+        "HTTPRoute",
+        "InlineCertificate",
+        "TCPRoute",
         "JWTProvider",
         "SetManualVirtualIPs",
         "SetRetention",
@@ -39,7 +44,10 @@ NEW_FIELDS: Final[dict[str, tuple[str, ...]]] = {
         "session_name",
     ),
     "Failover": ("policy",),
+    "GatewayTLS": ("sds",),
     "HealthCheck": ("exposed_port",),
+    "IngressService": ("tls",),
+    "ListenerTLS": ("sds",),
     "Mesh": ("validate_clusters",),
     "NodeService": ("ports",),
     "Permission": ("jwt",),

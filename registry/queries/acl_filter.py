@@ -15,6 +15,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from lictor.connect.discovery.config_entries import WILDCARD, ExportedServices, Mesh, ProxyDefaults
+from lictor.connect.discovery.gateway_entries import MESH_READ_KINDS
 from lictor.connect.intentions.jwt_config import JWTProvider
 from lictor.registry.acl.authorizer import Access, Authorizer, Resource
 from lictor.registry.acl.permissions import denial, require, require_any
@@ -394,6 +395,8 @@ def _may_see_entry(caller: Caller, entry: AnyConfigEntry) -> bool:
         return True
     if isinstance(entry, ServiceIntentions):
         return caller.authorizer.allows("intentions", entry.name, "read")
+    if entry.__struct_config__.tag in MESH_READ_KINDS:
+        return caller.authorizer.allows("mesh", "", "read")
     if isinstance(entry, JWTProvider):
         return _may_see_providers(caller)
     if isinstance(entry, ExportedServices) and caller.authorizer.allows("mesh", "", "read"):
@@ -413,6 +416,8 @@ def _entry(
     caller.granted  # noqa: B018 - as in _rows
     if question.kind == "service-intentions":
         caller.require("intentions", question.name, "read")
+    elif question.kind in MESH_READ_KINDS:
+        caller.require("mesh", "", "read")
     elif question.kind == "jwt-provider":
         if not _may_see_providers(caller):
             raise denial(caller.authorizer, "read", "mesh")

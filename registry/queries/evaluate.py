@@ -73,6 +73,7 @@ from lictor.registry.model.responses import (
     Usage,
 )
 from lictor.registry.state import mesh_config, prepared_queries
+from lictor.registry.state.gateway_status import Statuses
 from lictor.registry.state.past import state_at
 from lictor.registry.state.rollback import resolve as resolve_past
 from lictor.registry.state.store import State
@@ -327,11 +328,12 @@ def _match_intentions(view: View, question: q.MatchIntentions) -> list[ServiceIn
 
 
 def _read_config_entry(view: View, question: q.ReadConfigEntry) -> AnyConfigEntry | None:
-    return mesh_config.read_entry(view, question.kind, question.name)
+    entry = mesh_config.read_entry(view, question.kind, question.name)
+    return None if entry is None else Statuses(view).added_to(entry)
 
 
 def _list_config_entries(view: View, question: q.ListConfigEntries) -> list[AnyConfigEntry]:
-    return mesh_config.list_entries(view, question.kind)
+    return list(map(Statuses(view).added_to, mesh_config.list_entries(view, question.kind)))
 
 
 def _compile_chain(view: View, question: q.CompileChain) -> Chain:

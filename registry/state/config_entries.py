@@ -13,6 +13,7 @@ from lictor.connect.discovery.config_entries import (
     ProxyDefaults,
     links,
 )
+from lictor.connect.discovery.gateway_entries import API_GATEWAY
 from lictor.registry.errors import Refused
 from lictor.registry.model.commands import (
     DeleteConfigEntry,
@@ -30,8 +31,8 @@ ROUTED = frozenset(
     {"proxy-defaults", "service-defaults", "service-resolver", "service-router", "service-splitter"}
 )
 """The kinds that affect discovery chains."""
-GATEWAYS = {INGRESS: TERMINATING, TERMINATING: INGRESS}
-"""Maps each gateway kind to the kind that must not share its name."""
+GATEWAYS = (API_GATEWAY, INGRESS, TERMINATING)
+"""The kinds that must not share a name."""
 
 LOCAL = "dc1"
 """The datacenter in which chains are validated; the choice does not affect validity."""
@@ -115,12 +116,12 @@ def _is_at(old: AnyConfigEntry | None, cas: int | None) -> bool:
 
 def _check_name(tx: Transaction, kind: str, name: str) -> None:
     """Refuse a gateway with the name of one of another kind: services are linked by name."""
-    other = GATEWAYS.get(kind, "")
-    if (other, name.lower()) in tx.state.config_entries.rows:
-        raise Refused(
-            f'cannot create a "{kind}" config entry with name "{name}", '
-            f'a "{other}" config entry with that name already exists'
-        )
+    for other in GATEWAYS if kind in GATEWAYS else ():
+        if other != kind and (other, name.lower()) in tx.state.config_entries.rows:
+            raise Refused(
+                f'cannot create a "{kind}" config entry with name "{name}", '
+                f'a "{other}" config entry with that name already exists'
+            )
 
 
 def _check(tx: Transaction, key: tuple[str, str], entry: AnyConfigEntry) -> None:

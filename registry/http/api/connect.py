@@ -131,8 +131,12 @@ async def read_leaf(request: Request) -> Reply:
     if request.rest:
         request.require("service", request.rest, "write")
     request.context.asked.headers(ROOTS)  # fetching a leaf also caches the roots
+    # the CA signs only those that belong to an ingress gateway with this name
+    names = tuple(sorted(set(request.query.get("dns-san").split(",")) - {""}))
+    if not all(name.isascii() and name.isprintable() for name in names):
+        raise bad_request("Bad request: dns-san must be ASCII")
     leaf, known, age = await request.agent.leaf(
-        request.rest, index=read.index, wait=read.wait, token=request.secret
+        request.rest, index=read.index, wait=read.wait, token=request.secret, names=names
     )
     cache = cache_headers(hit=known, age=age)
     return Reply.of(leaf, headers={"X-Consul-Index": str(leaf.modify_index), **cache})

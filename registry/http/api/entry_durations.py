@@ -1,4 +1,4 @@
-"""The three durations of config entries that Consul prints as nanoseconds, not as text.
+"""The durations of config entries that Consul prints as nanoseconds, not as text.
 
 Go clients can read them only as numbers. Earlier releases printed text, which a request still gets
 with ``?durations=text``, as do the programs of those releases that read them.
@@ -12,6 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from lictor.connect.discovery.config_entries import PassiveHealthCheck
+from lictor.connect.discovery.gateway_entries import TimeoutFilter
 from lictor.connect.discovery.traffic_entries import HashCookie
 from lictor.registry.compat.durations import parse_ns
 from lictor.registry.http.routing.request import Request
@@ -19,6 +20,7 @@ from lictor.registry.http.routing.request import Request
 NUMERIC: Final[dict[type, tuple[str, ...]]] = {
     PassiveHealthCheck: ("interval", "base_ejection_time"),
     HashCookie: ("ttl",),
+    TimeoutFilter: ("request_timeout", "idle_timeout"),
 }
 
 CLI: Final = re.compile("lictor-cli")
@@ -35,7 +37,9 @@ def wants_text(request: Request, user_agent: re.Pattern[str]) -> bool:
 
 def has_any(body: bytes) -> bool:
     """Whether the JSON ``body`` may have one of these durations; much cheaper than converting."""
-    return b'"PassiveHealthCheck"' in body or b'"CookieConfig"' in body
+    return (
+        b'"PassiveHealthCheck"' in body or b'"CookieConfig"' in body or b'"TimeoutFilter"' in body
+    )
 
 
 def with_numbers(value: Any) -> Any:

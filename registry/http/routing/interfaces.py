@@ -84,7 +84,13 @@ class AgentAccess(Protocol):
         """``LocalHealth`` of every local instance of a service."""
 
     async def leaf(
-        self, service: str, *, index: int = 0, wait: float = 0.0, token: str = ""
+        self,
+        service: str,
+        *,
+        index: int = 0,
+        wait: float = 0.0,
+        token: str = "",
+        names: tuple[str, ...] = (),
     ) -> tuple[Leaf, bool, float]:
         """A service's leaf certificate and key, whether it was a cache hit, and its age in seconds.
 

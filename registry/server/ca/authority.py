@@ -20,6 +20,7 @@ import structlog
 from lictor.connect.ca import authority as rules
 from lictor.connect.ca import certificates
 from lictor.connect.ca.spiffe import AgentIdentity, ServiceIdentity
+from lictor.connect.discovery.config_entries import IngressGateway
 from lictor.registry.errors import InvalidRequest, Refused, RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands import (
@@ -118,6 +119,10 @@ class CAManager:
 
     # -- signing ----------------------------------------------------------------------------------
 
+    def _ingress_hosts(self, service: str) -> frozenset[str] | None:
+        entry = self._machine.state.config_entries.rows.get(("ingress-gateway", service.lower()))
+        return entry.host_names if isinstance(entry, IngressGateway) else None
+
     async def sign(self, request_pem: str) -> IssuedLeaf:
         """Sign a leaf certificate for the CSR ``request_pem``.
 
@@ -131,7 +136,10 @@ class CAManager:
         given = self._given()
         try:
             request, identity = rules.check_request(
-                request_pem, cluster_id=trust.cluster_id, datacenter=self._datacenter
+                request_pem,
+                cluster_id=trust.cluster_id,
+                datacenter=self._datacenter,
+                ingress_hosts=self._ingress_hosts,
             )
             async with self._turns.turn(
                 per_second=given.csr_max_per_second, at_once=given.csr_max_concurrent

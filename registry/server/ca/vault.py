@@ -17,7 +17,7 @@ from cryptography import x509
 
 from lictor.connect.ca import authority as rules
 from lictor.connect.ca import certificates
-from lictor.connect.ca.spiffe import AgentIdentity, AuthorityIdentity, trust_domain
+from lictor.connect.ca.spiffe import AuthorityIdentity, trust_domain
 
 from .config import ProviderConfig
 from .vault_client import VaultClient, VaultError
@@ -111,7 +111,7 @@ class VaultCA:
         self, request_pem: str, request: certificates.Request, identity: rules.LeafIdentity
     ) -> tuple[rules.Leaf, str]:
         """A leaf for the checked CSR, and the intermediate that signed it."""
-        names = request.names if isinstance(identity, AgentIdentity) else ()
+        names = request.names
         hosts = [it.value for it in names if isinstance(it, x509.DNSName)]
         for host in hosts:  # Vault would split at a comma, and sign names that nobody checked
             if not _HOST_NAME.fullmatch(host):

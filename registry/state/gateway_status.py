@@ -1,0 +1,58 @@
+"""Gives API gateways and their routes a status when they are read."""
+
+from __future__ import annotations
+
+from functools import cached_property
+
+from msgspec.structs import replace
+
+from lictor.connect.discovery import gateway_binding as binding
+from lictor.connect.discovery.compiler import protocol_of
+from lictor.connect.discovery.gateway_entries import (
+    API_GATEWAY,
+    TCP_ROUTE,
+    AnyRoute,
+    APIGateway,
+    Condition,
+    HTTPRoute,
+    ResourceReference,
+    TCPRoute,
+)
+from lictor.registry.model.records import AnyConfigEntry
+
+from .mesh_config import ViewEntries
+from .view import View
+
+
+class Statuses:
+    """Computes statuses through a view, so that a blocking query notices their changes."""
+
+    def __init__(self, view: View) -> None:
+        self._view = view
+        self._table = view.state.config_entries
+
+    def added_to(self, entry: AnyConfigEntry) -> AnyConfigEntry:
+        """``entry`` with its current status, if its kind has one."""
+        if isinstance(entry, APIGateway):
+            status = binding.gateway_status(entry, self._tcp_routes, self._exists)
+        elif isinstance(entry, HTTPRoute | TCPRoute):
+            rivals = self._tcp_routes if isinstance(entry, TCPRoute) else ()
+            status = binding.route_status(entry, self._acceptance(entry), self._gateway, rivals)
+        else:
+            return entry
+        return replace(entry, status=status)
+
+    @cached_property
+    def _tcp_routes(self) -> list[TCPRoute]:
+        found = self._view.by(self._table, "kind", TCP_ROUTE)
+        return [each for each in found if isinstance(each, TCPRoute) and each.services]
+
+    def _acceptance(self, route: AnyRoute) -> Condition:
+        return binding.acceptance(route, lambda name: protocol_of(ViewEntries(self._view), name))
+
+    def _gateway(self, name: str) -> APIGateway | None:
+        found = self._view.get(self._table, (API_GATEWAY, name.lower()))
+        return found if isinstance(found, APIGateway) else None
+
+    def _exists(self, reference: ResourceReference) -> bool:
+        return self._view.get(self._table, (reference.kind, reference.name.lower())) is not None
