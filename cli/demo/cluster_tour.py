@@ -7,8 +7,9 @@ from typing import Final
 
 import msgspec
 
-from lictor.cli.console.errors import AgentError
+from lictor.cli.console.errors import AgentError, Failure
 from lictor.cli.console.terminal import echo, echo_styled
+from lictor.registry.model.history import HistoryStatus
 from lictor.runtime.system import SystemClock
 
 from .cluster import DEFAULT_DNS, DEFAULT_HTTP
@@ -18,6 +19,7 @@ from .narrator import say, show
 from .topology import APPS, LOOPBACK, MEMBERS, SERVERS
 
 KEY: Final = "demo/leader-killed"
+SETTING: Final = "demo/api/timeout"
 
 
 class ClusterTour:
@@ -102,6 +104,24 @@ class ClusterTour:
             lambda: scene.are_found("api", expected),
             HEALTH_TIMEOUT,
         )
+
+    def roll_back(self) -> None:
+        """Overwrite a key by mistake, find the write in its history, and undo it."""
+        scene = self.scene
+        scene.title(
+            "A bad change is rolled back",
+            "The servers keep the history of every key, so the old value is one command away.",
+        )
+        scene.wait_for("the history to begin", self._has_history, LEADER_TIMEOUT)
+        scene.run("kv put", SETTING, "2s")
+        (good,) = scene.client.get(f"/v1/kv/{SETTING}").decode(list[_Entry])
+        scene.run("kv put", SETTING, "2ms")
+        scene.run("kv history", SETTING)
+        scene.run("kv rollback", f"-to={good.index}", SETTING)
+        scene.run("kv get", SETTING)
+        (restored,) = scene.client.get(f"/v1/kv/{SETTING}").decode(list[_Entry])
+        if restored.value != good.value:
+            raise Failure(f"{SETTING} does not have its old value again.")
 
     def kill_leader(self) -> None:
         """Kill the leader, keep writing, and restart it."""
@@ -200,12 +220,20 @@ class ClusterTour:
             return False
         return expected == {one.name for one in nodes} == {one.name for one in members}
 
+    def _has_history(self) -> bool:
+        return self.scene.client.get("/v1/lictor/history").decode(HistoryStatus).enabled
+
     def _write(self, value: str) -> bool:
         client = self.scene.client
         try:
             return bool(client.put(f"/v1/kv/{KEY}", body=value.encode()).value())
         except AgentError:
             return False
+
+
+class _Entry(msgspec.Struct, frozen=True):
+    value: bytes = msgspec.field(name="Value")
+    index: int = msgspec.field(name="ModifyIndex")
 
 
 class _Node(msgspec.Struct, frozen=True):

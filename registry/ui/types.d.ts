@@ -286,6 +286,44 @@ interface Roots {
     | null;
 }
 
+// -- history
+
+interface Revision {
+  Index: number;
+  Time: string;
+  Accessor: string;
+  Action: string;
+  Purged?: boolean;
+  KV?: KVEntry;
+  Entry?: ConfigEntry;
+}
+
+interface RollbackPlan {
+  To: number;
+  Changes: { Key: string; Current: KVEntry | null; Restored: KVEntry | null; Purged?: boolean }[];
+}
+
+interface StatusChange {
+  Time: string;
+  Node: string;
+  CheckID: string;
+  ServiceID: string;
+  Previous: string;
+  Status: string;
+  Output: string;
+}
+
+interface AuditRecord {
+  Seq: number;
+  Index: number;
+  Time: string;
+  Accessor: string;
+  Address: string;
+  Operation: string;
+  Objects: string[];
+  Outcome: string;
+}
+
 // -- operations
 
 interface Server {

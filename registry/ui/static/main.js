@@ -10,6 +10,8 @@ import { aclRecord } from "./views/acl/record.js";
 import { certificates } from "./views/certificates.js";
 import { configEntry, configList, createConfigEntry } from "./views/config.js";
 import { doctor } from "./views/doctor.js";
+import { audit } from "./views/history/audit.js";
+import { configHistory } from "./views/history/config.js";
 import { instance } from "./views/instance.js";
 import { createIntention, intention } from "./views/intentions/detail.js";
 import { explain } from "./views/intentions/explain.js";
@@ -41,6 +43,8 @@ const ROUTES = [
   ["config", configList],
   ["config/create", createConfigEntry],
   ["config/:/:", configEntry],
+  ["config/:/:/history", configHistory],
+  ["audit", audit],
   ["proxies", proxies],
   ["certificates", certificates],
   ["servers", servers],

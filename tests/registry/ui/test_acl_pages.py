@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from playwright.sync_api import expect
 from support.browser import HOSTILE, new_tab
 from support.demo_cluster import demo_cluster
+from support.polling import wait_for
 
 pytestmark = pytest.mark.acceptance
 
@@ -37,6 +38,8 @@ def demo(context, tmp_path_factory):
         demo.put("acl/role", {"Name": "auditor", "Policies": [{"Name": "reads"}]})
         reader = {"SecretID": READER, "Description": "Reader", "Roles": [{"Name": "auditor"}]}
         demo.put("acl/token", reader)
+        wait_for("history", lambda: demo.get("lictor/history")["Enabled"])
+        demo.put("kv/public/note", b"a pin")
         demo.put("kv/public/note", b"a needle")
         demo.put("kv/private/note", b"another needle")
         demo.put("connect/intentions/exact?source=web&destination=api", {"Action": "allow"})
@@ -120,6 +123,11 @@ def test_a_read_only_token_sees_its_part_and_changes_nothing(tab, demo):
         tab.open(path)
         tab.shows(text, f"Read-only: needs {needs}:write")
         tab.lacks("Delete")
+    tab.open("kv/public/note/edit?history")
+    tab.shows("- a pin", "+ a needle")
+    tab.lacks("Roll back")
+    tab.open("audit")
+    tab.shows("Access denied")
     tab.open("kv/private/note/edit")
     tab.shows("Access denied", "key:read")
     tab.open("kv/public/note/edit?edit")

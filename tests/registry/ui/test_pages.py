@@ -58,6 +58,8 @@ def demo(context, tmp_path_factory):
     with demo_cluster(tmp_path_factory.mktemp("demo"), mesh=True, arguments=[links]) as demo:
         for entry in ENTRIES:
             demo.put("config", entry)
+        wait_for("history", lambda: demo.get("lictor/history")["Enabled"])
+        demo.put("kv/app/db/host", b"localhost")
         for key, value in KEYS.items():
             demo.put(f"kv/{quote(key)}", value)
         for name, status in (("shop", "critical"), (HOSTILE, "warning")):
@@ -107,6 +109,9 @@ PAGES = {
     "kv-key": ("kv/app/settings.json/edit", '"retries": 3', "Modify index"),
     "kv-edit": ("kv/app/settings.json/edit?edit", "lictor kv put -cas"),
     "kv-empty": ("kv/nothing/", "No keys here", "lictor kv put nothing/greeting"),
+    "kv-history": ("kv/app/db/host/edit?history", "- localhost", "+ db.service.consul"),
+    "timeline": ("services/shop/timeline", "added→critical", HOSTILE),
+    "audit": ("audit?filter=kv-set", "kv/app/db/host", "changed"),
     "intentions": ("intentions", "1 HTTP permission", HOSTILE),
     "intention": ("intentions/default:web:default:shop", "web → shop", "/cart*"),
     "intention-edit": ("intentions/exact?source=web&destination=shop&edit", "config write"),
@@ -289,6 +294,56 @@ def test_a_key_with_dots_for_a_folder_is_not_taken_for_another(tab, demo):
     tab.confirm("Delete")
     tab.shows("No keys here")
     assert value_of(demo, "victim") == b"safe"
+
+
+def test_a_deleted_key_is_rolled_back_unless_it_changes_meanwhile(tab, demo):
+    demo.put("kv/limit", b"10")
+    demo.put("kv/limit", b"0")
+    demo.call("DELETE", "kv/limit")
+    tab.open("kv/limit/edit")
+    tab.click("History")
+    first = tab.main.get_by_role("button", name="Roll back to this")
+    expect(first).to_have_count(2)
+    first.last.click()
+    expect(tab.dialog).to_contain_text("limit is created again+ 10")
+    demo.put("kv/limit", b"5")
+    tab.confirm("Roll back")
+    expect(tab.dialog).to_contain_text("Not rolled back")
+    tab.confirm("Cancel")
+    expect(first).to_have_count(3)
+    first.last.click()
+    expect(tab.dialog).to_contain_text("- 5+ 10")
+    tab.confirm("Roll back")
+    tab.shows("Modify index")
+    assert value_of(demo, "limit") == b"10"
+
+
+def test_a_folder_is_rolled_back(tab, demo):
+    demo.put("kv/release/a", b"old")
+    good = demo.get("kv/release/a")[0]["ModifyIndex"]
+    demo.put("kv/release/a", b"new")
+    demo.put("kv/release/b", b"added")
+    tab.open("kv/release/")
+    tab.click("Roll back")
+    tab.field("Roll back to").fill(str(good))
+    tab.click("Review")
+    expect(tab.dialog).to_contain_text("release/b is deleted")
+    tab.run_command()
+    assert (value_of(demo, "release/a"), value_of(demo, "release/b")) == (b"old", None)
+
+
+def test_intentions_are_rolled_back_as_a_config_entry(tab, demo):
+    path = "connect/intentions/exact?source=web&destination=mail"
+    for action in ("allow", "deny"):
+        demo.put(path, {"Action": action})
+    tab.open("config/service-intentions/mail")
+    tab.click("History")
+    tab.click("Roll back to this")
+    expect(tab.dialog).to_contain_text("nothing known breaks")
+    expect(tab.dialog.locator("ins").first).to_contain_text("allow")
+    tab.confirm("Roll back")
+    tab.shows("modify index")
+    assert demo.get(path)["Action"] == "allow"
 
 
 def test_a_config_entry_is_created_edited_and_deleted(tab, demo):

@@ -29,6 +29,7 @@ const MENU = {
     ["servers", "Servers", "r"],
     ["doctor", "Doctor", "d"],
     ["acls", "Access control", "a"],
+    ["audit", "Audit log", "l"],
   ],
 };
 const PAGES = Object.values(MENU).flat();

@@ -6,12 +6,12 @@ const MAX_CELLS = 4_000_000;
 /** @typedef {{sign: " " | "-" | "+", text: string}} Line */
 
 /**
- * @param {string} before
- * @param {string} after
+ * @param {string | null} before Null has no line, unlike the empty text.
+ * @param {string | null} after
  * @returns {Line[]}
  */
 export function diffLines(before, after) {
-  const [old, next] = [before.split("\n"), after.split("\n")];
+  const [old, next] = [before?.split("\n") ?? [], after?.split("\n") ?? []];
   const shorter = Math.min(old.length, next.length);
   let head = 0;
   while (head < shorter && old[head] === next[head]) head++;

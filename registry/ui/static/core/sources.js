@@ -66,6 +66,28 @@ export const configEntry = (kind, name) => ({
   needs: "service:read",
 });
 
+/** @type {(subject: string, limit: number, needs: string) => Source<Revision[]>} */
+export const revisions = (subject, limit, needs) => ({
+  path: `lictor/history/${subject}`,
+  query: { limit },
+  exact: true,
+  needs,
+});
+
+/** @type {(name: string, limit: number) => Source<StatusChange[]>} */
+export const timeline = (name, limit) => ({
+  path: `lictor/history/health/${name}`,
+  query: { limit },
+  needs: "service:read and node:read",
+});
+
+/** @type {(after: string, limit: number) => Source<AuditRecord[]>} */
+export const audit = (after, limit) => ({
+  path: "lictor/audit",
+  query: { after, limit },
+  needs: "acl:read and operator:read",
+});
+
 /** @type {Source<Traffic>} */
 export const traffic = { path: "lictor/traffic", needs: "service:read" };
 

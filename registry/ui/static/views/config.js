@@ -1,9 +1,9 @@
 /** Config entries: the list, one entry, and its editor. */
 
-import { conflict } from "../components/conflict.js";
+import { conflict } from "../components/diff.js";
 import { cancelTo, confirm, field, form, select, textarea, toast } from "../components/form.js";
 import { ifWritable, live, once } from "../components/live.js";
-import { button, code, heading, link, linkButton } from "../components/page.js";
+import { button, code, heading, link, linkButton, tabs } from "../components/page.js";
 import { empty } from "../components/states.js";
 import { choice, matching, results, toolbar } from "../components/table.js";
 import { parseExact, read, request } from "../core/api.js";
@@ -41,7 +41,7 @@ const KINDS = Object.keys(TEMPLATES).map((kind) => [kind, kind]);
 const addressOf = (entry, query = {}) => to(["config", entry.Kind, entry.Name], query);
 
 /** @param {ConfigEntry} entry */
-function asText({ CreateIndex, ModifyIndex, ...entry }) {
+export function asText({ CreateIndex, ModifyIndex, ...entry }) {
   return JSON.stringify(entry, null, 2);
 }
 
@@ -106,14 +106,45 @@ export function configList(signal) {
   ];
 }
 
+/**
+ * The ACL resource that a write of an entry needs.
+ * @param {string} kind
+ * @param {string} name
+ * @returns {[string, string]}
+ */
+export function permissionFor(kind, name) {
+  if (kind === "service-intentions") return ["intention", name];
+  return [/^service-/.test(kind) ? "service" : "mesh", name];
+}
+
+/**
+ * @param {string} kind
+ * @param {string} name
+ * @param {"Entry" | "History"} tab
+ * @param {Child} [actions]
+ */
+export function entryHeading(kind, name, tab, actions) {
+  return [
+    heading(name, {
+      parents: [
+        ["Config entries", to(["config"])],
+        [kind, to(["config"], { status: kind })],
+      ],
+      actions,
+    }),
+    tabs(
+      [
+        ["Entry", to(["config", kind, name])],
+        ["History", to(["config", kind, name, "history"])],
+      ],
+      tab,
+    ),
+  ];
+}
+
 /** @type {View} */
 export function configEntry(signal, Kind, Name) {
   const source = sources.configEntry(Kind, Name);
-  /** @type {import("../components/page.js").Link[]} */
-  const parents = [
-    ["Config entries", to(["config"])],
-    [Kind, to(["config"], { status: Kind })],
-  ];
   const missing = () =>
     empty("Config entry not found", link("Create it", to(["config", "create"], { kind: Kind, name: Name })));
   if (hasParam("edit")) {
@@ -121,7 +152,7 @@ export function configEntry(signal, Kind, Name) {
       const entry = await read(source, signal);
       return entry ? editor(textarea(asText(entry), 20), entry) : missing();
     };
-    return [heading(Name, { parents }), once(signal, source.needs, build)];
+    return [entryHeading(Kind, Name, "Entry"), once(signal, source.needs, build)];
   }
 
   /** @type {ConfigEntry | null} */
@@ -130,16 +161,12 @@ export function configEntry(signal, Kind, Name) {
     linkButton("Edit", addressOf({ Kind, Name }, { edit: true })),
     button("Delete", () => shown && confirmDelete(signal, shown), "danger"),
   ];
-  const resource = Kind === "service-intentions" ? "intention" : /^service-|-gateway$/.test(Kind) ? "service" : "mesh";
   const ofService = /^service-/.test(Kind) && Name !== "*";
   return [
-    heading(Name, {
-      parents,
-      actions: [
-        ofService && linkButton("Routing", to(["services", Name, "routing"])),
-        ifWritable(signal, [resource, Name], actions),
-      ],
-    }),
+    entryHeading(Kind, Name, "Entry", [
+      ofService && linkButton("Routing", to(["services", Name, "routing"])),
+      ifWritable(signal, permissionFor(Kind, Name), actions),
+    ]),
     live(signal, [source], (entry) => {
       shown = entry;
       return entry ? code(`JSON · modify index ${entry.ModifyIndex}`, asText(entry)) : missing();

@@ -12,6 +12,7 @@ import { settings } from "../core/session.js";
 import { lictor } from "../core/shell.js";
 import * as sources from "../core/sources.js";
 import { dns } from "./dns.js";
+import { timeline } from "./history/timeline.js";
 import { intentionsOf } from "./intentions/list.js";
 import { routing } from "./routing.js";
 import { serviceTopology } from "./topology/page.js";
@@ -23,6 +24,7 @@ const TABS = [
   ["routing", "Routing", routing],
   ["intentions", "Intentions", intentionsOf],
   ["dns", "DNS", dns],
+  ["timeline", "Timeline", timeline],
 ];
 
 /** @type {View} */

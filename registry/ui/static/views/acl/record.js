@@ -1,7 +1,7 @@
 /** One token, policy or role: viewing, creating, editing and deleting it. */
 
 import { mono, tags, time } from "../../components/badges.js";
-import { conflict } from "../../components/conflict.js";
+import { conflict } from "../../components/diff.js";
 import { cancelTo, confirm, form, toast } from "../../components/form.js";
 import { ifWritable, live, once } from "../../components/live.js";
 import { button, code, copyButton, facts, heading, linkButton } from "../../components/page.js";

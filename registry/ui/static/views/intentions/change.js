@@ -65,11 +65,21 @@ export function saveCommand(entry, source) {
   return lictor("intention create", flags, source.Name, entry.Name);
 }
 
+/**
+ * What replacing the destination's entry would change. A draft without sources deletes it.
+ * @param {ConfigEntry} draft
+ * @returns {Promise<Plan>}
+ */
+export function planOf(draft) {
+  const options = draft.Sources?.length ? { body: [draft] } : { body: [], query: { delete: draft.Name } };
+  return request("POST", "lictor/intentions/plan", options);
+}
+
 /** @param {Plan} plan */
 const broken = (plan) => plan.Changes.filter((change) => change.Effect.includes("break")).length;
 
 /** @param {Plan} plan */
-function report(plan) {
+export function report(plan) {
   if (!plan.Judged)
     return notice("info", "The proxies have seen no traffic to this destination, so nothing known breaks.");
   const flows = count(plan.Judged, "observed flow");
@@ -102,9 +112,7 @@ function report(plan) {
  */
 export async function review(signal, entry, name, source) {
   const draft = drafted(entry, name, source);
-  const options = draft.Sources.length ? { body: [draft] } : { body: [], query: { delete: entry.Name } };
-  /** @type {Plan} */
-  const plan = await request("POST", "lictor/intentions/plan", options);
+  const plan = await planOf(draft);
   const verb = source ? "Save" : "Delete";
   confirm(signal, `${verb} ${name} → ${entry.Name}?`, {
     detail: report(plan),

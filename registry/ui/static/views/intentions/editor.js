@@ -1,6 +1,6 @@
 /** The form of an intention. */
 
-import { conflict } from "../../components/conflict.js";
+import { conflict } from "../../components/diff.js";
 import { cancelTo, field, form, input, option, row, uniqueID } from "../../components/form.js";
 import { read } from "../../core/api.js";
 import { h, replace } from "../../core/dom.js";

@@ -1,6 +1,6 @@
 /** Creates and edits a key, with check-and-set. */
 
-import { conflict } from "../../components/conflict.js";
+import { conflict } from "../../components/diff.js";
 import { cancelTo, checkbox, field, form, input, option, textarea, toast } from "../../components/form.js";
 import { notice } from "../../components/states.js";
 import { fitsInURL } from "../../core/api.js";

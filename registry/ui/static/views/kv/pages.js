@@ -3,7 +3,7 @@
 import { mono } from "../../components/badges.js";
 import { confirm, toast } from "../../components/form.js";
 import { ifWritable, live, once } from "../../components/live.js";
-import { button, code, facts, heading, link, linkButton } from "../../components/page.js";
+import { button, code, facts, heading, link, linkButton, tabs } from "../../components/page.js";
 import { empty } from "../../components/states.js";
 import { toolbar } from "../../components/table.js";
 import { fitsInURL } from "../../core/api.js";
@@ -13,6 +13,7 @@ import { count } from "../../core/format.js";
 import { hasParam, navigate, navigation, param } from "../../core/location.js";
 import { lictor } from "../../core/shell.js";
 import * as sources from "../../core/sources.js";
+import { folderRollback, keyHistory } from "../history/kv.js";
 import { editor } from "./editor.js";
 import { search } from "./search.js";
 import { addressOf, isFolder, parentOf, readKey, remove, removeFolder } from "./store.js";
@@ -27,6 +28,7 @@ export function kv(signal, ...path) {
   if (last === "create") return create([...path.slice(0, -1), ""].join("/"));
   const name = param("key") || (last === "edit" && path.length > 1 ? path.slice(0, -1) : path).join("/");
   if (!isFolder(name)) return key(signal, name);
+  if (hasParam("rollback")) return [heading("Roll back", { parents: trail(name) }), folderRollback(signal, name)];
   return hasParam("create") ? create(name) : folder(signal, name);
 }
 
@@ -84,7 +86,13 @@ function folder(signal, prefix) {
     heading(prefix.slice(parent.length) || "Key/Value", {
       parents: prefix ? trail(parent) : [],
       actions: [
-        prefix && ifWritable(signal, ["key", prefix], button("Delete folder", askToDelete, "danger")),
+        prefix &&
+          ifWritable(
+            signal,
+            ["key", prefix],
+            button("Delete folder", askToDelete, "danger"),
+            linkButton("Roll back", addressOf(prefix, { rollback: true })),
+          ),
         linkButton("Create", addressOf(prefix, { create: true }), "primary"),
       ],
     }),
@@ -96,8 +104,18 @@ function folder(signal, prefix) {
 /** @type {View} */
 function key(signal, name) {
   const parent = parentOf(name);
-  const title = (/** @type {Child} */ actions) =>
-    heading(name.slice(parent.length), { parents: trail(parent), actions });
+  const title = (/** @type {Child} */ actions) => [
+    heading(name.slice(parent.length), { parents: trail(parent), actions }),
+    fitsInURL(name) &&
+      tabs(
+        [
+          ["Value", addressOf(name)],
+          ["History", addressOf(name, { history: true })],
+        ],
+        hasParam("history") ? "History" : "Value",
+      ),
+  ];
+  if (hasParam("history")) return [title(null), keyHistory(signal, name)];
   const missing = () =>
     empty("Key not found", [
       "It may have been deleted. You can ",

@@ -1,0 +1,53 @@
+/** The history of a config entry, and its rollback. */
+
+import { diff } from "../../components/diff.js";
+import { confirm, toast } from "../../components/form.js";
+import { read } from "../../core/api.js";
+import { navigate, to } from "../../core/location.js";
+import { lictor } from "../../core/shell.js";
+import * as sources from "../../core/sources.js";
+import { asText, deleteEntry, entryHeading, permissionFor, writeEntry } from "../config.js";
+import { planOf, report } from "../intentions/change.js";
+import { limit, revisions } from "./revisions.js";
+
+/**
+ * @param {AbortSignal} signal
+ * @param {string} kind
+ * @param {string} name
+ * @param {number} index
+ */
+async function rollBack(signal, kind, name, index) {
+  const source = sources.configEntry(kind, name);
+  const [current, past] = await Promise.all([read(source), read({ ...source, query: { at: index } })]);
+  const [now, then] = [current && asText(current), past && asText(past)];
+  if (now === then) throw new Error(`Nothing differs from index ${index}.`);
+  const plan = kind === "service-intentions" && (await planOf(past ?? { Kind: kind, Name: name }));
+  confirm(signal, `Roll back ${name} to index ${index}?`, {
+    detail: [
+      plan && report(plan),
+      diff(now, then, past ? "− stored now, + restored" : "It did not exist then, and is deleted"),
+    ],
+    command: lictor("config rollback", { kind, name, to: index }),
+    action: "Roll back",
+    async submit() {
+      const done = past ? await writeEntry(past, current?.ModifyIndex ?? 0) : current && (await deleteEntry(current));
+      if (!done)
+        throw new Error("Not rolled back: the entry has changed since this was shown. Close this and look again.");
+      toast(`Rolled back ${kind} ${name}`);
+      navigate(to(["config", kind, name]));
+    },
+  });
+}
+
+/** @type {View} */
+export function configHistory(signal, kind, name) {
+  return [
+    entryHeading(kind, name, "History"),
+    revisions(signal, {
+      source: sources.revisions(`config/${kind}/${name}`, limit() + 1, "service:read"),
+      permission: permissionFor(kind, name),
+      text: ({ Entry }) => (Entry ? asText(Entry) : null),
+      rollBack: (index) => rollBack(signal, kind, name, index),
+    }),
+  ];
+}

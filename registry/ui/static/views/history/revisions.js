@@ -1,0 +1,91 @@
+/** The revisions of a key or config entry, each with what it changed and a way back to it. */
+
+import { badge, mono, time } from "../../components/badges.js";
+import { diff } from "../../components/diff.js";
+import { live, once } from "../../components/live.js";
+import { button, linkButton } from "../../components/page.js";
+import { empty, writeFailure } from "../../components/states.js";
+import { mayWrite } from "../../core/api.js";
+import { h, replace } from "../../core/dom.js";
+import { here, param, to } from "../../core/location.js";
+
+const STEP = 20;
+const MAX_LIMIT = 1000;
+
+/** @type {Record<string, Tone>} */
+const TONES = { create: "good", update: "info", delete: "bad" };
+
+/** How many revisions or changes the page asks for. */
+export const limit = () => Math.min(Math.max(Math.trunc(Number(param("limit"))) || STEP, 1), MAX_LIMIT - 1);
+
+/** @param {number} found */
+export function showOlder(found) {
+  return (
+    found > limit() &&
+    limit() < MAX_LIMIT - 1 &&
+    h("div", {}, linkButton("Show older", here({ limit: limit() * 4 }), "small"))
+  );
+}
+
+/** @param {string} accessor */
+export function tokenLink(accessor) {
+  return (
+    accessor &&
+    h(
+      "a",
+      { href: to(["acls", "tokens", accessor]), title: accessor },
+      mono(`${accessor.slice(0, 8)}…${accessor.slice(-4)}`),
+    )
+  );
+}
+
+/**
+ * @param {AbortSignal} signal
+ * @param {object} subject
+ * @param {Source<Revision[]>} subject.source With one revision more than `limit()`.
+ * @param {[resource: string, name: string]} subject.permission What a rollback writes.
+ * @param {(revision: Revision) => string | null} subject.text
+ * @param {(index: number) => Promise<void>} subject.rollBack
+ */
+export function revisions(signal, { source, permission, text, rollBack }) {
+  const problem = h("div", { class: "stack" });
+
+  /** @type {(all: Revision[], writable: boolean) => Child} */
+  function list(all, writable) {
+    if (!all.length) return empty("No history", "It has not existed for as long as the servers keep history.");
+    const item = (/** @type {Revision} */ revision, /** @type {number} */ position) => {
+      const { Action, Index, Time, Accessor, Purged } = revision;
+      const previous = all[position + 1];
+      const ask = () =>
+        rollBack(Index).then(
+          () => replace(problem),
+          (error) => replace(problem, writeFailure(error)),
+        );
+      return h(
+        "li",
+        {},
+        h(
+          "div",
+          { class: "spread" },
+          h(
+            "span",
+            { class: "cluster wide" },
+            h("span", {}, badge(Action, TONES[Action]), " ", h("strong", {}, `Index ${Index}`)),
+            h("span", { class: "muted" }, Time ? time(Time) : "before the history begins"),
+            Accessor && h("span", { class: "muted" }, "token ", tokenLink(Accessor)),
+          ),
+          position === 0 ? badge("current") : writable && !Purged && button("Roll back to this", ask, "small"),
+        ),
+        Purged
+          ? h("p", { class: "muted" }, "This value was purged.")
+          : diff(previous ? text(previous) : null, text(revision)),
+      );
+    };
+    return [h("ol", { class: "card items" }, all.slice(0, limit()).map(item)), showOlder(all.length)];
+  }
+
+  return once(signal, source.needs, async () => {
+    const writable = await mayWrite(...permission, signal);
+    return [problem, live(signal, [source], (all) => list(all, writable))];
+  });
+}
