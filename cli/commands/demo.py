@@ -109,6 +109,7 @@ def _show(tour: ClusterTour, plot: str) -> None:
         mesh.start()
     tour.look_up()
     tour.fail_health_check()
+    tour.roll_back()
     if mesh is None:
         tour.kill_leader()
         tour.decide()

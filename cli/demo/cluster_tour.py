@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from http import HTTPStatus
 from typing import Final
 
 import msgspec
 
-from lictor.cli.console.errors import AgentError, Failure
+from lictor.cli.console.errors import AgentError, Failure, Refused
 from lictor.cli.console.terminal import echo, echo_styled
 from lictor.registry.model.history import HistoryStatus
 from lictor.runtime.system import SystemClock
@@ -108,6 +109,13 @@ class ClusterTour:
     def roll_back(self) -> None:
         """Overwrite a key by mistake, find the write in its history, and undo it."""
         scene = self.scene
+        try:
+            self._has_history()
+        except Refused as refused:
+            if refused.status != HTTPStatus.NOT_FOUND:
+                raise
+            say("The agents of -agent-binary keep no history, so there is no rollback to show.")
+            return
         scene.title(
             "A bad change is rolled back",
             "The servers keep the history of every key, so the old value is one command away.",

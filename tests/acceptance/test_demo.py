@@ -18,6 +18,7 @@ STEPS = [
     r"client-2  127\.0\.0\.1:\d+ +alive   client",
     r"1 1 \d+ 7f000001\.addr\.dc1\.consul\.",
     r"\napi\nconsul\ndb\nweb\n",
+    r"Keys rolled back to index \d+: 1\n.*\n2s\n",
     r"server-\d is the new leader; writes waited \d+\.\d s\.\n.*\nyes\n",
     r"Created: web => db \(deny\)",
     r"\nDenied\n",

@@ -27,7 +27,7 @@ async function rollBack(signal, kind, name, index) {
       plan && report(plan),
       diff(now, then, past ? "− stored now, + restored" : "It did not exist then, and is deleted"),
     ],
-    command: lictor("config rollback", { kind, name, to: index }),
+    command: lictor("config rollback", { kind, name, to: index, "modify-index": current?.ModifyIndex }),
     action: "Roll back",
     async submit() {
       const done = past ? await writeEntry(past, current?.ModifyIndex ?? 0) : current && (await deleteEntry(current));
