@@ -425,9 +425,10 @@ _FILTERED_WITHIN: Final = (q.NameServices, q.ListKeys, q.NameKeys)
 """Questions that must be filtered during evaluation: their answers are aggregated or truncated."""
 
 
-_NOT_FILTERED_AFTERWARDS: Final = frozenset(
-    {q.Near, q.At, q.Filtered, q.WithToken, q.ListKeys, q.NameKeys, q.ReadOperations, q.ReadRights}
-)
+_NOT_FILTERED_AFTERWARDS: Final = frozenset({
+    q.Near, q.At, q.Filtered, q.WithToken, q.ListKeys, q.NameKeys, q.SearchKeys, q.ReadOperations,
+    q.ReadRights,
+})  # fmt: skip
 """Questions for which ACLs can do more than filter the answer."""
 
 

@@ -68,6 +68,7 @@ ROWS = (
     Row("topology around a service", "topology?service=svc-0250", "p95"),
     Row("500 proxies", "proxies", "500 proxies"),
     Row("servers", "servers", "Raft index"),
+    Row("audit log", "audit", "500 records"),
     Row("doctor", "doctor", "Passed"),
 )
 
