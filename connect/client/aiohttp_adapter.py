@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final
 
 import aiohttp
 from aiohttp import web
 from aiohttp.client_proto import ResponseHandler
+from multidict import CIMultiDict
 from typing_extensions import override
 
-from lictor.connect.proxy.http.inbound import DENIED
+from lictor.connect.proxy.http.inbound import DENIED, OVER_LIMIT
+from lictor.connect.proxy.policy.rbac import Admission
+from lictor.connect.proxy.policy.retries import RATE_LIMITED
 from lictor.runtime.interfaces import Listener
 from lictor.runtime.tls_context import HTTP1, client_context
 
@@ -57,9 +61,21 @@ class MeshConnector(aiohttp.TCPConnector):
         return protocol
 
 
+def _refusal(admission: Admission) -> web.Response:
+    """The response of a sidecar to a request that is not allowed."""
+    status = admission.status
+    if admission.location:
+        return web.Response(status=status, headers={"Location": admission.location})
+    if status == HTTPStatus.TOO_MANY_REQUESTS:
+        return web.Response(status=status, text=OVER_LIMIT, headers={RATE_LIMITED: "true"})
+    text = DENIED if status == HTTPStatus.FORBIDDEN else admission.reason
+    return web.Response(status=status, text=text)
+
+
 async def serve_app(mesh: Mesh, app: web.Application, host: str, port: int) -> Listener:
     """Serve ``app`` in the mesh, authorizing each request; a denied request gets 403.
 
+    The ``mesh`` entry's request normalization and the service's rate limits apply.
     A handler gets the caller from ``mesh.peer_of(request.transport)``, and the headers of JWT
     providers as from a sidecar. The app must not have been
     started; it is cleaned up when the ``async with`` block of ``mesh`` ends.
@@ -71,11 +87,13 @@ async def serve_app(mesh: Mesh, app: web.Application, host: str, port: int) -> L
         if transport is None:
             raise Unwelcome("the connection has ended")
         stream = transport.get_extra_info("ssl_object")
-        admission = mesh.permit(stream, request.method, request.raw_path, request.headers)
+        headers = mesh.kept_headers(request.headers)
+        admission = mesh.permit(stream, request.method, request.raw_path, CIMultiDict(headers))
         if not admission.allowed:
-            return web.Response(status=403, text=DENIED)
+            return _refusal(admission)
         if admission.tokens is not None:
-            headers = admission.tokens.forwarded(tuple(request.headers.items()))
+            headers = admission.tokens.forwarded(headers)
+        if admission.tokens is not None or len(headers) != len(request.headers):
             request = request.clone(headers=headers)
         response: web.StreamResponse = await handler(request)
         return response

@@ -12,6 +12,8 @@ import structlog
 from prometheus_client.registry import CollectorRegistry
 
 from lictor.connect.ca.spiffe import ServiceIdentity
+from lictor.connect.discovery.config_entries import RequestNormalization
+from lictor.connect.discovery.request_normalization import Rejection, kept_headers, normalize
 from lictor.connect.intentions import paths
 from lictor.connect.intentions.flows import TCP, Flows
 from lictor.connect.intentions.permissions import AMBIGUOUS, AMBIGUOUS_FIELD, Request
@@ -126,31 +128,48 @@ class MeshListener:
     ) -> Admission:
         """Authorize one HTTP request from the peer of ``stream``, the connection's ``ssl_object``.
 
-        ``path`` is as received; it is normalized as a sidecar would, and its query is read only
-        for a JWT, whose claims the result has. If
-        permissions match on paths, an ambiguous path is denied, and so is one with dot or empty
-        segments, because the framework routes by the raw path. Ambiguous headers are denied
-        likewise.
+        ``path`` is as received; it is normalized as a sidecar would, by the ``mesh`` entry too, and
+        its query is read only for a JWT, whose claims the result has. If permissions match on
+        paths, an ambiguous path is denied, and so is one whose segments are changed by
+        normalization, because the framework routes by the raw path. Ambiguous headers are denied
+        likewise, and so are those that permissions match on but :meth:`kept_headers` drops. An
+        allowed request counts against the service's rate limits.
+
+        A request that is not allowed should be answered with the ``status`` of the result.
 
         Raises:
             Unwelcome: it is not a mesh stream.
         """
-        source = _peer(stream).service
+        source, state = _peer(stream).service, self._state
         try:
-            target = paths.read(path, method=method)
+            sent = paths.read(path, method=method, lenient=True)
         except paths.BadTarget as error:
             return Admission(allowed=False, reason=str(error))
-        rbac = self._state.rbac
-        if (target.ambiguous or target.moved) and rbac.looks_at_paths(source):
+        given = tuple(headers.items())  # a multidict yields every value
+        result = normalize(self._normalization(), method, given, sent)
+        if isinstance(result, Rejection):
+            reason, location = result
+            status = 307 if location else 400
+            return Admission(allowed=False, reason=reason, status=status, location=location)
+        kept, target = result
+        rbac, rewritten = state.rbac, target.as_written != sent.as_written
+        if (target.ambiguous or target.moved or rewritten) and rbac.looks_at_paths(source):
             return Admission(allowed=False, reason=AMBIGUOUS)
-        request = Request(method=method, path=target.path, headers=_together(headers))
-        if rbac.has_ambiguous_header(source, request.headers):
+        dropped = {name.lower().replace("_", "-") for name, _ in set(given) - set(kept)}
+        if rbac.has_ambiguous_header(source, kept) or not dropped.isdisjoint(rbac.fields(source)):
             return Admission(allowed=False, reason=AMBIGUOUS_FIELD)
-        now = self._state.runtime.clock.wall()
-        tokens = rbac.jwt.tokens(target.text, tuple(headers.items()), now=now) if rbac.jwt else None
+        request = Request(method=method, path=target.path, headers=_together(kept))
+        clock = state.runtime.clock
+        tokens = rbac.jwt.tokens(target.text, kept, now=clock.wall()) if rbac.jwt else None
         admission = rbac.permit(source, request, tokens)
         self._note(source, admission, HTTP, request)
+        if admission.allowed and (why := state.limiter.refusal(request, clock.now())):
+            return Admission(allowed=False, reason=why, verdict=admission.verdict, status=429)
         return admission
+
+    def kept_headers(self, headers: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+        """The headers of a request that the ``mesh`` entry lets the application see."""
+        return kept_headers(self._normalization(), tuple(headers.items()))
 
     def peer_of(self, connection: asyncio.StreamWriter | asyncio.BaseTransport) -> ServiceIdentity:
         """The identity of the peer.
@@ -169,6 +188,9 @@ class MeshListener:
             stream.revoke(f"{self._state.service} has left the mesh")
 
     # -- internals ---------------------------------------------------------------------------------
+
+    def _normalization(self) -> RequestNormalization | None:
+        return self._state.snapshot.mesh.http.incoming.request_normalization
 
     def _admission(self, source: str, *, requests: bool) -> Admission:
         rbac = self._state.rbac
@@ -201,10 +223,10 @@ class MeshListener:
         )
 
 
-def _together(headers: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+def _together(headers: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
     """Join repeated headers (RFC 9110, section 5.3), so that no value hides another."""
     found: dict[str, str] = {}
-    for name, value in headers.items():  # a multidict yields every value
+    for name, value in headers:
         name = name.lower()
         found[name] = f"{found[name]},{value}" if name in found else value
     return tuple(found.items())

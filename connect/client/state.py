@@ -15,7 +15,9 @@ import msgspec
 import structlog
 
 from lictor.connect.ca.spiffe import ServiceIdentity
+from lictor.connect.discovery.config_entries import InstanceRateLimits
 from lictor.connect.proxy.io import epoll
+from lictor.connect.proxy.policy.rate_limit import RateLimiter
 from lictor.connect.proxy.policy.rbac import RBACFilter
 from lictor.connect.proxy.policy.upstream import EndpointSelector
 from lictor.connect.proxy.tls.contexts import (
@@ -68,6 +70,7 @@ class MeshState:
         self.runtime = runtime
         self.bounds = bounds
         self.rbac = RBACFilter(Policy(), service)
+        self.limiter = RateLimiter(InstanceRateLimits())
         self.on_policy: Callable[[], None] = lambda: None
         self._followed: OrderedDict[Name, float] = OrderedDict()
         """Per upstream, the time until which missing endpoints may still arrive."""
@@ -207,6 +210,8 @@ class MeshState:
         if before is None or snapshot.policy != before.policy:
             self.rbac = RBACFilter(snapshot.policy, self.service)
             self.on_policy()
+        if snapshot.native_rate_limits != self.limiter.limits:
+            self.limiter = RateLimiter(snapshot.native_rate_limits)
         for upstream in snapshot.upstreams:
             ways = self._ways.get((upstream.name, upstream.datacenter), {})
             for order in set(ways) - set(orders(upstream)):

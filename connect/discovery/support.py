@@ -113,6 +113,13 @@ NAMESPACE: Final = _row(
 )
 _row(_RESOLVER, "`Subsets`, `Redirect`, `Failover`, `ConnectTimeout`, `RequestTimeout`")
 _row(_RESOLVER, "`LoadBalancer`, `PrioritizeByLocality`")
+NO_LOCALITY: Final = _row(
+    _RESOLVER,
+    "`PrioritizeByLocality` for a caller without a `Locality`",
+    IGNORED,
+    IGNORED,
+    "this caller has no `Locality`; a native service never has one",
+)
 PEAK_EWMA: Final = _row(
     _RESOLVER, "the policy `peak_ewma`", envoy=IGNORED, note="`least_request` is used"
 )
@@ -273,6 +280,13 @@ def in_chain(chain: Chain, protocol: str) -> Iterator[Use]:
     for target in chain.targets.values():
         if target.external:
             yield Use(EXTERNAL_SNI, f"service-defaults/{target.service}: ExternalSNI")
+
+
+def without_locality(chain: Chain) -> Iterator[Use]:
+    """The further uses in ``chain`` for a caller whose locality is unknown."""
+    for target in chain.targets.values():
+        if (wanted := target.prioritize_by_locality) and wanted.mode == "failover":
+            yield Use(NO_LOCALITY, f"PrioritizeByLocality of {target.service}")
 
 
 def _in_legs(legs: Iterable[RouteDestination | Split | None], where: str) -> Iterator[Use]:

@@ -13,7 +13,12 @@ import msgspec
 
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.chain import Chain, Node, Target
-from lictor.connect.discovery.config_entries import AccessLogs, MeshSettings, TransparentProxy
+from lictor.connect.discovery.config_entries import (
+    AccessLogs,
+    InstanceRateLimits,
+    MeshSettings,
+    TransparentProxy,
+)
 from lictor.connect.intentions.jwt_config import JWTProvider
 
 from . import agent_responses as api
@@ -262,7 +267,7 @@ def assemble(
     mutual_tls, expose = spec.settings.mutual_tls_mode, spec.settings.expose
     if mutual_tls == PERMISSIVE and not mesh.allow_enabling_permissive_mutual_tls:
         mutual_tls = "strict"
-    checks = responses.exposed_checks
+    checks, limits = responses.exposed_checks, service.rate_limits.instance_level
     caller = Caller(roots.trust_domain, datacenter, spec.locality, spec.settings.mesh_gateway.mode)
     return Snapshot(
         version=version,
@@ -302,6 +307,7 @@ def assemble(
         agent_address=checks.agent_address,
         access_logs=spec.settings.access_logs or AccessLogs(),
         max_request_headers_kb=int(number(spec.config, "max_request_headers_kb", 0)),
+        native_rate_limits=InstanceRateLimits() if spec.public else limits,
     )
 
 

@@ -291,3 +291,5 @@ class Snapshot(Part, frozen=True):
     access_logs: AccessLogs = AccessLogs()
     max_request_headers_kb: int = 0
     """The limit on the head of an HTTP request, on every listener; 0 is the default."""
+    native_rate_limits: InstanceRateLimits = InstanceRateLimits()
+    """The service's limits if there is no ``public`` listener, which otherwise has them."""

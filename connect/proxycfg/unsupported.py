@@ -11,7 +11,7 @@ from lictor.connect.discovery import support
 from lictor.connect.discovery.support import DataPlane, Support, Use
 
 from .settings import Config, block, number
-from .snapshot import Snapshot
+from .snapshot import Locality, Snapshot
 
 PROXY_NUMBERS: Final = (
     "bind_port", "local_connect_timeout_ms", "local_request_timeout_ms", "local_idle_timeout_ms",
@@ -50,6 +50,8 @@ def _uses(snapshot: Snapshot) -> Iterator[Use]:
         yield from support.in_config(upstream.config, where)
         if upstream.chain is not None:
             yield from support.in_chain(upstream.chain, upstream.protocol)
+            if snapshot.locality == Locality():
+                yield from support.without_locality(upstream.chain)
         if any(cluster.mesh_gateway for cluster in upstream.clusters.values()):
             yield Use(support.MESH_GATEWAY, f"{where}MeshGateway.Mode")
 

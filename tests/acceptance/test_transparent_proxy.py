@@ -155,6 +155,13 @@ def test_a_virtual_address_reaches_what_intentions_allow(mesh):
     assert mesh.call("127.0.0.1", 15001) == ""
 
 
+def test_a_manual_virtual_address_is_mapped_until_it_is_withdrawn(mesh):
+    for addresses, expected in (([OUTSIDE], "8080 sidecar"), ([], "9090 direct")):
+        body = {"ServiceName": "api", "ManualVIPs": addresses}
+        mesh.back(mesh.agent.put, "/v1/internal/service-virtual-ip", body)
+        mesh.until(expected, OUTSIDE, OUTSIDE_PORT)
+
+
 def test_running_it_again_replaces_the_rules_and_exposed_ports_are_left_out(mesh):
     rules = mesh.front.run("iptables -t nat -S")
     assert rules.count("-A PREROUTING") == 1

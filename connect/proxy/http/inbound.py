@@ -10,6 +10,7 @@ import msgspec
 
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.config_entries import InstanceRateLimits
+from lictor.connect.discovery.request_normalization import Rejection, normalize
 from lictor.connect.intentions.paths import Target
 from lictor.connect.intentions.permissions import AMBIGUOUS, AMBIGUOUS_FIELD, Request
 from lictor.connect.proxy.policy.circuit_breaker import CircuitBreaker
@@ -26,7 +27,6 @@ from lictor.connect.proxycfg.snapshot import HTTP, Address, Public
 from . import stats
 from .headers import client_certificate, forwarded
 from .interfaces import DEFAULT_TIMEOUTS, NO_TIMEOUT, Refused, Route, Served, Timeouts
-from .normalization import normalize
 from .parser import RequestHead
 from .pool import Attempt, Key, Pool
 
@@ -81,6 +81,13 @@ class Application:
         return PlainDialer(self._state.io, Address(host=host, port=port, path=path), ready, failed)
 
 
+def _rejected(rejection: Rejection) -> Refused:
+    reason, location = rejection
+    if location:
+        return Refused(307, "", "redirected", reason, (("Location", location),))
+    return Refused(400, reason, "malformed", reason)
+
+
 class InboundRequests:
     """The :class:`~.interfaces.Side` of one inbound connection."""
 
@@ -112,10 +119,11 @@ class InboundRequests:
         assert state.snapshot is not None, "a connection was accepted without a configuration"
         mesh = state.snapshot.mesh.http
         if (settings := mesh.incoming.request_normalization) is not None:
-            result = normalize(settings, head, target)
-            if isinstance(result, Refused):
-                return result
-            head, target = result
+            result = normalize(settings, head.method, head.headers, target)
+            if isinstance(result, Rejection):
+                return _rejected(result)
+            headers, target = result
+            head = msgspec.structs.replace(head, headers=headers)
         path = target.as_written
         if (target.raw or target.ambiguous) and state.rbac.looks_at_paths(self._source):
             if target.ambiguous:

@@ -32,6 +32,10 @@ class Admission(msgspec.Struct, frozen=True):
     """``None`` if the policy is stale and the proxy fails closed."""
     tokens: Tokens | None = None
     """The request's JWTs, if the service's intentions name a provider."""
+    status: int = 403
+    """The HTTP status with which a native service answers a request that is not allowed."""
+    location: str = ""
+    """With the status 307: the target of the redirect."""
 
     @property
     def claims(self) -> dict[str, Mapping[str, Any]]:

@@ -31,7 +31,11 @@ class Scene(NamedTuple):
 
     async def deny(self):
         """Return when ``api`` knows that ``web`` may not call it any more."""
-        self.agent.set(MATCH, {"api": [rule("web", "api", "deny")]})
+        await self.tell(MATCH, {"api": [rule("web", "api", "deny")]})
+
+    async def tell(self, path, answer):
+        """Return when ``api`` has its agent's new ``answer``."""
+        self.agent.set(path, answer)
         state = self.api._state
         assert await state._next(state.runtime.clock.now() + 10)
 
@@ -42,15 +46,18 @@ def authority():
 
 
 @asynccontextmanager
-async def api_and_web(authority, *rules, default_allow=False):
+async def api_and_web(authority, *rules, default_allow=False, entries=()):
     """A session of ``web``, and an app that ``api`` serves."""
     runtime = system_runtime()
     api_agent = agent_of("api", authority, rules=rules, default_allow=default_allow)
     web_agent = agent_of("web", authority, others=["api"])
+    for name, entry in dict(entries).items():
+        api_agent.set(f"/v1/config/{name}", entry)
 
     async def hello(request):
         caller = api.peer_of(request.transport).service
-        return http.Response(text=f"{caller} asked for {request.path}")
+        seen = {"Seen": ",".join(name for name in request.headers if "_" in name)}
+        return http.Response(text=f"{caller} asked for {request.path}", headers=seen)
 
     app = http.Application()
     app.router.add_route("*", "/{path:.*}", hello)
@@ -83,6 +90,48 @@ async def test_requests_are_routed_and_authorized_one_by_one(authority):
                 assert (response.status, await response.text()) == (403, "RBAC: access denied")
         async with session.get("http://api.dc1.mesh:1234/") as response:
             assert response.status == 200
+
+
+SLASHES, UNDERSCORES = "PathWithEscapedSlashesAction", "HeadersWithUnderscoresAction"
+
+
+@pytest.mark.parametrize(
+    ("settings", "path", "status", "header"),
+    [
+        ({}, "/a", 200, ("Seen", "X_User")),
+        ({UNDERSCORES: "DROP_HEADER"}, "/a", 200, ("Seen", "")),
+        ({UNDERSCORES: "REJECT_REQUEST"}, "/a", 400, None),
+        ({SLASHES: "REJECT_REQUEST"}, "/a%2Fb", 400, None),
+        ({SLASHES: "KEEP_UNCHANGED"}, "/a%2Fb", 200, None),
+        ({SLASHES: "UNESCAPE_AND_REDIRECT"}, "/a%2Fb?c", 307, ("Location", "/a/b?c")),
+        ({SLASHES: "UNESCAPE_AND_FORWARD"}, "/a%2Fb", 403, None),  # the app routes by the raw path
+        ({"InsecureDisablePathNormalization": True}, "/%61dmin", 200, None),
+    ],
+)
+async def test_the_mesh_entry_normalizes_requests(authority, settings, path, status, header):
+    entries = {"mesh/mesh": {"HTTP": {"Incoming": {"RequestNormalization": settings}}}}
+    url = aiohttp.client.URL(f"http://api.mesh{path}", encoded=True)
+    async with (
+        api_and_web(authority, READS, entries=entries) as (_, session),
+        session.get(url, headers={"X_User": "eve"}, allow_redirects=False) as response,
+    ):
+        assert response.status == status
+        assert header is None or header in response.headers.items()
+
+
+async def test_allowed_requests_count_against_the_rate_limits(authority):
+    async def get(path):
+        async with session.get(f"http://api.mesh{path}") as response:
+            return response.status, response.headers.get("x-envoy-ratelimited")
+
+    limits = {"RateLimits": {"InstanceLevel": {"RequestsPerSecond": 1, "RequestsMaxBurst": 2}}}
+    entries = {"service-defaults/api": limits}
+    async with api_and_web(authority, READS, entries=entries) as (scene, session):
+        found = [await get(path) for path in ("/admin", "/admin", "/a", "/a")]
+        assert found == [(403, None), (403, None), (200, None), (200, None)]
+        assert (429, "true") in [await get("/a") for _ in range(20)]
+        await scene.tell("/v1/config/service-defaults/api", {})
+        assert await get("/a") == (200, None)
 
 
 async def test_no_header_hides_behind_another_of_its_name(authority):

@@ -11,6 +11,7 @@ from collections import Counter, defaultdict
 from contextlib import asynccontextmanager
 from functools import cache
 from random import Random
+from types import SimpleNamespace
 from urllib.parse import urlencode
 
 import msgspec
@@ -22,6 +23,7 @@ from meshworld.world import APP, PUBLIC, Peer, World, client_context, snapshot
 from msgspec.structs import replace
 from support.soak import SOAK
 
+from lictor.connect.discovery.config_entries import MeshSettings
 from lictor.connect.proxycfg import builder
 from lictor.connect.proxycfg.agent_responses import IntentionEntry
 from lictor.connect.proxycfg.snapshot import Policy, Public
@@ -201,3 +203,51 @@ async def test_worker_explanation_and_check_agree_with_the_named_rule_and_withou
     assert len(seen) == 12, seen
     assert min(seen.values()) >= POLICIES // 5, seen
     assert seen["turned"] > POLICIES * CALLS // 5
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"MergeSlashes": True},
+        {"InsecureDisablePathNormalization": True},
+        *({"HeadersWithUnderscoresAction": each} for each in ("DROP_HEADER", "REJECT_REQUEST")),
+        *(
+            {"PathWithEscapedSlashesAction": each}
+            for each in (
+                "KEEP_UNCHANGED", "REJECT_REQUEST", "UNESCAPE_AND_REDIRECT", "UNESCAPE_AND_FORWARD",
+            )
+        ),
+    ],
+)  # fmt: skip
+async def test_worker_and_explanation_agree_under_request_normalization(settings):
+    permissions = [
+        {"Action": "deny", "HTTP": {"PathPrefix": "/admin/"}},
+        {"Action": "deny", "HTTP": {"Header": [{"Name": "X-Role", "Exact": "guest"}]}},
+        {"Action": "allow", "HTTP": {"PathPrefix": "/"}},
+    ]
+    rule = SimpleNamespace(source="web", destination="db", action="", permissions=permissions)
+    mesh = {"HTTP": {"Incoming": {"RequestNormalization": settings}}}
+    sidecars = Sidecars()
+    world = sidecars.http
+    async with api_of(default_allow=False) as api:
+        await api.client.request("PUT", "/v1/config", json.dumps({"Kind": "mesh", **mesh}).encode())
+        sidecars.enforce(await api.write(SimpleNamespace(rules=[rule], default_allow=False)))
+        world.change(mesh=msgspec.convert(mesh, MeshSettings))
+        for path, headers in (
+            *(
+                (each, ())
+                for each in ("/a", "//admin/", "/%61dmin/", "/admin%2F", "/a%2Fb", "/%z")
+            ),
+            ("/a", (("X_Role", "guest"),)),
+        ):
+            sent = SimpleNamespace(method="GET", path=path, headers=headers)
+            said = await api.explain(SimpleNamespace(source="web", sent=sent))
+            peer = Peer(world, world.io.call(PUBLIC), context_of("web")).go_on(4)
+            fields = "".join(f"{name}: {value}\r\n" for name, value in headers)
+            peer.say(f"GET {path} HTTP/1.1\r\nHost: db\r\n{fields}\r\n".encode())
+            asked = [end for end in world.applications if end.read()]
+            for end in asked:
+                end.send(FINE)
+            peer.go_on(2)
+            enforced = (bool(asked), world.told[-1].access.reason)
+            assert enforced == (said["Allowed"], said["Reason"]), (path, headers)

@@ -162,3 +162,13 @@ def test_the_protocol_and_its_rate_limits_arrive_together():
     entry = {"Protocol": "http", "RateLimits": {"InstanceLevel": {"RequestsPerSecond": 1}}}
     ((snapshot, status),) = after((DEFAULTS, entry))
     assert (snapshot.public.protocol, status.unsupported) == ("http", ())
+
+
+def test_a_caller_without_a_locality_is_told_that_it_cannot_prefer_one():
+    answer = chain("db")
+    answer["Chain"]["Targets"]["db.default.dc1"]["PrioritizeByLocality"] = {"Mode": "failover"}
+    placed = registration() | {"Locality": {"Region": "north", "Zone": "a"}}
+    (_, unplaced), (_, later) = after((CHAIN, answer), (REGISTRATION, placed))
+    (message,) = unplaced.unsupported
+    assert message.startswith("PrioritizeByLocality of db has no effect")
+    assert later.unsupported == ()

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from lictor.connect.discovery.config_entries import MeshHTTP, RequestNormalization
+from lictor.connect.discovery.request_normalization import Rejection, normalize
 from lictor.connect.intentions import match as rules
 from lictor.connect.intentions import paths, permissions
 from lictor.connect.intentions.jwt_authn import Authenticator, Tokens
 from lictor.connect.intentions.permissions import Request as HTTPAsked
 from lictor.registry.acl.auth.provider_keys import load_key_set
+from lictor.registry.compat import mapstructure
 from lictor.registry.compat.url import quoted
 from lictor.registry.errors import Refused
 from lictor.registry.http.routing.errors import bad_request
@@ -63,7 +66,7 @@ async def explain_intention(request: Request) -> Reply:
     request.require("intentions", about.destination, "read")
     answer = await read_matching(request, about.destination, about.destination_ns)
     found = await matching_intentions(request, answer, about.destination_ns, about.destination)
-    asked, ambiguous = _asked(request)
+    asked, ambiguous, rejected = await _asked(request)
     deciding = [rule for rule in found if rules.is_about(rule, about.source_ns, about.source)][:1]
     tokens, unloaded = await _tokens(request, deciding, asked)
     verdict = await request.offload(  # it may compile thousands of regular expressions
@@ -78,7 +81,7 @@ async def explain_intention(request: Request) -> Reply:
         destination_ns=about.destination_ns,
         jwt_refusal=tokens.refusal if tokens else None,
     )
-    refusal = _refusal(verdict.rule, asked, ambiguous=ambiguous)
+    refusal = rejected or _refusal(verdict.rule, asked, ambiguous=ambiguous)
     considered = [
         Considered(
             rule=rule,
@@ -127,11 +130,14 @@ async def _tokens(
     return authenticator.tokens(asked.path, asked.headers, now=runtime.clock.wall()), unloaded
 
 
-def _asked(request: Request) -> tuple[HTTPAsked | None, bool]:
-    """The request as a sidecar sees it (``None`` for TCP), and whether its path is ambiguous."""
+async def _asked(request: Request) -> tuple[HTTPAsked | None, bool, str]:
+    """The request as a sidecar sees it (``None`` for TCP), and whether its path is ambiguous.
+
+    The third value is the reason if the ``mesh`` entry rejects or redirects it.
+    """
     query = request.query
     if not query.any("path", "method", "header"):
-        return None, False
+        return None, False, ""
     headers = []
     for text in query.all("header"):
         name, colon, value = text.partition(":")
@@ -140,10 +146,25 @@ def _asked(request: Request) -> tuple[HTTPAsked | None, bool]:
         headers.append((name.strip(), value.strip()))
     method, path = query.get("method").upper() or "GET", query.get("path") or "/"
     try:
-        target = paths.read(path, method=method)
+        target = paths.read(path, method=method, lenient=True)
     except paths.BadTarget as error:
         raise bad_request(f"a sidecar would reject the path {quoted(path)}: {error}") from error
-    return HTTPAsked(method=method, path=target.text, headers=tuple(headers)), target.ambiguous
+    result = normalize(await _normalization(request), method, tuple(headers), target)
+    if isinstance(result, Rejection):
+        return HTTPAsked(method=method, path=path, headers=tuple(headers)), False, result.reason
+    kept, target = result
+    return HTTPAsked(method=method, path=target.text, headers=kept), target.ambiguous, ""
+
+
+async def _normalization(request: Request) -> RequestNormalization | None:
+    mesh = (await request.server.read(ReadConfigEntry("mesh", "mesh"))).value
+    if mesh is None or not mesh.http:
+        return None
+    try:
+        http = mapstructure.decode(mesh.http, MeshHTTP, strict=False)
+    except mapstructure.Undecodable as error:  # earlier releases stored the block unchecked
+        raise Refused(f"the mesh entry is invalid: {error}") from error
+    return http.incoming.request_normalization
 
 
 def _refusal(rule: rules.Rule | None, asked: HTTPAsked | None, *, ambiguous: bool) -> str:
