@@ -627,6 +627,8 @@ def is_filtered(question: q.Question, value: object, shown: object) -> bool:
     """Whether ``shown``, the result of :func:`filter_answer`, lacks an item of ``value``."""
     if isinstance(value, NodeServiceList) and value.node is None:
         return False
+    if isinstance(value, QueryMatch) and isinstance(shown, QueryMatch):
+        return len(shown.nodes) < len(value.nodes)
     if isinstance(question, _NESTED_LISTS):
         return shown != value
     return isinstance(value, list | dict) and isinstance(shown, Sized) and len(shown) < len(value)

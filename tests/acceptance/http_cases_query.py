@@ -171,7 +171,7 @@ STORIES = [
         ("GET", "/v1/query/pq-x/execute?index=x"),
         ("GET", "/v1/query/pq-x/execute?cached&consistent"),
         ("GET", "/v1/query?dc=nowhere"),
-        ("GET", "/v1/query?ns=x"),
+        ("GET", "/v1/query?ns=default"),
         ("GET", "/v1/query/x?dc=nowhere"),
         ("OPTIONS", "/v1/query"),
         ("OPTIONS", "/v1/query/x"),

@@ -188,8 +188,14 @@ def test_three_durations_of_entries_are_numbers_unless_text_is_asked_for():
             chain = (await user.get(f"/discovery-chain/web{query}"))["Chain"]
             (policy,) = chain["Nodes"][chain["StartNode"]]["LoadBalancer"]["HashPolicies"]
             assert (policy["CookieConfig"], "Default" in chain) == ({"TTL": ttl}, False)
-        async with user.session() as sidecar, sidecar.get("/v1/discovery-chain/web") as response:
-            assert b'"TTL":"2s"' in await response.read()
+        go, cli = {"User-Agent": "Go-http-client/1.1"}, {"User-Agent": "lictor-cli"}
+        async with user.session() as session:
+            for path, released in (("discovery-chain", {}), ("config/service-resolver", cli)):
+                for query in ("", "?stale", "?cached"):
+                    # often enough for each cache to hold a response for the other client
+                    for headers, ttl in ((released, b'"2s"'), (go, b"2000000000")) * 4:
+                        async with session.get(f"/v1/{path}/web{query}", headers=headers) as got:
+                            assert b'"TTL":' + ttl in await got.read(), (path, query)
 
     play(story)
 
@@ -237,6 +243,9 @@ def test_exported_services_are_listed_and_peering_is_refused_by_name():
             ("PUT", "/catalog/register", {**NODE, "Partition": "x"}, "admin partitions"),
             ("PUT", "/session/create", {"Namespace": "x"}, "namespaces"),
             ("PUT", "/txn?ns=x", [], "Namespaces"),
+            ("GET", "/query?ns=x", b"", "Namespaces"),
+            ("POST", "/query?ns=x", {"Service": {"Service": "a"}}, "Namespaces"),
+            ("GET", "/query/q/execute?ns=x", b"", "Namespaces"),
             ("GET", "/health/service/web?peer=east", b"", '"peer" - cluster peering is not built'),
             ("PUT", "/kv/k?partition=x", b"v", '"partition" - admin partitions'),
         ):
@@ -266,14 +275,19 @@ def test_a_token_learns_what_it_lacks_and_that_a_list_was_cut():
         for name in ("web", "db"):
             await user.register(name)
             await user.put(f"/kv/{name}", b"v")
+            await user.ask("POST", "/query", {"Name": name, "Service": {"Service": name}})
         session = (await user.put("/session/create", {"Node": "n", "NodeChecks": []}))["ID"]
         empty = (await user.put("/acl/token", {}))["SecretID"]
         await user.guest(NODES + reading("web") + 'key "web" { policy = "read" }')
         for at in ("s0", "c", "s0", "c"):  # the second time from caches
-            for path in ("/catalog/services", "/health/service/db", "/kv/?keys", "/catalog/node/n"):
+            for path in (
+                "/catalog/services", "/health/service/db", "/kv/?keys", "/catalog/node/n",
+                "/query/db/execute", "/query/db/execute?stale", "/query/db/execute?cached",
+            ):  # fmt: skip
                 cut = [await is_cut(user, at, token, path) for token in (GUEST, empty, "", ROOT)]
                 assert cut == [True, True, False, False], (at, path)
             assert not await is_cut(user, at, GUEST, "/health/service/web")
+            assert not await is_cut(user, at, GUEST, "/query/web/execute")
         said = (await refused(user, "PUT", "/kv/db", token=GUEST))[1]
         accessor = (await user.get("/acl/token/self", token=GUEST))["AccessorID"]
         assert said.endswith(f"AccessorID '{accessor}' lacks permission 'key:write' on \"db\"")

@@ -98,13 +98,13 @@ class Executed(Record, frozen=True, kw_only=True):
     consistency_level: str
 
 
-@route("GET", "/v1/query", acl="query:read", blocking=True, namespaced=False)
+@route("GET", "/v1/query", acl="query:read", blocking=True)
 def list_queries(_: Request) -> Question:
     """List prepared queries."""
     return ListQueries()
 
 
-@route("POST", "/v1/query", acl="query:write", namespaced=False)
+@route("POST", "/v1/query", acl="query:write")
 def create_query(request: Request) -> Propose:
     """Create a prepared query and return its ID."""
     body = _body(request)
@@ -117,7 +117,7 @@ def create_query(request: Request) -> Propose:
     return Propose(command, lambda made: Reply.of({"ID": made}))
 
 
-@one("GET", "/v1/query/{query}", acl="query:read", blocking=True, namespaced=False)
+@one("GET", "/v1/query/{query}", acl="query:read", blocking=True)
 def read_query(request: Request) -> Ask:
     """Read a prepared query by ID, as a list."""
     check_datacenter(request.query, request.config.datacenter)
@@ -143,7 +143,7 @@ def _unknown(request: Request) -> StatusError:
     )
 
 
-@one("PUT", "/v1/query/{query}", acl="query:write", namespaced=False)
+@one("PUT", "/v1/query/{query}", acl="query:write")
 async def replace_query(request: Request) -> Reply:
     """Update a prepared query."""
     body = await request.process_body(_body, request, empty_is_null=True)
@@ -155,7 +155,7 @@ async def replace_query(request: Request) -> Reply:
     return Reply()
 
 
-@one("DELETE", "/v1/query/{query}", acl="query:write", namespaced=False)
+@one("DELETE", "/v1/query/{query}", acl="query:write")
 def delete_query(request: Request) -> Propose:
     """Delete a prepared query."""
     check_datacenter(request.query, request.config.datacenter)
@@ -165,7 +165,7 @@ def delete_query(request: Request) -> Propose:
 
 @one(
     "GET", "/v1/query/{query}/execute", acl="service:read", local_acl=True, reads_options=True,
-    cacheable=True, namespaced=False,
+    cacheable=True,
 )  # fmt: skip
 def execute_query(request: Request) -> Reply | Awaitable[Reply]:
     """Execute a prepared query by ID or name."""
@@ -202,9 +202,7 @@ async def _execute_cached(request: Request, *, connect: bool, limit: int) -> Rep
     return replace(reply, headers={**reply.headers, **cache})
 
 
-@one(
-    "GET", "/v1/query/{query}/explain", acl="query:read", reads_options=True, namespaced=False
-)  # fmt: skip
+@one("GET", "/v1/query/{query}/explain", acl="query:read", reads_options=True)
 def explain_query(request: Request) -> Ask:
     """Show a prepared query, by ID or name, with its template rendered."""
     input_limits.NAME.check(len(request.rest), "query")
@@ -242,6 +240,7 @@ def _present_executed(request: Request, found: Found) -> Reply:
         0,
         known_leader=server.known_leader,
         last_contact=_last_contact(request),
+        filtered=execution.filtered,
     )
     headers["X-Consul-Effective-Consistency"] = read.effective
     return replace(reply, headers={**headers, **reply.headers})

@@ -7,6 +7,7 @@ from ipaddress import ip_address
 from typing import Any, Final, TypeAlias, TypeVar
 
 import structlog
+from msgspec.structs import replace
 
 from lictor.registry.errors import MustWait, RegistryError
 from lictor.registry.http.routing.options import fresh_enough
@@ -42,6 +43,7 @@ def run(
     near = request.query.get("near") or ""
     steps = execute(request.rest, caller, connect=connect, near=near)
     server, mode = request.server, mode_of(request)
+    filtered = False
     try:
         step = next(steps)
         while isinstance(step, Question) and mode == "default" and server.may_answer():
@@ -49,10 +51,11 @@ def run(
                 answer = server.ask(step)
             except MustWait:
                 break
+            filtered |= answer.filtered
             step = steps.send(answer.value)
     except StopIteration as end:
-        return present(end.value)
-    return _finish(request, mode, steps, step, present)
+        return present(_marked(end.value, filtered=filtered))
+    return _finish(request, mode, steps, step, present, filtered=filtered)
 
 
 async def _finish(
@@ -61,31 +64,41 @@ async def _finish(
     steps: Steps,
     step: Step,
     present: Callable[[Execution | None], T],
+    *,
+    filtered: bool,
 ) -> T:
     while True:
-        value = await _take(request, mode, step)
+        value, cut = await _take(request, mode, step)
+        filtered |= cut
         try:
             step = steps.send(value)
         except StopIteration as end:
-            return present(end.value)
+            return present(_marked(end.value, filtered=filtered))
 
 
-async def _take(request: Request, mode: Mode, step: Step) -> object:
+def _marked(found: Execution | None, *, filtered: bool) -> Execution | None:
+    return replace(found, filtered=True) if found is not None and filtered else found
+
+
+async def _take(request: Request, mode: Mode, step: Step) -> tuple[object, bool]:
+    """The result of ``step``, and whether ACLs removed part of it."""
     server = request.server
     if isinstance(step, NameDatacenters):
-        return [area.datacenter for area in await server.areas()]
+        return [area.datacenter for area in await server.areas()], False
     if isinstance(step, Elsewhere):
         there = server.for_datacenter(step.datacenter)
         if there is None:
-            return UNREACHABLE
+            return UNREACHABLE, False
         try:
-            return (await there.read(step.question, mode=mode)).value
+            answer = await there.read(step.question, mode=mode)
         except RegistryError as error:
             log.warning(
                 "prepared query failover failed", datacenter=step.datacenter, error=str(error)
             )
-            return UNREACHABLE
-    return (await server.read(step, mode=mode)).value
+            return UNREACHABLE, False
+    else:
+        answer = await server.read(step, mode=mode)
+    return answer.value, answer.filtered
 
 
 def mode_of(request: Request) -> Mode:

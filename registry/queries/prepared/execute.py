@@ -65,6 +65,8 @@ class Execution(msgspec.Struct, frozen=True, kw_only=True):
     """The datacenter that had the result, or the last one tried."""
     failovers: int
     """How many other datacenters and peers were tried."""
+    filtered: bool = False
+    """Whether ACLs hid instances. Set by the driver, which sees the answers."""
 
     def arranged(
         self, order: Callable[[Sequence[CheckServiceNode]], Sequence[CheckServiceNode]]

@@ -234,10 +234,7 @@ async def test_worker_and_explanation_agree_under_request_normalization(settings
         sidecars.enforce(await api.write(SimpleNamespace(rules=[rule], default_allow=False)))
         world.change(mesh=msgspec.convert(mesh, MeshSettings))
         for path, headers in (
-            *(
-                (each, ())
-                for each in ("/a", "//admin/", "/%61dmin/", "/admin%2F", "/a%2Fb", "/%z")
-            ),
+            *((each, ()) for each in ("/a", "//admin/", "/%61dmin/", "/admin%2F", "/a%2Fb", "/%z")),
             ("/a", (("X_Role", "guest"),)),
         ):
             sent = SimpleNamespace(method="GET", path=path, headers=headers)
