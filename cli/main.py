@@ -6,6 +6,7 @@ interpreter startup and one request.
 
 from __future__ import annotations
 
+import gc
 import importlib
 import sys
 import threading
@@ -74,8 +75,10 @@ def main() -> None:
     """The entry point of the ``lictor`` script."""
     prepare_streams()
     threading.excepthook = report_thread
+    gc.freeze()  # the modules hold no garbage, and scanning them takes longer than a request
     code = run(sys.argv[1:])
     finish_streams()
+    gc.freeze()  # the same for the collections at exit
     sys.exit(code)
 
 

@@ -9,7 +9,6 @@ import msgspec
 
 from lictor.cli.api.client import Client, decode
 from lictor.cli.api.settings import Http
-from lictor.cli.console.documents import as_struct, parse_json
 from lictor.cli.console.errors import AgentError, Failure, Refused, error_prefix
 from lictor.cli.console.flags import BOOL, TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, read_data, read_text, to_json, wants_json
@@ -322,6 +321,9 @@ def import_(agent: Client, args: tuple[str, ...], prefix: str) -> None:
 
 def _importable(text: str) -> list[tuple[Exported, bytes]]:
     """The entries of an export or of ``GET /v1/kv``, with their values. Checks all of them."""
+    # Imported lazily, to keep `lictor kv get` fast.
+    from lictor.cli.console.documents import as_struct, parse_json
+
     others = ("LockIndex", "CreateIndex", "ModifyIndex", "Session")
     try:
         listed = msgspec.convert(parse_json(text), list[object])

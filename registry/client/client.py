@@ -73,7 +73,7 @@ from .server_connection import (
     unreachable,
 )
 from .server_list import ServerList
-from .subscriptions import Subscriptions
+from .subscriptions import MAX_COPIES, Subscriptions
 
 log = structlog.get_logger("client")
 
@@ -96,6 +96,9 @@ MAX_CACHED_LENGTH: Final = 4096
 
 FEW_COPIES: Final = 64
 """With this many subscriptions, a question needs two repeats to get another."""
+
+REPEATS_TO_EVICT: Final = 8
+"""The repeats that it needs to replace another subscription."""
 
 MAX_RECENT_READS: Final = 4096
 """Most questions remembered for detecting a repeat."""
@@ -325,8 +328,9 @@ class RemoteServers(WriteAPI):
         if before is None or self._clock.now() - before[0] > REPEAT_WINDOW:
             return False
         # among many keys a second read is often chance, which is not worth a watch
-        is_repeated = before[1] > 1 or len(self.copies) < FEW_COPIES
-        return is_repeated and q.plain_question(question) not in self._synced
+        copies = len(self.copies)
+        needed = 1 if copies < FEW_COPIES else 2 if copies < MAX_COPIES else REPEATS_TO_EVICT
+        return before[1] >= needed and q.plain_question(question) not in self._synced
 
     def _note_read(self, question: q.Question) -> None:
         """Remember a one-off read, so that a repeat gets a subscription."""

@@ -262,7 +262,8 @@ def main(arguments: list[str]) -> int:
     rows = [row for row in ROWS if re.search(options.only, row.name)]
     tables = []
     for scale in (1,) if options.short else (1, 10):
-        plan = {"rounds": rounds, "seconds": seconds, "warm_up": 1 if options.short else seconds}
+        warm_up = 1 if options.short else max(seconds, scale)  # to read all the data twice
+        plan = {"rounds": rounds, "seconds": seconds, "warm_up": warm_up}
         try:
             with deployed(commands, scale) as sides:
                 wanted = rows if scale == 1 else [row._replace(target=None) for row in rows]

@@ -42,7 +42,7 @@ def test_a_group_without_a_subcommand_helps_on_stderr(lictor, words):
     outcome = lictor(*words)
     assert (outcome.code, outcome.stdout) == (1, "")
     assert outcome.stderr.startswith("Usage: lictor kv <subcommand> [options] [args]\n")
-    assert "\n    delete    Delete a key or a prefix\n" in outcome.stderr
+    assert "\n    delete      Delete a key or a prefix\n" in outcome.stderr
 
 
 @pytest.mark.parametrize(
@@ -122,7 +122,8 @@ def test_a_read_imports_only_what_it_needs():
     code = (
         "import sys; from lictor.cli.main import run;"
         "run(['kv', 'get', '-http-addr=127.0.0.1:1', 'x']);"
-        "heavy = {'rich', 'hcl2', 'lark', 'aiohttp', 'asyncio', 'cryptography'};"
+        "heavy = {'rich', 'hcl2', 'lark', 'aiohttp', 'asyncio', 'cryptography', 'dataclasses',"
+        "'encodings.idna', 'lictor.registry.model', 'lictor.registry.config', 'structlog'};"
         "print(sorted(heavy & set(sys.modules)))"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)

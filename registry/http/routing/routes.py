@@ -10,6 +10,7 @@ Invariants
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TypeVar
@@ -168,7 +169,8 @@ class Router:
             endpoint = place.setdefault(key, Endpoint(base, name, suffix))
             assert row.method not in endpoint.methods, f"two rows for {row.method} {row.path}"
             endpoint.methods[row.method] = row
-        self._longest_subtree = max(map(len, self._subtrees), default=0)
+        longest_first = sorted(self._subtrees, key=len, reverse=True)
+        self._longest_subtree = re.compile("|".join(map(re.escape, longest_first)) or "(?!)")
         slashless = {path[:-1] for path in self._subtrees if path.endswith("/")}
         self.lacks_slash = slashless.difference(self._exact).__contains__
         """Whether a path has no exact route, but names a subtree once a slash is added."""
@@ -178,13 +180,12 @@ class Router:
         endpoint = self._exact.get(path)
         if endpoint is not None:
             return Match(endpoint, "")
-        end = path.rfind("/", 0, self._longest_subtree) + 1
-        while end > 0:
-            endpoint = self._subtrees.get(path[:end])
-            if endpoint is not None:
-                for suffix, longer in self._suffixed.get(path[:end], {}).items():
-                    if path.endswith(suffix):
-                        return Match(longer, path[end:].removesuffix(suffix))
-                return Match(endpoint, path[end:])
-            end = path.rfind("/", 0, end - 1) + 1
-        return None
+        found = self._longest_subtree.match(path)
+        if found is None:
+            return None
+        base, rest = found[0], path[found.end() :]
+        if base in self._suffixed:
+            for suffix, longer in self._suffixed[base].items():
+                if path.endswith(suffix):
+                    return Match(longer, rest.removesuffix(suffix))
+        return Match(self._subtrees[base], rest)

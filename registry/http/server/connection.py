@@ -21,6 +21,7 @@ from lictor.registry.errors import RegistryError
 from lictor.registry.http.routing.interfaces import HTTPConfig
 from lictor.registry.http.routing.response import LARGE, Dates, Wire
 
+from .batch import Batch
 from .encode import Streamed, rejection
 from .exchange import Pending, Work, abandon, finished
 from .headers import BadRequest
@@ -51,28 +52,20 @@ class Connection(asyncio.Protocol):
     """One client connection. ``handle`` responds to a request, or starts to."""
 
     __slots__ = (
-        "_address",
-        "_clock",
-        "_drained",
-        "_eof",
-        "_full_since",
-        "_handle",
-        "_limiter",
-        "_linger",
-        "_parser",
-        "_reading",
-        "_request",
-        "_then",
-        "_transport",
-        "_used_at",
-        "_waiting",
-        "_yielded",
-        "head_since",
+        "_address", "_batch", "_clock", "_drained", "_eof", "_full_since", "_handle", "_limiter",
+        "_linger", "_parser", "_reading", "_request", "_scheduled", "_then", "_transport",
+        "_used_at", "_waiting", "head_since",
     )  # fmt: skip
 
     def __init__(
-        self, handle: Callable[[Message], Work], limiter: ConnectionLimiter, *, max_head: int
+        self,
+        handle: Callable[[Message], Work],
+        limiter: ConnectionLimiter,
+        batch: Batch,
+        *,
+        max_head: int,
     ) -> None:
+        self._batch = batch
         self._handle = handle
         self._limiter = limiter
         self._clock = limiter.clock
@@ -92,8 +85,8 @@ class Connection(asyncio.Protocol):
         self._linger: asyncio.TimerHandle | None = None
         """Set after the last response, while input is discarded."""
         self._reading = True
-        self._yielded = False
-        """Whether parsing continues in the next iteration of the event loop."""
+        self._scheduled = False
+        """Whether it waits in the batch to parse more."""
         self._eof = False
         """Whether the client has half-closed the connection."""
         self._used_at = 0.0
@@ -125,11 +118,11 @@ class Connection(asyncio.Protocol):
     @override
     def data_received(self, data: bytes) -> None:
         if self._linger is None:
-            self._parser.buffer += data
-            if len(data) > MAX_BUFFERED:  # the loop would read again at once
-                self._yield()
-            elif not self._yielded:
-                self._serve()
+            buffer = self._parser.buffer
+            buffer += data
+            if len(buffer) > MAX_BUFFERED:
+                self._set_reading(reading=False)
+            self._schedule()
 
     @override
     def eof_received(self) -> bool:
@@ -137,8 +130,7 @@ class Connection(asyncio.Protocol):
         self._eof = True
         if self._linger is not None:
             return False
-        if not self._yielded:
-            self._serve()
+        self._schedule()
         return True
 
     @override
@@ -150,21 +142,21 @@ class Connection(asyncio.Protocol):
         drained, self._drained = self._drained, None
         if drained is not None:
             drained.set()
-            self._yield()
+            self._schedule()
 
     # -- requests ---------------------------------------------------------------------------------
 
     def _serve(self) -> None:
         """Parse and handle the buffered input, as far as I1 and I2 allow."""
-        self._yielded = False
+        self._scheduled = False
         transport, parser = self._transport, self._parser
         if transport is None or self._linger is not None:
             return
         buffer, now = parser.buffer, self._clock.now()
         try:
             while buffer and self._step(transport, now):
-                if buffer and self._clock.now() - now > SLICE:
-                    self._yield()
+                if len(buffer) and self._clock.now() - now > SLICE:
+                    self._schedule()
                     return
         except BadRequest as error:
             self._reject(transport, error.status)
@@ -191,7 +183,7 @@ class Connection(asyncio.Protocol):
             if parser.buffer:
                 parser.read_body(body)
             if not body.complete:
-                body.send, body.resume = transport.write, self._yield
+                body.send, body.resume = transport.write, self._schedule
         work = self._handle(request)
         if type(work) is Wire:
             self._respond(transport, request, work)
@@ -215,35 +207,29 @@ class Connection(asyncio.Protocol):
         request, buffered = self._request, len(self._parser.buffer)
         is_busy = request is not None or self._drained is not None
         if not self._eof:
-            self._set_reading(reading=not (self._yielded or (is_busy and buffered > MAX_BUFFERED)))
+            self._set_reading(reading=not (is_busy and buffered > MAX_BUFFERED))
         elif request is None or self._waiting is None:
             if not (is_busy and buffered):
-                transport.close()
+                self.close()
         elif _LONG_LIVED.search(request.target) or not (
             request.body is None or request.body.complete or buffered
         ):
             transport.close()  # the client has gone, or the body will never end
 
-    def _yield(self) -> None:
-        """Continue to parse in the next iteration of the event loop."""
-        if not self._yielded:
-            self._yielded = True
-            asyncio.get_running_loop().call_soon(self._serve)
-        if self._parser.buffer:
-            self._set_reading(reading=False)
+    def _schedule(self) -> None:
+        """Continue to parse soon."""
+        if not self._scheduled:
+            self._scheduled = True
+            self._batch.serve(self._serve)
 
     def _set_reading(self, *, reading: bool) -> None:
         transport = self._transport
         if reading != self._reading and transport and not (self._eof or transport.is_closing()):
             self._reading = reading
-            if reading:  # not at once: a TLS stream would deliver input from within the call
-                asyncio.get_running_loop().call_soon(self._resume_reading)
+            if reading:
+                transport.resume_reading()
             else:
                 transport.pause_reading()
-
-    def _resume_reading(self) -> None:
-        if self._reading and self._transport is not None and not self._transport.is_closing():
-            self._transport.resume_reading()
 
     def _abandon_request(self) -> None:
         waiting, self._waiting, self._then, self._request = self._waiting, None, None, None
@@ -280,8 +266,8 @@ class Connection(asyncio.Protocol):
         except Exception:
             log.exception("request failed")
             self.abort()
-        if (self._parser.buffer or self._eof or not self._reading) and not self._yielded:
-            self._serve()
+        if self._parser.buffer or self._eof or not self._reading:
+            self._schedule()
 
     def _respond(self, transport: asyncio.Transport, request: Message, wire: Wire) -> None:
         head, body = request.head, request.body
@@ -293,10 +279,12 @@ class Connection(asyncio.Protocol):
             end = b"Connection: keep-alive\r\n\r\n" if head.is_http_1_0 else b"\r\n"
         date = _dates.line(self._clock.wall())
         content = b"" if request.method == "HEAD" else wire.body
-        if len(content) < LARGE:
-            transport.write(b"".join((wire.head, date, wire.tail, end, content)))
-        else:
+        if len(content) >= LARGE:
             transport.writelines((b"".join((wire.head, date, wire.tail, end)), content))
+        elif stays and is_read and not self._parser.buffer:
+            self._batch.write(transport, b"".join((wire.head, date, wire.tail, end, content)))
+        else:
+            transport.write(b"".join((wire.head, date, wire.tail, end, content)))
         self._request = None
         if not (stays and is_read):
             self._answered(transport, request, stays=stays)
@@ -401,4 +389,5 @@ class Connection(asyncio.Protocol):
     def close(self) -> None:
         """Close the connection after flushing buffered output."""
         if self._transport is not None:
+            self._batch.flush()
             self._transport.close()

@@ -34,9 +34,6 @@ from .response_cache import Freshness, ResponseCache
 MIN_WAIT: Final = 0.001
 """The wait in seconds of a blocking query at its deadline, since 0 would mean the default."""
 
-ONE_RECORD: Final = 1
-"""The weight of an answer that cannot be too slow to encode on the event loop."""
-
 DISCOVERY: Final = ("/v1/catalog", "/v1/health")
 """The routes to which ``discovery_max_stale`` applies."""
 
@@ -162,13 +159,8 @@ class Reads:
         if read.mode == "stale":
             server = context.server
             status = (server.known_leader, server.last_contact, answer.filtered, effective)
-        work: Work
-        if answer.weight <= ONE_RECORD and ask.kept:
-            work = self._encode(exchange, ask, answer, status, None)
-            self._responder.count(exchange, work.status)
-        else:
-            build = partial(self._encode, exchange, ask, answer, status, None)
-            work = self._responder.render(exchange, build, answer)
+        build = partial(self._encode, exchange, ask, answer, status, None)
+        work = self._responder.render(exchange, build, answer)
         # local only: our servers do not see changes in other datacenters
         if answer.live and read.plain and ask.kept and not (ask.once or context.is_remote):
             freshness: Freshness = "stale" if read.mode == "stale" else "default"

@@ -31,6 +31,7 @@ from lictor.runtime.admission import AdmissionControl
 from lictor.runtime.interfaces import Listener, Runtime
 from lictor.runtime.rejections import Rejections
 
+from .batch import Batch
 from .connection import Connection
 from .dispatch import Dispatcher
 from .limits import ConnectionLimiter
@@ -152,6 +153,7 @@ class HTTPServer:
                 Connection,
                 self._dispatcher.begin,
                 self.connection_limiter,
+                Batch(),
                 max_head=self._config.max_header_bytes,
             )
             stalled = self.connection_limiter.end_stalled(self._config)

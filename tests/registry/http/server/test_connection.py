@@ -296,7 +296,15 @@ def test_every_header_that_a_handler_reads_is_in_the_key_or_not_for_a_cached_rea
     text = "".join(path.read_text() for path in sources)
     read = set(re.findall(r'headers\.get\(\s*"([\w-]+)"', text))
     tokens = {"X-Consul-Token", "Authorization"}
-    uncached = {"Accept", "Expect", "Host", "Origin", "Sec-Fetch-Site", "X-Forwarded-For"}
+    uncached = {
+        "Accept",
+        "Expect",
+        "Host",
+        "Last-Event-ID",
+        "Origin",
+        "Sec-Fetch-Site",
+        "X-Forwarded-For",
+    }
     assert tokens <= read <= {*VARY, *tokens, *uncached}
 
 
