@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 import msgspec
 
-from lictor.connect.records import MeshGateway, Record
+from lictor.connect.records import GoDuration, MeshGateway, Record
 
 from .config_entries import EnvoyExtension
 from .traffic_entries import (
@@ -49,6 +49,8 @@ class Target(Record, frozen=True, kw_only=True):
     name: str
     """The Envoy cluster name."""
     prioritize_by_locality: PrioritizeByLocality | None = None
+    connect_timeout: GoDuration = GoDuration("")
+    """Since Consul 1.12. Proxies take that of the resolver node."""
 
 
 class ChainRoute(Record, frozen=True, kw_only=True):

@@ -267,12 +267,9 @@ class _Compiler:
         target = self._target(place, resolver)
         if is_failover:
             return target
-        timeout = resolver.connect_timeout if resolver and resolver.connect_timeout else ""
-        timeout = timeout or CONNECT_TIMEOUT
-        wanted = self.overrides.connect_timeout
-        if wanted and not wanted.startswith("-") and wanted != timeout:
+        timeout = self._connect_timeout(resolver)
+        if timeout != _own_timeout(resolver):
             self.customized.add("timeout")
-            timeout = GoDuration(wanted)
         shown = ChainResolver(
             default=resolver is None or _is_default(resolver),
             connect_timeout=timeout,
@@ -284,6 +281,11 @@ class _Compiler:
         return self._add(
             Node(type="resolver", name=place.id, resolver=shown, load_balancer=balancer)
         )
+
+    def _connect_timeout(self, resolver: traffic.ServiceResolver | None) -> GoDuration:
+        wanted = self.overrides.connect_timeout
+        overridden = wanted and not wanted.startswith("-")
+        return GoDuration(wanted) if overridden else _own_timeout(resolver)
 
     def _resolved(self, place: _Place) -> tuple[_Place, traffic.ServiceResolver | None]:
         """Follow redirects and default subsets from ``place``; also return the final resolver."""
@@ -340,6 +342,7 @@ class _Compiler:
             sni=external or sni,
             name=sni,
             prioritize_by_locality=self._locality(resolver),
+            connect_timeout=self._connect_timeout(resolver),
         )
         return place.id
 
@@ -412,6 +415,10 @@ class _Compiler:
         if self.steps + pending > MAX_STEPS:
             message = f'discovery chain "{self.service}" is too large'
             raise NoChain(message)
+
+
+def _own_timeout(resolver: traffic.ServiceResolver | None) -> GoDuration:
+    return resolver.connect_timeout if resolver and resolver.connect_timeout else CONNECT_TIMEOUT
 
 
 def _is_default(resolver: traffic.ServiceResolver) -> bool:

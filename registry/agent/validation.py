@@ -242,8 +242,6 @@ def _port_problems(definition: ServiceDefinition) -> list[str]:
         problems.append("Ports: every port must have a name")
     elif len(names) < len(ports):
         problems.append("Ports: port names must be unique")
-    if len({each.port for each in ports}) < len(ports):
-        problems.append("Ports: port numbers must be unique")
     defaults = [each.port for each in ports if each.default]
     if len(defaults) != 1:
         problems.append("Ports: exactly one port must be the default")

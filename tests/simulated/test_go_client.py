@@ -300,3 +300,50 @@ def test_a_token_learns_what_it_lacks_and_that_a_list_was_cut():
         assert len(denials) == 1  # whether it exists or not
 
     play(story)
+
+
+def test_every_target_of_a_chain_has_its_connect_timeout():
+    async def timeouts(user, method, body=b""):
+        chain = (await user.ask(method, "/discovery-chain/web", body))["Chain"]
+        return {each["Service"]: each["ConnectTimeout"] for each in chain["Targets"].values()}
+
+    async def story(user):
+        failover = {"*": {"Service": "spare"}}
+        await user.entry("service-resolver", "web", ConnectTimeout="33s", Failover=failover)
+        assert await timeouts(user, "GET") == {"web": "33s", "spare": "5s"}
+        override = {"OverrideConnectTimeout": 22 * 10**9, "OverrideMeshGateway": {}}
+        assert await timeouts(user, "POST", override) == {"web": "22s", "spare": "22s"}
+
+    play(story)
+
+
+def test_two_named_ports_may_share_a_number():
+    async def story(user):
+        ports = [PORTS[0], {**PORTS[0], "Name": "metrics", "Default": False}]
+        await user.put("/agent/service/register", {"Name": "web", "Ports": ports})
+        assert (await user.get("/agent/service/web"))["Ports"] == ports
+
+    play(story)
+
+
+def test_an_intention_may_name_the_default_partition():
+    async def story(user):
+        path = "/connect/intentions/exact?source=default/default/web&destination=default/default/db"
+        ends = {"SourcePartition": "default", "DestinationPartition": "default"}
+        await user.put(
+            path, {**ends, "SourceName": "web", "DestinationName": "db", "Action": "deny"}
+        )
+        found = await user.get("/connect/intentions/exact?source=web&destination=db")
+        assert found["Action"] == "deny"
+        await refused(user, "GET", path.replace("source=default", "source=other"))
+
+    play(story)
+
+
+def test_the_bootstrap_ignores_the_token_that_a_client_is_configured_with():
+    async def story(user):
+        for at in ("s0", "c"):
+            said = (await refused(user, "PUT", "/acl/bootstrap", token="unknown", at=at))[1]
+            assert "ACL bootstrap no longer allowed" in said
+
+    play(story)

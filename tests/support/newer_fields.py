@@ -23,6 +23,7 @@ NEWER_FIELDS = (
     ({"NodeName", "Revision", "Server"}, {"PrimaryDatacenter", "BuildDate"}),
     ({"LeafCertTTL", "RotationPeriod"}, {"RootCertTTL"}),
     ({"StartNode"}, {"Default", "AutoVirtualIPs", "ManualVirtualIPs"}),
+    ({"Subset", "SNI"}, {"ConnectTimeout"}),
 )
 """The fields by which an object is recognized, and the fields that it has gained."""
 

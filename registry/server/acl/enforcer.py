@@ -13,6 +13,7 @@ from lictor.registry.errors import NoLeader, PermissionDenied
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import ApplyOperations
 from lictor.registry.model.operator import (
+    BootstrapToken,
     ChangeRings,
     ListPeers,
     ListProxies,
@@ -105,6 +106,8 @@ class ACLEnforcer:
         return self._decide(secret, write)
 
     def _decide(self, secret: str, call: AuthenticatableCall) -> Authorized:
+        if isinstance(call, Operate) and isinstance(call.order, BootstrapToken):
+            return Authorized(call)  # clients send their configured token, which cannot exist yet
         answers = self._replica.machine.answers
         granted: Granted = answers.get(WithToken(ReadRights(), secret, self.settings)).value
         check = PermissionCheck(answers.state, granted.authorizer)

@@ -325,8 +325,9 @@ def ends(request: Request) -> Ends:
 
 
 def _service(text: str, parameter: str = "name") -> tuple[str, str]:
-    """Split the value of ``parameter``, ``name`` or ``namespace/name``, into both."""
-    namespace, slash, name = text.partition("/")
+    """Split the value of ``parameter``, ``[[default/]namespace/]name``, into namespace and name."""
+    partitioned = text.count("/") == 2 and text.startswith("default/")
+    namespace, slash, name = (text.removeprefix("default/") if partitioned else text).partition("/")
     if "/" in name:
         raise StatusError(
             500, f"{parameter} \"{text}\" is invalid: input can contain at most one '/'"
