@@ -385,6 +385,8 @@ class BeginRestore(Command, frozen=True, tag="restore-begin"):
     """Begin a snapshot restore. Each attempt has a new ``id``."""
 
     id: str
+    snapshot_with_history: bool = False
+    """Older servers cannot load such a snapshot, so it is refused while there is one."""
 
 
 class StageRestore(Command, frozen=True, tag="restore-stage"):

@@ -33,6 +33,7 @@ NEW_TYPES: Final[frozenset[str]] = frozenset(
 NEW_FIELDS: Final[dict[str, tuple[str, ...]]] = {
     "ACLToken": ("name",),
     "AuthMethod": ("token_name_format",),
+    "BeginRestore": ("snapshot_with_history",),
     "CASigner": ("provider",),
     "CheckDefinition": (
         "tcp_use_tls",

@@ -51,7 +51,8 @@ class Upload:
         self._file: BinaryIO | None = None
         self._unpacker: Unpacker | None = None
         self.left_out: LeftOut = {}
-        """Set by :meth:`check`."""
+        self.has_history = False
+        """Set by :meth:`check`, like ``left_out``."""
 
     async def feed(self, piece: bytes) -> None:
         """Consume the next bytes.
@@ -106,7 +107,8 @@ class Upload:
             for chunk in chain([first], chunks):
                 loader.feed(chunk)
                 yield True
-            loader.finish()
+            state = loader.finish()
+            self.has_history = bool(state.retention.max_bytes or state.audit.last)
         except ValueError as error:
             raise Damaged(_raft_error(str(error))) from error
 

@@ -173,7 +173,7 @@ class Snapshots:
 
     async def _replicate(self, upload: Upload, origin: Origin) -> None:
         id_ = uuid4(self._runtime.rng)
-        await self._propose(BeginRestore(id_), origin)
+        await self._propose(BeginRestore(id_, upload.has_history), origin)
         under_way: deque[asyncio.Task[object]] = deque()
         count = 0
         try:

@@ -36,7 +36,7 @@ CASES: list[Case] = []
 
 TIMEOUT = 120.0
 UUID = "00000000-1111-2222-3333-444444444444"
-STREAMS = ("/v1/agent/monitor", "/v1/agent/metrics/stream")
+STREAMS = ("/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/lictor/stream")
 BODY = limits.BODY.most - 1000
 VALUES = limits.JSON_VALUES.most - 100
 QUERY = limits.MIB - 1000
@@ -175,6 +175,7 @@ for key, row in ROUTES.items():
     CASES.append(Case(f"URL: {key}", QUERY, partial(longest_url, row), callers, covers))
 
 WITHOUT_BODY = (
+    "PUT /v1/lictor/rollback/kv/{key}",
     "GET /v1/operator/keyring",
     "POST /v1/acl/logout",
     "POST /v1/operator/raft/transfer-leader",
@@ -290,6 +291,7 @@ JSON_FIELDS = {
     "PUT /v1/connect/intentions/{id}": "Action",
     "PUT /v1/coordinate/update": "Segment",
     "PUT /v1/lictor/flows": "[Path",
+    "PUT /v1/lictor/proxies": "Service",
     "PUT /v1/operator/autopilot/configuration": "LastContactThreshold",
     "PUT /v1/operator/keyring": "Key",
     "PUT /v1/query/{query}": "Session",

@@ -14,6 +14,7 @@ from lictor.registry.compat.url import quoted
 from lictor.registry.errors import Refused
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.outcomes import Reply
+from lictor.registry.http.routing.past import at
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.questions import ReadConfigEntry
@@ -118,7 +119,8 @@ async def _tokens(
         return None, ""
     runtime, providers, key_sets, unloaded = request.context.runtime, [], {}, ""
     for name in names:
-        provider = (await request.server.read(ReadConfigEntry("jwt-provider", name))).value
+        question = at(request, ReadConfigEntry("jwt-provider", name))
+        provider = (await request.server.read(question)).value
         if provider is None:
             continue
         providers.append(provider)
