@@ -24,8 +24,8 @@ NUMERIC: Final[dict[type, tuple[str, ...]]] = {
 }
 
 CLI: Final = re.compile("lictor-cli")
-SIDECAR: Final = re.compile(r"Python/\S+ aiohttp/\S+")
-"""The ``User-Agent`` of the built-in proxy, which may keep running while its agent is upgraded."""
+SIDECAR: Final = re.compile(r"lictor-cli|Python/\S+ aiohttp/\S+")
+"""Of the built-in proxy and of native services, which may outlive an upgrade of their agent."""
 
 
 def wants_text(request: Request, user_agent: re.Pattern[str]) -> bool:

@@ -11,6 +11,7 @@ import pytest
 from aiohttp import web as http
 from meshworld.agent import ScriptedAgent
 from meshworld.town import MATCH, Authority, agent_of, health_path, instance, rule
+from support.jwt_issuer import Issuer
 
 from lictor.connect.client import Mesh, MeshConnector, serve_app
 from lictor.runtime.system import system_runtime
@@ -57,7 +58,8 @@ async def api_and_web(authority, *rules, default_allow=False, entries=()):
     async def hello(request):
         caller = api.peer_of(request.transport).service
         seen = {"Seen": ",".join(name for name in request.headers if "_" in name)}
-        return http.Response(text=f"{caller} asked for {request.path}", headers=seen)
+        echoed = {name: request.headers.get(name, "") for name in ("X-User", "Authorization")}
+        return http.Response(text=f"{caller} asked for {request.path}", headers=seen | echoed)
 
     app = http.Application()
     app.router.add_route("*", "/{path:.*}", hello)
@@ -246,3 +248,20 @@ async def test_blocking_sockets_are_refused(authority):
     async with served(authority, echo) as (scene, _):
         with pytest.raises(TypeError, match="not blocking sockets"):
             scene.web.client_context("api").wrap_socket(None)
+
+
+async def test_a_jwt_is_required_and_its_payload_forwarded(authority):
+    issuer = Issuer()
+    provider = issuer.entry(Forwarding={"HeaderName": "X-User"}, CreateIndex=1, ModifyIndex=1)
+    required = rule("web", "api", "allow") | {"JWT": {"Providers": [{"Name": "staff"}]}}
+    async with api_and_web(authority) as (scene, session):
+        scene.agent.set("/v1/config/jwt-provider/staff", provider)
+        scene.agent.set(MATCH, {"api": [required]})
+        state = scene.api._state
+        assert await state._next(state.runtime.clock.now() + 10)
+        for token, status in ((Issuer().token(), 403), ("", 403), (issuer.token(), 200)):
+            headers = {"Authorization": f"Bearer {token}", "X-User": "mine"}
+            async with session.get("http://api.mesh/", headers=headers) as response:
+                assert response.status == status
+        assert response.headers["X-User"] == token.split(".")[1]
+        assert not response.headers["Authorization"]
