@@ -14,7 +14,7 @@ from lictor.registry.model.operator import ReportProxy
 
 from .feed import Feed
 from .local_agent import LocalAgent
-from .status import StreamStatus
+from .status import StreamStatus, shortened
 
 log = structlog.get_logger("xds")
 
@@ -62,4 +62,4 @@ async def report_proxy(
 
 
 def _shortened(problems: list[str]) -> tuple[str, ...]:
-    return tuple(each[:MAX_PROBLEM_LENGTH] for each in problems[:MAX_PROBLEMS])
+    return tuple(shortened(each, MAX_PROBLEM_LENGTH) for each in problems[:MAX_PROBLEMS])

@@ -42,6 +42,8 @@ MAX_TEXT: Final = 1024
 FIRST_REQUEST_TIMEOUT: Final = 10.0
 MAX_CLOSED: Final = 64
 """Streams that the agent closed, kept for the status until their proxy connects again."""
+CLOSED_FOR: Final = 120.0
+"""Seconds after which they are forgotten: a proxy that still runs retries much sooner."""
 
 
 def grpc_server(*, keepalive_interval: float, keepalive_timeout: float) -> Any:
@@ -74,7 +76,7 @@ class XDSServer:
         self._sessions: dict[Feed, list[Session]] = {}
         self._open = 0
         self._metrics.streams.set_function(lambda: self._open)
-        self._closed: dict[str, StreamStatus] = {}
+        self._closed: dict[str, tuple[float, StreamStatus]] = {}
         self._preloading: asyncio.Future[None] | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
 
@@ -111,7 +113,7 @@ class XDSServer:
     def streams(self) -> list[StreamStatus]:
         """The open streams, and those that the agent closed last."""
         found = [each.status() for sessions in self._sessions.values() for each in sessions]
-        found += self._closed.values()
+        found += (each for at, each in self._closed.values() if self._clock.now() < at + CLOSED_FOR)
         return sorted(found, key=lambda each: each.proxy_id)
 
     async def close(self) -> None:
@@ -215,9 +217,9 @@ class XDSServer:
 
     def _note_closed(self, closed: StreamStatus) -> None:
         before = self._closed.pop(closed.proxy_id, None)
-        if before is None or before.errors != closed.errors:  # its client retries
+        if before is None or before[1].errors != closed.errors:  # its client retries
             log.warning("stream closed", proxy=closed.proxy_id, reason=closed.errors[0])
-        self._closed[closed.proxy_id] = closed
+        self._closed[closed.proxy_id] = (self._clock.now(), closed)
         if len(self._closed) > MAX_CLOSED:
             del self._closed[next(iter(self._closed))]
 

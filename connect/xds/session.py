@@ -115,7 +115,7 @@ class Session:
             error = message.error_detail.message
             if self.client.token:  # Envoy may quote a listener, which has the token
                 error = error.replace(self.client.token, "<token>")
-            error = error[:MAX_ERROR]
+            error = status.shortened(error, MAX_ERROR)
         delta = self._stream.delta
         return Request(
             type_url=message.type_url,

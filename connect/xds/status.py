@@ -16,6 +16,14 @@ REJECTED: Final = "rejected"
 CLOSED: Final = "closed"
 
 
+def shortened(error: str, limit: int) -> str:
+    """``error`` on one line, without its middle if it is long: Envoy gives the reason last."""
+    text = " ".join(error.split())
+    return (
+        text if len(text) <= limit else f"{text[: limit // 3]} ... {text[-(limit * 2 // 3 - 5) :]}"
+    )
+
+
 class Rejected(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
     """A resource that the client rejected with a NACK."""
 

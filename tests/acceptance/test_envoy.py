@@ -286,6 +286,50 @@ def test_an_upstream_on_a_unix_socket_with_a_limit_and_outlier_detection(mesh, t
         assert not greeted(stack)
 
 
+def test_queries_host_names_and_the_other_escape_hatches_are_accepted(mesh):
+    names = ("query", "named", "own", "raw")
+    ports = {name: free_port() for name in names}
+    query = json.dumps({"Name": "any-db", "Service": {"Service": "db"}}).encode()
+    assert mesh.agent.request("POST", "/v1/query", query).status == 200
+    db = mesh.agent.get("/v1/agent/service/db-sidecar-proxy")["Port"]
+    named = {"Kind": "connect-proxy", "Service": "p", "Port": db, "Address": "localhost"}
+    named["Proxy"] = {"DestinationServiceName": "named"}
+    raw = {"address": {"socketAddress": {"address": "127.0.0.1", "portValue": ports["raw"]}}}
+    configs = {
+        "own": {"envoy_cluster_json": '{"name": "x", "connectTimeout": "7s"}'},
+        "raw": {"envoy_listener_json": json.dumps(raw | {"filterChains": [{}]})},
+    }
+    upstreams = [
+        {"DestinationName": name, "LocalBindPort": ports[name], "Config": configs.get(name)}
+        for name in names
+    ]
+    upstreams[0] |= {"DestinationType": "prepared_query", "DestinationName": "any-db"}
+    config = {
+        "bind_address": "127.0.0.1",
+        "balance_inbound_connections": "exact_balance",
+        "envoy_listener_tracing_json": '{"randomSampling": {"value": 37}}',
+    }
+    target = {"Target": {"URI": f"127.0.0.1:{free_port()}", "Timeout": "2s"}}
+    authz = {"Config": {"GrpcService": target, "StatusOnError": 402}}
+    extensions = [{"Name": "builtin/ext-authz", "Arguments": authz}]
+    with ExitStack() as stack:
+        stack.callback(mesh.agent.put, "/v1/catalog/deregister", {"Node": "n"})
+        mesh.agent.put("/v1/catalog/register", {"Node": "n", "Address": "::1", "Service": named})
+        stack.callback(
+            register_again(mesh, Upstreams=upstreams, Config=config, EnvoyExtensions=extensions)
+        )
+        wait_for("the query", lambda: outcome(ports["query"], b"") == BANNER)
+        wait_for_status(mesh.api, 402)  # nothing listens at the authorizer's address
+        wait_for(
+            "acceptance", lambda: streams(mesh.agent)["api-sidecar-proxy"]["State"] == "synced"
+        )
+        assert streams(mesh.agent)["api-sidecar-proxy"]["Unsupported"] == []
+        dump = mesh.envoys["api"].ask("/config_dump").decode()
+        for expected in ('"7s"', '"value": 37', "STRICT_DNS", "exact_balance"):
+            assert expected in dump
+        assert outcome(ports["named"], b"") is None  # db's sidecar is not "named"
+
+
 def test_a_path_is_exposed_and_requests_are_logged(mesh, tmp_path):
     port, log = free_port(), tmp_path / "access.log"
     path = {"Path": "/health", "ListenerPort": port, "LocalPathPort": mesh.app.server_port}
