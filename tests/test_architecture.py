@@ -340,7 +340,7 @@ def test_the_lock_names_every_dependency_exactly_once_and_no_host():
     assert all(locked), [line for line, match in zip(lines, locked, strict=True) if not match]
     pinned = [canonical(match[1]) for match in locked if match]
     assert len(pinned) == len(set(pinned))
-    assert names - set(pinned) == set()
+    assert names - set(pinned) <= {"lictor"}  # one extra includes the others
     assert "lictor" not in pinned
 
 

@@ -21,7 +21,7 @@ from lictor.registry.http.routing.interfaces import HTTPConfig, Mode
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.http.server.server import HTTPServer
 from lictor.registry.model.commands import SERVER, AnyCommand, Entry, Origin, RegisterEntity, encode
-from lictor.registry.model.operator import AnyOperatorRequest
+from lictor.registry.model.operator import AnyOperatorRequest, ReportAudit
 from lictor.registry.model.questions import Question
 from lictor.registry.model.records import (
     DEFAULT_WEIGHTS,
@@ -177,7 +177,8 @@ class MemoryServer:
         self.flows.lead()
 
     async def operate(self, order: AnyOperatorRequest) -> Any:
-        self.orders.append(order)
+        if not isinstance(order, ReportAudit):
+            self.orders.append(order)
         result = self.results.get(type(order), NoLeader("No cluster leader"))
         if isinstance(result, Exception):
             raise result

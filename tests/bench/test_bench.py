@@ -261,7 +261,7 @@ def test_dns_is_judged_by_rate_delay_loss_and_writes(rate, changes, verdict):
 def test_sidecars_are_judged_by_consuls():
     sides = {proxy.DIRECT: 900.0, proxy.OURS: 300.0, proxy.THEIRS: 301.0}
     cpu = dict.fromkeys(sides, 7.0)
-    rate = proxy.Column("1 stream", "MB/s", 1.0, sides, cpu)
+    rate = proxy.Column("1 stream", "MB/s", 1.0, sides=sides, cpu=cpu)
     memory = proxy.Column("memory", "MB", sides={proxy.OURS: 40.0, proxy.THEIRS: 20.0})
     assert proxy.missed([rate, memory]) == ["1 stream"]
     lines = proxy.table([rate, memory]).splitlines()

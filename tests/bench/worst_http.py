@@ -262,6 +262,7 @@ JSON_FIELDS = {
     "POST /v1/connect/intentions": "Description",
     "POST /v1/discovery-chain/{service}": "OverrideProtocol",
     "POST /v1/internal/acl/authorize": "[Segment",
+    "PUT /v1/internal/service-virtual-ip": "ServiceName",
     "POST /v1/lictor/intentions/plan": "Kind",
     "POST /v1/operator/keyring": "Key",
     "POST /v1/query": "Session",

@@ -96,8 +96,16 @@ def declared():
     return sorted(found)
 
 
+NOT_METRICS = {
+    "lictor_format",  # a gossip tag
+    "lictor_access_log_service", "lictor_ipv6", "lictor_proxyless", "lictor_service",
+    "lictor_token",  # keys of an xDS node's metadata
+}  # fmt: skip
+
+
 def is_metric_name(node):
-    return isinstance(node, ast.Constant) and str(node.value).startswith("lictor_")
+    text = str(node.value) if isinstance(node, ast.Constant) else ""
+    return text.startswith("lictor_") and text not in NOT_METRICS
 
 
 def _from_call(call):

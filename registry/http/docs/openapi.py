@@ -151,6 +151,7 @@ OTHER_PARAMETERS: Final[Mapping[str, str]] = {
     "seperator": "The same as `separator`.",
     "segment": "A network segment. Only the default one exists.",
     "source-type": "The type of an intention's source. Only `consul` exists.",
+    "dns-san": "DNS names for the leaf of an ingress gateway, separated by commas.",
 }
 """Implemented parameters that the routes' own lists leave out.
 

@@ -61,7 +61,9 @@ class HTTPTransport:
                 self._context = await self._disk.run_aside(self._load_context)
             async with (
                 aiohttp.ClientSession(
-                    timeout=aiohttp.ClientTimeout(total=TIMEOUT), auto_decompress=False
+                    connector=aiohttp.TCPConnector(ssl=self._context or False),
+                    timeout=aiohttp.ClientTimeout(total=TIMEOUT),
+                    auto_decompress=False,
                 ) as session,
                 session.request(
                     method,
@@ -69,7 +71,6 @@ class HTTPTransport:
                     json=body,
                     headers={**headers, "Accept-Encoding": "identity"},
                     allow_redirects=False,
-                    ssl=self._context or True,
                     server_hostname=(config.server_name or None) if is_tls else None,
                 ) as response,
             ):

@@ -69,6 +69,7 @@ def test_every_setting_is_read_into_the_field_of_its_name():
         "bootstrap": "server = true",
         "bootstrap_expect": "server = true",
         "connect": "server = true connect { enabled = true }",
+        "history": "server = true",
     }
     own = {
         "dns_config.recursor_strategy": '"random"',

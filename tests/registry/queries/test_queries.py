@@ -41,7 +41,7 @@ def test_every_question_has_a_row():
         if isinstance(kind, type) and issubclass(kind, q.Question) and kind is not q.Question
     }
     assert set(ASK) == declared
-    assert set(RESULTS) == declared - {q.Filtered, q.Near, q.WithToken}
+    assert set(RESULTS) == declared - {q.At, q.Filtered, q.Near, q.WithToken}
 
 
 def test_instances_come_by_node_and_id_in_any_letter_case(log):

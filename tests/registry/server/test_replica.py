@@ -13,6 +13,8 @@ SECOND = 1_000_000_000
 class Leader:
     """A Raft member that commits what it is proposed at once; ``times`` are those of its log."""
 
+    is_leader = True
+
     def __init__(self, runtime, machine):
         self.times = []
         self._machine = machine

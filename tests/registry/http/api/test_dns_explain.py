@@ -41,7 +41,7 @@ async def test_a_name_is_explained(agent):
     ("parameters", "size"), [("&bufsize=1232", 1232), ("&transport=tcp&bufsize=9", 65535)]
 )
 async def test_parameters_are_parsed(agent, parameters, size):
-    found = json.loads((await agent.get(f"{PATH}?name=consul{parameters}")).body)
+    found = json.loads((await agent.get(f"{PATH}?name=x.node.consul{parameters}")).body)
     assert (found["Rcode"], found["MaxSize"]) == ("NXDOMAIN", size)
 
 
