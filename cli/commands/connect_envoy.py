@@ -27,6 +27,8 @@ from .base import Command
 from .connect_proxy import registered_proxy_id
 
 GATEWAYS: Final = ("api", "ingress", "mesh", "terminating")
+READY_KINDS: Final = ("api-gateway", "ingress-gateway")
+"""Their listeners come from config entries, so ``-address`` serves only ``/ready``."""
 GATEWAY_PORT: Final = 8443
 """Source: Consul's default."""
 NOT_FOUND: Final = 404
@@ -144,7 +146,7 @@ def _ready_address(kind: str, values: Mapping[str, Any]) -> Address | None:
         raise BadSetting("-envoy-ready-bind-address and -envoy-ready-bind-port need each other")
     if host:
         return bind_address("-envoy-ready-bind-address", f"{host}:{port}")
-    if kind in {"api-gateway", "ingress-gateway"} and (values["address"] or values["register"]):
+    if kind in READY_KINDS and (values["address"] or values["register"]):
         lan = _address("-address", values["address"])  # where its health check connects
         return Address(host=lan.host or "127.0.0.1", port=lan.port)
     return None
@@ -214,7 +216,7 @@ def _register_gateway(agent: Client, kind: str, proxy_id: str, values: Mapping[s
             "envoy_gateway_no_default_bind": True,
             "envoy_gateway_bind_addresses": _shown(binds),
         }
-    checked = next(iter(binds.values()), lan)
+    checked = lan if kind in READY_KINDS else next(iter(binds.values()), lan)
     wildcard = checked.host in {"", "0.0.0.0", "::"}  # noqa: S104 - compared, not bound
     body = {
         "Kind": kind,

@@ -139,6 +139,7 @@ class GRPCPorts:
             datacenter=config.datacenter,
             default_allow=settings.default_allow,
             down_policy=settings.down_policy,
+            domain=config.domain,
         )
         agent = LocalAgent(
             facts,

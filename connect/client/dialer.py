@@ -149,7 +149,9 @@ class Dialer:
             return identity
 
         def secured(failed: Failed, ready: Callable[[], None]) -> Outgoing:
-            return Outgoing(self._context, protocol, verify, failed=failed, ready=ready)
+            return Outgoing(
+                self._context, protocol, verify, failed=failed, ready=ready, sni=endpoint.sni
+            )
 
         runtime = state.runtime
         return await open_secured(

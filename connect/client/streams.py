@@ -81,8 +81,11 @@ class Outgoing(SecureStream):
         *,
         failed: Failed,
         ready: Callable[[], None],
+        sni: str = "",
     ) -> None:
-        super().__init__(context, inner, server_side=False, failed=failed, ready=ready)
+        super().__init__(
+            context, inner, server_side=False, server_name=sni or None, failed=failed, ready=ready
+        )
         authorized(self.get_extra_info("ssl_object")).verify = verify
         self._over = False
         self._ended: Callable[[], None] = lambda: None

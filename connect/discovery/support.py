@@ -16,12 +16,10 @@ from .chain import Chain
 from .config_entries import (
     EnvoyExtension,
     ExportedServices,
-    IngressGateway,
     InstanceRateLimits,
     Mesh,
     ProxyDefaults,
     ServiceDefaults,
-    TerminatingGateway,
 )
 from .traffic_entries import (
     FailoverPolicy,
@@ -141,17 +139,22 @@ PROTOCOL: Final = _row(
     "the service is proxied as TCP",
 )
 EXTERNAL: Final = _row(
-    "`service-defaults`", "`Destination`", IGNORED, IGNORED, "it needs a terminating gateway"
+    "`service-defaults`",
+    "`Destination`",
+    IGNORED,
+    IGNORED,
+    "register the service as an external one instead",
 )
 EXTERNAL_SNI: Final = _row("`service-defaults`", "`ExternalSNI`", IGNORED)
 _row("registration", "`Weights`, `Locality`, Unix sockets")
 _row(_DEFAULTS, "`Expose`, `AccessLogs`, `MutualTLSMode`, `Mode`, `TransparentProxy`")
+_row(_DEFAULTS, "`MeshGateway.Mode`")
 MESH_GATEWAY: Final = _row(
     _DEFAULTS,
-    "`MeshGateway.Mode` `local` or `remote`",
+    "`MeshGateway.Mode` `local` or `remote` while no mesh gateway is registered",
     IGNORED,
     IGNORED,
-    "instances in other datacenters are dialed directly",
+    "without a mesh gateway, instances in other datacenters are dialed directly",
 )
 BALANCE: Final = _row(
     _DEFAULTS,
@@ -170,12 +173,10 @@ VALIDATE_CLUSTERS: Final = _row("`mesh`", "`ValidateClusters`", IGNORED)
 PEERING: Final = _row(
     "`mesh`, `exported-services`", "`Peering`, `Services`", IGNORED, IGNORED, "peering is not built"
 )
-GATEWAY: Final = _row(
-    "`ingress-gateway`, `terminating-gateway`",
+_row(
+    "gateways, their routes and certificates",
     "the whole entry",
-    IGNORED,
-    IGNORED,
-    "no command runs a gateway",
+    note="the gateway is an Envoy; either sidecar may be behind it, or call through it",
 )
 
 HTTP2: Final = frozenset({"http2", "grpc"})
@@ -313,8 +314,6 @@ def in_entry(entry: object) -> Iterator[Use]:
         yield Use(NAMESPACE, f'Namespace "{namespace}"')
     if isinstance(entry, ServiceDefaults | ProxyDefaults):
         yield from in_extensions(entry.envoy_extensions)
-        if entry.mesh_gateway.mode in {"local", "remote"}:
-            yield Use(MESH_GATEWAY, "MeshGateway.Mode")
     if isinstance(entry, ServiceDefaults):
         yield from _in_service_defaults(entry)
     elif isinstance(entry, ProxyDefaults):
@@ -325,8 +324,6 @@ def in_entry(entry: object) -> Iterator[Use]:
         yield from [Use(PEERING, "Peering")] if entry.peering else ()
     elif isinstance(entry, ExportedServices):
         yield Use(PEERING, "Services")
-    elif isinstance(entry, IngressGateway | TerminatingGateway):
-        yield Use(GATEWAY, "this entry")
 
 
 def _namespaces(entry: object) -> Iterator[str]:
@@ -356,7 +353,6 @@ def _in_service_defaults(entry: ServiceDefaults) -> Iterator[Use]:
             (ESCAPE_HATCH, "EnvoyListenerJSON", each.envoy_listener_json),
             (ESCAPE_HATCH, "EnvoyClusterJSON", each.envoy_cluster_json),
             (BALANCE, "BalanceOutboundConnections", each.balance_outbound_connections),
-            (MESH_GATEWAY, "MeshGateway.Mode", each.mesh_gateway.mode in {"local", "remote"}),
         ):
             if given:
                 yield Use(setting, f"UpstreamConfig.{where}.{field}")

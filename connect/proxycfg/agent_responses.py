@@ -26,6 +26,13 @@ class InstanceLocality(Record, frozen=True, kw_only=True):
     zone: str = ""
 
 
+class TaggedAddress(Record, frozen=True, kw_only=True):
+    """A tagged address of an instance."""
+
+    address: str = ""
+    port: int = 0
+
+
 class AgentUpstream(Record, frozen=True, kw_only=True):
     """An upstream of a registration."""
 
@@ -76,6 +83,7 @@ class AgentService(Record, frozen=True, kw_only=True):
     locality: InstanceLocality | None = None
     node_locality: InstanceLocality | None = None
     socket_path: str = ""
+    tagged_addresses: dict[str, TaggedAddress] | None = None
 
 
 class ServiceDefaultsEntry(ProxySettings, frozen=True, kw_only=True):
@@ -146,6 +154,14 @@ class Topology(Record, frozen=True, kw_only=True):
     upstreams: tuple[TopologyUpstream, ...] | None = None
 
 
+class GatewayLink(Record, frozen=True, kw_only=True):
+    """A service behind an ingress or terminating gateway."""
+
+    service: TopologyUpstream
+    port: int = 0
+    from_wildcard: bool = False
+
+
 class ExposedChecks(Record, frozen=True, kw_only=True):
     """The checks that the agent runs through a proxy."""
 
@@ -166,6 +182,7 @@ class InstanceNode(Record, frozen=True, kw_only=True):
     address: str = ""
     datacenter: str = ""
     locality: InstanceLocality | None = None
+    tagged_addresses: dict[str, str] | None = None
 
 
 class InstanceWeights(Record, frozen=True, kw_only=True):
@@ -182,15 +199,10 @@ class InstanceProxy(Record, frozen=True, kw_only=True):
     transparent_proxy: TransparentProxy | None = None
 
 
-class TaggedAddress(Record, frozen=True, kw_only=True):
-    """A tagged address of an instance."""
-
-    address: str = ""
-
-
 class InstanceService(Record, frozen=True, kw_only=True):
     """The service part of a health result."""
 
+    kind: str = ""
     id: str = ""
     service: str = ""
     address: str = ""

@@ -5,6 +5,7 @@ A proxy is defined by its registration or by command-line flags; both become a :
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
@@ -19,9 +20,11 @@ from lictor.connect.discovery.config_entries import (
     MeshSettings,
     TransparentProxy,
 )
+from lictor.connect.discovery.traffic_entries import Subset
 from lictor.connect.intentions.jwt_config import JWTProvider
 
 from . import agent_responses as api
+from . import mesh_gateways
 from .agent_api import AgentFailure, Question
 from .settings import block, merged, number, of_proxy, of_upstream, seconds, text
 from .snapshot import (
@@ -52,6 +55,9 @@ QUERY_INTERVAL: Final = 10.0
 """Seconds between executions of a prepared query, which cannot block."""
 QUERY_LIMIT: Final = "200"
 MERGED: Final = ("merge-central-config", "true")
+HOST_NAME: Final = re.compile(r"(?=.{1,253}$)([\w-]{1,63}\.)*[\w-]{1,63}", re.ASCII)
+"""What a TLS library sends as an SNI."""
+TERMINATING: Final = "terminating-gateway"
 VIRTUAL_TAGS: Final = ("consul-virtual", "virtual")
 """The tagged addresses that are virtual IPs: the cluster's, and one that was registered."""
 
@@ -99,6 +105,8 @@ class AgentResponses:
     chains: dict[Question, Chain] = field(default_factory=dict)
     instances: dict[Question, tuple[api.ServiceEntry, ...]] = field(default_factory=dict)
     queries: dict[Question, api.QueryResult] = field(default_factory=dict)
+    gateway_names: dict[Question, tuple[str, ...]] = field(default_factory=dict)
+    """Of the mesh gateways in a datacenter."""
     jwt_providers: dict[Question, JWTProvider | None] = field(default_factory=dict)
     """``None`` for one that does not exist."""
     key_sets: Mapping[str, str] = field(default_factory=dict)
@@ -143,6 +151,15 @@ class AgentResponses:
         """Drop the response of a cancelled watch."""
         for answers in (self.chains, self.instances, self.queries, self.jwt_providers):
             answers.pop(question, None)
+        self.gateway_names.pop(question, None)
+
+    def mesh_gateways(self, datacenter: str) -> list[api.ServiceEntry] | None:
+        """The instances of the mesh gateways in ``datacenter``; ``None`` if it has none."""
+        names = self.gateway_names.get(mesh_gateways.names_question(datacenter))
+        if names == ():
+            return None
+        questions = (mesh_gateways.instances_question(name, datacenter) for name in names or ())
+        return [each for question in questions for each in self.instances.get(question, ())]
 
 
 # -- watches ---------------------------------------------------------------------------------------
@@ -170,15 +187,37 @@ def instances_questions(chain: Chain, *, transparent: bool = False) -> dict[str,
 
     For a ``transparent`` proxy, that of a plain service equals :func:`addresses_question`.
     """
-    found = {}
-    for name, target in chain.targets.items():
-        query = [("dc", target.datacenter), *([MERGED] if transparent else [])]
-        if target.subset.filter:
-            query.append(("filter", target.subset.filter))
-        if target.subset.only_passing:
-            query.append(("passing", "1"))
-        found[name] = Question(f"/v1/health/connect/{target.service}", tuple(query))
-    return found
+    return {
+        name: connect_question(each.service, each.datacenter, each.subset, merged=transparent)
+        for name, each in chain.targets.items()
+    }
+
+
+def connect_question(
+    service: str, datacenter: str, subset: Subset, *, merged: bool = False
+) -> Question:
+    """The watch for the mesh endpoints of a subset. A terminating gateway filters for itself."""
+    if subset.filter:
+        either = f'({subset.filter}) or Service.Kind == "{TERMINATING}"'
+        subset = msgspec.structs.replace(subset, filter=either)
+    query = (("dc", datacenter), *([MERGED] if merged else []), *subset_query(subset))
+    return Question(f"/v1/health/connect/{service}", query)
+
+
+def subset_query(subset: Subset) -> tuple[tuple[str, str], ...]:
+    """The parameters of a health query that select ``subset``."""
+    given = (("filter", subset.filter), ("passing", "1" if subset.only_passing else ""))
+    return tuple(each for each in given if each[1])
+
+
+def gateway_datacenters(snapshot: Snapshot) -> set[str]:
+    """The datacenters whose mesh gateways the upstreams of ``snapshot`` go through."""
+    return {
+        snapshot.datacenter if each.mesh_gateway == "local" else one.chain.targets[name].datacenter
+        for one in snapshot.upstreams
+        for name, each in one.clusters.items()
+        if each.mesh_gateway and one.chain
+    }
 
 
 # -- the registration ------------------------------------------------------------------------------
@@ -277,14 +316,7 @@ def assemble(
         trust_domain=roots.trust_domain,
         # without cross-signed intermediates: peers present those in their chains
         roots_pem=tuple(root.root_cert for root in roots.roots or ()),
-        leaf=Leaf(
-            uri=leaf.service_uri,
-            serial=leaf.serial_number,
-            cert_pem=leaf.cert_pem,
-            key_pem=leaf.private_key_pem,
-            valid_after=leaf.valid_after,
-            valid_before=leaf.valid_before,
-        ),
+        leaf=leaf_of(leaf),
         policy=Policy(
             rules=tuple(_rule(each) for each in responses.rules),
             default_allow=responses.default_allow,
@@ -308,6 +340,18 @@ def assemble(
         access_logs=spec.settings.access_logs or AccessLogs(),
         max_request_headers_kb=int(number(spec.config, "max_request_headers_kb", 0)),
         native_rate_limits=InstanceRateLimits() if spec.public else limits,
+    )
+
+
+def leaf_of(leaf: api.LeafCert) -> Leaf:
+    """``leaf`` as a snapshot has it."""
+    return Leaf(
+        uri=leaf.service_uri,
+        serial=leaf.serial_number,
+        cert_pem=leaf.cert_pem,
+        key_pem=leaf.private_key_pem,
+        valid_after=leaf.valid_after,
+        valid_before=leaf.valid_before,
     )
 
 
@@ -416,7 +460,7 @@ def _with_addresses(
     return msgspec.structs.replace(
         upstream,
         virtual_addresses=tuple(sorted(virtual)),
-        dialed_directly=_endpoints(direct, caller.trust_domain, caller.datacenter),
+        dialed_directly=endpoints_of(direct, caller.trust_domain, caller.datacenter),
     )
 
 
@@ -429,7 +473,7 @@ def _query_upstream(
     cluster = Cluster(
         name=spec.name,
         sni=f"{spec.name}.default.{datacenter}.query.{caller.trust_domain}",
-        endpoints=_endpoints(nodes, caller.trust_domain, found.datacenter if found else ""),
+        endpoints=endpoints_of(nodes, caller.trust_domain, found.datacenter if found else ""),
         connect_timeout=number(spec.config, "connect_timeout_ms", 5000) / 1000,
     )
     return msgspec.structs.replace(
@@ -454,14 +498,21 @@ def _chain_upstream(
     for name, question in instances_questions(chain, transparent=responses.transparent).items():
         target = chain.targets[name]
         instances = responses.instances.get(question, ())
-        endpoints = _endpoints(instances, caller.trust_domain, target.datacenter, target.service)
+        reached = (caller.trust_domain, target.datacenter, target.service, target.sni)
+        endpoints, mode = endpoints_of(instances, *reached), _mesh_gateway(spec, target, caller)
+        via = caller.datacenter if mode == "local" else target.datacenter
+        gateways = responses.mesh_gateways(via) if mode else None
+        if gateways is not None and endpoints:  # without a healthy instance, it fails over
+            addressed = mesh_gateways.addressed(gateways, wan=mode == "remote")
+            endpoints = endpoints_of(addressed, *reached)
         clusters[name] = Cluster(
             name=name,
             sni=target.sni,
             endpoints=_prioritized(endpoints, target, caller.locality),
             connect_timeout=timeouts.get(name, 5.0),
             identity=ServiceIdentity(caller.trust_domain, target.datacenter, target.service).uri,
-            mesh_gateway=_mesh_gateway(spec, target, caller),
+            mesh_gateway=mode,
+            bypasses_gateway=bool(mode) and gateways is None,
         )
     end = _default_resolver(chain)
     assert end.resolver is not None
@@ -512,10 +563,17 @@ def _prioritized(
     )
 
 
-def _endpoints(
-    instances: Iterable[api.ServiceEntry], trust_domain: str, datacenter: str, service: str = ""
+def endpoints_of(
+    instances: Iterable[api.ServiceEntry],
+    trust_domain: str,
+    datacenter: str,
+    service: str = "",
+    sni: str = "",
 ) -> tuple[Endpoint, ...]:
-    """Endpoints for the non-critical ``instances``; ``service`` is their expected identity."""
+    """Endpoints for the non-critical ``instances``.
+
+    ``service`` is their expected identity, and ``sni`` the name to ask a gateway for.
+    """
     found = []
     for each in instances:
         statuses = {check.status for check in each.checks or ()}
@@ -525,7 +583,9 @@ def _endpoints(
             continue
         proxy = each.service.proxy
         whom = service or (proxy and proxy.destination_service_name) or each.service.service
-        identity = ServiceIdentity(trust_domain, each.node.datacenter or datacenter, whom)
+        is_gateway = each.service.kind in {TERMINATING, mesh_gateways.KIND}
+        where = datacenter if is_gateway else each.node.datacenter or datacenter
+        identity = ServiceIdentity(trust_domain, where, whom)
         found.append(
             Endpoint(
                 host=each.service.address or each.node.address,
@@ -535,6 +595,7 @@ def _endpoints(
                 service_id=each.service.id,
                 weight=weight,
                 locality=_locality(each.service.locality or each.node.locality),
+                sni=sni if is_gateway and HOST_NAME.fullmatch(sni) else "",
             )
         )
     return tuple(sorted(found, key=lambda endpoint: (endpoint.key, endpoint.service_id)))

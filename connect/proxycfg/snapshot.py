@@ -152,11 +152,13 @@ class Endpoint(Part, frozen=True):
 
     The lowest priority that has usable endpoints gets the traffic. There may be gaps.
     """
+    sni: str = ""
+    """For a terminating or mesh gateway: the name by which it routes."""
 
     @property
     def key(self) -> tuple[str, int, str]:
-        """The address and identity, which identify the endpoint."""
-        return (self.host, self.port, self.identity)
+        """The address and identity, which identify the endpoint; for a gateway, the SNI."""
+        return (self.host, self.port, self.sni or self.identity)
 
 
 class Cluster(Part, frozen=True):
@@ -171,6 +173,8 @@ class Cluster(Part, frozen=True):
     """The SPIFFE ID of the target; empty for a query, where only the endpoints have one."""
     mesh_gateway: str = ""
     """``local`` or ``remote`` if traffic should leave the datacenter through a mesh gateway."""
+    bypasses_gateway: bool = False
+    """Whether it does not, because none is registered."""
 
 
 class Ejection(Part, frozen=True):

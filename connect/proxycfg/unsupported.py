@@ -52,7 +52,7 @@ def _uses(snapshot: Snapshot) -> Iterator[Use]:
             yield from support.in_chain(upstream.chain, upstream.protocol)
             if snapshot.locality == Locality():
                 yield from support.without_locality(upstream.chain)
-        if any(cluster.mesh_gateway for cluster in upstream.clusters.values()):
+        if any(cluster.bypasses_gateway for cluster in upstream.clusters.values()):
             yield Use(support.MESH_GATEWAY, f"{where}MeshGateway.Mode")
 
 

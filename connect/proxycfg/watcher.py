@@ -25,7 +25,7 @@ from lictor.registry.compat import mapstructure
 from lictor.runtime.interfaces import Clock, uuid4
 
 from . import agent_responses as api
-from . import builder
+from . import builder, mesh_gateways
 from .agent_api import (
     GRACE,
     MAX_BACKOFF,
@@ -161,6 +161,7 @@ class ConfigWatcher:
     def want(self, wanted: builder.ProxySpec) -> None:
         """Replace the proxy definition. Only for a watcher that was given a fixed one."""
         self._responses.spec = wanted
+        self._settled = False
         self._changed.set()
 
     async def run(self) -> None:
@@ -177,6 +178,8 @@ class ConfigWatcher:
                 until = self._jwt_awaited_until(now)
                 if until is None:
                     self._refresh(now)
+                    if self._gateway_questions().keys() - self._watches.keys():
+                        self._follow(group)
                 self._settled = until is None and not self._unanswered
                 deadlines = (until or self._closes_at(now), self._chains.deadline)
                 until = min(filter(None, deadlines), default=None)
@@ -234,7 +237,17 @@ class ConfigWatcher:
             )
         if responses.transparent and isinstance(self._proxy, str):
             questions[Question(f"/v1/internal/ui/service-topology/{service}")] = self._on_topology
-        return questions | self._upstream_questions()
+        return questions | self._upstream_questions() | self._gateway_questions()
+
+    def _gateway_questions(self) -> dict[Question, OnReply]:
+        questions: dict[Question, OnReply] = {}
+        for datacenter in builder.gateway_datacenters(self._last) if self._last else ():
+            names = mesh_gateways.names_question(datacenter)
+            questions[names] = partial(self._on_gateway_names, names)
+            for name in self._responses.gateway_names.get(names, ()):
+                one = mesh_gateways.instances_question(name, datacenter)
+                questions[one] = partial(self._on_instances, one)
+        return questions
 
     def _provider_questions(self) -> list[Question]:
         rules = self._responses.rules or ()
@@ -341,6 +354,9 @@ class ConfigWatcher:
 
     def _on_instances(self, question: Question, reply: Reply) -> None:
         self._responses.instances[question] = reply.decode(tuple[api.ServiceEntry, ...])
+
+    def _on_gateway_names(self, question: Question, reply: Reply) -> None:
+        self._responses.gateway_names[question] = tuple(reply.decode(dict[str, Any]))
 
     def _on_query(self, question: Question, reply: Reply) -> None:
         self._responses.queries[question] = reply.decode(api.QueryResult)

@@ -11,6 +11,7 @@ import structlog
 from envoy.service.accesslog.v3.als_pb2 import StreamAccessLogsMessage
 from google.protobuf.message import DecodeError
 
+from lictor.connect.proxycfg.builder import TERMINATING
 from lictor.connect.telemetry import EdgeCounters
 from lictor.registry.errors import RegistryError
 
@@ -59,9 +60,12 @@ class AccessLogService:
         try:
             while not reporting.done():
                 began, feed = self._clock.now(), feed_of(node)
-                # figures travel in the proxy's report, which speaks only for its own service
+                # figures travel in the proxy's report, which speaks only for its own service,
+                # or for the linked ones of a terminating gateway
                 own, edges = "", EdgeCounters()
-                if feed is not None and (not inbound or feed.service == traffic.service):
+                if feed is not None and (
+                    not inbound or feed.service == traffic.service or feed.kind == TERMINATING
+                ):
                     own, edges = feed.service, feed.edges
                 count = traffic.add(message, own, edges, now=int(self._clock.wall()))
                 self._metrics.access_logs.inc(count)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Set
+from functools import partial
 from typing import Final, Generic, Protocol, TypeAlias, TypeVar
 
 from lictor.connect.proxycfg.snapshot import Snapshot
@@ -15,6 +16,8 @@ from lictor.connect.proxycfg.watcher import ConfigWatcher, Status
 
 from . import sidecar
 from .client import Client, Publish, Source
+from .gateways import api, ingress, mesh, terminating
+from .gateways.watcher import Builder, GatewayWatcher
 from .local_agent import LocalAgent
 from .resource import Part
 
@@ -109,7 +112,18 @@ def _sidecar(agent: LocalAgent, client: Client, publish: Publish) -> Source:
     )
 
 
+def _gateway(build: Builder, agent: LocalAgent, client: Client, publish: Publish) -> Source:
+    watcher = partial(GatewayWatcher, agent, client, build)
+    return SnapshotSource[list[Part]](agent, watcher, list, publish)
+
+
 SourceFactory: TypeAlias = Callable[[LocalAgent, Client, Publish], Source]
 
-KINDS: Final[dict[str, SourceFactory]] = {"connect-proxy": _sidecar}
+KINDS: Final[dict[str, SourceFactory]] = {
+    "connect-proxy": _sidecar,
+    "api-gateway": partial(_gateway, api.parts),
+    "ingress-gateway": partial(_gateway, ingress.parts),
+    "mesh-gateway": partial(_gateway, mesh.parts),
+    "terminating-gateway": partial(_gateway, terminating.parts),
+}
 """By the ``Kind`` of the registration."""

@@ -109,6 +109,8 @@ class AgentFacts:
     default_allow: bool
     """The decision when no intention matches."""
     down_policy: str
+    domain: str = "consul"
+    """Of its DNS interface."""
 
 
 class LocalAgent:

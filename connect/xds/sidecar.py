@@ -22,7 +22,7 @@ from .resources.context import Context
 def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
     """The parts of the sidecar that ``snapshot`` describes."""
     notes: list[str] = []
-    context = _context(snapshot, client, notes)
+    context = context_of(snapshot, client, notes)
     upstreams = [each for each in snapshot.upstreams if each.clusters]
     targets = {each.name: clusters.resolver_cluster(each) for each in upstreams}
     added = extensions.build(snapshot.extensions, "connect-proxy", targets)
@@ -52,7 +52,7 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
         yield Part("transparent", transparent.outbound_listener, shared)
 
 
-def _context(snapshot: Snapshot, client: Client, notes: list[str]) -> Context:
+def context_of(snapshot: Snapshot, client: Client, notes: list[str]) -> Context:
     """The proxy-wide settings. Those that cannot be used are left out, and added to ``notes``."""
     if str(snapshot.config.get("envoy_access_log_service")).lower() == "false":
         client = replace(client, reports_traffic=False)

@@ -24,6 +24,7 @@ class Traffic:
     """The counts of one access log, which is named ``direction:protocol:service``.
 
     The service is the destination: the proxy's own if inbound, and an upstream if outbound.
+    A gateway's listener has many: its log says ``*``, and each route is named after its service.
     """
 
     def __init__(self, log_name: str) -> None:
@@ -50,13 +51,16 @@ class Traffic:
         inbound = self.direction == "inbound"
         if not (source := _peer(common) if inbound else own):
             return
+        destination = self.service
+        if not inbound and destination == "*" and not (destination := common.route_name[:MAX_NAME]):
+            return
         status, details = response.response_code.value, response.response_code_details
         denied = inbound and details.startswith("rbac_access_denied")
         outcome: Outcome = "denied" if denied else "ok" if 0 < status < 500 else "failed"
         took = common.duration
         edges.count(
             source,
-            self.service,
+            destination,
             direction=self.direction,
             protocol="http",
             outcome=outcome,

@@ -113,6 +113,7 @@ class Dialer:
             state.contexts.client,
             server_side=False,
             session=state.sessions.of(self._endpoint),
+            server_name=self._endpoint.sni or None,
         )
         self._io.watch(plain.socket, self._handshake, READ)
         try:

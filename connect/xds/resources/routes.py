@@ -75,6 +75,15 @@ def upstream_routes(upstream: Upstream) -> list[JSON]:
     return routes
 
 
+def route_to(upstream: Upstream, http: HTTPMatch, destination: RouteDestination) -> JSON:
+    """A route to the splitter or resolver of ``upstream``, past its router."""
+    node = None
+    if (chain := upstream.chain) is not None:
+        node = chain.nodes[chain.start_node]
+        node = chain.nodes[node.routes[-1].next_node] if node.routes else node
+    return _route(upstream, http, destination, node)
+
+
 def route_match(http: HTTPMatch | None) -> JSON:
     """A ``RouteMatch``; ``None`` matches every request."""
     if http is None:

@@ -105,7 +105,10 @@ def test_an_unusable_file_is_refused(lictor, agent, tmp_path, text, complaint):
         ),
         ({"Kind": "service-defaults", "Protocol": "htpp"}, 'Protocol "htpp" has no effect'),
         ({"Kind": "service-resolver", "Redirect": {"Namespace": "x"}}, 'Namespace "x" has no'),
-        ({"Kind": "ingress-gateway"}, "no command runs a gateway"),
+        (
+            {"Kind": "service-defaults", "Destination": {"Addresses": ["a.test"], "Port": 80}},
+            "Destination has no effect",
+        ),
     ],
 )
 def test_write_warns_of_what_a_data_plane_lacks(lictor, agent, tmp_path, entry, warning):

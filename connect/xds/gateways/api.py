@@ -1,0 +1,160 @@
+"""The resources of an API gateway."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import Final
+
+from lictor.connect.discovery.config_entries import DirectionalTLS
+from lictor.connect.discovery.gateway_binding import bound_routes, is_accepted
+from lictor.connect.discovery.gateway_entries import (
+    API_GATEWAY,
+    HTTP_ROUTE,
+    INLINE_CERTIFICATE,
+    TCP_ROUTE,
+    AnyCertificate,
+    AnyRoute,
+    APIGateway,
+    APIListener,
+    FileSystemCertificate,
+    HTTPRoute,
+    InlineCertificate,
+    ResourceReference,
+    TCPRoute,
+)
+from lictor.connect.proxycfg.agent_api import Question
+from lictor.connect.proxycfg.builder import UpstreamSpec
+from lictor.connect.proxycfg.snapshot import TCP, Address, Upstream
+from lictor.connect.xds.resource import JSON, SECRET, Built, Definition, Part
+from lictor.connect.xds.resources import tls
+from lictor.connect.xds.resources.context import Context
+from lictor.connect.xds.resources.extensions import Filters
+
+from . import edge
+from .api_routes import virtual_hosts
+from .common import CLOSE, NOWHERE, Gateway, for_names, gateway_of, listeners, registration
+from .watcher import Inputs
+
+HTTP_ROUTES: Final = Question(f"/v1/config/{HTTP_ROUTE}", (("durations", "text"),))
+TCP_ROUTES: Final = Question(f"/v1/config/{TCP_ROUTE}")
+
+
+@dataclass(frozen=True, slots=True)
+class _Listener:
+    """A listener with what it refers to."""
+
+    entry: APIListener
+    routes: list[AnyRoute]
+    certificates: dict[str, AnyCertificate | None]
+    """By the name of the secret; ``None`` for one that is missing."""
+
+    @property
+    def services(self) -> list[str]:
+        return [name for route in self.routes for name in route.service_names]
+
+
+def parts(inputs: Inputs) -> list[Part] | None:
+    """The parts of the API gateway that ``inputs`` describe."""
+    if (own := registration(inputs)) is None:
+        return None
+    entries = inputs.entry(API_GATEWAY, own.service, APIGateway)
+    http = inputs.read(HTTP_ROUTES, tuple[HTTPRoute, ...])
+    tcp = inputs.read(TCP_ROUTES, tuple[TCPRoute, ...])
+    if entries is None or http is None or tcp is None:
+        return None
+    routes: list[AnyRoute] = [*http, *tcp]
+    routes = [each for each in routes if is_accepted(each.status)]
+    resolved = [
+        _Listener(
+            each,
+            bound_routes(entry, each, routes)[: 1 if each.protocol == TCP else None],
+            {f"{one.kind}/{one.name}": _certificate(inputs, one) for one in each.tls.certificates},
+        )
+        for entry in entries
+        for each in entry.listeners
+    ]
+    names = sorted({name for each in resolved for name in each.services})
+    gateway = gateway_of(inputs, own, (UpstreamSpec(name, NOWHERE) for name in names))
+    if gateway is None:
+        return None
+    return [*_listener_parts(gateway, resolved), *gateway.shared_parts()]
+
+
+def _certificate(inputs: Inputs, reference: ResourceReference) -> AnyCertificate | None:
+    if reference.kind == INLINE_CERTIFICATE:
+        inline = inputs.entry(reference.kind, reference.name, InlineCertificate)
+        return inline[0] if inline else None
+    files = inputs.entry(reference.kind, reference.name, FileSystemCertificate)
+    return files[0] if files else None
+
+
+def _listener_parts(gateway: Gateway, resolved: list[_Listener]) -> Iterator[Part]:
+    known = gateway.upstreams
+    for name, upstream in known.items():
+        if upstream.chain and upstream.chain.nodes[upstream.chain.start_node].routes:
+            gateway.notes.append(f"service-router/{name} has no effect at an API gateway")
+    for name, found in {k: v for each in resolved for k, v in each.certificates.items()}.items():
+        if found is None:
+            gateway.notes.append(
+                f"{name} was not found; without a certificate a listener is closed"
+            )
+        else:
+            yield Part(f"secret {name}", _secret, (name, found))
+    for port in sorted({each.entry.port for each in resolved}):
+        sharing = [each for each in resolved if each.entry.port == port]
+        upstreams = {name: known[name] for one in sharing for name in one.services if name in known}
+        arguments = (gateway.context, sharing, upstreams, gateway.binds(port), gateway.added)
+        yield Part(f"listener {port}", _port, arguments)
+
+
+def _secret(name: str, entry: AnyCertificate) -> Built:
+    source = "inline_string" if isinstance(entry, InlineCertificate) else "filename"
+    files = {"certificate_chain": {source: entry.certificate}}
+    files["private_key"] = {source: entry.private_key}
+    yield Definition(SECRET, {"name": name, "tls_certificate": files})
+
+
+def _port(
+    context: Context,
+    sharing: list[_Listener],
+    upstreams: dict[str, Upstream],
+    binds: list[Address],
+    added: Filters,
+) -> Built:
+    """The listeners of one port: with TLS a filter chain for each, without it one for all."""
+    first, chains = sharing[0].entry, []
+    for group in [[each] for each in sharing] if first.tls.certificates else [sharing]:
+        own = group[0]
+        name = f"api_{first.port}_{own.entry.hostname or 'any'}"
+        if first.protocol == TCP:
+            upstream = upstreams.get(own.services[0]) if own.services else None
+            chain = edge.tcp_chain(context, name, upstream, added)
+        else:
+            bound = [
+                (each.entry, route)
+                for each in group
+                for route in each.routes
+                if isinstance(route, HTTPRoute)
+            ]
+            hosts = virtual_hosts(bound, [each.entry for each in sharing], upstreams)
+            yield edge.host_routes(name, hosts)
+            limit = max(each.entry.max_request_headers_kb or 0 for each in group)
+            limited = replace(context, max_request_headers_kb=limit) if limit else context
+            chain = edge.http_chain(limited, name, first.protocol, added)
+        if first.tls.certificates:
+            by_sni = [own.entry.hostname] if len(sharing) > 1 and own.entry.hostname else []
+            chain = for_names(by_sni, _secured(chain, own))
+        chains.append(chain)
+    yield from listeners(context, first.protocol, binds, chains, added)
+
+
+def _secured(chain: JSON, listener: _Listener) -> JSON:
+    secrets = [tls.sds(name) for name, found in listener.certificates.items() if found]
+    given = listener.entry.tls
+    settings = DirectionalTLS(
+        tls_min_version=given.min_version,
+        tls_max_version=given.max_version,
+        cipher_suites=given.cipher_suites,
+    )
+    return edge.with_tls(chain, secrets, settings, listener.entry.protocol) if secrets else CLOSE

@@ -1,0 +1,64 @@
+"""The filter chains of ingress and API gateways, whose clients are outside the mesh."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from lictor.connect.discovery.config_entries import WILDCARD, DirectionalTLS
+from lictor.connect.proxycfg.snapshot import TCP, Upstream
+from lictor.connect.xds.resource import JSON, ROUTES, Definition
+from lictor.connect.xds.resources import normalization, tls
+from lictor.connect.xds.resources.access_logs import agent_logs, operator_logs, tcp_logs
+from lictor.connect.xds.resources.base import extension
+from lictor.connect.xds.resources.clusters import resolver_cluster
+from lictor.connect.xds.resources.context import Context
+from lictor.connect.xds.resources.extensions import Filters
+from lictor.connect.xds.resources.listeners import http_connection_manager, tcp_proxy
+from lictor.connect.xds.resources.routes import FAULT_FILTER, route_configuration
+
+UNAVAILABLE: Final[JSON] = {"match": {"prefix": "/"}, "direct_response": {"status": 503}}
+"""The route to a service whose discovery chain is not known."""
+
+
+def tcp_chain(context: Context, name: str, upstream: Upstream | None, added: Filters) -> JSON:
+    """A chain that forwards connections to ``upstream``, or closes them without one."""
+    if upstream is None or added.http_only:
+        return {"filters": []}
+    reported = agent_logs(context.client, "outbound", TCP, upstream.name)
+    members = tcp_logs(context.access_logs, reported, failures=True)
+    proxy = tcp_proxy(context, name, resolver_cluster(upstream), **members)
+    return {"filters": [*added.network, proxy]}
+
+
+def http_chain(context: Context, name: str, protocol: str, added: Filters) -> JSON:
+    """A chain for the RDS resource ``name``, whose routes are named after their services."""
+    reported = agent_logs(context.client, "outbound", protocol, WILDCARD)
+    manager = http_connection_manager(
+        context,
+        name,
+        name,
+        protocol=protocol,
+        filters=[normalization.outbound_filter(), *added.http, FAULT_FILTER],
+        access_log=[*operator_logs(context.access_logs), *reported],
+        # appends to X-Forwarded-For, and drops a client's x-envoy-* headers
+        use_remote_address=True,
+        request_headers_timeout="60s",
+    )
+    return {"filters": [manager]}
+
+
+def host_routes(name: str, virtual_hosts: list[JSON]) -> Definition:
+    """The RDS resource ``name``; the port in a request's ``Host`` does not count."""
+    config = route_configuration(name, virtual_hosts).config
+    return Definition(ROUTES, config | {"ignore_port_in_host_matching": True})
+
+
+def with_tls(chain: JSON, secrets: list[JSON], settings: DirectionalTLS, protocol: str) -> JSON:
+    """``chain`` behind TLS with the certificates in ``secrets``; clients need none."""
+    common = {
+        "tls_params": tls.parameters(settings),
+        "tls_certificate_sds_secret_configs": secrets,
+        "alpn_protocols": None if protocol == TCP else ["h2", "http/1.1"],
+    }
+    message = "transport_sockets.tls.v3.DownstreamTlsContext"
+    return chain | {"transport_socket": extension("tls", message, common_tls_context=common)}

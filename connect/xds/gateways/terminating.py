@@ -1,0 +1,179 @@
+"""The resources of a terminating gateway: the inbound side of a sidecar for each linked service."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from lictor.connect.discovery.compiler import service_sni
+from lictor.connect.discovery.config_entries import (
+    WILDCARD,
+    DirectionalTLS,
+    InstanceRateLimits,
+    LinkedService,
+    TerminatingGateway,
+)
+from lictor.connect.discovery.traffic_entries import ServiceResolver, Subset
+from lictor.connect.proxycfg import agent_responses as api
+from lictor.connect.proxycfg.agent_api import Question
+from lictor.connect.proxycfg.builder import ProxySpec, endpoints_of, subset_query
+from lictor.connect.proxycfg.snapshot import Address, Ejection, Policy, Public, Snapshot
+from lictor.connect.xds.resource import JSON, Built, Part
+from lictor.connect.xds.resources import clusters, inbound, tls
+from lictor.connect.xds.resources.access_logs import agent_logs
+from lictor.connect.xds.resources.base import HTTP2, HTTP_PROTOCOLS, duration, extension
+from lictor.connect.xds.resources.context import Context
+from lictor.connect.xds.resources.extensions import Filters
+from lictor.connect.xds.resources.inbound import Destination
+from lictor.connect.xds.resources.routes import (
+    NO_TIMEOUT,
+    route_configuration,
+    route_match,
+    virtual_host,
+)
+
+from .common import NOWHERE, Gateway, for_names, gateway_of, listeners, plain_cluster, registration
+from .watcher import Inputs
+
+
+@dataclass(frozen=True, slots=True)
+class _Served:
+    """A linked service, as its filter chains need it."""
+
+    destination: Destination
+    policy: Policy
+    names: tuple[str, ...]
+    """Its SNI and those of its subsets, which also name their clusters and routes."""
+
+
+def parts(inputs: Inputs) -> list[Part] | None:
+    """The parts of the terminating gateway that ``inputs`` describe."""
+    if (own := registration(inputs)) is None:
+        return None
+    entries = inputs.entry("terminating-gateway", own.service, TerminatingGateway)
+    links = inputs.read(
+        Question(f"/v1/catalog/gateway-services/{own.service}"), tuple[api.GatewayLink, ...]
+    )
+    gateway = gateway_of(inputs, own)
+    if entries is None or links is None or gateway is None:
+        return None
+    linked = {each.name: each for entry in entries for each in entry.services or ()}
+    names = {*linked, *(each.service.name for each in links if WILDCARD in linked)} - {WILDCARD}
+    found: list[Part] = []
+    served = []
+    for name in sorted(names):
+        snapshot = inputs.proxy(ProxySpec(f"linked {name}", name, public=NOWHERE, app=NOWHERE))
+        resolvers = inputs.entry("service-resolver", name, ServiceResolver)
+        if snapshot is None or snapshot.public is None or resolvers is None:
+            continue  # its connections are closed, and the watch that fails is reported
+        link, resolver = linked.get(name) or linked[WILDCARD], next(iter(resolvers), None)
+        subsets = _subsets(snapshot, resolver)
+        destination = Destination(name, snapshot.public.protocol, leaf=f"leaf.{name}")
+        policy = replace(snapshot.policy, index=0)
+        served.append(_Served(destination, policy, tuple(subsets)))
+        gateway.notes.extend(_notes(snapshot, snapshot.public, link))
+        rules = (gateway.context, destination, policy, snapshot.roots_pem)
+        found.append(Part(f"authorization {name}", inbound.authorization, rules))
+        found.append(Part(f"leaf {name}", tls.leaf_secret, (snapshot.leaf, destination.leaf)))
+        members = _cluster_members(link, snapshot.public.protocol, resolver)
+        for sni, subset in subsets.items():
+            found += _cluster(inputs, gateway, name, sni, subset, members)
+            found.append(Part(f"routes {sni}", _routes, (sni, snapshot.public, link)))
+    arguments = (gateway.context, served, gateway.binds(), gateway.added)
+    return [*found, Part("listener", _listeners, arguments), *gateway.shared_parts()]
+
+
+def _subsets(snapshot: Snapshot, resolver: ServiceResolver | None) -> dict[str, Subset]:
+    """The subsets by SNI, beginning with the whole service."""
+    return {
+        service_sni(
+            snapshot.service,
+            subset=name,
+            datacenter=snapshot.datacenter,
+            trust_domain=snapshot.trust_domain,
+        ): subset
+        for name, subset in {"": Subset(), **(resolver.subsets if resolver else {})}.items()
+    }
+
+
+def _notes(snapshot: Snapshot, public: Public, link: LinkedService) -> Iterator[str]:
+    where = f"linked service {snapshot.service}"
+    if link.sni and not link.ca_file:
+        yield f"{where}: SNI has no effect without CAFile; the connection is not encrypted"
+    if public.rate_limits != InstanceRateLimits() or public.max_connections:
+        yield f"{where}: RateLimits and MaxInboundConnections have no effect at a gateway"
+
+
+def _cluster(
+    inputs: Inputs, gateway: Gateway, service: str, sni: str, subset: Subset, members: JSON
+) -> Iterator[Part]:
+    question = Question(f"/v1/health/service/{service}", subset_query(subset))
+    instances = inputs.read(question, tuple[api.ServiceEntry, ...]) or ()
+    endpoints = endpoints_of(instances, gateway.snapshot.trust_domain, gateway.snapshot.datacenter)
+    return plain_cluster(gateway, sni, endpoints, members)
+
+
+def _cluster_members(link: LinkedService, protocol: str, resolver: ServiceResolver | None) -> JSON:
+    members = clusters.protocol_options(protocol)
+    members |= clusters.load_balancing("", resolver.load_balancer if resolver else None)
+    members["outlier_detection"] = clusters.outlier_detection(Ejection())
+    if not link.ca_file:
+        return members
+    validation: JSON = {"trusted_ca": {"filename": link.ca_file}}
+    if link.sni:
+        name = {"san_type": "DNS", "matcher": {"exact": link.sni}}
+        validation["match_typed_subject_alt_names"] = [name]
+    common: JSON = {
+        "tls_params": tls.parameters(DirectionalTLS()),
+        "validation_context": validation,
+        "alpn_protocols": ["h2"] if protocol in HTTP2 else None,
+    }
+    if link.cert_file:
+        chain, key = {"filename": link.cert_file}, {"filename": link.key_file}
+        common["tls_certificates"] = [{"certificate_chain": chain, "private_key": key}]
+    message = "transport_sockets.tls.v3.UpstreamTlsContext"
+    socket = extension("tls", message, common_tls_context=common, sni=link.sni)
+    return members | {"transport_socket": socket}
+
+
+def _routes(sni: str, public: Public, link: LinkedService) -> Built:
+    if public.protocol in HTTP_PROTOCOLS:
+        # the rewrite applies only to instances whose address is a host name
+        action = {"cluster": sni, "auto_host_rewrite": not link.disable_auto_host_rewrite}
+        route: JSON = {"match": route_match(None), "route": action | NO_TIMEOUT}
+        if public.protocol != "grpc":
+            route["route"]["retry_policy"] = {"per_try_timeout": duration(public.request_timeout)}
+        yield route_configuration(sni, [virtual_host(sni, [route])])
+
+
+def _listeners(
+    context: Context, served: list[_Served], binds: list[Address], added: Filters
+) -> Built:
+    chains, refusals = [], []
+    for each in served:
+        if each.destination.protocol not in HTTP_PROTOCOLS:
+            if added.http_only:
+                continue
+            # the denied never reach the TCP proxy's log
+            logs = agent_logs(context.client, "inbound", "tcp", each.destination.service)
+            refusals += [log | {"filter": _asked_for(each.names)} for log in logs]
+        for name in each.names:
+            chain = inbound.mesh_filter_chain(
+                context, each.destination, each.policy, name=name, cluster=name, added=added
+            )
+            chains.append(for_names([name], chain))
+    for listener in listeners(context, "terminating", binds, chains, added):
+        listener.config["access_log"] = [*listener.config["access_log"], *refusals]
+        yield listener
+
+
+def _asked_for(names: tuple[str, ...]) -> JSON:
+    """An access log filter for the connections with one of these SNI."""
+    quoted = ", ".join(json.dumps(each, ensure_ascii=False) for each in names)
+    expression = f"connection.requested_server_name in [{quoted}]"
+    message = "access_loggers.filters.cel.v3.ExpressionFilter"
+    name = "envoy.access_loggers.extension_filters.cel"
+    return {"extension_filter": extension(name, message, expression=expression)}

@@ -1,0 +1,354 @@
+"""Real Envoy gateways in two datacenters, each with allowed and denied traffic."""
+
+import http.client
+import json
+import socket
+import ssl
+import threading
+from collections import Counter
+from contextlib import ExitStack, closing
+from http.server import ThreadingHTTPServer
+from types import SimpleNamespace
+
+import pytest
+import trustme
+from cryptography import x509
+from support.envoy import Envoy, Reflect, get, needs_envoy, streams, wait_for_status, xds_agent
+from support.polling import wait_for
+
+from acceptance.processes import free_port
+from acceptance.sidecars import (
+    ALWAYS_PASSING,
+    BANNER,
+    Sidecar,
+    application,
+    greet,
+    intend,
+    outcome,
+    register,
+)
+
+pytestmark = [pytest.mark.acceptance, needs_envoy]
+
+CA = trustme.CA()
+PORTS = (
+    "api_http", "api_tls", "api_tcp", "in_http", "in_tls", "in_tcp", "billing", "ledger", "far",
+    "builtin_ledger", "builtin_far", "exit", "mesh1", "mesh2", "wan2",
+)  # fmt: skip
+
+
+def configure(agent, kind, name, **fields):
+    agent.put("/v1/config", {"Kind": kind, "Name": name, **fields})
+
+
+def external(agent, name, port, instance="", **fields):
+    service = {"Service": name, "ID": instance or name, "Port": port, **fields}
+    agent.put("/v1/catalog/register", {"Node": "out", "Address": "127.0.0.1", "Service": service})
+
+
+def web_server(stack, certificate=None):
+    server = ThreadingHTTPServer(("127.0.0.1", 0), Reflect)
+    if certificate:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        certificate.configure_cert(context)
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+    threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+    stack.callback(server.server_close)
+    stack.callback(server.shutdown)
+    return server.server_port
+
+
+def caller(agent, name, upstreams):
+    """Register a service whose sidecar has ``upstreams``: (name, port, mesh gateway mode)."""
+    wanted = [
+        {"DestinationName": one, "LocalBindPort": port}
+        | ({"Datacenter": "dc2", "MeshGateway": {"Mode": mode}} if mode else {})
+        for one, port, mode in upstreams
+    ]
+    proxy = {"Upstreams": wanted, "Config": {"bind_address": "127.0.0.1"}}
+    sidecar = {"Port": free_port(), "Checks": ALWAYS_PASSING, "Proxy": proxy}
+    body = {"Name": name, "Port": free_port(), "Connect": {"SidecarService": sidecar}}
+    agent.put("/v1/agent/service/register", body)
+
+
+def shared_authority(directory):
+    """The argument that gives two datacenters one trust domain and one root."""
+    root = trustme.CA()
+    config = {
+        "cluster_id": "11111111-2222-3333-4444-555555555555",
+        "private_key": root.private_key_pem.bytes().decode(),
+        "root_cert": root.cert_pem.bytes().decode(),
+    }
+    (directory / "ca.json").write_text(json.dumps({"connect": {"ca_config": config}}))
+    return f"-config-file={directory / 'ca.json'}"
+
+
+def configure_edge(agent, ports, directory):
+    inline, on_disk = CA.issue_cert("shop.test"), CA.issue_cert("file.test")
+    on_disk.private_key_and_cert_chain_pem.write_to_path(directory / "file.pem")
+    paths = dict.fromkeys(("Certificate", "PrivateKey"), str(directory / "file.pem"))
+    configure(agent, "file-system-certificate", "file", **paths)
+    pems = {"Certificate": inline.cert_chain_pems[0], "PrivateKey": inline.private_key_pem}
+    configure(
+        agent, "inline-certificate", "shop", **{k: v.bytes().decode() for k, v in pems.items()}
+    )
+    secure = {"Port": ports.api_tls, "Protocol": "http"}
+    from_file = {"Kind": "file-system-certificate", "Name": "file"}
+    listeners = [
+        {"Name": "plain", "Port": ports.api_http, "Protocol": "http"},
+        {"Name": "shop", "Hostname": "shop.test", "TLS": {"Certificates": [{"Name": "shop"}]}}
+        | secure,
+        {"Name": "file", "Hostname": "file.test", "TLS": {"Certificates": [from_file]}} | secure,
+        {"Name": "raw", "Port": ports.api_tcp, "Protocol": "tcp"},
+    ]
+    configure(agent, "api-gateway", "front", Listeners=listeners)
+    configure(agent, "tcp-route", "db", Parents=[{"Name": "front"}], Services=[{"Name": "db"}])
+    legs = [
+        {"Name": name, "Weight": weight, "ResponseFilters": {"Headers": [{"Set": {"leg": name}}]}}
+        for name, weight in (("web", 3), ("billing", 1))
+    ]
+    filters = {
+        "URLRewrite": {"Path": "/"},
+        "Headers": [{"Set": {"x-via": "front"}, "Remove": ["x-secret"]}],
+        "TimeoutFilter": {"RequestTimeout": "20s"},
+        "RetryFilter": {"NumRetries": 2, "RetryOnStatusCodes": [503]},
+    }
+    canary = {"Headers": [{"Match": "exact", "Name": "x-split", "Value": "1"}], "Method": "get"}
+    rules = [
+        {"Services": [{"Name": "web"}]},
+        {"Matches": [canary], "Services": legs},
+        {
+            "Matches": [{"Path": {"Match": "prefix", "Value": "/v1"}}],
+            "Filters": filters,
+            "Services": [{"Name": "web"}],
+        },
+    ]
+    configure(
+        agent, "http-route", "web", Parents=[{"Name": "front"}], Rules=rules, Hostnames=["*.test"]
+    )
+    named = {"Name": "web", "Hosts": ["www.test"], "RequestHeaders": {"Add": {"x-via": "door"}}}
+    listeners = [
+        {"Port": ports.in_http, "Protocol": "http", "Services": [{"Name": "*"}]},
+        {"Port": ports.in_tls, "Protocol": "http", "Services": [named], "TLS": {"Enabled": True}},
+        {"Port": ports.in_tcp, "Protocol": "tcp", "Services": [{"Name": "db"}]},
+    ]
+    configure(
+        agent, "ingress-gateway", "door", Listeners=listeners, Defaults={"MaxConnections": 77}
+    )
+
+
+@pytest.fixture(scope="module")
+def world(tmp_path_factory):
+    """``web`` and ``db`` have sidecars, ``billing`` and ``ledger`` none; ``far`` is in dc2."""
+    directory = tmp_path_factory.mktemp("gateways")
+    ports = SimpleNamespace(**{name: free_port() for name in PORTS})
+    with ExitStack() as stack:
+        shared = shared_authority(directory)
+        agent = xds_agent(directory / "dc1", shared)
+        stack.callback(agent.kill)
+        joining = ("-datacenter=dc2", f"-retry-join-wan=127.0.0.1:{agent.ports.serf_wan}")
+        abroad = xds_agent(directory / "dc2", shared, *joining, name="b")
+        stack.callback(abroad.kill)
+        banner = stack.enter_context(application(greet)).port
+        for name in ("web", "billing"):
+            configure(agent, "service-defaults", name, Protocol="http")
+        upstreams = [("billing", ports.billing, ""), ("ledger", ports.ledger, "")]
+        caller(agent, "shop", [*upstreams, ("far", ports.far, "local")])
+        caller(
+            agent,
+            "cron",
+            [("ledger", ports.builtin_ledger, ""), ("far", ports.builtin_far, "remote")],
+        )
+        register(agent, "web", web_server(stack))
+        register(agent, "db", banner)
+        register(abroad, "far", banner)
+        external(agent, "billing", web_server(stack, CA.issue_cert("billing.test")))
+        external(agent, "ledger", banner, Meta={"v": "2"})
+        external(agent, "ledger", stack.enter_context(application()).port, "old", Meta={"v": "1"})
+        subsets = {"new": {"Filter": "Service.Meta.v == 2"}}
+        configure(agent, "service-resolver", "ledger", Subsets=subsets, DefaultSubset="new")
+        CA.cert_pem.write_to_path(directory / "ca.pem")
+        billing = {"Name": "billing", "CAFile": str(directory / "ca.pem"), "SNI": "billing.test"}
+        configure(agent, "terminating-gateway", "exit", Services=[billing, {"Name": "ledger"}])
+        configure_edge(agent, ports, directory)
+
+        def gateway(at, kind, name, port, *more):
+            flags = [f"-gateway={kind}", "-register", f"-service={name}"]
+            return Envoy(at, [*flags, f"-address=127.0.0.1:{port}", *more], directory)
+
+        wan = f"127.0.0.1:{ports.wan2}"
+        binds = (f"-bind-address=lan=127.0.0.1:{ports.mesh2}", f"-bind-address=wan={wan}")
+        envoys = {
+            "front": gateway(agent, "api", "front", free_port()),
+            "door": gateway(agent, "ingress", "door", free_port()),
+            "exit": gateway(agent, "terminating", "exit", ports.exit),
+            "mesh1": gateway(agent, "mesh", "mesh1", ports.mesh1),
+            "mesh2": gateway(abroad, "mesh", "mesh2", ports.mesh2, f"-wan-address={wan}", *binds),
+            "far": Envoy(abroad, ["-sidecar-for=far"], directory),
+            **{
+                one: Envoy(agent, [f"-sidecar-for={one}"], directory)
+                for one in ("web", "db", "shop")
+            },
+        }
+        for each in envoys.values():
+            stack.callback(each.launch().kill)
+        cron = Sidecar(agent, ["-sidecar-for=cron"], directory)
+        stack.callback(cron.stop)
+        cron.start()
+        for each in envoys.values():
+            each.start()
+        yield SimpleNamespace(agent=agent, abroad=abroad, envoys=envoys, **vars(ports))
+
+
+def get_tls(port, name, ca, host=""):
+    """The status and body of a request over TLS to a server that must prove ``name``."""
+    context = ssl.create_default_context(cadata=ca)
+    with closing(http.client.HTTPConnection(host or name, port, timeout=20)) as connection:
+        plain = socket.create_connection(("127.0.0.1", port), timeout=20)
+        connection.sock = context.wrap_socket(plain, server_hostname=name)
+        connection.request("GET", "/")
+        response = connection.getresponse()
+        return response.status, response.read()
+
+
+def until_banner(port, expected=BANNER):
+    wait_for(f"{expected} on {port}", lambda: outcome(port, b"") == expected, seconds=30)
+
+
+def edges(agent):
+    found = agent.get("/v1/lictor/traffic")["Edges"]
+    return {(each["Source"], each["Destination"]): each for each in found}
+
+
+SHOP = {"Host": "shop.test:8080"}
+
+
+def test_an_api_gateway_matches_rewrites_and_splits(world):
+    wait_for_status(world.api_http, 200, headers=SHOP)
+    assert get(world.api_http, headers={"Host": "other.example"}).status == 404
+    seen = get(world.api_http, "/v1/cart?a=b", SHOP | {"x-secret": "1"}).json()
+    assert (seen["path"], seen["headers"]["x-via"]) == ("/cart?a=b", "front")
+    assert "x-secret" not in seen["headers"]
+    assert seen["headers"]["x-forwarded-client-cert"].endswith("/svc/front")
+    wait_for_status(world.billing, 200)  # through the terminating gateway
+    split = SHOP | {"x-split": "1"}
+    legs = Counter(get(world.api_http, headers=split).headers["leg"] for _ in range(120))
+    assert 5 < legs["billing"] < 60
+    assert legs.total() == legs["web"] + legs["billing"]
+
+
+def test_an_api_gateway_chooses_the_certificate_by_sni(world):
+    ca = CA.cert_pem.bytes().decode()
+    wait_for_status(world.api_http, 200, headers=SHOP)
+    assert get_tls(world.api_tls, "shop.test", ca)[0] == 200
+    assert get_tls(world.api_tls, "file.test", ca)[0] == 200
+    assert get_tls(world.api_tls, "file.test", ca, host="shop.test")[0] == 404
+
+
+def test_an_ingress_gateway_routes_by_host_and_has_a_leaf_for_it(world):
+    wait_for_status(world.in_http, 200, headers={"Host": "web.ingress.dc1.consul:80"})
+    assert get(world.in_http).status == 404
+    root = world.agent.get("/v1/agent/connect/ca/roots")["Roots"][0]["RootCert"]
+    status, body = get_tls(world.in_tls, "www.test", root)
+    assert (status, json.loads(body)["headers"]["x-via"]) == (200, "door")
+    assert get_tls(world.in_tls, "web.ingress.consul", root, host="www.test")[0] == 200
+    assert b"max_connections::77" in world.envoys["door"].ask("/clusters")
+
+
+@pytest.mark.parametrize(("name", "prefix"), [("front", "api"), ("door", "in")])
+def test_intentions_apply_to_a_gateway_at_the_edge(world, name, prefix):
+    web, db = getattr(world, f"{prefix}_http"), getattr(world, f"{prefix}_tcp")
+    host = {"Host": "web.ingress.test"}
+    wait_for_status(web, 200, headers=host)
+    until_banner(db)
+    for service in ("web", "db"):
+        intend(world.agent, name, service, "deny")
+    wait_for_status(web, 403, headers=host)
+    until_banner(db, None)
+    for service in ("web", "db"):
+        intend(world.agent, name, service, "allow")
+    wait_for_status(web, 200, headers=host)
+
+
+def test_a_terminating_gateway_originates_tls_and_checks_permissions(world):
+    wait_for_status(world.billing, 200, "/admin")
+    rules = [{"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}]
+    sources = [{"Name": "shop", "Permissions": rules}]
+    configure(world.agent, "service-intentions", "billing", Sources=sources)
+    wait_for_status(world.billing, 403, "/admin")
+    assert get(world.billing, "/invoices").json()["path"] == "/invoices"
+
+
+def test_a_terminating_gateway_serves_a_subset_and_refuses_the_denied(world):
+    for port in (world.ledger, world.builtin_ledger):
+        until_banner(port)
+        assert {outcome(port, b"x")[: len(BANNER)] for _ in range(6)} == {BANNER}
+    intend(world.agent, "cron", "ledger", "deny")
+    until_banner(world.builtin_ledger, None)
+    assert outcome(world.ledger, b"") == BANNER
+
+
+def test_mesh_gateways_carry_both_modes_and_intentions_still_apply(world):
+    def passed():
+        pattern = "tcp.mesh_gateway_.*downstream_cx_total"
+        return [world.envoys[name].stat(pattern) for name in ("mesh1", "mesh2")]
+
+    def hops(port):
+        before = passed()
+        reached = outcome(port, b"") == BANNER
+        return reached and [now - then for now, then in zip(passed(), before, strict=True)]
+
+    wait_for("both gateways", lambda: hops(world.far) == [1, 1], seconds=30)
+    wait_for("only the remote gateway", lambda: hops(world.builtin_far) == [0, 1], seconds=30)
+    assert world.envoys["mesh2"].stat(f"listener.*_{world.wan2}.downstream_cx_total") >= 2
+    intend(world.abroad, "shop", "far", "deny")
+    until_banner(world.far, None)
+    assert outcome(world.builtin_far, b"") == BANNER
+
+
+def test_every_gateway_accepts_its_configuration_and_reports_traffic(world):
+    def problems():
+        found = streams(world.agent) | streams(world.abroad)
+        assert found.keys() >= {"front", "door", "exit", "mesh1", "mesh2"}
+        return [
+            each
+            for each in found.values()
+            if each["State"] != "synced" or each["Unsupported"] or each["Errors"]
+        ]
+
+    wait_for("no problems", lambda: not problems(), seconds=20)
+    wait_for_status(world.api_http, 200, headers=SHOP)
+    wait_for_status(world.billing, 200)
+    intend(world.agent, "cron", "ledger", "deny")
+    until_banner(world.builtin_ledger, None)
+
+    def reported():
+        found = edges(world.agent)
+        denied = found.get(("cron", "ledger"), {}).get("Denied")
+        return denied and {("front", "web"), ("shop", "billing")} <= found.keys()
+
+    wait_for("the reports", reported, seconds=20)
+    assert not [
+        edge for edge in edges(world.agent) if edge[1] == "*" or edge == ("cron", "billing")
+    ]
+
+
+def test_entries_are_read_with_their_status_and_go_durations(world):
+    route = world.agent.get("/v1/config/http-route/web")
+    assert [each["Reason"] for each in route["Status"]["Conditions"]] == ["Accepted", "Bound"]
+    assert route["Rules"][2]["Filters"]["TimeoutFilter"] == {"RequestTimeout": 20 * 10**9}
+    listener = {"Port": 1, "TLS": {"Certificates": [{"Name": "none"}]}}
+    configure(world.agent, "api-gateway", "spare", Listeners=[listener])
+    conditions = world.agent.get("/v1/config/api-gateway/spare")["Status"]["Conditions"]
+    reasons = ["InvalidCertificates", "NoConflict", "InvalidCertificateRef"]
+    assert [each["Reason"] for each in conditions] == reasons
+
+
+def test_only_an_ingress_gateway_gets_dns_names_and_only_its_own(world):
+    def names(service):
+        leaf = world.agent.get(f"/v1/agent/connect/ca/leaf/{service}?dns-san=www.test,bank.test")
+        extensions = x509.load_pem_x509_certificate(leaf["CertPEM"].encode()).extensions
+        sans = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        return sans.get_values_for_type(x509.DNSName)
+
+    assert (names("door"), names("web")) == (["www.test"], [])
