@@ -262,7 +262,7 @@ def main(arguments: list[str]) -> int:
     rows = [row for row in ROWS if re.search(options.only, row.name)]
     tables = []
     for scale in (1,) if options.short else (1, 10):
-        warm_up = 1 if options.short else max(seconds, scale)  # to read all the data twice
+        warm_up = 2 if options.short else max(seconds, scale)  # to read all the data twice
         plan = {"rounds": rounds, "seconds": seconds, "warm_up": warm_up}
         try:
             with deployed(commands, scale) as sides:

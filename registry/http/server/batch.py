@@ -10,8 +10,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-MAX_WRITES: Final = 32
-"""Responses that are held back at most."""
+MAX_WRITES: Final = 8
+"""Responses that are held back at most. With more, the clients would be idle meanwhile."""
 
 
 class Batch:
