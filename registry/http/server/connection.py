@@ -155,7 +155,7 @@ class Connection(asyncio.Protocol):
         buffer, now = parser.buffer, self._clock.now()
         try:
             while buffer and self._step(transport, now):
-                if len(buffer) and self._clock.now() - now > SLICE:
+                if buffer and self._clock.now() - now > SLICE:
                     self._schedule()
                     return
         except BadRequest as error:
@@ -170,7 +170,8 @@ class Connection(asyncio.Protocol):
         """Parse a head or a part of a body; return whether that was possible."""
         parser = self._parser
         if self._request is not None:
-            return self._read_body(self._request.body)
+            body = self._request.body
+            return body is not None and not body.complete and self._read_body(body)
         if self._drained is not None or transport.is_closing():
             return False
         request = parser.read_head(self._address)
@@ -191,8 +192,8 @@ class Connection(asyncio.Protocol):
             self._proceed(work)
         return True
 
-    def _read_body(self, body: Body | None) -> bool:
-        if body is None or body.complete or body.unread_bytes > MAX_BUFFERED:
+    def _read_body(self, body: Body) -> bool:
+        if body.unread_bytes > MAX_BUFFERED:
             return False
         self._parser.read_body(body)
         if self._waiting is None:  # the request is answered already
