@@ -12,6 +12,9 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Final
 
+from lictor.connect.intentions.jwt_config import JWTProvider
+from lictor.connect.records import Expose
+
 from .chain import Chain
 from .config_entries import (
     EnvoyExtension,
@@ -149,6 +152,9 @@ EXTERNAL_SNI: Final = _row("`service-defaults`", "`ExternalSNI`", IGNORED)
 _row("registration", "`Weights`, `Locality`, Unix sockets")
 _row(_DEFAULTS, "`Expose`, `AccessLogs`, `MutualTLSMode`, `Mode`, `TransparentProxy`")
 _row(_DEFAULTS, "`MeshGateway.Mode`")
+EXPOSED_HTTP2: Final = _row(
+    _DEFAULTS, "an exposed path with `Protocol` `http2`", IGNORED, note="its port stays closed"
+)
 MESH_GATEWAY: Final = _row(
     _DEFAULTS,
     "`MeshGateway.Mode` `local` or `remote` while no mesh gateway is registered",
@@ -169,6 +175,13 @@ GUARD: Final = _row(_DEFAULTS, "`builtin/ext-authz`, or `builtin/lua` that is `R
 OTHER_EXTENSION: Final = _row(_DEFAULTS, "any other extension", IGNORED, IGNORED)
 OTHER_GUARD: Final = _row(_DEFAULTS, "any other extension that is `Required`", CLOSED, CLOSED)
 _row("`mesh`", "`TLS`, `HTTP`, `TransparentProxy`, `AllowEnablingPermissiveMutualTLS`")
+OLD_TLS: Final = _row("`mesh`", "a `TLSMaxVersion` below `TLSv1_2`", CLOSED)
+CERTIFICATE_PLUGIN: Final = _row(
+    "`jwt-provider`",
+    "`CaCertificateProviderInstance`",
+    IGNORED,
+    note="the keys are not fetched, so no token is valid",
+)
 VALIDATE_CLUSTERS: Final = _row("`mesh`", "`ValidateClusters`", IGNORED)
 PEERING: Final = _row(
     "`mesh`, `exported-services`", "`Peering`, `Services`", IGNORED, IGNORED, "peering is not built"
@@ -246,6 +259,27 @@ def in_extensions(extensions: Iterable[EnvoyExtension]) -> Iterator[Use]:
             yield Use(EXTENSION if built else OTHER_EXTENSION, field)
 
 
+def in_expose(expose: Expose) -> Iterator[Use]:
+    """The uses among exposed paths."""
+    for each in expose.paths:
+        if each.protocol == "http2" and not each.parsed_from_check:
+            yield Use(EXPOSED_HTTP2, f"the exposed path {each.path} with the protocol http2")
+
+
+def in_max_version(direction: str, version: object) -> Iterator[Use]:
+    """The use of a maximum TLS version for ``Incoming`` or ``Outgoing`` connections."""
+    if version in ("TLSv1_0", "TLSv1_1"):
+        yield Use(OLD_TLS, f"TLS.{direction}.TLSMaxVersion {version}", direction == "Outgoing")
+
+
+def in_provider(provider: JWTProvider) -> Iterator[Use]:
+    """The uses in a ``jwt-provider`` entry."""
+    remote = provider.json_web_key_set.remote if provider.json_web_key_set else None
+    tls = remote.jwks_cluster.tls_certificates if remote and remote.jwks_cluster else None
+    if tls is not None and tls.ca_certificate_provider_instance is not None:
+        yield Use(CERTIFICATE_PLUGIN, f"CaCertificateProviderInstance of {provider.name}")
+
+
 def in_rate_limits(limits: InstanceRateLimits, protocol: str) -> Iterator[Use]:
     """The use of rate limits by a service with ``protocol``."""
     if protocol != "http" and limits != InstanceRateLimits():
@@ -314,12 +348,17 @@ def in_entry(entry: object) -> Iterator[Use]:
         yield Use(NAMESPACE, f'Namespace "{namespace}"')
     if isinstance(entry, ServiceDefaults | ProxyDefaults):
         yield from in_extensions(entry.envoy_extensions)
+        yield from in_expose(entry.expose)
     if isinstance(entry, ServiceDefaults):
         yield from _in_service_defaults(entry)
     elif isinstance(entry, ProxyDefaults):
         yield from in_config(entry.config or {}, "Config.")
         yield from _in_failover(entry.failover_policy, "FailoverPolicy")
+    elif isinstance(entry, JWTProvider):
+        yield from in_provider(entry)
     elif isinstance(entry, Mesh):
+        for direction, tls in (entry.tls or {}).items():
+            yield from in_max_version(direction, isinstance(tls, dict) and tls.get("TLSMaxVersion"))
         yield from [Use(VALIDATE_CLUSTERS, "ValidateClusters")] if entry.validate_clusters else ()
         yield from [Use(PEERING, "Peering")] if entry.peering else ()
     elif isinstance(entry, ExportedServices):

@@ -41,6 +41,11 @@ def restricted(snapshot: Snapshot, plane: DataPlane) -> tuple[Snapshot, tuple[st
 def _uses(snapshot: Snapshot) -> Iterator[Use]:
     yield from support.in_config(snapshot.config)
     yield from support.in_extensions(snapshot.extensions)
+    yield from support.in_expose(snapshot.expose)
+    yield from support.in_max_version("Incoming", snapshot.mesh.tls.incoming.tls_max_version)
+    yield from support.in_max_version("Outgoing", snapshot.mesh.tls.outgoing.tls_max_version)
+    for provider in snapshot.policy.jwt_providers:
+        yield from support.in_provider(provider)
     if snapshot.mesh.validate_clusters:
         yield Use(support.VALIDATE_CLUSTERS, "mesh: ValidateClusters")
     if snapshot.public is not None:
