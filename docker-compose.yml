@@ -1,7 +1,8 @@
 # Three servers, two client agents that join them by name, and self-registering services: web calls api, and api calls db.
 # Each service shares its network namespace with a sidecar. A restarted service gets a new namespace, so its sidecar exits
-# and is restarted in the new one. State is in volumes and survives a kill. Only a client agent and web publish ports, on
-# loopback, so any server can be killed without cutting off access.
+# and is restarted in the new one. State is in volumes and survives a kill. Only a client agent, web and the API gateway
+# in front of it (http://127.0.0.1:8081/) publish ports, on loopback, so any server can be killed without cutting off access.
+# The gateway and the sidecar of db are Envoy; client-1 configures them over xDS.
 # The web UI is at http://127.0.0.1:8500/ui/.
 # The agents share a gossip key, generated on the first start. It encrypts gossip and authenticates peers on the server port.
 # `lictor demo` runs the same cluster without containers (cli/demo/topology.py); `make compose-test` tests this file.
@@ -73,7 +74,8 @@ services:
       - gossip-key:/keys:ro
   client-1:
     <<: *agent
-    command: [agent, -ui, "-node=client-1", "-data-dir=/data", "-client=0.0.0.0", "-config-file=/keys/gossip.hcl",
+    command: [agent, -ui, "-grpc-port=8502",
+              "-node=client-1", "-data-dir=/data", "-client=0.0.0.0", "-config-file=/keys/gossip.hcl",
               "-retry-join=server-1", "-retry-join=server-2", "-retry-join=server-3"]
     ports:
       - "127.0.0.1:8500:8500"
@@ -146,10 +148,29 @@ services:
     depends_on: [client-1]
   db-1-sidecar:
     <<: *lictor
-    command: [connect, proxy, "-http-addr=client-1:8500", "-sidecar-for=db-1"]
+    command: [connect, envoy, "-http-addr=client-1:8500", "-sidecar-for=db-1", "-grpc-addr=client-1:8502"]
     network_mode: "service:db-1"
     depends_on:
       db-1:
+        condition: service_healthy
+  gateway:
+    <<: *lictor
+    entrypoint: # writes its config entries, then runs the command
+      - sh
+      - -ec
+      - |
+        write() { echo "$$1" | lictor config write -http-addr=client-1:8500 -; }
+        write '{"Kind": "service-defaults", "Name": "web", "Protocol": "http"}'
+        write '{"Kind": "api-gateway", "Name": "gateway", "Listeners": [{"Name": "http", "Port": 8081, "Protocol": "http"}]}'
+        write '{"Kind": "http-route", "Name": "web", "Parents": [{"Name": "gateway"}], "Rules": [{"Services": [{"Name": "web"}]}]}'
+        exec lictor "$$@"
+      - gateway
+    command: [connect, envoy, "-http-addr=client-1:8500", "-gateway=api", -register,
+              "-service=gateway", "-address={{ GetPrivateIP }}:8443", "-grpc-addr=client-1:8502"]
+    ports:
+      - "127.0.0.1:8081:8081"
+    depends_on:
+      web-1:
         condition: service_healthy
 
 volumes:

@@ -27,6 +27,7 @@ from lictor.cli.demo.cluster import (
 from lictor.cli.demo.cluster_tour import ClusterTour
 from lictor.cli.demo.context import DemoContext
 from lictor.cli.demo.example_service import ExampleService, Sidecar, serving
+from lictor.cli.demo.gateway_tour import has_envoy, show_gateway
 from lictor.cli.demo.load import trickling
 from lictor.cli.demo.mesh_tour import MeshTour
 from lictor.cli.demo.narrator import say
@@ -115,6 +116,7 @@ def _show(tour: ClusterTour, plot: str) -> None:
         tour.decide()
         return
     mesh.connect()
+    show_gateway(tour.scene)
     mesh.forbid()
     mesh.balance()
     if plot:
@@ -140,12 +142,13 @@ def _started(
     sidecars: Mapping[str, Sidecar],
 ) -> ClusterTour:
     """Start a cluster, which ``running`` stops, and wait for a leader. Raises Failure."""
+    envoy = bool(sidecars) and agent_command == own_command() and has_envoy()
     for attempt in range(1, START_ATTEMPTS + 1):
         place = directory / f"attempt-{attempt}"
         place.mkdir()
         ports = choose_ports(MEMBERS, usual=attempt == 1)
         with ExitStack() as trial:
-            cluster = trial.enter_context(cluster_of(agent_command, place, ports))
+            cluster = trial.enter_context(cluster_of(agent_command, place, ports, envoy=envoy))
             tour = ClusterTour(
                 DemoContext(cluster, services, sidecars, click.get_current_context().obj)
             )

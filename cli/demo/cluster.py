@@ -23,11 +23,15 @@ from lictor.runtime.system import SystemClock
 from .example_service import Sidecar
 from .topology import (
     APPS,
+    GATEWAY,
+    GATEWAY_COMMAND,
     LOOPBACK,
     MEMBERS,
+    EnvoyPorts,
     Member,
     Ports,
     agent_on_loopback,
+    envoy_on_loopback,
     on_loopback,
 )
 
@@ -213,7 +217,16 @@ class DemoProcess:
 class DemoCluster:
     """The demo's agents and sidecars. Agents use the ports from :func:`choose_ports`."""
 
-    def __init__(self, command: Sequence[str], directory: Path, ports: Mapping[str, Ports]) -> None:
+    def __init__(
+        self,
+        command: Sequence[str],
+        directory: Path,
+        ports: Mapping[str, Ports],
+        *,
+        envoy: bool = False,
+    ) -> None:
+        """With ``envoy``, it has an API gateway and an Envoy sidecar."""
+        self.envoy = EnvoyPorts(*free_ports(len(EnvoyPorts.__struct_fields__))) if envoy else None
         self.directory = directory
         self.ports = dict(ports)
         self.agents = {
@@ -221,7 +234,7 @@ class DemoCluster:
                 one.name,
                 command,
                 agent_on_loopback(
-                    one.command(),
+                    envoy_on_loopback(one.command(), self.envoy),
                     ports=ports[one.name],
                     peers=ports,
                     directory=directory / one.name,
@@ -231,14 +244,14 @@ class DemoCluster:
             for one in MEMBERS
         }
         self.sidecars = {
-            one.sidecar: DemoProcess(
-                one.sidecar,
-                own_command(),
-                on_loopback(one.sidecar_command(), peers=ports, directory=directory),
-                directory,
-            )
+            one.sidecar: self._proxy(one.sidecar, one.sidecar_command(has_envoy=envoy))
             for one in APPS
         }
+        self.gateway = self._proxy(GATEWAY, GATEWAY_COMMAND) if envoy else None
+
+    def _proxy(self, name: str, words: Sequence[str]) -> DemoProcess:
+        here = on_loopback(words, peers=self.ports, directory=self.directory)
+        return DemoProcess(name, own_command(), envoy_on_loopback(here, self.envoy), self.directory)
 
     @property
     def published(self) -> Ports:
@@ -257,9 +270,11 @@ class DemoCluster:
             sidecar.start()
 
     def processes(self) -> Iterator[DemoProcess]:
-        """Agents and sidecars, started or not."""
+        """Agents, sidecars and the gateway, started or not."""
         yield from self.agents.values()
         yield from self.sidecars.values()
+        if self.gateway is not None:
+            yield self.gateway
 
     def check(self) -> None:
         """Check every started process. Raises as :meth:`DemoProcess.check`."""
@@ -286,10 +301,10 @@ class DemoCluster:
 
 @contextmanager
 def cluster_of(
-    command: Sequence[str], directory: Path, ports: Mapping[str, Ports]
+    command: Sequence[str], directory: Path, ports: Mapping[str, Ports], *, envoy: bool = False
 ) -> Iterator[DemoCluster]:
     """Yield an unstarted cluster, and stop all its processes when the block ends."""
-    cluster = DemoCluster(command, directory, ports)
+    cluster = DemoCluster(command, directory, ports, envoy=envoy)
     try:
         yield cluster
     finally:

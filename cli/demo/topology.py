@@ -21,6 +21,10 @@ CONNECT: Final = "-hcl=connect { enabled = true }"
 GOSSIP_KEY: Final = "-config-file=/keys/gossip.hcl"
 """The containers' gossip key, in a volume. Processes on loopback run without one."""
 
+GRPC: Final = "-grpc-port=8502"
+GRPC_ADDRESS: Final = "-grpc-addr=client-1:8502"
+"""The published agent serves xDS to both Envoys."""
+
 
 class Member(msgspec.Struct, frozen=True):
     """One agent of the cluster."""
@@ -36,7 +40,7 @@ class Member(msgspec.Struct, frozen=True):
         return [
             "agent",
             *role,
-            *(["-ui"] if self.published else []),
+            *(["-ui", GRPC] if self.published else []),
             f"-node={self.name}",
             "-data-dir=/data",
             "-client=0.0.0.0",
@@ -70,6 +74,8 @@ class App(msgspec.Struct, frozen=True):
     """The agent that it is registered with."""
     upstream: str = ""
     """The service that it calls through the sidecar."""
+    envoy: bool = False
+    """Whether its sidecar is Envoy, where that is installed."""
 
     @property
     def sidecar(self) -> str:
@@ -89,13 +95,15 @@ class App(msgspec.Struct, frozen=True):
             *upstream,
         ]
 
-    def sidecar_command(self) -> list[str]:
+    def sidecar_command(self, *, has_envoy: bool = True) -> list[str]:
         """The arguments of its sidecar, which shares the network of its container."""
+        envoy = self.envoy and has_envoy
         return [
             "connect",
-            "proxy",
+            "envoy" if envoy else "proxy",
             f"-http-addr={self.member}:8500",
             f"-sidecar-for={self.identity}",
+            *([GRPC_ADDRESS] if envoy else []),
         ]
 
 
@@ -104,8 +112,53 @@ APPS: Final = (
     App("api", "api-1", "client-1", upstream="db"),
     App("api", "api-2", "client-2", upstream="db"),
     App("api", "api-3", "client-2", upstream="db"),
-    App("db", "db-1", "client-1"),
+    App("db", "db-1", "client-1", envoy=True),
 )
+
+GATEWAY: Final = "gateway"
+GATEWAY_PORT: Final = 8081
+GATEWAY_COMMAND: Final = (
+    "connect", "envoy", "-http-addr=client-1:8500", "-gateway=api", "-register",
+    f"-service={GATEWAY}", "-address={{ GetPrivateIP }}:8443", GRPC_ADDRESS,
+)  # fmt: skip
+"""The API gateway in front of web."""
+
+
+def gateway_entries(port: int) -> list[dict[str, object]]:
+    """The config entries that route the gateway's ``port`` to web."""
+    listener = {"Name": "http", "Port": port, "Protocol": "http"}
+    route = {"Parents": [{"Name": GATEWAY}], "Rules": [{"Services": [{"Name": "web"}]}]}
+    return [
+        {"Kind": "api-gateway", "Name": GATEWAY, "Listeners": [listener]},
+        {"Kind": "http-route", "Name": "web", **route},
+    ]
+
+
+class EnvoyPorts(msgspec.Struct, frozen=True):
+    """The loopback ports for the two Envoys."""
+
+    grpc: int
+    listener: int
+    ready: int
+    gateway_admin: int
+    sidecar_admin: int
+
+
+def envoy_on_loopback(words: Sequence[str], ports: EnvoyPorts | None) -> list[str]:
+    """``words`` with the gRPC port and the Envoys at ``ports``; without them, with no gRPC."""
+    if ports is None:
+        return [word for word in words if word != GRPC]
+    here = {
+        "-grpc-port": str(ports.grpc),
+        "-grpc-addr": f"{LOOPBACK}:{ports.grpc}",
+        "-address": f"{LOOPBACK}:{ports.ready}",
+    }
+    flags = [word.partition("=")[0] for word in words]
+    found = [f"{f}={here[f]}" if f in here else word for f, word in zip(flags, words, strict=True)]
+    if "envoy" in words:
+        admin = ports.gateway_admin if "-gateway" in flags else ports.sidecar_admin
+        found += [f"-admin-bind={LOOPBACK}:{admin}", "--", "--concurrency", "1"]
+    return found
 
 
 class Ports(msgspec.Struct, frozen=True):

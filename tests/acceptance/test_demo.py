@@ -9,6 +9,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from support.envoy import HAS_ENVOY
 from support.polling import attempts, wait_for
 
 from acceptance import processes
@@ -29,6 +30,7 @@ STEPS = [
 
 MESH_STEPS = [
     r"hello from web-1\n +hello from api-\d\n +hello from db-1\n",
+    r"An API gateway lets(?s:.*)gateway .*synced" if HAS_ENVOY else "Left out: the API gateway",
     r"hello from web-1, cannot reach",
     r"breaks: api => db, GET /",
     r"round_robin .* 0 of \d+ failed\n",
