@@ -253,7 +253,8 @@ class ConfigWatcher:
         rules = self._responses.rules or ()
         names = {name.lower() for one in rules for name in providers_in(one.jwt, one.permissions)}
         return [
-            Question(f"/v1/config/jwt-provider/{name}", optional=True) for name in sorted(names)
+            Question(f"/v1/config/jwt-provider/{name}", (("durations", "text"),), optional=True)
+            for name in sorted(names)
         ]
 
     def _upstream_questions(self) -> dict[Question, OnReply]:

@@ -1,5 +1,7 @@
 """What today's Go client sends and expects, asked of a client agent and its server."""
 
+from itertools import product
+
 from acceptance.acl_login_cases import method, proof, rule
 from aiohttp import ClientSession
 from support.newer_api import GUEST, NODE, NODES, ROOT, play, reading
@@ -190,7 +192,9 @@ def test_three_durations_of_entries_are_numbers_unless_text_is_asked_for():
             assert (policy["CookieConfig"], "Default" in chain) == ({"TTL": ttl}, False)
         go, cli = {"User-Agent": "Go-http-client/1.1"}, {"User-Agent": "lictor-cli"}
         async with user.session() as session:
-            for path, released in (("discovery-chain", {}), ("config/service-resolver", cli)):
+            for path, released in product(
+                ("discovery-chain", "config/service-resolver"), ({}, cli)
+            ):
                 for query in ("", "?stale", "?cached"):
                     # often enough for each cache to hold a response for the other client
                     for headers, ttl in ((released, b'"2s"'), (go, b"2000000000")) * 4:
@@ -345,5 +349,24 @@ def test_the_bootstrap_ignores_the_token_that_a_client_is_configured_with():
         for at in ("s0", "c"):
             said = (await refused(user, "PUT", "/acl/bootstrap", token="unknown", at=at))[1]
             assert "ACL bootstrap no longer allowed" in said
+
+    play(story)
+
+
+def test_the_durations_of_a_jwt_provider_are_numbers_too():
+    async def story(user):
+        back_off = {"BaseInterval": 10**9, "MaxInterval": 10**10}
+        remote = {
+            "URI": "https://127.0.0.1/keys",
+            "CacheDuration": 60 * 10**9,
+            "RetryPolicy": {"NumRetries": 1, "RetryPolicyBackOff": back_off},
+            "JWKSCluster": {"DiscoveryType": "STATIC", "ConnectTimeout": 5 * 10**9},
+        }
+        await user.entry("jwt-provider", "staff", JSONWebKeySet={"Remote": remote})
+        found = await user.get("/config/jwt-provider/staff")
+        assert found["JSONWebKeySet"] == {"Remote": remote}
+        assert await user.get("/config/jwt-provider") == [found]
+        found = await user.get("/config/jwt-provider/staff?durations=text")
+        assert found["JSONWebKeySet"]["Remote"]["CacheDuration"] == "1m0s"
 
     play(story)

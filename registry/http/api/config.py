@@ -102,7 +102,7 @@ def read_entries(request: Request) -> Ask:
     request.defer_token_check()
     if kind and kind not in ALL_KINDS:
         raise Refused(f"invalid config entry kind: {kind}")
-    as_text = entry_durations.wants_text(request, entry_durations.CLI)
+    as_text = entry_durations.wants_text(request)
 
     def present_all(answer: Answer) -> Reply:
         entries = _shown(answer, as_text=as_text)
@@ -214,7 +214,7 @@ def _chain(request: Request, overrides: Overrides) -> Ask:
     datacenter = request.query.get("compile-dc") or request.config.datacenter
     input_limits.NAME.check(len(service), "service")  # both are repeated in every target
     input_limits.NAME.check(len(datacenter), "compile-dc")
-    as_text = entry_durations.wants_text(request, entry_durations.SIDECAR)
+    as_text = entry_durations.wants_text(request)
 
     def present(answer: Answer) -> Reply:
         body = answer.body

@@ -14,6 +14,7 @@ import msgspec
 from lictor.connect.discovery.config_entries import PassiveHealthCheck
 from lictor.connect.discovery.gateway_entries import TimeoutFilter
 from lictor.connect.discovery.traffic_entries import HashCookie
+from lictor.connect.intentions.jwt_config import JWKSCluster, RemoteJWKS, RetryBackOff
 from lictor.registry.compat.durations import parse_ns
 from lictor.registry.http.routing.request import Request
 
@@ -21,25 +22,27 @@ NUMERIC: Final[dict[type, tuple[str, ...]]] = {
     PassiveHealthCheck: ("interval", "base_ejection_time"),
     HashCookie: ("ttl",),
     TimeoutFilter: ("request_timeout", "idle_timeout"),
+    RemoteJWKS: ("cache_duration",),
+    RetryBackOff: ("base_interval", "max_interval"),
+    JWKSCluster: ("connect_timeout",),
 }
+_BLOCKS: Final = (b'"PassiveHealthCheck"', b'"CookieConfig"', b'"TimeoutFilter"', b'"Remote"')
+"""The JSON keys below which these durations are."""
 
-CLI: Final = re.compile("lictor-cli")
-SIDECAR: Final = re.compile(r"lictor-cli|Python/\S+ aiohttp/\S+")
-"""Of the built-in proxy and of native services, which may outlive an upgrade of their agent."""
+OWN_PROGRAMS: Final = re.compile(r"lictor-cli|Python/\S+ aiohttp/\S+")
+"""The ``User-Agent`` of the CLI, sidecars and native services, which may be older than us."""
 
 
-def wants_text(request: Request, user_agent: re.Pattern[str]) -> bool:
-    """Whether to print text: by ``?durations``, or else for ``user_agent``."""
+def wants_text(request: Request) -> bool:
+    """Whether to print text: by ``?durations``, or else for :data:`OWN_PROGRAMS`."""
     if form := request.query.get("durations"):
         return form == "text"
-    return user_agent.fullmatch(request.headers.get("User-Agent", "")) is not None
+    return OWN_PROGRAMS.fullmatch(request.headers.get("User-Agent", "")) is not None
 
 
 def has_any(body: bytes) -> bool:
     """Whether the JSON ``body`` may have one of these durations; much cheaper than converting."""
-    return (
-        b'"PassiveHealthCheck"' in body or b'"CookieConfig"' in body or b'"TimeoutFilter"' in body
-    )
+    return any(block in body for block in _BLOCKS)
 
 
 def with_numbers(value: Any) -> Any:
