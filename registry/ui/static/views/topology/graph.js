@@ -4,7 +4,7 @@ import { canvas, diagram, edgePath, fitted, SMALL } from "../../components/diagr
 import { h, patch, svg } from "../../core/dom.js";
 import { latency, number, percent, rate } from "../../core/format.js";
 import { columns, curve } from "../../core/layout.js";
-import { byImportance, servicesOf, toneOf, total } from "./traffic.js";
+import { byImportance, byName, servicesOf, toneOf, total } from "./traffic.js";
 
 /** The most edges that are drawn with labels, and the most that the grid draws at all. */
 const MAX_LABELLED = 60;
@@ -35,8 +35,7 @@ function figuresOf(edge) {
 export function graph(edges, style) {
   const names = servicesOf(edges);
   // The order decides ties in the layout, which must not change with the figures.
-  const key = (/** @type {Edge} */ edge) => `${edge.Source}\n${edge.Destination}\n${edge.Protocol}`;
-  const drawn = edges.filter((edge) => edge.Source !== edge.Destination).sort((a, b) => (key(a) < key(b) ? -1 : 1));
+  const drawn = byName(edges.filter((edge) => edge.Source !== edge.Destination));
   if (drawn.length > MAX_LABELLED || names.length > MAX_LABELLED + 1) return grid(names, drawn, style);
 
   const incoming = Map.groupBy(edges, (edge) => edge.Destination);

@@ -20,10 +20,20 @@ export function toneOf({ Denied, SuccessRate }) {
  * @param {Edge[]} edges
  */
 export function byImportance(edges) {
-  const weight = (/** @type {Edge} */ edge) => ["bad", "warn", "plain"].indexOf(toneOf(edge));
-  return edges.toSorted(
-    (a, b) => weight(a) - weight(b) || naturally(a.Source, b.Source) || naturally(a.Destination, b.Destination),
-  );
+  const groups = Map.groupBy(byName(edges), toneOf);
+  return /** @type {const} */ (["bad", "warn", "plain"]).flatMap((tone) => groups.get(tone) ?? []);
+}
+
+/**
+ * `edges` by source and destination. Comparing names is slow, so each gets a number first.
+ * @param {Edge[]} edges
+ */
+export function byName(edges) {
+  const place = new Map(servicesOf(edges).map((name, index) => [name, index]));
+  return edges
+    .map((edge) => ({ edge, key: (place.get(edge.Source) ?? 0) * place.size + (place.get(edge.Destination) ?? 0) }))
+    .sort((a, b) => a.key - b.key)
+    .map(({ edge }) => edge);
 }
 
 /**
