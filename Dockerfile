@@ -14,7 +14,7 @@ WORKDIR /usr/src/lictor
 COPY . .
 # setuptools is installed first because pip's isolated builds ignore the lock file.
 RUN pip install --no-cache-dir -c requirements.lock setuptools \
-    && pip install --no-cache-dir --no-build-isolation -c requirements.lock '.[envoy,image]' \
+    && pip install --no-cache-dir --no-build-isolation -c requirements.lock '.[aws,envoy,image,k8s]' \
     && chmod 0755 deploy/docker-entrypoint.sh \
     && ln -s /usr/src/lictor/deploy/docker-entrypoint.sh /usr/local/bin/docker-entrypoint.sh \
     && ln -s "$(command -v lictor)" /usr/local/bin/consul \

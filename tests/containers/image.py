@@ -91,10 +91,9 @@ def _wheels() -> Path:
 def _requirements() -> list[str]:
     """What the image's ``pip install`` needs: to build, and to run."""
     project = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())
-    needed = (
-        project["project"]["dependencies"] + project["project"]["optional-dependencies"]["image"]
-    )
-    return [*project["build-system"]["requires"], *needed]
+    extras = project["project"]["optional-dependencies"]
+    optional = [one for name in ("aws", "envoy", "image", "k8s") for one in extras[name]]
+    return [*project["build-system"]["requires"], *project["project"]["dependencies"], *optional]
 
 
 def _make_system() -> None:

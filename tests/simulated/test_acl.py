@@ -414,3 +414,22 @@ def test_dns_answers_what_its_token_may_see():
         assert (await client_dns("c.node.consul")).header.rcode == 0
 
     play(story, size=1)
+
+
+@pytest.mark.parametrize("where", ["leader", "client"])
+def test_dns_finds_a_new_service_after_many_missing_names(where):
+    async def story(cluster, _):
+        at = await place(cluster, where)
+        body = json.dumps({"Token": READER}).encode()
+        await cluster.request_as(RECOVERY, at, "PUT", "/v1/agent/token/dns", body)
+        dns = cluster.client(at).dns
+        for batch in range(8):
+            names = (f"s{batch}{number:02}.service.consul" for number in range(100))
+            assert {it.header.rcode for it in await asyncio.gather(*map(dns, names))} == {3}
+        new = json.dumps({"Name": "fine"})
+        leader = await cluster.leader()
+        await cluster.request_as(WRITER, leader, "PUT", "/v1/agent/service/register", new.encode())
+        await asyncio.sleep(0.3)
+        assert len((await dns("fine.service.consul")).rr) == 1
+
+    play(story, size=1)
