@@ -33,7 +33,7 @@ from lictor.connect.xds.resources.extensions import Filters
 
 from . import edge
 from .api_routes import virtual_hosts
-from .common import CLOSE, NOWHERE, Gateway, for_names, gateway_of, listeners, registration
+from .instance import CLOSE, NOWHERE, Gateway, for_names, gateway_of, listeners, registration
 from .watcher import Inputs
 
 HTTP_ROUTES: Final = Question(f"/v1/config/{HTTP_ROUTE}", (("durations", "text"),))

@@ -29,7 +29,7 @@ from lictor.connect.xds.resources.extensions import Filters
 from lictor.connect.xds.resources.routes import header_changes, upstream_routes, virtual_host
 
 from . import edge
-from .common import NOWHERE, for_names, gateway_of, listeners, registration
+from .instance import NOWHERE, for_names, gateway_of, listeners, registration
 from .watcher import Inputs
 
 PUBLIC_LEAF: Final = "ingress"

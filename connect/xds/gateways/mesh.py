@@ -18,7 +18,7 @@ from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.extensions import Filters
 from lictor.connect.xds.resources.listeners import tcp_proxy
 
-from .common import Gateway, for_names, gateway_of, listeners, plain_cluster, registration
+from .instance import Gateway, for_names, gateway_of, listeners, plain_cluster, registration
 from .watcher import Inputs
 
 DATACENTERS: Final = Question("/v1/catalog/datacenters", every=5.0)

@@ -35,7 +35,15 @@ from lictor.connect.xds.resources.routes import (
     virtual_host,
 )
 
-from .common import NOWHERE, Gateway, for_names, gateway_of, listeners, plain_cluster, registration
+from .instance import (
+    NOWHERE,
+    Gateway,
+    for_names,
+    gateway_of,
+    listeners,
+    plain_cluster,
+    registration,
+)
 from .watcher import Inputs
 
 
