@@ -2,7 +2,8 @@
 # Each service shares its network namespace with a sidecar. A restarted service gets a new namespace, so its sidecar exits
 # and is restarted in the new one. State is in volumes and survives a kill. Only a client agent, web and the API gateway
 # in front of it (http://127.0.0.1:8081/) publish ports, on loopback, so any server can be killed without cutting off access.
-# The gateway and the sidecar of db are Envoy; client-1 configures them over xDS.
+# The gateway and the sidecar of db are Envoy; client-1 configures them over xDS. Envoy does not notice a lost namespace:
+# after a restart of db-1, restart db-1-sidecar too.
 # The web UI is at http://127.0.0.1:8500/ui/.
 # The agents share a gossip key, generated on the first start. It encrypts gossip and authenticates peers on the server port.
 # `lictor demo` runs the same cluster without containers (cli/demo/topology.py); `make compose-test` tests this file.
