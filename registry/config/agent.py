@@ -104,7 +104,10 @@ class AgentConfig(Section, frozen=True):
     datacenter: Annotated[str, Key("Datacenter; lower case.")] = "dc1"
     primary_datacenter: Annotated[
         str,
-        Key("The authoritative datacenter for ACLs, intentions and the CA.", default="datacenter"),
+        Key(
+            "The authoritative datacenter for ACLs; each has its own intentions and CA.",
+            default="datacenter",
+        ),
     ] = ""
     server: Annotated[bool, Key("Run as a server.")] = False
     bootstrap: Annotated[bool, Key("Bootstrap alone; set on one server only.")] = False

@@ -28,6 +28,7 @@ pytestmark = [
 
 MASKS = [
     (re.compile(r", consul-version=[0-9.]+"), ""),  # node metadata of later versions
+    (re.compile(r',\s*"consul-version": "[0-9.]+"'), ""),
     (re.compile(r'\s*"RootCertTTL": "87600h",'), ""),  # a default of later versions
     (re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}"), "<id>"),
     (re.compile(r"((?:Create|Modify|Lock)(?:Index)?\"?:? *(?:Index: *)?)\d+"), r"\1<n>"),

@@ -73,7 +73,12 @@ def test_a_killed_server_and_client_agent_start_with_all_their_data(version, tmp
         assert_has_every_row(server, version)
         assert_responds_as_released(server, responses["server"], MANAGEMENT)
 
-        wait_for(client, "/v1/agent/checks", lambda all_: all_["cart-tcp"]["Output"], token="")
+        wait_for(
+            client,
+            "/v1/agent/checks",
+            lambda all_: all_["cart-tcp"]["Status"] == "passing" and all_["cart-tcp"]["Output"],
+            token="",
+        )
         assert_responds_as_released(client, responses["client"], token="")
         rings = send(server, "GET", "/v1/operator/keyring").json()
         assert [ring["Keys"] for ring in rings] == [{GOSSIP_KEY: 1}, {GOSSIP_KEY: 2}]

@@ -38,15 +38,16 @@ REORDERED = {"/v1/acl/list"}
 
 OF_ONE = {
     "/v1/coordinate/node/{node}", "/v1/session/info/{session}", "/v1/query/{query}",
-    "/v1/acl/info/{id}", "/v1/lictor/xds",
+    "/v1/acl/info/{id}",
 }  # fmt: skip
-"""Lists that are about one thing."""
+"""What Consul answers as a list, though it is one thing."""
 
-LOGS = {
+UNPAGED = {
     "/v1/lictor/audit", "/v1/lictor/history/kv/{key}", "/v1/lictor/history/config/{entry}",
-    "/v1/lictor/history/health/{service}", "/v1/lictor/rollback/kv/{key}",
+    "/v1/lictor/history/health/{service}", "/v1/lictor/rollback/kv/{key}", "/v1/lictor/proxies",
+    "/v1/lictor/xds",
 }  # fmt: skip
-"""Lists in the order of time, with parameters of their own."""
+"""Bounded lists of history and of status, which take neither ``?filter`` nor a cursor."""
 
 NOT_SIMULATED = {
     "/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/agent/host", "/debug/pprof/{profile}",
@@ -198,7 +199,7 @@ def test_every_list_has_parts_and_a_filter_and_the_table_knows_every_list():
     async def story(user):
         await fill(user)
         async with asking(user) as get, asking(user, "s0") as of_server:
-            for path in sorted(READS.keys() - NOT_SIMULATED - LOGS):
+            for path in sorted(READS.keys() - NOT_SIMULATED - UNPAGED):
                 listing = LISTS.get(path)
                 ask = of_server if path == "/v1/operator/keyring" else get
                 if listing is None:

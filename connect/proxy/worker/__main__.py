@@ -2,7 +2,7 @@
 
 import sys
 
-from lictor.connect.proxy.worker.main import serve
+from .main import serve
 
 if __name__ == "__main__":
     serve(int(sys.argv[1]), None)
