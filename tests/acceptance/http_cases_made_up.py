@@ -79,7 +79,7 @@ HEADERS: list[dict[str, str]] = [
     {"Accept": "text/plain"},
     {"X-Consul-Namespace": "x"},
     {"X-Forwarded-For": "1.2.3.4"},
-    {"Origin": "http://elsewhere"},
+    {"Referer": "http://elsewhere"},
 ]  # fmt: skip
 
 VALID: dict[str, tuple[str, Callable[[Random], Any]]] = {

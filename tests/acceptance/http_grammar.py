@@ -623,7 +623,7 @@ HEADERS: list[dict[str, str]] = [
     {"X-HTTP-Method-Override": "DELETE"},
     {"If-None-Match": "*"},
     {"Range": "bytes=0-1"},
-    {"Origin": "http://elsewhere"},
+    {"Referer": "http://elsewhere"},
     {"Cookie": "a=b"},
     {"Upgrade": "h2c"},
     {"X-Forwarded-For": "10.0.0.1"},
