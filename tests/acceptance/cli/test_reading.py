@@ -81,7 +81,7 @@ def test_kv(play):
         kv import []
         kv import {
         kv import @/nope
-        kv import '[{"key":"cli/i","flags":3,"value":"aGk="},{"key":"cli/j","value":"*"}]'
+        kv import '[{"key":"cli/i","flags":3,"value":"aGk="},{"key":"cli/j","value":""}]'
         kv get -detailed cli/i
         kv delete
         kv delete a b

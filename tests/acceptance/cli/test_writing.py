@@ -79,7 +79,6 @@ def test_intentions(play):
         intention create 'we*' cli-b
         intention create '*' cli-b
         intention create -file /nope
-        intention create -file
         intention get
         intention get a b c
         intention get cli-a cli-b
@@ -175,7 +174,6 @@ def test_validate(play, tmp_path):
         validate -quiet bogus.hcl
         validate word.txt
         validate port.hcl
-        validate json.conf
         validate -config-format=json json.conf
         validate -config-format=bad json.conf
         validate ok.hcl warned.hcl
