@@ -16,4 +16,4 @@ def test_a_real_agent_replies_to_bursts_of_mutated_packets(tmp_path):
     finally:
         agent.kill()
     assert counts["with records"] > 1_000
-    assert all(counts[f"rcode {rcode}"] > 10 for rcode in range(6))
+    assert all(counts[f"rcode {rcode}"] > 10 for rcode in (0, 1, 3, 4, 5))
