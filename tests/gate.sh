@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # What `make test` runs: every check and every test, once. Any failure fails the gate.
 #
-# The tests run in three passes, each with one worker a core. `acceptance` waits for real processes
-# under deadlines, so nothing of equal priority runs beside it. It leaves the cores idle a third of
-# the time, which the static checks and `simulated` use: virtual time does not care how slow it is.
+# The tests run in three passes. `acceptance` mostly waits for real processes, so it has one worker
+# more than there are cores. It has deadlines, so nothing of equal priority runs beside it. The static
+# checks and `simulated` use the idle time: virtual time does not care how slow it is.
 set -uo pipefail
 cd "$(dirname "$0")/.."
 
@@ -11,28 +11,29 @@ bin=${1:-.venv/bin}
 logs=$(mktemp -d)
 trap 'rm -rf "$logs"' EXIT
 failed=()
+cores=$(nproc)
 simulated=(tests/simulated tests/registry/membership tests/raft/test_*.py)
 
 run_tests() {
-  local niceness=$1
-  shift
-  nice -n "$niceness" "$bin/pytest" -q -n logical --dist loadfile --no-loadscope-reorder --durations 10 -rfEs "$@"
+  local niceness=$1 workers=$2
+  shift 2
+  nice -n "$niceness" "$bin/pytest" -q -n "$workers" --dist loadfile --no-loadscope-reorder --durations 10 -rfEs "$@"
 }
 
 "$bin/ruff" format --check . && "$bin/ruff" check . || exit 1
 
 tests/acceptance/get_peers.sh &
 peers=$!
-run_tests 0 --timeout 120 -m "not acceptance" --ignore tests/acceptance "${simulated[@]/#/--ignore=}" |
+run_tests 0 "$cores" --timeout 120 -m "not acceptance" --ignore tests/acceptance "${simulated[@]/#/--ignore=}" |
   tee "$logs/unit" || failed+=(unit)
 wait "$peers" # a failure is reported by the script, and the tests that need a peer are skipped
 
 tests/registry/ui/lint.sh --install >/dev/null || failed+=(npm) # the browser tests need axe-core
 { nice -n 19 "$bin/lint-imports" && nice -n 19 "$bin/mypy" && nice -n 19 tests/registry/ui/lint.sh; } >"$logs/static" 2>&1 &
 static=$!
-run_tests 19 --timeout 600 -m "not acceptance" "${simulated[@]}" >"$logs/simulated" 2>&1 &
+run_tests 19 "$cores" --timeout 900 -m "not acceptance" "${simulated[@]}" >"$logs/simulated" 2>&1 &
 background=$!
-run_tests 0 --timeout 120 -m acceptance | tee "$logs/acceptance" || failed+=(acceptance)
+run_tests 0 $((cores + 1)) --timeout 180 -m acceptance | tee "$logs/acceptance" || failed+=(acceptance)
 wait "$background" || failed+=(simulated)
 wait "$static" || failed+=(static)
 cat "$logs/simulated" "$logs/static"

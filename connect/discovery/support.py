@@ -293,7 +293,8 @@ def in_chain(chain: Chain, protocol: str) -> Iterator[Use]:
         None if protocol == "http" else HTTP2_ROUTING if protocol in HTTP2 else TCP_REQUESTS
     )
     for node in chain.nodes.values():
-        name = chain.targets[node.resolver.target].service if node.resolver else node.name
+        target = chain.targets.get(node.resolver.target) if node.resolver else None
+        name = target.service if target else node.name
         entry = f"service-{node.type}/{name.removesuffix('.default')}"
         legs = [
             *(r.definition.destination for r in node.routes),

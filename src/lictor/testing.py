@@ -104,7 +104,7 @@ async def running_agent(
     from lictor.cli.daemon.logs import LOGS
     from lictor.runtime.system import system_runtime
 
-    runtime = runtime or system_runtime()
+    owns_runtime, runtime = runtime is None, runtime or system_runtime()
     if not structlog.is_configured():
         LOGS.configure("WARN", json=False, wall=runtime.clock.wall, write=_write_stderr)
     agent = await start_agent(dev_config(settings), runtime)
@@ -112,6 +112,8 @@ async def running_agent(
         yield TestAgent(*agent.http_addresses[0], *agent.dns_addresses[0])
     finally:
         await agent.close()
+        if owns_runtime:
+            runtime.disk.close()  # its threads must not be torn down with the interpreter
 
 
 @contextmanager

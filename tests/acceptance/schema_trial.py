@@ -22,7 +22,7 @@ from schemathesis import GenerationMode
 from acceptance.schema_requests import LEAVE, Asked, Bender, cases
 from acceptance.schema_state import MANAGEMENT, Furnished
 
-STREAMS = frozenset({"/v1/agent/monitor", "/v1/agent/metrics/stream"})
+STREAMS = frozenset({"/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/lictor/stream"})
 NO_ANSWER = 0
 GONE = ("ConnectionRefusedError", "TimeoutError")
 """How the silence of a process that has ended or hangs is told."""

@@ -57,6 +57,9 @@ COMMANDS = f"""
     acl token list
     acl token update -id=2222 -merge-roles -role-name=r
     acl token clone -id=2222
+    acl templated-policy list
+    acl templated-policy read -name=builtin/service
+    acl templated-policy preview -name=builtin/service -var=name:web
     acl explain read key k
     acl translate-rules @rules.hcl
     acl set-agent-token agent {TOKEN}
@@ -84,11 +87,20 @@ COMMANDS = f"""
     catalog services -tags
     catalog services -tags -node=node
     catalog services
+    catalog timeline db
+    doctor
+    connect stat
+    connect edges
+    connect proxy-status
+    services exported-services
     dns explain consul.service.consul
     services deregister service.json
     config write entry.json
     config read -kind=service-defaults -name=web
     config list -kind=service-defaults
+    config history -kind=service-defaults -name=web
+    config diff -kind=service-defaults -name=web
+    config rollback -dry-run -kind=service-defaults -name=web -to=20
     config delete -kind=service-defaults -name=web
     connect ca get-config
     connect ca set-config -config-file=entry.json
@@ -110,6 +122,15 @@ COMMANDS = f"""
     kv get -detailed k/1
     kv export
     kv delete k/2
+    kv history k/2
+    kv diff k/2
+    kv rollback -to=20 k/1
+    kv purge k/2
+    plan folder
+    apply folder
+    audit list
+    audit export
+    audit verify
     lock -shell=false job true
     lock -shell=false -n=2 jobs true
     watch -type=service -service=db
@@ -137,6 +158,7 @@ COMMANDS = f"""
     snapshot save state.snap
     snapshot agent -interval=0
     snapshot inspect state.snap
+    snapshot decode state.snap
     snapshot restore state.snap
     tls ca create -name-constraint
     tls cert create -server -ca=consul-agent-ca.pem -key=consul-agent-ca-key.pem
@@ -150,6 +172,17 @@ SERVING = [
     "agent -dev -node=\udcff -log-level=\x1b",
     "connect proxy -sidecar-for=\x1b",
     "connect proxy -service=web -upstream=\x1b",
+    "connect envoy -gateway=\x1b",
+    "connect grpc-bootstrap -service=\x1b -grpc-addr=\x1b extra",
+    "connect redirect-traffic -proxy-uid=\x1b -proxy-inbound-port=x",
+    "connect top -sort=\x1b",
+    "troubleshoot ports -ports=\x1b",
+    "troubleshoot proxy -envoy-admin-endpoint=\x1b",
+    "troubleshoot upstreams -envoy-admin-endpoint=\x1b",
+    "peering \x1b",
+    "resource \x1b",
+    "services export \x1b",
+    "services imported-services \x1b",
     "demo -agent-binary=BAD -plot=x -mesh=NaN",
     "example -port=99999999999",
     "example -upstream=\x1b",
@@ -275,6 +308,8 @@ def recorded(tmp_path_factory):
     (files := directory / "files").mkdir()
     for name, text in FILES.items():
         (files / name).write_text(text)
+    (files / "folder" / "kv").mkdir(parents=True)
+    (files / "folder" / "kv" / "planned").write_text("1")
     (files / "method.json").write_text(json.dumps({"JWTValidationPubKeys": [public_key()]}))
 
     def forward(request):
@@ -382,7 +417,8 @@ def test_the_table_has_every_command():
 def test_bad_answers(recorded, check, line):
     words, exchanges = recorded[1][line]
     for broken in BROKEN if exchanges else ():
-        code, _, err = check(words, lambda _, broken=broken: broken, broken)
+        code, out, err = check(words, lambda _, broken=broken: broken, broken)
+        err += out if words == ["doctor"] else ""  # for which this is a finding
         assert (code and err) or words == ["monitor"]  # whose stream may end anywhere
     for number, (question, response) in enumerate(exchanges):
         bodies = MISSHAPEN[: None if THOROUGH or len(exchanges) < 4 else 2]

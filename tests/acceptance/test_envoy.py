@@ -9,6 +9,7 @@ import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from http.server import ThreadingHTTPServer
 from types import SimpleNamespace
 
@@ -424,7 +425,9 @@ def test_troubleshoot_reads_the_admin_api(mesh):
 
     assert {"api", "db"} <= set(troubleshoot("upstreams").stdout.splitlines())
     for name in ("api", "db"):
-        said = troubleshoot("proxy", f"-upstream-envoy-id={name}").stdout
+        ask = partial(troubleshoot, "proxy", f"-upstream-envoy-id={name}")
+        wait_for("a healthy endpoint", lambda ask=ask: ask().returncode == 0, seconds=40)
+        said = ask().stdout
         assert " ✓ Certificates are valid" in said
         assert " ✓ Envoy is connected" in said
         assert re.search(rf' ✓ Cluster "{name}.*" has 1 healthy', said), said

@@ -7,6 +7,8 @@ call. So the thread also pauses after each time slice, until the loop has finish
 from __future__ import annotations
 
 import asyncio
+import atexit
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from threading import Event, Thread
@@ -20,11 +22,24 @@ TIME_SLICE: Final = 0.005
 CLOSED_LOOP_POLL: Final = 1.0
 """Seconds between two checks of whether the loop that is waited for still exists."""
 
+THREAD_NAME: Final = "offload"
+
+EXIT_TIMEOUT: Final = 2.0
+"""Seconds for which the interpreter waits for each abandoned computation when it exits."""
+
+
+@atexit.register
+def _join_threads() -> None:
+    """A daemon thread that is stopped inside Rust or C++ code would abort the process."""
+    for thread in threading.enumerate():
+        if thread.name == THREAD_NAME:
+            thread.join(EXIT_TIMEOUT)
+
 
 async def offload(action: Callable[[Callable[[], None]], T], *, now: Callable[[], float]) -> T:
     """See :class:`~.interfaces.Offload`."""
     job = _Job(action, now)
-    Thread(target=job.run, name="offload", daemon=True).start()
+    Thread(target=job.run, name=THREAD_NAME, daemon=True).start()
     try:
         await job.done.wait()
     finally:

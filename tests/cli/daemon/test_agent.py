@@ -44,11 +44,11 @@ async def test_a_server_that_listens_anywhere_takes_calls_over_both_families():
 
 
 async def test_a_member_that_listens_anywhere_gossips_over_both_families():
-    heard = asyncio.Event()
+    heard = {host: asyncio.Event() for host in ("::", "::1", "127.0.0.1")}
 
-    def hear(event):
+    def hear(host, event):
         if isinstance(event, UserEvent):
-            heard.set()
+            heard[host].set()
 
     pools = [
         Pool(
@@ -59,10 +59,10 @@ async def test_a_member_that_listens_anywhere_gossips_over_both_families():
             address=host,
             port=0,
             advertise=("127.0.0.1", None) if host == "::" else None,
-            events=hear if host == "127.0.0.1" else lambda _: None,
+            events=lambda event, host=host: hear(host, event),
             metrics=MembershipMetrics(CollectorRegistry()),
         )
-        for host in ("::", "::1", "127.0.0.1")
+        for host in heard
     ]
     anywhere, *others = pools
     for pool in pools:
@@ -70,7 +70,8 @@ async def test_a_member_that_listens_anywhere_gossips_over_both_families():
     port = anywhere.address[1]
     assert await others[0].join([f"[::1]:{port}"]) == 1
     assert await others[1].join([f"127.0.0.1:{port}"]) == 1
-    others[0].user_event("deploy", b"")  # passed on by the one in the middle
-    await asyncio.wait_for(heard.wait(), 60)
+    anywhere.user_event("deploy", b"")
+    for each in heard.values():
+        await asyncio.wait_for(each.wait(), 20)  # less than the interval of a push/pull over TCP
     for pool in pools:
         await pool.close()

@@ -38,7 +38,7 @@ def watches(*said, http=(HTTP,), https=(), **more):
         ({"type": "key", "key": 5, **RUN}, "Expecting key to be a string"),
         ({"type": "nodes", "datacenter": 5, **RUN}, "Expecting datacenter to be a string"),
         ({"type": "nodes", "stale": "x", **RUN}, "Expecting stale to be a boolean"),
-        ({"type": "nodes", "filter": "a", **RUN}, "Invalid parameters: [filter]"),
+        ({"type": "nodes", "bogus": "a", **RUN}, "Invalid parameters: [bogus]"),
         ({"type": "service", "service": "a", "tag": 5, **RUN},
          "Expecting tag to be a string or []string"),
         ({"type": "service", "service": "a", "passingonly": "x", **RUN},

@@ -65,7 +65,7 @@ def test_the_compose_file_has_members_and_apps_with_their_commands(services):
 def test_the_gateway_container_writes_the_demos_entries_and_its_image_has_envoy(services):
     written = re.findall(r"write '(.*)'", services[GATEWAY]["entrypoint"][2])
     assert list(map(json.loads, written[1:])) == gateway_entries(GATEWAY_PORT)
-    assert "'.[envoy," in (ROOT / "Dockerfile").read_text()
+    assert re.search(r"'\.\[[\w,]*envoy", (ROOT / "Dockerfile").read_text())
 
 
 def test_without_envoy_nothing_asks_for_it():
