@@ -277,12 +277,13 @@ class AnswerCache:
     def compute(self, question: Question, *, watched: bool = True) -> Answer:
         """Evaluate ``question``, which has no live answer.
 
-        The answer is cached, and live, if it may be ``watched`` or the question was asked recently.
+        The answer is cached, and live, if it may be ``watched`` or was given recently. Data that
+        changes between any two reads is thus not cached.
         """
         split = None if watched else split_filter(question)
         answer = self._derive(question, *split) if split else evaluate(self.state, question, self)
         self.evaluations += 1
-        if watched or self._is_repeat(question):
+        if watched or self._is_repeat(question, answer.version):
             self._keep(answer)
         else:
             answer.live = False
@@ -299,9 +300,9 @@ class AnswerCache:
         answer.evaluated_at = self.state.index - self.state.offset
         return answer
 
-    def _is_repeat(self, question: Question) -> bool:
-        """Whether ``question`` was asked recently; now it was."""
-        recent, digest = self._recent, hash(question)
+    def _is_repeat(self, question: Question, version: int) -> bool:
+        """Whether ``question`` was asked recently, with the same ``version`` of its answer."""
+        recent, digest = self._recent, hash((question, version))
         if digest in recent:
             return True
         if len(recent) >= MAX_RECENT:

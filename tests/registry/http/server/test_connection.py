@@ -93,7 +93,7 @@ async def test_a_change_is_seen_by_the_very_next_request(agent, client):
         await client.request("PUT", "/v1/kv/a", value)
         for _ in range(3):
             assert (await client.request("GET", "/v1/kv/a?raw")).body == value
-    assert agent.response_cache.hits == 9
+    assert agent.response_cache.hits == 5  # the third read of each value
 
 
 async def test_writes_on_the_same_connection_leave_other_responses_cached(agent, client):
