@@ -19,7 +19,7 @@ from lictor.registry.model.commands import DeleteToken
 
 pytestmark = pytest.mark.slow
 
-FAULTS = 1000 if SOAK else 12
+RUNS, FAULTS = (20, 50) if SOAK else (1, 12)
 EVENT = re.compile(rb"id: (\d+)\ndata: (.*)\n\n")
 
 
@@ -59,9 +59,10 @@ async def follow(world, names, rng, events):
         await asyncio.sleep(0.1)
 
 
-def test_a_stream_has_no_gap_and_no_duplicate_through_leader_changes_restarts_and_snapshots():
+@pytest.mark.parametrize("run", range(RUNS))
+def test_a_stream_has_no_gap_and_no_duplicate_through_leader_changes_restarts_and_snapshots(run):
     async def story(cluster, world):
-        rng, events, snapshots = Random(5), [], set()
+        rng, events, snapshots = Random(5 + run), [], set()
         await cluster.start("c", server=None, bootstrap_expect=None)
         client = cluster.agents.pop("c")
         following = asyncio.ensure_future(follow(world, [*cluster.names, "c", "c"], rng, events))
@@ -90,7 +91,7 @@ def test_a_stream_has_no_gap_and_no_duplicate_through_leader_changes_restarts_an
             (at, *(e["Key"] for e in event["KV"]["Added"])) for at, event in events[1:]
         ] == expected
         assert len(expected) > 10 * FAULTS
-        assert len(snapshots) > min(FAULTS // 10, 20)
+        assert len(snapshots) > FAULTS // 10
 
     told(
         3,

@@ -316,3 +316,22 @@ def test_traffic_and_denials_are_reported(mesh):
             assert all(0 < total <= sent[protocol] for protocol, total, _ in edges())
             return
     assert edges() == [("http", sent["http"], 1), ("tcp", sent["tcp"], 0)]  # stopping reports
+
+
+@pytest.mark.soak
+def test_traffic_counts_are_within_one_percent_of_what_was_sent(mesh):
+    port, app, sent = free_port(), mesh.registrations["v1"]["Port"], 2000
+    mesh.write("service-defaults", "counted", Protocol="http")
+    mesh.write("service-intentions", "counted", Sources=[{"Name": "*", "Action": "allow"}])
+    upstreams = [{"DestinationName": "counted", "LocalBindPort": port}]
+    sidecar = {"SidecarService": {"Port": free_port(), "Proxy": {"Upstreams": upstreams}}}
+
+    def total():
+        found = mesh.agent.get("/v1/lictor/traffic?service=generator")["Edges"]
+        return sum(each["Total"] for each in found)
+
+    with mesh.service("counted", Port=app), mesh.service("generator", Connect=sidecar):
+        wait_for("an answer", lambda: mesh.ask("/", port=port).status == 200, interval=0.5)
+        assert all(mesh.ask("/", port=port).status == 200 for _ in range(sent))
+        wait_for("the reports", lambda: total() > sent, seconds=30)
+        assert total() <= 1.01 * sent
