@@ -102,7 +102,7 @@ async def running_agent(
 
     from lictor.cli.daemon.assemble import start_agent
     from lictor.cli.daemon.logs import LOGS
-    from lictor.runtime.system import system_runtime
+    from lictor.runtime.system import SystemDisk, system_runtime
 
     owns_runtime, runtime = runtime is None, runtime or system_runtime()
     if not structlog.is_configured():
@@ -112,7 +112,7 @@ async def running_agent(
         yield TestAgent(*agent.http_addresses[0], *agent.dns_addresses[0])
     finally:
         await agent.close()
-        if owns_runtime:
+        if owns_runtime and isinstance(runtime.disk, SystemDisk):
             runtime.disk.close()  # its threads must not be torn down with the interpreter
 
 

@@ -238,6 +238,9 @@ def _read(rng: Random) -> Step:
     if method == "OPTIONS" and template.startswith("/v1/query/"):
         headers = {}  # with gzip, Consul shows the insides of its writer
     body = rng.choice([b"", b"x", b"{}"]) if method in {"PUT", "POST", "PATCH"} else None
+    if template.startswith("/v1/query"):  # Consul 1.8.7 ignores a namespace here
+        shown = [each for each in shown if each != "ns=x"]
+        headers = {} if "X-Consul-Namespace" in headers else headers
     query = "?" + "&".join(shown) if shown else ""
     return Step(method, path + query, body, headers=headers)
 

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import click
 import pytest
+from support.polling import wait_for
 from support.soak import SOAK
 
 from acceptance import processes
@@ -323,6 +324,7 @@ def recorded(tmp_path_factory):
     rows, last, refused = {}, "", []
     agent.start()
     try:
+        wait_for("the CA", lambda: agent.get("/v1/connect/ca/roots")["Roots"])
         for line in COMMANDS:
             words, exchanges = shlex.split(line.replace("LAST", last)), []
 

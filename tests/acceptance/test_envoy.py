@@ -9,7 +9,6 @@ import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from functools import partial
 from http.server import ThreadingHTTPServer
 from types import SimpleNamespace
 
@@ -87,6 +86,23 @@ def test_everything_is_accepted_and_the_caller_is_named(mesh):
         assert [each["Version"]] == mesh.agent.get("/v1/agent/self")["xDS"]["SupportedProxies"][
             "envoy"
         ]
+
+
+def test_troubleshoot_reads_the_admin_api(mesh):
+    """Early in this file: later tests cause errors for which Envoy ejects the endpoint."""
+
+    def troubleshoot(*words):
+        flag = f"-envoy-admin-endpoint=127.0.0.1:{mesh.envoys['web'].admin}"
+        command = [*lictor_command(), "troubleshoot", *words, flag]
+        return subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
+
+    assert {"api", "db"} <= set(troubleshoot("upstreams").stdout.splitlines())
+    for name in ("api", "db"):
+        said = troubleshoot("proxy", f"-upstream-envoy-id={name}").stdout
+        assert " ✓ Certificates are valid" in said
+        assert " ✓ Envoy is connected" in said
+        assert re.search(rf' ✓ Cluster "{name}.*" has 1 healthy', said), said
+    assert troubleshoot("proxy", "-upstream-envoy-id=other").returncode == 1
 
 
 def test_prometheus_gets_metrics_and_nothing_else_of_the_admin_api(mesh):
@@ -415,20 +431,3 @@ def test_leaves_follow_a_new_root_one_by_one_and_cost_no_request(mesh):
     with load(mesh):
         rotate_root(mesh, 256)
         wait_for("new leaves", lambda: not serials(mesh) & leaves, seconds=90, interval=0.2)
-
-
-def test_troubleshoot_reads_the_admin_api(mesh):
-    def troubleshoot(*words):
-        flag = f"-envoy-admin-endpoint=127.0.0.1:{mesh.envoys['web'].admin}"
-        command = [*lictor_command(), "troubleshoot", *words, flag]
-        return subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
-
-    assert {"api", "db"} <= set(troubleshoot("upstreams").stdout.splitlines())
-    for name in ("api", "db"):
-        ask = partial(troubleshoot, "proxy", f"-upstream-envoy-id={name}")
-        wait_for("a healthy endpoint", lambda ask=ask: ask().returncode == 0, seconds=40)
-        said = ask().stdout
-        assert " ✓ Certificates are valid" in said
-        assert " ✓ Envoy is connected" in said
-        assert re.search(rf' ✓ Cluster "{name}.*" has 1 healthy', said), said
-    assert troubleshoot("proxy", "-upstream-envoy-id=other").returncode == 1

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from support.error_wording import without_reasons
 
 MASKS = [
+    (re.compile(r"unexpected end of JSON input|invalid JSON at line .*"), "<invalid JSON>"),
     # the read-only policy of later versions, in a list and in JSON
     (re.compile(r"builtin/global-read-only:\n(   .*\n)+"), ""),
     (re.compile(r' +\{\n.*\n +"Name": "builtin/global-read-only",[^}]+\},\n'), ""),

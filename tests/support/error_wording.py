@@ -3,7 +3,6 @@
 import re
 
 _REGEXP = re.compile(r"(error parsing regexp: ).*")
-_JSON = re.compile(r"unexpected end of JSON input|invalid JSON at line .*")
 _NO_OBJECT = re.compile(r"(?<!\* )'' expected a map, got '\w+'")
 _FIELDS = re.compile(r"(?<=error\(s\) decoding:\n)(?:\n\* .*)+")
 _FIELD = re.compile(r"\* (?:cannot parse )?('[^']*')(?! has invalid keys).*")
@@ -25,6 +24,6 @@ def without_reasons(text):
         lines = _FIELD.sub(r"* \1 <why>", found[0]).split("\n")
         return "\n".join(sorted(lines))
 
-    text = _JSON.sub("<invalid JSON>", _NEWER.sub("", text))
+    text = _NEWER.sub("", text)
     text = _NO_OBJECT.sub("expected an object", _REGEXP.sub(r"\1<why>", text))
     return _FIELDS.sub(paths, without_denial_details(text))

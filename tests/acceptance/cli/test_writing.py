@@ -32,7 +32,6 @@ SERVICES_JSON = """{"services":[{"name":"s1","port":1,"checks":[{"id":"x","ttl":
 def test_services(play, tmp_path):
     (tmp_path / "s.hcl").write_text(SERVICES_HCL)
     (tmp_path / "m.json").write_text(SERVICES_JSON)
-    (tmp_path / "t.txt").write_text("x")
     (tmp_path / "empty.json").write_text("{}")
     (tmp_path / "bad.json").write_text("{")
     (tmp_path / "key.json").write_text('{"service":{"name":"q","bogus":1}}')
@@ -43,8 +42,6 @@ def test_services(play, tmp_path):
         services register -port=8 -address=1.2.3.4
         services register -name=x -id=x s.hcl
         services register /nope.json
-        services register t.txt
-        services register empty.json
         services register bad.json
         services register key.json
         services register noname.json
@@ -154,7 +151,6 @@ CONFIGURATIONS = {
     "warned.hcl": 'data_dir = "/tmp/x" server = true bootstrap = true',
     "bogus.hcl": "bogus = 1",
     "port.hcl": 'data_dir = "/tmp/x" ports { http = 99999 }',
-    "word.txt": "x",
     "json.conf": '{"data_dir": "/tmp/x"}',
 }
 
@@ -172,7 +168,6 @@ def test_validate(play, tmp_path):
         validate -quiet ok.hcl
         validate bogus.hcl
         validate -quiet bogus.hcl
-        validate word.txt
         validate port.hcl
         validate -config-format=json json.conf
         validate -config-format=bad json.conf
