@@ -329,6 +329,8 @@ def _importable(text: str) -> list[tuple[Exported, bytes]]:
         listed = msgspec.convert(parse_json(text), list[object])
     except ValueError as error:
         raise Failure(f"Cannot unmarshal data: {error}") from error
+    if not listed:
+        raise Failure("Error! The data has no keys to import")
     found: list[tuple[Exported, bytes]] = []
     for number, each in enumerate(listed, start=1):
         try:

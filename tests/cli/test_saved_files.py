@@ -97,6 +97,7 @@ def test_a_service_is_registered_however_it_is_spelled(run, name, text):
         ("services", "a.txt", 'service { name = "a" }', "extension must be .hcl or .json"),
         ("validate", "a.txt", 'data_dir = "/d"', "extension must be .hcl or .json"),
         ("config", "a.hcl", 'Kind = "mesh"\nKind = "x"', 'At 2:1: the key "Kind" is given twice'),
+        ("kv", "a.json", "[]", "no keys to import"),
         ("kv", "a.json", '[{"key": "a", "valeu": "MQ=="}]', 'unknown field "valeu"'),
         ("kv", "a.json", '[{"key": "a"}, {"key": "b", "value": "?"}]', "illegal base64"),
         ("kv", "a.json", '[{"key": "a", "key": "b"}]', "given twice"),

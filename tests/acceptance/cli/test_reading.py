@@ -78,7 +78,6 @@ def test_kv(play):
         kv export a b
         kv import
         kv import a b
-        kv import []
         kv import {
         kv import @/nope
         kv import '[{"key":"cli/i","flags":3,"value":"aGk="},{"key":"cli/j","value":""}]'
