@@ -10,6 +10,8 @@ from functools import partial
 from threading import Timer, get_ident
 from typing import TYPE_CHECKING, Final
 
+from .crashes import report
+
 if TYPE_CHECKING:
     from sys import UnraisableHookArgs
 
@@ -85,9 +87,21 @@ def termination_interrupts(*, hangup: bool = False) -> Iterator[SignalHandler]:
 
 @contextmanager
 def until_interrupted() -> Iterator[None]:
-    """Run the block until it finishes or is interrupted; neither is an error."""
+    """Run the block until it finishes or is interrupted; neither is an error.
+
+    An interrupt can arrive anywhere, so library code may fail while it unwinds. That is reported,
+    and still counts as the interrupt.
+    """
     with suppress(KeyboardInterrupt), termination_interrupts():
-        yield
+        try:
+            yield
+        except Exception as error:
+            cause: BaseException | None = error
+            while cause is not None and not isinstance(cause, KeyboardInterrupt):
+                cause = cause.__context__
+            if cause is None:
+                raise
+            report(error)
 
 
 @contextmanager

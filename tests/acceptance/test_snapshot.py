@@ -211,7 +211,6 @@ def test_a_leader_saves_by_its_schedule_and_a_snapshot_agent_by_its_own(make_age
     saver = subprocess.Popen(
         [*processes.lictor_command(), *words, f"-http-addr={agent.address}"],
         stdout=subprocess.DEVNULL,
-        stderr=subprocess.DEVNULL,
     )
     try:
         for directory in (scheduled, local):

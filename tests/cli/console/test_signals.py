@@ -49,3 +49,14 @@ def test_the_handlers_of_before_come_back():
     with until_interrupted():
         signal.raise_signal(signal.SIGTERM)
     assert (signal.getsignal(signal.SIGTERM), sys.unraisablehook) == before
+
+
+def test_an_error_while_an_interrupt_unwinds_is_reported_and_counts_as_the_interrupt(capfd):
+    with until_interrupted():
+        try:
+            signal.raise_signal(signal.SIGTERM)
+        finally:
+            raise RuntimeError("release unlocked lock")
+    assert "release unlocked lock" in capfd.readouterr().err
+    with pytest.raises(RuntimeError), until_interrupted():
+        raise RuntimeError
