@@ -399,12 +399,13 @@ def serials(mesh):
     return {one["serial_number"] for certs in found for each in certs for one in each["cert_chain"]}
 
 
-def rotate_root(mesh, bits):
+def rotate_root(mesh):
     def roots():
         pattern = "sds.roots.update_success"
         return min(each.stat(pattern) for each in (mesh.envoys["web"], mesh.envoys["api"]))
 
     before, config = roots(), mesh.agent.get("/v1/connect/ca/configuration")
+    bits = 256 if config["Config"].get("PrivateKeyBits") == 384 else 384
     config["Config"] |= {"PrivateKeyType": "ec", "PrivateKeyBits": bits}
     mesh.agent.put("/v1/connect/ca/configuration", config)
     wait_for("the new root", lambda: roots() > before, interval=0.1)
@@ -418,7 +419,7 @@ def test_root_rotation_and_an_agent_restart_with_new_leaves_cost_no_request(mesh
     wait_for("all synced", lambda: {s["State"] for s in streams(mesh.agent).values()} == {"synced"})
     before, leaves = changes(), serials(mesh)
     with load(mesh):
-        rotate_root(mesh, 384)
+        rotate_root(mesh)
         mesh.agent.kill()
         mesh.agent.restart()
         wait_for("new leaves", lambda: not serials(mesh) & leaves, interval=0.2)
@@ -429,5 +430,5 @@ def test_root_rotation_and_an_agent_restart_with_new_leaves_cost_no_request(mesh
 def test_leaves_follow_a_new_root_one_by_one_and_cost_no_request(mesh):
     leaves = serials(mesh)
     with load(mesh):
-        rotate_root(mesh, 256)
+        rotate_root(mesh)
         wait_for("new leaves", lambda: not serials(mesh) & leaves, seconds=90, interval=0.2)
