@@ -217,7 +217,7 @@ class Use:
 
 
 def warnings(uses: Iterable[Use]) -> list[str]:
-    """The messages for whoever writes the settings, and may run either data plane."""
+    """Warnings for `config write`, which does not know the data plane that will be used."""
     found = [
         use.message(*planes)
         for use in uses
