@@ -14,6 +14,7 @@ is a short one.
 
 from __future__ import annotations
 
+import gc
 import re
 import signal
 import subprocess
@@ -88,6 +89,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         soak(items)
     else:
         items[:] = [item for item in items if not item.get_closest_marker("soak")]
+
+
+def pytest_collection_finish() -> None:
+    """Keep the collector off the test modules: a full collection stalls the servers in threads."""
+    gc.collect()
+    gc.freeze()
 
 
 def soak(items: list[pytest.Item]) -> None:

@@ -6,7 +6,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum
@@ -15,6 +14,7 @@ from typing import Any, Final
 from lictor.connect.intentions.jwt_config import JWTProvider
 from lictor.connect.records import Expose
 
+from . import header_variables
 from .chain import Chain
 from .config_entries import (
     EnvoyExtension,
@@ -24,6 +24,7 @@ from .config_entries import (
     ProxyDefaults,
     ServiceDefaults,
 )
+from .hosts import is_ip
 from .traffic_entries import (
     FailoverPolicy,
     RouteDestination,
@@ -85,8 +86,11 @@ _row(_ROUTER, "`NumRetries`, `RetryOn`, `RetryOnConnectFailure`, `RetryOnStatusC
 _row(_ROUTER, "`Mirror`, `Fault`")
 _row(_SPLITTER, "`Splits`")
 _row(_ROUTING, "`RequestHeaders`, `ResponseHeaders`")
+_row(
+    _ROUTING, "the [header variables](traffic.md#variables-in-header-values) of the built-in proxy"
+)
 HEADER_VARIABLE: Final = _row(
-    _ROUTING, "`%VARIABLE%` in a header value", IGNORED, note="the value is sent as written"
+    _ROUTING, "any other `%VARIABLE%` of Envoy", IGNORED, note="it is sent as written"
 )
 HTTP2_ROUTING: Final = _row(
     "`http2` and `grpc` services",
@@ -141,12 +145,12 @@ PROTOCOL: Final = _row(
     IGNORED,
     "the service is proxied as TCP",
 )
-EXTERNAL: Final = _row(
-    "`service-defaults`",
-    "`Destination`",
+_row("`service-defaults`", "`Destination`", note="a terminating gateway must be linked to it")
+HTTP2_HOST: Final = _row(
+    "`http2` and `grpc` services",
+    "a host name in `Destination`",
     IGNORED,
-    IGNORED,
-    "register the service as an external one instead",
+    note="connections to it count as outside the mesh",
 )
 EXTERNAL_SNI: Final = _row("`service-defaults`", "`ExternalSNI`", IGNORED)
 _row("registration", "`Weights`, `Locality`, Unix sockets")
@@ -193,7 +197,6 @@ _row(
 )
 
 HTTP2: Final = frozenset({"http2", "grpc"})
-_VARIABLE: Final = re.compile(r"%[A-Z_]+(?:\([^)]*\))?(?::[0-9]+)?%")
 
 
 @dataclass(frozen=True, slots=True)
@@ -287,6 +290,12 @@ def in_rate_limits(limits: InstanceRateLimits, protocol: str) -> Iterator[Use]:
         yield Use(setting, f"RateLimits for the protocol {protocol}")
 
 
+def in_destination(host: str, protocol: str) -> Iterator[Use]:
+    """The use of ``host`` as an address of an external destination with ``protocol``."""
+    if protocol in HTTP2 and not is_ip(host):
+        yield Use(HTTP2_HOST, f"the Destination {host} for the protocol {protocol}")
+
+
 def in_chain(chain: Chain, protocol: str) -> Iterator[Use]:
     """The uses in the routers, splitters and resolvers of an upstream with ``protocol``."""
     per_request = (
@@ -329,8 +338,8 @@ def _in_legs(legs: Iterable[RouteDestination | Split | None], where: str) -> Ite
     for leg in legs:
         for headers in filter(None, (leg.request_headers, leg.response_headers) if leg else ()):
             for name, value in (*headers.add.items(), *headers.set.items()):
-                if found := _VARIABLE.search(value):
-                    yield Use(HEADER_VARIABLE, f"{where}{found[0]} in the header {name}")
+                for variable in header_variables.unknown(value):
+                    yield Use(HEADER_VARIABLE, f"{where}{variable} in the header {name}")
 
 
 def _in_failover(policy: FailoverPolicy | None, field: str) -> Iterator[Use]:
@@ -382,8 +391,8 @@ def _in_service_defaults(entry: ServiceDefaults) -> Iterator[Use]:
         yield Use(PROTOCOL, f'Protocol "{entry.protocol}"')
     if entry.rate_limits is not None:
         yield from in_rate_limits(entry.rate_limits.instance_level, entry.protocol.lower() or "tcp")
-    if entry.destination is not None:
-        yield Use(EXTERNAL, "Destination")
+    for host in entry.destination.addresses if entry.destination else ():
+        yield from in_destination(host, entry.protocol.lower())
     if entry.balance_inbound_connections:
         yield Use(BALANCE, "BalanceInboundConnections")
     config = entry.upstream_config

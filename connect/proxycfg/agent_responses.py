@@ -10,6 +10,7 @@ from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.config_entries import (
     AccessLogs,
     EnvoyExtension,
+    ExternalDestination,
     RateLimits,
     TransparentProxy,
 )
@@ -90,6 +91,7 @@ class ServiceDefaultsEntry(ProxySettings, frozen=True, kw_only=True):
     """A ``service-defaults`` entry."""
 
     protocol: str = ""
+    destination: ExternalDestination | None = None
     upstream_config: dict[str, Any] | None = None
     max_inbound_connections: int = 0
     local_connect_timeout_ms: int = 0
@@ -146,6 +148,7 @@ class TopologyUpstream(Record, frozen=True, kw_only=True):
     """A service that another may call."""
 
     name: str
+    instance_count: int = 0
 
 
 class Topology(Record, frozen=True, kw_only=True):

@@ -5,7 +5,6 @@ A proxy is defined by its registration or by command-line flags; both become a :
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
@@ -20,11 +19,12 @@ from lictor.connect.discovery.config_entries import (
     MeshSettings,
     TransparentProxy,
 )
+from lictor.connect.discovery.hosts import HOST_NAME
 from lictor.connect.discovery.traffic_entries import Subset
 from lictor.connect.intentions.jwt_config import JWTProvider
 
 from . import agent_responses as api
-from . import mesh_gateways
+from . import external, mesh_gateways
 from .agent_api import AgentFailure, Question
 from .settings import block, merged, number, of_proxy, of_upstream, seconds, text
 from .snapshot import (
@@ -55,8 +55,6 @@ QUERY_INTERVAL: Final = 10.0
 """Seconds between executions of a prepared query, which cannot block."""
 QUERY_LIMIT: Final = "200"
 MERGED: Final = ("merge-central-config", "true")
-HOST_NAME: Final = re.compile(r"(?=.{1,253}$)([\w-]{1,63}\.)*[\w-]{1,63}", re.ASCII)
-"""What a TLS library sends as an SNI."""
 TERMINATING: Final = "terminating-gateway"
 VIRTUAL_TAGS: Final = ("consul-virtual", "virtual")
 """The tagged addresses that are virtual IPs: the cluster's, and one that was registered."""
@@ -73,6 +71,7 @@ class UpstreamSpec:
     config: Mapping[str, Any] = field(default_factory=dict)
     mesh_gateway: str = ""
     implicit: bool = False
+    external: Address | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,8 +109,10 @@ class AgentResponses:
     jwt_providers: dict[Question, JWTProvider | None] = field(default_factory=dict)
     """``None`` for one that does not exist."""
     key_sets: Mapping[str, str] = field(default_factory=dict)
-    callable_services: tuple[str, ...] = ()
+    callable_services: tuple[api.TopologyUpstream, ...] = ()
     """The services that intentions let a transparent proxy call."""
+    destinations: dict[Question, list[Address]] = field(default_factory=dict)
+    """The external addresses of those of them that have no instance."""
     exposed_checks: api.ExposedChecks = field(default_factory=api.ExposedChecks)
 
     @property
@@ -137,11 +138,15 @@ class AgentResponses:
         if not self.transparent:
             return declared
         names = {each.name.lower() for each in declared if self.is_local(each)}
-        return declared + tuple(
-            UpstreamSpec(name, Address(host="", port=0), implicit=True)
-            for name in self.callable_services
-            if name.lower() not in names
-        )
+        implicit = []
+        for service in self.callable_services:
+            spec = UpstreamSpec(service.name, Address(host="", port=0), implicit=True)
+            outside = self.destinations.get(defaults_question(service.name), ())
+            if outside and not service.instance_count:
+                implicit += [replace(spec, external=address) for address in outside]
+            elif service.name.lower() not in names:
+                implicit.append(spec)
+        return (*declared, *implicit)
 
     def is_local(self, upstream: UpstreamSpec) -> bool:
         """Whether ``upstream`` is a service of the proxy's datacenter."""
@@ -152,6 +157,7 @@ class AgentResponses:
         for answers in (self.chains, self.instances, self.queries, self.jwt_providers):
             answers.pop(question, None)
         self.gateway_names.pop(question, None)
+        self.destinations.pop(question, None)
 
     def mesh_gateways(self, datacenter: str) -> list[api.ServiceEntry] | None:
         """The instances of the mesh gateways in ``datacenter``; ``None`` if it has none."""
@@ -169,6 +175,11 @@ def chain_question(service: str, datacenter: str = "") -> Question:
     """The watch for the discovery chain of ``service``."""
     query = (("compile-dc", datacenter),) if datacenter else ()
     return Question(f"/v1/discovery-chain/{service}", (*query, ("durations", "text")))
+
+
+def defaults_question(service: str) -> Question:
+    """The watch for the ``service-defaults`` of ``service``."""
+    return Question(f"/v1/config/service-defaults/{service}", optional=True)
 
 
 def query_question(name: str) -> Question:
@@ -431,6 +442,11 @@ def upstream_of(spec: UpstreamSpec, responses: AgentResponses, caller: Caller) -
     )
     if spec.kind == QUERY:
         return _query_upstream(shared, spec, responses, caller)
+    if spec.external is not None:
+        whole = _chain_upstream(shared, spec, responses, caller)
+        return external.narrowed(
+            whole, spec.external, datacenter=caller.datacenter, trust_domain=caller.trust_domain
+        )
     if responses.transparent and responses.is_local(spec):
         instances = responses.instances.get(addresses_question(spec.name, caller.datacenter), ())
         chain = responses.chains.get(chain_question(spec.name, spec.datacenter))

@@ -218,6 +218,8 @@ class Upstream(Part, frozen=True):
     """For a transparent proxy: the IP addresses that mean this upstream, at any port."""
     dialed_directly: tuple[Endpoint, ...] = ()
     """For a transparent proxy: the instances that may be dialed by their own IP address."""
+    external: Address | None = None
+    """For a transparent proxy: the address of a ``Destination`` that this upstream is for."""
 
     @property
     def load_balancer(self) -> LoadBalancer | None:

@@ -53,6 +53,8 @@ def _uses(snapshot: Snapshot) -> Iterator[Use]:
     for upstream in snapshot.upstreams:
         where = f"upstream {upstream.name}: "
         yield from support.in_config(upstream.config, where)
+        if upstream.external is not None:
+            yield from support.in_destination(upstream.external.host, upstream.protocol)
         if upstream.chain is not None:
             yield from support.in_chain(upstream.chain, upstream.protocol)
             if snapshot.locality == Locality():

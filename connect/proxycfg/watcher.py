@@ -25,7 +25,7 @@ from lictor.registry.compat import mapstructure
 from lictor.runtime.interfaces import Clock, uuid4
 
 from . import agent_responses as api
-from . import builder, mesh_gateways
+from . import builder, external, mesh_gateways
 from .agent_api import (
     GRACE,
     MAX_BACKOFF,
@@ -220,8 +220,7 @@ class ConfigWatcher:
             "/v1/connect/intentions/match", (("by", "destination"), ("name", service))
         )
         questions[self._rules] = self._on_rules
-        defaults = Question(f"/v1/config/service-defaults/{service}", optional=True)
-        questions[defaults] = self._on_service_defaults
+        questions[builder.defaults_question(service)] = self._on_service_defaults
         questions[PROXY_DEFAULTS] = self._on_proxy_defaults
         questions[MESH] = self._on_mesh
         own = builder.chain_question(service)
@@ -237,6 +236,10 @@ class ConfigWatcher:
             )
         if responses.transparent and isinstance(self._proxy, str):
             questions[Question(f"/v1/internal/ui/service-topology/{service}")] = self._on_topology
+            for each in responses.callable_services:
+                if not each.instance_count:
+                    question = builder.defaults_question(each.name)
+                    questions.setdefault(question, partial(self._on_destination, question))
         return questions | self._upstream_questions() | self._gateway_questions()
 
     def _gateway_questions(self) -> dict[Question, OnReply]:
@@ -339,8 +342,11 @@ class ConfigWatcher:
         self._changed.set()
 
     def _on_topology(self, reply: Reply) -> None:
-        upstreams = reply.decode(api.Topology).upstreams or ()
-        self._responses.callable_services = tuple(each.name for each in upstreams)
+        self._responses.callable_services = reply.decode(api.Topology).upstreams or ()
+
+    def _on_destination(self, question: Question, reply: Reply) -> None:
+        entry = reply.decode(api.ServiceDefaultsEntry)
+        self._responses.destinations[question] = external.addresses(entry.destination)
 
     def _on_exposed_checks(self, reply: Reply) -> None:
         self._responses.exposed_checks = reply.decode(api.ExposedChecks)

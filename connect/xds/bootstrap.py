@@ -11,6 +11,7 @@ from string import Template
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.registry.compat import durations
 
@@ -22,7 +23,6 @@ from .resources.base import (
     address,
     duration,
     extension,
-    is_ip,
     parse_json,
     parse_json_list,
 )

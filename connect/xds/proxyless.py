@@ -13,6 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg import builder
 from lictor.connect.proxycfg.agent_api import AgentFailure, Question, Reply, watch
@@ -23,7 +24,7 @@ from .client import CERTIFICATE_PROVIDER, Client, Publish
 from .local_agent import LocalAgent
 from .resource import CLUSTER, JSON, LISTENER, Built, Definition, Part, Unsupported
 from .resources import clusters, routes
-from .resources.base import ADS, extension, is_ip, typed
+from .resources.base import ADS, extension, typed
 from .resources.endpoints import endpoints_resource
 from .resources.listeners import CONNECTION_MANAGER, ROUTER
 

@@ -18,6 +18,7 @@ from lictor.connect.discovery.config_entries import (
     UpstreamConfig,
     UpstreamSettings,
 )
+from lictor.connect.discovery.hosts import canonical_host
 from lictor.connect.discovery.route_rules import COOKIE_PATH, TOKEN, modifier_problems
 from lictor.connect.discovery.traffic_entries import (
     FailoverPolicy,
@@ -122,7 +123,7 @@ def _external_problems(destination: ExternalDestination) -> Iterator[str]:
     if not destination.addresses:
         yield "Destination.Addresses: at least one address is required"
     for address in destination.addresses:
-        if not address or "*" in address:
+        if not canonical_host(address):
             yield f"Destination address '{address}' must be a hostname or an IP address"
     if not 1 <= destination.port <= MAX_PORT:
         yield f"Invalid Port number {destination.port}"

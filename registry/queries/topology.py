@@ -79,6 +79,8 @@ class _Calls:
         for row in metered(view.all(view.state.services)):
             self._in_mesh.update(mesh_names(row))
             self._note(row.service)
+        for name in metered(mesh_config.external_destinations(view)):
+            self.spelled.setdefault(name.lower(), name)
 
     def _note(self, service: NodeService) -> None:
         is_proxy = service.kind == "connect-proxy"

@@ -263,7 +263,7 @@ def _terminating_services(view: View, entry: TerminatingGateway) -> list[Gateway
         else:
             found += [
                 _terminating_row(entry, service, name)
-                for name in _typical(view)
+                for name in sorted({*_typical(view), *external_destinations(view)})
                 if name not in named
             ]
     return found
@@ -284,6 +284,12 @@ def _terminating_row(
         create_index=entry.modify_index,
         modify_index=entry.modify_index,
     )
+
+
+def external_destinations(view: View) -> list[str]:
+    """The names of the services whose defaults have a ``Destination``."""
+    entries = view.by(view.state.config_entries, "kind", KIND_OF[ServiceDefaults])
+    return [each.name for each in entries if isinstance(each, ServiceDefaults) and each.destination]
 
 
 def _typical(view: View) -> list[str]:

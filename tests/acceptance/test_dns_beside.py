@@ -67,7 +67,8 @@ SETTINGS = {
         domain = "consul"
         alt_domain = "test.example"
         recursors = ["127.0.0.1:RECURSOR"]
-        dns_config { service_ttl { "ext*" = "9s" } enable_truncate = true }
+        # the recursor is a thread of this process, and stalls with it
+        dns_config { service_ttl { "ext*" = "9s" } enable_truncate = true recursor_timeout = "30s" }
     """,
 }
 

@@ -33,7 +33,7 @@ pytestmark = [pytest.mark.acceptance, needs_envoy]
 CA = trustme.CA()
 PORTS = (
     "api_http", "api_tls", "api_tcp", "in_http", "in_tls", "in_tcp", "billing", "ledger", "far",
-    "builtin_ledger", "builtin_far", "exit", "mesh1", "mesh2", "wan2",
+    "builtin_ledger", "builtin_far", "builtin_rates", "exit", "mesh1", "mesh2", "wan2",
 )  # fmt: skip
 
 
@@ -154,11 +154,10 @@ def world(tmp_path_factory):
             configure(agent, "service-defaults", name, Protocol="http")
         upstreams = [("billing", ports.billing, ""), ("ledger", ports.ledger, "")]
         caller(agent, "shop", [*upstreams, ("far", ports.far, "local")])
-        caller(
-            agent,
-            "cron",
-            [("ledger", ports.builtin_ledger, ""), ("far", ports.builtin_far, "remote")],
-        )
+        upstreams = [("ledger", ports.builtin_ledger, ""), ("rates", ports.builtin_rates, "")]
+        caller(agent, "cron", [*upstreams, ("far", ports.builtin_far, "remote")])
+        outside = {"Addresses": ["127.0.0.1"], "Port": web_server(stack)}
+        configure(agent, "service-defaults", "rates", Protocol="http", Destination=outside)
         register(agent, "web", web_server(stack))
         register(agent, "db", banner)
         register(abroad, "far", banner)
@@ -169,7 +168,8 @@ def world(tmp_path_factory):
         configure(agent, "service-resolver", "ledger", Subsets=subsets, DefaultSubset="new")
         CA.cert_pem.write_to_path(directory / "ca.pem")
         billing = {"Name": "billing", "CAFile": str(directory / "ca.pem"), "SNI": "billing.test"}
-        configure(agent, "terminating-gateway", "exit", Services=[billing, {"Name": "ledger"}])
+        linked = [billing, {"Name": "ledger"}, {"Name": "rates"}]
+        configure(agent, "terminating-gateway", "exit", Services=linked)
         configure_edge(agent, ports, directory)
 
         def gateway(at, kind, name, port, *more):
@@ -286,6 +286,12 @@ def test_a_terminating_gateway_serves_a_subset_and_refuses_the_denied(world):
     intend(world.agent, "cron", "ledger", "deny")
     until_banner(world.builtin_ledger, None)
     assert outcome(world.ledger, b"") == BANNER
+
+
+def test_a_built_in_sidecar_sends_requests_to_a_destination_that_is_its_upstream(world):
+    wait_for_status(world.builtin_rates, 200)
+    intend(world.agent, "cron", "rates", "deny")
+    wait_for_status(world.builtin_rates, 403)
 
 
 def test_mesh_gateways_carry_both_modes_and_intentions_still_apply(world):

@@ -6,14 +6,16 @@ runs as the proxies' user, except the sockets that stand for the application of 
 
 import shutil
 import socket
+import ssl
 import subprocess
-from contextlib import ExitStack, closing, contextmanager
+import time
+from contextlib import ExitStack, closing, contextmanager, suppress
 from socketserver import BaseRequestHandler, ThreadingTCPServer
 from threading import Thread
 from types import SimpleNamespace
 
 import pytest
-from support.envoy import Envoy, needs_envoy
+from support.envoy import HAS_ENVOY, Envoy, Reflect, needs_envoy
 from support.namespaces import Namespace
 from support.polling import wait_for
 
@@ -43,18 +45,29 @@ class Server(ThreadingTCPServer):
     address_family = socket.AF_INET6
 
 
-def serve(stack, port):
-    server = stack.enter_context(Server(("::", port), Greeter))
+class Listener(BaseRequestHandler):
+    """Waits for the client to speak, then says which address was dialed."""
+
+    def handle(self):
+        self.request.recv(4096)
+        self.request.sendall(self.request.getsockname()[0].removeprefix("::ffff:").encode())
+
+
+def serve(stack, port, handler=Greeter):
+    server = stack.enter_context(Server(("::", port), handler))
     Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
     stack.callback(server.shutdown)
 
 
-def greeting(host, port):
+def greeting(host, port, *pieces):
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as connected:
             connected.settimeout(1)
             connected.connect((host, port))
-            return connected.recv(100).decode()
+            for at, piece in enumerate(pieces):
+                time.sleep(0.05 * at)  # so that it arrives by itself
+                connected.sendall(piece)
+            return connected.recv(1000).decode()
     except TimeoutError:
         return "silence"
     except ConnectionError:
@@ -94,7 +107,7 @@ def mesh(request, tmp_path_factory):
     with ExitStack() as stack:
         front, back = connect(stack)
         flags = ["-client=0.0.0.0", "-hcl=connect { enabled = true }"]
-        flags += [f"-grpc-port={GRPC_PORT}"] if request.param is Envoy else []
+        flags += [f"-grpc-port={GRPC_PORT}"] if HAS_ENVOY else []
         agent = back(
             stack.enter_context,
             contextmanager(running)(processes.lictor, directory, *flags, ready=has_root),
@@ -205,3 +218,68 @@ def test_the_application_port_is_closed_to_plaintext_unless_permissive(mesh):
     for host in (BACK, BACK6):
         assert mesh.call(host, API_PORT, uid=0) == "8080 sidecar"  # the server speaks first
     mesh.until("8080 sidecar", mesh.api, 80)
+
+
+def client_hello(name):
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    with suppress(ssl.SSLWantReadError):
+        ssl.create_default_context().wrap_bio(
+            incoming, outgoing, server_hostname=name
+        ).do_handshake()
+    return outgoing.read()
+
+
+@needs_envoy
+def test_external_destinations_go_through_the_terminating_gateway(mesh, tmp_path):
+    """Nothing is passed through, and host names are dialed at an address without a server."""
+    tls, http, unused = 9443, 9080, "10.99.0.77"
+
+    def says(host, port, *pieces):
+        return mesh.front.as_user(APPLICATION, greeting, host, port, *pieces)
+
+    def get(host, path="/"):
+        request = f"GET {path} HTTP/1.1\r\nHo", f"st: {host}:{http}\r\n\r\n"
+        return says(unused, http, *(each.encode() for each in request))
+
+    def destination(name, protocol, port, *addresses):
+        where = {"Addresses": addresses, "Port": port}
+        mesh.write("service-defaults", name, Protocol=protocol, Destination=where)
+        mesh.back(intend, mesh.agent, "web", name, "allow")
+
+    with ExitStack() as stack:
+        mesh.back(serve, stack, tls, Listener)
+        mesh.back(serve, stack, http, Reflect)
+        opened = f"iptables -t nat -%s PREROUTING -p tcp -m multiport --dports 8443,{tls} -j RETURN"
+        mesh.back.run(opened % "I")
+        stack.callback(mesh.back.run, opened % "D")
+        stack.callback(mesh.write, "mesh", "mesh")
+        mesh.write("mesh", "mesh", TransparentProxy={"MeshDestinationsOnly": True})
+        destination("db", "tcp", tls, OUTSIDE, BACK6)
+        destination("vault", "tcp", tls, "localhost")
+        destination("site", "http", http, "LocalHost")
+        mesh.write("terminating-gateway", "exit", Services=[{"Name": "db"}, {"Name": "*"}])
+        flags = ["-gateway=terminating", "-register", "-service=exit", f"-address={BACK}:8443"]
+        gateway = Envoy(mesh.agent, flags, tmp_path)
+        stack.callback(gateway.stop)
+        mesh.back(gateway.start)
+
+        hello, other = client_hello("localhost"), client_hello("other.test")
+        wait_for("an IP address", lambda: says(OUTSIDE, tls, hello) == OUTSIDE, seconds=30)
+        wait_for("an IPv6 address", lambda: says(BACK6, tls, hello) == BACK6)
+        wait_for("an SNI", lambda: says(unused, tls, hello[:20], hello[20:]) == "127.0.0.1")
+        wait_for("a Host", lambda: get("localhost").startswith("HTTP/1.1 200"))
+        assert says(unused, tls, other) == ""
+        assert not get("other.test").startswith("HTTP/1.1 200")
+        assert says(OUTSIDE, OUTSIDE_PORT) == ""
+        assert says(mesh.api, tls, hello).startswith("8080 ")
+
+        rules = [{"Action": "deny", "HTTP": {"PathExact": "/"}}]
+        mesh.write("service-intentions", "site", Sources=[{"Name": "web", "Permissions": rules}])
+        wait_for("the permissions", lambda: get("localhost").startswith("HTTP/1.1 403"))
+        assert get("localhost", "/open").startswith("HTTP/1.1 200")
+        mesh.back(intend, mesh.agent, "web", "db", "deny")
+        wait_for("the denial", lambda: says(OUTSIDE, tls, other) == "")
+
+        mesh.write("mesh", "mesh")
+        wait_for("passthrough", lambda: says(BACK, tls, other) == BACK)
+        assert says(BACK, tls, hello) == "127.0.0.1"

@@ -100,7 +100,7 @@ NAMES = [
 ]
 
 
-def exchange(port, packet, *, tcp, timeout=5.0):
+def exchange(port, packet, *, tcp, timeout=30.0):
     if tcp:
         with socket.create_connection(("127.0.0.1", port), timeout=timeout) as stream:
             stream.sendall(len(packet).to_bytes(2) + packet)

@@ -20,7 +20,7 @@ from lictor.connect.proxy.policy.retries import Failure, decide_retry
 from lictor.connect.proxycfg.snapshot import Address
 
 from .bodies import LAST_CHUNK, Body, chunk, last_chunk, reader
-from .headers import returned, safe_trailers
+from .headers import HeaderEdits, returned, safe_trailers
 from .interfaces import Counters, Refused, Route, Served
 from .parser import (
     END_OF_HEAD,
@@ -344,7 +344,7 @@ class Exchange:
         self._served.status, self._served.response_headers = head.status, head.headers
         self.tunnelling = head.status == 101
         last = self._caller.ending or not self._sent_all
-        shown = returned(head, to=self._head, last=last, edits=self._way.response_headers)
+        shown = returned(head, to=self._head, last=last, edits=self._edits(head))
         self._caller.write(response_bytes(shown))
         if self.tunnelling:
             self._body, self._sent_all = reader(UNTIL_CLOSE), False
@@ -430,9 +430,18 @@ class Exchange:
 
     def _refuse(self, refused: Refused) -> None:
         self._stop_timers()
-        if (edits := self._way.response_headers) is not None:
+        if (edits := self._edits(refused)) is not None:
             refused = replace(refused, headers=tuple(edits.apply(refused.headers)))
         self._caller.refuse(refused)
+
+    def _edits(self, response: ResponseHead | Refused) -> HeaderEdits | None:
+        """The route's changes to the headers of ``response``."""
+        edits, facts = self._way.response_headers, self._way.facts
+        if edits is None or facts is None:
+            return edits
+        return edits.expanded(
+            facts.answered(response.status, response.headers, self._served.endpoint)
+        )
 
     def _let_go(self, *, reusable: bool = False, cut_off: bool = True) -> None:
         link, self._link = self._link, None

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
+from lictor.connect.discovery.header_variables import VARIABLE, RequestFacts, expand
 from lictor.connect.discovery.route_rules import header_problem
 from lictor.connect.discovery.traffic_entries import HeaderModifiers
 
@@ -37,6 +38,11 @@ class HeaderEdits:
 
     remove: frozenset[str] = frozenset()
     append: Headers = ()
+    has_variables: bool = False
+
+    def expanded(self, facts: RequestFacts) -> HeaderEdits:
+        """These edits with the values of their variables."""
+        return HeaderEdits(self.remove, tuple((k, expand(v, facts)) for k, v in self.append))
 
     def apply(self, headers: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
         """``headers`` with these edits."""
@@ -59,7 +65,10 @@ def edits_of(*layers: HeaderModifiers | None) -> HeaderEdits | None:
                 for name, value in pairs.items()
                 if not header_problem(name, value)
             ]
-    return HeaderEdits(frozenset(remove), tuple(append)) if remove or append else None
+    has_variables = any(VARIABLE.search(value) for _, value in append)
+    return (
+        HeaderEdits(frozenset(remove), tuple(append), has_variables) if remove or append else None
+    )
 
 
 def safe_trailers(trailers: Headers, guarded: Container[str] = ()) -> Headers:

@@ -8,6 +8,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from lictor.connect.discovery.header_variables import RequestFacts
 from lictor.connect.intentions.paths import Target
 from lictor.connect.proxy.policy.retries import RetryBudget, RetryPolicy
 
@@ -72,6 +73,8 @@ class Route(msgspec.Struct, frozen=True):
     """An injected reply, sent after the delay."""
     guarded: Container[str] = ()
     """Headers that were authorized, and so must not come again as trailers."""
+    facts: RequestFacts | None = None
+    """Set if ``response_headers`` has variables."""
 
 
 @dataclass(slots=True)

@@ -8,6 +8,7 @@ from random import Random
 
 from msgspec.structs import replace
 
+from lictor.connect.discovery.header_variables import RequestFacts
 from lictor.connect.discovery.traffic_entries import Fault
 from lictor.connect.intentions.paths import Target
 from lictor.connect.proxy.io.interfaces import Socket
@@ -19,11 +20,11 @@ from lictor.connect.proxy.stats import MIRRORS, OVERFLOWS, RETRIES
 from lictor.connect.proxy.tcp.dialer import Dialer, Failed
 from lictor.connect.proxy.tcp.streams import PlainStream, Stream
 from lictor.connect.proxy.tcp.worker_state import OK, ConnectionStats, WorkerState
-from lictor.connect.proxycfg.snapshot import Endpoint, Upstream
+from lictor.connect.proxycfg.snapshot import Upstream
 from lictor.registry.compat import durations
 
 from . import stats
-from .attributes import request_hash
+from .attributes import request_hash, with_pseudo_headers
 from .bodies import BufferedBody, BufferSpace
 from .exchange import OVERFLOW
 from .headers import HeaderEdits, forwarded
@@ -117,7 +118,7 @@ class Upstreams:
         endpoints = Endpoints(lambda: io.now, io.rng, part, limits, partial(self._on_result, name))
         pool = Pool(
             io=io,
-            dial=self._dial,
+            dial=partial(self._dial, endpoints),
             balancer=endpoints.balancer,
             detector=endpoints.detector,
             limits=endpoints.limits,
@@ -125,10 +126,10 @@ class Upstreams:
         )
         return endpoints, pool
 
-    def _dial(self, key: Key, ready: Callable[[Stream], None], failed: Failed) -> Attempt:
-        host, port, identity = key
-        endpoint = Endpoint(host=host, port=port, identity=identity)
-        return Dialer(self.state, endpoint, ready, failed)
+    def _dial(
+        self, known: Endpoints, key: Key, ready: Callable[[Stream], None], failed: Failed
+    ) -> Attempt:
+        return Dialer(self.state, known.endpoints[key], ready, failed)
 
     def _ejected(self, _: Ejected[Key]) -> None:
         self.state.ejected(self.upstream.name)
@@ -211,12 +212,10 @@ class OutboundRequests:
             self.overflowed(refusal.limit)
             return Refused(503, OVERFLOW, "overflow", refusal.reason)
         self._endpoints = endpoints
-        out = forwarded(
-            head,
-            target=action.target(target),
-            authority=target.authority,
-            edits=action.request_headers,
-        )
+        edits = action.request_headers
+        if edits is not None and edits.has_variables:
+            edits = edits.expanded(self._facts(head))
+        out = forwarded(head, target=action.target(target), authority=target.authority, edits=edits)
         route = Route(
             pool,
             upstreams.budget,
@@ -226,6 +225,8 @@ class OutboundRequests:
             action.retry,
             action.response_headers,
         )
+        if action.response_headers is not None and action.response_headers.has_variables:
+            route = replace(route, facts=self._facts(out))
         if action.hash_policies:
             route = self._hashed(route, action)
         if action.fault is not None:
@@ -240,6 +241,17 @@ class OutboundRequests:
 
     def admit(self) -> None:
         """Rate limits apply to inbound requests only."""
+
+    def _facts(self, head: RequestHead) -> RequestFacts:
+        io = self._state.io
+        return RequestFacts(
+            started=io.wall(),
+            hostname=io.hostname(),
+            protocol=f"HTTP/{head.version}",
+            client=str(io.peer(self._app)),
+            local=str(io.original_destination(self._app) or self.upstreams.upstream.bind),
+            request=with_pseudo_headers(head),
+        )
 
     def _hashed(self, route: Route, action: Action) -> Route:
         """``route`` with the request's hash and with the cookies that were generated for it."""

@@ -89,6 +89,10 @@ class EpollIO:
         """Seconds since the Unix epoch."""
         return time.time()  # noqa: TID251 - likewise
 
+    def hostname(self) -> str:
+        """The name of this machine."""
+        return socket.gethostname()
+
     def release_memory(self) -> None:
         """Return free memory to the operating system."""
         gc.collect()
@@ -246,10 +250,10 @@ class EpollIO:
         """Where the peer connected before iptables redirected it; ``None`` if it was not."""
         return sockets.original_destination(cast("socket.socket", one))
 
-    def peek(self, one: Socket) -> bytes:
-        """The next byte, which stays unread; empty if there is none."""
+    def peek(self, one: Socket, most: int = 1) -> bytes:
+        """The next bytes, which stay unread; empty if there are none."""
         try:
-            return cast("socket.socket", one).recv(1, socket.MSG_PEEK)
+            return cast("socket.socket", one).recv(most, socket.MSG_PEEK)
         except BlockingIOError:
             return b""
 

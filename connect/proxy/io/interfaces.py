@@ -100,6 +100,9 @@ class WorkerIO(Private, Protocol):
     def wall(self) -> float:
         """Seconds since the Unix epoch."""
 
+    def hostname(self) -> str:
+        """The name of this machine."""
+
     def release_memory(self) -> None:
         """Return free memory to the operating system."""
 
@@ -161,8 +164,8 @@ class WorkerIO(Private, Protocol):
     def original_destination(self, socket: Socket) -> Address | None:
         """Where the peer connected before iptables redirected it; ``None`` if it was not."""
 
-    def peek(self, socket: Socket) -> bytes:
-        """The next byte, which stays unread; empty if there is none. Raises OSError."""
+    def peek(self, socket: Socket, most: int = 1) -> bytes:
+        """The next bytes, which stay unread; empty if there are none. Raises OSError."""
 
     def failure(self, socket: Socket) -> OSError | None:
         """The pending error of a socket."""

@@ -13,6 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from lictor.connect.discovery.config_entries import AccessLogs
+from lictor.connect.discovery.header_variables import format_time
 from lictor.connect.proxy.access_log import Access
 
 OPERATOR: Final = re.compile(r"%%|%([A-Z0-9_]+)(?:\(([^)]*)\))?(?::([0-9]{1,9}))?%")
@@ -123,7 +124,7 @@ def _value(operator: re.Match[str], access: Access) -> object:
     name, argument, most = operator.groups()
     value: object = "%"
     if name == "START_TIME":
-        value = _time(access.time, argument)
+        value = format_time(datetime.fromisoformat(access.time), argument)
     elif name in WITH_ARGUMENT:
         found = (_header(access, _header_key(name, each)) for each in (argument or "").split("?"))
         value = next(filter(None, found), "")
@@ -142,13 +143,3 @@ def _header_key(operator: str, header: str) -> str:
 def _header(access: Access, key: str) -> str:
     pseudo = {"req :method": access.method, "req :path": access.path}
     return pseudo.get(key) or access.headers.get(key, "")
-
-
-def _time(time: str, format_: str | None) -> str:
-    if not format_:
-        return time.replace("+00:00", "Z")
-    instant = datetime.fromisoformat(time)
-    fraction = f"{instant.microsecond:06d}000"
-    # Envoy's additions to strftime: digits of the fraction, and seconds since the epoch
-    format_ = re.sub("%E?([1-9]?)f", lambda found: fraction[: int(found[1] or 9)], format_)
-    return instant.strftime(format_.replace("%s", str(int(instant.timestamp()))))

@@ -8,7 +8,8 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from lictor.connect.proxycfg.snapshot import TCP, Address, Cluster, Endpoint, Upstream
+from lictor.connect.discovery.hosts import canonical_host, is_ip
+from lictor.connect.proxycfg.snapshot import HTTP, HTTP2, TCP, Address, Cluster, Endpoint, Upstream
 
 VIRTUAL_NETWORK: Final = IPv4Network("240.0.0.0/4")
 
@@ -21,26 +22,50 @@ class Destination(NamedTuple):
     refusal: str = ""
 
 
+class Requested(NamedTuple):
+    """The host that a connection asks for: by ``Host`` if ``http``, else by SNI."""
+
+    host: str = ""
+    http: bool = False
+
+
 class Destinations:
     """The addresses of ``upstreams``, which are keyed by the names that results have."""
 
     def __init__(self, upstreams: Mapping[str, Upstream], *, mesh_only: bool) -> None:
         self._mesh_only = mesh_only
         self._virtual = {
-            _canonical(address): name
+            canonical_host(address): name
             for name, upstream in upstreams.items()
             for address in upstream.virtual_addresses
         }
         self._direct: dict[str, set[Destination]] = {}
+        self._external: dict[Address, str] = {}
+        self._named: dict[int, dict[Requested, str]] = {}
+        """The external destinations with a host name, by port."""
         for name, upstream in upstreams.items():
             for each in upstream.dialed_directly:
-                self._direct.setdefault(_canonical(each.host), set()).add(Destination(name, each))
+                self._direct.setdefault(canonical_host(each.host), set()).add(
+                    Destination(name, each)
+                )
+            if (outside := upstream.external) is None:
+                continue
+            if is_ip(outside.host):
+                self._external.setdefault(outside, name)
+            elif upstream.protocol not in HTTP2:
+                requested = Requested(outside.host, http=upstream.protocol == HTTP)
+                self._named.setdefault(outside.port, {}).setdefault(requested, name)
 
-    def of(self, original: Address | None) -> Destination:
-        """The destination of a connection to ``original``; ``None`` if it was not redirected."""
+    def of(
+        self, original: Address | None, requested: Requested | None = None
+    ) -> Destination | None:
+        """The destination of a connection to ``original``, which is ``None`` if not redirected.
+
+        Returns ``None`` if that depends on ``requested``, and it is not given.
+        """
         if original is None:
             return Destination(refusal="the connection was not redirected to this port")
-        if name := self._virtual.get(original.host):
+        if name := self._external.get(original) or self._virtual.get(original.host):
             return Destination(name)
         if instances := self._direct.get(original.host):
             if len(instances) > 1:  # the port does not tell: the catalog has only the sidecars'
@@ -48,6 +73,11 @@ class Destinations:
             return next(iter(instances))
         if ip_address(original.host) in VIRTUAL_NETWORK:
             return Destination(refusal=f"no upstream has the virtual address {original.host}")
+        if named := self._named.get(original.port):
+            if requested is None:
+                return None
+            if name := named.get(requested):
+                return Destination(name)
         if self._mesh_only:
             return Destination(refusal=f"{original} is outside the mesh (MeshDestinationsOnly)")
         return Destination()
@@ -60,10 +90,3 @@ def only(upstream: Upstream, instance: Endpoint) -> Upstream:
     return replace(
         upstream, protocol=TCP, chain=None, clusters={cluster.name: cluster}, order=(cluster.name,)
     )
-
-
-def _canonical(host: str) -> str:
-    try:
-        return str(ip_address(host))
-    except ValueError:
-        return host

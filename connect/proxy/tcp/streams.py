@@ -11,7 +11,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, Protocol, overload
+from typing import Final, Protocol, cast, overload
 
 from lictor.connect.proxy.io.interfaces import Socket
 from lictor.connect.proxy.tls.alpn import check_hello
@@ -215,9 +215,8 @@ class SecureStream:
             server_hostname=server_name,
             session=session,
         )
-        inner = self.tls._sslobj  # type: ignore[attr-defined]  # noqa: SLF001 - SSLObject only adds a call
-        self.decrypt: _Decrypt = inner.read
-        self.encrypt: Callable[[bytes | memoryview], int] = inner.write
+        self.decrypt = cast("_Decrypt", self.tls.read)
+        self.encrypt: Callable[[bytes | memoryview], int] = self.tls.write
         self._rest = NOTHING
 
     def handshake(self) -> bool:

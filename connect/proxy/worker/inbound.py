@@ -19,6 +19,7 @@ from lictor.connect.proxy.stats import DENIALS, HANDSHAKES
 from lictor.connect.proxy.tcp.relay import Relay
 from lictor.connect.proxy.tcp.streams import PlainStream, SecureStream
 from lictor.connect.proxy.tcp.worker_state import OK, SILENT, ConnectionStats, WorkerState
+from lictor.connect.proxy.tls.client_hello import HANDSHAKE
 from lictor.connect.proxy.tls.contexts import BadPeer, error_text, failed, identity_of
 from lictor.connect.proxycfg.snapshot import HTTP, HTTP2, Address
 
@@ -26,7 +27,6 @@ from .plaintext import Plaintext, Refusal
 
 DIRECTION: Final = "inbound"
 UNKNOWN: Final = "unknown"
-TLS_HANDSHAKE: Final = b"\x16"
 """The first byte that a TLS client sends."""
 
 
@@ -129,7 +129,7 @@ class Inbound:
             self._state.handshaking[self] = self._io.now
 
     def _is_plaintext(self) -> bool:
-        return self._io.peek(self._stream.socket) not in {b"", TLS_HANDSHAKE}
+        return self._io.peek(self._stream.socket) not in {b"", HANDSHAKE}
 
     def _hand_over(self) -> None:
         """Leave the connection to :func:`permissive`."""

@@ -18,7 +18,7 @@ from lictor.connect.proxy.io.interfaces import Socket, WorkerIO
 from lictor.connect.proxy.io.shared_memory import SharedMemory
 from lictor.connect.proxy.policy.circuit_breaker import CircuitBreaker
 from lictor.connect.proxy.policy.rbac import RBACFilter
-from lictor.connect.proxy.policy.transparent import Destinations, only
+from lictor.connect.proxy.policy.transparent import Destinations, Requested, only
 from lictor.connect.proxy.policy.upstream import EndpointSelector, Key
 from lictor.connect.proxy.stats import CERTIFICATE_EXPIRY, ENDPOINTS
 from lictor.connect.proxy.tcp.worker_state import WorkerState
@@ -37,6 +37,7 @@ from lictor.connect.proxycfg.snapshot import (
 from .exposed import ExposedPaths
 from .faults import Faults
 from .inbound import Inbound, permissive
+from .inspector import Inspector
 from .listeners import BIND_RETRY_INTERVAL, PUBLIC, Accepted, Listeners, ListenerSpecs
 from .outbound import Outbound
 from .parent_link import ParentLink
@@ -222,11 +223,13 @@ class Worker:
                 return permissive(state, accepted, self._application)
         return Inbound(state, accepted, self._application)
 
-    def _accept_redirected(self, accepted: Socket) -> Accepted:
+    def _accept_redirected(self, accepted: Socket, requested: Requested | None = None) -> Accepted:
         """Route a connection that iptables redirected to the outbound listener."""
         io, state = self._io, self.state
         original = io.original_destination(accepted)
-        name, instance, refusal = self._destinations.of(original)
+        if (destination := self._destinations.of(original, requested)) is None:
+            return Inspector(state, accepted, partial(self._accept_redirected, accepted))
+        name, instance, refusal = destination
         if instance is not None:
             way, upstream = self._ways[name], only(self._served[name], instance)
             limits = way.limits if isinstance(way, EndpointSelector) else None
@@ -301,6 +304,8 @@ def _end(leaf: Leaf) -> float:
 def _name(upstream: Upstream) -> str:
     """The unique name of an upstream within this proxy."""
     parts = [upstream.name, f"dc={upstream.datacenter}" if upstream.datacenter else ""]
+    if upstream.external is not None:
+        parts.append(str(upstream.external))
     if upstream.kind != "service":
         parts.insert(0, upstream.kind)
     return "/".join(part for part in parts if part)

@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg.agent_api import Question
 from lictor.connect.proxycfg.builder import ANY_ADDRESS, ProxySpec, UpstreamSpec
@@ -24,18 +25,14 @@ from lictor.connect.xds.resource import (
     Unsupported,
 )
 from lictor.connect.xds.resources import clusters, extensions, tls
-from lictor.connect.xds.resources.base import extension, is_ip
 from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.endpoints import assignment, endpoints_resource
 from lictor.connect.xds.resources.extensions import Filters
-from lictor.connect.xds.resources.listeners import listener
+from lictor.connect.xds.resources.listeners import TLS_INSPECTOR, listener
 
 from .watcher import Inputs
 
 NOWHERE: Final = Address(host="", port=0)
-TLS_INSPECTOR: Final = extension(
-    "envoy.filters.listener.tls_inspector", "filters.listener.tls_inspector.v3.TlsInspector"
-)
 CLOSE: Final[JSON] = {"filters": []}
 """A filter chain that closes connections at once."""
 

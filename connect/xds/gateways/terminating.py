@@ -18,9 +18,10 @@ from lictor.connect.discovery.config_entries import (
 )
 from lictor.connect.discovery.traffic_entries import ServiceResolver, Subset
 from lictor.connect.proxycfg import agent_responses as api
+from lictor.connect.proxycfg import external
 from lictor.connect.proxycfg.agent_api import Question
-from lictor.connect.proxycfg.builder import ProxySpec, endpoints_of, subset_query
-from lictor.connect.proxycfg.snapshot import Address, Ejection, Policy, Public, Snapshot
+from lictor.connect.proxycfg.builder import ProxySpec, defaults_question, endpoints_of, subset_query
+from lictor.connect.proxycfg.snapshot import Address, Ejection, Endpoint, Policy, Public, Snapshot
 from lictor.connect.xds.resource import JSON, Built, Part
 from lictor.connect.xds.resources import clusters, inbound, tls
 from lictor.connect.xds.resources.access_logs import agent_logs
@@ -37,7 +38,6 @@ from lictor.connect.xds.resources.routes import (
 
 from .instance import (
     NOWHERE,
-    Gateway,
     for_names,
     gateway_of,
     listeners,
@@ -54,7 +54,7 @@ class _Served:
     destination: Destination
     policy: Policy
     names: tuple[str, ...]
-    """Its SNI and those of its subsets, which also name their clusters and routes."""
+    """The SNI of each of its targets, which also names the cluster and the routes."""
 
 
 def parts(inputs: Inputs) -> list[Part] | None:
@@ -75,36 +75,44 @@ def parts(inputs: Inputs) -> list[Part] | None:
     for name in sorted(names):
         snapshot = inputs.proxy(ProxySpec(f"linked {name}", name, public=NOWHERE, app=NOWHERE))
         resolvers = inputs.entry("service-resolver", name, ServiceResolver)
-        if snapshot is None or snapshot.public is None or resolvers is None:
+        defaults = inputs.read(defaults_question(name), api.ServiceDefaultsEntry)
+        if snapshot is None or snapshot.public is None or resolvers is None or defaults is None:
             continue  # its connections are closed, and the watch that fails is reported
         link, resolver = linked.get(name) or linked[WILDCARD], next(iter(resolvers), None)
-        subsets = _subsets(snapshot, resolver)
+        targets = _targets(inputs, snapshot, resolver, external.addresses(defaults.destination))
         destination = Destination(name, snapshot.public.protocol, leaf=f"leaf.{name}")
         policy = replace(snapshot.policy, index=0)
-        served.append(_Served(destination, policy, tuple(subsets)))
+        served.append(_Served(destination, policy, tuple(targets)))
         gateway.notes.extend(_notes(snapshot, snapshot.public, link))
         rules = (gateway.context, destination, policy, snapshot.roots_pem)
         found.append(Part(f"authorization {name}", inbound.authorization, rules))
         found.append(Part(f"leaf {name}", tls.leaf_secret, (snapshot.leaf, destination.leaf)))
         members = _cluster_members(link, snapshot.public.protocol, resolver)
-        for sni, subset in subsets.items():
-            found += _cluster(inputs, gateway, name, sni, subset, members)
+        for sni, endpoints in targets.items():
+            found += plain_cluster(gateway, sni, endpoints, members)
             found.append(Part(f"routes {sni}", _routes, (sni, snapshot.public, link)))
     arguments = (gateway.context, served, gateway.binds(), gateway.added)
     return [*found, Part("listener", _listeners, arguments), *gateway.shared_parts()]
 
 
-def _subsets(snapshot: Snapshot, resolver: ServiceResolver | None) -> dict[str, Subset]:
-    """The subsets by SNI, beginning with the whole service."""
-    return {
-        service_sni(
-            snapshot.service,
-            subset=name,
-            datacenter=snapshot.datacenter,
-            trust_domain=snapshot.trust_domain,
-        ): subset
-        for name, subset in {"": Subset(), **(resolver.subsets if resolver else {})}.items()
-    }
+def _targets(
+    inputs: Inputs, snapshot: Snapshot, resolver: ServiceResolver | None, outside: list[Address]
+) -> dict[str, tuple[Endpoint, ...]]:
+    """The endpoints by SNI: of the whole service, its subsets and its external addresses."""
+    service = snapshot.service
+    where = {"datacenter": snapshot.datacenter, "trust_domain": snapshot.trust_domain}
+    unregistered = {each: Endpoint(host=each.host, port=each.port, identity="") for each in outside}
+    targets = {}
+    for name, subset in {"": Subset(), **(resolver.subsets if resolver else {})}.items():
+        question = Question(f"/v1/health/service/{service}", subset_query(subset))
+        instances = inputs.read(question, tuple[api.ServiceEntry, ...])
+        endpoints = endpoints_of(instances or (), snapshot.trust_domain, snapshot.datacenter)
+        if not name and instances == ():
+            endpoints = tuple(unregistered.values())
+        targets[service_sni(service, subset=name, **where)] = endpoints
+    for address, endpoint in unregistered.items():
+        targets[external.sni(service, address, **where)] = (endpoint,)
+    return targets
 
 
 def _notes(snapshot: Snapshot, public: Public, link: LinkedService) -> Iterator[str]:
@@ -113,15 +121,6 @@ def _notes(snapshot: Snapshot, public: Public, link: LinkedService) -> Iterator[
         yield f"{where}: SNI has no effect without CAFile; the connection is not encrypted"
     if public.rate_limits != InstanceRateLimits() or public.max_connections:
         yield f"{where}: RateLimits and MaxInboundConnections have no effect at a gateway"
-
-
-def _cluster(
-    inputs: Inputs, gateway: Gateway, service: str, sni: str, subset: Subset, members: JSON
-) -> Iterator[Part]:
-    question = Question(f"/v1/health/service/{service}", subset_query(subset))
-    instances = inputs.read(question, tuple[api.ServiceEntry, ...]) or ()
-    endpoints = endpoints_of(instances, gateway.snapshot.trust_domain, gateway.snapshot.datacenter)
-    return plain_cluster(gateway, sni, endpoints, members)
 
 
 def _cluster_members(link: LinkedService, protocol: str, resolver: ServiceResolver | None) -> JSON:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from functools import lru_cache
-from ipaddress import ip_address
 from typing import Any, Final
 
 from lictor.connect.proxycfg.snapshot import Address
@@ -38,15 +37,6 @@ def duration(seconds: float) -> str:
 
 
 @lru_cache(maxsize=16_384)
-def is_ip(host: str) -> bool:
-    """Whether ``host`` is an IP address rather than a name."""
-    try:
-        ip_address(host)
-    except ValueError:
-        return False
-    return True
-
-
 def socket_address(host: str, port: int) -> JSON:
     """A TCP address."""
     return {"socket_address": {"address": host, "port_value": port}}

@@ -9,6 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from lictor.connect.discovery.chain import Node
+from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.discovery.traffic_entries import LoadBalancer
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Ejection, Endpoint, Upstream
 from lictor.connect.xds.resource import CLUSTER, JSON, Built, Definition, Part, Unsupported
@@ -23,7 +24,6 @@ from .base import (
     address,
     duration,
     extension,
-    is_ip,
     parse_json,
     typed,
 )
@@ -43,6 +43,8 @@ MAX_EJECTION_TIME: Final = 300.0
 
 def upstream_id(upstream: Upstream) -> str:
     """The name of an upstream in listeners and routes. Source: Consul's form."""
+    if upstream.external is not None:
+        return f"destination:{upstream.name}:{upstream.external.host}"
     name = upstream.name if upstream.kind == "service" else f"{upstream.kind}:{upstream.name}"
     return f"{name}?dc={upstream.datacenter}" if upstream.datacenter else name
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 
+from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.records import ExposePath
 from lictor.connect.xds.resource import CLUSTER, JSON, LISTENER, Built, Definition
 
-from .base import is_ip
 from .clusters import static_cluster
 from .context import Context
 from .listeners import http_connection_manager, listener

@@ -9,6 +9,7 @@ from collections.abc import Container, Iterable
 from typing import Final
 from urllib.parse import urlsplit
 
+from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.intentions.jwt_config import (
     DEFAULT_CLOCK_SKEW,
     DEFAULT_LOCATIONS,
@@ -22,7 +23,7 @@ from lictor.connect.proxycfg.settings import seconds
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.xds.resource import CLUSTER, EXTENSION, JSON, Built, Definition, Unsupported
 
-from .base import BadSetting, duration, extension, is_ip
+from .base import BadSetting, duration, extension
 from .clusters import static_cluster
 
 MESSAGE: Final = "filters.http.jwt_authn.v3.JwtAuthentication"

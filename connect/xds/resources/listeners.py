@@ -19,6 +19,9 @@ GRPC_FILTERS: Final = (
               stats_for_all_methods=True),
     extension("envoy.filters.http.grpc_http1_bridge", "filters.http.grpc_http1_bridge.v3.Config"),
 )  # fmt: skip
+TLS_INSPECTOR: Final = extension(
+    "envoy.filters.listener.tls_inspector", "filters.listener.tls_inspector.v3.TlsInspector"
+)
 IPV6_TWINS: Final = {"0.0.0.0": "::", "127.0.0.1": "::1"}  # noqa: S104 - translated, not bound
 DEFAULT_HEADERS_KB: Final = 64
 """The limit of the built-in proxy."""

@@ -33,18 +33,22 @@ def upstream_filters(
             members["hash_policy"] = [{"source_ip": {}}]
         proxy = tcp_proxy(context, stat_prefix, resolver_cluster(upstream), **members)
         return [*added.network, proxy]
-    own = [rbac.deny_requests("envoy.filters.http.rbac")] if closed else added.http
-    filters = [normalization.outbound_filter(), *own, FAULT_FILTER]
     return [
         http_connection_manager(
             context,
             stat_prefix,
             name,
             protocol=upstream.protocol,
-            filters=filters,
+            filters=http_filters(added, closed=closed),
             access_log=[*operator_logs(context.access_logs), *reported],
         )
     ]
+
+
+def http_filters(added: Filters, *, closed: bool) -> list[JSON]:
+    """The HTTP filters of outbound requests."""
+    own = [rbac.deny_requests("envoy.filters.http.rbac")] if closed else added.http
+    return [normalization.outbound_filter(), *own, FAULT_FILTER]
 
 
 def upstream_route_configuration(context: Context, upstream: Upstream) -> Built:

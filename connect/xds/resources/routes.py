@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from lictor.connect.discovery.chain import ChainResolver, Node
+from lictor.connect.discovery.header_variables import VARIABLE
 from lictor.connect.discovery.traffic_entries import (
     Fault,
     HashPolicy,
@@ -34,7 +35,7 @@ NO_TIMEOUT: Final[JSON] = {
 """The members of a route action that leave only a gRPC call's own deadline."""
 RESPONSE_TIMEOUT: Final = "15s"
 """By default, until a response begins. A gRPC call has none, since a stream may start silent."""
-_LONE_PERCENT: Final = re.compile(r"(%[A-Z][A-Z0-9_]{3,}(?:\([^)]*\))?(?::\d+)?%)|%")
+_LONE_PERCENT: Final = re.compile(f"({VARIABLE.pattern})|%")
 
 
 def route_configuration(

@@ -6,11 +6,12 @@ from collections.abc import Iterable
 from ipaddress import ip_network
 from typing import Final
 
+from lictor.connect.discovery.hosts import canonical_host, is_ip
 from lictor.connect.proxycfg.snapshot import Address, Upstream
 from lictor.connect.xds.resource import CLUSTER, JSON, LISTENER, Built, Definition
 
-from . import tls
-from .base import extension, is_ip
+from . import host_names, tls
+from .base import extension
 from .clusters import circuit_breakers, upstream_id
 from .context import Context
 from .extensions import Filters
@@ -35,38 +36,65 @@ def outbound_listener(
     context: Context, port: int, upstreams: list[Upstream], added: Filters
 ) -> Built:
     """The listener that iptables redirects to, and the clusters that only it uses."""
-    taken: set[str] = set()
-
-    def chain(hosts: Iterable[str], filters: list[JSON]) -> list[JSON]:
-        """The chain for those of ``hosts`` that no other has: Envoy rejects an overlap."""
-        own = sorted({each for each in hosts if is_ip(each)} - taken)
-        taken.update(own)
-        match = {"prefix_ranges": prefix_ranges(own)}
-        return [{"filter_chain_match": match, "filters": filters}] if own else []
 
     def forwarding(cluster: str) -> list[JSON]:
         proxy = tcp_proxy(context, f"upstream.{cluster.replace('.', '_')}", cluster)
         return [] if added.closed or added.http_only else [*added.network, proxy]
 
-    # never passed through: the listener itself, and virtual addresses that no upstream has
-    refused = {"filter_chain_match": {"prefix_ranges": prefix_ranges((*LOOPBACK, VIRTUAL))}}
-    chains: list[JSON] = [refused]
+    by_address: list[tuple[Iterable[str], list[JSON]]] = []
+    by_port: dict[int, dict[str, Upstream]] = {}
     for upstream in upstreams:
-        chains += chain(upstream.virtual_addresses, upstream_filters(context, upstream, added))
+        by_address.append((upstream.virtual_addresses, upstream_filters(context, upstream, added)))
+        if (outside := upstream.external) is not None:
+            by_port.setdefault(outside.port, {}).setdefault(outside.host, upstream)
         if direct := upstream.dialed_directly:
             name = f"passthrough~{upstream_id(upstream)}"
             identities = sorted({each.identity for each in direct})
             socket = tls.upstream_socket(context, sni="", identities=identities, protocol="tcp")
             yield Definition(CLUSTER, _original_destination(name) | {"transport_socket": socket})
-            chains += chain((each.host for each in direct), forwarding(name))
+            by_address.append(([each.host for each in direct], forwarding(name)))
+    chains = _address_chains(by_address)
+    passthrough = not context.mesh.transparent_proxy.mesh_destinations_only
+    named_ports = []
+    for number, hosts in by_port.items():
+        # Envoy does not go back to the chains for any port, so each port needs them too
+        own = [([host], upstream_filters(context, each, added)) for host, each in hosts.items()]
+        at_port = _address_chains([*own, *by_address])
+        if named := {host: each for host, each in hosts.items() if not is_ip(host)}:
+            named_ports.append(number)
+            routes = f"destinations:{number}"
+            at_port += host_names.filter_chains(context, routes, named, added)
+            others = ORIGINAL_DESTINATION if passthrough else ""
+            yield from host_names.routes(routes, named, others)
+        for each in at_port:
+            match = each["filter_chain_match"] | {"destination_port": number}
+            chains.append(each | {"filter_chain_match": match})
     bind = Address(host="127.0.0.1", port=port, dual_stack=True)
     config = listener(context, "outbound_listener", bind, chains, inbound=False)
     config["listener_filters"] = [RESTORE_DESTINATION]
-    closed = config | {"filter_chains": [refused]}
-    if not context.mesh.transparent_proxy.mesh_destinations_only:
-        yield Definition(CLUSTER, _original_destination(ORIGINAL_DESTINATION))
+    closed = config | {"filter_chains": chains[:1]}
+    if named_ports:
+        config |= host_names.inspection(named_ports, RESTORE_DESTINATION)
+    if passthrough:
+        outside_cluster = _original_destination(ORIGINAL_DESTINATION)
+        yield Definition(CLUSTER, outside_cluster | host_names.SAME_HTTP_VERSION)
         config["default_filter_chain"] = {"filters": forwarding(ORIGINAL_DESTINATION)}
     yield Definition(LISTENER, config, closed if added.required else None)
+
+
+def _address_chains(candidates: Iterable[tuple[Iterable[str], list[JSON]]]) -> list[JSON]:
+    """A chain for the IP addresses of each candidate. The first has one that several claim."""
+    # never passed through: the listener itself, and virtual addresses that no upstream has
+    chains: list[JSON] = [
+        {"filter_chain_match": {"prefix_ranges": prefix_ranges((*LOOPBACK, VIRTUAL))}}
+    ]
+    taken = {"::1"}  # Envoy rejects an overlap
+    for hosts, filters in candidates:
+        if own := sorted({canonical_host(each) for each in hosts if is_ip(each)} - taken - {""}):
+            taken.update(own)
+            match = {"prefix_ranges": prefix_ranges(own)}
+            chains.append({"filter_chain_match": match, "filters": filters})
+    return chains
 
 
 def _original_destination(name: str) -> JSON:

@@ -3,6 +3,7 @@
 All rows are in one module, so that a parallel run starts each column once.
 """
 
+import re
 import time
 
 import pytest
@@ -122,6 +123,22 @@ def test_routes_and_splits_change_headers(mesh):
         None,
         "split",
     ]
+
+
+def test_header_values_have_variables(mesh):
+    request = {
+        "x-client": "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT% over %PROTOCOL%",
+        "x-copy": "%REQ(X-None?X-Who):3%/%REQ(X-None)%/%REQ(:METHOD)% %REQ(:PATH)%",
+        "x-year": "%START_TIME(%Y)%",
+        "x-text": "100% of %C3%A9",
+    }
+    response = {"x-from": "%RESPONSE_CODE% %RESP(X-Said)% %UPSTREAM_REMOTE_ADDRESS%"}
+    mesh.route(RequestHeaders={"Set": request}, ResponseHeaders={"Set": response})
+    answer = mesh.ask("/a?b", {"X-Who": "%HOSTNAME%", "X-Test-Reply": "X-Said: yes"})
+    client, copy, year, text = (answer.seen.headers[name][0] for name in request)
+    assert (client, copy, text) == ("127.0.0.1 over HTTP/1.1", "%HO//GET /a?b", request["x-text"])
+    assert re.fullmatch(r"2\d{3}", year)
+    assert re.fullmatch(r"200 yes 127\.0\.0\.1:\d+", answer.headers["x-from"])
 
 
 def test_a_splitter_divides_by_weight(mesh):

@@ -106,8 +106,12 @@ def test_an_unusable_file_is_refused(lictor, agent, tmp_path, text, complaint):
         ({"Kind": "service-defaults", "Protocol": "htpp"}, 'Protocol "htpp" has no effect'),
         ({"Kind": "service-resolver", "Redirect": {"Namespace": "x"}}, 'Namespace "x" has no'),
         (
-            {"Kind": "service-defaults", "Destination": {"Addresses": ["a.test"], "Port": 80}},
-            "Destination has no effect",
+            {
+                "Kind": "service-defaults",
+                "Protocol": "grpc",
+                "Destination": {"Addresses": ["a.test"], "Port": 80},
+            },
+            "the Destination a.test for the protocol grpc has no effect with the built-in proxy",
         ),
     ],
 )

@@ -75,7 +75,7 @@ def test_a_required_outbound_extension_stops_outbound_traffic_too():
         (extension(), 'the extension "builtin/lua"'),
         ((DEFAULTS, {"RateLimits": {"InstanceLevel": {"RequestsPerSecond": 1}}}), "RateLimits"),
         (routed(protocol="grpc"), "service-router/db for the protocol grpc"),
-        (routed(Destination={"RequestHeaders": {"Set": {"a": "%HOSTNAME%"}}}), "%HOSTNAME%"),
+        (routed(Destination={"RequestHeaders": {"Set": {"a": "%STREAM_ID%"}}}), "%STREAM_ID%"),
     ],
 )
 def test_other_unsupported_settings_are_named_and_traffic_continues(change, named):

@@ -163,6 +163,10 @@ def hashed(**said):
         ),
         (("service-defaults", {"Destination": {"Port": 1}}), "at least one address"),
         (("service-defaults", {"Destination": {"Addresses": ["a"], "Port": 0}}), "Invalid Port"),
+        (
+            ("service-defaults", {"Destination": {"Addresses": ["10.0.0.0/8"], "Port": 1}}),
+            "must be a hostname or an IP address",
+        ),
         (("service-defaults", {"EnvoyExtensions": [{}]}), "Name is required"),
         (("proxy-defaults", {"AccessLogs": {"Type": "x"}}), "invalid access log type"),
         (("proxy-defaults", {"AccessLogs": {"Type": "file"}}), "path must be specified"),

@@ -11,7 +11,8 @@ from meshworld.authority import authority, uri
 from meshworld.world import APP, PUBLIC, World, client_context, server_context
 
 from lictor.connect.client.tls import authorizing_context
-from lictor.connect.proxy.tls.alpn import MAX_RECORDS, offered, preferred
+from lictor.connect.proxy.tls.alpn import preferred
+from lictor.connect.proxy.tls.client_hello import MAX_RECORDS, offered
 from lictor.connect.proxycfg.snapshot import Public
 
 
