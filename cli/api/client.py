@@ -1,4 +1,4 @@
-"""A small HTTP client for an agent's API, on the standard library.
+"""A small HTTP client for an agent's API.
 
 It opens one connection per request: a command makes only a few, and a stateless client is
 thread-safe. Errors use the wording of Go's client, because scripts match on them.
@@ -6,18 +6,19 @@ thread-safe. Errors use the wording of Go's client, because scripts match on the
 
 from __future__ import annotations
 
-import http.client
+import io
 import socket
 from base64 import b64encode
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from email.message import Message
+from contextlib import closing, contextmanager
 from functools import cached_property
+from itertools import chain
 from math import inf
 from typing import Any, Final, TypeAlias, TypeVar
 from urllib.parse import quote, urlencode
 
 import msgspec
+from typing_extensions import override
 
 from lictor.cli.console.errors import (
     AgentError,
@@ -28,6 +29,7 @@ from lictor.cli.console.errors import (
     parsing_response,
 )
 
+from .http_messages import OK, BadResponse, Message, request_head
 from .settings import Settings
 from .transport import Endpoint, endpoint_from
 
@@ -35,11 +37,12 @@ T = TypeVar("T")
 Query: TypeAlias = Mapping[str, str | Sequence[str] | None]
 """Parameters of a request. A sequence repeats its name; None leaves it out."""
 
-INDEX: Final = "X-Consul-Index"
-HASH: Final = "X-Consul-Contenthash"
-LEFT_OUT: Final = "X-Lictor-Left-Out"
+INDEX: Final = "x-consul-index"
+HASH: Final = "x-consul-contenthash"
+LEFT_OUT: Final = "x-lictor-left-out"
 MAX_ANSWER_BYTES: Final = 256 << 20
 UPLOAD_CHUNK_BYTES: Final = 1 << 20
+RECEIVE_BYTES: Final = 64 << 10
 MAX_ERROR_BYTES: Final = 64 << 10
 CONNECT_TIMEOUT: Final = 30.0
 """Seconds. Source: the dialer of Go's default transport."""
@@ -67,8 +70,8 @@ class _Self(msgspec.Struct, frozen=True, rename="pascal"):
 class Response:
     """A 200 response from an agent."""
 
-    def __init__(self, body: bytes, headers: Message) -> None:
-        """``headers`` are matched case-insensitively, because proxies may change their case."""
+    def __init__(self, body: bytes, headers: Mapping[str, str]) -> None:
+        """``headers`` have lower-case names, because proxies may change their case."""
         self.body = body
         self._headers = headers
 
@@ -108,6 +111,41 @@ class Upload:
             chunk = self.content[start : start + UPLOAD_CHUNK_BYTES]
             yield chunk
             self._sent(len(chunk))
+
+
+class Body(io.RawIOBase):
+    """The body of the response that arrives on ``connected``. Reads raise OSError."""
+
+    def __init__(self, connected: socket.socket) -> None:
+        self._connected = connected
+        self.message = Message()
+
+    def read_head(self) -> None:
+        """Wait for the status and the headers."""
+        while not self.message.status:
+            self.message.feed(self._connected.recv(RECEIVE_BYTES))
+
+    @override
+    def readable(self) -> bool:
+        return True
+
+    @override
+    def readinto(self, buffer: Any) -> int:
+        message = self.message
+        while not (message.body or message.complete):
+            message.feed(self._connected.recv(RECEIVE_BYTES))
+        count = min(len(buffer), len(message.body))
+        buffer[:count] = message.body[:count]
+        del message.body[:count]
+        return count
+
+
+class Stream(io.BufferedReader):
+    """A 200 response whose body is still to be read."""
+
+    def __init__(self, body: Body) -> None:
+        super().__init__(body, RECEIVE_BYTES)
+        self.headers = body.message.headers
 
 
 class Client:
@@ -154,12 +192,12 @@ class Client:
     ) -> Response:
         """Send one request and read the whole response. Raises as :meth:`get`."""
         with self.open(method, path, query, body=body, timeout=timeout) as response:
-            content = response.read(MAX_ANSWER_BYTES + 1)
-            if len(content) > MAX_ANSWER_BYTES:
-                raise AgentError(f"The answer is longer than {MAX_ANSWER_BYTES} bytes")
-            if response.length:
-                raise http.client.IncompleteRead(content, response.length)
-            return Response(content, response.headers)
+            content = bytearray()
+            while piece := response.read1():
+                content += piece
+                if len(content) > MAX_ANSWER_BYTES:
+                    raise AgentError(f"The answer is longer than {MAX_ANSWER_BYTES} bytes")
+            return Response(bytes(content), response.headers)
 
     @contextmanager
     def open(
@@ -170,7 +208,7 @@ class Client:
         *,
         body: object = b"",
         timeout: float | None = ANSWER_TIMEOUT,
-    ) -> Iterator[http.client.HTTPResponse]:
+    ) -> Iterator[Stream]:
         """Send one request and yield the response for streaming.
 
         Raises as :meth:`get`; a connection that breaks inside the block raises Unreachable too.
@@ -181,30 +219,29 @@ class Client:
         except UnicodeEncodeError as error:
             raise AgentError("the request has text that is not valid UTF-8") from error
         where = f'{method.capitalize()} "{self.endpoint.url}{target}"'
+        length = len(content.content if isinstance(content, Upload) else content)
+        headers = self.headers | self.endpoint.proxy_headers
+        headers |= {"Accept-Encoding": "identity", "Content-Length": str(length)}
+        head = request_head(method, self.endpoint.request_target(target), headers)
         try:
-            connection = self.endpoint.connection(min(CONNECT_TIMEOUT, timeout or inf), timeout)
-        except http.client.InvalidURL as error:
-            raise BadSettings(f'parse "{self.endpoint.url}": invalid host name') from error
-        try:
-            headers = self.headers | self.endpoint.proxy_headers
-            if isinstance(content, Upload):
-                headers["Content-Length"] = str(len(content.content))
             try:
-                connection.request(
-                    method, self.endpoint.request_target(target), body=content, headers=headers
-                )
+                connected = self.endpoint.dial(min(CONNECT_TIMEOUT, timeout or inf))
             except ValueError as error:  # the resolver or TLS rejected the name
                 raise AgentError(f"{where}: invalid address or server name") from error
-            response = connection.getresponse()
-            if response.status != http.client.OK:
-                text = response.read(MAX_ERROR_BYTES).decode(errors="replace")
-                index = response.headers.get(INDEX) or "0"
-                raise Refused(response.status, text, index=index)
-            yield response
-        except (OSError, http.client.HTTPException) as error:
-            raise Unreachable(f"{where}: {_go_message(error)}") from error
-        finally:
-            connection.close()
+            with connected, closing((answer := Body(connected)).message) as message:
+                connected.settimeout(timeout)
+                for piece in (
+                    chain([head], content) if isinstance(content, Upload) else [head + content]
+                ):
+                    connected.sendall(piece)
+                answer.read_head()
+                response = Stream(answer)
+                if message.status != OK:
+                    text = response.read(MAX_ERROR_BYTES).decode(errors="replace")
+                    raise Refused(message.status, text, index=message.headers.get(INDEX) or "0")
+                yield response
+        except OSError as error:
+            raise Unreachable(f"{where}: {_reason(error)}") from error
 
     @cached_property
     def endpoint(self) -> Endpoint:
@@ -246,14 +283,10 @@ class Client:
         return f"{escaped}?{encoded}" if encoded else escaped
 
 
-def _go_message(error: OSError | http.client.HTTPException) -> str:
+def _reason(error: OSError) -> str:
     """``error`` in the wording of Go's HTTP client."""
-    if isinstance(error, http.client.RemoteDisconnected | http.client.IncompleteRead):
-        return "EOF"
-    if isinstance(error, http.client.BadStatusLine):
-        return f'net/http: HTTP/1.x transport connection broken: malformed HTTP response "{error}"'
-    if isinstance(error, TimeoutError | socket.timeout) and not error.strerror:
-        return "i/o timeout"
-    if isinstance(error, OSError):
-        return go_error(error)
-    return str(error)
+    if isinstance(error, BadResponse):
+        return str(error)
+    return (
+        "i/o timeout" if isinstance(error, TimeoutError) and not error.strerror else go_error(error)
+    )

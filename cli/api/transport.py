@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-import http.client
 import os
 import socket
-import ssl
-from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
-from typing_extensions import override
+from lictor.cli.console.errors import BadSettings, go_error
 
-from lictor.cli.console.errors import BadSettings, go_error, open_error
-from lictor.runtime.tls_context import add_trust_anchors, new_context
-
+from .http_messages import request_head
 from .http_proxy import HTTPProxy, proxy_for
 from .settings import Settings
+
+if TYPE_CHECKING:
+    import ssl
 
 PLAIN_PORT: Final = 80
 TLS_PORT: Final = 443
@@ -59,12 +57,6 @@ class Endpoint:
         """The value of the ``Host`` header."""
         return "localhost" if self.path else self.url.partition("://")[2]
 
-    def connection(
-        self, connect_timeout: float, answer_timeout: float | None
-    ) -> http.client.HTTPConnection:
-        """A connection that dials on its first request. Timeouts are in seconds."""
-        return _Connection(self, connect_timeout, answer_timeout)
-
     def dial(self, timeout: float) -> socket.socket:
         """Connect. Raises DialFailed if the connection or the TLS handshake fails."""
         if self.path:
@@ -75,11 +67,13 @@ class Endpoint:
             plain = _dial_tcp(self.host, self.port, timeout)
         if self.context is None:
             return plain
+        from .tls import handshake_message
+
         try:
             return self.context.wrap_socket(plain, server_hostname=self.server_name)
         except OSError as error:
             plain.close()
-            raise DialFailed(_go_tls_message(error)) from error
+            raise DialFailed(handshake_message(error)) from error
 
     def _dial_unix(self, timeout: float) -> socket.socket:
         connected = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -138,10 +132,8 @@ def _dial_tcp(wanted: str, port: int, timeout: float) -> socket.socket:
 
 def _open_tunnel(connected: socket.socket, authority: str, proxy: HTTPProxy) -> None:
     """Open a CONNECT tunnel through ``proxy``. Raises OSError."""
-    lines = [f"CONNECT {authority} HTTP/1.1", f"Host: {authority}"]
-    if proxy.authorization:
-        lines.append(f"Proxy-Authorization: {proxy.authorization}")
-    connected.sendall("\r\n".join([*lines, "", ""]).encode())
+    credentials = {"Proxy-Authorization": proxy.authorization} if proxy.authorization else {}
+    connected.sendall(request_head("CONNECT", authority, {"Host": authority} | credentials))
     head = b""
     while not head.endswith(b"\r\n\r\n"):  # byte by byte: what follows is from the agent
         byte = connected.recv(1)
@@ -152,21 +144,6 @@ def _open_tunnel(connected: socket.socket, authority: str, proxy: HTTPProxy) -> 
     code, _, reason = status.partition(" ")
     if code != "200":
         raise DialFailed(reason or f"unknown status code {code}")
-
-
-class _Connection(http.client.HTTPConnection):
-    def __init__(
-        self, endpoint: Endpoint, connect_timeout: float, answer_timeout: float | None
-    ) -> None:
-        super().__init__(endpoint.host or "localhost", endpoint.port)
-        self._endpoint = endpoint
-        self._connect_timeout = connect_timeout
-        self._answer_timeout = answer_timeout
-
-    @override
-    def connect(self) -> None:
-        self.sock = self._endpoint.dial(self._connect_timeout)
-        self.sock.settimeout(self._answer_timeout)
 
 
 def endpoint_from(settings: Settings) -> Endpoint:
@@ -187,11 +164,15 @@ def endpoint_from(settings: Settings) -> Endpoint:
     if settings.ssl:
         scheme = "https"
     authority = rest.rstrip("/")
+    if any(each <= " " or each == "\x7f" for each in authority):
+        raise BadSettings(f'parse "{scheme}://{authority}": invalid host name')
     host, port = _split(authority, TLS_PORT if scheme == "https" else PLAIN_PORT)
     endpoint = Endpoint(scheme, host, port, url=f"{scheme}://{authority}")
     # Like Consul, load the certificates even for plain HTTP, so that the errors match.
     if scheme == "https" or settings.ca_file or settings.client_cert or settings.client_key:
-        context = _tls(settings)
+        from .tls import client_context
+
+        context = client_context(settings)
         endpoint.context = context if scheme == "https" else None
     endpoint.server_name = settings.server_name or host
     endpoint.proxy = proxy_for(scheme, host, port, os.environ)
@@ -205,56 +186,3 @@ def _split(authority: str, default_port: int) -> tuple[str, int]:
     if not port.isdecimal() or int(port) > 65535:
         raise BadSettings(f'parse "{authority}": invalid port ":{port}" after host')
     return host.strip("[]"), int(port)
-
-
-def _tls(settings: Settings) -> ssl.SSLContext:
-    context = new_context(ssl.PROTOCOL_TLS_CLIENT, verify=settings.verify)
-    if settings.verify and not (settings.ca_file or settings.ca_path):
-        context.load_default_certs()
-    for place, kind in ((settings.ca_file, "File"), (settings.ca_path, "Path")):
-        if place:
-            _load_authorities(context, place, kind)
-    if bool(settings.client_cert) != bool(settings.client_key):
-        raise BadSettings("both client cert and client key must be provided")
-    if settings.client_cert:
-        for path in (settings.client_cert, settings.client_key):
-            _read(path)
-        try:
-            context.load_cert_chain(settings.client_cert, settings.client_key)
-        except (ssl.SSLError, OSError) as error:
-            raise BadSettings(f"tls: failed to load the client certificate: {error}") from error
-    return context
-
-
-def _load_authorities(context: ssl.SSLContext, place: str, kind: str) -> None:
-    path = Path(place)
-    files = sorted(one for one in path.iterdir() if one.is_file()) if path.is_dir() else [path]
-    for one in files:
-        try:
-            content = one.read_bytes()
-        except OSError as error:
-            raise BadSettings(f"Error loading CA {kind}: {open_error(error, str(one))}") from error
-        try:
-            add_trust_anchors(context, content)
-        except (OSError, ValueError) as error:
-            raise BadSettings(f"Error loading CA {kind}: Couldn't parse PEM in: {one}") from error
-
-
-def _read(path: str) -> None:
-    try:
-        Path(path).read_bytes()
-    except OSError as error:
-        raise BadSettings(open_error(error, path)) from error
-
-
-def _go_tls_message(error: OSError) -> str:
-    """A TLS handshake ``error`` in Go's wording."""
-    if isinstance(error, ssl.SSLCertVerificationError):
-        reason = error.verify_message
-        unknown = "self-signed" in reason or "self signed" in reason or "unable to get" in reason
-        return "x509: certificate signed by unknown authority" if unknown else f"x509: {reason}"
-    if isinstance(error, ssl.SSLError):
-        if error.reason in {"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE"}:
-            return "http: server gave HTTP response to HTTPS client"
-        return f"tls: {(error.reason or str(error)).replace('_', ' ').lower()}"
-    return "EOF" if isinstance(error, ConnectionResetError) else go_error(error)

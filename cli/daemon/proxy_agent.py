@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from contextlib import closing
 from typing import Final, TypeAlias
 from urllib.parse import quote, urlencode
 
-import httptools
-
+from lictor.cli.api.http_messages import OK, Message, request_head
 from lictor.connect.proxycfg.agent_api import (
     MAX_RESPONSE,
     AgentRefusal,
@@ -19,49 +19,18 @@ from lictor.connect.proxycfg.agent_api import (
 
 from .proxy_options import AgentAddress
 
-OK: Final = 200
 MAX_IDLE: Final = 4
 """Connections kept for the next request; a watch reuses its own at once."""
 
 Connection: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
-class _Response:
-    """Collects what the parser finds."""
-
-    def __init__(self) -> None:
-        self.parser = httptools.HttpResponseParser(self)
-        self.headers: dict[str, str] = {}
-        self.body = bytearray()
-        self.received = self.status = 0
-        self.complete = self.keep_alive = False
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        self.headers[name.decode("latin-1").lower()] = value.decode("latin-1")
-
-    def on_headers_complete(self) -> None:
-        self.status = self.parser.get_status_code()
-
-    def on_body(self, piece: bytes) -> None:
-        self.body += piece
-
-    def on_message_complete(self) -> None:
-        self.complete, self.keep_alive = self.status >= OK, self.parser.should_keep_alive()
-
-    async def read(self, reader: asyncio.StreamReader) -> None:
-        try:
-            while not self.complete:
-                if not (piece := await reader.read(65536)):
-                    framed = {"content-length", "transfer-encoding"} & self.headers.keys()
-                    if framed or not self.status:
-                        raise ConnectionError("the agent closed the connection")
-                    return
-                self.received += len(piece)
-                if self.received > MAX_RESPONSE:
-                    raise ConnectionError(f"the response is larger than {MAX_RESPONSE} bytes")
-                self.parser.feed_data(piece)
-        finally:
-            del self.parser  # a cycle would keep the body until the next collection
+async def _read(response: Message, reader: asyncio.StreamReader) -> None:
+    with closing(response):
+        while not response.complete:
+            response.feed(await reader.read(65536))
+            if response.received > MAX_RESPONSE:
+                raise ConnectionError(f"the response is larger than {MAX_RESPONSE} bytes")
 
 
 class HttpAgent:
@@ -92,11 +61,9 @@ class HttpAgent:
         target = address.target_prefix + quote(path) + (f"?{encoded}" if encoded else "")
         try:
             async with asyncio.timeout(timeout):
-                response = await self._exchange(_head(f"{method} {target}", headers) + body)
-        except (OSError, EOFError, asyncio.LimitOverrunError) as error:
+                response = await self._exchange(request_head(method, target, headers) + body)
+        except (OSError, EOFError, ValueError, asyncio.LimitOverrunError) as error:
             raise AgentUnreachable(str(error) or type(error).__name__) from error
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
-            raise AgentUnreachable(f"the response is not HTTP: {error}") from error
         index = response.headers.get("x-consul-index", "")
         if response.status != OK:
             raise AgentRefusal(response.status, response.body.decode(errors="replace"), index)
@@ -107,16 +74,16 @@ class HttpAgent:
         while self._idle:
             self._idle.pop()[1].transport.abort()
 
-    async def _exchange(self, request: bytes) -> _Response:
+    async def _exchange(self, request: bytes) -> Message:
         while True:
             reused = bool(self._idle)
             reader, writer = self._idle.pop() if reused else await self._connect()
-            response = _Response()
+            response = Message()
             try:
                 if reader.at_eof() or writer.is_closing():
                     raise ConnectionError("the agent closed the connection")
                 writer.write(request)
-                await response.read(reader)
+                await _read(response, reader)
             except OSError:
                 if response.received or not reused:  # else the agent closed it while it was idle
                     raise
@@ -153,14 +120,7 @@ async def _tunnel(connection: Connection, authority: str, authorization: str) ->
     headers = {"Host": authority} | (
         {"Proxy-Authorization": authorization} if authorization else {}
     )
-    writer.write(_head(f"CONNECT {authority}", headers))
+    writer.write(request_head("CONNECT", authority, headers))
     status = (await reader.readuntil(b"\r\n\r\n")).partition(b"\r\n")[0].partition(b" ")[2]
     if not status.startswith(b"200"):
         raise ConnectionError(f"the HTTP proxy answered {status[:200].decode('latin-1')}")
-
-
-def _head(request: str, headers: dict[str, str]) -> bytes:
-    lines = [f"{request} HTTP/1.1", *(f"{name}: {value}" for name, value in headers.items())]
-    if any("\r" in line or "\n" in line for line in lines):
-        raise AgentUnreachable("a header has a line break")
-    return "\r\n".join([*lines, "", ""]).encode(errors="surrogateescape")

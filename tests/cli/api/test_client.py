@@ -222,12 +222,27 @@ def test_a_request_over_a_unix_socket(serve, tmp_path):
     [
         (b"", "EOF"),
         (b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nshort", "EOF"),
+        (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n7\r\n", "EOF"),
         (b"nonsense\r\n\r\n", "malformed HTTP response"),
     ],
 )
 def test_a_broken_response_is_reported(serve, content, complaint):
     with pytest.raises(Unreachable, match=complaint):
         client(serve(content)).get("/v1/x")
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b"HTTP/1.0 200 OK\r\nX-CONSUL-INDEX: 3\r\n\r\n17",
+        b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\nx-consul-index:3 \r\n\r\n17",
+        b"HTTP/1.1 200 OK\r\nX-Consul-Index: 3\r\nTransfer-Encoding: chunked\r\n\r\n"
+        b"1\r\n1\r\n1\r\n7\r\n0\r\n\r\n",
+    ],
+)
+def test_every_framing_of_a_response_is_read(serve, content):
+    response = client(serve(content)).get("/v1/x")
+    assert (response.value(), response.index) == (17, "3")
 
 
 def test_silence_is_a_timeout():

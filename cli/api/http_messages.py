@@ -1,0 +1,77 @@
+"""HTTP/1.1 requests and responses as bytes, for the clients of commands and proxies. Pure.
+
+``http.client`` and aiohttp are too slow to import for a command, and too large for a proxy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import httptools
+
+OK: Final = 200
+MAX_HEAD_BYTES: Final = 1 << 20
+
+
+class BadResponse(ConnectionError):
+    """The response is malformed or incomplete."""
+
+
+def request_head(method: str, target: str, headers: Mapping[str, str]) -> bytes:
+    """The request line and headers. Raises ValueError if one has a line break."""
+    lines = [f"{method} {target} HTTP/1.1", *(f"{name}: {text}" for name, text in headers.items())]
+    if any("\r" in line or "\n" in line for line in lines):
+        raise ValueError("a header has a line break")
+    return "\r\n".join([*lines, "", ""]).encode(errors="surrogateescape")
+
+
+class Message:
+    """What has arrived of a response. The ``on_`` methods are the parser's callbacks."""
+
+    def __init__(self) -> None:
+        self.status = 0
+        """0 until the head of the final response is complete."""
+        self.headers: dict[str, str] = {}
+        """By lower-case name."""
+        self.body = bytearray()
+        """A reader may remove what it has consumed."""
+        self.received = 0
+        self.complete = self.keep_alive = False
+        self._parser = httptools.HttpResponseParser(self)
+
+    def feed(self, piece: bytes) -> None:
+        """Parse the next bytes; none mean that the connection was closed. Raises BadResponse."""
+        if not piece:
+            if not self.status or {"content-length", "transfer-encoding"} & self.headers.keys():
+                raise BadResponse("EOF")
+            self.complete = True
+        self.received += len(piece)
+        try:
+            self._parser.feed_data(piece)
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+            raise BadResponse(f"malformed HTTP response: {error}") from error
+        if not self.status and self.received > MAX_HEAD_BYTES:
+            raise BadResponse("malformed HTTP response: the headers are too long")
+
+    def close(self) -> None:
+        """Drop the parser: the cycle with it would keep the body until the next collection."""
+        del self._parser
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        """Record a header."""
+        self.headers[name.decode("latin-1").lower()] = value.decode("latin-1").strip()
+
+    def on_headers_complete(self) -> None:
+        """Record the status, unless it is that of an interim response."""
+        if not self.status and (status := self._parser.get_status_code()) >= OK:
+            self.status = status
+
+    def on_body(self, piece: bytes) -> None:
+        """Add to the body."""
+        if not self.complete:
+            self.body += piece
+
+    def on_message_complete(self) -> None:
+        """Record the end."""
+        self.complete, self.keep_alive = bool(self.status), self._parser.should_keep_alive()

@@ -1,0 +1,65 @@
+"""TLS to an agent. Imported only where it is configured, since ``ssl`` is slow to load."""
+
+from __future__ import annotations
+
+import ssl
+from pathlib import Path
+
+from lictor.cli.console.errors import BadSettings, go_error, open_error
+from lictor.runtime.tls_context import add_trust_anchors, new_context
+
+from .settings import Settings
+
+
+def client_context(settings: Settings) -> ssl.SSLContext:
+    """The context that ``settings`` describe. Raises BadSettings."""
+    context = new_context(ssl.PROTOCOL_TLS_CLIENT, verify=settings.verify)
+    if settings.verify and not (settings.ca_file or settings.ca_path):
+        context.load_default_certs()
+    for place, kind in ((settings.ca_file, "File"), (settings.ca_path, "Path")):
+        if place:
+            _load_authorities(context, place, kind)
+    if bool(settings.client_cert) != bool(settings.client_key):
+        raise BadSettings("both client cert and client key must be provided")
+    if settings.client_cert:
+        for path in (settings.client_cert, settings.client_key):
+            _read(path)
+        try:
+            context.load_cert_chain(settings.client_cert, settings.client_key)
+        except (ssl.SSLError, OSError) as error:
+            raise BadSettings(f"tls: failed to load the client certificate: {error}") from error
+    return context
+
+
+def _load_authorities(context: ssl.SSLContext, place: str, kind: str) -> None:
+    path = Path(place)
+    files = sorted(one for one in path.iterdir() if one.is_file()) if path.is_dir() else [path]
+    for one in files:
+        try:
+            content = one.read_bytes()
+        except OSError as error:
+            raise BadSettings(f"Error loading CA {kind}: {open_error(error, str(one))}") from error
+        try:
+            add_trust_anchors(context, content)
+        except (OSError, ValueError) as error:
+            raise BadSettings(f"Error loading CA {kind}: Couldn't parse PEM in: {one}") from error
+
+
+def _read(path: str) -> None:
+    try:
+        Path(path).read_bytes()
+    except OSError as error:
+        raise BadSettings(open_error(error, path)) from error
+
+
+def handshake_message(error: OSError) -> str:
+    """A TLS handshake ``error`` in Go's wording."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        reason = error.verify_message
+        unknown = "self-signed" in reason or "self signed" in reason or "unable to get" in reason
+        return "x509: certificate signed by unknown authority" if unknown else f"x509: {reason}"
+    if isinstance(error, ssl.SSLError):
+        if error.reason in {"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE"}:
+            return "http: server gave HTTP response to HTTPS client"
+        return f"tls: {(error.reason or str(error)).replace('_', ' ').lower()}"
+    return "EOF" if isinstance(error, ConnectionResetError) else go_error(error)
