@@ -42,19 +42,10 @@ DISK_SHARE = 8
 """A snapshot is due when the log exceeds the disk size divided by this."""
 
 LOG_SHARE = 4
-"""A large snapshot is worth taking once the log reaches the last one's size divided by this."""
+"""A snapshot is worth taking once the log reaches the last one's size divided by this.
 
-SHORT_LOG = 16 * 1024 * 1024
-"""Bytes of log that a restart applies in a second or two."""
-
-
-def worth_a_snapshot(last_bytes: int) -> int:
-    """The log size in bytes that justifies a snapshot, when the last one had ``last_bytes``.
-
-    The same size, so that snapshots cause no more writes than the log, unless restarts would be
-    slow.
-    """
-    return max(min(last_bytes, SHORT_LOG), last_bytes // LOG_SHARE)
+A longer log would mean fewer writes to the disk, but the log is also in memory.
+"""
 
 
 def _stagger(core: Core, threshold: int) -> int:
@@ -137,7 +128,7 @@ class Snapshotter:
         size = self.latest.size if self.latest is not None else 0
         stagger = _stagger(core, config.snapshot_threshold)
         return (
-            log_bytes >= worth_a_snapshot(size)
+            log_bytes >= size // LOG_SHARE
             and entries >= config.snapshot_threshold + stagger
             and not _has_lagging_follower(core, lag=config.trailing_logs)
         )

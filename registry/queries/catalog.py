@@ -145,8 +145,9 @@ def service_instances(view: View, question: q.ServiceInstances) -> list[CatalogS
 def service_health(view: View, question: q.ServiceHealth) -> list[CheckServiceNode]:
     """See :class:`~.questions.ServiceHealth`."""
     result: list[CheckServiceNode] = []
+    all_instances = not (question.tags or question.node_meta)
     for node, row in instances(view, question):
-        checks = _checks_of(view, node, row)
+        checks = _checks_of(view, node, row, row.service.name if all_instances else "")
         if question.passing and not _ONLY_PASSING.issuperset(map(_status, checks)):
             continue
         result.append(
@@ -163,19 +164,29 @@ def instance_health(view: View, node: Node, row: ServiceInstance) -> CheckServic
     return CheckServiceNode(node=node, service=listed_service(row.service), checks=checks)
 
 
-def _checks_of(view: View, node: Node, row: ServiceInstance) -> tuple[HealthCheck, ...]:
+def _checks_of(
+    view: View, node: Node, row: ServiceInstance, service: str = ""
+) -> tuple[HealthCheck, ...]:
     """The checks of an instance and its node, in list format."""
-    return tuple(map(listed_check, checks_on(view, node, row.service.id)))
+    return tuple(map(listed_check, checks_on(view, node, row.service.id, service)))
 
 
-def checks_on(view: View, node: Node, instance: str) -> list[HealthCheck]:
-    """The checks that affect an instance: its node's, then its own, each by ID."""
-    name = node.name.lower()
-    own: list[HealthCheck] = []
-    for service_id in ("", instance):
-        found = view.by(view.state.checks, "instance", (name, service_id))
-        own += sorted(found, key=lambda check: check.check_id.lower()) if found[1:] else found
-    return own
+def checks_on(view: View, node: Node, instance: str, service: str = "") -> list[HealthCheck]:
+    """The checks that affect an instance: its node's, then its own, each by ID.
+
+    A caller that reads all instances of a ``service`` names it, and needs one topic for them.
+    """
+    name, checks = node.name.lower(), view.state.checks
+    shared = (checks.name, "service", service.lower()) if service else None
+    own = view.by(checks, "instance", (name, instance), within=shared)
+    for check in own if service else ():
+        if check.service_name != service:  # it keeps the name that it was written with
+            view.by(checks, "instance", (name, instance))
+    return _by_id(view.by(checks, "instance", (name, ""))) + _by_id(own)
+
+
+def _by_id(checks: list[HealthCheck]) -> list[HealthCheck]:
+    return sorted(checks, key=lambda check: check.check_id.lower()) if checks[1:] else checks
 
 
 def list_nodes(view: View, question: q.ListNodes) -> list[Node]:

@@ -46,9 +46,14 @@ class View:
             self.index = changed
         return table.rows.get(key)
 
-    def by(self, table: Table[R], index: str, entry: Hashable) -> list[R]:
-        """The records in one entry of a secondary index, unordered."""
-        self.topics.add((table.name, index, entry))
+    def by(
+        self, table: Table[R], index: str, entry: Hashable, *, within: Topic | None = None
+    ) -> list[R]:
+        """The records in one entry of a secondary index, unordered.
+
+        ``within`` replaces the entry's topic. Every change of the entry must touch it too.
+        """
+        self.topics.add(within or (table.name, index, entry))
         if (changed := table.entry_index(index, entry)) > self.index:
             self.index = changed
         rows = list(table.by(index, entry))

@@ -204,3 +204,27 @@ def test_question_size_counts_against_the_cache_limit(log):
     for number in range(50):
         answers.get(q.WithToken(q.ReadKey(f"{number}{'x' * 10_000}"), ""))
     assert len(answers) < 10
+
+
+@pytest.mark.parametrize("first_name", ["web", "old"])
+def test_health_ends_with_any_change_of_an_instances_checks(first_name):
+    """The checks of all instances share a topic, but a check keeps its service's former name."""
+    log = Log()
+
+    def register(name="", *checks):
+        instance = service(name, id="i") if name else None
+        log.do(RegisterEntity(node("n"), instance, checks))
+
+    def ends(change, *arguments):
+        answer = log.answers.get(q.ServiceHealth("web"))
+        change(*arguments)
+        return not answer.live
+
+    register(first_name, *(check("n", name, service_id="i") for name in "ab"))
+    register("web")
+    log.do(RegisterEntity(node("n"), service("db")))
+    assert not ends(register, "", check("n", "other", service_id="db"))
+    assert ends(log.do, DeregisterEntity("n", check_id="a"))
+    assert ends(register, "", check("n", "b", service_id="db"))
+    assert ends(register, "", check("n", "c", service_id="i"))
+    assert ends(register, "", check("n", "c", service_id="i", status="critical"))
