@@ -33,7 +33,7 @@ tests/registry/ui/lint.sh --install >/dev/null || failed+=(npm) # the browser te
 static=$!
 run_tests 19 "$cores" --timeout 900 -m "not acceptance" "${simulated[@]}" >"$logs/simulated" 2>&1 &
 background=$!
-run_tests 0 $((cores + 1)) --timeout 180 -m acceptance | tee "$logs/acceptance" || failed+=(acceptance)
+run_tests 0 "$cores" --timeout 180 -m acceptance | tee "$logs/acceptance" || failed+=(acceptance)
 wait "$background" || failed+=(simulated)
 wait "$static" || failed+=(static)
 cat "$logs/simulated" "$logs/static"

@@ -123,15 +123,19 @@ class PortMultiplexer:
             return None
         if first[0] == FIRST_BYTE:
             if self._security is not None and not self._security.is_server(stream):
-                raise Rejected(Reason.STRANGER, "only servers speak Raft, by their certificate")
+                raise Rejected(
+                    Reason.WRONG_IDENTITY, "only servers speak Raft, by their certificate"
+                )
             return self._raft
         if first.startswith(PREFACE):
             if self._security is not None and not self._security.is_agent(stream):
-                raise Rejected(Reason.STRANGER, "RPC needs an agent's certificate")
+                raise Rejected(Reason.WRONG_IDENTITY, "RPC needs an agent's certificate")
             return self._calls
         if first.startswith(AUTO_ENCRYPT_PREFACE):
             if self._auto_encrypt is None or stream is None:
-                raise Rejected(Reason.STRANGER, "auto_encrypt.allow_tls is not set on the server")
+                raise Rejected(
+                    Reason.WRONG_IDENTITY, "auto_encrypt.allow_tls is not set on the server"
+                )
             return self._auto_encrypt
         if PREFACE.startswith(first) or AUTO_ENCRYPT_PREFACE.startswith(first):
             return None

@@ -246,19 +246,23 @@ class Wire:
     """A socket whose peer is a function from the request's bytes to the response's."""
 
     def __init__(self, answer):
-        self._answer, self._sent = answer, b""
+        self._answer, self._sent, self._response = answer, b"", None
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        """Nothing is open."""
 
     def sendall(self, data):
         self._sent += data
 
-    def makefile(self, _):
-        return io.BufferedReader(io.BytesIO(self._answer(self._sent)))
+    def recv(self, most):
+        self._response = self._response or io.BytesIO(self._answer(self._sent))
+        return self._response.read(most)
 
     def settimeout(self, _):
         """Nothing waits."""
-
-    def close(self):
-        """Nothing is open."""
 
 
 def asked(request):

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from meshworld.worker_io import MemoryDoor
 
-from lictor.cli.api import transport
+from lictor.cli.api import tls as cli_tls
 from lictor.cli.api.settings import Settings
 from lictor.connect.ca import authority, certificates, spiffe
 from lictor.connect.proxy.tls import contexts as mesh
@@ -102,7 +102,7 @@ def test_server_names_are_checked_below_an_intermediate(agent):
 @ISSUERS
 def test_clients_trust_only_what_their_intermediate_issued(anchor, issuer, trusted):
     for client in (
-        transport._tls(Settings(address=NAME, **anchor)),
+        cli_tls.client_context(Settings(address=NAME, **anchor)),
         client_context(ca_pem=pem_of(OURS)),
     ):
         assert verifies(client, peer(ssl.PROTOCOL_TLS_SERVER, issuer)) == trusted

@@ -36,7 +36,7 @@ class Reason(StrEnum):
     """TLS is required."""
     TLS = "tls"
     """The TLS handshake failed, or the certificate is not trusted."""
-    STRANGER = "stranger"
+    WRONG_IDENTITY = "stranger"
     """The certificate is not a server's."""
     KEY = "key"
     """No proof of the gossip key."""

@@ -239,7 +239,7 @@ def test_a_client_agent_calls_but_does_not_speak_raft(at, server, client):
     assert answer == "answered"
     assert not taken
     assert said == [Refused("only servers speak Raft, by their certificate")]
-    assert refused == {Reason.STRANGER: 1.0}
+    assert refused == {Reason.WRONG_IDENTITY: 1.0}
 
 
 def test_a_peer_without_a_certificate_is_rejected(at, server):
