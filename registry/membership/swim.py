@@ -177,11 +177,20 @@ class Swim:
         targets = self.peers.choose(
             self._config.gossip_nodes, lambda peer: not peer.gone or peer.changed >= audible_from
         )
-        for peer in targets:
-            parts = self.outbox.get_broadcasts()
-            if not parts:
-                break
-            self.outbox.send_parts(peer.address, parts, peer=peer)
+        # A message is sent only a few times, so a member that is gone must not use one up: it
+        # gets a copy of the packet before, and a live member takes its place.
+        gone = [peer for peer in targets if peer.gone]
+        live = (
+            self.peers.choose(self._config.gossip_nodes, lambda one: not one.gone)
+            if gone
+            else targets
+        )
+        last: list[bytes] = []
+        for peer in (*live, *gone):
+            parts = last if peer.gone and live else self.outbox.get_broadcasts()
+            if parts:
+                self.outbox.send_parts(peer.address, parts, peer=peer)
+                last = parts
         has_peers = targets or self.has_others()
         if has_peers and (len(self.outbox.queue) or self._delegate.has_broadcasts()):
             self.wake()

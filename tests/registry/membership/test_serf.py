@@ -9,7 +9,7 @@ from lictor.registry.membership import serf_messages
 from lictor.registry.membership.config import PoolConfig
 from lictor.registry.membership.errors import EventTooLarge, MembershipError
 from lictor.registry.membership.events import MemberChange, QueryReceived, UserEvent
-from lictor.registry.membership.messages import Alive, Kind, PushPull, encode
+from lictor.registry.membership.messages import Alive, Dead, Kind, PushPull, encode
 from lictor.registry.membership.serf_members import MAX_INTENTS
 from lictor.registry.membership.serf_messages import JoinIntent, LeaveIntent, UserEventMessage
 
@@ -127,6 +127,22 @@ def test_a_user_event_is_delivered_once_to_every_member():
     pool.settle(pool["n1"])
     pool.run(5)
     assert all(user_events(node) == ["deploy"] for node in pool.nodes.values())
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_gossip_to_dead_members_does_not_use_up_an_event(seed):
+    pool = SimulatedPool(6, seed=seed)
+    dead = ["n2", "n3", "n4", "n5"]
+    for name in dead:
+        pool.kill(name)
+        verdict = encode(Dead(pool[name].serf.swim.own.incarnation, name, "n1"))
+        pool["n0"].serf.receive(verdict, STRANGER, now=pool.now)
+    pool.settle(pool["n0"])
+    for number in range(5):
+        pool["n0"].serf.user_event(f"e{number}", b"", coalesce=False, now=pool.now)
+        pool.settle(pool["n0"])
+        pool.run(2)
+    assert user_events(pool["n1"]) == user_events(pool["n0"])
 
 
 def test_a_replayed_user_event_is_delivered_once():
