@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # What `make test` runs: every check and every test, once. Any failure fails the gate.
 #
-# The tests run in three passes. `acceptance` mostly waits for real processes, so it has one worker
-# more than there are cores. It has deadlines, so nothing of equal priority runs beside it. The static
-# checks and `simulated` use the idle time: virtual time does not care how slow it is.
+# The tests run in three passes, each with one worker per core. `acceptance` starts real processes and
+# has deadlines, so nothing of equal priority runs beside it. The static checks and `simulated` use the
+# time in which it waits: virtual time does not care how slow it is.
 set -uo pipefail
 cd "$(dirname "$0")/.."
 

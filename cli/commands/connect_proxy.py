@@ -15,8 +15,8 @@ from lictor.cli.console.terminal import echo
 from lictor.cli.daemon import proxy_launch
 from lictor.cli.daemon.logs import LEVELS
 from lictor.cli.daemon.proxy_options import Plan, Registration
-from lictor.connect.proxycfg.builder import ANY_ADDRESS, LOOPBACK, QUERY, ProxySpec, UpstreamSpec
 from lictor.connect.proxycfg.snapshot import Address
+from lictor.connect.proxycfg.spec import ANY_ADDRESS, LOOPBACK, QUERY, ProxySpec, UpstreamSpec
 from lictor.connect.proxycfg.watcher import FAIL_CLOSED_AFTER
 
 from .base import Command

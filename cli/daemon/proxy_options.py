@@ -6,8 +6,8 @@ from typing import Any
 
 import msgspec
 
-from lictor.connect.proxycfg.builder import ProxySpec
 from lictor.connect.proxycfg.snapshot import Address
+from lictor.connect.proxycfg.spec import ProxySpec
 
 
 class AgentAddress(msgspec.Struct, frozen=True, kw_only=True):

@@ -29,8 +29,8 @@ from lictor.connect.proxy.tls.contexts import (
     tls_inputs,
 )
 from lictor.connect.proxycfg.agent_api import Agent, AgentFailure
-from lictor.connect.proxycfg.builder import ProxySpec, UpstreamSpec
 from lictor.connect.proxycfg.snapshot import Address, Bounds, Policy, Snapshot, Upstream
+from lictor.connect.proxycfg.spec import ProxySpec, UpstreamSpec
 from lictor.connect.proxycfg.watcher import ConfigWatcher, Status
 from lictor.registry.acl.auth.provider_keys import load_key_set
 from lictor.runtime.interfaces import Runtime

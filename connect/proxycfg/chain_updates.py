@@ -13,7 +13,7 @@ from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.route_rules import chain_problems
 
 from .agent_api import AgentFailure, Question
-from .builder import AgentResponses, instances_questions
+from .watches import AgentResponses, instances_questions
 
 WARMING_TIMEOUT: Final = 3.0
 """Seconds that a chain waits for its instances; another datacenter may not answer at all."""

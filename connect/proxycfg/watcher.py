@@ -25,7 +25,7 @@ from lictor.registry.compat import mapstructure
 from lictor.runtime.interfaces import Clock, uuid4
 
 from . import agent_responses as api
-from . import builder, external, mesh_gateways
+from . import external, mesh_gateways
 from .agent_api import (
     GRACE,
     MAX_BACKOFF,
@@ -37,10 +37,21 @@ from .agent_api import (
     Reply,
     watch,
 )
+from .builder import assemble
 from .chain_updates import ChainUpdates
 from .key_sets import KeySets, LoadKeys
 from .snapshot import Bounds, Snapshot
+from .spec import QUERY, ProxySpec, spec_of
 from .unsupported import restricted, unreadable
+from .watches import (
+    AgentResponses,
+    addresses_question,
+    chain_question,
+    defaults_question,
+    gateway_datacenters,
+    instances_questions,
+    query_question,
+)
 
 OnReply: TypeAlias = Callable[[Reply], None]
 
@@ -95,7 +106,7 @@ class ConfigWatcher:
         agent: Agent,
         clock: Clock,
         rng: Random,
-        proxy: str | builder.ProxySpec,
+        proxy: str | ProxySpec,
         publish: Callable[[Snapshot], None],
         *,
         bounds: Bounds | None = None,
@@ -114,7 +125,7 @@ class ConfigWatcher:
         self._fail_closed_after = fail_closed_after
         self._said = said
         """Called when a watch starts failing, and with ``None`` when it recovers."""
-        self._responses = builder.AgentResponses(spec=None if isinstance(proxy, str) else proxy)
+        self._responses = AgentResponses(spec=None if isinstance(proxy, str) else proxy)
         self._responses.default_allow = default_allow
         self._data_plane = DataPlane.BUILT_IN if built_in else DataPlane.ENVOY
         self._chains = ChainUpdates(self._responses)
@@ -158,7 +169,7 @@ class ConfigWatcher:
             rejected=self._rejected,
         )
 
-    def want(self, wanted: builder.ProxySpec) -> None:
+    def want(self, wanted: ProxySpec) -> None:
         """Replace the proxy definition. Only for a watcher that was given a fixed one."""
         self._responses.spec = wanted
         self._settled = False
@@ -220,10 +231,10 @@ class ConfigWatcher:
             "/v1/connect/intentions/match", (("by", "destination"), ("name", service))
         )
         questions[self._rules] = self._on_rules
-        questions[builder.defaults_question(service)] = self._on_service_defaults
+        questions[defaults_question(service)] = self._on_service_defaults
         questions[PROXY_DEFAULTS] = self._on_proxy_defaults
         questions[MESH] = self._on_mesh
-        own = builder.chain_question(service)
+        own = chain_question(service)
         questions[own] = partial(self._on_chain, own)
         for question in self._provider_questions():
             questions[question] = partial(self._on_provider, question)
@@ -238,13 +249,13 @@ class ConfigWatcher:
             questions[Question(f"/v1/internal/ui/service-topology/{service}")] = self._on_topology
             for each in responses.callable_services:
                 if not each.instance_count:
-                    question = builder.defaults_question(each.name)
+                    question = defaults_question(each.name)
                     questions.setdefault(question, partial(self._on_destination, question))
         return questions | self._upstream_questions() | self._gateway_questions()
 
     def _gateway_questions(self) -> dict[Question, OnReply]:
         questions: dict[Question, OnReply] = {}
-        for datacenter in builder.gateway_datacenters(self._last) if self._last else ():
+        for datacenter in gateway_datacenters(self._last) if self._last else ():
             names = mesh_gateways.names_question(datacenter)
             questions[names] = partial(self._on_gateway_names, names)
             for name in self._responses.gateway_names.get(names, ()):
@@ -264,17 +275,17 @@ class ConfigWatcher:
         responses, transparent = self._responses, self._responses.transparent
         questions: dict[Question, OnReply] = {}
         for upstream in responses.upstreams:
-            if upstream.kind == builder.QUERY:
-                question = builder.query_question(upstream.name)
+            if upstream.kind == QUERY:
+                question = query_question(upstream.name)
                 questions[question] = partial(self._on_query, question)
                 continue
-            question = builder.chain_question(upstream.name, upstream.datacenter)
+            question = chain_question(upstream.name, upstream.datacenter)
             questions[question] = partial(self._on_chain, question)
             for chain in self._chains.watched(question):
-                for one in builder.instances_questions(chain, transparent=transparent).values():
+                for one in instances_questions(chain, transparent=transparent).values():
                     questions[one] = partial(self._on_instances, one)
             if transparent and responses.datacenter and responses.is_local(upstream):
-                one = builder.addresses_question(upstream.name, responses.datacenter)
+                one = addresses_question(upstream.name, responses.datacenter)
                 questions[one] = partial(self._on_instances, one)
         return questions
 
@@ -302,7 +313,7 @@ class ConfigWatcher:
     # -- responses ---------------------------------------------------------------------------------
 
     def _on_registration(self, reply: Reply) -> None:
-        self._responses.spec = builder.spec_of(reply.decode(api.AgentService))
+        self._responses.spec = spec_of(reply.decode(api.AgentService))
 
     def _on_roots(self, reply: Reply) -> None:
         self._responses.roots = reply.decode(api.CARoots)
@@ -353,8 +364,8 @@ class ConfigWatcher:
 
     def _on_chain(self, question: Question, reply: Reply) -> None:
         chain, responses = reply.decode(api.ChainResponse).chain, self._responses
-        upstreams = (each for each in responses.upstreams if each.kind != builder.QUERY)
-        if any(question == builder.chain_question(one.name, one.datacenter) for one in upstreams):
+        upstreams = (each for each in responses.upstreams if each.kind != QUERY)
+        if any(question == chain_question(one.name, one.datacenter) for one in upstreams):
             self._chains.offer(question, chain, self._clock.now())
         else:  # the proxy's own chain, of which only the protocol counts
             responses.chains[question] = chain
@@ -438,9 +449,7 @@ class ConfigWatcher:
     def _refresh(self, now: float) -> None:
         """Publish a snapshot if there is a new one."""
         closed = self._closed(now)
-        made = builder.assemble(
-            self._responses, version=self._version, closed=closed, bounds=self._bounds
-        )
+        made = assemble(self._responses, version=self._version, closed=closed, bounds=self._bounds)
         made, unsupported = restricted(made, self._data_plane) if made else (None, ())
         self._report(made, unsupported)
         if made is None or made == self._last:

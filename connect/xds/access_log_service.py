@@ -11,7 +11,7 @@ import structlog
 from envoy.service.accesslog.v3.als_pb2 import StreamAccessLogsMessage
 from google.protobuf.message import DecodeError
 
-from lictor.connect.proxycfg.builder import TERMINATING
+from lictor.connect.proxycfg.watches import TERMINATING
 from lictor.connect.telemetry import EdgeCounters
 from lictor.registry.errors import RegistryError
 

@@ -15,10 +15,12 @@ from msgspec.structs import replace
 
 from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.proxycfg import agent_responses as api
-from lictor.connect.proxycfg import builder
 from lictor.connect.proxycfg.agent_api import AgentFailure, Question, Reply, watch
 from lictor.connect.proxycfg.snapshot import Address, Locality, Upstream
+from lictor.connect.proxycfg.spec import UpstreamSpec
+from lictor.connect.proxycfg.upstreams import Caller, upstream_of
 from lictor.connect.proxycfg.watcher import COALESCE, ROOTS
+from lictor.connect.proxycfg.watches import AgentResponses, chain_question, instances_questions
 
 from .client import CERTIFICATE_PROVIDER, Client, Publish
 from .local_agent import LocalAgent
@@ -43,7 +45,7 @@ class ProxylessSource:
         self._client = client
         self._publish = publish
         self._services: list[str] = []
-        self._responses = builder.AgentResponses()
+        self._responses = AgentResponses()
         self._watches: dict[Question, asyncio.Task[None]] = {}
         self._answered: set[Question] = set()
         self._failing: dict[Question, AgentFailure] = {}
@@ -81,14 +83,12 @@ class ProxylessSource:
     def _refresh(self) -> None:
         """Publish, unless that would tell a reconnecting client that its service is gone."""
         responses, roots = self._responses, self._responses.roots
-        known = [
-            name for name in self._services if builder.chain_question(name) in responses.chains
-        ]
+        known = [name for name in self._services if chain_question(name) in responses.chains]
         if roots is None or not known:
             return
-        caller = builder.Caller(roots.trust_domain, self._agent.facts.datacenter, Locality(), "")
-        specs = (builder.UpstreamSpec(name, Address(host="", port=0)) for name in known)
-        upstreams = [builder.upstream_of(each, responses, caller) for each in specs]
+        caller = Caller(roots.trust_domain, self._agent.facts.datacenter, Locality(), "")
+        specs = (UpstreamSpec(name, Address(host="", port=0)) for name in known)
+        upstreams = [upstream_of(each, responses, caller) for each in specs]
         secure = bool(self._client.identity)
         self._publish(part for each in upstreams for part in parts(each, secure=secure))
 
@@ -105,10 +105,10 @@ class ProxylessSource:
             responses.instances[question] = reply.decode(tuple[api.ServiceEntry, ...])
 
         questions: dict[Question, Callable[[Reply], None]] = {ROOTS: on_roots}
-        for question in map(builder.chain_question, self._services):
+        for question in map(chain_question, self._services):
             questions[question] = partial(on_chain, question)
             if (chain := responses.chains.get(question)) is not None:
-                for each in builder.instances_questions(chain).values():
+                for each in instances_questions(chain).values():
                     questions[each] = partial(on_instances, each)
         return questions
 

@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from msgspec import structs
 
-from lictor.connect.proxycfg.builder import ANY_ADDRESS, LOOPBACK
 from lictor.connect.proxycfg.settings import text
 from lictor.connect.proxycfg.snapshot import OUTBOUND_PORT, TRANSPARENT, Snapshot
+from lictor.connect.proxycfg.spec import ANY_ADDRESS, LOOPBACK
 
 from .client import Client
 from .resource import CLUSTER, JSON, Built, Definition, Part, Unsupported

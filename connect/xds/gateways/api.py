@@ -24,8 +24,8 @@ from lictor.connect.discovery.gateway_entries import (
     TCPRoute,
 )
 from lictor.connect.proxycfg.agent_api import Question
-from lictor.connect.proxycfg.builder import UpstreamSpec
 from lictor.connect.proxycfg.snapshot import TCP, Address, Upstream
+from lictor.connect.proxycfg.spec import UpstreamSpec
 from lictor.connect.xds.resource import JSON, SECRET, Built, Definition, Part
 from lictor.connect.xds.resources import tls
 from lictor.connect.xds.resources.context import Context

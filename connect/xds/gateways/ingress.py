@@ -20,8 +20,9 @@ from lictor.connect.discovery.config_entries import (
 )
 from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg.agent_api import Question
-from lictor.connect.proxycfg.builder import UpstreamSpec, leaf_of
+from lictor.connect.proxycfg.builder import leaf_of
 from lictor.connect.proxycfg.snapshot import TCP, Address, Upstream
+from lictor.connect.proxycfg.spec import UpstreamSpec
 from lictor.connect.xds.resource import JSON, Built, Part
 from lictor.connect.xds.resources import tls
 from lictor.connect.xds.resources.context import Context

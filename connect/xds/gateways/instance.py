@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg.agent_api import Question
-from lictor.connect.proxycfg.builder import ANY_ADDRESS, ProxySpec, UpstreamSpec
 from lictor.connect.proxycfg.settings import Config, block, number, text
 from lictor.connect.proxycfg.snapshot import Address, Endpoint, Snapshot, Upstream
+from lictor.connect.proxycfg.spec import ANY_ADDRESS, ProxySpec, UpstreamSpec
 from lictor.connect.xds import sidecar
 from lictor.connect.xds.resource import (
     CLUSTER,

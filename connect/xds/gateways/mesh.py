@@ -10,8 +10,9 @@ from lictor.connect.discovery.traffic_entries import ServiceResolver, Subset
 from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg import mesh_gateways
 from lictor.connect.proxycfg.agent_api import Question
-from lictor.connect.proxycfg.builder import connect_question, endpoints_of
 from lictor.connect.proxycfg.snapshot import Address
+from lictor.connect.proxycfg.upstreams import endpoints_of
+from lictor.connect.proxycfg.watches import connect_question
 from lictor.connect.xds.resource import Built, Part
 from lictor.connect.xds.resources.base import extension
 from lictor.connect.xds.resources.context import Context

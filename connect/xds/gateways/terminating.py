@@ -20,8 +20,10 @@ from lictor.connect.discovery.traffic_entries import ServiceResolver, Subset
 from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg import external
 from lictor.connect.proxycfg.agent_api import Question
-from lictor.connect.proxycfg.builder import ProxySpec, defaults_question, endpoints_of, subset_query
 from lictor.connect.proxycfg.snapshot import Address, Ejection, Endpoint, Policy, Public, Snapshot
+from lictor.connect.proxycfg.spec import ProxySpec
+from lictor.connect.proxycfg.upstreams import endpoints_of
+from lictor.connect.proxycfg.watches import defaults_question, subset_query
 from lictor.connect.xds.resource import JSON, Built, Part
 from lictor.connect.xds.resources import clusters, inbound, tls
 from lictor.connect.xds.resources.access_logs import agent_logs

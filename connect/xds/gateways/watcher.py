@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 from lictor.connect.proxycfg.agent_api import AgentFailure, Question, Reply, watch
-from lictor.connect.proxycfg.builder import ProxySpec
 from lictor.connect.proxycfg.snapshot import Snapshot
+from lictor.connect.proxycfg.spec import ProxySpec
 from lictor.connect.proxycfg.watcher import COALESCE, ConfigWatcher, Status
 from lictor.connect.xds.client import Client
 from lictor.connect.xds.local_agent import AgentFacts, LocalAgent

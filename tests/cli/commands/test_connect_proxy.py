@@ -9,8 +9,8 @@ from lictor.cli.daemon import proxy, proxy_launch
 from lictor.cli.daemon.proxy_access_log import AccessLogger
 from lictor.cli.daemon.proxy_options import Registration
 from lictor.connect.proxy.access_log import Access
-from lictor.connect.proxycfg.builder import ProxySpec, UpstreamSpec
 from lictor.connect.proxycfg.snapshot import Address
+from lictor.connect.proxycfg.spec import ProxySpec, UpstreamSpec
 from lictor.runtime.system import SystemClock
 
 

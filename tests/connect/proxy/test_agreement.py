@@ -24,8 +24,8 @@ from msgspec.structs import replace
 from support.soak import SOAK
 
 from lictor.connect.discovery.config_entries import MeshSettings
-from lictor.connect.proxycfg import builder
 from lictor.connect.proxycfg.agent_responses import IntentionEntry
+from lictor.connect.proxycfg.builder import _rule
 from lictor.connect.proxycfg.snapshot import Policy, Public
 
 POLICIES = 250 if SOAK else 25
@@ -123,7 +123,7 @@ class API:
             assert answer.status == 200, answer.text
         found = await self.get("/v1/connect/intentions/match", {"by": "destination", "name": "db"})
         read = msgspec.convert(found["db"] or [], list[IntentionEntry])
-        return Policy(rules=tuple(map(builder._rule, read)), default_allow=policy.default_allow)
+        return Policy(rules=tuple(map(_rule, read)), default_allow=policy.default_allow)
 
     async def check(self, call):
         ends = {"source": call.source, "destination": "db"}

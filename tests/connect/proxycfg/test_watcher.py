@@ -19,9 +19,9 @@ from structlog.testing import capture_logs
 
 from lictor.connect.proxy.ipc import Configure, decode_to_worker, frame
 from lictor.connect.proxycfg.agent_api import AgentFailure, AgentRefusal, Reply
-from lictor.connect.proxycfg.builder import ProxySpec, UpstreamSpec
 from lictor.connect.proxycfg.settings import number
 from lictor.connect.proxycfg.snapshot import Address, Ejection
+from lictor.connect.proxycfg.spec import ProxySpec, UpstreamSpec
 
 
 def test_a_registration_becomes_a_snapshot():
