@@ -49,6 +49,8 @@ class Message:
         self.received += len(piece)
         try:
             self._parser.feed_data(piece)
+        except httptools.HttpParserCallbackError as error:  # a signal handler raised in a callback
+            raise (error.__context__ or error) from None
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
             raise BadResponse(f"malformed HTTP response: {error}") from error
         if not self.status and self.received > MAX_HEAD_BYTES:

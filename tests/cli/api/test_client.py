@@ -14,6 +14,7 @@ from cryptography.x509.oid import NameOID
 
 from lictor.cli.api import client as client_module
 from lictor.cli.api.client import Client
+from lictor.cli.api.http_messages import Message
 from lictor.cli.api.settings import Settings, settings_from
 from lictor.cli.console.errors import AgentError, BadSettings, Refused, Unreachable
 
@@ -243,6 +244,15 @@ def test_a_broken_response_is_reported(serve, content, complaint):
 def test_every_framing_of_a_response_is_read(serve, content):
     response = client(serve(content)).get("/v1/x")
     assert (response.value(), response.index) == (17, "3")
+
+
+def test_an_interrupt_inside_the_parser_stays_an_interrupt(serve, monkeypatch):
+    def interrupted(*_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(Message, "on_body", interrupted)
+    with pytest.raises(KeyboardInterrupt):
+        client(serve(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n7")).get("/v1/x")
 
 
 def test_silence_is_a_timeout():
