@@ -168,22 +168,22 @@ def test_both_answer_alike(name: str, tmp_path: Path) -> None:
                     alike = fits_alike(*wires, None if way["tcp"] else way["edns"])
                 if not alike and not is_intended(packet, *wires):
                     found.append((each, qtype, way, *map(seen, wires), *map(counts, wires)))
-            strange = strangers(agents, Random(name + os.environ.get("SEED", "")))
+            different = random_differences(agents, Random(name + os.environ.get("SEED", "")))
     assert asked > 300
     assert found == [], "\n".join(map(str, found[:10]))
-    assert strange == [], "\n".join(map(str, strange[:10]))
+    assert different == [], "\n".join(map(str, different[:10]))
 
 
-STRANGERS = 20_000 if SOAK else 500
+RANDOM_QUERIES = 20_000 if SOAK else 500
 
 
-def strangers(agents: list[Agent], rng: Random) -> list[object]:
-    """What both do not answer alike of what a seeded hand asks."""
+def random_differences(agents: list[Agent], rng: Random) -> list[object]:
+    """The seeded random queries that the two agents answer differently."""
     for body in wild.CATALOGUE:
         for agent in agents:
             agent.put("/v1/catalog/register", body)
     found = []
-    for _ in range(STRANGERS):
+    for _ in range(RANDOM_QUERIES):
         packet, tcp = wild.stranger(rng), rng.random() < 0.2
         asked = packet.lower()
         if b"\2dc" in asked or b"\6consul\7service" in asked:
