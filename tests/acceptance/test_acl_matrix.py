@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from support.error_wording import without_denial_details
 from support.newer_fields import as_in_1_8
-from support.polling import attempts
+from support.polling import attempts, wait_for
 from support.soak import SOAK
 
 from acceptance import processes
@@ -34,6 +34,7 @@ from acceptance.acl_matrix import (
     WRITES,
     made,
 )
+from acceptance.beside import has_root
 from acceptance.differential import ADDRESS, INSTANT, OWN_NODE, UUID
 from acceptance.processes import Agent, Response
 from lictor.registry.http.routing.datacenter import RPC_ERROR_PREFIX
@@ -177,6 +178,7 @@ def running(make: Any, directory: Path, policy: str, *, client: bool) -> Iterato
         agent.launch()
         until_known(agent, OWN_NODE)
         until_healthy(agent)
+        wait_for("the CA's root", lambda: has_root(agent))
         yield Side(agent)
     finally:
         for agent in agents:
