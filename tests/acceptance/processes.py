@@ -238,11 +238,18 @@ class Agent:
                     continue
                 if leader.status == 200 and leader.json() and nodes.status == 200:
                     names = {node["Node"] for node in nodes.json() or []}
-                    if self.name in names:
+                    if self.name in names and not self._awaits_root():
                         return
         except TimeoutError as error:
             message = f"{self.name}: {error}\n{self.log()}"
             raise ProcessFailed(message) from error
+
+    def _awaits_root(self) -> bool:
+        """Whether it was given the built-in CA, which a leader sets up after its election."""
+        if "-hcl=connect { enabled = true }" not in self.arguments:
+            return False
+        roots = self.request("GET", "/v1/connect/ca/roots")
+        return roots.status == 200 and not roots.json()["ActiveRootID"]
 
     def check_running(self) -> None:
         """Raise :class:`ProcessFailed` when the process has ended by itself."""

@@ -98,6 +98,7 @@ class Responder:
     def failed(self, exchange: Exchange, error: Exception) -> Wire:
         """The error response. An unexpected error is logged, and is a 500 without details."""
         if isinstance(error, RegistryError):
+            _drop_frames(error)
             if not self._config.server:
                 error = datacenter.refusal(error, exchange.route)
             return self.reply(exchange, _failure(exchange.route, error))
@@ -106,6 +107,13 @@ class Responder:
         request = exchange.request
         log.error("request failed", method=request.method, path=request.path, exc_info=error)
         return self.reply(exchange, Reply(500, b"internal error"))
+
+
+def _drop_frames(error: BaseException | None) -> None:
+    """Free the request now: an error from a future is in a cycle with the frames that hold it."""
+    while error is not None and error.__traceback__ is not None:
+        error.__traceback__ = None
+        error = error.__cause__ or error.__context__
 
 
 def _failure(route: Route, error: RegistryError) -> Reply:
