@@ -27,7 +27,6 @@ from .plaintext import Plaintext, Refusal
 
 DIRECTION: Final = "inbound"
 UNKNOWN: Final = "unknown"
-"""The first byte that a TLS client sends."""
 
 
 def permissive(state: WorkerState, accepted: Socket, application: Application) -> Plaintext:

@@ -37,7 +37,7 @@ class Reason(StrEnum):
     TLS = "tls"
     """The TLS handshake failed, or the certificate is not trusted."""
     WRONG_IDENTITY = "stranger"
-    """The certificate is not a server's."""
+    """The certificate does not allow this use. The value is a released metric label."""
     KEY = "key"
     """No proof of the gossip key."""
     VERSION = "version"

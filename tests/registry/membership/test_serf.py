@@ -15,7 +15,7 @@ from lictor.registry.membership.serf_messages import JoinIntent, LeaveIntent, Us
 
 from .pools import SimulatedPool
 
-STRANGER = ("10.9.9.9", 7946)
+UNKNOWN_PEER = ("10.9.9.9", 7946)
 USER = bytes((Kind.USER,))
 
 
@@ -136,7 +136,7 @@ def test_gossip_to_dead_members_does_not_use_up_an_event(seed):
     for name in dead:
         pool.kill(name)
         verdict = encode(Dead(pool[name].serf.swim.own.incarnation, name, "n1"))
-        pool["n0"].serf.receive(verdict, STRANGER, now=pool.now)
+        pool["n0"].serf.receive(verdict, UNKNOWN_PEER, now=pool.now)
     pool.settle(pool["n0"])
     for number in range(5):
         pool["n0"].serf.user_event(f"e{number}", b"", coalesce=False, now=pool.now)
@@ -149,7 +149,7 @@ def test_a_replayed_user_event_is_delivered_once():
     pool = SimulatedPool(2)
     content = USER + serf_messages.encode(UserEventMessage(4, "deploy", b"1"))
     for _ in range(50):
-        pool["n0"].serf.receive(content, STRANGER, now=pool.now)
+        pool["n0"].serf.receive(content, UNKNOWN_PEER, now=pool.now)
     pool.settle(pool["n0"])
     pool.run(3)
     assert user_events(pool["n0"]) == ["deploy"]
@@ -248,7 +248,7 @@ def test_garbage_is_dropped_and_leaves_nothing_behind(content, kind, inner):
     pool = SimulatedPool(2)
     core = pool["n0"].serf
     for message in (content, bytes((kind,)) + content, USER + bytes((inner,)) + content):
-        core.receive(message, STRANGER, now=pool.now)
+        core.receive(message, UNKNOWN_PEER, now=pool.now)
     pool.settle(pool["n0"])
     assert pool["n0"].dropped
     assert set(pool["n0"].statuses()) == {"n0", "n1"}
@@ -260,10 +260,10 @@ def test_unauthenticated_peers_cannot_exhaust_memory():
     own = core.swim.own
     for number in range(200):
         alive = Alive(1, f"x{number}", b"\x0a\x09\x09\x09", 7946, own.meta, own.vsn)
-        core.receive(encode(alive), STRANGER, now=pool.now)
+        core.receive(encode(alive), UNKNOWN_PEER, now=pool.now)
     for number in range(6000):
         intent = serf_messages.encode(JoinIntent(5, f"y{number}"))
-        core.receive(USER + intent, STRANGER, now=pool.now)
+        core.receive(USER + intent, UNKNOWN_PEER, now=pool.now)
     assert len(core.swim.peers) == 50
     assert len(core.roster._intents) <= 4096
     assert len(core.intent_queue) <= pool.config.queue_depth
