@@ -5,6 +5,8 @@ It owns a :class:`~.swim.Swim` and is its delegate; all input goes through here.
 Invariants
     F1  A duplicate message is neither emitted nor rebroadcast.
     F2  A stale leave intent of ours that peers still hold after we rejoined is refuted.
+    F3  A push-pull omits the Lamport time of a leaving member. A peer would read it as a join
+        intent, ignore the leave intent of the same time, and report the member as failed.
 """
 
 from __future__ import annotations
@@ -333,10 +335,13 @@ class Serf:
     def local_state(self, *, join: bool) -> bytes:
         """Serf's part of a push-pull."""
         del join
-        tracked = self.roster.by_name
         state = SerfState(
             ltime=self.clock.time,
-            status_ltimes={name: each.ltime for name, each in tracked.items()},
+            status_ltimes={
+                name: each.ltime
+                for name, each in self.roster.by_name.items()
+                if each.member.status is not MemberStatus.LEAVING  # F3
+            },
             left_members=tuple(
                 [each.member.name for each in self.roster.with_status(MemberStatus.LEFT)]
             ),

@@ -62,6 +62,14 @@ def test_a_graceful_leave_is_not_a_failure():
         assert pool[name].changes(MemberChange.LEAVE) == ["n2"]
 
 
+def test_a_push_pull_that_overtakes_a_leave_intent_does_not_cancel_it():
+    pool = SimulatedPool(2)
+    pool["n0"].serf.intend_to_leave(now=pool.now, done=lambda: None)
+    pool.exchange("n0", "n1", join=False)
+    pool.run(1)
+    assert pool["n1"].statuses()["n0"] == "leaving"
+
+
 def test_force_leave_turns_failed_into_left_everywhere_and_prune_forgets():
     pool = SimulatedPool(5)
     for name, prune, expected in (("n3", False, "left"), ("n4", True, None)):
