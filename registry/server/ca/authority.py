@@ -53,6 +53,9 @@ RETRY: Final = 1.0
 MAX_RETRY: Final = 60.0
 """First and longest retry interval, in seconds."""
 
+INIT_WAIT: Final = 5.0
+"""Seconds that a request waits for a new leader's first attempt to initialize the CA."""
+
 ROOT_CHECK_INTERVAL: Final = 3600.0
 """Seconds between two checks of the roots."""
 
@@ -101,11 +104,14 @@ class CAManager:
         self._warned_at = 0.0
         self._recheck = asyncio.Event()
         """Set after a change, or a snapshot restore, which may leave no CA."""
+        self._attempted = asyncio.Event()
+        """Set once this term's leader has tried to initialize the CA, with or without success."""
         self._routine = LeaderRoutine("authority")
         machine.listen(self._follow)
 
     def lead(self) -> None:
         """Start the routine that initializes the CA and prunes its roots."""
+        self._attempted.clear()
         self._routine.begin(self._run)
 
     def step_down(self) -> Coroutine[Any, Any, None]:
@@ -116,6 +122,10 @@ class CAManager:
     def _follow(self, topics: set[Topic]) -> None:
         if not topics:
             self._recheck.set()
+
+    async def _await_initialization(self) -> None:
+        if self._active() is None:
+            await self._clock.wait(self._attempted, until=self._clock.now() + INIT_WAIT)
 
     # -- signing ----------------------------------------------------------------------------------
 
@@ -130,6 +140,7 @@ class CAManager:
             Refused: the CSR is invalid, or the CA is not initialized.
             Overloaded: the signing rate limit is exceeded.
         """
+        await self._await_initialization()
         trust = self._machine.state.ca_trust.rows.get(ONLY)
         if trust is None or self._active() is None:
             raise Refused(NOT_READY)
@@ -205,6 +216,7 @@ class CAManager:
         Raises:
             Refused: the configuration is invalid, or was changed concurrently.
         """
+        await self._await_initialization()
         async with self._changing:
             current = self._machine.state.ca_config.rows.get(ONLY)
             if current is None:
@@ -310,14 +322,17 @@ class CAManager:
             message = f"error generating CA root certificate: error generating CA: {error}"
             raise Refused(message) from error
 
-    # -- duties -----------------------------------------------------------------------------------
+    # -- routine ----------------------------------------------------------------------------------
 
     async def _run(self) -> None:
         pause = RETRY
         while True:
             self._recheck.clear()
             try:
-                await self._begin()
+                try:
+                    await self._initialize()
+                finally:
+                    self._attempted.set()
                 await self._check_roots()
                 due = await self._check_vault()
             except RegistryError as error:
@@ -331,7 +346,7 @@ class CAManager:
                 await self._clock.wait(self._recheck, until=until)
                 pause = RETRY
 
-    async def _begin(self) -> None:
+    async def _initialize(self) -> None:
         """Initialize the CA if there is none."""
         if self._machine.state.ca_config.rows.get(ONLY) is not None:
             return

@@ -29,7 +29,7 @@ class Mesh:
         self.runtime = world.host("a").runtime
         self.server = MemoryServer(self.runtime)
         self.registry = CollectorRegistry()
-        self.keeper = CAManager(
+        self.ca = CAManager(
             self.server.machine,
             self.runtime,
             self.server.write,
@@ -43,15 +43,15 @@ class Mesh:
         )
 
     async def sign_leaf(self, request, *, token=""):
-        return await self.keeper.sign(request)
+        return await self.ca.sign(request)
 
     async def begin(self):
-        self.keeper.lead()
+        self.ca.lead()
         await asyncio.sleep(1.0)
 
     async def end(self):
         await self.leaves.close()
-        await self.keeper.step_down()
+        await self.ca.step_down()
 
     @property
     def roots(self):
@@ -62,7 +62,7 @@ class Mesh:
         return self.runtime.clock.wall()
 
     async def configure(self, **config):
-        await self.keeper.configure(
+        await self.ca.configure(
             CAConfiguration(
                 provider="consul",
                 config=config,
@@ -92,7 +92,7 @@ def play(story, *, seed=1, **config):
 def test_the_first_leader_makes_one_root_and_the_next_keeps_it():
     async def story(mesh):
         first = mesh.roots
-        await mesh.keeper.step_down()
+        await mesh.ca.step_down()
         await mesh.begin()
         return first, mesh.roots
 
@@ -101,6 +101,17 @@ def test_the_first_leader_makes_one_root_and_the_next_keeps_it():
     assert len(first.roots) == 1
     assert first.roots[0].id == first.active_root_id
     assert first.trust_domain == f"{first.roots[0].external_trust_domain}.consul"
+
+
+def test_a_request_just_after_the_first_election_waits_for_the_root():
+    async def story(mesh):
+        mesh.ca.lead()
+        await mesh.configure(LeafCertTTL="24h")
+        await mesh.end()
+        return mesh.roots
+
+    with World(seed=1) as world:
+        assert world.run(story(Mesh(world)), limit=DAY).active_root_id
 
 
 def test_a_state_that_is_restored_without_an_authority_gets_one_at_once():
@@ -119,8 +130,8 @@ def test_a_state_that_is_restored_without_an_authority_gets_one_at_once():
 
 def test_leadership_lost_and_regained_at_once_restarts_the_routine():
     async def story(mesh):
-        leaving = mesh.keeper.step_down()
-        mesh.keeper.lead()
+        leaving = mesh.ca.step_down()
+        mesh.ca.lead()
         await leaving
         await mesh.configure(PrivateKey=certificates.make_key())
         await asyncio.sleep(7 * DAY)
