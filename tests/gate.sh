@@ -2,8 +2,8 @@
 # What `make test` runs: every check and every test, once. Any failure fails the gate.
 #
 # The tests run in three passes, each with one worker per core. `acceptance` starts real processes and
-# has deadlines, so nothing of equal priority runs beside it. The static checks and `simulated` use the
-# time in which it waits: virtual time does not care how slow it is.
+# has deadlines, so nothing of equal priority runs beside it. The static checks and `simulated` (pure code,
+# and code in virtual time) use the time in which it waits: they do not care how slowly they run.
 set -uo pipefail
 cd "$(dirname "$0")/.."
 
@@ -12,7 +12,12 @@ logs=$(mktemp -d)
 trap 'rm -rf "$logs"' EXIT
 failed=()
 cores=$(nproc)
-simulated=(tests/simulated tests/registry/membership tests/raft/test_*.py)
+simulated=(
+  tests/simulated tests/test_architecture.py tests/raft/test_*.py tests/raft/{core,storage,transport}
+  tests/registry/{compat,config,config_entries,filter,fsm,hcl,membership,snapshots,state}
+  tests/connect/{discovery,intentions,proxycfg} tests/connect/proxy/policy
+)
+not_simulated=("${simulated[@]/#/--ignore=}")
 
 run_tests() {
   local niceness=$1 workers=$2
@@ -24,16 +29,16 @@ run_tests() {
 
 tests/acceptance/get_peers.sh &
 peers=$!
-run_tests 0 "$cores" --timeout 120 -m "not acceptance" --ignore tests/acceptance "${simulated[@]/#/--ignore=}" |
+run_tests 0 "$cores" --timeout 120 -m "not acceptance" --ignore tests/acceptance "${not_simulated[@]}" |
   tee "$logs/unit" || failed+=(unit)
 wait "$peers" # a failure is reported by the script, and the tests that need a peer are skipped
 
 tests/registry/ui/lint.sh --install >/dev/null || failed+=(npm) # the browser tests need axe-core
 { nice -n 19 "$bin/lint-imports" && nice -n 19 "$bin/mypy" && nice -n 19 tests/registry/ui/lint.sh; } >"$logs/static" 2>&1 &
 static=$!
-run_tests 19 "$cores" --timeout 900 -m "not acceptance" "${simulated[@]}" >"$logs/simulated" 2>&1 &
+run_tests 19 "$cores" --timeout 900 "${simulated[@]}" >"$logs/simulated" 2>&1 &
 background=$!
-run_tests 0 "$cores" --timeout 180 -m acceptance | tee "$logs/acceptance" || failed+=(acceptance)
+run_tests 0 "$cores" --timeout 180 -m acceptance "${not_simulated[@]}" | tee "$logs/acceptance" || failed+=(acceptance)
 wait "$background" || failed+=(simulated)
 wait "$static" || failed+=(static)
 cat "$logs/simulated" "$logs/static"

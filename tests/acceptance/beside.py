@@ -39,7 +39,10 @@ def running(
     agent.start()
     wait_for("a ready agent", lambda: ready(agent), seconds=20)
     yield agent
-    agent.stop()
+    if make is processes.consul:
+        agent.kill()  # its shutdown is slow, and not under test
+    else:
+        agent.stop()
 
 
 def sides(*arguments: str, ready: Callable[[Agent], bool] = knows_itself) -> tuple[Any, Any]:

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import re
-import shutil
-import socket
 import subprocess
 import threading
 from collections.abc import Iterator
@@ -14,11 +11,9 @@ from pathlib import Path
 
 import pytest
 
-BINARY = Path(
-    os.environ.get("CONSUL_ORACLE")
-    or shutil.which("consul")
-    or Path.home() / ".cache/lictor-peers/consul"
-)
+from acceptance.processes import consul_binary, free_port, peers
+
+BINARY = Path(consul_binary() or peers() / "consul")
 MARKS = [
     pytest.mark.acceptance,
     pytest.mark.slow,
@@ -28,22 +23,13 @@ READY = re.compile(rb"marking health alive")
 PORTS = ("http", "dns", "server", "serf_lan", "serf_wan")
 
 
-def free_ports(count: int) -> list[int]:
-    """Ports that were free a moment ago, all different."""
-    held = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [one.getsockname()[1] for one in held]
-    for one in held:
-        one.close()
-    return ports
-
-
 @contextmanager
 def server(directory: Path, *, key: str, more: str = "") -> Iterator[str]:
     """Run a server until the block ends; the value is its HTTP address.
 
     ``more`` is added to its configuration.
     """
-    ports = dict(zip(PORTS, free_ports(len(PORTS)), strict=True))
+    ports = {name: free_port() for name in PORTS}
     shown = " ".join(f"{name} = {port}" for name, port in ports.items())
     config = directory / "server.hcl"
     config.write_text(
@@ -64,7 +50,7 @@ def server(directory: Path, *, key: str, more: str = "") -> Iterator[str]:
         drain = threading.Thread(target=process.stdout.read)
         drain.start()
         yield f"127.0.0.1:{ports['http']}"
-        process.terminate()
+        process.kill()
         drain.join(timeout=10)
     finally:
         process.kill()

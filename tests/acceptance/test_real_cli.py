@@ -188,7 +188,6 @@ STORIES |= {
         "event",
         "watch -type=event -name=rc-none",
     ],
-    "coordinates": ["rtt n1 n1", "rtt n1", "rtt rc-none n1", "rtt -wan n1.dc1 n1.dc1", "rtt"],
     "keyring": [
         "keyring -list",
         "keyring -install=x",
@@ -347,27 +346,23 @@ def directory(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def wait_until_placed(agent: Agent) -> None:
-    """Wait for the agent's coordinate update, which it sends every fifteen seconds."""
-    wait_for("a coordinate", lambda: agent.get("/v1/coordinate/nodes"), seconds=60)
-
-
-@pytest.mark.parametrize("name", STORIES)
-def test_the_real_command_cannot_tell(
-    name: str, both: tuple[Agent, Agent], directory: Path
-) -> None:
+def compare(lines: list[str], both: tuple[Agent, Agent], directory: Path) -> None:
     theirs, ours = both
-    if name == "coordinates":
-        for agent in both:
-            wait_until_placed(agent)
     found: list[str] = []
-    for line in STORIES[name]:
+    for line in lines:
         expected = run(theirs, line, directory / "theirs")
         got = run(ours, line, directory / "ours")
         if expected != got:
             found.append(f"$ consul {line}")
             found += difflib.unified_diff(expected, got, "theirs", "ours", n=1, lineterm="")
     assert not found, "\n".join(found)
+
+
+@pytest.mark.parametrize("name", STORIES)
+def test_consuls_cli_prints_the_same_for_both(
+    name: str, both: tuple[Agent, Agent], directory: Path
+) -> None:
+    compare(STORIES[name], both, directory)
 
 
 def test_info_has_the_same_sections_and_names(both: tuple[Agent, Agent], directory: Path) -> None:
@@ -423,3 +418,11 @@ def test_debug_captures_something_of_everything(tmp_path: Path) -> None:
     assert {"profile.prof", "heap.prof", "goroutine.prof"} <= names
     empty = {place.name for place in kept if not place.stat().st_size}
     assert empty <= {"consul.log", "trace.out"}
+
+
+def test_rtt_prints_the_same_for_both(both: tuple[Agent, Agent], directory: Path) -> None:
+    """Last in the file, because an agent sends its first coordinate after 15 to 30 seconds."""
+    for agent in both:
+        wait_for("a coordinate", lambda one=agent: one.get("/v1/coordinate/nodes"), seconds=60)
+    lines = ["rtt n1 n1", "rtt n1", "rtt rc-none n1", "rtt -wan n1.dc1 n1.dc1", "rtt"]
+    compare(lines, both, directory)

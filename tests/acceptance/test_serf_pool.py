@@ -1,5 +1,6 @@
 """Three real Serf agents and three of our pools are one cluster, and agree on everything."""
 
+import asyncio
 import base64
 import socket
 
@@ -19,17 +20,25 @@ pytestmark = [
 ]
 
 
-@pytest.fixture(params=[None, KEY], ids=["plain", "encrypted"])
-async def cluster(request, tmp_path):
-    made = Cluster(tmp_path, request.param)
+async def in_new_cluster(scenario, directory, key):
+    directory.mkdir()
+    cluster = Cluster(directory, key)
     try:
-        await made.form()
-        yield made
+        await cluster.form()
+        await scenario(cluster)
     finally:
-        await made.end()
+        await cluster.end()
 
 
-async def test_one_life_together(cluster):
+async def test_mixed_pools_agree(tmp_path):
+    """The three pools run at the same time, because each mostly waits for gossip timers."""
+    async with asyncio.TaskGroup() as group:
+        group.create_task(in_new_cluster(lifecycle, tmp_path / "plain", None))
+        group.create_task(in_new_cluster(lifecycle, tmp_path / "encrypted", KEY))
+        group.create_task(in_new_cluster(key_rotation, tmp_path / "rotated", KEY))
+
+
+async def lifecycle(cluster):
     s0, s1, s2 = cluster.serfs
     l0, l1, l2 = cluster.pools
 
@@ -61,7 +70,7 @@ async def test_one_life_together(cluster):
     expected["l0"] = expected["s0"] = ("alive", "who=changed")
     await cluster.agree(expected)
 
-    # who is alive refutes what is said of it
+    # a live member refutes a suspicion
     before = {name: l0._serf.swim.peers.by_name[name].incarnation for name in ("s1", "l1")}
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as forger:
         for name, incarnation in before.items():
@@ -82,7 +91,7 @@ async def test_one_life_together(cluster):
     # distances, seen from both sides
     await eventually(lambda: l0.rtt("s1"), within=PATIENCE)
     assert 0 < l0.rtt("s1") < 0.1
-    await eventually(lambda: tells_rtt(s1, "l0"), within=PATIENCE)
+    await eventually(lambda: has_rtt(s1, "l0"), within=PATIENCE)
 
     # leaving, both ways
     await l2.leave()
@@ -96,9 +105,9 @@ async def test_one_life_together(cluster):
     expected["l1"], expected["s1"] = ("failed", "who=l1"), ("failed", "who=s1")
     await cluster.agree(expected, without=("l1", "l2", "s1", "s2"))
 
-    # and being forced out
+    # force-leave, both ways
     await l0.force_leave("s1")
-    assert "" in await s0.run("force-leave", "l1")
+    await s0.run("force-leave", "l1")
     expected["l1"], expected["s1"] = ("left", "who=l1"), ("left", "who=s1")
     await cluster.agree(expected, without=("l1", "l2", "s1", "s2"))
 
@@ -118,12 +127,11 @@ async def removes_key(agent, key):
     return "Successfully removed key" in await agent.run("keys", "-remove", key)
 
 
-async def tells_rtt(agent, name):
+async def has_rtt(agent, name):
     return "Estimated" in await agent.run("rtt", name)
 
 
-@pytest.mark.parametrize("cluster", [KEY], indirect=True, ids=["encrypted"])
-async def test_a_key_is_rotated_while_everybody_talks(cluster):
+async def key_rotation(cluster):
     s0 = cluster.serfs[0]
     pool = cluster.pools[0]
     for step in (pool.install_key, pool.use_key):

@@ -20,16 +20,8 @@ KEY = b"0123456789abcdef" * 2
 PATIENCE = 45.0
 """Seconds that anything may take; failures are found in about six."""
 
-# what `serf agent -profile local` uses
-LOCAL = PoolConfig(
-    probe_timeout=0.2,
-    gossip_interval=0.1,
-    suspicion_mult=3,
-    push_pull_interval=15.0,
-    stream_timeout=1.0,
-    leave_propagate_delay=1.0,
-    compress=True,  # what Serf must understand, should anybody turn it on
-)
+LAN = PoolConfig(leave_propagate_delay=1.0, compress=True)
+"""What `serf agent -profile lan` uses, and compression, which Serf must understand."""
 
 
 class SerfAgent:
@@ -44,7 +36,7 @@ class SerfAgent:
         self._heard.touch()
         command = [
             SERF, "agent", "-node", name, "-bind", self.address, "-rpc-addr", self._rpc,
-            "-profile", "local", "-tag", f"who={name}", "-log-level", "debug",
+            "-profile", "lan", "-tag", f"who={name}", "-log-level", "debug",
             "-event-handler", f"user=echo $SERF_USER_EVENT >> {self._heard}",
         ]  # fmt: skip
         if key is not None:
@@ -82,7 +74,7 @@ class Cluster:
         self.events = {f"l{number}": [] for number in range(3)}
         self.pools = [
             Pool(
-                LOCAL,
+                LAN,
                 system_runtime(),
                 name=name,
                 tags={"who": name},
@@ -142,5 +134,5 @@ async def joined(agent):
 
 
 async def all_acknowledge(agent):
-    # Serf's local profile sends each message twice only: gossip may miss somebody, so ask again
+    # gossip may miss a member, so the caller asks again
     return "Total Acks: 6" in await agent.run("query", "-timeout=2s", "anybody")

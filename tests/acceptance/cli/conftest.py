@@ -19,6 +19,8 @@ from support.cli_output import Outcome, masked, shown
 from acceptance import consul, processes
 from lictor.cli.main import run
 
+FAST_ELECTION = "performance { raft_multiplier = 1 }\n"
+
 
 @pytest.fixture(scope="session")
 def key():
@@ -27,14 +29,14 @@ def key():
 
 @pytest.fixture(scope="session")
 def address(tmp_path_factory, key):
-    with consul.server(tmp_path_factory.mktemp("consul"), key=key) as where:
+    with consul.server(tmp_path_factory.mktemp("consul"), key=key, more=FAST_ELECTION) as where:
         yield where
 
 
 @pytest.fixture(scope="session")
 def guarded(tmp_path_factory, key):
     """A server with ACLs; the value is its address and a token that may do everything."""
-    acl = 'acl { enabled = true default_policy = "deny" }'
+    acl = FAST_ELECTION + 'acl { enabled = true default_policy = "deny" }'
     with consul.server(tmp_path_factory.mktemp("guarded"), key=key, more=acl) as where:
         made = subprocess.check_output(
             [consul.BINARY, "acl", "bootstrap", f"-http-addr={where}"], text=True
