@@ -316,7 +316,7 @@ FOREIGN = re.compile(
     ),
     re.IGNORECASE,
 )
-"""Where somebody happened to work, and on which errand: no business of a reader."""
+"""Machine paths and words of a workplace, which mean nothing to a reader."""
 
 
 def test_no_word_of_the_workplace_is_in_the_project():

@@ -36,7 +36,7 @@ def test_they_share_it_in_a_world_where_the_leader_crashes(example):
     assert example["simulated"](1) == example["simulated"](1)
 
 
-def test_what_the_page_says_of_worlds_is_there():
+def test_the_documented_simulation_api_exists():
     text = PAGE.read_text()
     with World() as world:
         host = world.host("a")

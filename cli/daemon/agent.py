@@ -172,7 +172,7 @@ class RunningAgent:
             server=server,
             node_id=self.node_id,
             wan=wan,
-            hear=self.host.handle_event,
+            on_event=self.host.handle_event,
             resized=self.host.resize,
             met_server=self.host.server_joined,
             metrics=self.port.metrics,

@@ -107,7 +107,7 @@ async def _serve(address: AgentAddress, plan: Plan, runtime: Runtime, logger: Ac
             _publisher(supervisor, logger),
             bounds=Bounds(drain_timeout=plan.drain_timeout),
             fail_closed_after=plan.fail_closed_after,
-            said=_log_agent_status,
+            on_status=_log_agent_status,
             load_keys=lambda provider: load_key_set(provider, runtime.disk),
         )
         admin = await serve_admin(plan.admin, feed, supervisor) if plan.admin else None

@@ -76,11 +76,11 @@ def _ready(feed: ConfigWatcher, supervisor: Supervisor) -> tuple[HTTPStatus, str
         "Restarts": supervisor.restarts,
         "Workers": {
             str(number): {
-                "Version": heard.version,
-                "Listening": {name: str(at) for name, at in heard.listening.items()},
-                "Failing": heard.failing,
+                "Version": configured.version,
+                "Listening": {name: str(at) for name, at in configured.listening.items()},
+                "Failing": configured.failing,
             }
-            for number, heard in supervisor.heard.items()
+            for number, configured in supervisor.configured.items()
         },
     }
     content = msgspec.json.format(msgspec.json.encode(body)) + b"\n"

@@ -86,7 +86,7 @@ class MeshState:
             self._take,
             bounds=bounds,
             fail_closed_after=fail_closed_after,
-            said=_log_watch,
+            on_status=_log_watch,
             load_keys=lambda provider: load_key_set(provider, runtime.disk),
         )
 

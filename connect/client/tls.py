@@ -39,7 +39,7 @@ class AuthorizedStream(ssl.SSLObject):
     """Returns the peer's identity, or raises :class:`Unwelcome`."""
     peer: ServiceIdentity | None = None
     """``None`` until the handshake completes."""
-    greet: Callable[[], None] = staticmethod(lambda: None)
+    check_client_hello: Callable[[], None] = staticmethod(lambda: None)
     """Raises if the ClientHello is incomplete or offers no supported protocol."""
     revoked: str = ""
     """The reason for revocation; empty if not revoked."""
@@ -54,8 +54,8 @@ class AuthorizedStream(ssl.SSLObject):
             Unwelcome: the peer is not authorized.
             ssl.SSLError: the handshake failed, or needs more bytes.
         """
-        self.greet()
-        self.greet = lambda: None
+        self.check_client_hello()
+        self.check_client_hello = lambda: None
         super().do_handshake()
         self.peer = self.verify(self)
 
@@ -103,7 +103,7 @@ class _AuthorizingContext(ssl.SSLContext):
         assert isinstance(stream, AuthorizedStream)
         stream.verify = self.verify
         if server_side:
-            stream.greet = partial(check_hello, incoming, outgoing)
+            stream.check_client_hello = partial(check_hello, incoming, outgoing)
         return stream
 
     @override

@@ -111,7 +111,7 @@ class ConfigWatcher:
         *,
         bounds: Bounds | None = None,
         fail_closed_after: float = FAIL_CLOSED_AFTER,
-        said: Callable[[str, AgentFailure | None], None] = lambda _, __: None,
+        on_status: Callable[[str, AgentFailure | None], None] = lambda _, __: None,
         load_keys: LoadKeys | None = None,
         default_allow: bool | None = None,
         built_in: bool = True,
@@ -123,7 +123,7 @@ class ConfigWatcher:
         self._publish = publish
         self._bounds = bounds or Bounds()
         self._fail_closed_after = fail_closed_after
-        self._said = said
+        self._on_status = on_status
         """Called when a watch starts failing, and with ``None`` when it recovers."""
         self._responses = AgentResponses(spec=None if isinstance(proxy, str) else proxy)
         self._responses.default_allow = default_allow
@@ -294,14 +294,14 @@ class ConfigWatcher:
             on_reply(reply)
             self._unanswered.discard(question)
             if self._failing.pop(question, None) is not None:
-                self._said(question.path, None)
+                self._on_status(question.path, None)
             if question == self._rules:
                 self._stale_since = None
             self._changed.set()
 
         def failed(failure: AgentFailure) -> None:
             if question not in self._failing:
-                self._said(question.path, failure)
+                self._on_status(question.path, failure)
                 self._changed.set()
             self._failing[question] = failure
             if question == self._rules and self._stale_since is None:
@@ -349,7 +349,7 @@ class ConfigWatcher:
         now = {f"keys of jwt-provider {name}": why for name, why in self._key_sets.failing.items()}
         self._keys_failing = now
         for what in sorted(before.keys() ^ now.keys()):
-            self._said(what, AgentFailure(now[what]) if what in now else None)
+            self._on_status(what, AgentFailure(now[what]) if what in now else None)
         self._changed.set()
 
     def _on_topology(self, reply: Reply) -> None:
@@ -392,12 +392,12 @@ class ConfigWatcher:
                 allow = await self._default_allow()
             except AgentFailure as failure:
                 if not failing:
-                    self._said(DEFAULT, failure)
+                    self._on_status(DEFAULT, failure)
                 failing = True
                 await self._clock.sleep(MAX_BACKOFF)
                 continue
             if failing:
-                self._said(DEFAULT, None)
+                self._on_status(DEFAULT, None)
             failing = False
             if allow is not None and allow != self._responses.default_allow:
                 self._responses.default_allow = allow

@@ -94,7 +94,7 @@ class SnapshotFetch:
         try:
             while True:
                 received.clear()
-                if stream.greeted:
+                if stream.established:
                     stream.send(control_frame(Fetch(self._header, self._offset)))
                     until = self._clock.now() + FETCH_TIMEOUT
                     if not await self._clock.wait(received, until=until):

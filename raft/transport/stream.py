@@ -44,7 +44,7 @@ class Stream(asyncio.Protocol):
         self.transport: asyncio.Transport | None = None
         self.closed = False
         """Whether input is ignored."""
-        self.greeted = False
+        self.established = False
         self.accepting: InboundHandshake | None = None
         """The handshake state of an accepted stream."""
         self.peer = 0
@@ -105,7 +105,7 @@ class Stream(asyncio.Protocol):
         at = 0
         while len(buffer) - at >= HEAD.size and len(frames) < FRAMES_PER_STEP:
             length, version, kind = HEAD.unpack_from(buffer, at)
-            limit = FRAME_LIMIT if self.greeted else HANDSHAKE_FRAME_LIMIT
+            limit = FRAME_LIMIT if self.established else HANDSHAKE_FRAME_LIMIT
             if not 2 <= length <= limit or version != VERSION:
                 detail = f"a frame of {length} bytes and version {version}"
                 self.refuse(Rejected(Reason.MALFORMED, detail))
@@ -130,16 +130,16 @@ class Stream(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self.error = exc
         self._buffer.clear()
-        self.greeted = False
+        self.established = False
         self.transport = None  # to write to it now would raise in uvloop
         if self._arrival is not None:
             self._arrival.leave()
         self._on_lost(self)
 
-    def greet(self, peer: int) -> None:
+    def establish(self, peer: int) -> None:
         """Complete the handshake with ``peer``."""
         self.peer = peer
-        self.greeted = True
+        self.established = True
         if self._arrival is not None:
             self._arrival.welcome()
 
@@ -163,7 +163,7 @@ class Stream(asyncio.Protocol):
     def close(self) -> None:
         """Stop reading, and close after what was written is sent."""
         self.closed = True
-        self.greeted = False
+        self.established = False
         self._buffer.clear()
         if self.transport is not None:
             close_gracefully(self.transport)

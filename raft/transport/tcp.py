@@ -207,13 +207,13 @@ class PeerTransport:
         answered = asyncio.Event()
 
         def frames(stream: Stream, received: Frames) -> None:
-            if not stream.greeted and self._on_answer(stream, opening, received.pop(0)):
+            if not stream.established and self._on_answer(stream, opening, received.pop(0)):
                 answered.set()
-            if received and stream.greeted and on_frames is not None:
+            if received and stream.established and on_frames is not None:
                 on_frames(stream, received)
 
         def gone(stream: Stream) -> None:
-            stream.greeted = False
+            stream.established = False
             self._streams.pop(stream, None)
             lost.set()
             answered.set()
@@ -231,10 +231,10 @@ class PeerTransport:
         try:
             await self._clock.wait(answered, until=self._clock.now() + CONNECT_TIMEOUT)
         finally:
-            if not stream.greeted:
+            if not stream.established:
                 self._log_tls_failure(peer, stream.error)
                 stream.close()
-        return stream if stream.greeted else None
+        return stream if stream.established else None
 
     def _log_tls_failure(self, peer: int, error: Exception | None) -> None:
         """Log a TLS failure, the only connection error that needs an operator."""
@@ -260,7 +260,7 @@ class PeerTransport:
             stream.send(control_frame(reply))
             return False
         self._arrivals.refusals.forget(where)
-        stream.greet(stream.peer)
+        stream.establish(stream.peer)
         return True
 
     # -- receiving -----------------------------------------------------------------------------
@@ -271,7 +271,7 @@ class PeerTransport:
             for kind, payload in frames:
                 if stream.closed:
                     return
-                if not stream.greeted:
+                if not stream.established:
                     self._on_handshake(stream, decode_control(kind, payload))
                 elif kind == MESSAGE:
                     messages.append(self._message(stream, payload))
@@ -295,7 +295,7 @@ class PeerTransport:
             hello = stream.accepting.hello
             assert hello is not None
             self._admit(hello.sender, stream)
-            stream.greet(hello.sender)
+            stream.establish(hello.sender)
             receiver.introduce(hello.sender, hello.address)
             if hello.sender in self._links:
                 self._links[hello.sender].nudge.set()

@@ -22,9 +22,9 @@ MAX_SIZE: Final = 64 * 1024
 
 def fingerprint(service: AgentService) -> str:
     """The hash of all of ``service`` but its content hash."""
-    said = encode_json(service)
-    if len(said) > MAX_SIZE:
-        return blake2b(said, digest_size=8).hexdigest()
+    encoded = encode_json(service)
+    if len(encoded) > MAX_SIZE:
+        return blake2b(encoded, digest_size=8).hexdigest()
     places = {
         name: GoStruct("ServiceAddress", {"Address": place.address, "Port": place.port})
         for name, place in (service.tagged_addresses or {}).items()
@@ -78,12 +78,12 @@ def _proxy(proxy: AgentProxy) -> GoStruct:
         fields["EnvoyExtensions"] = _as_json(msgspec.to_builtins(proxy.envoy_extensions))
     if proxy.access_logs is not None:
         fields["AccessLogs"] = _as_json(msgspec.to_builtins(proxy.access_logs))
-    if (said := proxy.transparent_proxy) is not None:
+    if (encoded := proxy.transparent_proxy) is not None:
         fields["TransparentProxy"] = GoStruct(
             "TransparentProxyConfig",
             {
-                "OutboundListenerPort": said.outbound_listener_port,
-                "DialedDirectly": said.dialed_directly,
+                "OutboundListenerPort": encoded.outbound_listener_port,
+                "DialedDirectly": encoded.dialed_directly,
             },
         )
     return GoStruct("AgentServiceConnectProxyConfig", fields)

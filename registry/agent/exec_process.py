@@ -80,11 +80,11 @@ def _follow(command: Sequence[str], give: Give) -> int:
         return NOT_STARTED
     with process:
         output = process.stdout
-        heard = True
+        had_output = True
         while output is not None and (data := os.read(output.fileno(), CHUNK_BYTES)):
-            if heard:
+            if had_output:
                 try:
                     give(data)
                 except (CancelledError, RuntimeError):  # the agent stops; the command goes on
-                    heard = False
+                    had_output = False
     return max(process.returncode, KILLED)

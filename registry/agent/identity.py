@@ -79,5 +79,5 @@ def configured_definitions(
     config: AgentConfig,
 ) -> tuple[list[ServiceDefinition], list[CheckDefinition]]:
     """The services and checks in ``config``; raises InvalidConfig for a malformed one."""
-    services = [from_file(said, ServiceDefinition) for said in config.services]
-    return services, [from_file(said, CheckDefinition) for said in config.checks]
+    services = [from_file(definition, ServiceDefinition) for definition in config.services]
+    return services, [from_file(definition, CheckDefinition) for definition in config.checks]

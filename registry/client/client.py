@@ -115,9 +115,8 @@ class RemoteServers(WriteAPI):
 
     ``servers`` lists the live servers, ``agents`` counts all cluster members, and ``node`` is this
     agent's name. ``hold``: seconds that a request waits for a server that can serve it; with
-    ``insists``, even while none is reachable. ``judged``: whether ACLs are enabled. ``shown`` maps
-    a
-    token to the one that is sent. ``limiter`` is charged for each call and read, even a cached one.
+    ``insists``, even while none is reachable. ``shown`` maps a token to the one that is sent.
+    ``limiter`` is charged for each call and read, even a cached one.
     """
 
     def __init__(
@@ -129,7 +128,7 @@ class RemoteServers(WriteAPI):
         hold: float,
         agents: Callable[[], int] = lambda: 1,
         insists: bool = True,
-        judged: bool = False,
+        acls_enabled: bool = False,
         forwarded_token: Callable[[str], str] = lambda secret: secret,
         limiter: RateLimiter | None = None,
         node: str = "",
@@ -142,7 +141,7 @@ class RemoteServers(WriteAPI):
         self._servers = servers
         self._callers = callers
         self._hold = hold
-        self._acls_enabled = judged
+        self._acls_enabled = acls_enabled
         self.forwarded_token = forwarded_token
         rng = Random(runtime.rng.getrandbits(64))  # noqa: S311 - spreads load, no secret
         self._rotation = ServerList(rng)

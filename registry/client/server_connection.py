@@ -211,9 +211,9 @@ class ServerConnection:
                     self.leave(caller)
                 raise raised(outcome)
             if attachment == self._attachment:  # else it says nothing about the new connection
-                heard = self._take(outcome, at)
-                if heard is not None:
-                    self.copies.prove(begun, heard.as_of)
+                fence = self._take(outcome, at)
+                if fence is not None:
+                    self.copies.prove(begun, fence.as_of)
                 return
 
     async def _asked(self, caller: Caller, fence: Fence) -> Outcome:
@@ -236,9 +236,9 @@ class ServerConnection:
     def _take(self, outcome: Outcome, at: float) -> FenceResult | None:
         if not isinstance(outcome, Returned):
             return None
-        heard: FenceResult = result_of(outcome, FenceResult)
-        self.record_status(known_leader=heard.known_leader, last_contact=heard.last_contact, at=at)
-        return heard
+        fence: FenceResult = result_of(outcome, FenceResult)
+        self.record_status(known_leader=fence.known_leader, last_contact=fence.last_contact, at=at)
+        return fence
 
     # -- the connection ---------------------------------------------------------------------------
 
@@ -381,9 +381,9 @@ class ServerConnection:
 
     async def _await_reply(self, answered: asyncio.Event, caller: Caller) -> bool:
         """Whether a ping is answered in time. A large response in transit extends the time."""
-        heard = -1
-        while caller.heard != heard:
-            heard = caller.heard
+        reads_received = -1
+        while caller.reads_received != reads_received:
+            reads_received = caller.reads_received
             if await self._clock.wait(answered, until=self._clock.now() + PING_TIMEOUT):
                 return True
             if not caller.is_receiving:
@@ -399,8 +399,8 @@ class ServerConnection:
 def unreachable(address: str, error: OSError) -> str:
     """Consul's error text for a server that cannot be dialed."""
     host, _, port = address.rpartition(":")
-    said = dial_failed(host.strip("[]"), int(port), error)
-    return f"rpc error getting client: failed to get conn: {said}"
+    reason = dial_failed(host.strip("[]"), int(port), error)
+    return f"rpc error getting client: failed to get conn: {reason}"
 
 
 def retrieve_exception(done: asyncio.Future[Any]) -> None:

@@ -91,14 +91,14 @@ def _is_same(one: Answer, other: Answer) -> bool:
 class Subscriptions:
     """The copies of one agent.
 
-    ``lost`` is called when the connection ends, ``heard`` with every update.
+    ``lost`` is called when the connection ends, ``on_update`` with every update.
     """
 
     def __init__(
         self,
         clock: Clock,
         lost: Callable[[Caller], None],
-        heard: Callable[[Reading], None],
+        on_update: Callable[[Reading], None],
         *,
         max_copies: int = MAX_COPIES,
         max_bytes: int = MAX_BYTES,
@@ -111,7 +111,7 @@ class Subscriptions:
         """Number of watches started."""
         self._clock = clock
         self._lost = lost
-        self._heard = heard
+        self._on_update = on_update
         self._caller: Caller | None = None
         self._copies: OrderedDict[Question, _Copy] = OrderedDict()
         self._unproven: dict[_Copy, None] = {}
@@ -269,7 +269,7 @@ class Subscriptions:
     def _take(self, copy: _Copy, reading: Reading) -> None:
         """Store the update ``reading``."""
         self.changes += 1
-        self._heard(reading)
+        self._on_update(reading)
         old = copy.answer
         wanted = copy.is_wanted
         answer = answer_of(copy.question, reading, self.owner)

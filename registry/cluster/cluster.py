@@ -92,16 +92,16 @@ class Cluster:
         server: Server | None,
         node_id: str,
         wan: Pool | None = None,
-        hear: Callable[[UserEvent], None] = lambda _: None,
+        on_event: Callable[[UserEvent], None] = lambda _: None,
         resized: Callable[[int], None] = lambda _: None,
         met_server: Callable[[], None] = lambda: None,
         metrics: CollectorRegistry | None = None,
     ) -> None:
-        """Callbacks: ``hear`` gets each LAN user event, and ``resized`` the LAN's member count.
+        """Callbacks: ``on_event`` gets each LAN user event, and ``resized`` the LAN's member count.
 
         ``met_server`` is called when a server joins.
         """
-        self._hear = hear
+        self._on_user_event = on_event
         self._resized = resized
         self._met_server = met_server
         self._config = config
@@ -148,7 +148,7 @@ class Cluster:
     def receive(self, event: Event) -> None:
         """Handle an event of the LAN pool."""
         if isinstance(event, UserEvent):
-            self._hear(event)
+            self._on_user_event(event)
             return
         if isinstance(event, MemberEvent):
             member = event.member

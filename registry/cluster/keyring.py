@@ -124,5 +124,5 @@ def _failures(ring: KeyringPool, report: KeyringReport) -> list[str]:
     failure = report.failure()
     if failure is None:
         return []
-    told = [f"{name}: {message}" for name, message in sorted(report.messages.items())]
-    return [f"{ring.title} error: {failure}", *told]
+    messages = [f"{name}: {message}" for name, message in sorted(report.messages.items())]
+    return [f"{ring.title} error: {failure}", *messages]

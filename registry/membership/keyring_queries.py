@@ -123,8 +123,8 @@ def has_changed_keys(name: str, answer: bytes) -> bool:
     """Whether the internal query ``name`` changed the keyring, according to ``answer``."""
     if name not in KEY_QUERIES or name == LIST:
         return False
-    said = decode(answer)
-    return isinstance(said, KeyResponse) and said.result
+    decoded = decode(answer)
+    return isinstance(decoded, KeyResponse) and decoded.result
 
 
 def write_failed_response(error: OSError) -> bytes:

@@ -235,10 +235,10 @@ class Pool:
             return
         serf, driver = self._serf, self._running
         self._left = True
-        heard = asyncio.Event()
-        serf.intend_to_leave(now=self._now(), done=heard.set)
+        announced = asyncio.Event()
+        serf.intend_to_leave(now=self._now(), done=announced.set)
         driver.flush()
-        await self._wait(heard, self._config.broadcast_timeout)
+        await self._wait(announced, self._config.broadcast_timeout)
         gone = asyncio.Event()
         alone = not serf.swim.has_others()
         serf.swim.leave(now=self._now(), done=gone.set)

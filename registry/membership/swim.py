@@ -121,7 +121,7 @@ class Swim:
             more=delegate.get_broadcasts,
             wake=self.wake,
         )
-        self.beliefs = MemberStates(
+        self.member_states = MemberStates(
             config,
             self.own,
             self.peers,
@@ -137,7 +137,7 @@ class Swim:
             self._timers,
             own=self.own,
             acked=delegate.acked,
-            suspect=self.beliefs.suspect,
+            suspect=self.member_states.suspect,
         )
 
     # -- time ----------------------------------------------------------------------------------
@@ -231,11 +231,11 @@ class Swim:
             case Nack():
                 self.prober.receive_nack(message)
             case Suspect():
-                self.beliefs.suspect(message, now)
+                self.member_states.suspect(message, now)
             case Alive():
-                self.beliefs.alive(message, now)
+                self.member_states.alive(message, now)
             case Dead():
-                self.beliefs.dead(message, now)
+                self.member_states.dead(message, now)
             case _:
                 self.outbox.effects.append(Dropped("unknown type"))
 
@@ -290,12 +290,12 @@ class Swim:
             alive = Alive(
                 state.incarnation, state.name, state.addr, state.port, state.meta, state.vsn
             )
-            self.beliefs.alive(alive, now)
+            self.member_states.alive(alive, now)
         elif state.state == State.LEFT:
-            self.beliefs.dead(Dead(state.incarnation, state.name, state.name), now)
+            self.member_states.dead(Dead(state.incarnation, state.name, state.name), now)
         elif state.state in (State.SUSPECT, State.DEAD):
             # members reported dead are only suspected, so that they can refute
-            self.beliefs.suspect(Suspect(state.incarnation, state.name, self.own.name), now)
+            self.member_states.suspect(Suspect(state.incarnation, state.name, self.own.name), now)
         else:
             raise MalformedMessage("wrong state", str(state.state))
 
@@ -343,7 +343,7 @@ class Swim:
     def leave(self, *, now: float, done: Done) -> None:
         """Broadcast that we leave; ``done`` is called after the last transmission."""
         self._now = now
-        self.beliefs.leaving = True
+        self.member_states.leaving = True
         if not self.has_others():
             done()
         own = self.own

@@ -136,7 +136,7 @@ class Caller(_Framed):
         self.refusal: Rejected | None = None
         """Why the handshake failed."""
         self.lost = False
-        self.heard = 0
+        self.reads_received = 0
         """Count of reads from the socket, for liveness detection."""
 
     @property
@@ -161,7 +161,7 @@ class Caller(_Framed):
 
     @override
     def data_received(self, data: bytes) -> None:
-        self.heard += 1
+        self.reads_received += 1
         self._buffer += data
         try:
             while (found := self._next_frame()) is not None:
@@ -242,10 +242,10 @@ class Caller(_Framed):
             done.set_result(outcome)
 
     def _answer(self, call_id: int, payload: bytes) -> None:
-        said = self._opening.answer(decode_handshake(call_id, payload))
-        if said is not None:
+        reply = self._opening.answer(decode_handshake(call_id, payload))
+        if reply is not None:
             assert self.transport is not None
-            self.transport.write(handshake_frame(said))
+            self.transport.write(handshake_frame(reply))
             return
         self.handshake_done = True
         self.settled.set()

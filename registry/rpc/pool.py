@@ -80,16 +80,16 @@ class ConnectionPool:
 
         A frozen or partitioned host does not close its connections.
         """
-        heard = -1
+        reads_received = -1
         while caller.has_pending_calls and not caller.lost:
-            if caller.heard == heard:
+            if caller.reads_received == reads_received:
                 caller.ping()
                 await self._clock.sleep(PING_TIMEOUT)
-                if caller.heard == heard and not caller.lost:
+                if caller.reads_received == reads_received and not caller.lost:
                     log.warning("server stopped responding", server=address)
                     caller.abort()
                     break
-            heard = caller.heard
+            reads_received = caller.reads_received
             await self._clock.sleep(PING_AFTER)
         del self._watches[caller]  # at once: the next call needs another one
 

@@ -1,4 +1,4 @@
-"""Tokens, policies, roles and what belongs to them, as whoever may do everything sees them."""
+"""Cases for tokens, policies, roles and related objects, sent with a management token."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is asked of agents with ACLs, by whom; data for whoever compares two of them."""
+"""The requests and tokens of the ACL matrix, which compares two agents."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ TOKENS: Final[dict[str, dict[str, Any]]] = {
     "node": {"NodeIdentities": [{"NodeName": "n1", "Datacenter": "dc1"}]},
     **{name: {"Policies": [{"Name": name}]} for name in POLICIES},
 }
-"""Who asks, besides nobody and a stranger."""
+"""The callers, besides the anonymous and an unknown token."""
 
 SECRETS: Final = {
     "anonymous": "",
@@ -407,7 +407,7 @@ STATUS_ALONE: Final = frozenset(
         "/debug/pprof/cmdline",
     }
 )
-"""What is told of the agent itself, and so is never the same."""
+"""Details of the agent itself, which always differ."""
 
 MADE_ANEW: Final = (
     "/v1/catalog/deregister",

@@ -133,7 +133,7 @@ def _dechunked(body: bytes) -> bytes:
 
 
 class Masks:
-    """Numbers what one agent made up."""
+    """Numbers the values that one agent generated."""
 
     def __init__(self, *, free_indexes: bool) -> None:
         self.kept: dict[str, str] = {}
@@ -146,7 +146,7 @@ class Masks:
         return names.setdefault(value.lower(), f"<{kind} {len(names) + 1}>")
 
     def text(self, text: str) -> str:
-        """``text`` without what its agent made up."""
+        """``text`` without the values that its agent generated."""
         text = UUID.sub(lambda found: self.name("id", found.group()), text)
         text = FINGERPRINT.sub(lambda found: self.name("fingerprint", found.group()), text)
         text = INSTANT.sub("<instant>", text)
@@ -154,7 +154,7 @@ class Masks:
         return ADDRESS.sub("<address>", text)
 
     def value(self, value: Any, name: str = "") -> Any:
-        """A JSON value without what its agent made up; members stay in their order."""
+        """A JSON value without what its agent generated; members stay in their order."""
         if isinstance(value, dict):
             if value.get("Node") == OWN_NODE and "TaggedAddresses" in value:
                 # written once or twice while it starts

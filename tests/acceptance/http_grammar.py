@@ -1,6 +1,6 @@
 """Requests by a grammar of the whole API: every route, every member of every body, odd and plain.
 
-``http_cases_made_up`` asks what clients ask; this one asks what nobody would. Bodies are described
+``http_cases_generated`` has typical requests; this module has unusual ones. Bodies are described
 member by member, each with the values it may have, and most of them get one oddity at most, so that
 one refusal does not hide the next. The same seed makes the same stories.
 """

@@ -102,13 +102,13 @@ class Machine:
         run(*self.inside(), "ip", "neigh", "replace", other.address, "lladdr", NOWHERE,
             "dev", "eth0", "nud", "permanent")  # fmt: skip
 
-    def mend(self, other: Machine) -> None:
+    def heal(self, other: Machine) -> None:
         """Let everything go to ``other`` again."""
         subprocess.run(
             [*self.inside(), "ip", "neigh", "del", other.address, "dev", "eth0"],
             capture_output=True,
             timeout=20,
-            check=False,  # there may be nothing to mend
+            check=False,  # there may be no partition
         )
 
     def fill_disk(self) -> None:
@@ -164,13 +164,13 @@ class Site:
                 *seeds,
             ]
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         """Let everybody reach everybody."""
         if self.isolated:
             for one in self.machines:
                 for other in self.machines:
                     if one is not other:
-                        one.mend(other)
+                        one.heal(other)
 
     def end(self) -> None:
         for machine in self.machines:

@@ -5,7 +5,7 @@
 Servers are killed, stopped and continued, cut off, all of them restarted at once, and their disks
 fill up or damage the log; with ``--thorough`` operators move the leader, take servers out and bring
 them back, and restart them one by one, while others hold locks and move money
-(``acceptance.holders``).
+(``acceptance.lock_clients``).
 
 Afterwards what the clients saw must have been possible one operation at a time, every acknowledged
 write must be there, and a key's ModifyIndex must only have risen.
@@ -34,8 +34,8 @@ from pathlib import Path
 from support import damage
 from support.polling import attempts
 
-from acceptance.crowd import Crowd
-from acceptance.holders import Holders
+from acceptance.background_clients import Crowd
+from acceptance.lock_clients import Holders
 from acceptance.machines import Machine, Site, reexec
 from acceptance.processes import Agent, ProcessFailed
 from lictor.raft.simulation.linearizability import Act, Operation, Undecided, find_violation
@@ -187,7 +187,7 @@ class Nemesis:
         return self.site.machines
 
     def leader(self) -> Machine | None:
-        """Whom somebody takes for the leader."""
+        """The leader, as any server reports it."""
         for machine in self.rng.sample(self.machines, len(self.machines)):
             try:
                 answer = machine.agent.request("GET", "/v1/status/leader", timeout=1.0)
@@ -234,17 +234,17 @@ class Nemesis:
                 one.cut(other)
                 other.cut(one)
         time.sleep(self.rng.uniform(1.0, 3.0))
-        self.site.mend()
+        self.site.heal()
 
     def one_way(self) -> None:
         """One is heard by nobody, but hears; or the other way round."""
         one = self.victim()
-        deaf = self.rng.random() < 0.5
+        inbound = self.rng.random() < 0.5
         for other in self.machines:
             if other is not one:
-                other.cut(one) if deaf else one.cut(other)
+                other.cut(one) if inbound else one.cut(other)
         time.sleep(self.rng.uniform(1.0, 3.0))
-        self.site.mend()
+        self.site.heal()
 
     def fill_disk(self) -> None:
         """The server passes on what it is asked, and goes on when there is space; or is killed."""
@@ -421,7 +421,7 @@ def play(
             for _ in range(rounds):
                 for fault in nemesis.plan(thorough=thorough):
                     nemesis.strike(fault)
-            site.mend()
+            site.heal()
             settled(site)
             time.sleep(0.5)
         for agent in agents:

@@ -75,7 +75,7 @@ class Ports:
 
 
 _drawn: set[int] = set()
-"""Ports that somebody here was given, who may not listen yet."""
+"""Ports that this process has handed out, which may not be bound yet."""
 
 
 @cache

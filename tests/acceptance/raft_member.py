@@ -1,4 +1,4 @@
-"""A process with one member on real storage and a real network, told by lines on its input.
+"""A process with one member on real storage and a real network, controlled through its stdin.
 
 add ID HOST:PORT    make that one a voter          -> added
 load LABEL          propose for ever, while leader -> acked VALUE, each time

@@ -1,7 +1,7 @@
 """Requests that schemathesis makes up from the API's own description, bent towards the state.
 
 As they come, nearly all name a datacenter or a record that is not there, and are refused at the
-door. So a part of them gets real names, and is mixed with a body that makes sense.
+start. So a part of them gets real names, and is mixed with a body that makes sense.
 
 Invariants
     I1  No request makes an agent reach beyond loopback; scripts are not enabled in it.

@@ -1,4 +1,4 @@
-"""What an agent holds while made-up requests come: one of everything, and the way back to it."""
+"""An agent's state during generated requests: one object of each kind, and how to restore it."""
 
 from __future__ import annotations
 

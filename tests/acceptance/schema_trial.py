@@ -1,4 +1,4 @@
-"""Made-up requests to our agent, and a verdict on each; a real Consul beside it judges the 500s.
+"""Sends generated requests and classifies the responses; each 500 is compared with a real Consul.
 
 Consul refuses with 500 what its servers refuse, so that status alone says little. A surprise says
 ``internal error`` or nothing, ends the connection, or leaves a traceback: none may happen. Any
@@ -25,7 +25,7 @@ from acceptance.schema_state import MANAGEMENT, Furnished
 STREAMS = frozenset({"/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/lictor/stream"})
 NO_ANSWER = 0
 GONE = ("ConnectionRefusedError", "TimeoutError")
-"""How the silence of a process that has ended or hangs is told."""
+"""The placeholder for the response of a process that has ended or hangs."""
 
 NEWER_PARAMETERS = frozenset({"after", "merge-central-config", "pem", "servicename"})
 NEWER_MEMBERS = frozenset({"TemplatedPolicies", "Locality", "Permissions", "Targets", "BindVars"})

@@ -1,6 +1,6 @@
 """Who may see and do what, beside a real Consul: every endpoint, asked by many kinds of tokens.
 
-Compared are the status and every text that is told, not its form, which other tests compare. In
+The status and every text in the response are compared, not its form, which other tests cover. In
 the gate each request is asked at a server by a third of the tokens, in turn; ``make soak`` asks it
 by all, also at client agents and where what no rule speaks of is allowed.
 """
@@ -41,7 +41,6 @@ from lictor.registry.http.routing.datacenter import RPC_ERROR_PREFIX
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.xdist_group("acl-matrix"),
     pytest.mark.skipif(
         processes.consul_binary() is None,
         reason="no real Consul; see tests/acceptance/get_peers.sh",

@@ -14,14 +14,13 @@ pytestmark = pytest.mark.slow
 
 STORIES = [*acl_cases.STORIES, *acl_login_cases.STORIES]
 
-# whoever brings no token has the first one: so the agents can be watched as they start
+# the default token is the management token, so the agents can be polled as they start
 ours, theirs = sides(
     '-hcl=acl { enabled = true default_policy = "deny" '
     f'tokens {{ master = "{MANAGEMENT}" default = "{MANAGEMENT}" }} }}'
 )
 
 
-@pytest.mark.xdist_group("acl-oracle")
 @pytest.mark.parametrize("story", STORIES, ids=lambda story: story.name)
 def test_answers_as_consul_does(story: Story, ours: Agent, theirs: Agent) -> None:
     found = differences(story, ours.url, theirs.url)

@@ -350,7 +350,7 @@ async def both(consul_agent: Process):
 
 
 async def _synced_node(address: tuple[str, int], name: str) -> dict[str, Any]:
-    """The real one's node, once it has told the catalog all of it."""
+    """Consul's node, once it is fully synced to the catalog."""
     for _ in range(100):
         _, nodes = await asyncio.to_thread(_ask, address, "GET", "/v1/catalog/nodes", None)
         for node in nodes or ():  # other tests may have left some of theirs
@@ -369,7 +369,7 @@ def _clear(address: tuple[str, int]) -> None:
 
 
 @pytest.mark.slow
-async def test_services_are_judged_and_kept_alike(both: Both):
+async def test_services_are_validated_and_stored_as_by_consul(both: Both):
     for said in SERVICES:
         await both.same("PUT", SERVICE, {"Name": "agt-a", **said})
         await both.same("GET", "/v1/agent/services")
@@ -380,7 +380,7 @@ async def test_services_are_judged_and_kept_alike(both: Both):
 
 
 @pytest.mark.slow
-async def test_checks_are_judged_and_kept_alike(both: Both):
+async def test_checks_are_validated_and_stored_as_by_consul(both: Both):
     for said in CHECKS:
         await both.same("PUT", CHECK, {"Name": "agt-a", **said})
         await both.same("GET", "/v1/agent/checks")
@@ -395,7 +395,7 @@ async def test_a_life_of_registrations_goes_alike(both: Both):
 
 
 @pytest.mark.slow
-async def test_the_catalog_hears_of_it_alike(both: Both, consul_agent: Process):
+async def test_the_catalog_is_synced_as_by_consul(both: Both, consul_agent: Process):
     bodies = [
         {
             "Name": "agt-a",

@@ -12,7 +12,7 @@ from support.polling import wait_for, wait_for_more
 from support.process_cluster import Cluster, formed, named, put, refuse, voters
 
 from acceptance import processes
-from acceptance.crowd import Crowd
+from acceptance.background_clients import Crowd
 from acceptance.processes import Agent
 
 
@@ -169,7 +169,7 @@ def test_servers_join_and_leave(cluster: Cluster) -> None:
 
 
 def health(agent: Agent, service: str) -> list[str]:
-    """The nodes on which ``service`` passes, as ``agent`` tells it; empty while it cannot."""
+    """The nodes on which ``service`` passes, according to ``agent``; empty on an error."""
     answer = agent.request("GET", f"/v1/health/service/{service}?passing")
     return [row["Node"]["Node"] for row in answer.json()] if answer.status == 200 else []
 
@@ -202,7 +202,7 @@ def test_client_agents_serve_what_the_servers_hold(cluster: Cluster) -> None:
     wait_for("the dead client's service to fail", lambda: health(cluster.servers[0], "web") == [])
     client.launch()
     wait_for("its return", lambda: health(cluster.servers[0], "web") == ["c0"])
-    assert client.stop() == 0  # a client leaves when it is told to stop
+    assert client.stop() == 0  # a client leaves on SIGTERM
     wait_for("its departure", lambda: not in_catalog(cluster, "c0"))
 
 

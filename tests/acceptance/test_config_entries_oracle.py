@@ -14,7 +14,6 @@ pytestmark = pytest.mark.slow
 ours, theirs = sides("-hcl=connect { enabled = true }", ready=has_root)
 
 
-@pytest.mark.xdist_group("config-entries-oracle")
 @pytest.mark.parametrize("story", STORIES, ids=lambda story: story.name)
 def test_answers_as_consul_does(story: Story, ours: Agent, theirs: Agent) -> None:
     found = differences(story, ours.url, theirs.url)

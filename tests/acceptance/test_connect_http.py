@@ -132,7 +132,7 @@ def asked(connection, path, method="GET", body=None, **headers):
     return answer.status, answer.read()
 
 
-def test_who_calls_is_told_and_cannot_say_otherwise(local):
+def test_the_callers_identity_is_forwarded_and_cannot_be_forged(local):
     status, body = ask(local, "/a?b=1", **{"X-Forwarded-Client-Cert": "URI=spiffe://x/admin"})
     said = json.loads(body)
     assert (status, said["path"]) == (200, "/a?b=1")

@@ -77,7 +77,7 @@ def refused(mesh, way):
     )
 
 
-def test_who_is_allowed_gets_through_and_ends_are_passed_on(mesh):
+def test_an_allowed_caller_connects_and_half_closes_are_forwarded(mesh):
     content = bytes(range(256)) * 8192  # 2 MiB
     with dial(mesh.local["web>echo"]) as connected:
         sender = threading.Thread(
@@ -95,14 +95,14 @@ def test_a_half_closed_connection_still_answers(mesh):
     assert exchange(mesh.local["web>sink"], b"z" * 300_000) == b"300000"
 
 
-def test_who_is_denied_gets_nothing_and_the_application_sees_no_connection(mesh):
+def test_a_denied_caller_gets_nothing_and_the_application_sees_no_connection(mesh):
     before = mesh.apps["echo"].accepted
     assert outcome(mesh.local["rogue>echo"]) is None
     assert mesh.apps["echo"].accepted == before
     assert mesh.sidecars["echo"].counted("lictor_proxy_denials_total", 'source="rogue"') >= 1
 
 
-def test_not_even_a_service_that_speaks_first_is_heard_by_who_is_denied(mesh):
+def test_a_denied_caller_gets_nothing_from_a_server_first_protocol(mesh):
     with dial(mesh.local["web>greeter"]) as allowed:
         assert allowed.recv(100) == BANNER
     before = mesh.apps["greeter"].accepted
@@ -163,7 +163,7 @@ def test_workers_that_are_killed_are_replaced(mesh):
     assert not set(sidecar.workers()) & set(before)
 
 
-def test_who_is_told_to_end_lets_connections_end_first(mesh):
+def test_a_terminated_sidecar_drains_its_connections(mesh):
     name = "short"
     sidecar = mesh.serve(name, mesh.apps["echo"].port, "-drain-timeout=5s")
     local = free_port()
@@ -233,7 +233,7 @@ def test_a_new_root_and_new_leaves_break_no_connection(mesh):
 
 
 @pytest.mark.parametrize("who", ["another root", "no certificate"])
-def test_strangers_get_nothing_over_real_sockets(mesh, who):
+def test_untrusted_peers_get_nothing_over_real_sockets(mesh, who):
     before = mesh.apps["echo"].accepted
     leaf = another_root().leaf(uri("web")) if who == "another root" else None
     context = client_context(leaf, adjust=without_checks)
@@ -255,7 +255,7 @@ def test_plain_text_gets_nothing(mesh):
     assert mesh.apps["echo"].accepted == before
 
 
-def test_who_speaks_none_of_our_protocols_gets_nothing(mesh, tmp_path):
+def test_an_unknown_alpn_protocol_gets_nothing(mesh, tmp_path):
     leaf = mesh.agent.get("/v1/agent/connect/ca/leaf/web")
     shown = tmp_path / "leaf.pem"
     shown.write_text(leaf["PrivateKeyPEM"] + leaf["CertPEM"])

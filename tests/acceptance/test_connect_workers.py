@@ -165,7 +165,7 @@ def test_turns_come_out_even_but_for_one_of_each_worker(town, way):
     assert max(seen.values()) - min(seen.values()) <= WORKERS
 
 
-def test_who_has_failed_so_often_is_left_out_by_all(town):
+def test_an_endpoint_is_ejected_by_all_workers(town):
     failures = 0
     for _ in range(150):
         if ask(town.local["failing"], "/fail")[0] == 500:
@@ -182,7 +182,7 @@ def test_a_limit_of_one_connection_starves_no_worker(town):
     assert {ask(town.local["single"])[0] for _ in range(MANY)} == {200}
 
 
-def test_a_limit_of_connections_can_be_used_up_whoever_kept_them(town):
+def test_pooled_connections_of_any_worker_leave_the_limit_usable(town):
     for _ in range(5):
         with holding(town):
             begun = [begin(town.local["few"], "/held") for _ in range(6)]
@@ -214,7 +214,7 @@ def test_gauges_say_what_is_so_of_the_whole(town):
         web.until(lambda: web.counted(*gauge) == MANY, "all are counted, once")
 
 
-def test_where_it_listens_is_said_once(town):
+def test_a_listener_address_is_logged_once(town):
     assert town.web.log_path.read_text().count("listening") == len(UPSTREAMS) + 1
 
 
@@ -227,7 +227,7 @@ def test_a_denial_ends_the_connections_of_all(agent, town):
         api.until(lambda: all(outcome(town.local["plain"]) for _ in range(MANY)), "it is allowed")
 
 
-def test_who_is_killed_takes_only_its_own_connections_along(town):
+def test_a_killed_worker_drops_only_its_own_connections(town):
     web = town.web
     with connections(town.local["plain"]) as held:
         os.kill(web.workers()[0], signal.SIGKILL)
@@ -251,7 +251,7 @@ def test_a_port_that_is_left_to_the_kernel_is_one_port(town, host):
     assert sidecar.stop() == 0
 
 
-def test_all_are_drained_while_the_next_proxy_takes_the_port_and_all_flows_are_told(agent, town):
+def test_workers_drain_and_report_flows_while_the_next_proxy_takes_the_port(agent, town):
     public, local = free_port(), free_port()
     register(agent, "last", town.apps[0].port, public=public)
     old = town.start("-sidecar-for=last", "-drain-timeout=60s")

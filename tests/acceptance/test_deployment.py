@@ -35,7 +35,7 @@ class Launched(Agent):
 
 
 @pytest.mark.parametrize("abstract", [False, True])
-def test_the_unit_is_told_of_start_reload_and_stop(tmp_path, abstract):
+def test_systemd_is_notified_of_start_reload_and_stop(tmp_path, abstract):
     unit = configparser.ConfigParser(interpolation=None)
     unit.read(UNIT)
     service = unit["Service"]

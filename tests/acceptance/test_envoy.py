@@ -126,7 +126,7 @@ def test_a_deny_applies_to_an_open_connection(mesh):
     assert get(mesh.api).text == "RBAC: access denied"
 
 
-def test_a_denied_caller_hears_no_banner_and_the_application_is_not_dialed(mesh):
+def test_a_denied_caller_gets_no_banner_and_the_application_is_not_dialed(mesh):
     with dial(mesh.db) as open_before:
         assert open_before.recv(100) == BANNER
         intend(mesh.agent, "web", "db", "deny")

@@ -1,4 +1,4 @@
-"""``exec`` by Consul's tool and by ours, on Consul's agents and on ours: nobody can tell."""
+"""``exec`` gives the same results with either CLI, on Consul's agents and on ours."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ from acceptance.processes import Agent
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.xdist_group("exec"),
     pytest.mark.skipif(
         processes.consul_binary() is None,
         reason="no real Consul; see tests/acceptance/get_peers.sh",
@@ -26,7 +25,7 @@ ours, theirs = sides("-hcl=disable_remote_exec = false")
 
 
 def told(agent: Agent, tool: str, *words: str, script: bytes = b"") -> tuple[int, list[str]]:
-    """What the tool says, without order: a command's end may be told before its last output."""
+    """The CLI's output, unordered: a command's exit may be reported before its last output."""
     binary = processes.consul_binary()
     command = processes.lictor_command() if tool == "ours" else [str(binary)]
     for wait in (0.5, 5, 20):  # a busy machine may take longer than that to acknowledge
@@ -70,7 +69,7 @@ def test_a_command_is_run_by_either_tool_on_either_agent(
     assert agent.get("/v1/event/list") == []
 
 
-def test_an_agent_refuses_unless_it_is_told_otherwise(tmp_path) -> None:
+def test_an_agent_refuses_by_default(tmp_path) -> None:
     agent = processes.lictor(tmp_path / "agent", name="n1", arguments=["-log-level=info"])
     agent.start()
     try:

@@ -81,7 +81,7 @@ def test_an_agent_that_was_killed_comes_back_with_its_services_checks_and_their_
         wait_for("the fleet", lambda: known() == expected, seconds=20)
         before = agent.get("/v1/agent/checks")
         agent.kill()
-        # while it is gone, somebody takes its service out of the catalog
+        # while it is down, its service is removed from the catalog
         server.put("/v1/catalog/deregister", {"Node": "client-node", "ServiceID": "web"})
         assert known() == {}
         agent.restart()

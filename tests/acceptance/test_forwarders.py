@@ -26,7 +26,7 @@ from acceptance import processes
 from acceptance.processes import Agent, free_port
 from acceptance.programs import environment, find
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("forwarders")]
+pytestmark = pytest.mark.slow
 
 PAGE = ROOT / "docs" / "dns.md"
 

@@ -147,8 +147,8 @@ def world(tmp_path_factory):
         agent = xds_agent(directory / "dc1", shared)
         stack.callback(agent.kill)
         joining = ("-datacenter=dc2", f"-retry-join-wan=127.0.0.1:{agent.ports.serf_wan}")
-        abroad = xds_agent(directory / "dc2", shared, *joining, name="b")
-        stack.callback(abroad.kill)
+        remote = xds_agent(directory / "dc2", shared, *joining, name="b")
+        stack.callback(remote.kill)
         banner = stack.enter_context(application(greet)).port
         for name in ("web", "billing"):
             configure(agent, "service-defaults", name, Protocol="http")
@@ -160,7 +160,7 @@ def world(tmp_path_factory):
         configure(agent, "service-defaults", "rates", Protocol="http", Destination=outside)
         register(agent, "web", web_server(stack))
         register(agent, "db", banner)
-        register(abroad, "far", banner)
+        register(remote, "far", banner)
         external(agent, "billing", web_server(stack, CA.issue_cert("billing.test")))
         external(agent, "ledger", banner, Meta={"v": "2"})
         external(agent, "ledger", stack.enter_context(application()).port, "old", Meta={"v": "1"})
@@ -183,8 +183,8 @@ def world(tmp_path_factory):
             "door": gateway(agent, "ingress", "door", free_port()),
             "exit": gateway(agent, "terminating", "exit", ports.exit),
             "mesh1": gateway(agent, "mesh", "mesh1", ports.mesh1),
-            "mesh2": gateway(abroad, "mesh", "mesh2", ports.mesh2, f"-wan-address={wan}", *binds),
-            "far": Envoy(abroad, ["-sidecar-for=far"], directory),
+            "mesh2": gateway(remote, "mesh", "mesh2", ports.mesh2, f"-wan-address={wan}", *binds),
+            "far": Envoy(remote, ["-sidecar-for=far"], directory),
             **{
                 one: Envoy(agent, [f"-sidecar-for={one}"], directory)
                 for one in ("web", "db", "shop")
@@ -197,7 +197,7 @@ def world(tmp_path_factory):
         cron.start()
         for each in envoys.values():
             each.start()
-        yield SimpleNamespace(agent=agent, abroad=abroad, envoys=envoys, **vars(ports))
+        yield SimpleNamespace(agent=agent, remote=remote, envoys=envoys, **vars(ports))
 
 
 def get_tls(port, name, ca, host=""):
@@ -307,14 +307,14 @@ def test_mesh_gateways_carry_both_modes_and_intentions_still_apply(world):
     wait_for("both gateways", lambda: hops(world.far) == [1, 1], seconds=30)
     wait_for("only the remote gateway", lambda: hops(world.builtin_far) == [0, 1], seconds=30)
     assert world.envoys["mesh2"].stat(f"listener.*_{world.wan2}.downstream_cx_total") >= 2
-    intend(world.abroad, "shop", "far", "deny")
+    intend(world.remote, "shop", "far", "deny")
     until_banner(world.far, None)
     assert outcome(world.builtin_far, b"") == BANNER
 
 
 def test_every_gateway_accepts_its_configuration_and_reports_traffic(world):
     def problems():
-        found = streams(world.agent) | streams(world.abroad)
+        found = streams(world.agent) | streams(world.remote)
         assert found.keys() >= {"front", "door", "exit", "mesh1", "mesh2"}
         return [
             each

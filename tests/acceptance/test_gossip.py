@@ -19,7 +19,7 @@ from acceptance.gossip_cases import KEY, OTHER_KEY
 from acceptance.processes import Agent, Response, lictor_command
 from lictor.cli.main import run
 
-pytestmark = [pytest.mark.slow, pytest.mark.acceptance, pytest.mark.xdist_group("gossip")]
+pytestmark = [pytest.mark.slow, pytest.mark.acceptance]
 
 SECONDS = 30.0
 
@@ -135,7 +135,7 @@ def test_members_of_both_pools(pools, lictor):
     assert pools.client.get("/v1/agent/members?wan=1") is None
 
 
-def test_data_centres_are_known_to_every_agent(pools):
+def test_datacenters_are_known_to_every_agent(pools):
     for agent in pools.all:
         wait_for("both", lambda agent=agent: len(agent.get("/v1/catalog/datacenters")) == 2)
     assert pools.server.get("/v1/agent/self")["Stats"]["consul"]["known_datacenters"] == "2"
@@ -163,7 +163,7 @@ def test_the_wan_takes_servers_only(pools):
         assert "part of wrong datacenter" in refused.text
 
 
-def test_requests_for_another_data_centre_are_carried_out_there(pools):
+def test_requests_for_another_datacenter_are_forwarded(pools):
     wait_for("both", lambda: len(pools.client.get("/v1/catalog/datacenters")) == 2)
     for number, agent in enumerate((pools.server, pools.client)):
         key = f"/v1/kv/across/{number}"
@@ -191,7 +191,7 @@ def test_requests_for_another_data_centre_are_carried_out_there(pools):
     assert told == "rpc error making call: No path to datacenter"
 
 
-def test_prepared_queries_look_in_other_data_centres(pools):
+def test_prepared_queries_look_in_other_datacenters(pools):
     wait_for("both", lambda: len(pools.client.get("/v1/catalog/datacenters")) == 2)
     there = {"Node": "far", "Address": "10.1.0.1", "Service": {"Service": "abroad"}}
     pools.far.put("/v1/catalog/register", there)
@@ -220,7 +220,7 @@ ENDS = {
 """By name: the signal a client gets, its flags, how it ends and what the others take it for."""
 
 
-def test_a_client_leaves_unless_it_is_told_not_to(pools, tmp_path):
+def test_a_client_leaves_on_a_signal_unless_configured_not_to(pools, tmp_path):
     join = f"-join=127.0.0.1:{pools.server.ports.serf_lan}"
     arguments = [each for each in pools.client.arguments if "-retry-join" not in each]
     clients = {name: processes.lictor(tmp_path / name, name=name) for name in ENDS}
@@ -240,7 +240,7 @@ def test_a_client_leaves_unless_it_is_told_not_to(pools, tmp_path):
         wait_for("its status", lambda n=name, s=status: members(pools.server)[n] == s)
 
 
-def test_a_server_leaves_if_it_is_told_to_leave_when_it_ends(pools, tmp_path):
+def test_a_server_leaves_with_leave_on_terminate(pools, tmp_path):
     server = processes.lictor(tmp_path, name="s9")
     server.arguments = [
         *pools.server.arguments,
@@ -280,7 +280,7 @@ def test_an_agent_that_cannot_join_at_start_does_not_start(tmp_path):
 
 
 class Traffic:
-    """Somebody who fires an event through each agent in turn, until the block ends."""
+    """Fires an event through each agent in turn, until the block ends."""
 
     def __init__(self, agents: list[Agent]) -> None:
         self.agents = agents

@@ -13,7 +13,6 @@ from acceptance.gossip_cases import COORDINATES, ENCRYPTED, KEY, PLACED, PLAIN
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.acceptance,
-    pytest.mark.xdist_group("gossip-oracle"),
 ]
 
 MAKERS = {"ours": processes.lictor, "theirs": processes.consul}

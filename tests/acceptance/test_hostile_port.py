@@ -1,4 +1,4 @@
-"""A real server and everything strangers can do to its server port, all at once.
+"""A real server whose server port gets every kind of bad input at once, from unauthenticated peers.
 
 It goes on answering, and afterwards it is as it was: no stream, no memory, a handful of log lines.
 """
@@ -43,10 +43,10 @@ GROWTH = 16 * 1024 * 1024
 """Bytes that a server may keep of all this: allocators hold on to what they may use again."""
 
 KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
-GREETING = PREFACE + handshake_frame(Hello("dc1", 0, 0, ""))
+HANDSHAKE = PREFACE + handshake_frame(Hello("dc1", 0, 0, ""))
 
 
-class Strangers:
+class RawClients:
     """Connections to one port, from several addresses."""
 
     def __init__(self, port: int) -> None:
@@ -61,7 +61,7 @@ class Strangers:
         stream.connect(("127.0.0.1", self.port))
         return stream
 
-    def say(self, *words: bytes) -> None:
+    def send(self, *words: bytes) -> None:
         """Say it, one word after the other, and hang up."""
         with self.connect() as stream:
             try:
@@ -94,11 +94,11 @@ class Strangers:
             stream.close()
 
 
-def standing(strangers: Strangers) -> ServerStatus:
+def server_status(clients: RawClients) -> ServerStatus:
     """What the server says of itself to anybody."""
     received = bytearray()
-    with strangers.connect() as stream:
-        stream.sendall(GREETING + frame(1, Status()))
+    with clients.connect() as stream:
+        stream.sendall(HANDSHAKE + frame(1, Status()))
         while True:
             received += stream.recv(4096)
             for call_id, payload in split(received):
@@ -130,27 +130,27 @@ def refused(agent: Agent) -> dict[str, float]:
     return {name.split('"')[1]: float(value) for name, value in pairs}
 
 
-def assaults(strangers: Strangers, raft_id: int) -> list[Callable[[], None]]:
+def bad_inputs(clients: RawClients, raft_id: int) -> list[Callable[[], None]]:
     noise = random.Random(7).randbytes(100_000)
     hello = control_frame(Hello("dc1", 77, raft_id, "127.0.0.1:1"))
     fetch = control_frame(Fetch(SnapshotHeader(5, 1, Configuration((77,))), 0))
     return [
-        lambda: strangers.say(noise),
-        lambda: strangers.say(b"GET / HTTP/1.1\r\n\r\n"),
-        lambda: strangers.say(struct.pack(">IBB", 0xFFFFFF, 1, CONTROL) + noise),
-        lambda: strangers.say(PREFACE + HEAD.pack(0xFFFFFFFF, 0) + noise),
-        lambda: strangers.say(hello_of_tls()),
-        lambda: strangers.say(control_frame(Hello("dc7", 77, raft_id, ""))),
-        lambda: strangers.say(control_frame(Hello("dc1", 77, raft_id, "", 8, 9))),
-        lambda: strangers.say(PREFACE + handshake_frame(Hello("dc7", 0, 0, ""))),
-        lambda: strangers.say(PREFACE + handshake_frame(Hello("dc1", 0, 0, "", 8, 9))),
-        lambda: strangers.say(hello, fetch * 200),
-        lambda: strangers.say(hello, struct.pack(">IBB", 8_000_000, 1, 2) + noise),
-        lambda: strangers.say(GREETING, HEAD.pack(8_000_000, 1) + noise),
-        lambda: strangers.say(GREETING, b"".join(frame(n, Status()) for n in range(1, 2000))),
-        lambda: strangers.abort(hello),
-        lambda: strangers.abort(b"\x16\x03\x01"),
-        lambda: strangers.abort(GREETING + frame(1, Status())),
+        lambda: clients.send(noise),
+        lambda: clients.send(b"GET / HTTP/1.1\r\n\r\n"),
+        lambda: clients.send(struct.pack(">IBB", 0xFFFFFF, 1, CONTROL) + noise),
+        lambda: clients.send(PREFACE + HEAD.pack(0xFFFFFFFF, 0) + noise),
+        lambda: clients.send(hello_of_tls()),
+        lambda: clients.send(control_frame(Hello("dc7", 77, raft_id, ""))),
+        lambda: clients.send(control_frame(Hello("dc1", 77, raft_id, "", 8, 9))),
+        lambda: clients.send(PREFACE + handshake_frame(Hello("dc7", 0, 0, ""))),
+        lambda: clients.send(PREFACE + handshake_frame(Hello("dc1", 0, 0, "", 8, 9))),
+        lambda: clients.send(hello, fetch * 200),
+        lambda: clients.send(hello, struct.pack(">IBB", 8_000_000, 1, 2) + noise),
+        lambda: clients.send(HANDSHAKE, HEAD.pack(8_000_000, 1) + noise),
+        lambda: clients.send(HANDSHAKE, b"".join(frame(n, Status()) for n in range(1, 2000))),
+        lambda: clients.abort(hello),
+        lambda: clients.abort(b"\x16\x03\x01"),
+        lambda: clients.abort(HANDSHAKE + frame(1, Status())),
     ]
 
 
@@ -158,14 +158,14 @@ def assaults(strangers: Strangers, raft_id: int) -> list[Callable[[], None]]:
 @pytest.mark.parametrize(
     "key", ["", "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="], ids=["open", "keyed"]
 )
-def test_strangers_leave_nothing_behind(tmp_path: Path, key: str) -> None:
+def test_unauthenticated_peers_leak_no_resources(tmp_path: Path, key: str) -> None:
     agent = processes.lictor(
         tmp_path, name="besieged", arguments=[processes.METRICS, *[f"-encrypt={key}"] * bool(key)]
     )
     agent.start()
-    strangers = Strangers(agent.ports.server)
+    clients = RawClients(agent.ports.server)
     try:
-        all_of_it = assaults(strangers, 1 if key else standing(strangers).raft_id)
+        all_of_it = bad_inputs(clients, 1 if key else server_status(clients).raft_id)
         for assault in all_of_it:  # once before: what is loaded on first use is no growth
             assault()
         time.sleep(1.0)  # until they are all gone
@@ -177,21 +177,21 @@ def test_strangers_leave_nothing_behind(tmp_path: Path, key: str) -> None:
         client = threading.Thread(target=keep_asking, args=(agent, stop, answered))
         client.start()
         for number in range(IDLE):  # thousands of idle ones, silent and half-spoken
-            strangers.stay((b"", b"\x00", b"LR", b"\x16", GREETING)[number % 5])
+            clients.stay((b"", b"\x00", b"LR", b"\x16", HANDSHAKE)[number % 5])
             if number % 100 == 0:
-                drip(strangers)
+                drip(clients)
         for number in range(ROUNDS):
             all_of_it[number % len(all_of_it)]()
-            drip(strangers)
+            drip(clients)
         held = descriptors(agent)
         assert held < before[0] + 100 * len(SOURCES) + 50
         wait_for(
             "an end of patience", lambda: refused(agent)["silent"] > 100, seconds=20.0, interval=0.2
         )
-        assert descriptors(agent) < held  # who was not greeted is gone ...
+        assert descriptors(agent) < held  # connections without a handshake are closed ...
         if key:
             wait_until_gone(agent, before[0], seconds=5.0)  # ... and without the key nobody was
-        strangers.close()
+        clients.close()
         stop.set()
         client.join(30.0)
 
@@ -205,13 +205,13 @@ def test_strangers_leave_nothing_behind(tmp_path: Path, key: str) -> None:
         assert sorted(answered)[len(answered) // 2] < 0.5
         assert agent.put("/v1/kv/after", b"all of it").json() is True
     finally:
-        strangers.close()
+        clients.close()
         agent.kill()
 
 
-def drip(strangers: Strangers) -> None:
+def drip(clients: RawClients) -> None:
     """Let every tenth of those who stay say one more byte."""
-    for stream in strangers.open[::10]:
+    for stream in clients.open[::10]:
         try:
             stream.sendall(b"\x00")
         except OSError:

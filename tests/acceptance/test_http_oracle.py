@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from acceptance import http_cases_fine, http_cases_txn, http_cases_ui
+from acceptance import http_cases_edge, http_cases_txn, http_cases_ui
 from acceptance.beside import sides
 from acceptance.differential import Story, count, differences
 from acceptance.http_cases import STORIES as CORE_STORIES
@@ -12,13 +12,12 @@ from acceptance.processes import Agent
 
 pytestmark = pytest.mark.slow
 
-STORIES = [*CORE_STORIES, *http_cases_txn.STORIES, *http_cases_ui.STORIES, *http_cases_fine.STORIES]
+STORIES = [*CORE_STORIES, *http_cases_txn.STORIES, *http_cases_ui.STORIES, *http_cases_edge.STORIES]
 
 
 ours, theirs = sides()
 
 
-@pytest.mark.xdist_group("http-oracle")
 @pytest.mark.parametrize("story", STORIES, ids=lambda story: story.name)
 def test_answers_as_consul_does(story: Story, ours: Agent, theirs: Agent) -> None:
     found = differences(story, ours.url, theirs.url)

@@ -1,4 +1,4 @@
-"""What ``intention plan`` says, told from requests that really went through sidecars."""
+"""The output of ``intention plan``, based on real requests through sidecars."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def plan(agent, draft, *flags):
     return done.returncode, done.stdout or done.stderr
 
 
-def test_a_draft_is_judged_by_requests_that_went_through(agent, local, tmp_path):
+def test_a_draft_is_evaluated_against_recorded_requests(agent, local, tmp_path):
     (tmp_path / "api.hcl").write_text(DRAFT)
     draft = str(tmp_path / "api.hcl")
     assert plan(agent, draft) == (0, "Of 0 flows none would change.\n")

@@ -24,7 +24,7 @@ ABSENT = "(absent)"
 
 
 def value_of(key: str, version: int) -> str:
-    """A value that tells whose it is and whether it is whole; some are longer than a page."""
+    """A value that identifies its key and can be verified; some are longer than a page."""
     filler = hashlib.sha256(f"{key}/{version}".encode()).hexdigest()
     body = f"{key}|{version}|" + filler * (1 + (version * 7) % 90)
     return f"{body}|{hashlib.sha256(body.encode()).hexdigest()}"

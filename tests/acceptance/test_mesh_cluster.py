@@ -22,7 +22,6 @@ from lictor.connect.ca import authority
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.xdist_group("mesh-cluster"),
     pytest.mark.soak,
 ]
 
@@ -119,7 +118,7 @@ def unharmed(ports) -> Iterator[None]:
 
 
 def root_from_outside():
-    """An RSA root that somebody else made, as the authority is set up with it."""
+    """An externally generated RSA root, as CA configuration."""
     settings = authority.Settings(key_type="rsa", key_bits=2048)
     made = authority.new_root(
         settings, cluster_id="outside", label="outside", serial=7, now=int(time.time())

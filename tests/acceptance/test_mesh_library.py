@@ -111,7 +111,7 @@ async def test_it_dials_a_sidecar(world):
         writer.close()
 
 
-async def test_a_sidecar_that_denies_it_says_nothing_and_cuts_it_off_later(world):
+async def test_a_denying_sidecar_closes_the_connection_after_the_handshake(world):
     async with world.join("web") as mesh:
         reader, writer = await mesh.dial("echo")
         assert await said_back(reader, writer) == b"ping"

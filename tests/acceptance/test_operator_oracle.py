@@ -28,7 +28,6 @@ def is_well(agent: Agent) -> bool:
 ours, theirs = sides(ready=is_well)
 
 
-@pytest.mark.xdist_group("operator-oracle")
 @pytest.mark.parametrize("story", STORIES, ids=lambda story: story.name)
 def test_answers_as_consul_does(story: Story, ours: Agent, theirs: Agent) -> None:
     found = differences(story, ours.url, theirs.url)
@@ -42,9 +41,8 @@ def names(value: Any) -> Any:
     return names(value[0]) if isinstance(value, list) and value else None
 
 
-@pytest.mark.xdist_group("operator-oracle")
 @pytest.mark.parametrize("what", ["self", "host"])
-def test_agents_tell_the_same_of_themselves(what: str, ours: Agent, theirs: Agent) -> None:
+def test_agent_self_matches_consuls(what: str, ours: Agent, theirs: Agent) -> None:
     told = [agent.get(f"/v1/agent/{what}") for agent in (ours, theirs)]
     assert names(as_in_1_8(told[0])) == names(told[1])
     if what == "self":
@@ -80,7 +78,6 @@ def said(command: list[str], url: str, arguments: list[str]) -> tuple[int, list[
     return done.returncode, words[0], words[1]
 
 
-@pytest.mark.xdist_group("operator-oracle")
 def test_commands_print_what_consuls_print(ours: Agent, theirs: Agent) -> None:
     binary = processes.consul_binary()
     assert binary is not None

@@ -215,7 +215,7 @@ class TestServices:
         client.agent.check.ttl_fail(check)
         wait_for("critical", lambda: status() == "critical", seconds=10)
 
-    def test_a_ttl_check_that_hears_nothing_turns_critical(self, client):
+    def test_a_ttl_check_without_updates_turns_critical(self, client):
         client.agent.check.register("pyc-short", check=consul.Check.ttl("1s"))
         client.agent.check.ttl_pass("pyc-short")
         assert client.agent.checks()["pyc-short"]["Status"] == "passing"

@@ -61,7 +61,7 @@ def allowed(call, *arguments, **options) -> bool:
 
 
 def registers(client, token: dict, *names: str) -> list[str]:
-    """Those of the services that the bearer of ``token`` may register."""
+    """Those of the services that ``token`` may register."""
     register = client.agent.service.register
     return [name for name in names if allowed(register, name, token=token["SecretID"])]
 
@@ -139,7 +139,7 @@ def test_templated_policies_are_shown_to_who_may_read_acls(client):
     assert not allowed(client.acl.templated_policy.preview, "builtin/dns", token=secret)
 
 
-def test_who_logs_in_gets_what_the_rules_bind_until_they_log_out(client):
+def test_a_login_gets_the_bound_permissions_until_logout(client):
     acl, proof = (
         client.acl,
         jwt.encode({"sub": "web", "nbf": 1, "exp": 2**32}, KEY, algorithm="ES256"),

@@ -66,7 +66,7 @@ def test_maintenance_takes_the_whole_node_out_of_passing(client):
 
 
 def test_each_kind_of_check_is_run(agent, client):
-    closed = agent.ports.serf_wan  # whoever answers there speaks no gRPC
+    closed = agent.ports.serf_wan  # that port does not speak gRPC
     checks = {
         "http": consul.Check.http(f"{agent.url}/v1/status/leader", "1s", header={"A": ["b"]}),
         "tcp": consul.Check.tcp("127.0.0.1", agent.ports.http, "1s", timeout="1s"),
@@ -130,7 +130,7 @@ def test_a_config_entry_shapes_the_chain_until_it_is_deleted(client):
     assert client.discovery_chain.get("api")["Chain"]["Protocol"] == "tcp"
 
 
-def test_an_intention_decides_for_the_bearer_of_a_leaf(agent, client):
+def test_an_intention_decides_for_the_identity_in_a_leaf(agent, client):
     roots = client.connect.ca.roots()
     assert client.agent.connect.ca.roots()["ActiveRootID"] == roots["ActiveRootID"]
     leaf = client.agent.connect.ca.leaf("web")

@@ -17,7 +17,6 @@ from acceptance.processes import Agent
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.xdist_group("query-oracle"),
     pytest.mark.skipif(
         processes.consul_binary() is None,
         reason="no real Consul; see tests/acceptance/get_peers.sh",
@@ -42,7 +41,7 @@ def service(name: str, port: int, *tags: str, **more: object) -> dict:
     return {"ID": f"{name}-{port}", "Service": name, "Port": port, "Tags": list(tags), **more}
 
 
-CATALOGUE = [
+CATALOG = [
     instance("foo", "10.0.0.1", service("web", 80, "v1"), NodeMeta={"env": "prod"}),
     instance("bar", "10.0.0.2", service("web", 81, "v2", Address="10.9.9.9")),
     instance("warn", "10.0.0.4", service("warnsvc", 91), "warning"),
@@ -101,7 +100,7 @@ SUBNET = b"\0\x08\0\x07\0\1\x18\0\1\2\3"
 
 def told(agent: Agent) -> Agent:
     """``agent`` with the catalog and the queries."""
-    for body in CATALOGUE:
+    for body in CATALOG:
         agent.put("/v1/catalog/register", body)
     for body in QUERIES:
         answer = agent.request("POST", "/v1/query", json.dumps(body))

@@ -107,7 +107,7 @@ def words(content: bytes) -> set[bytes]:
 
 
 @pytest.mark.slow
-def test_signals_of_whoever_looks_after_it_come_at_any_time(make_agent):
+def test_a_supervisors_signals_are_handled_at_any_time(make_agent):
     agent: Agent = make_agent()
     pid_file = agent.directory / "agent.pid"
     agent.arguments = [*agent.arguments, f"-pid-file={pid_file}"]
@@ -117,5 +117,5 @@ def test_signals_of_whoever_looks_after_it_come_at_any_time(make_agent):
     agent.wait_until_leading()
     wait_for("its number", pid_file.exists, seconds=15)
     assert agent.request("PUT", "/v1/agent/leave", timeout=30.0).status == 200
-    assert agent.stop() == 0  # told to leave, and then to stop, as systemd does
+    assert agent.stop() == 0  # a leave and then a stop, as with systemd
     assert not pid_file.exists()

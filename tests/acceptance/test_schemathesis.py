@@ -1,4 +1,4 @@
-"""Requests made up from the API's own description: none breaks the agent.
+"""Requests generated from the OpenAPI document: none breaks the agent.
 
 A few for each operation. ``python -m soak.schema`` sends many, and asks a real Consul of each 500.
 """
@@ -25,7 +25,7 @@ EXAMPLES = 4 if SOAK else 2
 """Of each operation: so many that keep to its description, and so many that do not."""
 
 
-def test_no_made_up_request_breaks_the_agent(tmp_path: Path) -> None:
+def test_no_generated_request_breaks_the_agent(tmp_path: Path) -> None:
     with closing(Furnished(new_agent, tmp_path)) as ours:
         document = ours.agent.get("/v1/lictor/openapi.json")
         trial = Trial(ours)
@@ -36,5 +36,5 @@ def test_no_made_up_request_breaks_the_agent(tmp_path: Path) -> None:
     paths = document["paths"]
     described = {f"{method.upper()} {path}" for path in paths for method in paths[path]}
     assert set(trial.asked) == described
-    assert len(+trial.done) > len(described) / 2, "most were refused at the door"
+    assert len(+trial.done) > len(described) / 2, "most were refused by validation"
     assert trial.done[LEAVE], "the agent did not live to the end"

@@ -90,7 +90,7 @@ class SecuredCluster(Cluster):
 
 
 def formed(make: Callable[[Path], Made], directory: Path) -> Made:
-    """A cluster that has a leader; where somebody was quicker at a port, another one."""
+    """A cluster that has a leader; started again if another process took a port."""
     for attempt in range(3):
         made = make(directory / str(attempt))
         for server in made.servers:
@@ -217,15 +217,15 @@ def knock(port: int, secured: ssl.SSLContext | None) -> bytes:
     """What a server says to a stream of Raft that is opened by hand; empty when it hangs up."""
     with socket.create_connection(("127.0.0.1", port), timeout=10) as stream:
         if secured is None:
-            return greeted(stream)
+            return handshake_reply(stream)
         try:
             with secured.wrap_socket(stream) as inner:
-                return greeted(inner)
+                return handshake_reply(inner)
         except (ssl.SSLError, ConnectionResetError):
             return b""
 
 
-def greeted(stream: socket.socket) -> bytes:
+def handshake_reply(stream: socket.socket) -> bytes:
     stream.sendall(control_frame(Hello("dc1", 1, 1, "127.0.0.1:1")))
     return stream.recv(4096)
 
@@ -247,7 +247,7 @@ def test_a_server_without_a_servers_certificate_does_not_get_into_raft(
 ) -> None:
     assert put(cluster.servers[0], "secret", "word")
     leader = cluster.leader()
-    strangers = {
+    impostors = {
         "plain": (None, "plain", b"TLS is required here"),
         "foreign": (Certificates(tmp_path / "theirs").pair("server"), "tls", b""),
         "client": (
@@ -256,7 +256,7 @@ def test_a_server_without_a_servers_certificate_does_not_get_into_raft(
             b"only servers speak Raft, by their certificate",
         ),
     }
-    for pair, reason, said in strangers.values():  # by hand: refused, each for its reason
+    for pair, reason, said in impostors.values():  # by hand: refused, each for its reason
         secured = context(cluster, pair) if pair is not None else None
         if secured is not None:
             secured.check_hostname = False
@@ -264,12 +264,12 @@ def test_a_server_without_a_servers_certificate_does_not_get_into_raft(
         assert refusals(leader, reason) == 1
 
     # the shipped server, started so, joins the pool and never the cluster
-    rogues = [rogue(cluster, name, pair) for name, (pair, _, _) in strangers.items()]
+    rogues = [rogue(cluster, name, pair) for name, (pair, _, _) in impostors.items()]
     for each in rogues:
         each.launch()
     wait_for(
         "the pool to see them",
-        lambda: {each["Name"] for each in leader.get("/v1/agent/members")} >= set(strangers),
+        lambda: {each["Name"] for each in leader.get("/v1/agent/members")} >= set(impostors),
     )
     with pytest.raises(TimeoutError):
         wait_for("a leader, for a rogue", lambda: any(map(named, rogues)), seconds=6)

@@ -120,7 +120,7 @@ async def all_acknowledge_ours(pool):
 async def succeeds(step, *key):
     report = await step(*key)
     assert not report.errors, report
-    return report.failure() is None  # else gossip has missed somebody: the operator asks again
+    return report.failure() is None  # else gossip has missed a member: the operator asks again
 
 
 async def removes_key(agent, key):

@@ -47,9 +47,7 @@ def terraform(directory: Path, *arguments: str) -> subprocess.CompletedProcess[s
     )
 
 
-def test_its_state_is_kept_and_whoever_holds_the_lock_keeps_others_out(
-    lictor_agent: Agent, tmp_path: Path
-) -> None:
+def test_terraform_stores_its_state_and_locks_it(lictor_agent: Agent, tmp_path: Path) -> None:
     (tmp_path / "main.tf").write_text(CONFIGURATION % lictor_agent.address)
     assert terraform(tmp_path, "init", "-input=false").returncode == 0
 

@@ -1,4 +1,4 @@
-"""The ``watches`` of a configuration: a real Consul and our agent tell their handlers the same."""
+"""Configured ``watches``: a real Consul and our agent give their handlers the same input."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from acceptance import processes
 from acceptance.differential import OWN_NODE, Masks
 from acceptance.processes import Agent
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("watches")]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ def until(news: list[list[object]], path: str, part: str) -> list[object]:
 
 
 def lived(agent: Agent, url: str, news: list[list[object]], log: Path) -> list[object]:
-    """What the handlers of one agent are told."""
+    """The input that the handlers of one agent received."""
     post = {"handler_type": "http"}
     hook = {"method": "PUT", "header": {"X-Team": ["a"]}}
     watches = [
@@ -97,7 +97,9 @@ def lived(agent: Agent, url: str, news: list[list[object]], log: Path) -> list[o
         agent.kill()
 
 
-def test_handlers_are_told_the_same(heard: tuple[str, list[list[object]]], tmp_path: Path) -> None:
+def test_watch_handlers_get_the_same_input_as_with_consul(
+    heard: tuple[str, list[list[object]]], tmp_path: Path
+) -> None:
     if processes.consul_binary() is None:
         pytest.skip("no real Consul; see tests/acceptance/get_peers.sh")
     url, news = heard

@@ -71,6 +71,6 @@ with lictor.testing.background_agent() as agent:
 
 
 @pytest.mark.parametrize("words", [["connect", "proxy", "-service", "web"], ["demo"]])
-def test_what_needs_linux_says_so(words):
+def test_linux_only_features_report_it(words):
     code, said = run(*lictor_command(), *words)
     assert (code, len(said.splitlines()), "needs Linux" in said) == (1, 1, True), said

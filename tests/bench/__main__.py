@@ -75,7 +75,7 @@ def check_same(agents: dict[str, Agent], row: Row) -> None:
 
 
 def measure_alternating(agents: dict[str, Agent], row: Row, plan: Plan) -> dict[str, Measured]:
-    """The medians over rounds of A B A B; whoever is not measured stands still."""
+    """The medians over rounds of A B A B; the side that is not measured is paused."""
     check_same(agents, row)
     runs: dict[str, list[Measured]] = {side: [] for side in agents}
     for _ in range(plan.rounds):
@@ -125,7 +125,7 @@ def start_ups(agents: dict[str, Agent], plan: Plan) -> tuple[dict[str, Measured]
 
 
 def bench(agents: dict[str, Agent], rows: list[Row], plan: Plan) -> list[report.Line]:
-    """Every row, in order. A row that fails is told on stderr and left out."""
+    """Every row, in order. A row that fails is reported on stderr and left out."""
     started, idle = start_ups(agents, plan)
     for agent in agents.values():
         data.fill(agent)

@@ -3,7 +3,7 @@
     python -m bench.bigstate [--keys 1000000] [--without-consul] [--json FILE]
 
 Both get the same keys by the same requests: transactions of 64 writes. How long the loop of ours
-stands still is told by its own ticks, which come each 25 ms or late, and for both by a client
+stalls is measured by its own ticks, which come each 25 ms or late, and for both by a client
 that reads one key over and over while a snapshot is taken.
 """
 

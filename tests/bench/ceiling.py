@@ -54,13 +54,13 @@ def serve(port: int, file: Path) -> None:
     size = len(answer)
     listener = socket.create_server(("127.0.0.1", port))
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    door, epoll, idle = listener.fileno(), select.epoll(), LOOKS
-    epoll.register(door, select.EPOLLIN)
+    accepting, epoll, idle = listener.fileno(), select.epoll(), LOOKS
+    epoll.register(accepting, select.EPOLLIN)
     while True:
         events = epoll.poll(0 if idle < LOOKS else -1, 64)
         idle = 0 if events else idle + 1
         for fd, _ in events:
-            if fd == door:
+            if fd == accepting:
                 epoll.register(listener.accept()[0].detach(), select.EPOLLIN)
                 continue
             try:

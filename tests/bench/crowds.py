@@ -1,6 +1,6 @@
 """Crowds of watchers, instances, checks and agents: their figures as rows of the table.
 
-Each is a benchmark of its own, which tells more when it is run by itself (``python -m
+Each is a benchmark of its own, which prints more when it is run by itself (``python -m
 bench.watchers``); here it runs in a process of its own, and its outcome becomes lines.
 """
 
@@ -26,7 +26,7 @@ LIMIT = 900.0
 """Seconds after which a benchmark is given up."""
 
 RATE, P50, P99 = range(3)
-"""What is told of a kind of read, in this order."""
+"""The figures of a kind of read, in this order."""
 
 Sides = dict[str, float]
 """A number for each side that was measured."""
@@ -129,13 +129,13 @@ CROWDS = (
 
 
 def outcome_of(crowd: Crowd, *, quick: bool) -> Mapping[str, Any] | None:
-    """What the benchmark found; ``None`` when it did not get so far, which it told on stderr."""
+    """The benchmark's result; ``None`` if it failed, which it reported on stderr."""
     with tempfile.TemporaryDirectory() as directory:
         told = Path(directory) / "outcome.json"
         words = [sys.executable, "-m", crowd.module, "--json", str(told)]
         subprocess.run(
             [*words, *(crowd.quick if quick else ())],
-            check=False,  # a missed target ends it with 1, and is told by the table
+            check=False,  # a missed target ends it with 1, and shows in the table
             timeout=LIMIT,
             stdout=subprocess.DEVNULL,
         )

@@ -2,7 +2,7 @@
 
 ``PYTHONPATH=tests python -m bench.detection`` starts a server and its client agents, each a process
 of its own with services, all with the same gossip settings. Then it kills a share of them at once,
-as the loss of their machines would, and tells how long until the server calls each critical. Both
+as the loss of their machines would, and times how long until the server marks each critical. Both
 sides take their turn; the one that is not measured does not run.
 """
 

@@ -24,7 +24,7 @@ from statistics import median
 
 import msgspec
 from acceptance import processes
-from acceptance.crowd import Crowd
+from acceptance.background_clients import Crowd
 from acceptance.processes import Agent, ProcessFailed
 from support.polling import attempts, wait_for
 

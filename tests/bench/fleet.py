@@ -1,7 +1,7 @@
 """A hundred client agents on one machine, each with services: what they cost, and what is seen.
 
 ``PYTHONPATH=tests python -m bench.fleet`` starts a server in a process of its own and the client
-agents together in this one. It tells how long until the catalog has everything, the memory and
+agents together in this one. It reports how long until the catalog has everything, the memory and
 the idle CPU of one agent, and how long until the sudden end of some is seen by the server.
 """
 
@@ -175,7 +175,7 @@ def main() -> None:
     parser.add_argument("--idle", type=float, default=20.0, help="seconds of idleness measured")
     parser.add_argument("--json", type=Path)
     given = parser.parse_args()
-    # each of n agents tells of n members, and to write that in one process takes the longest time
+    # each of n agents lists n members, and to write that in one process takes the longest time
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
     outcome = run(given.agents, given.services, given.ended, given.idle)
     print(

@@ -116,7 +116,7 @@ def sidecars(
 
 @contextmanager
 def envoys(agent: Agent, directory: Path, app: int, *, protocol: str = "tcp") -> Iterator[Side]:
-    """Two Envoys that were told all in advance, with certificates of ``agent``."""
+    """Two statically configured Envoys, with certificates of ``agent``."""
     public, local = free_port(), free_port()
     configurations = {
         f"{protocol}-server": envoy.inbound(agent, directory, public, app, protocol=protocol),

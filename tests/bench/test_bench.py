@@ -1,4 +1,4 @@
-"""The benchmark's own arithmetic: what it reads from tools, and how it judges."""
+"""The benchmark's own arithmetic: how it parses the tools' output, and its verdicts."""
 
 from __future__ import annotations
 
@@ -122,13 +122,13 @@ def test_crowds_are_chosen_by_the_names_of_their_rows():
     assert len(crowds.wanted("")) == len(crowds.CROWDS)
 
 
-def test_the_ceiling_is_told_and_excuses_nothing():
+def test_the_ceiling_is_reported_and_changes_no_verdict():
     short = line(10.0, 900, 100)
     short.sides[report.CEILING] = Measured(950, 0.001, 0.002)
     assert report.table([short])[1][7:11] == ["9.00x", ">= 10x", "short", "950/s, 9.50x"]
 
 
-def test_what_a_request_costs_is_told_beside_its_rate():
+def test_a_requests_cost_is_reported_beside_its_rate():
     sides = {"lictor": Measured(1.0, 1.0, 1.0, 0, 12e-6), "consul": Measured(1, 1, 1, 0, 180e-6)}
     row = report.table([Line(Row(name="row", kind="http"), sides)])[1]
     assert row[-1] == "12 : 180 us, 15.0x"
@@ -224,7 +224,7 @@ class Sleeper:
             raise ProcessFailed("no leader")
 
 
-def test_who_does_not_lead_again_after_standing_still_is_started_anew():
+def test_a_server_that_does_not_lead_after_a_pause_is_restarted():
     measured, well, ill = (Sleeper(recovers=each) for each in (True, True, False))
     with turns.alone(measured, [measured, well, ill]):
         assert well.told == ill.told == ["pause"]
@@ -251,14 +251,14 @@ def dns_round(rate: float, **changes: object) -> dns.Round:
         (500.0, {"written": 899.0}, "short: writes"),
     ],
 )
-def test_dns_is_judged_by_rate_delay_loss_and_writes(rate, changes, verdict):
+def test_the_dns_verdict_uses_rate_delay_loss_and_writes(rate, changes, verdict):
     theirs = dns_round(100.0, top=Measured(100.0, 0.001, 0.003))
     rounds = {"lictor": [dns_round(rate, **changes)], "consul": [theirs]}
     assert dns.cells(dns.QUESTIONS[0], "lictor", rounds)[-1] == verdict
     assert len(dns.cells(dns.QUESTIONS[0], "consul", rounds)) == len(dns.HEAD)
 
 
-def test_sidecars_are_judged_by_consuls():
+def test_the_sidecar_verdict_is_relative_to_consul():
     sides = {proxy.DIRECT: 900.0, proxy.OURS: 300.0, proxy.THEIRS: 301.0}
     cpu = dict.fromkeys(sides, 7.0)
     rate = proxy.Column("1 stream", "MB/s", 1.0, sides=sides, cpu=cpu)

@@ -24,7 +24,7 @@ def test_every_key_is_written_once():
     assert len(requests) == 3
 
 
-def test_the_latest_tick_is_told_by_the_lowest_bound_that_all_kept():
+def test_the_latest_tick_is_the_lowest_bucket_that_holds_all():
     before = {0.01: 5.0, 0.05: 1.0, 0.1: 0.0, float("inf"): 0.0}
     assert latest(before, {**before, 0.01: 9.0}) == 0.05
     assert latest(before, before) == 0.01
@@ -32,13 +32,13 @@ def test_the_latest_tick_is_told_by_the_lowest_bound_that_all_kept():
 
 
 @pytest.mark.parametrize(("ours", "verdict"), [(10.0, "ok"), (30.0, "short")])
-def test_a_row_is_judged_by_its_limit(ours, verdict):
+def test_a_rows_verdict_follows_its_limit(ours, verdict):
     cells = Line("restart", "s", {"lictor": ours, "consul": 15.0}, 20.0).cells()
     assert cells[3:] == [f"{15.0 / ours:.2f}x", "<= 20 s", verdict]
     assert Line("restart", "s", {"lictor": ours}).cells()[3:] == ["-", "", "-"]
 
 
-def test_a_leader_is_judged_by_the_share_of_its_rate_that_it_kept():
+def test_the_leaders_verdict_uses_its_remaining_write_rate():
     outcome = Outcome(
         rate_whole=900.0,
         rate_without=1000.0,

@@ -1,10 +1,10 @@
 """Blocking queries by the thousand: what one costs, and how fast a change reaches its watchers.
 
 ``PYTHONPATH=tests python -m bench.watchers`` starts one agent, has 10,000 connections wait for one
-service and 10,000 for another, changes the first, and tells how long it took until all who waited
+service and 10,000 for another, changes the first, and reports how long it took until all who waited
 for it were answered, whether anybody else was woken, and the memory of the agent per watcher.
 
-With ``--client`` they wait at a client agent, and the server tells how many subscriptions it has.
+With ``--client`` they wait at a client agent, and the server reports its number of subscriptions.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Outcome(msgspec.Struct):
     last: float
     woken_others: int
     evaluations: float
-    """Of the server, as are the rest, whoever is watched."""
+    """Of the server, as are the rest, whichever agent is watched."""
 
     encodings: float
     subscriptions: float
@@ -164,7 +164,7 @@ async def measure(agent: Agent, server: Agent, count: int, others: int) -> Outco
 
 
 class ClientAgent(Agent):
-    """A client agent, which :attr:`arguments` tell where to join."""
+    """A client agent; its :attr:`arguments` name the server to join."""
 
     def command_line(self) -> list[str]:
         server = {"-server", "-bootstrap-expect=1"}

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgpack
-from acceptance.crowd import Crowd
+from acceptance.background_clients import Crowd
 from acceptance.processes import Agent, free_port, lictor_command
 from dnsworld.fixture import command, row, svc
 from msgspec.structs import replace
@@ -57,7 +57,7 @@ _numbers = count(1)
 
 @dataclass
 class Target:
-    """The leader, and a port of ours at which made-up members claim to be."""
+    """The leader, and a port of ours that fake members advertise."""
 
     agent: Agent
     sink: int

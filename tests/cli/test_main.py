@@ -91,7 +91,7 @@ OURS = [
     "line",
     ["peering establish -name=east", "peering", "resource list x", "services export -name=a"],
 )
-def test_a_command_that_is_not_built_says_so(lictor, line):
+def test_an_unsupported_command_reports_it(lictor, line):
     outcome = lictor(*line.split())
     assert (outcome.code, outcome.stderr.endswith(" not built\n")) == (1, True)
 

@@ -1,4 +1,4 @@
-"""Commands with a bound, and steps that tell how long they took."""
+"""Commands with a timeout, and steps that print their duration."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 LAST_LINES = 30
-"""So many lines of a failed command's output are told."""
+"""Lines of a failed command's output that are printed."""
 
 
 class CommandFailed(Exception):

@@ -182,7 +182,7 @@ class Story:
             )
 
     def leader(self) -> str:
-        """The server that leads, as any server tells that answers."""
+        """The leader, according to any server that answers."""
         return next(row[0] for row in self.raft_peers() if "leader" in row)
 
     def voters(self) -> dict[str, str]:
@@ -238,7 +238,7 @@ class Story:
 
 
 def passing() -> set[tuple[str, str]]:
-    """The instances that pass, and their nodes, as the published agent tells outside."""
+    """The passing instances and their nodes, as the published agent reports them."""
     found = set()
     for name in {one.name for one in APPS}:
         for entry in json.loads(fetch(f"http://127.0.0.1:{HTTP}/v1/health/service/{name}?passing")):

@@ -171,8 +171,8 @@ async def test_an_unreachable_datacenter(error, rcode):
 async def test_a_prepared_query_fails_over_to_other_datacenters(there):
     world = with_neighbour(there)
     world.registry.known = ["dc1", "dc3", "dc2"]
-    abroad = QueryFailover(nearest_n=2, datacenters=None)
-    world.registry.save_query("shops", "shop", failover=abroad)
+    remote = QueryFailover(nearest_n=2, datacenters=None)
+    world.registry.save_query("shops", "shop", failover=remote)
     reply = await ask(world, "shops.query.consul", "SRV")
     assert short(reply.rr) == [
         "SRV 1 1 80 far.node.dc2.consul.",

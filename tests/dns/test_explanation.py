@@ -1,4 +1,4 @@
-"""Explanations: who is left out and why, told by the code that answers."""
+"""``dns explain``: which instances are omitted and why, traced by the code that answers."""
 
 import asyncio
 

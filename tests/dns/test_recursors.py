@@ -1,4 +1,4 @@
-"""Recursors: relayed questions, and aliases that lead to somebody else's names."""
+"""Recursors: forwarded questions, and CNAMEs that lead to external names."""
 
 import asyncio
 import contextlib

@@ -189,7 +189,7 @@ async def test_settings_change_while_serving():
         assert DNSRecord.parse(await client.ask(packet)).rr[0].ttl == 9
 
 
-class Deaf(asyncio.Protocol):
+class NeverReads(asyncio.Protocol):
     """A peer that asks and never reads."""
 
     def connection_made(self, transport):
@@ -200,7 +200,7 @@ class Deaf(asyncio.Protocol):
 async def deaf_peer(server, address):
     """Have a peer ask more than it and the kernel take, and return the server's end of it."""
     loop = asyncio.get_running_loop()
-    _, peer = await loop.create_connection(Deaf, *address)
+    _, peer = await loop.create_connection(NeverReads, *address)
     packet = frame(question("many.service.consul", "SRV"))
     peer.transport.write(packet * 20_000)
     await until(lambda: server._connections)

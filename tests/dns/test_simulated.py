@@ -13,7 +13,7 @@ from lictor.raft.simulation.world import World
 
 
 class Talker(asyncio.Protocol, asyncio.DatagramProtocol):
-    """Collects what it is told, over either transport."""
+    """Collects what it receives, over either transport."""
 
     def __init__(self):
         self.told = asyncio.Queue()

@@ -1,4 +1,4 @@
-"""Fixture F: a catalog with every case that DNS tells apart.
+"""Fixture F: a catalog with every case that DNS distinguishes.
 
 Each row is a body of ``PUT /v1/catalog/register``, so that a real Consul can be loaded with the
 same; :func:`state_of` loads our state from it.

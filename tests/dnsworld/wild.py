@@ -1,6 +1,6 @@
 """Questions that no client asks, but anybody may, and a catalog with names to match.
 
-``stranger`` makes one packet from a seeded hand; ``told`` is what two agents must agree on.
+``random_packet`` makes one packet from a seeded rng; ``told`` is what two agents must agree on.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from .fixture import row, svc
 
 LONG = "x" * 63
 
-CATALOGUE = [
+CATALOG = [
     row("sp ace", "10.3.0.1", svc("odd name", 1, Tags=["a tag", "Ünïcode", "", "x" * 70, "*"])),
     row("unié", "10.3.0.2", svc("dienst-é", 2)),
     row("back\\slash", "10.3.0.3", svc("semi;colon", 3, Tags=['q"uote'])),
@@ -95,7 +95,7 @@ OPTIONS = (
 RECORD = b"\xc0\x0c\0\1\0\1\0\0\0\1\0\4\1\2\3\4"
 
 
-def stranger(rng: Random) -> bytes:
+def random_packet(rng: Random) -> bytes:
     """One question, nearly always well-formed."""
     flags = rng.choice(FLAGS) if rng.random() < 0.25 else 0x0100
     asked = name(rng)
@@ -123,7 +123,7 @@ def name(rng: Random) -> bytes:
     if rng.random() < 0.1:
         return wire([*reversed(rng.choice(ADDRESSES).split(".")), "in-addr", "arpa"])
     if rng.random() < 0.4:
-        known = rng.choice(CATALOGUE)
+        known = rng.choice(CATALOG)
         whose = known["Service"]["Service"] if rng.random() < 0.6 else known["Node"]
         labels = whose.split(".") if rng.random() < 0.8 else [whose]
         return wire([*labels, rng.choice(KINDS[:5]), *rng.choice(PLACES), "consul"])

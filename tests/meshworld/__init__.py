@@ -1,1 +1,1 @@
-"""What tests of the mesh share: an agent that says what it is told, time that is not waited for."""
+"""Shared fixtures of the mesh tests: a fake agent with scripted responses, and virtual time."""

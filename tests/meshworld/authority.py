@@ -26,7 +26,7 @@ def uri(service: str, *, domain: str = DOMAIN, datacenter: str = "dc1") -> str:
 
 
 class Authority:
-    """One root. Its certificates carry what they are told to."""
+    """One root. Its certificates carry whatever the test asks for."""
 
     def __init__(self, name: str = "root", *, now: datetime = NOW) -> None:
         self._key = ec.generate_private_key(ec.SECP256R1())

@@ -1,4 +1,4 @@
-"""Services of one mesh, each with an agent that a test tells what to say, and one authority."""
+"""Services of one mesh, each with a scripted agent, and one certificate authority."""
 
 from __future__ import annotations
 

@@ -124,14 +124,14 @@ class Following:
     def __init__(self, agent, proxy="web-sidecar-proxy", *, clock=None, **options):
         self.agent = agent
         self.published = []
-        self.said = []
+        self.statuses = []
         self.feed = ConfigWatcher(
             agent,
             clock or LoopClock(),
             Random(1),
             proxy,
             self.published.append,
-            said=lambda what, why: self.said.append((what, why and str(why))),
+            on_status=lambda what, why: self.statuses.append((what, why and str(why))),
             **options,
         )
 

@@ -131,8 +131,8 @@ class Timer:
         self.action = None
 
 
-class MemoryDoor:
-    """A door for one worker, and the world behind it."""
+class MemoryIO:
+    """An in-memory ``WorkerIO`` for one worker, and the network behind it."""
 
     def __init__(self, *, wall: float, capacity: int = CAPACITY) -> None:
         self.now = 0.0
@@ -152,13 +152,13 @@ class MemoryDoor:
         self._last: list[Callable[[], None]] = []
         self.places: dict[Address, Place] = {}
         self.outside: dict[Address, Callable[[End], None]] = {}
-        """What listens elsewhere: told its end of each connection; ``None`` in its place is a
+        """Remote listeners: each gets its end of a connection; ``None`` in its place is a
         host that never answers."""
         self.silent: set[Address] = set()
         self._failures: dict[int, OSError] = {}
         self.caught: Callable[[Callable[..., object], Exception], None]
         self.contains = False
-        """Whether the worker is told of exceptions, as the real loop does. Most tests want none."""
+        """Whether the worker receives exceptions, as from the real loop. Most tests want none."""
 
     def wall(self) -> float:
         return self._wall + self.now
@@ -319,7 +319,7 @@ class MemoryDoor:
         return epoll.private_file(content)
 
     def call(self, address: Address) -> End:
-        """Somebody connects to ``address``; their end."""
+        """Connect to ``address``; return the client's end."""
         ours, theirs = self.pair()
         self.places[address].waiting.append(theirs)
         return ours

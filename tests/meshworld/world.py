@@ -41,7 +41,7 @@ from lictor.connect.proxycfg.snapshot import (
 )
 
 from .authority import DOMAIN, Authority, authority, uri
-from .worker_io import CAPACITY, End, MemoryDoor
+from .worker_io import CAPACITY, End, MemoryIO
 
 PUBLIC = Address(host="10.0.0.1", port=21000)
 APP = Address(host="127.0.0.1", port=8080)
@@ -86,7 +86,7 @@ class World:
         capacity: int = CAPACITY,
         together: SharedMemory | None = None,
     ) -> None:
-        self.io = MemoryDoor(wall=datetime.now(UTC).timestamp(), capacity=capacity)
+        self.io = MemoryIO(wall=datetime.now(UTC).timestamp(), capacity=capacity)
         self._parent, inherited = self.io.pair()
         self._parent.capacity = inherited.capacity = 1 << 24
         self._frames = Frames()
@@ -101,9 +101,9 @@ class World:
         self.faulted: list[FaultReport] = []
         self.result: list[EndpointResult] = []
         self.snapshot = news or snapshot(authority().leaf(uri("db")))
-        self.tell(Configure(self.snapshot))
+        self.send(Configure(self.snapshot))
 
-    def tell(self, message: ToWorker) -> None:
+    def send(self, message: ToWorker) -> None:
         """What the parent says."""
         self._parent.send(frame(message))
         self.settle()
@@ -112,7 +112,7 @@ class World:
         """A newer snapshot, with these changes."""
         version = self.snapshot.version + 1
         self.snapshot = msgspec.structs.replace(self.snapshot, version=version, **changes)
-        self.tell(Configure(self.snapshot))
+        self.send(Configure(self.snapshot))
 
     def settle(self) -> None:
         self.io.settle()
@@ -137,7 +137,7 @@ class World:
 
     def counts(self, metric: str) -> dict[tuple[str, ...], float]:
         """By labels."""
-        self.tell(StatsRequest())
+        self.send(StatsRequest())
         report = self.counted[-1].report
         return {each.labels: each.value for each in report.series if each.metric == metric}
 
@@ -164,7 +164,7 @@ class World:
         return end
 
     def sidecar(self, address: Endpoint, leaf: Leaf, **options: Any) -> list[Peer]:
-        """Somebody's sidecar serves ``address``; a list of who called it, as it sees them."""
+        """Another sidecar serves ``address``; a list of its callers, as it sees them."""
         callers: list[Peer] = []
         context = server_context(leaf, **options)
 
@@ -246,7 +246,7 @@ class Peer:
 
 def _contexts(leaf: Leaf, roots: Sequence[str] | None) -> Contexts:
     trusted = [authority().pem] if roots is None else roots
-    return contexts(MemoryDoor(wall=0), leaf, trusted)
+    return contexts(MemoryIO(wall=0), leaf, trusted)
 
 
 def client_context(

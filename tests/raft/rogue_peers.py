@@ -1,4 +1,4 @@
-"""Members without Raft behind them, and whoever else connects to them."""
+"""Transports without Raft behind them, and raw peers that connect to them."""
 
 import asyncio
 
@@ -14,7 +14,7 @@ HELLO = Hello("test", 2, 1, "10.0.0.2:8300")
 
 
 class Member:
-    """What a transport tells."""
+    """What a transport reports."""
 
     def __init__(self, node_id, addresses):
         self.node_id = node_id
@@ -39,7 +39,7 @@ class Member:
         return self.content[offset : offset + size]
 
 
-class Stranger(asyncio.Protocol):
+class RawPeer(asyncio.Protocol):
     def __init__(self):
         self.received = b""
         self.lost = asyncio.Event()
@@ -87,10 +87,10 @@ async def member(
     return me, transport
 
 
-async def stranger(world, *frames, host="stranger"):
+async def raw_peer(world, *frames, host="stranger"):
     host = world.host(host)
     _, protocol = await host.runtime.network.connect_stream(
-        Stranger, world.host("n1").address, PORT, timeout=1.0
+        RawPeer, world.host("n1").address, PORT, timeout=1.0
     )
     for each in frames:
         protocol.transport.write(each)
@@ -99,7 +99,7 @@ async def stranger(world, *frames, host="stranger"):
 
 
 def play(story, **settings):
-    """Tell ``story`` with a world and its member 1."""
+    """Run ``story`` with a world and its member 1."""
     with World(seed=1) as world:
 
         async def told():

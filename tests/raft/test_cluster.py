@@ -341,7 +341,7 @@ def test_an_aborted_transfer_may_still_complete():
 
 
 def test_a_leader_that_removes_itself_has_no_lease_when_it_hands_over():
-    """Whoever it asks to stand overrules the lease, and does not tell it: it is no member."""
+    """The transfer's target overrides the lease, and does not notify it: it is no member."""
 
     async def tell(cluster, world):
         old = cluster.leader()

@@ -67,7 +67,7 @@ def served(world, handle, *keys, registry=None, **settings):
     return f"{host.address}:{PORT}", streams
 
 
-class Stranger(asyncio.Protocol):
+class RawPeer(asyncio.Protocol):
     def __init__(self):
         self.ended = asyncio.get_running_loop().create_future()
 

@@ -29,7 +29,7 @@ from .calls import PORT, Raft, calling, greeter
 
 
 class FarmServer:
-    """One server: it follows the farm's log, by itself or when told to."""
+    """One server: it follows the farm's log, by itself or on request."""
 
     def __init__(self, farm, name):
         self.farm = farm

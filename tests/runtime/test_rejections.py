@@ -1,4 +1,4 @@
-"""Strangers can be turned away for ever without filling the log or the memory."""
+"""Any number of rejected peers fills neither the log nor the memory."""
 
 from prometheus_client import CollectorRegistry
 from structlog.testing import capture_logs

@@ -44,7 +44,7 @@ async def test_outbound_streams_have_a_tcp_user_timeout():
 
 
 async def test_a_stream_that_is_lost_as_it_opens_was_not_opened(monkeypatch):
-    """As uvloop has it; whoever asked a server that is being killed must be told so."""
+    """As uvloop has it; a client of a server that is being killed must get an error."""
 
     async def create_connection(factory, host, port):
         return asyncio.Transport(), factory()
@@ -59,6 +59,6 @@ async def test_a_stream_that_is_lost_as_it_opens_was_not_opened(monkeypatch):
     [("127.0.0.1", 70000), ("127.0.0.1", -1), ("a\0b", 80), (70 * "x" + ".com", 80)],
 )
 async def test_what_is_no_address_fails_as_one_that_does_not_answer(host, port):
-    """Whoever registers an instance or a check says where it is."""
+    """The address comes from the registration of an instance or a check."""
     with pytest.raises(OSError, match=r"not a valid port|not known"):
         await SystemNetwork().connect_stream(asyncio.Protocol, host, port, timeout=5.0)

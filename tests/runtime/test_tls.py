@@ -95,7 +95,7 @@ def play(tell, *, server=None, outgoing=None):
 OURS = Outgoing(client_context(), "server.dc1.consul")
 
 
-def test_content_arrives_whole_both_ways_and_the_end_is_told_once():
+def test_content_arrives_whole_both_ways_and_the_end_is_reported_once():
     async def tell(served, connect):
         transport, near = await connect()
         [far] = served.streams
@@ -150,7 +150,7 @@ def test_a_server_with_the_wrong_identity_is_rejected(outgoing, told):
         await asyncio.sleep(1.0)
         assert served.streams[0].received == b""
         [failure] = served.failures
-        assert isinstance(failure, ssl.SSLError)  # S2: it was told why
+        assert isinstance(failure, ssl.SSLError)  # S2: it received the reason
 
     play(tell, outgoing=outgoing)
 
@@ -160,7 +160,7 @@ def test_a_server_with_the_wrong_identity_is_rejected(outgoing, told):
 )
 def test_a_client_without_a_certificate_of_ours_gets_nothing(certificate):
     async def tell(served, connect):
-        _, near = await connect()  # with TLS 1.3 the client is done before it is judged
+        _, near = await connect()  # with TLS 1.3 the client is done before it is verified
         await asyncio.sleep(1.0)
         assert near.lost.is_set()
         assert isinstance(near.error, ssl.SSLError)
@@ -266,7 +266,7 @@ def test_noise_after_the_handshake_ends_the_stream():
     play(tell, outgoing=OURS)
 
 
-def test_every_stream_begins_with_the_byte_that_tells_it_apart():
+def test_every_stream_begins_with_its_protocol_byte():
     sent = []
 
     class Listener(asyncio.Protocol):

@@ -9,7 +9,7 @@ import trustme
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
-from meshworld.worker_io import MemoryDoor
+from meshworld.worker_io import MemoryIO
 
 from lictor.cli.api import tls as cli_tls
 from lictor.cli.api.settings import Settings
@@ -152,7 +152,7 @@ def sidecar(signer, *trusted, chain="", domain=DOMAIN):
         uri=identity.uri, serial="02", cert_pem=signed.certificate + chain, key_pem=key,
         valid_after="", valid_before="",
     )  # fmt: skip
-    return mesh.contexts(MemoryDoor(wall=0), leaf, [root.certificate for root in trusted])
+    return mesh.contexts(MemoryIO(wall=0), leaf, [root.certificate for root in trusted])
 
 
 @ISSUERS

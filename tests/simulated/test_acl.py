@@ -82,7 +82,7 @@ def test_what_a_token_may_no_longer_do_is_denied_at_once(where):
 
 
 @pytest.mark.parametrize("where", EVERYWHERE)
-def test_who_waits_for_news_is_told_that_the_token_is_gone(where):
+def test_a_blocking_query_fails_when_its_token_is_deleted(where):
     async def story(cluster, world):
         at = await place(cluster, where)
         await cluster.request_as(WRITER, at, "PUT", "/v1/kv/a/x", b"1")
@@ -154,7 +154,7 @@ def test_without_servers_what_was_known_of_a_token_stays_in_force():
         for _ in range(20):
             began = world.now
             assert (await cluster.request_as(READER, "c", "GET", "/v1/agent/self"))[0] == 200
-            assert world.now - began < 2.0  # whoever reports that it is well does not wait longer
+            assert world.now - began < 2.0  # a check update does not wait longer
             await asyncio.sleep(1.0)
         assert (await cluster.request_as(WRITER, "c", "GET", "/v1/agent/self"))[0] == 403
         assert (await cluster.request_as(RECOVERY, "c", "GET", "/v1/agent/self"))[0] == 200
@@ -212,7 +212,7 @@ def test_an_answer_under_way_is_not_kept_for_the_next_default_token():
 
 
 @pytest.mark.parametrize(("policy", "status"), [("deny", 403), ("allow", 200)])
-def test_without_servers_it_can_be_said_what_holds(policy, status):
+def test_the_down_policy_applies_without_servers(policy, status):
     async def story(cluster, _):
         assert (await cluster.request_as(READER, "c", "GET", "/v1/agent/self"))[0] == 200
         cluster.crash("s0")
@@ -293,7 +293,7 @@ def test_rules_are_translated_for_who_may_read_them():
 
 NOBODY = "aaaaaaaa-0000-0000-0000-00000000000f"
 WRONG = [
-    # a request that is refused with 500, and what a reader is told instead. Source: observed
+    # a request that is refused with 500, and what a reader gets instead. Source: observed
     ("POST /v1/connect/intentions", b'{"DestinationName": "db"}', 403),
     ("PUT /v1/connect/intentions/x", b'{"DestinationName": "db"}', 403),
     ("DELETE /v1/connect/intentions/x", b"", 500),
@@ -315,7 +315,7 @@ WRONG = [
 
 
 @pytest.mark.parametrize("where", ["leader", "client"])
-def test_the_token_is_judged_before_it_is_told_what_else_is_wrong(where):
+def test_authorization_precedes_validation_errors(where):
     async def story(cluster, _):
         at = await place(cluster, where)
         all_ = 'acl = "write" query_prefix "" { policy = "write" } '
@@ -361,7 +361,7 @@ def test_a_change_is_noted_with_who_asked_for_it():
     play(story, size=1)
 
 
-def test_whoever_calls_the_servers_without_a_token_is_nobody():
+def test_an_rpc_without_a_token_is_anonymous():
     async def story(cluster, _):
         await cluster.request_as(WRITER, "c", "PUT", "/v1/kv/a/x", b"1")
         servers = cluster.agents["c"].server

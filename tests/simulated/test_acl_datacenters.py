@@ -33,7 +33,7 @@ class Federated(Operated):
         await self.until_known("far")
 
     async def until_known(self, name):
-        """Wait until ``name`` can be told what to do."""
+        """Wait until ``name`` accepts requests."""
 
         async def is_known():
             return (await self.request_as(ROOT, name, "GET", "/v1/acl/token/self"))[0] == 200
@@ -142,10 +142,10 @@ def test_a_local_token_holds_where_it_was_made():
         near = {"server": None, "bootstrap_expect": None, "retry_join": ["far"]}
         await cluster.start("client", datacenter="dc2", **near)
         await cluster.until_known("client")
-        for name in ("far", "client"):  # who has it is nobody elsewhere, and no stranger
-            abroad = await cluster.request_as(made["SecretID"], name, "GET", "/v1/kv/a?dc=dc1")
-            assert abroad[0] == 403
-            assert b"Permission denied: " in abroad[1]
+        for name in ("far", "client"):  # elsewhere the token is anonymous, not unknown
+            remote = await cluster.request_as(made["SecretID"], name, "GET", "/v1/kv/a?dc=dc1")
+            assert remote[0] == 403
+            assert b"Permission denied: " in remote[1]
             names = await cluster.request_as(
                 made["SecretID"], name, "GET", "/v1/catalog/services?dc=dc1"
             )
@@ -200,7 +200,7 @@ def test_what_was_copied_is_in_force_while_the_primary_is_out_of_reach():
     play(tell)
 
 
-def test_without_a_replication_token_it_is_said_that_nothing_is_copied():
+def test_a_missing_replication_token_is_reported():
     async def story(world):
         cluster = Operated(world, 1, **{**BOTH, "acl.tokens.replication": ""})
         await cluster.start("s0", datacenter="dc2")

@@ -44,7 +44,7 @@ def test_the_same_seed_gives_the_same_day():
     assert digests[0] == digests[1]
 
 
-def test_what_a_reload_says_to_have_applied_is_applied():
+def test_a_reload_applies_every_setting_that_it_reports():
     async def story(world):
         async with living(world) as (host, agent, client):
             entry = {"Kind": "service-defaults", "Name": "web", "Protocol": "http"}

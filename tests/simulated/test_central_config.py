@@ -18,7 +18,7 @@ PROXY_IN = {
 
 
 @pytest.mark.parametrize(("path", "proxy_in"), PROXY_IN.items(), ids=list(PROXY_IN))
-def test_who_asks_for_it_is_woken_by_defaults_that_come_and_go(path, proxy_in):
+def test_a_blocking_query_wakes_when_defaults_change(path, proxy_in):
     async def story(user):
         await user.proxy("web", "db")
         plain = await user.get(path)

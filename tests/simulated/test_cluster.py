@@ -197,7 +197,7 @@ def test_one_key_guards_gossip_raft_and_calls_and_is_rotated_for_all_of_them():
         agents["c"] = await start(world, "c", server=False, encrypt=old)
         await eventually(lambda: put(client_of(world, "c"), "before", b"x"))
 
-        # who lacks the key is heard by nobody, whichever door it tries
+        # an agent without the key is refused on every port
         stranger = world.host("x").runtime
         server = f"{world.host('s0').address}:8300"
         calling = ConnectionPool(
@@ -274,7 +274,7 @@ def test_a_leader_that_is_cut_off_acknowledges_nothing():
 
 
 def test_a_leader_that_is_cut_off_knows_nothing_of_newer_sessions():
-    """A lock's holder who is told that there is no such session gives up the lock."""
+    """A lock's holder gives up the lock if its session is reported as missing."""
 
     async def story(world):
         agents = await formed(world)
@@ -306,7 +306,7 @@ async def check_of(client, node):
 
 @pytest.mark.slow
 def test_a_client_that_does_not_reach_the_leader_writes_through_the_others():
-    """Its sessions would end otherwise, and with them the locks of whoever is alive and renews."""
+    """Its sessions would end otherwise, and with them the locks of live clients that renew."""
 
     async def story(world):
         mesh = {"connect.enabled": True}
@@ -333,7 +333,7 @@ def test_a_client_that_does_not_reach_the_leader_writes_through_the_others():
         world.run(story(world))
 
 
-def test_who_was_sent_to_a_leader_that_stands_still_hears_so_soon():
+def test_a_request_forwarded_to_a_frozen_leader_fails_soon():
     """Nobody may wait until it goes on; sessions are renewed where they are kept by then."""
 
     async def story(world):
@@ -360,7 +360,7 @@ def test_who_was_sent_to_a_leader_that_stands_still_hears_so_soon():
         world.run(story(world))
 
 
-def test_a_leader_that_is_told_to_stop_costs_writers_a_moment():
+def test_stopping_the_leader_delays_writes_only_briefly():
     """Four writes to each disk, one after the other, and little more."""
 
     async def story(world):
@@ -552,7 +552,7 @@ def test_an_agent_that_leaves_does_not_bring_itself_back_into_the_catalog():
         world.run(story())
 
 
-def test_who_asks_an_agent_to_leave_is_answered_when_it_has_left():
+def test_a_leave_request_is_answered_after_the_leave():
     """Scripts look at the members next, and remove machines."""
 
     async def story():

@@ -14,7 +14,7 @@ from support.simulated_datacenters import play
 OLD, NEW = (base64.b64encode(each * 32).decode() for each in (b"o", b"n"))
 
 
-def test_a_key_that_is_changed_in_one_data_centre_is_changed_in_all():
+def test_a_keyring_change_reaches_all_datacenters():
     """Or neither would let the other's calls in, though they still see each other."""
 
     async def tell(cluster, world):
@@ -38,7 +38,7 @@ def test_a_key_that_is_changed_in_one_data_centre_is_changed_in_all():
     play(tell, encrypt=OLD)
 
 
-def test_servers_of_another_data_centre_show_certificates_of_that(tmp_path):
+def test_servers_of_another_datacenter_need_its_certificates(tmp_path):
     authority = trustme.CA()
     ca = tmp_path / "ca.pem"
     authority.cert_pem.write_to_path(ca)
@@ -62,7 +62,7 @@ def test_servers_of_another_data_centre_show_certificates_of_that(tmp_path):
     play(tell, here=here, there=there, files=list(tmp_path.iterdir()), **secured)
 
 
-def test_a_data_centre_that_cannot_be_asked_for_its_keys_is_named():
+def test_an_unreachable_datacenter_is_named_in_the_keyring_error():
     async def tell(cluster, world):
         cluster.crash("far")
 
@@ -76,7 +76,7 @@ def test_a_data_centre_that_cannot_be_asked_for_its_keys_is_named():
     play(tell, encrypt=OLD)
 
 
-def test_a_data_centre_that_is_cut_off_is_not_read_from_memory():
+def test_a_partitioned_datacenter_is_not_served_from_the_cache():
     async def tell(cluster, world):
         transport, exchange = await cluster.client("s0").network.connect_stream(
             Exchange, world.host("s0").address, HTTP, timeout=5.0
@@ -101,7 +101,7 @@ def test_a_data_centre_that_is_cut_off_is_not_read_from_memory():
     play(tell)
 
 
-def test_what_can_be_read_here_can_be_read_in_another_data_centre():
+def test_what_can_be_read_here_can_be_read_in_another_datacenter():
     async def tell(cluster, world):
         entry = {"Kind": "service-defaults", "Name": "web", "Protocol": "http"}
         body = json.dumps(entry).encode()
@@ -116,14 +116,14 @@ def test_what_can_be_read_here_can_be_read_in_another_data_centre():
             assert await cluster.get("s0", f"{path}?dc=dc2") == there, path
         status, _ = await cluster.ask("s0", "GET", "/v1/snapshot?dc=dc2")
         assert status == 200
-        # settings are told to the servers that were asked, whatever is said of others
+        # settings go to the servers that were asked, whichever datacenter is named
         assert await cluster.ask("s0", "PUT", "/v1/config?dc=dc2", body) == (200, b"true")
         assert (await cluster.get("s0", "/v1/config/service-defaults/web"))["Name"] == "web"
 
     play(tell, **{"connect.enabled": True})
 
 
-def test_who_asks_again_for_a_data_centre_that_has_ended_hears_so_at_once():
+def test_a_repeated_request_for_a_departed_datacenter_fails_at_once():
     """A query fails over to the next one then, and nobody waits for that at every execution."""
 
     async def tell(cluster, world):
@@ -144,7 +144,7 @@ def test_who_asks_again_for_a_data_centre_that_has_ended_hears_so_at_once():
     play(tell)
 
 
-def test_a_failed_server_of_another_data_centre_is_made_to_leave():
+def test_force_leave_removes_a_failed_server_of_another_datacenter():
     async def tell(cluster, world):
         async def statuses():
             return [each["Status"] for each in await cluster.get("s0", "/v1/agent/members?wan=1")]

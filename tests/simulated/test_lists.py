@@ -213,7 +213,7 @@ def test_every_list_has_parts_and_a_filter_and_the_table_knows_every_list():
 
 
 @pytest.mark.slow
-def test_what_waits_for_an_index_is_said_to_and_nothing_else():
+def test_exactly_the_blocking_routes_are_documented_as_blocking():
     async def story(user):
         await fill(user)
         clock, waited = asyncio.get_running_loop(), {}

@@ -33,7 +33,7 @@ def test_an_agent_keeps_and_syncs_what_a_registration_says():
 
 
 @pytest.mark.slow
-def test_a_configuration_says_it_too_and_a_node_may_move():
+def test_locality_comes_from_the_configuration_and_may_change():
     async def story(user):
         assert (await user.get("/catalog/node/s0"))["Node"]["Locality"] == HERE
         proxy = {"mode": "transparent", "transparent_proxy": {"outbound_listener_port": 15001}}
@@ -98,7 +98,7 @@ def test_to_move_a_node_takes_the_right_to_write_it():
     play(story)
 
 
-def test_only_what_says_something_is_shown_and_hashed():
+def test_only_set_fields_are_shown_and_hashed():
     async def story(user):
         async def shown(locality=None, **more):
             proxy = {"DestinationServiceName": "web", **more}

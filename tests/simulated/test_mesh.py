@@ -1,4 +1,4 @@
-"""The mesh's authority in a whole cluster: any agent's leaf, whoever leads, whatever crashes."""
+"""The Connect CA in a whole cluster: leaves for any agent, across elections and crashes."""
 
 from __future__ import annotations
 

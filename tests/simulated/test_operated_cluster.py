@@ -466,7 +466,7 @@ def test_a_voter_that_comes_back_as_a_read_replica_votes_no_more():
     told(3, tell)
 
 
-def test_every_server_tells_where_it_stands_and_the_leader_how_all_are():
+def test_every_server_reports_its_status_and_the_leader_their_health():
     async def tell(cluster, world):
         world.host("r0")
         await cluster.start("r0", read_replica=True, bootstrap_expect=None)

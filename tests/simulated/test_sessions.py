@@ -1,4 +1,4 @@
-"""Sessions of a whole agent: what a client is told of its own holds for another TTL."""
+"""Sessions of a whole agent: a renewal that a client saw succeed holds for another TTL."""
 
 import asyncio
 import json

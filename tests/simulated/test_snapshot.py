@@ -310,7 +310,7 @@ def test_a_watcher_who_waits_by_a_keys_own_index_waits_after_a_restore_too():
     told(1, tell)
 
 
-def test_a_watcher_is_told_of_a_restored_key_though_its_index_is_the_one_that_was_seen():
+def test_a_restore_wakes_a_watcher_even_at_the_same_index():
     """The backup is another cluster's, in which as much had happened when the key was written."""
     written = {}
     archives = []

@@ -29,7 +29,7 @@ def test_targets_are_filled_in_and_tried_in_order_each_once():
     two.play(tell)
 
 
-def test_targets_are_in_a_snapshot_and_shown_only_where_they_were_said():
+def test_targets_are_in_a_snapshot_and_shown_only_where_they_were_set():
     async def story(user):
         path = "/query/" + (await user.ask("POST", "/query", query(Targets=[PEER, FAR])))["ID"]
         await user.undone(user.ask("DELETE", path))

@@ -48,7 +48,7 @@ def test_a_topology_follows_upstreams_and_gateways_through_their_chains():
     play(story)
 
 
-def test_a_transparent_proxy_calls_whom_intentions_let_it():
+def test_a_transparent_proxys_upstreams_follow_intentions():
     async def story(user):
         for name in ("web", "a", "b", "c", "d"):
             await user.proxy(name)

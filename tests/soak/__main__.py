@@ -1,4 +1,4 @@
-"""Run storms, agents and fleets of many seeds for a given time, and tell which ones fail.
+"""Run storms, agents and fleets of many seeds for a given time, and report which ones fail.
 
 PYTHONPATH=tests python -m soak --seconds 600          # every core, seeds from --seed on
 PYTHONPATH=tests python -m soak --storm 1731           # one storm again
@@ -50,7 +50,7 @@ def be_quiet() -> None:
 
 
 def play(kind: str, seed: int) -> Run:
-    """Play one seed. A failure is told, not raised."""
+    """Run one seed. A failure is reported, not raised."""
     try:
         if kind == "storm":
             return Run(kind, seed, story=run_storm(seed))

@@ -308,9 +308,9 @@ class Life:
             for key in sorted({each.key for each in self.history})[-2 * KEYS :]:
                 hold(await self.read(name, key, "?consistent") is not None, "no answer", name)
         await self.check_kept()
-        self.judge()
+        self.verify()
 
-    def judge(self) -> None:
+    def verify(self) -> None:
         self.story.operations = len(self.history)
         for key in sorted({operation.key for operation in self.history}):
             try:

@@ -1,4 +1,4 @@
-"""Ask an agent and a real Consul whatever the grammar of requests makes up; tell where they differ.
+"""Send generated requests to an agent and to a real Consul, and print the differences.
 
 PYTHONPATH=tests python -m soak.beside --seed 7 --stories 100          # durable servers
 PYTHONPATH=tests python -m soak.beside --dev                           # development agents
@@ -30,10 +30,10 @@ from support.polling import attempts
 SHOWN_LINES = 14
 NO_ANSWER = "no answer"
 CRASHED = "status 0"
-"""What is told of a connection that ended without a word."""
+"""The placeholder for a connection that closed without a response."""
 
 CACHED = ("X-Cache: ", "Age: ")
-"""Headers that tell what an agent knew already; the two do not cache by the same keys."""
+"""Headers that report cache hits; the two do not cache by the same keys."""
 
 REMEMBERED = 8
 """Writes that are shown before the step that was answered differently."""

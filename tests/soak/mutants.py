@@ -125,7 +125,7 @@ def in_a_fork(sources: dict[str, str], work: Callable[[], str], *, patience: int
             silence = io.StringIO()
             with contextlib.redirect_stdout(silence), contextlib.redirect_stderr(silence):
                 outcome = work()
-        except BaseException as error:  # noqa: BLE001 - told to the parent, and raised there
+        except BaseException as error:  # noqa: BLE001 - sent to the parent, and raised there
             outcome = f"{NO_ANSWER} {error!r}"
         os.write(writer, outcome.encode()[:4_000])
         os._exit(0)

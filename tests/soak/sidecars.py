@@ -1,7 +1,7 @@
 """Sidecars under clients that mean them ill: ``python -m soak.sidecars``.
 
 Crowds, hellos and heads that never end, heads without end, halves of connections, no descriptor
-left. After each of them somebody else must be answered, and everything must be as it was: the same
+left. After each of them another client must be answered, and everything must be as it was: the same
 descriptors, and memory to within :data:`LEFT_BEHIND`.
 """
 

@@ -381,7 +381,7 @@ class Storm:
             case _:
                 disk.fill(free=self.rng.choice((0, 200, BIG_ENOUGH)))
         await asyncio.sleep(self.rng.uniform(0.2, 3.0))
-        # whoever wrote meanwhile has ended, and is looked after; the others never noticed
+        # a member that wrote meanwhile has ended, and is restarted; the others never noticed
         disk.failure, disk.failing_syncs, disk.capacity = None, 0, PLENTY_BYTES
 
     @property
@@ -431,7 +431,7 @@ class Storm:
             return  # it leads no more
 
     async def change_members(self) -> None:
-        """Somebody comes, goes, or becomes another kind of member; one or several at once."""
+        """Add, remove, promote or demote members; one or several at once."""
         leader = self.leader()
         if leader is None or self.host(leader).is_paused or self.is_repairing:
             return
@@ -460,7 +460,7 @@ class Storm:
             self.changes -= 1
 
     async def stop(self) -> None:
-        """A member is told to end in good order."""
+        """Stop a member gracefully."""
         name = self.anybody()
         if name is None or self.host(name).is_paused:
             return
@@ -513,7 +513,7 @@ class Storm:
         kept = {self.machines[each].kept.digest for each in members}
         hold(len(kept) == 1, "members hold different values")
 
-    def judge(self) -> None:
+    def verify(self) -> None:
         story = self.story
         story.operations = len(self.history)
         story.elections = len(self.witness.leaders)
@@ -544,7 +544,7 @@ class Storm:
         for task in guards:
             if task.done() and not task.cancelled():
                 task.result()
-        self.judge()
+        self.verify()
 
     async def _weather(self) -> None:
         await self.storm()

@@ -27,7 +27,7 @@ import uuid
 from functools import partial
 from pathlib import Path
 
-from acceptance.crowd import Crowd
+from acceptance.background_clients import Crowd
 from acceptance.processes import REPOSITORY, Agent, lictor_command
 from support.polling import wait_for
 

@@ -106,7 +106,7 @@ class Witness:
     # -- state ---------------------------------------------------------------------------------
 
     def applied(self, index: int, data: bytes, digest: bytes) -> None:
-        """Somebody has applied ``data`` at ``index``; ``digest`` is over all until there."""
+        """A member has applied ``data`` at ``index``; ``digest`` is over all until there."""
         known = self.commands.setdefault(index, (data, digest))
         hold(known == (data, digest), "state machine safety: two histories", index, known[0], data)
 
@@ -146,7 +146,7 @@ class Witness:
 
 
 class WatchedTransport(PeerTransport):
-    """The shipped transport, with a witness at the door."""
+    """The shipped transport, with each message shown to the witness."""
 
     witness: Witness
     node: Node

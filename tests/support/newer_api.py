@@ -1,4 +1,4 @@
-"""A server that judges and a client agent, for stories about what is newer than Consul 1.8."""
+"""A server with ACLs and a client agent, for tests of what is newer than Consul 1.8."""
 
 import asyncio
 import json
@@ -59,7 +59,7 @@ class User:
         await self.put("/config", {"Kind": kind, "Name": name, **more})
 
     async def guest(self, rules):
-        """The token of somebody who may do what ``rules`` say."""
+        """A token with a policy of ``rules``."""
         await self.cluster.change(acl.policy(GUEST, rules))
         if not self.has_guest:
             await self.cluster.change(acl.token(GUEST, GUEST))
@@ -68,7 +68,7 @@ class User:
         return GUEST
 
     async def woken(self, path, change):
-        """What a blocking query is told that waits until ``change`` is awaited, and no longer."""
+        """The response of a blocking query that waits exactly until ``change`` is awaited."""
         await asyncio.sleep(5.0)
         await self.put("/kv/now", b"")
         index = (await self.get("/kv/now"))[0]["ModifyIndex"]

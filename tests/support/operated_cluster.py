@@ -117,7 +117,7 @@ class Operated:
 
 
 def told(size, tell, *, seed=1, **flags):
-    """Play ``tell(cluster, world)`` to a cluster of ``size`` servers."""
+    """Run ``tell(cluster, world)`` on a cluster of ``size`` servers."""
 
     async def story(world):
         cluster = Operated(world, size, **flags)

@@ -125,7 +125,9 @@ def formed(directory: Path, size: int, *arguments: str) -> Cluster:
             made.leader()
         except TimeoutError as error:
             made.kill()
-            if "address already in use" not in made.logs():  # somebody was quicker: draw again
+            if (
+                "address already in use" not in made.logs()
+            ):  # another process took the port: draw again
                 raise AssertionError(f"{error}\n{made.logs()}") from error
         else:
             return made
@@ -143,6 +145,6 @@ def transferred(server: Agent) -> bool:
 
 
 def voters(server: Agent) -> int:
-    """How many vote, as ``server`` knows it; 0 while it cannot tell."""
+    """The number of voters according to ``server``; 0 on an error."""
     answer = server.request("GET", "/v1/operator/raft/configuration")
     return sum(each["Voter"] for each in answer.json()["Servers"]) if answer.status == 200 else 0

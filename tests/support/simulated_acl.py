@@ -55,7 +55,7 @@ def accessor(secret):
 
 
 class Guarded(Operated):
-    """Servers that judge, and a client agent ``c``."""
+    """Servers with ACLs, and a client agent ``c``."""
 
     async def form(self):
         for name in self.names:

@@ -8,7 +8,7 @@ from support.polling import eventually
 
 
 def play(tell, *, seed=1, here=None, there=None, files=(), **flags):
-    """Play ``tell(cluster, world)`` to the server ``s0`` of dc1 and ``far`` of dc2, which met.
+    """Run ``tell(cluster, world)`` on the server ``s0`` of dc1 and ``far`` of dc2, once joined.
 
     ``here`` and ``there`` are settings of one of them, the others of both; both have ``files``.
     """

@@ -23,7 +23,7 @@ def settle(
     tally.observe(REQUEST_SECONDS, duration, direction, peer)
     if what.outcome == OK and not (state.snapshot and state.snapshot.access_log):
         return
-    state.tell(
+    state.log_access(
         Access(
             time=timestamp(io.wall() - duration),
             direction=direction,

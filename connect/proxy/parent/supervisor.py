@@ -65,9 +65,9 @@ class Start(Protocol):
 class _WorkerLink(asyncio.Protocol):
     """The IPC connection to one worker."""
 
-    def __init__(self, hear: Callable[[ipc.FromWorker], None]) -> None:
+    def __init__(self, on_message: Callable[[ipc.FromWorker], None]) -> None:
         self._frames = ipc.Frames()
-        self._hear = hear
+        self._on_message = on_message
         self._transport: asyncio.BaseTransport | None = None
 
     @override
@@ -78,7 +78,7 @@ class _WorkerLink(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         try:
             for body in self._frames.feed(data):
-                self._hear(ipc.decode_from_worker(body))
+                self._on_message(ipc.decode_from_worker(body))
         except ipc.BadFrame as error:
             log.warning("worker sent an invalid ipc.frame", error=str(error))
             assert self._transport is not None
@@ -86,25 +86,25 @@ class _WorkerLink(asyncio.Protocol):
 
 
 class Supervisor:
-    """Runs ``size`` workers. ``told`` receives their access log entries."""
+    """Runs ``size`` workers. ``log_access`` receives their access log entries."""
 
     def __init__(
         self,
         start: Start,
         clock: Clock,
         size: int,
-        told: Callable[[Access], None],
+        log_access: Callable[[Access], None],
     ) -> None:
         self._start = start
         self._clock = clock
         self._size = size
-        self._told = told
+        self._log_access = log_access
         self._board = Aggregator()
         self._lines: dict[int, asyncio.WriteTransport] = {}
         self._processes: dict[int, Process] = {}
         self._spoke: set[int] = set()
         """Workers that sent a message since the last liveness check."""
-        self._heard: dict[int, ipc.Configured] = {}
+        self._configured: dict[int, ipc.Configured] = {}
         self._counted: dict[int, asyncio.Event] = {}
         self._news = b""
         """The frame with the latest snapshot."""
@@ -126,16 +126,16 @@ class Supervisor:
             self._send(number, self._news)
 
     @property
-    def heard(self) -> dict[int, ipc.Configured]:
+    def configured(self) -> dict[int, ipc.Configured]:
         """Each worker's acknowledgement of its latest snapshot."""
-        return dict(self._heard)
+        return dict(self._configured)
 
     @property
     def ready(self) -> bool:
         """Whether every worker serves every listener."""
-        if self._leaving or len(self._heard) < self._size:
+        if self._leaving or len(self._configured) < self._size:
             return False
-        return not any(heard.failing for heard in self._heard.values())
+        return not any(configured.failing for configured in self._configured.values())
 
     async def report(self) -> Report:
         """The summed metrics; a worker that does not respond contributes its last report."""
@@ -182,7 +182,7 @@ class Supervisor:
 
     async def _live(self, number: int) -> int:
         """Run one process until it exits."""
-        talk = _WorkerLink(lambda message: self._hear(number, message))
+        talk = _WorkerLink(lambda message: self._on_message(number, message))
         process, line = await self._start(talk, number=number)
         log.debug("worker started", worker=number, pid=process.pid)
         self._lines[number], self._processes[number] = line, process
@@ -199,7 +199,7 @@ class Supervisor:
         finally:
             self._lines.pop(number, None)
             self._processes.pop(number, None)
-            self._heard.pop(number, None)
+            self._configured.pop(number, None)
             self._board.retire(number)
             line.close()
             process.kill()
@@ -228,10 +228,10 @@ class Supervisor:
             return
         line.write(encoded)
 
-    def _hear(self, number: int, message: ipc.FromWorker) -> None:
+    def _on_message(self, number: int, message: ipc.FromWorker) -> None:
         self._spoke.add(number)
         if isinstance(message, ipc.AccessEntry):
-            self._told(message.access)
+            self._log_access(message.access)
         elif isinstance(message, ipc.FlowReport):
             for flow in message.flows:
                 self.flows.add(flow)
@@ -248,14 +248,14 @@ class Supervisor:
                 self._counted[number].set()
         else:
             self._log_listeners(message)
-            self._heard[number] = message
+            self._configured[number] = message
 
-    def _log_listeners(self, heard: ipc.Configured) -> None:
+    def _log_listeners(self, configured: ipc.Configured) -> None:
         """Log listener changes that no other worker has reported."""
-        known = self._heard.values()
-        for name, address in heard.listening.items():
+        known = self._configured.values()
+        for name, address in configured.listening.items():
             if all(each.listening.get(name) != address for each in known):
                 log.info("listening", service=name, address=str(address))
-        for name, why in heard.failing.items():
+        for name, why in configured.failing.items():
             if all(each.failing.get(name) != why for each in known):
                 log.error("cannot serve", service=name, error=why)

@@ -104,7 +104,7 @@ class OutlierDetector(Generic[KeyT]):
             self.on_result(key, why or "it failed")
         return self._maybe_eject(key, record, why, now)
 
-    def hear(self, key: KeyT, why: str, *, now: float) -> Ejected[KeyT] | None:
+    def record_remote(self, key: KeyT, why: str, *, now: float) -> Ejected[KeyT] | None:
         """Record a result from another worker; return the resulting ejection, if any."""
         if why:
             record = self._count(key, now)

@@ -51,10 +51,13 @@ class InboundConnection(Connection, Protocol):
 
 
 class WorkerState:
-    """Shared by everything in a worker. ``tell`` receives access log entries."""
+    """Shared by everything in a worker. ``log_access`` receives access log entries."""
 
     def __init__(
-        self, io: WorkerIO, tell: Callable[[Access], None], together: SharedMemory | None = None
+        self,
+        io: WorkerIO,
+        log_access: Callable[[Access], None],
+        together: SharedMemory | None = None,
     ) -> None:
         self.io = io
         self.batch = BatchRelay(io)
@@ -62,7 +65,7 @@ class WorkerState:
         """The counters shared with other workers; ``None`` for a single worker."""
         self.admitted = Meter("connections")
         """Authorized inbound connections."""
-        self.tell = tell
+        self.log_access = log_access
         self.tally = Tally()
         self.flows = Flows()
         """Inbound flows not yet reported to the parent."""
@@ -196,7 +199,7 @@ class ConnectionStats:
         if outcome in {OK, SILENT} and not (state.snapshot and state.snapshot.access_log):
             return
         duration = state.io.now - self._began
-        state.tell(
+        state.log_access(
             Access(
                 time=timestamp(state.io.wall() - duration),
                 direction=self.direction,

@@ -57,9 +57,9 @@ def interrupted(error: Exception) -> Iterator[Abortable]:
 class Faults:
     """Contains the faults of one worker."""
 
-    def __init__(self, state: WorkerState, tell: Callable[[FaultReport], None]) -> None:
+    def __init__(self, state: WorkerState, send_message: Callable[[FaultReport], None]) -> None:
         self._state = state
-        self._tell = tell
+        self._send_message = send_message
         self._places: set[tuple[str, int]] = set()
 
     def guard(self, action: Callable[[], object]) -> None:
@@ -94,7 +94,9 @@ class Faults:
             import traceback  # only loaded after a fault
 
             self._places.add(place)
-            self._tell(FaultReport(why, "".join(traceback.format_exception(error))[-MAX_TEXT:]))
+            self._send_message(
+                FaultReport(why, "".join(traceback.format_exception(error))[-MAX_TEXT:])
+            )
         return why
 
     def _end(self, one: Abortable, why: str) -> None:

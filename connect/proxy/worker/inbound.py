@@ -198,12 +198,12 @@ class Inbound:
             return
         self._account.opened()
         side = InboundRequests(self._state, self._application, self._stream, identity)
-        session = Session(self._io, self._stream, side, self._heard)
+        session = Session(self._io, self._stream, side, self._on_session_end)
         self._io.forget(self._stream.socket)
         self._session = session
         self._session.start()
 
-    def _heard(self, why: str) -> None:
+    def _on_session_end(self, why: str) -> None:
         if why and self._outcome == OK:
             self._outcome, self._why = "reset", why
         self._leave()

@@ -55,8 +55,8 @@ class Worker:
 
     def __init__(self, io: WorkerIO, parent: Socket, together: SharedMemory | None = None) -> None:
         self._io = io
-        self._line = ParentLink(io, parent, self.hear, self.drain)
-        self._tell = self._line.tell
+        self._parent = ParentLink(io, parent, self.on_message, self.drain)
+        self._send_message = self._parent.send_message
         self._ways: dict[str, EndpointSelector | Upstreams] = {}
         self._served: dict[str, Upstream] = {}
         self._destinations = Destinations({}, mesh_only=True)
@@ -66,9 +66,11 @@ class Worker:
         self._unfollowed: dict[str, str] = {}
         """Upstreams that are not served because their update failed, and why."""
         self._draining = False
-        self.state = WorkerState(io, lambda access: self._tell(ipc.AccessEntry(access)), together)
-        self._faults = Faults(self.state, self._tell)
-        self._posts = Listeners(
+        self.state = WorkerState(
+            io, lambda access: self._send_message(ipc.AccessEntry(access)), together
+        )
+        self._faults = Faults(self.state, self._send_message)
+        self._listeners = Listeners(
             self.state, self._faults, self._undecided, self._report_listeners_now
         )
         io.caught = self._faults.contain
@@ -83,12 +85,14 @@ class Worker:
 
     # -- configuration -----------------------------------------------------------------------------
 
-    def hear(self, message: ipc.ToWorker) -> None:
+    def on_message(self, message: ipc.ToWorker) -> None:
         """Handle a message from the parent."""
         if isinstance(message, ipc.Configure):
             self._apply(message.snapshot)
         elif isinstance(message, ipc.StatsRequest):
-            self._tell(ipc.StatsReport(self.state.tally.report(), self._line.untold))
+            self._send_message(
+                ipc.StatsReport(self.state.tally.report(), self._parent.dropped_messages)
+            )
         elif isinstance(message, ipc.EndpointResult):
             self._record_result(message)
         else:
@@ -142,7 +146,7 @@ class Worker:
                     wanted[name] = (Address(host=host, port=port), self._accept_redirected)
         if snapshot.public is not None:
             wanted[PUBLIC] = (snapshot.public.bind, self._accept_inbound)
-        self._posts.hold({} if self._draining else wanted)
+        self._listeners.hold({} if self._draining else wanted)
 
     def _follow(self, snapshot: Snapshot, *, renewed: bool) -> ListenerSpecs:
         """Update the upstreams to match ``snapshot``, and return their listeners."""
@@ -192,8 +196,8 @@ class Worker:
     def _report_listeners(self, snapshot: Snapshot) -> None:
         """Report the bound and failed listeners of ``snapshot``."""
         failing = {"leaf": self._leaf_failing} if self._leaf_failing else {}
-        failing |= self._unfollowed | self._posts.failing
-        self._tell(ipc.Configured(snapshot.version, self._posts.listening, failing))
+        failing |= self._unfollowed | self._listeners.failing
+        self._send_message(ipc.Configured(snapshot.version, self._listeners.listening, failing))
 
     def _report_listeners_now(self) -> None:
         if self.state.snapshot is not None:
@@ -203,14 +207,14 @@ class Worker:
 
     def _on_result(self, upstream: str, resolver: str, key: Key, why: str) -> None:
         """Report an endpoint result to the other workers: failures count for the whole proxy."""
-        if self.state.together is not None and not self._line.is_full:
-            self._tell(ipc.EndpointResult(upstream, resolver, key, why))
+        if self.state.together is not None and not self._parent.is_full:
+            self._send_message(ipc.EndpointResult(upstream, resolver, key, why))
 
     def _record_result(self, result: ipc.EndpointResult) -> None:
         way = self._ways.get(result.upstream)
         if isinstance(way, Upstreams):
             way = way.ways[result.resolver][0] if result.resolver in way.ways else None
-        if way is not None and way.detector.hear(result.key, result.why, now=self._io.now):
+        if way is not None and way.detector.record_remote(result.key, result.why, now=self._io.now):
             self.state.ejected(way.upstream.name)
 
     # -- accepting ---------------------------------------------------------------------------------
@@ -259,7 +263,7 @@ class Worker:
             return
         self._draining = True
         self._report_flows()
-        self._posts.hold({})
+        self._listeners.hold({})
         state = self.state
         for one in (*state.inbound, *state.outbound):
             self._faults.guard(one.drain)
@@ -267,17 +271,17 @@ class Worker:
 
     def _trim_memory(self) -> None:
         """Return memory to the operating system after a connection peak."""
-        most, shared = self._posts.most, self.state.together
+        most, shared = self._listeners.most, self.state.together
         if (
             most * (shared.workers if shared else 1) >= TRIM_THRESHOLD
             and self.state.connection_count < most / 4
         ):
-            self._posts.most = 0
+            self._listeners.most = 0
             self._io.release_memory()
 
     def _report_flows(self) -> None:
-        if not self._line.is_full:
-            self._tell(ipc.FlowReport(self.state.flows.drain()))
+        if not self._parent.is_full:
+            self._send_message(ipc.FlowReport(self.state.flows.drain()))
         if not self._draining:
             self._trim_memory()
             self._io.at(self._io.now + ipc.HEARTBEAT_INTERVAL, self._report_flows)
@@ -319,4 +323,4 @@ def serve(fd: int, shared: SharedMemory | None) -> None:
     gc.freeze()  # startup objects live forever, so the collector can skip them
     while not worker.done:
         system.turn()
-    worker.hear(ipc.StatsRequest())  # for the parent's last report
+    worker.on_message(ipc.StatsRequest())  # for the parent's last report

@@ -14,13 +14,13 @@ PIECE_BYTES: Final = 64 * 1024
 
 
 class ParentLink:
-    """The socket to the parent. ``hear`` gets its messages; ``lost`` runs once if it closes."""
+    """The socket to the parent. ``lost`` runs once if it closes."""
 
     def __init__(
         self,
         io: WorkerIO,
         parent: Socket,
-        hear: Callable[[ipc.ToWorker], None],
+        on_message: Callable[[ipc.ToWorker], None],
         lost: Callable[[], None],
     ) -> None:
         self._io = io
@@ -29,17 +29,17 @@ class ParentLink:
         self._unsent = bytearray()
         self._buffer = memoryview(bytearray(PIECE_BYTES))
         self._mask = READ
-        self._hear = hear
+        self._on_message = on_message
         self._lost = lost
         self._gone = False
-        self.untold = 0
+        self.dropped_messages = 0
         """Access log entries that were dropped."""
         io.watch(parent, self._ready, READ)
 
-    def tell(self, message: ipc.FromWorker) -> None:
+    def send_message(self, message: ipc.FromWorker) -> None:
         """Send or buffer ``message``."""
         if isinstance(message, ipc.AccessEntry) and self.is_full:
-            self.untold += 1
+            self.dropped_messages += 1
             return
         self._unsent += ipc.frame(message)
         self._send()
@@ -66,7 +66,7 @@ class ParentLink:
             self._lose()
             return
         for body in self._frames.feed(bytes(self._buffer[:count])):
-            self._hear(ipc.decode_to_worker(body))
+            self._on_message(ipc.decode_to_worker(body))
 
     def _send(self) -> None:
         if self._gone:

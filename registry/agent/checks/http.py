@@ -55,12 +55,14 @@ class HTTPProber(Protocol):
 
 def request_of(rules: CheckRules, *, keep: int) -> HTTPRequest:
     """The request that ``rules`` ask for."""
-    said = [(name, value) for name, values in (rules.header or {}).items() for value in values]
-    named = {name.lower() for name, _ in said}
+    configured = [
+        (name, value) for name, values in (rules.header or {}).items() for value in values
+    ]
+    named = {name.lower() for name, _ in configured}
     return HTTPRequest(
         method=rules.method or "GET",
         url=rules.http,
-        headers=(*(pair for pair in _DEFAULT_HEADERS if pair[0].lower() not in named), *said),
+        headers=(*(pair for pair in _DEFAULT_HEADERS if pair[0].lower() not in named), *configured),
         body=rules.body.encode(),
         timeout=timeout_of(rules),
         redirects=not rules.disable_redirects,

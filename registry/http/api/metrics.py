@@ -39,9 +39,9 @@ def read_metrics(request: Request) -> Reply:
             raise StatusError(
                 415, "Prometheus is not enabled since its retention time is not positive"
             )
-        told = CollectorRegistry()
-        told.register(PrometheusCollector(_telemetry(request)))
-        return Reply(200, generate_latest(told), PROMETHEUS)
+        exposed = CollectorRegistry()
+        exposed.register(PrometheusCollector(_telemetry(request)))
+        return Reply(200, generate_latest(exposed), PROMETHEUS)
     return Reply.of(_now(request))
 
 

@@ -184,8 +184,8 @@ def _written(result: Any) -> Reply:
         spend(LOOP_BUDGET)
         result = unpack(result, Settled)
     settled = msgspec.convert(result, Settled) if isinstance(result, dict) else result
-    told = msgspec.structs.replace(settled, results=_recorded(settled.results))
-    return Reply.of(told, status=409 if settled.errors else 200)
+    shown = msgspec.structs.replace(settled, results=_recorded(settled.results))
+    return Reply.of(shown, status=409 if settled.errors else 200)
 
 
 def _is_entry(found: Mapping[str, Any]) -> bool:

@@ -476,7 +476,7 @@ def _test_state(wanted: CAConfiguration) -> dict[str, str] | None:
 
     Source: observed on Consul 1.8, whose own client is tested with it.
     """
-    said = (wanted.config or {}).get("test_state")
-    if not isinstance(said, dict):
+    state_setting = (wanted.config or {}).get("test_state")
+    if not isinstance(state_setting, dict):
         return None
-    return {name: value for name, value in said.items() if isinstance(value, str)}
+    return {name: value for name, value in state_setting.items() if isinstance(value, str)}

@@ -93,13 +93,13 @@ class CoordinateBatcher:
         self._submit = submit
         self._limits = limits
         self._placements = CoordinateUpdates(limits)
-        self._told = asyncio.Event()
+        self._pending_event = asyncio.Event()
         self._routine = LeaderRoutine("coordinates")
 
     def note(self, place: NodeCoordinate) -> None:
         """See :meth:`CoordinateUpdates.note`."""
         self._placements.note(place)
-        self._told.set()
+        self._pending_event.set()
 
     def lead(self) -> None:
         """Start the routine."""
@@ -112,9 +112,9 @@ class CoordinateBatcher:
 
     async def _write_places(self) -> None:
         while True:
-            await self._clock.wait(self._told, until=None)
+            await self._clock.wait(self._pending_event, until=None)
             await self._clock.sleep(self._limits.period)
-            self._told.clear()
+            self._pending_event.clear()
             for command in self._placements.take():
                 try:
                     await self._submit(command)

@@ -61,7 +61,7 @@ class FlowBatcher:
         self._submit = submit
         self._retention = retention
         self._flows = Flows()
-        self._told = asyncio.Event()
+        self._pending_event = asyncio.Event()
         self._routine = LeaderRoutine("flows")
 
     def note(self, flows: Sequence[Flow]) -> None:
@@ -80,7 +80,7 @@ class FlowBatcher:
         for flow in taken:
             self._flows.add(flow)
         if taken:
-            self._told.set()
+            self._pending_event.set()
 
     def lead(self) -> None:
         """Start the routine."""
@@ -93,8 +93,8 @@ class FlowBatcher:
 
     async def _write_flows(self) -> None:
         while True:
-            await self._clock.wait(self._told, until=self._clock.now() + SWEEP)
-            self._told.clear()
+            await self._clock.wait(self._pending_event, until=self._clock.now() + SWEEP)
+            self._pending_event.clear()
             flows = self._flows.drain(BATCH)
             command = RecordFlows(
                 flows,
@@ -105,7 +105,7 @@ class FlowBatcher:
             if flows or self._has_surplus(command):
                 await self._write(command)
             if len(self._flows):
-                self._told.set()
+                self._pending_event.set()
             if self._flows.dropped:
                 log.warning("flows dropped", count=self._flows.dropped)
                 self._flows.dropped = 0

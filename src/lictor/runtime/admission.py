@@ -52,7 +52,7 @@ class AdmittedConnection:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self.arrivals.ungreeted.pop(self, None)
+        self.arrivals.handshaking.pop(self, None)
 
     def welcome(self) -> None:
         """Record a successful handshake."""
@@ -112,13 +112,13 @@ class AdmissionControl:
         self.held_limit = held_limit
         self.held = 0
         """Bytes of unfinished frames."""
-        self.ungreeted: dict[AdmittedConnection, None] = {}
+        self.handshaking: dict[AdmittedConnection, None] = {}
         """The streams with a pending handshake, oldest first."""
         self.raft_work = WorkQueue(refusals.clock.now)
         self.call_work = WorkQueue(refusals.clock.now)
         """Separate from Raft's queue, so that no heartbeat waits behind RPC calls."""
         self.call_tasks = TaskThrottle(refusals.clock.now)
-        self._ungreeted_limit = ungreeted_limit
+        self._handshake_limit = ungreeted_limit
         self._by_source: Counter[str] = Counter()
         self._all: dict[AdmittedConnection, None] = {}
 
@@ -133,13 +133,13 @@ class AdmissionControl:
             self.refusals.note(source, Reason.CROWDED, "too many connections from this address")
             transport.abort()
             return None
-        if len(self.ungreeted) >= self._ungreeted_limit:
-            oldest = next(iter(self.ungreeted))
+        if len(self.handshaking) >= self._handshake_limit:
+            oldest = next(iter(self.handshaking))
             oldest.reject(Reason.CROWDED, "too many pending handshakes")
         arrival = AdmittedConnection(self, source, transport)
         self._by_source[source] += 1
         self._all[arrival] = None
-        self.ungreeted[arrival] = None
+        self.handshaking[arrival] = None
         arrival.expect_handshake(self.patience)
         return arrival
 

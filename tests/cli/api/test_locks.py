@@ -271,7 +271,7 @@ class TestCommand:
         assert agent.requests[-1] == "PUT /v1/session/destroy/me"
 
     @pytest.mark.parametrize(("words", "code"), [([], 0), (["-child-exit-code"], 2)])
-    def test_the_childs_failure_is_told(self, lictor, words, code):
+    def test_the_childs_failure_is_reported(self, lictor, words, code):
         outcome = lictor("lock", *words, "p", "exit 5")
         assert (outcome.code, outcome.stderr) == (code, "Error running handler: exit status 5\n")
 

@@ -74,7 +74,7 @@ def test_files_and_directories_are_read_in_the_order_given(lictor, started, tmp_
     )
 
 
-def test_a_flag_has_the_fate_of_its_setting_and_its_help_says_so(lictor):
+def test_a_flag_has_the_support_level_of_its_setting_in_its_help(lictor):
     fates = {row.path: row.key.fate for row in table(AgentConfig)}
     prefixes = {"Refused": "refused", "No effect": "ignored"}
     for name, path, _, text in SETTINGS:

@@ -94,7 +94,7 @@ async def echoed(reader, writer, content=b"hello"):
 
 
 async def refused(reader, writer):
-    """Whether whoever was dialled does not talk to us."""
+    """Whether the dialed peer refuses the connection."""
     writer.write(b"hello")
     try:
         return await reader.read(1000) == b""

@@ -1,4 +1,4 @@
-"""Flows: counted within bounds, whoever adds them up."""
+"""Flows: the counts stay bounded at every level of aggregation."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""Paths as patterns, and what can be told of requests that are known only by one."""
+"""Path patterns, and what can be decided about a request when only its pattern is known."""
 
 import pytest
 from hypothesis import given

@@ -92,7 +92,7 @@ def test_the_same_possibilities_for_the_same_reasons_are_no_change():
     assert effects([GET], [before], [other]) == ["may break"]
 
 
-def test_a_change_says_what_decides_before_and_after():
+def test_a_change_names_the_deciding_rule_before_and_after():
     flows = [seen(count=2, allowed=True), seen(count=3, allowed=False, last=12)]
     (change,) = changes(together(flows), before=[LETS], after=[], default_allow=False)
     assert (change.count, change.first_seen, change.last_seen) == (5, 1, 12)

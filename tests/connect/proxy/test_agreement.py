@@ -41,7 +41,7 @@ def context_of(source):
 
 
 class Sidecars:
-    """Two workers of ``db``: one judges connections, the other requests."""
+    """Two workers of ``db``: one authorizes connections, the other requests."""
 
     def __init__(self):
         leaf = authority().leaf(uri("db"))

@@ -106,12 +106,12 @@ def test_envoy_is_not_closed_by_what_only_the_built_in_proxy_lacks():
     ],
 )
 def test_invalid_routes_leave_the_last_good_ones_in_place(route, named):
-    good, (kept, status), (mended, later) = after(routed(), routed(**route), (CHAIN, chain("db")))
+    good, (kept, status), (fixed, later) = after(routed(), routed(**route), (CHAIN, chain("db")))
     assert kept == good[0]
     (message,) = status.rejected
     assert message.startswith("service-router/db: ")
     assert named in message
-    assert (mended.upstreams[0].protocol, later.rejected) == ("tcp", ())
+    assert (fixed.upstreams[0].protocol, later.rejected) == ("tcp", ())
 
 
 def test_an_unreadable_mesh_entry_or_number_is_reported():
@@ -164,7 +164,7 @@ def test_the_protocol_and_its_rate_limits_arrive_together():
     assert (snapshot.public.protocol, status.unsupported) == ("http", ())
 
 
-def test_a_caller_without_a_locality_is_told_that_it_cannot_prefer_one():
+def test_a_caller_without_a_locality_is_warned_that_it_cannot_prefer_one():
     answer = chain("db")
     answer["Chain"]["Targets"]["db.default.dc1"]["PrioritizeByLocality"] = {"Mode": "failover"}
     placed = registration() | {"Locality": {"Region": "north", "Zone": "a"}}

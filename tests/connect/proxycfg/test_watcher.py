@@ -151,7 +151,7 @@ def test_a_failover_target_is_used_while_the_first_has_no_endpoint():
     assert (endpoint.port, endpoint.identity.rpartition("/")[2]) == (21005, "spare")
 
 
-def test_a_warning_weighs_what_its_registration_says():
+def test_a_warning_instance_has_its_registered_weight():
     async def main():
         agent = agent_of_web()
         found = [instance("db", 1, "warning", Warning=3), instance("db", 2, "warning", Warning=0)]
@@ -226,7 +226,7 @@ def test_the_last_policy_holds_until_the_agent_is_away_for_too_long():
             await asyncio.sleep(20)
             assert following.newest.policy.closed == ""
             assert following.feed.status().failing == {}
-            assert following.said.count((MATCH, None)) == 1
+            assert following.statuses.count((MATCH, None)) == 1
 
     in_virtual_time(main)
 

@@ -120,7 +120,7 @@ async def test_what_is_committed_is_not_noted_where_its_entries_found_no_space()
     assert recovered.hard == HardState(term=2, vote=0, commit=1)
 
 
-class Deaf:
+class NullTransport:
     """A transport to nobody."""
 
     def attach(self, receiver):
@@ -147,7 +147,7 @@ async def test_no_snapshot_is_taken_of_what_another_replaces_meanwhile():
     storage.open(new_node_id=1)
     configuration = Configuration(voters=(1, 2, 3))
     storage.bootstrap(configuration)
-    node = make_node(storage, transport=Deaf(), snapshot_threshold=4)
+    node = make_node(storage, transport=NullTransport(), snapshot_threshold=4)
     await node.start()
     node.step([Heartbeat(2, 1, term=2, commit=1, round=1)])
     await until(lambda: storage.durable[0].term == 2)

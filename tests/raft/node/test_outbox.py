@@ -1,4 +1,4 @@
-"""What is joined on its way out, what waits, and that a follower is told the same all in all."""
+"""The outbox: which messages are merged or held, and that a follower gets the same content."""
 
 from __future__ import annotations
 

@@ -66,7 +66,7 @@ def test_what_cannot_have_been_is_found(history):
     assert find_violation([write("z", 0, 1, key="j"), *history]).key == "k"
 
 
-def test_a_violation_says_how_far_it_makes_sense():
+def test_a_violation_reports_the_longest_linearizable_prefix():
     good, stale = write("a", 0, 1), read(None, 2, 3)
     violation = find_violation([stale, good])
     assert (violation.explained, violation.unexplained) == ([good], [stale])

@@ -11,7 +11,7 @@ from lictor.raft.simulation.world import Stalled, World
 
 
 class Recorder(asyncio.Protocol):
-    """Keeps what it is told; echoes if asked to."""
+    """Records what it receives; echoes if asked to."""
 
     def __init__(self, *, echo=False):
         self.echo = echo

@@ -107,7 +107,7 @@ def test_a_proof_speaks_for_every_word_of_the_hello(change):
     opening, accepting = greeter(OLD).open(sender=1, to=2), greeter(OLD, seed=2).accept(2)
     hello = opening.hello
     told = {name: getattr(hello, name) for name in hello.__struct_fields__} | change
-    challenge = accepting.answer(Hello(**told))  # somebody on the way had other plans
+    challenge = accepting.answer(Hello(**told))  # modified in transit
     with pytest.raises(Rejected) as caught:
         opening.answer(challenge)
     assert caught.value.reason is Reason.KEY
@@ -143,9 +143,9 @@ def test_a_version_that_was_not_offered_is_not_spoken():
 
 def test_an_unauthenticated_peer_learns_only_that_a_key_is_needed():
     asked = greeter(OLD)
-    stranger = Hello("dc1", 1, 99, "", 7, 9)  # the member and the version are wrong, too
+    raw_peer = Hello("dc1", 1, 99, "", 7, 9)  # the member and the version are wrong, too
     with pytest.raises(Rejected, match=r"^a gossip key is needed here$"):
-        asked.accept(2).answer(stranger)
+        asked.accept(2).answer(raw_peer)
 
 
 def test_a_wrong_cluster_or_member_is_rejected():

@@ -1,4 +1,4 @@
-"""Strangers and broken peers: refused, counted, and nothing of a member grows."""
+"""Unauthenticated and broken peers are refused and counted, and use bounded memory."""
 
 import asyncio
 import struct
@@ -34,7 +34,7 @@ from lictor.runtime.admission import (
 )
 from lictor.runtime.rejections import Reason
 
-from ..rogue_peers import HELLO, PORT, member, play, stranger
+from ..rogue_peers import HELLO, PORT, member, play, raw_peer
 
 KEY, OTHER = b"k" * 32, b"o" * 32
 HEADER = SnapshotHeader(9, 1, Configuration((1,)), 1000)
@@ -103,7 +103,7 @@ def test_a_peer_without_the_key_cannot_inject_messages():
     async def story(world, me):
         heartbeat = message_frame(Heartbeat(2, 1, 3, 0, 1))
         for first in (HELLO, Hello("test", 2, 1, "", nonce=b"n" * 32), Welcome()):
-            there = await stranger(world, control_frame(first), heartbeat)
+            there = await raw_peer(world, control_frame(first), heartbeat)
             assert there.lost.is_set()
         assert me.stepped == []
         assert me.addresses == {}  # nor an address into its book
@@ -135,7 +135,7 @@ def test_each_refusal_is_counted_under_its_reason(said, reason):
     registry = CollectorRegistry()
 
     async def story(world, me):
-        there = await stranger(world, said)
+        there = await raw_peer(world, said)
         await asyncio.sleep(HANDSHAKE_TIMEOUT + 1.0)
         assert there.lost.is_set()
         assert len(me.transport._arrivals) == 0
@@ -147,7 +147,7 @@ def test_each_refusal_is_counted_under_its_reason(said, reason):
 
 def test_a_slow_handshake_times_out():
     async def story(world, me):
-        there = await stranger(world)
+        there = await raw_peer(world)
         for byte in control_frame(HELLO)[:-1]:
             there.transport.write(bytes([byte]))
             await asyncio.sleep(1.0)
@@ -161,11 +161,11 @@ def test_a_slow_handshake_times_out():
 
 def test_a_member_connects_while_pending_handshakes_are_at_the_limit():
     async def story(world, me):
-        crowd = [await stranger(world, host=f"s{number // 90}") for number in range(PENDING_LIMIT)]
-        there = await stranger(world, control_frame(HELLO))
+        crowd = [await raw_peer(world, host=f"s{number // 90}") for number in range(PENDING_LIMIT)]
+        there = await raw_peer(world, control_frame(HELLO))
         assert there.answer == Welcome()
         assert sum(each.lost.is_set() for each in crowd) >= 1
-        assert len(me.transport._arrivals.ungreeted) <= PENDING_LIMIT
+        assert len(me.transport._arrivals.handshaking) <= PENDING_LIMIT
 
     play(story, patience=1000.0)
 
@@ -173,7 +173,7 @@ def test_a_member_connects_while_pending_handshakes_are_at_the_limit():
 def test_one_source_cannot_take_all_there_is():
     async def story(world, me):
         crowd = [
-            await stranger(world, control_frame(Hello("test", number, 1, "")))
+            await raw_peer(world, control_frame(Hello("test", number, 1, "")))
             for number in range(1, STREAMS_PER_SOURCE + 51)
         ]
         assert sum(each.lost.is_set() for each in crowd) == 50
@@ -190,7 +190,7 @@ def test_one_source_cannot_take_all_there_is():
 
 def test_one_member_has_few_streams_and_the_newest_stay():
     async def story(world, me):
-        theirs = [await stranger(world, control_frame(HELLO)) for _ in range(STREAMS_PER_PEER + 3)]
+        theirs = [await raw_peer(world, control_frame(HELLO)) for _ in range(STREAMS_PER_PEER + 3)]
         assert [each.lost.is_set() for each in theirs] == [True] * 3 + [False] * STREAMS_PER_PEER
 
     play(story)
@@ -200,7 +200,7 @@ def test_unknown_members_do_not_accumulate():
     async def story(world, me):
         refused = 0
         for number in range(1, PEERS_LIMIT + 20):
-            there = await stranger(
+            there = await raw_peer(
                 world, control_frame(Hello("test", number, 1, "")), host=f"s{number // 90}"
             )
             refused += isinstance(there.answer, Refused)
@@ -217,7 +217,7 @@ def test_unknown_members_do_not_accumulate():
 def test_a_peer_that_does_not_read_is_disconnected():
     async def story(world, me):
         me.content = bytes(200_000)
-        there = await stranger(world, control_frame(HELLO))
+        there = await raw_peer(world, control_frame(HELLO))
         there.transport.pause_reading()
         for _ in range(30):  # six megabytes that nobody takes
             there.transport.write(control_frame(Fetch(HEADER, 0)))
@@ -285,7 +285,7 @@ def test_pieces_are_fetched_one_after_the_other():
             return b""
 
         me.reads, me.snapshot_piece = 0, slow
-        there = await stranger(world, control_frame(HELLO), *[control_frame(Fetch(HEADER, 0))] * 50)
+        there = await raw_peer(world, control_frame(HELLO), *[control_frame(Fetch(HEADER, 0))] * 50)
         assert there.lost.is_set()
         assert me.reads == 1
         reading.set()
@@ -299,7 +299,7 @@ def test_frames_that_never_end_hold_few_bytes_together():
     async def story(world, me):
         begun = struct.pack(">IBB", 60_000, 1, MESSAGE) + bytes(50_000)
         crowd = [
-            await stranger(world, control_frame(Hello("test", number, 1, "")), begun)
+            await raw_peer(world, control_frame(Hello("test", number, 1, "")), begun)
             for number in range(1, 6)
         ]
         assert [each.lost.is_set() for each in crowd] == [False, False, False, True, True]
@@ -316,7 +316,7 @@ def test_frames_that_never_end_hold_few_bytes_together():
 def test_the_stream_that_holds_most_gives_way():
     async def story(world, me):
         crowd = [
-            await stranger(
+            await raw_peer(
                 world,
                 control_frame(Hello("test", number, 1, "")),
                 struct.pack(">IBB", 200_000, 1, MESSAGE) + bytes(size),
@@ -340,15 +340,15 @@ def test_more_frames_than_one_step_takes_are_all_handed_on():
 def test_a_thousand_unauthenticated_peers_leave_no_state():
     async def story(world, me):
         for number in range(1000):
-            there = await stranger(world, b"\x00" * (number % 7), host=f"s{number % 20}")
+            there = await raw_peer(world, b"\x00" * (number % 7), host=f"s{number % 20}")
             if number % 3:
                 there.transport.abort()
         await asyncio.sleep(HANDSHAKE_TIMEOUT + 1.0)
         arrivals = me.transport._arrivals
-        assert (len(arrivals), len(arrivals.ungreeted), arrivals.held) == (0, 0, 0)
+        assert (len(arrivals), len(arrivals.handshaking), arrivals.held) == (0, 0, 0)
         assert not me.transport._streams
         assert not me.transport._tasks
-        there = await stranger(world, control_frame(HELLO))
+        there = await raw_peer(world, control_frame(HELLO))
         assert there.answer == Welcome()
 
     play(story)

@@ -1,4 +1,4 @@
-"""Whatever a stranger sends, the members go on, and nothing of it is stepped."""
+"""Members survive any input from an unauthenticated peer, and none of it reaches the core."""
 
 import asyncio
 import struct
@@ -24,7 +24,7 @@ from lictor.raft.transport.frames import (
 from lictor.raft.transport.snapshot_fetch import PIECE_BYTES
 from lictor.runtime.admission import PENDING_LIMIT
 
-from ..rogue_peers import HELLO, PORT, member, play, stranger
+from ..rogue_peers import HELLO, PORT, member, play, raw_peer
 
 
 def test_messages_arrive_in_order_and_answers_find_the_way_back():
@@ -41,7 +41,7 @@ def test_messages_arrive_in_order_and_answers_find_the_way_back():
             first.send(sent[1:])
             await asyncio.sleep(0.1)
             assert two.stepped == sent
-            second.send([HeartbeatReply(2, 1, 3, 49)])  # it was told our address
+            second.send([HeartbeatReply(2, 1, 3, 49)])  # it has learned our address
             await asyncio.sleep(0.1)
             assert one.stepped == [HeartbeatReply(2, 1, 3, 49)]
 
@@ -49,7 +49,7 @@ def test_messages_arrive_in_order_and_answers_find_the_way_back():
 
 
 @pytest.mark.parametrize("said", ["[{}]:8300", "nowhere", "{}:", "x" * 64 + ".{}:8300"])
-def test_an_address_may_have_brackets_and_one_that_is_none_may_be_mended(said):
+def test_an_address_may_have_brackets_and_an_invalid_one_may_be_fixed(said):
     """Those of IPv6 have. Others may come from a peer that is set up wrongly."""
     with World(seed=1) as world:
 
@@ -82,7 +82,7 @@ def test_a_message_for_a_stream_that_was_lost_this_instant_is_lost_with_it():
             await asyncio.sleep(0.1)
             (stream,) = first._streams
             stream.transport.abort()
-            await asyncio.sleep(0)  # it has been told, and its task has not run yet
+            await asyncio.sleep(0)  # it has been notified, and its task has not run yet
             first.send([Heartbeat(1, 2, 3, 4, 1)])
             await asyncio.sleep(0.1)
             assert 2 in one.lost
@@ -120,7 +120,7 @@ def test_unsent_messages_are_reported_and_only_the_newest_are_queued():
 )
 def test_invalid_handshakes_are_refused_with_a_reason(hello, reason):
     async def story(world, me):
-        there = await stranger(world, control_frame(hello), message_frame(Heartbeat(2, 1, 3, 0, 1)))
+        there = await raw_peer(world, control_frame(hello), message_frame(Heartbeat(2, 1, 3, 0, 1)))
         assert (there.answer, me.stepped) == (Refused(reason), [])
         assert there.lost.is_set()
 
@@ -131,7 +131,7 @@ def test_invalid_handshakes_are_refused_with_a_reason(hello, reason):
     "frames",
     [
         [struct.pack(">IBB", 2**31, 1, CONTROL)],  # a giant
-        [struct.pack(">IBB", 70_000, 1, CONTROL)],  # too much before the greeting
+        [struct.pack(">IBB", 70_000, 1, CONTROL)],  # too much before the handshake
         [struct.pack(">IBB", 1, 1, CONTROL)],  # less than a head
         [struct.pack(">IBB", 10, 9, CONTROL)],  # a version that is not ours
         [b"GET / HTTP/1.1\r\n\r\n"],
@@ -143,7 +143,7 @@ def test_invalid_handshakes_are_refused_with_a_reason(hello, reason):
 )
 def test_what_is_no_frame_of_ours_closes_the_stream(frames):
     async def story(world, me):
-        there = await stranger(world, *frames)
+        there = await raw_peer(world, *frames)
         assert there.lost.is_set()
         assert me.stepped == []
 
@@ -152,7 +152,7 @@ def test_what_is_no_frame_of_ours_closes_the_stream(frames):
 
 def test_a_silent_peer_is_disconnected():
     async def story(world, me):
-        there = await stranger(world)
+        there = await raw_peer(world)
         await asyncio.sleep(4.0)
         assert not there.lost.is_set()
         await asyncio.sleep(2.0)
@@ -165,7 +165,7 @@ def test_only_so_many_may_say_nothing():
     async def story(world, me):
         count = PENDING_LIMIT + 20
         there = await asyncio.gather(
-            *[stranger(world, host=f"s{number // 90}") for number in range(count)]
+            *[raw_peer(world, host=f"s{number // 90}") for number in range(count)]
         )
         await asyncio.sleep(1.0)
         assert sum(each.lost.is_set() for each in there) == 20
@@ -239,8 +239,8 @@ def test_a_stalled_snapshot_download_fails():
 def test_a_newer_stream_of_a_peer_replaces_the_older():
     async def story(world, me):
         heartbeat = message_frame(Heartbeat(2, 1, 3, 0, 1))
-        older = await stranger(world, control_frame(HELLO), heartbeat)
-        newer = await stranger(world, control_frame(HELLO), heartbeat)
+        older = await raw_peer(world, control_frame(HELLO), heartbeat)
+        newer = await raw_peer(world, control_frame(HELLO), heartbeat)
         assert (older.lost.is_set(), newer.lost.is_set()) == (True, False)
         assert len(me.stepped) == 2
 
@@ -249,12 +249,12 @@ def test_a_newer_stream_of_a_peer_replaces_the_older():
 
 @settings(derandomize=True, max_examples=60, deadline=None)
 @given(st.binary(max_size=200), st.integers(0, 80), st.booleans())
-def test_no_bytes_break_a_member(junk, at, greeted):
+def test_no_bytes_break_a_member(junk, at, established):
     async def story(world, me):
         frame = message_frame(Append(2, 1, 3, 0, 0, 0, tuple(entries(1, [3]))))
         broken = frame[:at] + junk + frame[at + len(junk) :]
-        await stranger(world, *([control_frame(HELLO)] if greeted else []), broken)
-        there = await stranger(world, control_frame(HELLO))
+        await raw_peer(world, *([control_frame(HELLO)] if established else []), broken)
+        there = await raw_peer(world, control_frame(HELLO))
         assert there.answer == Welcome()
 
     play(story)

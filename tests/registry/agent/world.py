@@ -24,7 +24,7 @@ TURNS = 60
 
 
 class FakeClock:
-    """Time that moves when told to."""
+    """A clock that the test advances."""
 
     def __init__(self) -> None:
         self.time = 1000.0

@@ -464,7 +464,7 @@ def test_the_cache_has_nothing_for_a_token_that_was_deleted():
     play(story)
 
 
-def test_a_full_cache_keeps_what_somebody_waits_for():
+def test_a_full_cache_does_not_evict_a_watched_entry():
     async def story(farm, client):
         cache = Cache(client, farm.world.host("client").runtime, max_entries=2)
         farm.put("a", b"1")
@@ -515,7 +515,7 @@ def test_a_fence_on_an_abandoned_connection_confirms_nothing():
         attached = next(s for s in farm.servers.values() if s.all_watches)
         other = next(s for s in farm.servers.values() if s is not attached)
         other.lags, attached.pace = True, 1.0
-        attached.callees[0].pause_writing()  # so that it does not tell of the change by itself
+        attached.callees[0].pause_writing()  # so that it does not report the change by itself
         farm.put("a", b"new")
         reading = asyncio.ensure_future(value(client))
         await asyncio.sleep(0.1)
@@ -733,7 +733,7 @@ def test_an_answer_that_is_no_text_is_an_error_and_not_waited_for(monkeypatch):
 
 
 def test_a_stale_read_after_an_agent_stall_goes_to_a_server():
-    """Not by a copy whose age nobody knows, nor by a loop that lets nobody tell it."""
+    """Neither from a copy of unknown age, nor by a loop that starves its update."""
 
     async def story(farm, client):
         farm.put("a", b"1")

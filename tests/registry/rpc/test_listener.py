@@ -24,7 +24,7 @@ from lictor.registry.rpc.protocol import (
 from lictor.runtime.admission import HANDSHAKE_TIMEOUT, STREAMS_PER_SOURCE, AdmissionControl
 from lictor.runtime.rejections import Reason, Rejections
 
-from ..calls import PORT, Stranger, calling, greeter, served
+from ..calls import PORT, RawPeer, calling, greeter, served
 
 KEY, OTHER = b"k" * 32, b"o" * 32
 HELLO = handshake_frame(Hello("dc1", 0, 0, ""))
@@ -44,10 +44,10 @@ async def ask(world, address, *keys, **settings):
         await callers.close()
 
 
-async def stranger(world, said, *, name="client"):
+async def raw_peer(world, said, *, name="client"):
     """A peer that connects and sends ``said``."""
     transport, there = await world.host(name).runtime.network.connect_stream(
-        Stranger, world.host("server").address, PORT, timeout=1.0
+        RawPeer, world.host("server").address, PORT, timeout=1.0
     )
     there.transport = transport
     transport.write(said)
@@ -114,7 +114,7 @@ SAID = {
 @pytest.mark.parametrize(("said", "reason"), SAID.values(), ids=list(SAID))
 def test_each_refusal_is_counted_under_its_reason(said, reason):
     async def story(world):
-        there = await stranger(world, said)
+        there = await raw_peer(world, said)
         await asyncio.wait_for(there.ended, HANDSHAKE_TIMEOUT + 1.0)
         await asyncio.sleep(1.0)
 
@@ -135,7 +135,7 @@ def test_a_peer_without_the_key_cannot_call():
     async def story(world):
         call = frame(1, Renew("x"))
         for hello in (HELLO, handshake_frame(Hello("dc1", 0, 0, "", nonce=b"n" * 32))):
-            there = await stranger(world, PREFACE + hello + call)
+            there = await raw_peer(world, PREFACE + hello + call)
             await asyncio.wait_for(there.ended, 1.0)
 
     with World(seed=1) as world:
@@ -147,7 +147,7 @@ def test_a_peer_without_the_key_cannot_call():
 def test_idle_connections_are_closed_after_the_handshake_timeout():
     async def story(world):
         crowd = [
-            await stranger(world, PREFACE + HELLO if number % 5 else b"", name=f"s{number % 9}")
+            await raw_peer(world, PREFACE + HELLO if number % 5 else b"", name=f"s{number % 9}")
             for number in range(2000)
         ]
         arrivals = world.gate.arrivals
@@ -156,7 +156,7 @@ def test_idle_connections_are_closed_after_the_handshake_timeout():
         for there in crowd:
             there.transport.abort()
         await asyncio.sleep(HANDSHAKE_TIMEOUT + 1.0)
-        assert (len(arrivals), len(arrivals.ungreeted), arrivals.held) == (0, 0, 0)
+        assert (len(arrivals), len(arrivals.handshaking), arrivals.held) == (0, 0, 0)
 
     with World(seed=1) as world:
         served(world, handle)
@@ -173,7 +173,7 @@ def test_a_peer_that_does_not_read_is_paused_and_then_closed(monkeypatch):
         return returned(bytes(100_000))
 
     async def story(world):
-        there = await stranger(world, PREFACE + HELLO)
+        there = await raw_peer(world, PREFACE + HELLO)
         there.transport.pause_reading()
         for number in range(1, 200):
             there.transport.write(frame(number, Renew("x")))
@@ -199,7 +199,7 @@ def test_early_connections_wait_until_the_port_is_open():
         gate = PortMultiplexer(AdmissionControl(Rejections(host.runtime.clock)))
         await host.runtime.network.serve_stream(gate, host.address, PORT)
         early = asyncio.ensure_future(ask(world, f"{host.address}:{PORT}"))
-        flood = await stranger(world, bytes(20_000), name="other")
+        flood = await raw_peer(world, bytes(20_000), name="other")
         await asyncio.sleep(0.5)
         gate.open(
             raft=lambda arrival: asyncio.Protocol(),

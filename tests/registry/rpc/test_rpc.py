@@ -49,7 +49,7 @@ from lictor.registry.rpc.protocol import (
     watch_call,
 )
 
-from ..calls import PORT, Stranger, calling, served
+from ..calls import PORT, RawPeer, calling, served
 
 
 def test_frames_are_taken_off_the_front_wherever_they_were_cut():
@@ -390,11 +390,11 @@ def test_unknown_protocols_are_rejected(said):
 
     async def story(world):
         host = world.host("server")
-        transport, stranger = await world.host("client").runtime.network.connect_stream(
-            Stranger, host.address, PORT, timeout=1.0
+        transport, raw_peer = await world.host("client").runtime.network.connect_stream(
+            RawPeer, host.address, PORT, timeout=1.0
         )
         transport.write(said)
-        await asyncio.wait_for(stranger.ended, 10.0)
+        await asyncio.wait_for(raw_peer.ended, 10.0)
 
     with World(seed=1) as world:
         served(world, handle)
@@ -405,7 +405,7 @@ def test_a_leading_zero_byte_selects_raft():
     async def story(world):
         host = world.host("server")
         transport, _ = await world.host("client").runtime.network.connect_stream(
-            Stranger, host.address, PORT, timeout=1.0
+            RawPeer, host.address, PORT, timeout=1.0
         )
         transport.write(b"\x00\x00")
         await asyncio.sleep(1.0)

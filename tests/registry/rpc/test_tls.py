@@ -20,7 +20,7 @@ from lictor.runtime.admission import HANDSHAKE_TIMEOUT, AdmissionControl
 from lictor.runtime.rejections import Reason, Rejections
 from lictor.runtime.tls import SecuredNetwork
 
-from ..calls import PORT, Raft, Stranger, greeter
+from ..calls import PORT, Raft, RawPeer, greeter
 from ..certificates import Authority, changed, configured, security
 
 
@@ -186,7 +186,7 @@ class Port:
         host, _, port = self.address.rpartition(":")
         heard = []
 
-        class Ear(Stranger):
+        class Ear(RawPeer):
             def data_received(self, data):
                 heard.append(data)
 
@@ -285,7 +285,7 @@ def test_while_a_cluster_changes_over_plain_and_secured_streams_share_the_port(a
     assert at(security(**server), tell) == [("answered", (True, []))] * 3
 
 
-def test_a_server_that_cannot_speak_tls_says_nothing_it_should_not(at, server):
+def test_a_tls_call_to_a_server_without_tls_is_refused(at, server):
     async def tell(port):
         return await port.call(security(**server, verify_outgoing=True)), port.refused()
 
@@ -314,7 +314,7 @@ def test_broken_handshakes_hold_nothing(at, server, said):
     async def tell(port):
         host, _, number = port.address.rpartition(":")
         transport, there = await port.network(security()).connect_stream(
-            Stranger, host, int(number), timeout=1.0
+            RawPeer, host, int(number), timeout=1.0
         )
         transport.write(said)
         await asyncio.wait_for(there.ended, HANDSHAKE_TIMEOUT + 1.0)
@@ -328,9 +328,7 @@ def test_unknown_protocols_are_rejected_inside_tls_too(at, server):
         host, _, number = port.address.rpartition(":")
         network = port.network(security(**server, verify_outgoing=True))
         for words in (b"GET / HTTP/1.1\r\n\r\n", PREFACE[:2], b"\x16\x03\x01"):
-            transport, there = await network.connect_stream(
-                Stranger, host, int(number), timeout=1.0
-            )
+            transport, there = await network.connect_stream(RawPeer, host, int(number), timeout=1.0)
             transport.write(words)
             await asyncio.wait_for(there.ended, HANDSHAKE_TIMEOUT + 1.0)
         return port.refused()

@@ -119,7 +119,7 @@ def test_a_refused_member_does_not_block_the_others():
 
 
 @pytest.mark.parametrize("address", ["x", "y"])
-def test_what_an_agent_says_of_its_own_node_is_left_alone(address):
+def test_an_agents_own_node_fields_are_not_overwritten(address):
     """Gossip may be late: the agent is new to the leader, or was at another address before."""
     machine = FSM()
     known = Agent(node_id="1", name="a", address="x", datacenter="dc1", version="1.8.7")

@@ -67,7 +67,7 @@ async def talk(address, packets, expected):
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
-async def test_packets_and_peers_are_told_apart(host):
+async def test_packets_and_peers_are_distinguished(host):
     listener, transport, echo = await echoing(host)
     assert isinstance(transport, BatchedTransport)
     packets = [bytes((n,)) * (n + 1) for n in range(BATCH * 2 + 5)]
@@ -121,7 +121,7 @@ async def test_a_peer_that_went_away_does_not_stop_the_others():
     await listener.close()
 
 
-async def test_closing_tells_the_protocol_once_and_frees_the_port():
+async def test_closing_notifies_the_protocol_once_and_frees_the_port():
     listener, transport, echo = await echoing()
     address = listener.address
     await listener.close()
@@ -202,7 +202,7 @@ async def test_ready_replies_leave_by_the_batch_behind_their_tags(host):
 
 
 def crowd(address, clients, packets):
-    """Sockets that have each sent as many packets, by turns, before anybody was told of one."""
+    """Sockets that have each sent as many packets, by turns, before any was delivered."""
     family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
     sockets = [socket.socket(family, socket.SOCK_DGRAM) for _ in range(clients)]
     for endpoint in sockets:

@@ -53,8 +53,8 @@ def preview_template(request: Request) -> Reply:
     request.require("acl", "", "read")
     name = _named(request)
     failing = "Failed to decode request body"
-    said = read_body(request, VariablesBody, failing) if request.body else None
-    filled = TemplatedPolicy(template_name=name, template_variables=variables(said))
+    body = read_body(request, VariablesBody, failing) if request.body else None
+    filled = TemplatedPolicy(template_name=name, template_variables=variables(body))
     if problem := templated_problem(filled):
         raise bad_request(f"Bad request: {problem}")
     return Reply.of(policy(synthetic_policy(filled)))

@@ -112,9 +112,9 @@ def _shown(entry: ServiceIntentions, source: SourceIntention) -> Intention:
 
 def _hash(entry: ServiceIntentions, source: SourceIntention) -> str:
     """An opaque hash of the intention's content, excluding its timestamps."""
-    said = source
+    hashed = source
     if source.legacy_create_time or source.legacy_update_time:
-        said = msgspec.structs.replace(source, legacy_create_time=0, legacy_update_time=0)
+        hashed = msgspec.structs.replace(source, legacy_create_time=0, legacy_update_time=0)
     jwt = [entry.jwt] if entry.jwt else []
-    digest = hashlib.sha256(encode_json([entry.namespace, entry.name, said, *jwt])).digest()
+    digest = hashlib.sha256(encode_json([entry.namespace, entry.name, hashed, *jwt])).digest()
     return base64.b64encode(digest).decode()

@@ -3,15 +3,15 @@
 from types import SimpleNamespace
 
 import pytest
-from meshworld.worker_io import MemoryDoor
+from meshworld.worker_io import MemoryIO
 
 from lictor.connect.proxy.http.channel import Channel
 from lictor.connect.proxy.tcp.streams import RECORD_BYTES, PlainStream
 
 
 def opened(capacity=4 * RECORD_BYTES):
-    """A door, a channel in it, its other end, and what it has told."""
-    io, told = MemoryDoor(wall=0.0), []
+    """A ``WorkerIO``, a channel in it, the peer's end, and the channel's callbacks so far."""
+    io, told = MemoryIO(wall=0.0), []
     io.capacity = capacity
     ours, other = io.pair()
     handler = SimpleNamespace(drained=lambda: told.append("drained"))

@@ -1,4 +1,4 @@
-"""What is passed on of a head, and what an application is told of who calls."""
+"""Which request headers are forwarded, and the caller identity that an application receives."""
 
 from lictor.connect.proxy.http.headers import (
     client_certificate,

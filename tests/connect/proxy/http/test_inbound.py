@@ -1,4 +1,4 @@
-"""Requests that come in: judged one by one, told who makes them, and answered in order."""
+"""Inbound requests: each is authorized, gets the caller's identity, and is answered in order."""
 
 import hashlib
 import random
@@ -381,7 +381,7 @@ def test_an_idle_connection_is_closed_without_a_response():
 def test_a_stalled_downstream_times_out():
     world = serving()
     half = world.web().say(get("/", "Content-Length: 9", method="PUT", body=b"abc"))
-    deaf, stream = world.web().say(get("/much")), world.web().say(get("/events"))
+    stalled, stream = world.web().say(get("/much")), world.web().say(get("/events"))
     answer = b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n"
     assert answered(world, stream, answer, 2) == answer
     world.applications[1].send(answer)
@@ -391,7 +391,7 @@ def test_a_stalled_downstream_times_out():
     world.pass_time(2 * IDLE_TIMEOUT)
     assert half.go_on().cut_off
     assert [app.was_reset for app in world.applications] == [True, True, False]
-    assert deaf.go_on().cut_off
+    assert stalled.go_on().cut_off
     assert answered(world, stream, b"still", 2) == b"still"
 
 
@@ -599,7 +599,7 @@ def test_a_slow_application_holds_up_the_caller():
 def test_draining_finishes_the_request_in_flight():
     world = serving()
     idle, busy = world.web(), world.web().say(get())
-    world.tell(Drain())
+    world.send(Drain())
     idle.go_on()
     assert idle.closed
     got = answered(world, busy)
@@ -616,7 +616,7 @@ def test_a_client_that_does_not_read_cannot_block_draining():
     world.settle()
     app.send(bytes(50_000))
     world.settle()  # and the caller reads nothing
-    world.tell(Drain())
+    world.send(Drain())
     world.pass_time(10.1)
     assert world.worker.done
 

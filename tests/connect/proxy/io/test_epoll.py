@@ -1,4 +1,4 @@
-"""The real door: timers, readiness and sockets of this machine."""
+"""``EpollIO``: real timers, readiness and sockets."""
 
 from __future__ import annotations
 
@@ -170,7 +170,7 @@ def test_a_socket_closed_in_this_iteration_gets_no_event():
     ("host", "port"), [("127.0.0.1", 70000), ("127.0.0.1", -1), ("a\0b", 1), ("ü" * 70, 1)]
 )
 def test_an_invalid_address_raises_oserror(host, port):
-    """Whoever registers an instance says where it is, and nobody looks at that before us."""
+    """An instance's address comes from its registration, and is not validated before this."""
     system, address = EpollIO(), Address(host=host, port=port)
     with pytest.raises(OSError, match=r"."):
         system.connect(address)

@@ -114,7 +114,7 @@ def spread(pair):
     """What the parent does with what workers say of endpoints."""
     for teller, handler in (pair.worlds, pair.worlds[::-1]):
         while teller.result:
-            handler.tell(teller.result.pop(0))
+            handler.send(teller.result.pop(0))
 
 
 def failing_pair():
@@ -176,7 +176,7 @@ def test_results_for_a_removed_upstream_are_ignored():
         EndpointResult("gone", "", CACHE.key, "no"),
         EndpointResult("cache", "", ("h", 1, "u"), "no"),
     ) * 2:
-        world.tell(result)
+        world.send(result)
     assert not left_out(world)
     assert not world.faulted
 

@@ -1,4 +1,4 @@
-"""The workers as their parent sees them: told, asked, replaced. Their processes are played."""
+"""The supervisor configures, polls and replaces its workers. Their processes are faked."""
 
 from __future__ import annotations
 
@@ -51,13 +51,13 @@ class Played(asyncio.WriteTransport):
         self.frames = Frames()
         self.heard = []
         self.pid = 1
-        self.deaf = False
+        self.unresponsive = False
         self.unread = 0
         talk.connection_made(self)
 
     def write(self, data):
         self.heard += [decode_to_worker(body) for body in self.frames.feed(data)]
-        if not self.deaf and self.heard and isinstance(self.heard[-1], StatsRequest):
+        if not self.unresponsive and self.heard and isinstance(self.heard[-1], StatsRequest):
             series = Series(CONNECTIONS, ("inbound", "web", "ok"), 2.0)
             self.say(StatsReport(Report((series,))))
 
@@ -186,7 +186,7 @@ def test_metrics_are_summed_and_survive_their_worker():
 def test_a_worker_that_does_not_answer_delays_a_report_by_a_second_at_most():
     async def main():
         async with PlayedCrew() as played:
-            played.workers[0].deaf = True
+            played.workers[0].unresponsive = True
             began = asyncio.get_running_loop().time()
             assert (await played.crew.report()).series == ()
             assert asyncio.get_running_loop().time() - began == pytest.approx(1.0)
@@ -326,6 +326,6 @@ def test_frames_come_in_any_pieces():
     ]
 
 
-def test_a_frame_that_says_it_is_too_long_is_not_waited_for():
+def test_an_oversized_frame_is_refused_at_its_header():
     with pytest.raises(BadFrame):
         Frames().feed((MAX_BYTES + 1).to_bytes(4, "big"))

@@ -206,7 +206,7 @@ def test_a_farther_priority_is_used_only_without_a_nearer_one():
         assert {balancer.choose(now=0.0, usable=usable).key for _ in range(20)} == {wanted}
 
 
-def test_least_request_compares_as_many_as_it_is_told():
+def test_least_request_compares_choice_count_endpoints():
     balancer = LoadBalancer(random.Random(1), policy="least_request", choice_count=5)
     balancer.update([Candidate(key) for key in "abcde"])
     for key in "abcd":

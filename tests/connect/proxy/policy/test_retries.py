@@ -15,7 +15,7 @@ from lictor.connect.proxy.policy.retries import (
 )
 
 
-def judged(failure, *, method="GET", attempts=1, body_begun=False, budget=None):
+def decided(failure, *, method="GET", attempts=1, body_begun=False, budget=None):
     return decide_retry(
         failure,
         method=method,
@@ -46,7 +46,7 @@ def judged(failure, *, method="GET", attempts=1, body_begun=False, budget=None):
     ],
 )
 def test_only_safe_retries_are_allowed(failure, more, allowed, reason):
-    retry = judged(failure, **more)
+    retry = decided(failure, **more)
     assert (retry.allowed, retry.reason) == (allowed, reason)
 
 
@@ -57,7 +57,7 @@ def test_only_safe_retries_are_allowed(failure, more, allowed, reason):
     st.booleans(),
 )
 def test_a_possibly_executed_request_is_not_retried(failure, method, attempts, body_begun):
-    retry = judged(failure, method=method, attempts=attempts, body_begun=body_begun)
+    retry = decided(failure, method=method, attempts=attempts, body_begun=body_begun)
     if retry.allowed:
         assert failure is Failure.NOT_CONNECTED or method in IDEMPOTENT
         assert not body_begun

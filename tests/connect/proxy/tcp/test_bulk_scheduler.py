@@ -6,7 +6,7 @@ from itertools import groupby, pairwise
 from random import Random
 
 import pytest
-from meshworld.worker_io import MemoryDoor
+from meshworld.worker_io import MemoryIO
 from meshworld.world import World
 
 from lictor.connect.proxy.tcp.bulk_scheduler import (
@@ -32,7 +32,7 @@ class Flood:
         return self.buffers > 0
 
 
-class Door(MemoryDoor):
+class RecordingIO(MemoryIO):
     """Has one turn at a time."""
 
     def __init__(self):
@@ -50,7 +50,7 @@ class Door(MemoryDoor):
 
 
 def under_way(count):
-    io, poured = Door(), []
+    io, poured = RecordingIO(), []
     bulk, floods = BulkScheduler(io), [Flood(poured) for _ in range(count)]
     for _ in range(TURN_READS):
         io.turn(bulk, floods)
@@ -106,7 +106,7 @@ class Stuck(Flood):
 
 @pytest.mark.parametrize("relief", ["taken", "ended"])
 def test_blocked_transfers_are_bounded(relief):
-    io = Door()
+    io = RecordingIO()
     bulk, stuck = BulkScheduler(io), [Stuck([]) for _ in range(MAX_BLOCKED + 5)]
     for one in stuck:
         io.turn(bulk, [one])

@@ -22,7 +22,7 @@ in_reach = pytest.mark.skipif(
 
 
 def call_both(giving, taking):
-    """Get a ticket from a worker that was told ``giving``, and show it to one told ``taking``."""
+    """Get a ticket from a worker configured with ``giving``; present it to one with ``taking``."""
     one, other = World(giving), World(taking)
     context = client_context(authority().leaf(uri("web")))
     first = Peer(one, one.io.call(PUBLIC), context).go_on()

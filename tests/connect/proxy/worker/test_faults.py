@@ -1,4 +1,4 @@
-"""An exception that nobody expected ends one connection, whatever it did, and is told once."""
+"""An unexpected exception ends one connection in any state, and is reported once."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ class Town:
         return ask, app.close
 
     def answer(self):
-        """Whoever was asked answers."""
+        """The upstream answers."""
         for _ in range(6):
             self.world.settle()
             for cache in self.caches:
@@ -80,7 +80,7 @@ class Town:
 
 
 def play(town, direction):
-    """A connection from its begin to its end; whoever takes part puts up with being cut off."""
+    """A whole connection; both peers tolerate being cut off."""
     there = len(town.caches)
     with suppress(OSError):
         ask, end = getattr(town, direction)()
@@ -187,4 +187,4 @@ def test_a_fault_outside_any_connection_ends_the_worker(monkeypatch):
     town = Town(TCP)
     monkeypatch.setattr(Worker, "drain", fail)
     with pytest.raises(Planted):
-        town.world.tell(Drain())
+        town.world.send(Drain())

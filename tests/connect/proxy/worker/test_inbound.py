@@ -33,7 +33,7 @@ HANDSHAKES = "lictor_proxy_handshakes_total"
 
 
 def outcome(world):
-    """What became of the last connection that was told."""
+    """The outcome of the last connection in the access log."""
     access = world.told[-1].access
     return access.outcome, access.reason
 
@@ -114,11 +114,11 @@ def test_flows_are_reported_periodically():
 def test_draining_reports_pending_flows():
     world = World()
     world.web()
-    world.tell(Drain())
+    world.send(Drain())
     assert [flow.source for flow in world.noted[0].flows] == ["web"]
 
 
-STRANGERS = {
+UNTRUSTED = {
     "another root": (lambda: another_root().leaf(uri("web")), "untrusted"),
     "expired": (lambda: authority().leaf(uri("web"), until=-timedelta(hours=1)), "expired"),
     "not yet valid": (lambda: authority().leaf(uri("web"), since=DAY / 2), "expired"),
@@ -139,9 +139,9 @@ STRANGERS = {
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("who", STRANGERS)
+@pytest.mark.parametrize("who", UNTRUSTED)
 def test_unverified_peers_are_refused(who):
-    make, kind = STRANGERS[who]
+    make, kind = UNTRUSTED[who]
     world = World()
     peer = world.peer(make())
     assert world.applications == []
@@ -531,7 +531,7 @@ def test_a_leaf_that_came_while_no_file_could_be_opened_is_tried_again(monkeypat
 def test_draining_stops_accepting_and_lets_connections_finish():
     world = World()
     peer = world.web()
-    world.tell(Drain())
+    world.send(Drain())
     assert world.io.places[PUBLIC].closed
     assert not world.worker.done
     peer.say(b"last words")
@@ -546,7 +546,7 @@ def test_draining_stops_accepting_and_lets_connections_finish():
 def test_the_drain_timeout_resets_connections():
     world = World()
     peer = world.web()
-    world.tell(Drain())
+    world.send(Drain())
     world.pass_time(10.1)
     assert peer.go_on().cut_off
     assert world.worker.done

@@ -41,7 +41,7 @@ def test_the_application_reaches_its_upstream_as_the_service_it_is():
     assert app.read() == b"answer"
 
 
-def test_a_service_that_speaks_first_is_heard():
+def test_a_server_first_protocol_works():
     world = world_of(upstream(CACHE))
     callers = cache(world)
     app = world.call()

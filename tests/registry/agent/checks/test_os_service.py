@@ -71,7 +71,7 @@ async def test_systemctl_is_asked_for_the_unit(tmp_path, monkeypatch):
     assert (found.status, found.output) == ("passing", f"Service nginx.service: active ({asked})")
 
 
-async def test_a_machine_without_systemd_says_so(tmp_path, monkeypatch):
+async def test_a_missing_systemd_is_reported(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
     found = await probe(RealScripts(SystemClock()), RULES)
     assert found.status == "critical"

@@ -1,4 +1,4 @@
-"""What the bearer of a token sees of each answer, and may have done."""
+"""What a token may see of each answer, and which writes it may make."""
 
 from typing import get_args
 
@@ -143,7 +143,7 @@ def test_an_instance_takes_its_node_and_its_service(world):
     assert world.see(q.NodeServices("n2")).value is None
 
 
-def test_an_address_does_not_tell_of_a_service_that_may_not_be_seen(world):
+def test_an_address_does_not_reveal_an_unreadable_service(world):
     world.do(RegisterEntity(node("n1"), service("web", address="10.0.0.9")))
     world.allow('node "n1" { policy = "read" }')
     assert world.see(q.FindAddress("10.0.0.9")).value is None
@@ -168,7 +168,7 @@ def test_to_list_keys_may_take_more_than_to_read_them(world):
     assert len(world.see(q.ListKeys("a/"), manner=strict).value) == 1
 
 
-def test_a_query_finds_what_its_own_token_may_see_and_does_not_tell_that(world):
+def test_a_prepared_query_uses_its_own_token_and_does_not_reveal_it(world):
     world.allow('service "web" { policy = "read" } node "n1" { policy = "read" }')
     world.do(SetQuery(replace(query(1, "q"), token=SECRET)))
     found = world.see(q.ExecuteQuery("q"), secret="").value
@@ -181,11 +181,15 @@ def test_a_query_finds_what_its_own_token_may_see_and_does_not_tell_that(world):
 
 def test_a_template_that_fits_every_name_takes_the_right_to_every_name(world):
     template = query(1, "", prefix=True)
-    assert not allowed(judge(world, 'query "a" { policy = "write" }'), SetQuery(template))
-    assert allowed(judge(world, 'query_prefix "" { policy = "write" }'), SetQuery(template))
-    assert allowed(judge(world, ""), SetQuery(query(2, "", session=SECRET)))
+    assert not allowed(
+        permission_check(world, 'query "a" { policy = "write" }'), SetQuery(template)
+    )
+    assert allowed(
+        permission_check(world, 'query_prefix "" { policy = "write" }'), SetQuery(template)
+    )
+    assert allowed(permission_check(world, ""), SetQuery(query(2, "", session=SECRET)))
     world.do(SetQuery(template))
-    assert not allowed(judge(world, ""), DeleteQuery(template.id))
+    assert not allowed(permission_check(world, ""), DeleteQuery(template.id))
     with pytest.raises(PermissionDenied):
         world.see(q.ReadQuery(template.id))
     world.allow('query_prefix "" { policy = "read" }')
@@ -205,38 +209,38 @@ def test_permissions_are_the_tokens_or_anonymous(world):
 # -- what is to be done ---------------------------------------------------------------------------
 
 
-def judge(world, rules):
+def permission_check(world, rules):
     return PermissionCheck(world.state, compile_rights((Grant("p", rules),), "deny"))
 
 
-def allowed(judge, command):
+def allowed(permission_check, command):
     try:
-        COMMANDS[type(command)](judge, command)
+        COMMANDS[type(command)](permission_check, command)
     except PermissionDenied:
         return False
     return True
 
 
 def test_a_registration_takes_the_node_only_where_that_changes(world):
-    bearer = judge(world, 'service "web" { policy = "write" }')
+    caller = permission_check(world, 'service "web" { policy = "write" }')
     known = world.state.nodes.rows["n1"]
-    assert allowed(bearer, RegisterEntity(known, service=service("web", port=9)))
-    assert not allowed(bearer, RegisterEntity(node("n1", meta={"a": "b"}), service=service("web")))
-    assert not allowed(bearer, RegisterEntity(known, service=service("db")))
+    assert allowed(caller, RegisterEntity(known, service=service("web", port=9)))
+    assert not allowed(caller, RegisterEntity(node("n1", meta={"a": "b"}), service=service("web")))
+    assert not allowed(caller, RegisterEntity(known, service=service("db")))
 
 
-def test_a_new_node_takes_a_right_whatever_is_said_of_its_update(world):
-    bearer = judge(world, 'service "web" { policy = "write" }')
+def test_a_new_node_needs_node_write_even_with_skip_node_update(world):
+    caller = permission_check(world, 'service "web" { policy = "write" }')
     known = world.state.nodes.rows["n1"]
     for one in (None, service("web")):
-        assert allowed(bearer, RegisterEntity(known, service=one, skip_node_update=True))
-        assert not allowed(bearer, RegisterEntity(node("n9"), service=one, skip_node_update=True))
+        assert allowed(caller, RegisterEntity(known, service=one, skip_node_update=True))
+        assert not allowed(caller, RegisterEntity(node("n9"), service=one, skip_node_update=True))
 
 
 def test_an_instance_cannot_be_taken_from_another_service(world):
-    bearer = judge(world, 'service "web" { policy = "write" }')
+    caller = permission_check(world, 'service "web" { policy = "write" }')
     known = world.state.nodes.rows["n2"]
-    assert not allowed(bearer, RegisterEntity(known, service=service("web", id="db")))
+    assert not allowed(caller, RegisterEntity(known, service=service("web", id="db")))
 
 
 def test_nor_a_check_from_its_node(world):
@@ -245,55 +249,59 @@ def test_nor_a_check_from_its_node(world):
     known = world.state.nodes.rows["n1"]
     taken = check("n1", "serfHealth", service_id="web", status="critical")
     own = check("n1", "mine", service_id="web")
-    bearer = judge(world, 'service "web" { policy = "write" }')
-    assert allowed(bearer, RegisterEntity(known, checks=(own,)))
-    assert not allowed(bearer, RegisterEntity(known, checks=(own, taken)))
-    assert not allowed(bearer, RegisterEntity(known, service("web"), (taken,)))
+    caller = permission_check(world, 'service "web" { policy = "write" }')
+    assert allowed(caller, RegisterEntity(known, checks=(own,)))
+    assert not allowed(caller, RegisterEntity(known, checks=(own, taken)))
+    assert not allowed(caller, RegisterEntity(known, service("web"), (taken,)))
 
 
 def test_steps_of_transactions_take_nothing_from_others_either(world):
     world.do(RegisterEntity(world.state.nodes.rows["n2"], checks=(check("n2", "serfHealth"),)))
     world.do(RegisterEntity(world.state.nodes.rows["n2"], service("web")))
-    bearer = judge(world, 'service "web" { policy = "write" }')
+    caller = permission_check(world, 'service "web" { policy = "write" }')
     steps = (
         CheckOperation("delete", check("n2", "serfHealth", service_id="web")),
         ServiceOperation("delete", "n2", service("web", id="db")),
         ServiceOperation("delete", "n2", service("web")),
     )
-    refused = denied_steps(bearer, ApplyOperations(steps))
+    refused = denied_steps(caller, ApplyOperations(steps))
     assert [error.op_index for error in refused.errors] == [0, 1]
 
 
 def test_what_is_named_twice_in_a_command_cannot_be_two_things(world):
     """HTTP never sends such, but anybody may who reaches the servers' port."""
-    bearer = judge(world, 'service "web" { policy = "write" } session "n1" { policy = "write" }')
+    caller = permission_check(
+        world, 'service "web" { policy = "write" } session "n1" { policy = "write" }'
+    )
     known = world.state.nodes.rows["n1"]
     theirs = check("n2", "serfHealth", service_id="web")
     with pytest.raises(Refused, match="does not match node"):
-        allowed(bearer, RegisterEntity(known, None, (theirs,), skip_node_update=True))
+        allowed(caller, RegisterEntity(known, None, (theirs,), skip_node_update=True))
     world.do(CreateSession(session("s2", "n2", node_checks=())))
-    assert allowed(bearer, CreateSession(session("s1", "n1", node_checks=())))
-    assert not allowed(bearer, CreateSession(session("s2", "n1", node_checks=())))
+    assert allowed(caller, CreateSession(session("s1", "n1", node_checks=())))
+    assert not allowed(caller, CreateSession(session("s2", "n1", node_checks=())))
 
 
 def test_what_is_unknown_is_refused_and_not_denied(world):
-    bearer = judge(world, 'service "web" { policy = "write" }')
-    assert allowed(bearer, DeregisterEntity("n1", service_id="web"))
+    caller = permission_check(world, 'service "web" { policy = "write" }')
+    assert allowed(caller, DeregisterEntity("n1", service_id="web"))
     with pytest.raises(Refused, match="Unknown service 'none'"):
-        allowed(bearer, DeregisterEntity("n1", service_id="none"))
-    assert not allowed(bearer, DeregisterEntity("n1"))
+        allowed(caller, DeregisterEntity("n1", service_id="none"))
+    assert not allowed(caller, DeregisterEntity("n1"))
 
 
 def test_deleting_a_tree_needs_write_on_all_of_it(world):
     rules = 'key_prefix "a/" { policy = "write" }'
-    assert allowed(judge(world, rules), DeleteTree("a/"))
-    assert not allowed(judge(world, rules + ' key "a/x" { policy = "read" }'), DeleteTree("a/"))
+    assert allowed(permission_check(world, rules), DeleteTree("a/"))
+    assert not allowed(
+        permission_check(world, rules + ' key "a/x" { policy = "read" }'), DeleteTree("a/")
+    )
 
 
 def test_denied_operations_are_listed_individually(world):
-    bearer = judge(world, 'key "a/x" { policy = "write" }')
+    caller = permission_check(world, 'key "a/x" { policy = "write" }')
     steps = [KeyOperation("set", "b"), KeyOperation("set", "a/x"), KeyOperation("get", "b")]
-    refused = denied_steps(bearer, ApplyOperations(tuple(steps)))
+    refused = denied_steps(caller, ApplyOperations(tuple(steps)))
     (error,) = refused.errors
     assert (error.op_index, error.what.partition(" lacks ")[2]) == (
         0,

@@ -23,7 +23,7 @@ SECRET = "22222222-0000-0000-0000-000000000002"
 
 
 class Wall:
-    """A clock at which an hour passes as soon as somebody waits for it."""
+    """A clock at which an hour passes as soon as a task waits for it."""
 
     def __init__(self):
         self.time = 1_797_827_509.0
@@ -150,7 +150,7 @@ async def test_keys_may_be_where_an_identity_provider_has_them(server):
         await keeping.execute(LogOut(token.secret_id, SERVER))
 
 
-async def test_a_service_account_is_who_its_cluster_says_it_is(server):
+async def test_a_service_account_is_identified_by_token_review(server):
     user = {"username": "system:serviceaccount:shop:cart", "uid": "u1"}
     web = Web(
         tokenreviews={"status": {"authenticated": True, "user": user}},

@@ -1,4 +1,4 @@
-"""Vault as the CA provider, in virtual time. soak.vault_ca tells the same story to a real one."""
+"""Vault as the CA provider, in virtual time. soak.vault_ca runs the same steps with a real one."""
 
 import asyncio
 from itertools import pairwise

@@ -57,7 +57,7 @@ def test_the_least_recent_go_when_there_are_too_many_or_too_old(log):
     assert [row.source for row in listed(log)] == ["s5"]
 
 
-def test_paths_of_a_pair_are_bounded_whoever_reports_them(log):
+def test_paths_of_a_pair_are_bounded_across_reporters(log):
     for path in ("/a", "/b", "/c", "/a", "/d"):
         log.do(record(asked(path), patterns=2))
     log.do(record(asked("/c", source="api"), patterns=2))

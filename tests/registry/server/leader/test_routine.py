@@ -105,7 +105,7 @@ def test_sessions_that_are_due_together_end_together():
 
 
 def test_an_unparsable_ttl_does_not_stop_the_leader():
-    """One that came with somebody's snapshot would end each server that took office."""
+    """One that came with a restored snapshot would crash each new leader."""
 
     async def story(clock):
         ended = []
@@ -127,7 +127,7 @@ def test_an_unparsable_ttl_does_not_stop_the_leader():
 
 
 def test_a_session_that_is_renewed_while_another_is_ended_lives():
-    """Many may be due at once, and each end is a write that somebody waits for."""
+    """Many may be due at once, and each expiry is a write that a client waits for."""
     late = session(OTHER, "n1", ttl="10s")
 
     async def story(clock):

@@ -1,4 +1,4 @@
-"""Requests made up from a seed: every group, with odd parameters, methods, encodings and bodies.
+"""Requests generated from a seed: every group, with odd parameters, methods, encodings and bodies.
 
 Names begin with ``mu-``. The same seed makes the same stories. What differs on purpose is not made
 up here; ``docs/deviations.md`` has the list.

@@ -37,7 +37,6 @@ from acceptance.processes import Agent, free_port
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.xdist_group("dns-beside"),
     pytest.mark.skipif(
         processes.consul_binary() is None,
         reason="no real Consul; see tests/acceptance/get_peers.sh",
@@ -120,7 +119,7 @@ def recursor() -> Iterator[int]:
 
 @contextmanager
 def side_by_side(directory: Path, settings: str) -> Iterator[list[Agent]]:
-    """A real Consul and our agent, with ``settings`` and told the same."""
+    """A real Consul and our agent, with ``settings`` and the same data."""
     arguments = [f"-hcl={settings}"] if settings else []
     agents = [
         make(directory / name, name="n1", arguments=arguments)
@@ -179,12 +178,12 @@ RANDOM_QUERIES = 20_000 if SOAK else 500
 
 def random_differences(agents: list[Agent], rng: Random) -> list[object]:
     """The seeded random queries that the two agents answer differently."""
-    for body in wild.CATALOGUE:
+    for body in wild.CATALOG:
         for agent in agents:
             agent.put("/v1/catalog/register", body)
     found = []
     for _ in range(RANDOM_QUERIES):
-        packet, tcp = wild.stranger(rng), rng.random() < 0.2
+        packet, tcp = wild.random_packet(rng), rng.random() < 0.2
         asked = packet.lower()
         if b"\2dc" in asked or b"\6consul\7service" in asked:
             continue  # a form of later versions, and the ports that each has drawn

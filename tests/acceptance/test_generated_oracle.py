@@ -1,4 +1,4 @@
-"""Made-up requests beside a real Consul, and which answers change, move and wake with what."""
+"""Generated requests against a real Consul, and which writes wake which blocking queries."""
 
 from __future__ import annotations
 
@@ -15,12 +15,11 @@ from support.polling import attempts
 from acceptance import processes
 from acceptance.beside import sides
 from acceptance.differential import Story, differences
-from acceptance.http_cases_made_up import lives, made_up
+from acceptance.http_cases_generated import lives, made_up
 from acceptance.processes import Agent
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.xdist_group("made-up-oracle"),
     pytest.mark.skipif(
         processes.consul_binary() is None,
         reason="no real Consul; see tests/acceptance/get_peers.sh",
@@ -32,7 +31,7 @@ ours, theirs = sides()
 
 
 @pytest.mark.parametrize("story", [*made_up(7, 8), *lives(7, 6)], ids=lambda story: story.name)
-def test_made_up_requests_are_answered_as_consul_does(
+def test_generated_requests_are_answered_as_by_consul(
     story: Story, ours: Agent, theirs: Agent
 ) -> None:
     found = differences(story, ours.url, theirs.url)
@@ -129,7 +128,7 @@ class Seen(NamedTuple):
 
 
 class Watch:
-    """One agent, with somebody waiting on every watched path while it changes."""
+    """One agent, with a blocking query on every watched path while it changes."""
 
     def __init__(self, address: str) -> None:
         self._address = address.removeprefix("http://")
@@ -188,7 +187,7 @@ class Watch:
         return answer
 
 
-def test_whoever_waits_for_what_changes_is_woken(ours: Agent, theirs: Agent) -> None:
+def test_every_change_wakes_its_blocking_queries(ours: Agent, theirs: Agent) -> None:
     """Ours may leave alone whom Consul wakes for nothing; never whom there is something for."""
     told: dict[str, list[dict[str, tuple[bool, ...]]]] = {}
 

@@ -1,4 +1,4 @@
-"""The mesh's requests made up from a seed, beside a real Consul."""
+"""Generated mesh requests, compared with a real Consul."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ import pytest
 
 from acceptance.beside import has_root, sides
 from acceptance.differential import Play, Story
-from acceptance.http_cases_made_up_mesh import authorities, entries, rules, sidecars
+from acceptance.http_cases_generated_mesh import authorities, entries, rules, sidecars
 from acceptance.processes import Agent
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("mesh-made-up-oracle")]
+pytestmark = pytest.mark.slow
 
 ours, theirs = sides("-hcl=connect { enabled = true }", ready=has_root)
 
@@ -28,7 +28,7 @@ def breaks_a_chain(answer: list[str]) -> bool:
 
 
 @pytest.mark.parametrize("story", STORIES, ids=lambda story: story.name)
-def test_made_up_requests_are_answered_as_consul_does(
+def test_generated_requests_are_answered_as_by_consul(
     story: Story, ours: Agent, theirs: Agent
 ) -> None:
     left, right = Play(theirs.url, story), Play(ours.url, story)

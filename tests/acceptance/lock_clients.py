@@ -1,6 +1,6 @@
 """Clients that hold locks, keep sessions alive and move money, and notice when a promise breaks.
 
-- A lock has one holder at a time, whoever leads meanwhile.
+- A lock has one holder at a time, across leader changes.
 - A session that is renewed within its TTL lives on.
 - A transaction is done whole or not at all: the money in all accounts together stays the same.
 """
@@ -17,7 +17,7 @@ from collections import Counter
 from functools import partial
 from typing import Any
 
-from acceptance.crowd import Crowd
+from acceptance.background_clients import Crowd
 from acceptance.processes import Agent, Response
 
 PATIENCE = 5.0
@@ -33,7 +33,7 @@ RESIGNS = (OSError, http.client.HTTPException)
 
 
 def ask(agent: Agent, method: str, path: str, body: object = None) -> Response | None:
-    """The answer, where there is one that tells the outcome."""
+    """The response, if there is one with a definite outcome."""
     try:
         sent = None if body is None else json.dumps(body)
         answer = agent.request(method, path, sent, timeout=PATIENCE)

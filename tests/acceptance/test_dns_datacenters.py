@@ -20,7 +20,6 @@ from acceptance.processes import Agent
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.xdist_group("dns-abroad"),
     pytest.mark.skipif(
         processes.consul_binary() is None,
         reason="no real Consul; see tests/acceptance/get_peers.sh",
@@ -95,7 +94,7 @@ def federation(directory: Path, make) -> Iterator[Agent]:
         yield first
 
 
-def test_other_data_centres_are_answered_for_alike(tmp_path: Path) -> None:
+def test_queries_for_other_datacenters_match_consuls(tmp_path: Path) -> None:
     with (
         federation(tmp_path / "theirs", processes.consul) as theirs,
         federation(tmp_path / "ours", processes.lictor) as ours,

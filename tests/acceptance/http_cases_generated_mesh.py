@@ -1,7 +1,7 @@
-"""The mesh's requests made up from a seed: entries that bear on each other, rules, sidecars.
+"""Mesh requests generated from a seed: config entries that interact, intentions and sidecars.
 
 Names begin with ``mm-``. Most bodies are valid, some have one thing wrong. The same seed makes the
-same stories. What differs on purpose is not made up here; ``docs/deviations.md`` has the list.
+same stories. Intended differences are not generated; ``docs/deviations.md`` has the list.
 """
 
 from __future__ import annotations
