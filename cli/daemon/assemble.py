@@ -139,7 +139,7 @@ async def start_agent(
                 callers=port.callers(),
                 hold=config.performance.rpc_hold_timeout,
                 agents=lambda: running.cluster_size,
-                acls_enabled=config.acl.enabled,
+                judged=config.acl.enabled,
                 node=config.node_name,
                 limiter=port.limiter,
             )

@@ -19,8 +19,8 @@ from lictor.registry.rpc.admission import limited
 from lictor.registry.rpc.connection import Callee
 from lictor.registry.rpc.listener import AUTO_ENCRYPT_PREFACE, PortMultiplexer, ProtocolFactory
 from lictor.registry.rpc.pool import ConnectionPool
-from lictor.registry.rpc.protocol import VERSIONS
 from lictor.registry.rpc.tls import Security
+from lictor.registry.rpc.versions import VERSIONS
 from lictor.registry.server.server import Server
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection
 from lictor.runtime.interfaces import Runtime

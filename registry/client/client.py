@@ -28,10 +28,18 @@ from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.queries.answer_cache import Answer, AnswerCache
 from lictor.registry.queries.blocking import BlockingQueries, effective_wait
 from lictor.registry.rpc.admission import operation_of, operation_of_question
+from lictor.registry.rpc.codec import (
+    KINDS,
+    answer_of,
+    can_ask,
+    leaders_result,
+    raised,
+    reading_call,
+    result_of,
+)
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.protocol import (
     FORWARDABLE,
-    KINDS,
     Area,
     Areas,
     AuthenticatableCall,
@@ -50,14 +58,8 @@ from lictor.registry.rpc.protocol import (
     ServerStatus,
     Status,
     Write,
-    answer_of,
-    can_ask,
     is_repeatable,
-    leaders_result,
     plain_call,
-    raised,
-    reading_call,
-    result_of,
 )
 from lictor.registry.snapshots.remote import open_remote, restore_remote
 from lictor.registry.snapshots.restore import LeftOut
@@ -117,6 +119,7 @@ class RemoteServers(WriteAPI):
     agent's name. ``hold``: seconds that a request waits for a server that can serve it; with
     ``insists``, even while none is reachable. ``shown`` maps a token to the one that is sent.
     ``limiter`` is charged for each call and read, even a cached one.
+    ``judged``: whether ACLs are enabled; the keyword is part of the released interface.
     """
 
     def __init__(
@@ -128,7 +131,7 @@ class RemoteServers(WriteAPI):
         hold: float,
         agents: Callable[[], int] = lambda: 1,
         insists: bool = True,
-        acls_enabled: bool = False,
+        judged: bool = False,
         forwarded_token: Callable[[str], str] = lambda secret: secret,
         limiter: RateLimiter | None = None,
         node: str = "",
@@ -141,7 +144,7 @@ class RemoteServers(WriteAPI):
         self._servers = servers
         self._callers = callers
         self._hold = hold
-        self._acls_enabled = acls_enabled
+        self._acls_enabled = judged
         self.forwarded_token = forwarded_token
         rng = Random(runtime.rng.getrandbits(64))  # noqa: S311 - spreads load, no secret
         self._rotation = ServerList(rng)

@@ -15,18 +15,10 @@ import structlog
 from lictor.registry.compat.error_text import dial_failed
 from lictor.registry.errors import NoLeader, NoServers, Overloaded, RegistryError, Unavailable
 from lictor.registry.model.questions import Mode
+from lictor.registry.rpc.codec import raised, result_of
 from lictor.registry.rpc.connection import Caller
 from lictor.registry.rpc.pool import ConnectionPool
-from lictor.registry.rpc.protocol import (
-    Failed,
-    Fence,
-    FenceResult,
-    Outcome,
-    Reading,
-    Returned,
-    raised,
-    result_of,
-)
+from lictor.registry.rpc.protocol import Failed, Fence, FenceResult, Outcome, Reading, Returned
 from lictor.runtime.interfaces import Clock, Runtime
 
 from .server_list import ServerList

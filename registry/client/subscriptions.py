@@ -24,18 +24,9 @@ import structlog
 from lictor.registry.errors import NoLeader, Overloaded, RegistryError, Unavailable
 from lictor.registry.model.questions import Question
 from lictor.registry.queries.answer_cache import Answer, AnswerCache
+from lictor.registry.rpc.codec import answer_of, raised, result_of, watch_call
 from lictor.registry.rpc.connection import Caller
-from lictor.registry.rpc.protocol import (
-    NO_VERSION,
-    Failed,
-    Outcome,
-    Reading,
-    Returned,
-    answer_of,
-    raised,
-    result_of,
-    watch_call,
-)
+from lictor.registry.rpc.protocol import NO_VERSION, Failed, Outcome, Reading, Returned
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Clock
 

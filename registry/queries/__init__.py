@@ -7,6 +7,7 @@ from lictor.registry.model import questions
 from lictor.registry.model.questions import *  # noqa: F403
 
 from .catalog import missing_tags, worst  # noqa: F401
-from .evaluate import ASK, FILTERS, NEAR, RESULTS, ask, authorize  # noqa: F401
+from .evaluate import ASK, FILTERS, NEAR, ask, authorize  # noqa: F401
+from .result_types import RESULTS  # noqa: F401
 
 Seen = questions.WithToken

@@ -5,16 +5,12 @@ Handlers read through a :class:`~lictor.registry.state.view.View`, which tracks 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
-from math import inf
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from lictor.connect.discovery.chain import Chain
-from lictor.connect.discovery.config_entries import WILDCARD
-from lictor.connect.intentions.flows import Flow
 from lictor.registry.filter import (
     CATALOG_SERVICE_FIELDS,
     CHECK_FIELDS,
@@ -32,48 +28,17 @@ from lictor.registry.filter import (
 )
 from lictor.registry.limits.budget import ordered
 from lictor.registry.model import questions as q
-from lictor.registry.model.acl import ACLPolicy, ACLRole, ACLToken, AuthMethod, BindingRule
-from lictor.registry.model.audit import AuditPage
 from lictor.registry.model.history import (
-    ChangePage,
-    HistoryStatus,
     Retention,
-    Revision,
-    RollbackPlan,
-    StatusChange,
-)
-from lictor.registry.model.prepared_query import (
-    PreparedQuery,
-    QueryFailover,
-    QueryMatch,
-    QueryService,
 )
 from lictor.registry.model.records import (
-    AnyConfigEntry,
     AutopilotSettings,
-    CAConfiguration,
-    CheckServiceNode,
-    HealthCheck,
-    KVEntry,
-    Node,
-    NodeCoordinate,
-    ServiceIntentions,
-    Session,
-    destination_key,
 )
 from lictor.registry.model.responses import (
-    CARoots,
-    CatalogService,
-    KeySearch,
-    NodeDump,
     NodeServiceList,
     NodeWithServices,
     Settled,
-    Topology,
-    Usage,
 )
-from lictor.registry.state import mesh_config, prepared_queries
-from lictor.registry.state.gateway_status import Statuses
 from lictor.registry.state.past import state_at
 from lictor.registry.state.rollback import resolve as resolve_past
 from lictor.registry.state.store import State
@@ -98,12 +63,10 @@ from .acl import (
 from .acl_filter import Caller, denied_operations, filter_answer, is_filtered, key_filter
 from .catalog import (
     checks_in_state,
-    checks_on,
     dump_node,
     dump_nodes,
     dump_services,
     find_address,
-    instances,
     kind_instances,
     list_node_services,
     list_nodes,
@@ -118,10 +81,25 @@ from .catalog import (
     service_instances,
 )
 from .changes import read_changes
+from .coordinates import distance_from, list_coordinates, read_coordinates
 from .kv import is_part, list_keys, name_keys, select_keys
 from .kv_search import search_keys
-from .prepared.selection import objections
-from .prepared.templates import interpolated
+from .mesh import (
+    compile_chain,
+    dump_gateway,
+    gateway_intentions,
+    list_config_entries,
+    list_flows,
+    list_gateway_services,
+    list_intentions,
+    match_intentions,
+    name_exported,
+    read_ca_configuration,
+    read_ca_roots,
+    read_config_entry,
+    read_intention,
+)
+from .prepared_queries import execute_query, explain_query, find_instances, list_queries, read_query
 from .token_resolver import EVERYTHING, Granted, resolve_accessor
 from .topology import read_topology
 
@@ -160,26 +138,9 @@ NEAR: Final[dict[type[q.Question], Callable[[Any], str]]] = {
 
 def _near(view: View, question: q.Near) -> object:
     value: Any = ask(view, question.question)
-    distance = _distance_from(view, question.node)
+    distance = distance_from(view, question.node)
     node_of = NEAR[type(q.plain_question(question))]
     return ordered(value, key=lambda row: distance(node_of(row))) if value else value
-
-
-def _distance_from(view: View, node: str) -> Callable[[str], float]:
-    """A function for the round-trip seconds from ``node`` to another; infinite if unknown."""
-    table = view.state.coordinates
-    # not through the view: a coordinate update changes the order but must not wake watchers
-    view.topics.add((table.name,))
-    places = {row.segment: row.coord for row in table.by("node", node.lower())}
-
-    def distance(other: str) -> float:
-        if places:
-            for row in table.by("node", other.lower()):
-                if row.segment in places:
-                    return places[row.segment].distance(row.coord)
-        return inf
-
-    return distance
 
 
 def _filtered(view: View, question: q.Filtered) -> object:
@@ -243,177 +204,13 @@ def _list_sessions(view: View, _: q.ListSessions) -> list[Any]:
     return ordered(view.all(view.state.sessions), key=lambda session: session.id)
 
 
-def _list_intentions(view: View, _: q.ListIntentions) -> list[Any]:
-    return ordered(view.all(view.state.intentions), key=lambda entry: (entry.name, entry.namespace))
-
-
-def _read_intention(view: View, question: q.ReadIntention) -> list[ServiceIntentions]:
-    for entry in view.all(view.state.intentions):
-        kept = tuple(source for source in entry.sources if source.legacy_id == question.id)
-        if kept:
-            return [replace(entry, sources=kept)]
-    return []
-
-
-def _list_queries(view: View, _: q.ListQueries) -> list[PreparedQuery]:
-    return ordered(view.all(view.state.queries), key=lambda query: query.id)
-
-
-def _read_query(view: View, question: q.ReadQuery) -> list[PreparedQuery]:
-    query = view.get(view.state.queries, question.id)
-    view.at_least(view.state.queries.index)
-    return [] if query is None else [query]
-
-
-def _explain_query(view: View, question: q.ExplainQuery) -> PreparedQuery | None:
-    query = prepared_queries.find_query(view, question.name)
-    return None if query is None else interpolated(query, question.name)
-
-
-def _execute_query(view: View, question: q.ExecuteQuery) -> QueryMatch | None:
-    query = _explain_query(view, q.ExplainQuery(question.name))
-    if query is None:
-        return None
-    nodes = tuple(_wanted_instances(view, query.service, connect=question.connect))
-    distances: tuple[float, ...] = ()
-    if question.near:
-        distance, own = _distance_from(view, question.near), question.near.lower()
-        names = (found.node.name for found in nodes)
-        distances = tuple(-1.0 if name.lower() == own else distance(name) for name in names)
-    return QueryMatch(query=query, nodes=nodes, distances=distances)
-
-
-def _find_instances(view: View, question: q.FindInstances) -> list[CheckServiceNode]:
-    wanted = QueryService(
-        service=question.service,
-        failover=QueryFailover(nearest_n=0, datacenters=None),
-        only_passing=question.only_passing,
-        ignore_check_ids=question.ignore_check_ids,
-        near="",
-        tags=question.tags,
-        node_meta=dict(question.node_meta),
-        service_meta=dict(question.service_meta),
-        connect=question.connect,
-        filter=question.filter,
-    )
-    return list(_wanted_instances(view, wanted))
-
-
-def _wanted_instances(
-    view: View, wanted: QueryService, *, connect: bool = False
-) -> Iterator[CheckServiceNode]:
-    objection = objections(wanted)
-    question = q.ServiceHealth(wanted.service, connect=connect or wanted.connect)
-    for node, row in instances(view, question):
-        checks = tuple(checks_on(view, node, row.service.id))
-        found = CheckServiceNode(node=node, service=row.service, checks=checks)
-        if not objection(found):
-            yield found
-
-
 def _read_autopilot(view: View, _: q.ReadAutopilot) -> AutopilotSettings | None:
     return view.get(view.state.autopilot, "settings")
-
-
-def _match_intentions(view: View, question: q.MatchIntentions) -> list[ServiceIntentions]:
-    view.at_least(view.state.intentions.index)
-    ends = (
-        (question.destination, question.namespace),
-        (WILDCARD, question.namespace),
-        (WILDCARD, WILDCARD),
-    )
-    keys = dict.fromkeys(destination_key(*end) for end in ends)
-    found = (view.get(view.state.intentions, key) for key in keys)
-    return [entry for entry in found if entry is not None]
-
-
-def _read_config_entry(view: View, question: q.ReadConfigEntry) -> AnyConfigEntry | None:
-    entry = mesh_config.read_entry(view, question.kind, question.name)
-    return None if entry is None else Statuses(view).added_to(entry)
-
-
-def _list_config_entries(view: View, question: q.ListConfigEntries) -> list[AnyConfigEntry]:
-    return list(map(Statuses(view).added_to, mesh_config.list_entries(view, question.kind)))
-
-
-def _compile_chain(view: View, question: q.CompileChain) -> Chain:
-    return mesh_config.chain_of(
-        view,
-        question.service,
-        datacenter=question.datacenter,
-        overrides=question.overrides,
-        home=question.home,
-    )
-
-
-def _list_gateway_services(
-    view: View, question: q.ListGatewayServices
-) -> list[mesh_config.GatewayService]:
-    return mesh_config.gateway_services(view, question.gateway)
-
-
-def _dump_gateway(view: View, question: q.DumpGateway) -> list[mesh_config.LinkedInstances]:
-    return [
-        mesh_config.LinkedInstances(
-            link=link, instances=tuple(service_health(view, q.ServiceHealth(link.service.name)))
-        )
-        for link in mesh_config.gateway_services(view, question.gateway)
-    ]
-
-
-def _gateway_intentions(view: View, question: q.GatewayIntentions) -> list[ServiceIntentions]:
-    found = {
-        (entry.ns, entry.name): entry
-        for link in mesh_config.gateway_services(view, question.gateway)
-        for entry in _match_intentions(view, q.MatchIntentions(link.service.name))
-    }
-    return list(found.values())
-
-
-def _name_exported(view: View, question: q.NameExported) -> list[str]:
-    return mesh_config.exported(view, question.peer)
-
-
-def _read_ca_roots(view: View, _: q.ReadCARoots) -> CARoots:
-    roots = ordered(view.all(view.state.ca_roots), key=lambda root: root.id)
-    active = next((root for root in roots if root.active), None)
-    return CARoots(
-        active_root_id=active.id if active else "",
-        trust_domain=f"{active.external_trust_domain}.consul" if active else "",
-        roots=tuple(roots),
-    )
-
-
-def _read_ca_configuration(view: View, _: q.ReadCAConfiguration) -> CAConfiguration | None:
-    return next(iter(view.all(view.state.ca_config)), None)
 
 
 def _read_operations(view: View, question: q.ReadOperations) -> Settled:
     check_trees(view.state, question.operations)
     return settle(question.operations, lambda operation: read(view, operation))
-
-
-def _list_coordinates(view: View, question: q.ListCoordinates) -> list[NodeCoordinate]:
-    rows = view.all(view.state.coordinates)
-    wanted = [row for row in rows if question.segment in {"", row.segment}]
-    return ordered(wanted, key=lambda row: (row.node.lower(), row.segment))
-
-
-def _read_coordinates(view: View, question: q.ReadCoordinates) -> list[NodeCoordinate]:
-    table = view.state.coordinates
-    rows = view.by(table, "node", question.node.lower())
-    view.at_least(table.index)
-    wanted = [row for row in rows if question.segment in {"", row.segment}]
-    return ordered(wanted, key=lambda row: row.segment)
-
-
-def _list_flows(view: View, question: q.ListFlows) -> list[Flow]:
-    found = (
-        row
-        for row in view.all(view.state.flows)
-        if question.source in {"", row.source} and question.destination in {"", row.destination}
-    )
-    return ordered(found, key=lambda row: row.key)
 
 
 def _read_rights(_: View, __: q.ReadRights) -> Granted:
@@ -503,34 +300,34 @@ ASK: Final[dict[type[q.Question], Callable[[View, Any], object]]] = {
     q.ReadSession: _read_session,
     q.NodeSessions: _node_sessions,
     q.ListSessions: _list_sessions,
-    q.ListIntentions: _list_intentions,
-    q.ReadIntention: _read_intention,
-    q.ListQueries: _list_queries,
-    q.ReadQuery: _read_query,
-    q.ExplainQuery: _explain_query,
-    q.ExecuteQuery: _execute_query,
+    q.ListIntentions: list_intentions,
+    q.ReadIntention: read_intention,
+    q.ListQueries: list_queries,
+    q.ReadQuery: read_query,
+    q.ExplainQuery: explain_query,
+    q.ExecuteQuery: execute_query,
     q.DumpNodes: dump_nodes,
     q.DumpNode: dump_node,
     q.DumpServices: dump_services,
     q.KindInstances: kind_instances,
     q.ReadAutopilot: _read_autopilot,
-    q.MatchIntentions: _match_intentions,
-    q.ReadConfigEntry: _read_config_entry,
-    q.ListConfigEntries: _list_config_entries,
-    q.CompileChain: _compile_chain,
-    q.ListGatewayServices: _list_gateway_services,
-    q.DumpGateway: _dump_gateway,
-    q.GatewayIntentions: _gateway_intentions,
+    q.MatchIntentions: match_intentions,
+    q.ReadConfigEntry: read_config_entry,
+    q.ListConfigEntries: list_config_entries,
+    q.CompileChain: compile_chain,
+    q.ListGatewayServices: list_gateway_services,
+    q.DumpGateway: dump_gateway,
+    q.GatewayIntentions: gateway_intentions,
     q.ReadTopology: read_topology,
-    q.NameExported: _name_exported,
-    q.ReadCARoots: _read_ca_roots,
-    q.ReadCAConfiguration: _read_ca_configuration,
+    q.NameExported: name_exported,
+    q.ReadCARoots: read_ca_roots,
+    q.ReadCAConfiguration: read_ca_configuration,
     q.ReadOperations: _read_operations,
     q.FindAddress: find_address,
-    q.FindInstances: _find_instances,
-    q.ListCoordinates: _list_coordinates,
-    q.ReadCoordinates: _read_coordinates,
-    q.ListFlows: _list_flows,
+    q.FindInstances: find_instances,
+    q.ListCoordinates: list_coordinates,
+    q.ReadCoordinates: read_coordinates,
+    q.ListFlows: list_flows,
     q.ReadToken: read_token,
     q.ReadOwnToken: read_own_token,
     q.ListTokens: list_tokens,
@@ -555,78 +352,6 @@ ASK: Final[dict[type[q.Question], Callable[[View, Any], object]]] = {
     q.Filtered: _filtered,
 }
 """One row per question; ``tests/registry/queries/test_queries.py`` proves that none is missing."""
-
-
-RESULTS: Final[dict[type[q.Question], Any]] = {
-    q.ReadKey: KVEntry | None,
-    q.ListKeys: list[KVEntry],
-    q.NameKeys: list[str],
-    q.SearchKeys: KeySearch,
-    q.NameServices: dict[str, list[str]],
-    q.ServiceInstances: list[CatalogService],
-    q.ServiceHealth: list[CheckServiceNode],
-    q.ListNodes: list[Node],
-    q.ReadNode: Node | None,
-    q.ReadUsage: Usage,
-    q.ReadVirtualAddress: str,
-    q.NodeServices: NodeWithServices | None,
-    q.ListNodeServices: NodeServiceList,
-    q.NodeChecks: list[HealthCheck],
-    q.ServiceChecks: list[HealthCheck],
-    q.ChecksInState: list[HealthCheck],
-    q.ReadSession: list[Session],
-    q.NodeSessions: list[Session],
-    q.ListSessions: list[Session],
-    q.ListIntentions: list[ServiceIntentions],
-    q.ReadIntention: list[ServiceIntentions],
-    q.ListQueries: list[PreparedQuery],
-    q.ReadQuery: list[PreparedQuery],
-    q.ExplainQuery: PreparedQuery | None,
-    q.ExecuteQuery: QueryMatch | None,
-    q.DumpNodes: list[NodeDump],
-    q.DumpNode: NodeDump | None,
-    q.DumpServices: list[CheckServiceNode],
-    q.KindInstances: list[CheckServiceNode],
-    q.ReadAutopilot: AutopilotSettings | None,
-    q.MatchIntentions: list[ServiceIntentions],
-    q.ReadConfigEntry: AnyConfigEntry | None,
-    q.ListConfigEntries: list[AnyConfigEntry],
-    q.CompileChain: Chain,
-    q.ListGatewayServices: list[mesh_config.GatewayService],
-    q.DumpGateway: list[mesh_config.LinkedInstances],
-    q.GatewayIntentions: list[ServiceIntentions],
-    q.ReadTopology: Topology,
-    q.NameExported: list[str],
-    q.ReadCARoots: CARoots,
-    q.ReadCAConfiguration: CAConfiguration | None,
-    q.ReadOperations: Settled,
-    q.FindAddress: q.AddressOwner | None,
-    q.FindInstances: list[CheckServiceNode],
-    q.ListCoordinates: list[NodeCoordinate],
-    q.ReadCoordinates: list[NodeCoordinate],
-    q.ListFlows: list[Flow],
-    q.ReadToken: ACLToken | None,
-    q.ReadOwnToken: ACLToken | None,
-    q.ListTokens: list[ACLToken],
-    q.ReadPolicy: ACLPolicy | None,
-    q.ListPolicies: list[ACLPolicy],
-    q.ReadRole: ACLRole | None,
-    q.ListRoles: list[ACLRole],
-    q.ReadAuthMethod: AuthMethod | None,
-    q.ListAuthMethods: list[AuthMethod],
-    q.ReadBindingRule: BindingRule | None,
-    q.ListBindingRules: list[BindingRule],
-    q.ReadRights: Granted,
-    q.ReadHistoryStatus: HistoryStatus,
-    q.ListRevisions: list[Revision],
-    q.ReadTimeline: list[StatusChange],
-    q.PlanRollback: RollbackPlan,
-    q.ReadAudit: AuditPage,
-    q.ReadChanges: ChangePage,
-}
-"""The type of each answer, for decoding over RPC. :class:`Filtered`, :class:`Near` and
-:class:`WithToken` have the type of the question that they wrap.
-"""
 
 
 _EMPTY: Final = State()

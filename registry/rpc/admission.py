@@ -10,6 +10,7 @@ from lictor.registry.limits.rate_limits import Operation, RateLimiter
 from lictor.registry.model.operator import BootstrapToken, LogIn, LogOut
 from lictor.registry.model.questions import Question, ReadRights, WithToken
 
+from .codec import failed
 from .connection import Begin
 from .protocol import (
     Areas,
@@ -27,7 +28,6 @@ from .protocol import (
     Report,
     SignLeaf,
     Write,
-    failed,
     plain_call,
 )
 

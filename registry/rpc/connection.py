@@ -18,30 +18,23 @@ from lictor.runtime.admission import AdmittedConnection, close_gracefully
 from lictor.runtime.rejections import Reason
 from lictor.runtime.work_queue import Steps
 
-from .limits import MAX_VALUES, check_call, count_values
-from .protocol import (
+from .codec import (
     FRAME_LIMIT,
     PREFACE,
     RESULT_LIMIT,
-    Call,
-    Fence,
     MalformedFrame,
-    Outcome,
-    Read,
-    Status,
-    Unwatch,
-    Watch,
     decode_call,
     decode_handshake,
     decode_outcome,
     failed,
     frame,
     handshake_frame,
-    is_known,
     next_frame,
-    plain_call,
 )
+from .limits import MAX_VALUES, check_call, count_values
+from .protocol import Call, Fence, Outcome, Read, Status, Unwatch, Watch, plain_call
 from .subscriber import Subscriber, Watched
+from .versions import is_known
 
 MAX_CALLS: Final = 4096
 """Limit on in-flight calls per connection.

@@ -22,7 +22,7 @@ from lictor.runtime.rejections import Reason
 from lictor.runtime.tls import FIRST_BYTE as TLS_FIRST_BYTE
 from lictor.runtime.tls import SecureStream, describe_tls_error
 
-from .protocol import PREFACE, handshake_frame
+from .codec import PREFACE, handshake_frame
 from .tls import AUTO_ENCRYPT_ALPN
 
 ProtocolFactory: TypeAlias = Callable[[AdmittedConnection], asyncio.Protocol]

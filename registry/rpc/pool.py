@@ -12,8 +12,9 @@ from lictor.raft.transport.handshake import Handshake
 from lictor.runtime.interfaces import Clock, Network
 from lictor.runtime.rejections import Reason, Rejections
 
+from .codec import PREFACE
 from .connection import Caller
-from .protocol import PREFACE, Call, Outcome
+from .protocol import Call, Outcome
 
 log = structlog.get_logger("client")
 

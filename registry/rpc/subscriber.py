@@ -26,17 +26,8 @@ from lictor.registry.model.questions import Mode, Question
 from lictor.registry.queries.answer_cache import Answer
 from lictor.registry.queries.evaluator import Evaluator
 
-from .protocol import (
-    NO_VERSION,
-    Fence,
-    FenceResult,
-    Outcome,
-    Reading,
-    Unwatch,
-    Watch,
-    failed,
-    returned,
-)
+from .codec import failed, returned
+from .protocol import NO_VERSION, Fence, FenceResult, Outcome, Reading, Unwatch, Watch
 
 MAX_WATCHES: Final = 4096
 """Of one connection."""

@@ -47,7 +47,7 @@ class RemoteDatacenters:
                 callers=self._pool_for(datacenter),
                 hold=self._hold,
                 insists=False,  # there may be other datacenters to fail over to
-                acls_enabled=self._acls_enabled,
+                judged=self._acls_enabled,
                 forwarded_token=self.outbound_token,
             )
         return self._clients[datacenter]

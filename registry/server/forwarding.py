@@ -6,16 +6,9 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from lictor.registry.errors import NoLeader, Unavailable
+from lictor.registry.rpc.codec import raised
 from lictor.registry.rpc.pool import ConnectionPool
-from lictor.registry.rpc.protocol import (
-    Call,
-    Failed,
-    Outcome,
-    Redirect,
-    Returned,
-    is_repeatable,
-    raised,
-)
+from lictor.registry.rpc.protocol import Call, Failed, Outcome, Redirect, Returned, is_repeatable
 from lictor.runtime.interfaces import Clock
 
 from .replica import Replica

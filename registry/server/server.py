@@ -45,6 +45,16 @@ from lictor.registry.queries import Mode, Question, WithToken
 from lictor.registry.queries.answer_cache import Answer, AnswerCache
 from lictor.registry.queries.blocking import effective_wait, must_block
 from lictor.registry.queries.token_resolver import shared_authorizer
+from lictor.registry.rpc.codec import (
+    answer_of,
+    can_ask,
+    failed,
+    leaders_result,
+    question_of,
+    reading_call,
+    result_of,
+    returned,
+)
 from lictor.registry.rpc.protocol import (
     Area,
     Areas,
@@ -74,14 +84,6 @@ from lictor.registry.rpc.protocol import (
     UpdateCoordinate,
     Watch,
     Write,
-    answer_of,
-    can_ask,
-    failed,
-    leaders_result,
-    question_of,
-    reading_call,
-    result_of,
-    returned,
 )
 from lictor.registry.snapshots.remote import open_remote, restore_remote
 from lictor.registry.snapshots.restore import LeftOut

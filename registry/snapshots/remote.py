@@ -8,9 +8,9 @@ from typing import Any
 
 from lictor.registry.errors import RegistryError, Unavailable
 from lictor.registry.model.commands import Origin
+from lictor.registry.rpc.codec import KINDS, result_of
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.protocol import (
-    KINDS,
     AbortTransfer,
     AuthenticatedCall,
     Call,
@@ -23,7 +23,6 @@ from lictor.registry.rpc.protocol import (
     SnapshotCall,
     TransferHandle,
     WriteChunk,
-    result_of,
 )
 
 from .archive import PIECE_BYTES

@@ -23,18 +23,16 @@ from acceptance.processes import Agent
 from lictor.raft.membership import Configuration
 from lictor.raft.messages import SnapshotHeader
 from lictor.raft.transport.frames import CONTROL, Fetch, Hello, control_frame
-from lictor.registry.rpc.protocol import (
+from lictor.registry.rpc.codec import (
     HEAD,
     PREFACE,
-    Returned,
-    ServerStatus,
-    Status,
     decode_outcome,
     frame,
     handshake_frame,
     result_of,
     split,
 )
+from lictor.registry.rpc.protocol import Returned, ServerStatus, Status
 
 SOURCES = [f"127.0.0.{number}" for number in range(2, 12)]
 ROUNDS = 60

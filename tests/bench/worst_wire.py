@@ -40,8 +40,10 @@ from lictor.registry.membership.queries import MAX_TAG_FILTERS, encode_filters
 from lictor.registry.membership.serf import VSN
 from lictor.registry.model.commands import SERVER, SetConfigEntry
 from lictor.registry.model.questions import ServiceHealth
+from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.rpc import limits
 from lictor.registry.rpc import protocol as rpc
+from lictor.registry.rpc import versions as rpc_versions
 from lictor.registry.rpc.connection import MAX_CALLS
 
 MAX_WAIT = 0.25
@@ -114,16 +116,18 @@ def gossip_stream(content: bytes) -> Send:
 
 
 def calls(payloads: list[bytes]) -> Send:
-    hello = rpc.PREFACE + rpc.handshake_frame(Hello("dc1", 0, 0, "", *rpc.VERSIONS))
+    hello = rpc_codec.PREFACE + rpc_codec.handshake_frame(
+        Hello("dc1", 0, 0, "", *rpc_versions.VERSIONS)
+    )
     content = hello + b"".join(
-        rpc.HEAD.pack(len(each) + 4, number) + each for number, each in enumerate(payloads, 1)
+        rpc_codec.HEAD.pack(len(each) + 4, number) + each for number, each in enumerate(payloads, 1)
     )
     wanted = len(payloads) + 1
     return lambda to: to.stream(to.agent.ports.server, content, replies=frames(wanted, 4))
 
 
 def payload(call) -> bytes:
-    return bytes(rpc.encoded(call))
+    return bytes(rpc_codec.encoded(call))
 
 
 def uncached(name: str, qtype: int) -> bytes:
@@ -196,7 +200,7 @@ class Input(NamedTuple):
 
 def inputs(sink: int) -> list[Input]:
     """The members come last: they stay in the pool."""
-    stream, frame = streams.MAX_STREAM - 1024, rpc.FRAME_LIMIT - 1024
+    stream, frame = streams.MAX_STREAM - 1024, rpc_codec.FRAME_LIMIT - 1024
     state, large = serf_messages.MAX_STATE_ENTRIES, "large.service.consul"
     return [
         Input("dns: pipelined queries", 20_000, lambda n: dns_tcp(

@@ -21,7 +21,8 @@ import msgspec.inspect as types
 from lictor.cli.daemon.rpc_port import RAFT, RPC
 from lictor.raft.transport.frames import encode_control
 from lictor.raft.transport.handshake import RAFT_VERSIONS
-from lictor.registry.rpc import protocol as rpc_protocol
+from lictor.registry.rpc import codec as rpc_codec
+from lictor.registry.rpc import versions as rpc_versions
 
 from .agents import GOSSIP_KEY, agents, send, tables
 from .population import CLIENT_READS, SERVER_READS, populate
@@ -56,7 +57,7 @@ def sample(name: str, value) -> dict:
 
 def handshakes() -> Iterator[dict]:
     """A whole handshake of each purpose, with the gossip key of the data directories."""
-    for purpose, versions in ((RAFT, RAFT_VERSIONS), (RPC, rpc_protocol.VERSIONS)):
+    for purpose, versions in ((RAFT, RAFT_VERSIONS), (RPC, rpc_versions.VERSIONS)):
         peer = handshake_peer(purpose, "dc1", base64.b64decode(GOSSIP_KEY))
         peer.versions = versions
         opening, accepting = peer.open(), peer.accept()
@@ -66,7 +67,7 @@ def handshakes() -> Iterator[dict]:
         said["welcome"] = accepting.answer(proof)
         yield {
             "purpose": purpose,
-            "preface": rpc_protocol.PREFACE.hex() if purpose == RPC else "",
+            "preface": rpc_codec.PREFACE.hex() if purpose == RPC else "",
             "versions": list(versions),
             **{name: encode_control(control).hex() for name, control in said.items()},
         }
@@ -76,12 +77,12 @@ def errors() -> dict:
     """By tag: the frame that reports the error, and the tags of the errors that it is one of."""
     return {
         tag: {
-            "bytes": FORMATS["rpc-outcome"].encode(rpc_protocol.failed(kind("the reason"))).hex(),
+            "bytes": FORMATS["rpc-outcome"].encode(rpc_codec.failed(kind("the reason"))).hex(),
             "is": sorted(
-                other for other, base in rpc_protocol.KINDS.items() if issubclass(kind, base)
+                other for other, base in rpc_codec.KINDS.items() if issubclass(kind, base)
             ),
         }
-        for tag, kind in rpc_protocol.KINDS.items()
+        for tag, kind in rpc_codec.KINDS.items()
     }
 
 

@@ -40,7 +40,9 @@ from lictor.registry.model import format_version
 from lictor.registry.model.commands import Command
 from lictor.registry.model.operator import OperatorRequest
 from lictor.registry.model.questions import At, Filtered, Near, Question, WithToken
+from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.rpc import protocol as rpc_protocol
+from lictor.registry.rpc import versions as rpc_versions
 
 SAMPLES = stored_samples()
 GROUPS = sorted({sample["format"].partition("/")[0] for sample in SAMPLES})
@@ -147,26 +149,22 @@ def test_released_errors_keep_their_tags_and_base_classes():
     for errors in released("errors.json"):
         for tag, expected in errors.items():
             data = bytes.fromhex(expected["bytes"])
-            error = rpc_protocol.raised(outcome.decode(data))
-            bases = [
-                other for other in sorted(errors) if isinstance(error, rpc_protocol.KINDS[other])
-            ]
+            error = rpc_codec.raised(outcome.decode(data))
+            bases = [other for other in sorted(errors) if isinstance(error, rpc_codec.KINDS[other])]
             assert (bases, str(error)) == (expected["is"], "rpc error making call: the reason")
-            assert (
-                outcome.encode(rpc_protocol.failed(rpc_protocol.KINDS[tag]("the reason"))) == data
-            )
+            assert outcome.encode(rpc_codec.failed(rpc_codec.KINDS[tag]("the reason"))) == data
 
 
 def test_every_error_tag_is_known_to_the_last_release():
     answers_only_newer_calls = {"Gone"}
-    assert set(rpc_protocol.KINDS) - answers_only_newer_calls <= set(released("errors.json")[-1])
+    assert set(rpc_codec.KINDS) - answers_only_newer_calls <= set(released("errors.json")[-1])
 
 
 def test_an_error_without_a_tag_is_sent_as_its_nearest_base_class():
     class Later(PermissionDenied):
         pass
 
-    assert rpc_protocol.failed(Later("no")) == rpc_protocol.Failed("PermissionDenied", "no")
+    assert rpc_codec.failed(Later("no")) == rpc_protocol.Failed("PermissionDenied", "no")
 
 
 @pytest.mark.parametrize("handshake", [one for all_ in released("handshakes.json") for one in all_])
@@ -176,9 +174,9 @@ def test_released_handshakes_still_authenticate(handshake):
         for name in ("hello", "challenge", "proof", "welcome")
     )
     peer = handshake_peer(handshake["purpose"], hello.cluster, base64.b64decode(GOSSIP_KEY))
-    peer.versions = {RAFT: RAFT_VERSIONS, RPC: rpc_protocol.VERSIONS}[handshake["purpose"]]
+    peer.versions = {RAFT: RAFT_VERSIONS, RPC: rpc_versions.VERSIONS}[handshake["purpose"]]
     assert peer.versions.common(Versions(*handshake["versions"])) == welcome.version
-    assert handshake["preface"] in ("", rpc_protocol.PREFACE.hex())
+    assert handshake["preface"] in ("", rpc_codec.PREFACE.hex())
 
     opening = OutboundHandshake(peer, hello)
     assert encode_control(opening.answer(challenge)).hex() == handshake["proof"]

@@ -22,7 +22,8 @@ from lictor.registry.model import commands, operator
 from lictor.registry.model.records import Session
 from lictor.registry.model.responses import IssuedLeaf, Settled
 from lictor.registry.queries.answer_cache import encode_json
-from lictor.registry.queries.evaluate import RESULTS
+from lictor.registry.queries.result_types import RESULTS
+from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.rpc import protocol as rpc_protocol
 from lictor.registry.snapshots.archive import Meta
 from lictor.registry.snapshots.restore import LeftOut
@@ -55,23 +56,23 @@ def json_file(kind, encode=encode_json) -> Format:
 def result(kind) -> Format:
     return Format(
         kind,
-        lambda value: bytes(rpc_protocol.returned(value).value),
-        lambda data: rpc_protocol.result_of(rpc_protocol.Returned(msgspec.Raw(data)), kind),
+        lambda value: bytes(rpc_codec.returned(value).value),
+        lambda data: rpc_codec.result_of(rpc_protocol.Returned(msgspec.Raw(data)), kind),
     )
 
 
 def rpc_frame(kind, decode) -> Format:
     def read(data):
-        ((call_id, payload),) = rpc_protocol.split(bytearray(data))
+        ((call_id, payload),) = rpc_codec.split(bytearray(data))
         assert call_id == CALL_ID
         return decode(payload)
 
-    return Format(kind, partial(rpc_protocol.frame, CALL_ID), read, rpc_protocol.HEAD.size)
+    return Format(kind, partial(rpc_codec.frame, CALL_ID), read, rpc_codec.HEAD.size)
 
 
 def read_rpc_handshake(data):
-    (frame,) = rpc_protocol.split(bytearray(data))
-    return rpc_protocol.decode_handshake(*frame)
+    (frame,) = rpc_codec.split(bytearray(data))
+    return rpc_codec.decode_handshake(*frame)
 
 
 def read_raft_frame(data):
@@ -93,14 +94,14 @@ def tag(kind):
 
 FORMATS: dict[str, Format] = {
     "log-entry": Format(commands.Entry, commands.encode, commands.decode),
-    "rpc-call": rpc_frame(rpc_protocol.Call, rpc_protocol.decode_call),
-    "rpc-outcome": rpc_frame(rpc_protocol.Outcome, rpc_protocol.decode_outcome),
+    "rpc-call": rpc_frame(rpc_protocol.Call, rpc_codec.decode_call),
+    "rpc-outcome": rpc_frame(rpc_protocol.Outcome, rpc_codec.decode_outcome),
     "raft-message": Format(
         messages.AnyMessage, frames.message_frame, read_raft_frame, frames.HEAD.size
     ),
     "raft-control": Format(frames.Control, frames.control_frame, read_raft_frame, frames.HEAD.size),
     "rpc-handshake": Format(
-        frames.Hello, rpc_protocol.handshake_frame, read_rpc_handshake, rpc_protocol.HEAD.size
+        frames.Hello, rpc_codec.handshake_frame, read_rpc_handshake, rpc_codec.HEAD.size
     ),
     "raft-change": Format(membership.ChangeSet, membership.encode, membership.decode_change_set),
     "raft-configuration": Format(

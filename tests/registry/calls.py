@@ -8,7 +8,7 @@ from lictor.raft.transport.handshake import Handshake
 from lictor.registry.rpc.connection import Callee
 from lictor.registry.rpc.listener import PortMultiplexer
 from lictor.registry.rpc.pool import ConnectionPool
-from lictor.registry.rpc.protocol import VERSIONS
+from lictor.registry.rpc.versions import VERSIONS
 from lictor.runtime.admission import AdmissionControl
 from lictor.runtime.rejections import Rejections
 

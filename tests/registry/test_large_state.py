@@ -22,7 +22,7 @@ from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.queries import answer_cache, evaluator
 from lictor.registry.queries.evaluator import Evaluator
 from lictor.registry.queries.wait_wheel import WAKE_AT_ONCE, WaitWheel
-from lictor.registry.rpc import protocol as rpc_protocol
+from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.rpc import subscriber
 from lictor.registry.state import kv, table, weights
 from lictor.runtime.system import system_runtime
@@ -303,7 +303,7 @@ def test_encoding_in_batches_gives_the_bytes_of_one_call(question, monkeypatch):
 
 @pytest.mark.parametrize("seconds", [0.1, 2 * subscriber.FENCE_TIMEOUT, 30.0])
 def test_a_client_agent_never_reads_an_outdated_copy_of_a_long_answer(seconds, monkeypatch):
-    monkeypatch.setattr(rpc_protocol, "WHOLE_BYTES", 200)
+    monkeypatch.setattr(rpc_codec, "WHOLE_BYTES", 200)
 
     async def slowly(action):
         await asyncio.sleep(seconds)

@@ -14,13 +14,13 @@ from support.simulated_snapshots import save
 
 from lictor.raft.simulation.world import World
 from lictor.registry.model.questions import ReadKey
+from lictor.registry.rpc.codec import result_of
 from lictor.registry.rpc.protocol import (
     OpenRestore,
     OpenSnapshot,
     ReadChunk,
     Returned,
     TransferHandle,
-    result_of,
 )
 from lictor.registry.snapshots.archive import verify
 from lictor.registry.snapshots.service import IDLE_TIMEOUT, MAX_OPEN

@@ -17,16 +17,9 @@ from lictor.registry.model.acl import ACLToken
 from lictor.registry.model.commands import SERVER, DeleteToken, SetKey, SetToken
 from lictor.registry.model.questions import ReadKey, WithToken
 from lictor.registry.rpc import subscriber
-from lictor.registry.rpc.protocol import (
-    VERSIONS,
-    Reading,
-    Redirect,
-    Status,
-    Write,
-    encoded,
-    question_of,
-    returned,
-)
+from lictor.registry.rpc.codec import encoded, question_of, returned
+from lictor.registry.rpc.protocol import Reading, Redirect, Status, Write
+from lictor.registry.rpc.versions import VERSIONS
 
 from ..farm import Farm
 

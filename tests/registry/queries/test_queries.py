@@ -11,7 +11,8 @@ from lictor.registry.model import questions as q
 from lictor.registry.model.commands import DeregisterEntity, RegisterEntity, SetKey
 from lictor.registry.model.records import Connect
 from lictor.registry.queries.answer_cache import AnswerCache, encode_json
-from lictor.registry.queries.evaluate import ASK, RESULTS
+from lictor.registry.queries.evaluate import ASK
+from lictor.registry.queries.result_types import RESULTS
 from lictor.registry.state import table
 
 

@@ -16,7 +16,8 @@ from lictor.registry.model.commands import (
 )
 from lictor.registry.model.questions import ReadKey, ServiceHealth
 from lictor.registry.rpc import limits
-from lictor.registry.rpc.protocol import AuthenticatedCall, Forward, Read, Status, Write, returned
+from lictor.registry.rpc.codec import returned
+from lictor.registry.rpc.protocol import AuthenticatedCall, Forward, Read, Status, Write
 from lictor.runtime.work_queue import finish
 
 from ..calls import calling, served

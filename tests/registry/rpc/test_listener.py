@@ -10,17 +10,10 @@ from prometheus_client import CollectorRegistry
 from lictor.raft.simulation.world import World
 from lictor.raft.transport.frames import HANDSHAKE_FRAME_LIMIT, Hello, Proof
 from lictor.raft.transport.handshake import Versions
+from lictor.registry.rpc.codec import HEAD, PREFACE, frame, handshake_frame, result_of, returned
 from lictor.registry.rpc.connection import Callee
 from lictor.registry.rpc.listener import PortMultiplexer
-from lictor.registry.rpc.protocol import (
-    HEAD,
-    PREFACE,
-    Renew,
-    frame,
-    handshake_frame,
-    result_of,
-    returned,
-)
+from lictor.registry.rpc.protocol import Renew
 from lictor.runtime.admission import HANDSHAKE_TIMEOUT, STREAMS_PER_SOURCE, AdmissionControl
 from lictor.runtime.rejections import Reason, Rejections
 

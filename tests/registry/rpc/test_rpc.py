@@ -18,27 +18,15 @@ from lictor.registry.model.operator import ListRings
 from lictor.registry.model.questions import DumpGateway, Filtered, ReadKey, ReadUsage, ServiceHealth
 from lictor.registry.model.records import KVEntry
 from lictor.registry.rpc import connection
-from lictor.registry.rpc.pool import PING_AFTER, PING_TIMEOUT
-from lictor.registry.rpc.protocol import (
+from lictor.registry.rpc.codec import (
     FRAME_LIMIT,
     PREFACE,
-    Failed,
-    Forward,
     MalformedFrame,
-    Operate,
-    Reading,
-    Redirect,
-    Renew,
-    Returned,
-    SignLeaf,
-    Status,
-    Write,
     decode_call,
     decode_outcome,
     encoded,
     failed,
     frame,
-    is_known,
     question_of,
     raised,
     reading_call,
@@ -48,6 +36,20 @@ from lictor.registry.rpc.protocol import (
     value_of,
     watch_call,
 )
+from lictor.registry.rpc.pool import PING_AFTER, PING_TIMEOUT
+from lictor.registry.rpc.protocol import (
+    Failed,
+    Forward,
+    Operate,
+    Reading,
+    Redirect,
+    Renew,
+    Returned,
+    SignLeaf,
+    Status,
+    Write,
+)
+from lictor.registry.rpc.versions import is_known
 
 from ..calls import PORT, RawPeer, calling, served
 

@@ -12,10 +12,11 @@ from prometheus_client import CollectorRegistry
 from lictor.raft.simulation.world import World
 from lictor.raft.transport.frames import Hello, Refused, control_frame, decode_control
 from lictor.registry.errors import InvalidConfig
+from lictor.registry.rpc.codec import PREFACE, result_of, returned
 from lictor.registry.rpc.connection import Callee
 from lictor.registry.rpc.listener import PortMultiplexer
 from lictor.registry.rpc.pool import ConnectionPool
-from lictor.registry.rpc.protocol import PREFACE, Renew, result_of, returned
+from lictor.registry.rpc.protocol import Renew
 from lictor.runtime.admission import HANDSHAKE_TIMEOUT, AdmissionControl
 from lictor.runtime.rejections import Reason, Rejections
 from lictor.runtime.tls import SecuredNetwork

@@ -12,7 +12,8 @@ from acceptance.memory_server import MemoryAgent, MemoryServer
 from lictor.registry.http.routing.pagination import NEXT, token
 from lictor.registry.model.commands import SetKey
 from lictor.registry.model.questions import Filtered, ListKeys, NameKeys, plain_question
-from lictor.registry.rpc.protocol import VERSIONS, is_known, reading_call
+from lictor.registry.rpc.codec import reading_call
+from lictor.registry.rpc.versions import VERSIONS, is_known
 from lictor.registry.state import table
 
 KEYS = {"o": 1, "p/a": 0, "p/b/1": 0, "p/b/2": 1, "p/c": 1, "p/d/1": 0, "p/e": 1, "q": 1}

@@ -30,7 +30,7 @@ from lictor.registry.model.commands import (
 )
 from lictor.registry.model.operator import OperatorRequest
 from lictor.registry.queries.acl_filter import ACL_FILTERS, HIDDEN
-from lictor.registry.queries.evaluate import RESULTS
+from lictor.registry.queries.result_types import RESULTS
 from lictor.registry.rpc.protocol import AuthenticatableCall
 from lictor.registry.server.acl.permissions import (
     CALLS,

@@ -13,7 +13,7 @@ from lictor.registry.model import questions as q
 from lictor.registry.model.commands import DeregisterEntity, RegisterEntity, UpdateCoordinates
 from lictor.registry.model.records import NodeCoordinate
 from lictor.registry.queries.evaluate import NEAR
-from lictor.registry.rpc import protocol as rpc_protocol
+from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.server.leader.coordinates import (
     CoordinateBatcher,
     CoordinateLimits,
@@ -86,9 +86,9 @@ def test_answers_are_sorted_by_distance(log, question):
 def test_what_is_filtered_can_be_sorted(log):
     question = q.Near(q.Filtered(q.ListNodes(), "Node != c"), "c")
     assert names(log, question) == ["B", "a", "d"]
-    call = rpc_protocol.reading_call(question, mode="stale", index=3, wait=1.0)
-    assert rpc_protocol.question_of(call) == question
-    assert rpc_protocol.decode_call(rpc_protocol.frame(1, call)[8:]) == call
+    call = rpc_codec.reading_call(question, mode="stale", index=3, wait=1.0)
+    assert rpc_codec.question_of(call) == question
+    assert rpc_codec.decode_call(rpc_codec.frame(1, call)[8:]) == call
 
 
 def test_a_sorted_answer_follows_the_nodes_without_a_new_index(log):

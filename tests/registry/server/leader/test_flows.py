@@ -11,6 +11,7 @@ from lictor.registry.errors import NoLeader, Refused
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands import RecordFlows
 from lictor.registry.model.questions import Filtered, ListFlows
+from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.rpc import protocol as rpc_protocol
 from lictor.registry.server.leader.flows import BATCH, SWEEP, FlowBatcher, Retention
 from lictor.registry.state.store import State
@@ -85,8 +86,8 @@ def test_flows_are_in_snapshots_and_not_in_the_history(log):
 
 def test_a_report_crosses_the_wire():
     call = rpc_protocol.Report((flow(),))
-    (((_, payload),)) = rpc_protocol.split(bytearray(rpc_protocol.frame(7, call)))
-    assert rpc_protocol.decode_call(payload) == call
+    (((_, payload),)) = rpc_codec.split(bytearray(rpc_codec.frame(7, call)))
+    assert rpc_codec.decode_call(payload) == call
 
 
 def test_one_invalid_flow_rejects_the_report():

@@ -1,0 +1,46 @@
+"""Query handlers for network coordinates, and the distances between nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+
+from lictor.registry.limits.budget import ordered
+from lictor.registry.model import questions as q
+from lictor.registry.model.records import (
+    NodeCoordinate,
+)
+from lictor.registry.state.view import View
+
+
+def distance_from(view: View, node: str) -> Callable[[str], float]:
+    """A function for the round-trip seconds from ``node`` to another; infinite if unknown."""
+    table = view.state.coordinates
+    # not through the view: a coordinate update changes the order but must not wake watchers
+    view.topics.add((table.name,))
+    places = {row.segment: row.coord for row in table.by("node", node.lower())}
+
+    def distance(other: str) -> float:
+        if places:
+            for row in table.by("node", other.lower()):
+                if row.segment in places:
+                    return places[row.segment].distance(row.coord)
+        return inf
+
+    return distance
+
+
+def list_coordinates(view: View, question: q.ListCoordinates) -> list[NodeCoordinate]:
+    """The coordinates of all nodes."""
+    rows = view.all(view.state.coordinates)
+    wanted = [row for row in rows if question.segment in {"", row.segment}]
+    return ordered(wanted, key=lambda row: (row.node.lower(), row.segment))
+
+
+def read_coordinates(view: View, question: q.ReadCoordinates) -> list[NodeCoordinate]:
+    """The coordinates of one node."""
+    table = view.state.coordinates
+    rows = view.by(table, "node", question.node.lower())
+    view.at_least(table.index)
+    wanted = [row for row in rows if question.segment in {"", row.segment}]
+    return ordered(wanted, key=lambda row: row.segment)
