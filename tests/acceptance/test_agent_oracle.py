@@ -8,12 +8,14 @@ import http.server
 import json
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from difflib import ndiff
 from pprint import pformat
 from typing import Any
 
 import pytest
 from support.newer_fields import as_in_1_8
+from support.polling import eventually
 
 from acceptance.memory_server import MemoryAgent
 from acceptance.processes import Agent as Process
@@ -246,17 +248,18 @@ class Both:
 
     async def settled(self, path: str) -> None:
         """The answers become the same soon: changes reach a catalog in the background."""
-        difference = [""]
-        for _ in range(50):
-            difference = _difference(await self.ask("GET", path))
-            if not difference:
-                return
-            await asyncio.sleep(0.1)
-        assert not difference, path
+
+        async def same() -> bool:
+            return not _difference(await self.ask("GET", path))
+
+        with suppress(AssertionError):  # the next line shows the difference
+            await eventually(same, within=5.0)
+        assert not _difference(await self.ask("GET", path)), path
 
     async def ran(self, path: str) -> dict[str, dict[str, tuple[str, str]]]:
         """Status and output of every check, once each but the TTL ones has some output."""
-        for _ in range(100):
+
+        async def all_ran() -> dict[str, dict[str, tuple[str, str]]]:
             found = {
                 make: {
                     name: (dict(check)["Status"], dict(check)["Output"])
@@ -265,10 +268,10 @@ class Both:
                 }
                 for make, address in self._addresses.items()
             }
-            if all(output for each in found.values() for _, output in each.values()):
-                return found
-            await asyncio.sleep(0.1)
-        raise TimeoutError(f"checks that never ran: {found}")
+            outputs = [output for each in found.values() for _, output in each.values()]
+            return found if all(outputs) else {}
+
+        return await eventually(all_ran, within=10.0)
 
 
 def _members_of(address: tuple[str, int], path: str) -> list[tuple[str, Any]]:
@@ -351,13 +354,15 @@ async def both(consul_agent: Process):
 
 async def _synced_node(address: tuple[str, int], name: str) -> dict[str, Any]:
     """Consul's node, once it is fully synced to the catalog."""
-    for _ in range(100):
+
+    async def synced() -> dict[str, Any]:
         _, nodes = await asyncio.to_thread(_ask, address, "GET", "/v1/catalog/nodes", None)
         for node in nodes or ():  # other tests may have left some of theirs
             if dict(node)["Node"] == name and dict(node)["TaggedAddresses"]:
                 return dict(node)
-        await asyncio.sleep(0.1)
-    raise TimeoutError("the real agent did not sync its node")
+        return {}
+
+    return await eventually(synced, within=10.0)
 
 
 def _clear(address: tuple[str, int]) -> None:

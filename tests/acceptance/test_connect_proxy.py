@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from meshworld.authority import uri
 from meshworld.world import another_root, client_context
-from support.polling import attempts, wait_for
+from support.polling import attempts, wait_for, wait_for_more
 from support.process_mesh import EACH_WORKER, MESH, Mesh, ends, wait_for_echo
 
 from acceptance import processes
@@ -198,13 +198,13 @@ def test_a_new_root_and_new_leaves_break_no_connection(mesh):
         return [mesh.sidecars[name].status()["Certificate"]["Serial"] for name in names]
 
     before = serials()
-    failures, done, count = [], threading.Event(), [0]
+    failures, done, calls = [], threading.Event(), []
 
     def load():
         while not done.is_set():
             if outcome(mesh.local["web>echo"]) != b"ping":
                 failures.append(time.monotonic())
-            count[0] += 1
+            calls.append(None)
 
     with dial(mesh.local["web>echo"]) as kept:
         kept.sendall(b"1")
@@ -221,13 +221,12 @@ def test_a_new_root_and_new_leaves_break_no_connection(mesh):
                 seconds=45,
                 interval=0.2,
             )
-            time.sleep(0.5)  # so that the load meets what is new, too
+            wait_for_more("calls with the new leaves", calls, 50)
         finally:
             done.set()
             thread.join()
         kept.sendall(b"2")
         assert kept.recv(1) == b"2"
-    assert count[0] > 50
     assert failures == []
     assert len(mesh.agent.get("/v1/connect/ca/roots")["Roots"]) == 2
 

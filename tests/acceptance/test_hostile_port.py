@@ -164,9 +164,10 @@ def test_unauthenticated_peers_leak_no_resources(tmp_path: Path, key: str) -> No
     clients = RawClients(agent.ports.server)
     try:
         all_of_it = bad_inputs(clients, 1 if key else server_status(clients).raft_id)
-        for assault in all_of_it:  # once before: what is loaded on first use is no growth
-            assault()
-        time.sleep(1.0)  # until they are all gone
+        idle = descriptors(agent)
+        for send in all_of_it:  # once before: what is loaded on first use is no growth
+            send()
+        wait_until_gone(agent, idle, seconds=20.0)
         before = descriptors(agent), agent.resident_bytes()
         log_before = agent.log_path.stat().st_size
 

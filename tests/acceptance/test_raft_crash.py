@@ -3,10 +3,10 @@
 import shutil
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
+from support.polling import wait_for
 
 from .processes import free_port
 
@@ -115,13 +115,14 @@ def test_an_fsync_that_fails_ends_the_member_and_loses_nothing_acknowledged(make
 
 
 def leader_of(members):
-    for _ in range(200):
-        for member in members:
-            if member.ask("leader", "leader") == ["yes"]:
-                return member
-        time.sleep(0.05)  # real processes elect in real time
-    standing = [" ".join(member.ask("status", "status")) for member in members]
-    raise AssertionError("\n".join(["nobody leads", *standing]))
+    def leaders():
+        return [member for member in members if member.ask("leader", "leader") == ["yes"]]
+
+    try:
+        return wait_for("a leader", leaders, seconds=10.0, interval=0.05)[0]
+    except TimeoutError as error:
+        statuses = [" ".join(member.ask("status", "status")) for member in members]
+        raise AssertionError("\n".join(["no leader", *statuses])) from error
 
 
 def test_three_members_lose_nothing_acknowledged_when_leaders_are_killed(make_member):
