@@ -39,8 +39,12 @@ POPEN: Final = subprocess.Popen.__init__
 OF_A_TEST: Final = "_hypothesis_internal_use_settings"
 """Where Hypothesis keeps a test's settings. It has no public way to change them later."""
 
-# A shell has its background jobs ignore SIGINT, and what they start would ignore it, too.
+# A shell's background job ignores SIGINT and SIGQUIT, and `nohup` ignores SIGHUP. Children inherit
+# an ignored signal, but not a handler.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+for _number in (signal.SIGHUP, signal.SIGQUIT):
+    if signal.getsignal(_number) is signal.SIG_IGN:
+        signal.signal(_number, lambda *_: None)
 
 
 settings.register_profile("gate", derandomize=True, deadline=None)
