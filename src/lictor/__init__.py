@@ -3,4 +3,4 @@
 from typing import Final
 
 __version__: Final = "0.1.0"
-"""Lictor's own version; what Consul clients are told is in ``registry/config.py``."""
+"""Lictor's own version; Consul clients see ``COMPATIBLE_VERSION`` (``server_tags.py``)."""

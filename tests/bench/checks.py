@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import logging
 import os
 import subprocess
 import sys
@@ -15,6 +16,7 @@ import time
 from pathlib import Path
 
 import msgspec
+import structlog
 import uvloop
 
 from lictor.cli.daemon.assemble import start_agent
@@ -128,6 +130,7 @@ def main() -> None:
     parser.add_argument("--profile", type=Path, help="write a profile there")
     parser.add_argument("--json", type=Path)
     given = parser.parse_args()
+    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
     target = subprocess.Popen(
         [sys.executable, "-c", TARGET], stdout=subprocess.PIPE, text=True, env=dict(os.environ)
     )

@@ -360,7 +360,7 @@ def values(trial: Trial, size: int) -> None:
 @case("transaction: services with many tags", limits.TXN_BODY.most)
 def transaction(trial: Trial, size: int) -> None:
     node = unique()
-    tags = names(size // 64 // 9)
+    tags = names(size // limits.TXN_OPERATIONS.most // 9)
     steps = [{"Node": {"Verb": "set", "Node": {"Node": node, "Address": "192.0.2.1"}}}]
     for name in names(limits.TXN_OPERATIONS.most - 1):
         service = {"ID": name, "Service": node, "Tags": tags}
