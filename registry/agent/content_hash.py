@@ -78,12 +78,12 @@ def _proxy(proxy: AgentProxy) -> GoStruct:
         fields["EnvoyExtensions"] = _as_json(msgspec.to_builtins(proxy.envoy_extensions))
     if proxy.access_logs is not None:
         fields["AccessLogs"] = _as_json(msgspec.to_builtins(proxy.access_logs))
-    if (encoded := proxy.transparent_proxy) is not None:
+    if (transparent := proxy.transparent_proxy) is not None:
         fields["TransparentProxy"] = GoStruct(
             "TransparentProxyConfig",
             {
-                "OutboundListenerPort": encoded.outbound_listener_port,
-                "DialedDirectly": encoded.dialed_directly,
+                "OutboundListenerPort": transparent.outbound_listener_port,
+                "DialedDirectly": transparent.dialed_directly,
             },
         )
     return GoStruct("AgentServiceConnectProxyConfig", fields)
