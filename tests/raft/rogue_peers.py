@@ -87,7 +87,7 @@ async def member(
     return me, transport
 
 
-async def raw_peer(world, *frames, host="stranger"):
+async def raw_peer(world, *frames, host="outsider"):
     host = world.host(host)
     _, protocol = await host.runtime.network.connect_stream(
         RawPeer, world.host("n1").address, PORT, timeout=1.0
