@@ -13,7 +13,9 @@ from .resource import JSON, SERVICES, Definition, Part, Resource, Resources, Uns
 
 
 @dataclass(slots=True)
-class _Compiled:
+class CompiledPart:
+    """A part and its serialized resources, each with its type URL."""
+
     part: Part
     resources: list[tuple[str, Resource]]
     unsupported: list[str]
@@ -29,27 +31,31 @@ class Compiler:
         """The settings that could not be followed."""
         self.certificate_expiry = 0
         """When the first certificate expires; 0 if there is none."""
-        self._parts: dict[str, _Compiled] = {}
+        self.staged: dict[str, CompiledPart] = {}
+        """The parts that change in steps, by key."""
+        self._parts: dict[str, CompiledPart] = {}
 
     def update(self, parts: Iterable[Part]) -> None:
         """Replace the configuration with ``parts``."""
         compiled = {}
         for part in parts:
             known = self._parts.get(part.key)
-            compiled[part.key] = known if known and known.part == part else self._compile(part)
+            compiled[part.key] = known if known and known.part == part else self.compile(part)
         resources: dict[str, dict[str, Resource]] = {type_url: {} for type_url in SERVICES}
         for each in compiled.values():
             for type_url, resource in each.resources:
                 resources[type_url][resource.name] = resource
         self._parts, self.resources = compiled, resources
+        self.staged = {key: each for key, each in compiled.items() if each.part.transition}
         ends = (each.expires for each in compiled.values() if each.expires)
         self.certificate_expiry = min(ends, default=0)
         self.unsupported = tuple(
             dict.fromkeys(text for each in compiled.values() for text in each.unsupported)
         )
 
-    def _compile(self, part: Part) -> _Compiled:
-        compiled = _Compiled(part, [], [])
+    def compile(self, part: Part) -> CompiledPart:
+        """Build and serialize one part."""
+        compiled = CompiledPart(part, [], [])
         for built in part.build(*part.arguments):
             if isinstance(built, Unsupported):
                 compiled.unsupported.append(built.text)

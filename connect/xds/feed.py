@@ -16,7 +16,7 @@ from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import RegistryError
 
 from .client import Client, Source
-from .compiler import Compiler
+from .compiler import CompiledPart, Compiler
 from .kinds import KINDS, SourceFactory
 from .local_agent import LocalAgent
 from .proxyless import ProxylessSource
@@ -75,6 +75,8 @@ class Feed:
         self.kind = ""
         self.service = ""
         self.resources: Resources | None = None
+        self.staged: dict[str, CompiledPart] = {}
+        """The parts of ``resources`` that change in steps."""
         self._unsupported: tuple[str, ...] = ()
         self.certificate_expiry = 0
         self.edges = EdgeCounters()
@@ -151,6 +153,7 @@ class Feed:
                     log.warning("setting not applied", proxy=self.client.node_id, reason=text)
             self.certificate_expiry = compiler.certificate_expiry
             self.resources, self._unsupported = compiler.resources, compiler.unsupported
+            self.staged = compiler.staged
             self._notify()
 
     def _notify(self) -> None:

@@ -66,6 +66,11 @@ class Part:
     """Unique among the parts of one proxy."""
     build: Callable[..., Built]
     arguments: tuple[object, ...]
+    transition: Callable[..., Built] | None = None
+    """For resources that depend on each other: builds those that suit two versions of the part.
+
+    It is called with the old arguments, then the new ones. See :mod:`.rollout`.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,6 +17,7 @@ from .client import Client
 from .feed import Feed, StreamError
 from .metrics import XDSMetrics
 from .resource import LISTENER, SERVICES
+from .rollout import Rollout
 from .stream import Request, Response, Stream, Subscription, TooManyNames
 
 log = structlog.get_logger("xds")
@@ -38,6 +39,7 @@ class Session:
         self._clock = clock
         self._metrics = metrics
         self._stream = Stream(delta=delta)
+        self._rollout = Rollout(self._stream)
         self._feed: Feed | None = None
         self._connected_at = datetime.fromtimestamp(clock.wall(), UTC)
         self._wake = asyncio.Event()
@@ -83,7 +85,7 @@ class Session:
             message = f"the client did not acknowledge a response within {ACK_TIMEOUT:g} s"
             raise StreamError("DEADLINE_EXCEEDED", message)
         if feed.resources is not None and outbox.empty():  # also if it guesses nonces unread
-            self._stream.update(feed.resources)
+            self._rollout.update(feed.resources, feed.staged)
             for response in self._stream.responses(now=now):
                 outbox.put_nowait(response)
         since = self._stream.waiting_since()

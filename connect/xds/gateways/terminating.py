@@ -86,8 +86,7 @@ def parts(inputs: Inputs) -> list[Part] | None:
         policy = replace(snapshot.policy, index=0)
         served.append(_Served(destination, policy, tuple(targets)))
         gateway.notes.extend(_notes(snapshot, snapshot.public, link))
-        rules = (gateway.context, destination, policy, snapshot.roots_pem)
-        found.append(Part(f"authorization {name}", inbound.authorization, rules))
+        found += inbound.authorization(gateway.context, destination, policy, snapshot.roots_pem)
         found.append(Part(f"leaf {name}", tls.leaf_secret, (snapshot.leaf, destination.leaf)))
         members = _cluster_members(link, snapshot.public.protocol, resolver)
         for sni, endpoints in targets.items():

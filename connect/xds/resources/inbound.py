@@ -60,24 +60,51 @@ class Destination:
         return f"lictor.{what}.{self.service}"
 
 
+@dataclass(frozen=True, slots=True)
+class _Authorization:
+    """The inputs of a destination's authorization resources."""
+
+    context: Context
+    destination: Destination
+    policy: Policy
+
+    def decisions(self) -> rbac.Decisions:
+        return rbac.Decisions.of(self.policy, self.destination.service)
+
+
 def authorization(
     context: Context, destination: Destination, policy: Policy, roots_pem: tuple[str, ...]
-) -> Built:
-    """The resources that change with the intentions; :func:`mesh_filter_chain` refers to them."""
-    decisions, name = rbac.Decisions.of(policy, destination.service), destination.resource
-    yield tls.peers_secret(
-        name("peers"), roots_pem, rbac.allowed_peers(decisions, context.trust_domain)
-    )
-    settings = context.mesh.http.incoming.request_normalization or RequestNormalization()
+) -> Iterator[Part]:
+    """The parts that change with the intentions; :func:`mesh_filter_chain` refers to them."""
+    given = _Authorization(context, destination, policy)
+    yield Part(destination.resource("peers"), _allowed_peers, (given, roots_pem))
+    yield Part(destination.resource("filters"), _http_filters, (given,), _transitional_filters)
+
+
+def _allowed_peers(given: _Authorization, roots_pem: tuple[str, ...]) -> Built:
+    peers = rbac.allowed_peers(given.decisions(), given.context.trust_domain)
+    yield tls.peers_secret(given.destination.resource("peers"), roots_pem, peers)
+
+
+def _http_filters(given: _Authorization) -> Built:
+    decisions, name = given.decisions(), given.destination.resource("rbac")
+    yield from _filters_before_rbac(given, decisions)
+    deciding = rbac.http_filter(name, decisions, given.context.trust_domain)
+    yield Definition(EXTENSION, deciding, fallback=rbac.deny_requests(name))
+
+
+def _transitional_filters(old: _Authorization, new: _Authorization) -> Built:
+    """Filters that verify the tokens and validate the requests for either RBAC filter."""
+    return _filters_before_rbac(new, old.decisions().merged(new.decisions()))
+
+
+def _filters_before_rbac(given: _Authorization, decisions: rbac.Decisions) -> Built:
+    name, mesh = given.destination.resource, given.context.mesh
+    settings = mesh.http.incoming.request_normalization or RequestNormalization()
     normalizing = normalization.inbound_filter(name("normalization"), decisions, settings)
     yield Definition(EXTENSION, normalizing)
     inspected = fields_of(decisions.permissions).values()
-    yield from jwt.resources(name("jwt"), policy.jwt_providers, inspected)
-    yield Definition(
-        EXTENSION,
-        rbac.http_filter(name("rbac"), decisions, context.trust_domain),
-        fallback=rbac.deny_requests(name("rbac")),
-    )
+    yield from jwt.resources(name("jwt"), decisions.providers, inspected)
 
 
 def mesh_filter_chain(
@@ -164,7 +191,7 @@ def parts(context: Context, snapshot: Snapshot, public: Public, added: Filters) 
         yield Part("http only", _unsupported, (closed,))
     elif public.protocol not in HTTP_PROTOCOLS and len(added.http) > len(added.network):
         yield Part("http only", _unsupported, ("HTTP extensions have no effect on a TCP service",))
-    yield Part("authorization", authorization, (context, destination, policy, snapshot.roots_pem))
+    yield from authorization(context, destination, policy, snapshot.roots_pem)
     permissive = snapshot.mutual_tls_mode == PERMISSIVE and not policy.closed
     yield Part("application", _application, (public, config, permissive))
     arguments = (context, destination, public, policy, config, added, permissive)

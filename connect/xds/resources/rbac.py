@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from msgspec.structs import replace
+
 from lictor.connect.intentions.jwt_config import JWTProvider, JWTRequirement
 from lictor.connect.intentions.match import DEFAULT_NS, WILDCARD, matching
 from lictor.connect.intentions.permissions import HTTPPermission, Permission
@@ -37,6 +39,20 @@ class Decisions:
         """The HTTP permissions of all the rules."""
         rules = (*self.named.values(), self.others)
         return [each for rule in rules for each in rule.permissions or ()]
+
+    def merged(self, newer: Decisions) -> Decisions:
+        """Both versions' permissions and providers: what the filters in front of RBAC look at."""
+
+        def both(old: Rule, new: Rule) -> Rule:
+            return replace(new, permissions=(*(old.permissions or ()), *(new.permissions or ())))
+
+        named = {
+            source: both(self.named.get(source, self.others), newer.named.get(source, newer.others))
+            for source in self.named | newer.named
+        }
+        providers = {each.name.lower(): each for each in (*self.providers, *newer.providers)}
+        others = both(self.others, newer.others)
+        return Decisions(named, others, newer.default_allow, tuple(providers.values()))
 
     @classmethod
     def of(cls, policy: Policy, service: str) -> Decisions:

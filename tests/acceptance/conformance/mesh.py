@@ -179,7 +179,8 @@ class Mesh:
         for client in clients:
             client.result()
         assert answers
-        assert [(each.status, each.body) for each in answers if each.status != 200] == []
+        failed = Counter((each.status, each.body) for each in answers if each.status != 200)
+        assert not failed, f"of {len(answers)} requests: {failed}"
 
 
 def _service(name: str, instance: str, port: int, zone: str, upstreams=(), **fields) -> dict:

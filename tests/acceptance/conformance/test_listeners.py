@@ -84,6 +84,17 @@ def test_a_jwt_is_required_from_under_load_and_explained(mesh):
     assert "referenced by an intention" in refused.text
 
 
+def test_a_valid_token_passes_while_its_requirement_comes_and_goes(mesh):
+    issuer = Issuer()
+    provider = issuer.entry()
+    mesh.write(provider.pop("Kind"), provider.pop("Name"), **provider)
+    allow = {"Action": "allow", "HTTP": {"PathPrefix": "/"}}
+    with mesh.load(f"/?access_token={issuer.token()}"):
+        for permission, anonymous in [(allow | {"JWT": STAFF}, 403), (allow, 200)] * 10:
+            mesh.write("service-intentions", Sources=[{"Name": "web", "Permissions": [permission]}])
+            mesh.until("the intention applies", lambda s=anonymous: mesh.ask().status == s)
+
+
 def test_a_jwt_of_the_whole_entry_follows_a_remote_key_set(mesh):
     issuers = [Issuer()]
 
