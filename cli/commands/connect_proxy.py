@@ -86,8 +86,8 @@ def plan_of(agent: Client, values: Mapping[str, Any]) -> Plan:
     proxy: str | ProxySpec = registered_proxy_id(agent, values)
     registration = None
     if proxy:
-        _say("Configuration mode", "Agent API")
-        _say("Proxy ID", str(proxy))
+        _print_setting("Configuration mode", "Agent API")
+        _print_setting("Proxy ID", str(proxy))
     else:
         proxy, registration = _described(values)
     return Plan(
@@ -144,10 +144,10 @@ def _described(values: Mapping[str, Any]) -> tuple[ProxySpec, Registration | Non
             "==> Error preparing configuration: -service or -proxy-id must be specified so that"
             " proxy can configure itself."
         )
-    _say("Configuration mode", "Flags")
-    _say("Service", service)
+    _print_setting("Configuration mode", "Flags")
+    _print_setting("Service", service)
     for upstream in values["upstream"]:
-        _say("Upstream", f"{upstream.name} => {upstream.bind}")
+        _print_setting("Upstream", f"{upstream.name} => {upstream.bind}")
     public = app = None
     if listen:
         public = _address(listen)
@@ -157,9 +157,9 @@ def _described(values: Mapping[str, Any]) -> tuple[ProxySpec, Registration | Non
                 " so the proxy knows the backend service address."
             )
         app = _address(values["service_addr"])
-        _say("Public listener", f"{listen} => {values['service_addr']}")
+        _print_setting("Public listener", f"{listen} => {values['service_addr']}")
     else:
-        _say("Public listener", "Disabled")
+        _print_setting("Public listener", "Disabled")
     name = f"{service}-proxy"
     proxy_id = f"{name}-{values['register_id']}" if values["register_id"] else name
     registration = None
@@ -183,7 +183,7 @@ def _address(text: str) -> Address:
     return Address(host=host.strip("[]") or ANY_ADDRESS, port=int(port), dual_stack=not host)
 
 
-def _say(what: str, value: str) -> None:
+def _print_setting(what: str, value: str) -> None:
     echo(f"{what:>22}: {value}")
 
 

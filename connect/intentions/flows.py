@@ -233,8 +233,8 @@ class Flows:
 
 def bounded(path: str, known: Set[str], bounds: Bounds) -> str:
     """``path``, or ``ANY_PATH`` if it is new and the ``known`` paths are at the limit."""
-    told_apart = len(known) - (ANY_PATH in known)
-    return path if path in known or told_apart < bounds.patterns else ANY_PATH
+    distinct = len(known) - (ANY_PATH in known)
+    return path if path in known or distinct < bounds.patterns else ANY_PATH
 
 
 def _method(method: str) -> str:

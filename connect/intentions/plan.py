@@ -126,7 +126,7 @@ def verdicts_for(flow: Flow, rules: Iterable[Rule], *, default_allow: bool) -> l
 
 def _effect(today: list[Verdict], tomorrow: list[Verdict]) -> Effect | None:
     """The effect on a flow; ``None`` if there is none."""
-    if [_said(one) for one in today] == [_said(one) for one in tomorrow]:
+    if [_outcome(one) for one in today] == [_outcome(one) for one in tomorrow]:
         return None
     before = {one.allowed for one in today}
     after = {one.allowed for one in tomorrow}
@@ -138,7 +138,7 @@ def _effect(today: list[Verdict], tomorrow: list[Verdict]) -> Effect | None:
     return "may break" if True in before and False in after else "may open"
 
 
-def _said(verdict: Verdict) -> Hashable:
+def _outcome(verdict: Verdict) -> Hashable:
     """The conditions behind a verdict; equal conditions select the same requests."""
     rule = verdict.rule
     jwt = rule.jwt if rule and verdict.jwt_refusal and not verdict.blind else None

@@ -80,7 +80,7 @@ class Subscription:
     wildcard: bool = False
     names: set[str] = field(default_factory=set)
     held: dict[str, str] = field(default_factory=dict)
-    """The version last sent, by name; empty if the client was told that there is none."""
+    """The version last sent, by name; empty if it was reported as missing."""
     pending: dict[str, tuple[float, tuple[Resource, ...]]] = field(default_factory=dict)
     """When each unacknowledged response was made and what was new in it, by nonce."""
     last_nonce: str = ""
@@ -259,7 +259,7 @@ class Stream:
         return [replace(self._response(type_url, [], now), removed=removed)] if removed else []
 
     def _remove(self, type_url: str) -> tuple[str, ...]:
-        """The names that the client must be told do not exist; it counts as told."""
+        """The names to report as removed or missing; they count as reported."""
         subscription, wanted = self.subscriptions[type_url], self._wanted(type_url)
         gone = (subscription.held.keys() | subscription.names) - wanted.keys()
         removed = tuple(sorted(name for name in gone if subscription.held.get(name) != ""))

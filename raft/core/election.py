@@ -89,7 +89,7 @@ class Election:
         self._pre_votes = {}
         self._was_candidate = False
 
-    # -- standing ------------------------------------------------------------------------------
+    # -- campaigning ---------------------------------------------------------------------------
 
     def campaign(self, role: Role, *, transfer: bool = False) -> None:
         """Become a candidate or pre-candidate and request votes, if that is allowed."""

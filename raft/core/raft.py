@@ -123,10 +123,10 @@ class Core:
         self._reads: list[ReadState] = []
         log.commit_to(min(hard.commit, log.last_index))
         self._draw_election_timeout()
-        self._told_soft: tuple[int | None, Role] = (None, Role.FOLLOWER)
-        self._told_hard = self.hard
+        self._reported_soft: tuple[int | None, Role] = (None, Role.FOLLOWER)
+        self._reported_hard = self.hard
         self._stored_hard = self.hard
-        self._told_recovering = lost is not None
+        self._reported_recovering = lost is not None
 
     # -- what others read ----------------------------------------------------------------------
 
@@ -275,9 +275,9 @@ class Core:
             or self.log.stable < self.log.last_index
             or self.log.pending_snapshot is not None
             or self.log.has_next_committed()
-            or self.hard != self._told_hard
-            or (self.leader, self.role) != self._told_soft
-            or (self.lost is not None) != self._told_recovering
+            or self.hard != self._reported_hard
+            or (self.leader, self.role) != self._reported_soft
+            or (self.lost is not None) != self._reported_recovering
         )
 
     def ready(self) -> Ready | None:
@@ -292,7 +292,7 @@ class Core:
         waiting, self._after_persist = self._after_persist, []
         self._own_replies = [message for message in waiting if message.to == self.id]
         made = Ready(
-            hard=hard if hard != self._told_hard else None,
+            hard=hard if hard != self._reported_hard else None,
             entries=entries,
             snapshot=log.pending_snapshot,
             committed=log.next_committed(
@@ -302,15 +302,15 @@ class Core:
             messages=self.take_messages(),
             after_persist=[message for message in waiting if message.to != self.id],
             must_sync=bool(entries)
-            or hard.term != self._told_hard.term
-            or hard.vote != self._told_hard.vote
-            or recovering != self._told_recovering,
-            soft=soft if soft != self._told_soft else None,
-            recovering=recovering if recovering != self._told_recovering else None,
+            or hard.term != self._reported_hard.term
+            or hard.vote != self._reported_hard.vote
+            or recovering != self._reported_recovering,
+            soft=soft if soft != self._reported_soft else None,
+            recovering=recovering if recovering != self._reported_recovering else None,
         )
-        self._told_recovering = recovering
-        self._told_hard = hard
-        self._told_soft = soft
+        self._reported_recovering = recovering
+        self._reported_hard = hard
+        self._reported_soft = soft
         log.start_write()
         return made
 

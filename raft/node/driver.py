@@ -146,7 +146,7 @@ class Driver:
             Outbox, max_entries=config.max_append_entries, max_bytes=config.max_append_bytes
         )
         self._outbox = outbox()
-        self._thrift = ThriftyReplication(outbox())
+        self._thrifty = ThriftyReplication(outbox())
         self._commit_notice: asyncio.TimerHandle | None = None
         self._offer: SnapshotOffer | None = None
         """The snapshot that was offered last."""
@@ -290,8 +290,8 @@ class Driver:
             core.step(message)
         if self._inbox:
             self.wakeup.set()
-        if self._thrift.is_beating:
-            self._thrift.sample(core)
+        if self._thrifty.is_beating:
+            self._thrifty.sample(core)
         if self._ticker.take():
             core.tick()
             self._run_chores(now)
@@ -308,18 +308,18 @@ class Driver:
             return
         appended = self.proposals.append(self.core, self._config.max_append_entries)
         self._metrics.proposals += appended
-        if appended >= LOAD and not self._thrift.is_beating and not self.core.is_sole_voter:
-            self._thrift.begin(self.core, now=self._clock.now(), spent=self._clock.spent())
+        if appended >= LOAD and not self._thrifty.is_beating and not self.core.is_sole_voter:
+            self._thrifty.begin(self.core, now=self._clock.now(), spent=self._clock.spent())
             self._loop.call_later(BEAT, self._beat)
 
     def _beat(self) -> None:
         if self.closing or self._transport is None:
             return
-        if messages := self._thrift.beat(
+        if messages := self._thrifty.beat(
             self.core, now=self._clock.now(), spent=self._clock.spent()
         ):
             self._transport.send(messages)
-        if self._thrift.is_beating:
+        if self._thrifty.is_beating:
             self._loop.call_later(BEAT, self._beat)
 
     def _follow_lease(self, now: float) -> None:
@@ -343,7 +343,7 @@ class Driver:
         messages = self._outbox.take(flush=flush)
         if messages:
             if self._transport is not None:
-                self._transport.send(self._thrift.sift(messages))
+                self._transport.send(self._thrifty.sift(messages))
         elif self._outbox and not self.writer.in_flight and self._commit_notice is None:
             self._commit_notice = self._loop.call_later(
                 COMMIT_NOTICE_DELAY, self._send_commit_notice

@@ -133,7 +133,7 @@ class JobReporter:
         self._registry = registry
         self._clock = clock
         self._moved = asyncio.Event()
-        self._room = asyncio.Event()
+        self._drained = asyncio.Event()
         self._reporting = True
         self._count = 0
 
@@ -149,8 +149,8 @@ class JobReporter:
     async def take(self, data: bytes) -> None:
         """Buffer output, with backpressure if the servers are slower than the command."""
         while self._reporting and self._output.is_full:
-            self._room.clear()
-            await self._room.wait()
+            self._drained.clear()
+            await self._drained.wait()
         if self._reporting:
             self._output.add(data, now=self._clock.now())
             self._moved.set()
@@ -169,12 +169,12 @@ class JobReporter:
             await self.write("exit", str(running.result()).encode())
         finally:
             self._reporting = False  # further output is discarded
-            self._room.set()
+            self._drained.set()
 
     async def _send(self, chunk: bytes) -> None:
         await self.write(f"out/{self._count:05d}", chunk)
         self._count += 1
-        self._room.set()
+        self._drained.set()
 
 
 class RemoteExec:

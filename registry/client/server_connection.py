@@ -88,7 +88,7 @@ class ServerConnection:
         self.known_leader = False
         """Whether the server that answered last knew a leader."""
         self._contact = 0.0
-        self._heard_at = runtime.clock.now()
+        self._last_received_at = runtime.clock.now()
         self.address = ""
         """``host:port`` of the current or last server."""
         self._caller: Caller | None = None
@@ -118,7 +118,7 @@ class ServerConnection:
     @property
     def last_contact(self) -> float:
         """The maximum age of the copies, in seconds."""
-        return self._contact + max(0.0, self._clock.now() - self._heard_at)
+        return self._contact + max(0.0, self._clock.now() - self._last_received_at)
 
     @property
     def disconnected_for(self) -> float:
@@ -133,13 +133,13 @@ class ServerConnection:
     @property
     def is_responsive(self) -> bool:
         """Whether :attr:`last_contact` bounds the age of the copies and was recently confirmed."""
-        return self.is_attached and self._clock.now() - self._heard_at <= MAX_UNCONFIRMED
+        return self.is_attached and self._clock.now() - self._last_received_at <= MAX_UNCONFIRMED
 
     def record_status(self, *, known_leader: bool, last_contact: float, at: float) -> None:
         """Record the status that a server returned for a request sent at ``at``."""
         self.known_leader = known_leader
         self._contact = last_contact
-        self._heard_at = max(self._heard_at, at)
+        self._last_received_at = max(self._last_received_at, at)
 
     def _read(self, reading: Reading) -> None:
         self.record_status(
@@ -310,7 +310,7 @@ class ServerConnection:
             elif self._attaching is None or self._attaching.done():
                 self._spawn(self._attach_again())
             now = clock.now()
-            if now - max(self._heard_at, self._there_at) > MAX_UNCONFIRMED:
+            if now - max(self._last_received_at, self._there_at) > MAX_UNCONFIRMED:
                 self.copies.end_all()
             if now >= sweep_at:
                 self.copies.sweep()

@@ -159,7 +159,7 @@ def _single(number: float) -> float:
     """``number`` rounded to float32."""
     if abs(number) > MAX_FLOAT32:
         return math.copysign(math.inf, number)
-    return _SINGLE.unpack(_SINGLE.pack(number))[0]  # type: ignore[no-any-return]
+    return float(_SINGLE.unpack(_SINGLE.pack(number))[0])
 
 
 def check_resolver(entry: ServiceResolver) -> ServiceResolver:

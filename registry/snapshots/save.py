@@ -118,7 +118,7 @@ class Export:
         self._file.seek(0)
         self._archive = packed(
             self.meta,
-            iter(lambda file=self._file: file.read(PIECE_BYTES), b""),  # type: ignore[misc]
+            iter(partial(self._file.read, PIECE_BYTES), b""),
             sha256=self._digest.hexdigest(),
             wall=self._wall,
         )

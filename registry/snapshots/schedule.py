@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -114,7 +115,7 @@ class SnapshotScheduler:
             file = await self._disk.run_aside(lambda: self._disk.replacing(path))
             try:
                 while piece := await export.next():
-                    await self._disk.run_aside(lambda piece=piece: file.write(piece))  # type: ignore[misc]
+                    await self._disk.run_aside(partial(file.write, piece))
                 await self._disk.run_aside(file.commit)
             except BaseException:
                 await self._disk.run_aside(file.abandon)
@@ -133,4 +134,4 @@ class SnapshotScheduler:
         own.sort(key=self._made_at)
         for name in own[:-kept]:
             path = self._schedule.directory / name
-            await self._disk.run_aside(lambda path=path: self._disk.remove(path))  # type: ignore[misc]
+            await self._disk.run_aside(partial(self._disk.remove, path))

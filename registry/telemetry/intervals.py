@@ -44,12 +44,12 @@ class Intervals:
         is_over = now // INTERVAL != self._since // INTERVAL
         if self._closed is not None and not is_over:
             return self._closed
-        standing = {(one.name, tuple(one.labels.items())): one for one in counted}
+        totals = {(one.name, tuple(one.labels.items())): one for one in counted}
         seconds = max(now - self._since, INTERVAL)
-        found = (_grown(one, self._before.get(key), seconds) for key, one in standing.items())
+        found = (_grown(one, self._before.get(key), seconds) for key, one in totals.items())
         grown = [one for one in found if one is not None]
         if is_over:
-            self._since, self._before, self._closed = now, standing, grown
+            self._since, self._before, self._closed = now, totals, grown
         return grown
 
 

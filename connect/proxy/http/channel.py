@@ -59,7 +59,7 @@ class Channel:
         """Corked in this loop iteration: C3."""
         self._reading = True
         self._pulling = False
-        self._told_end = False
+        self._end_reported = False
         self._failed = False
         self._ending = False
         self._sent_eof = False
@@ -175,8 +175,8 @@ class Channel:
         self._pulling = False
         if self._ending:
             self._send_eof()
-        if stream.ended and self._reading and not self._told_end and not self.closed:
-            self._told_end = True
+        if stream.ended and self._reading and not self._end_reported and not self.closed:
+            self._end_reported = True
             if self._ending:
                 self._close_when_flushed()
             else:
@@ -227,7 +227,7 @@ class Channel:
         except OSError:
             self.close()  # the peer closed first
             return
-        if self._told_end:
+        if self._end_reported:
             self._close_when_flushed()
 
     def _close_when_flushed(self) -> None:

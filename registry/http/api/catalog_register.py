@@ -174,8 +174,8 @@ def _proxy(given: ProxyDefinition) -> Proxy:
     return msgspec.structs.replace(
         proxy,
         upstreams=tuple(
-            msgspec.structs.replace(upstream, destination_type=as_said.destination_type)
-            for upstream, as_said in zip(proxy.upstreams, given.upstreams or (), strict=True)
+            msgspec.structs.replace(upstream, destination_type=requested.destination_type)
+            for upstream, requested in zip(proxy.upstreams, given.upstreams or (), strict=True)
         ),
     )
 

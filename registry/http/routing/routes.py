@@ -49,7 +49,7 @@ class Route:
     streams_body: bool
     """Whether the handler reads the body as a stream, without a size limit."""
     local_acl: bool
-    """Whether the agent authorizes it locally; the handler can then use ``Request.rights``."""
+    """Whether the agent authorizes it locally; the handler can then use ``Request.authorizer``."""
     group: RouteTable
     since: str
     """The Consul version that introduced it; ``lictor`` for a Lictor extension."""

@@ -68,7 +68,7 @@ class Rejections:
         self._logged: OrderedDict[str, _Logged] = OrderedDict()
         self._window = -PAUSE
         self._lines = 0
-        self.unsaid = 0
+        self.suppressed = 0
         """Rejections that were not logged since the last line."""
         self._counter = Counter(
             metric,
@@ -90,20 +90,22 @@ class Rejections:
         refusal = (reason, detail)
         last = self._logged.get(source)
         if last is not None and (last.refusal == refusal or now - last.at < PAUSE):
-            self.unsaid += 1
+            self.suppressed += 1
             return
         if now - self._window >= PAUSE:
             self._window, self._lines = now, 0
         if self._lines >= LINES:
-            self.unsaid += 1
+            self.suppressed += 1
             return
         self._lines += 1
         self._logged[source] = _Logged(refusal, now)
         self._logged.move_to_end(source)
         while len(self._logged) > SOURCES:
             self._logged.popitem(last=False)
-        log.warning(event, source=source, reason=reason.value, detail=detail, unsaid=self.unsaid)
-        self.unsaid = 0
+        log.warning(
+            event, source=source, reason=reason.value, detail=detail, unsaid=self.suppressed
+        )
+        self.suppressed = 0
 
     def forget(self, source: str) -> None:
         """Forget ``source`` after a successful handshake, so its next rejection is logged."""

@@ -55,29 +55,29 @@ async def plan_intentions(request: Request) -> Reply:
     check_datacenter(request.query, request.config.datacenter)
     mode = request.read_options.mode
     answer = await request.server.read(ListIntentions(), mode=mode)
-    standing: list[ServiceIntentions] = answer.value
+    current: list[ServiceIntentions] = answer.value
     drafted = await request.offload(_drafted, request)
     for entry in drafted.values():
         request.require("intentions", entry.name, "read")
     recorded = (await request.server.read(ListFlows(), mode=mode)).value
     flows = await request.offload(_concerned, recorded, drafted, since=_since(request))
     found = await request.offload(
-        _changes, flows, standing, drafted, default_allow=request.config.default_allow
+        _changes, flows, current, drafted, default_allow=request.config.default_allow
     )
     return Reply.of(Plan(index=answer.index, judged=len(flows), changes=tuple(found)))
 
 
 def _changes(
     flows: list[Flow],
-    standing: list[ServiceIntentions],
+    current: list[ServiceIntentions],
     drafted: Mapping[str, ServiceIntentions],
     *,
     default_allow: bool,
 ) -> list[Change]:
-    """The changes to ``flows`` if ``drafted`` replaces ``standing``, most severe first."""
+    """The changes to ``flows`` if ``drafted`` replaces ``current``, most severe first."""
     # entries for other destinations are irrelevant
     concerned = {flow.destination.lower() for flow in flows} | {WILDCARD}
-    before = [entry for entry in standing if entry.name.lower() in concerned]
+    before = [entry for entry in current if entry.name.lower() in concerned]
     after = [entry for entry in before if not (_is_here(entry) and entry.name.lower() in drafted)]
     after += [entry for name, entry in drafted.items() if name in concerned]
     return in_order(
