@@ -35,7 +35,7 @@ def asked(
     return Step(method, f"/v1/acl/{path}", sent, headers, keep=keep, differs=differs)
 
 
-def told(name: str, *steps: Step | tuple[Any, ...]) -> Story:
+def story_of(name: str, *steps: Step | tuple[Any, ...]) -> Story:
     """A story of such requests."""
     made = tuple(step if isinstance(step, Step) else asked(*step) for step in steps)
     return Story(name, made, free_indexes="leaders write other things when they take office")
@@ -44,7 +44,7 @@ def told(name: str, *steps: Step | tuple[Any, ...]) -> Story:
 READ = 'key_prefix "" { policy = "read" }'
 
 POLICIES = [
-    told(
+    story_of(
         "policies-there",
         ("GET", "policies"),
         ("GET", "policies?pretty"),
@@ -70,7 +70,7 @@ POLICIES = [
         ("OPTIONS", "policy"),
         ("OPTIONS", "policy/x"),
     ),
-    told(
+    story_of(
         "policy-made",
         ("PUT", "policy", {"Name": "p1", "Rules": READ, "Description": "d<>"}, "p1"),
         ("GET", "policy/{p1}"),
@@ -98,7 +98,7 @@ POLICIES = [
         ("DELETE", "policy/"),
         ("GET", "policies"),
     ),
-    told(
+    story_of(
         "policy-refused",
         ("PUT", "policy", b""),
         ("PUT", "policy", b"{"),
@@ -137,7 +137,7 @@ POLICIES = [
 ]
 
 TOKENS = [
-    told(
+    story_of(
         "tokens-there",
         ("GET", "tokens?policy=" + MISSING),
         ("GET", f"token/{ANONYMOUS}"),
@@ -157,7 +157,7 @@ TOKENS = [
         ("OPTIONS", "token/self"),
         ("OPTIONS", "token/x"),
     ),
-    told(
+    story_of(
         "token-made",
         ("PUT", "policy", {"Name": "tp1", "Rules": READ}, "tp1"),
         ("PUT", "policy", {"Name": "tp2", "Rules": READ}, "tp2"),
@@ -212,7 +212,7 @@ TOKENS = [
         asked("GET", "token/self", token=uid(2)),
         ("DELETE", "policy/{tp2}"),
     ),
-    told(
+    story_of(
         "token-cloned",
         (
             "PUT",
@@ -237,7 +237,7 @@ TOKENS = [
         ("PUT", f"token/{ANONYMOUS}/clone", {}),
         ("DELETE", f"token/{uid(1)}"),
     ),
-    told(
+    story_of(
         "token-refused",
         ("PUT", "token", b""),
         ("PUT", "token", b"{"),
@@ -311,7 +311,7 @@ TOKENS = [
 ]
 
 ROLES = [
-    told(
+    story_of(
         "roles",
         ("GET", "roles"),
         ("PUT", "policy", {"Name": "rp1", "Rules": READ}, "rp1"),
@@ -362,7 +362,7 @@ ROLES = [
         ("DELETE", f"token/{uid(1)}"),
         ("DELETE", "policy/{rp1}"),
     ),
-    told(
+    story_of(
         "role-refused",
         ("PUT", "role", b""),
         ("PUT", "role", {}),
@@ -381,7 +381,7 @@ ROLES = [
 ]
 
 OTHERS = [
-    told(
+    story_of(
         "replication-and-bootstrap",
         ("GET", "replication"),
         ("GET", "replication?dc=nope"),
@@ -393,7 +393,7 @@ OTHERS = [
         ("GET", "nothing"),
         ("GET", ""),
     ),
-    told(
+    story_of(
         "rules-translated",
         ("POST", "rules/translate", b'key "" { policy = "read" }\n# all\nservice "x" {}'),
         ("POST", "rules/translate", b""),
@@ -406,7 +406,7 @@ OTHERS = [
         ("GET", "rules/translate/zz"),
         ("GET", "rules/translate"),
     ),
-    told(
+    story_of(
         "old-tokens",
         (
             "PUT",
@@ -474,7 +474,7 @@ RESOURCES = (
 )  # fmt: skip
 
 AUTHORIZING = [
-    told(
+    story_of(
         "authorize",
         authorizing(),
         authorizing(*(check(one, "read", "x") for one in RESOURCES)),

@@ -9,7 +9,7 @@ import jwt
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from acceptance.acl_cases import MISSING, asked, told
+from acceptance.acl_cases import MISSING, asked, story_of
 from acceptance.differential import Step
 
 KEY = ec.generate_private_key(ec.SECP256R1())
@@ -58,7 +58,7 @@ def login(bearer: str, by: str = "j", keep: str = "", **more: Any) -> Step:
 
 
 STORIES = [
-    told(
+    story_of(
         "auth-methods",
         ("GET", "auth-methods"),
         *(
@@ -103,7 +103,7 @@ STORIES = [
         ("DELETE", "auth-method/j"),
         ("DELETE", "auth-method/"),
     ),
-    told(
+    story_of(
         "binding-rules",
         ("GET", "binding-rules"),
         ("PUT", "auth-method", method()),
@@ -145,7 +145,7 @@ STORIES = [
         ("DELETE", "auth-method/j"),
         ("GET", "binding-rule/{rule}"),
     ),
-    told(
+    story_of(
         "login",
         ("PUT", "auth-method", method(MaxTokenTTL="5m")),
         ("PUT", "auth-method", method("aud", In_BoundAudiences=["a", "b"], TokenLocality="global")),

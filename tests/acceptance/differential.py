@@ -63,9 +63,9 @@ class Step:
     """Why the bodies may differ; status and headers are still compared."""
 
     def __str__(self) -> str:
-        said = f" {self.body[:120]!r}" if self.body else ""
+        shown = f" {self.body[:120]!r}" if self.body else ""
         extra = f" {dict(self.headers)}" if self.headers else ""
-        return f"{self.method} {self.path}{said}{extra}"
+        return f"{self.method} {self.path}{shown}{extra}"
 
 
 @dataclass(frozen=True)

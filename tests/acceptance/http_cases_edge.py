@@ -29,8 +29,8 @@ def entries(name: str, kind: str, *parts: str) -> Story:
 
 
 def listener(protocol: str, *services: str) -> str:
-    said = ",".join(services)
-    return f'"Listeners":[{{"Port":1,"Protocol":"{protocol}","Services":[{said}]}}]'
+    shown = ",".join(services)
+    return f'"Listeners":[{{"Port":1,"Protocol":"{protocol}","Services":[{shown}]}}]'
 
 
 STORIES = [
@@ -212,7 +212,7 @@ STORIES = [
         "fine: checks that somebody else runs",
         *(
             step
-            for said in (
+            for definition in (
                 '"GRPC":"x:1","GRPCUseTLS":true,"Interval":"1s","OutputMaxSize":7',
                 '"TTL":"5s","ScriptArgs":["a"]',
                 '"ScriptArgs":["a"],"DockerContainerID":"x","Shell":"s"',
@@ -223,7 +223,7 @@ STORIES = [
             )
             for step in (
                 ("PUT", "/v1/catalog/register",
-                 f'{{"Node":"f","Address":"x","Check":{{"Name":"c","Definition":{{{said}}}}}}}'.encode()),
+                 f'{{"Node":"f","Address":"x","Check":{{"Name":"c","Definition":{{{definition}}}}}}}'.encode()),
                 ("GET", "/v1/health/node/f"),
             )
         ),

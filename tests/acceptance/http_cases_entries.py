@@ -22,8 +22,8 @@ def written(
     for body in bodies:
         steps.append(_put(body))
         if isinstance(body, dict):
-            said = {key.lower(): value for key, value in body.items()}
-            steps.append(Step("GET", f"/v1/config/{said.get('kind')}/{said.get('name')}"))
+            fields = {key.lower(): value for key, value in body.items()}
+            steps.append(Step("GET", f"/v1/config/{fields.get('kind')}/{fields.get('name')}"))
     return Story(name, (*steps, *after), FREE)
 
 

@@ -295,8 +295,8 @@ class Agent:
     def processor_time(self) -> float:
         """Seconds of processor time that the process has had, in the kernel too."""
         assert self.process is not None, "not running"
-        said = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(said[11]) + int(said[12])) / os.sysconf("SC_CLK_TCK")
+        stat = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
+        return (int(stat[11]) + int(stat[12])) / os.sysconf("SC_CLK_TCK")
 
     def resident_bytes(self) -> int:
         """Resident memory, in bytes."""

@@ -200,14 +200,14 @@ def _is_broken(answer: Answer) -> bool:
 def _translated(asked: Asked, ours: dict[str, str], theirs: dict[str, str]) -> Asked:
     """``asked`` with the ids that another agent has chosen for the same records."""
 
-    def said(text: str) -> str:
+    def summary(text: str) -> str:
         for kind, made in ours.items():
             text = text.replace(made, theirs[kind])
         return text
 
-    query = tuple((name, said(text)) for name, text in asked.query)
-    body = asked.body and said(asked.body.decode("latin-1")).encode("latin-1")
-    return replace(asked, path=said(asked.path), query=query, body=body)
+    query = tuple((name, summary(text)) for name, text in asked.query)
+    body = asked.body and summary(asked.body.decode("latin-1")).encode("latin-1")
+    return replace(asked, path=summary(asked.path), query=query, body=body)
 
 
 def _as_of_old(asked: Asked, unheeded: frozenset[str]) -> Asked:

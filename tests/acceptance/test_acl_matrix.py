@@ -79,22 +79,25 @@ class Side:
             answer = self.ask(method, path, body)
             assert answer.status == 200, (path, body, answer.text)
             if path in {"/v1/query", "/v1/connect/intentions"}:
-                said = json.loads(body)
-                ends = (said.get("SourceName", "").replace("*", "any"), said.get("DestinationName"))
-                self.ids[said.get("Name") or "-".join(ends)] = answer.json()["ID"]
+                decoded = json.loads(body)
+                ends = (
+                    decoded.get("SourceName", "").replace("*", "any"),
+                    decoded.get("DestinationName"),
+                )
+                self.ids[decoded.get("Name") or "-".join(ends)] = answer.json()["ID"]
         made_session = self.ask("PUT", "/v1/session/create", b'{"Checks": []}')
         self.ids["session"] = made_session.json()["ID"]
 
-    def told(self, number: int, method: str, path: str, body: bytes) -> dict[str, object]:
+    def replies(self, number: int, method: str, path: str, body: bytes) -> dict[str, object]:
         """What the bearers are answered whose turn it is at request ``number``."""
         return {
-            who: _told(self.ask(method, path, body, secret), path)
+            who: _replies(self.ask(method, path, body, secret), path)
             for place, (who, secret) in enumerate(SECRETS.items())
             if (place + number) % THIRDS == 0 and (who, method, path) not in OTHERWISE
         }
 
 
-def _told(answer: Response, path: str) -> object:
+def _replies(answer: Response, path: str) -> object:
     if path in STATUS_ALONE and answer.status == 200:
         return answer.status
     try:
@@ -103,10 +106,10 @@ def _told(answer: Response, path: str) -> object:
         return answer.status, _plain(without_denial_details(answer.text))
 
 
-def _is_hidden(who: str, method: str, path: str, body: bytes, told: object) -> bool:
-    """Whether ``told`` is the denial that stands for both an existing and a missing object."""
+def _is_hidden(who: str, method: str, path: str, body: bytes, reply: object) -> bool:
+    """Whether ``replies`` is the denial that stands for both an existing and a missing object."""
     request = f"{method} {path}{body.decode()}"
-    return "Permission denied" in str(told) and any(
+    return "Permission denied" in str(reply) and any(
         request.startswith(start) and who not in answered
         for start, answered in EXISTENCE_HIDDEN.items()
     )
@@ -197,7 +200,7 @@ def test_everybody_sees_and_does_what_they_would_with_consul(
         for number, (method, path, body) in enumerate(requests):
             if client and path in OF_SERVERS:
                 continue
-            expected, got = (side.told(number, method, path, body) for side in (theirs, ours))
+            expected, got = (side.replies(number, method, path, body) for side in (theirs, ours))
             found += [
                 f"{method} {path} {body[:150]!r} {who}: {got[who]}, not {expected[who]}"
                 for who in expected

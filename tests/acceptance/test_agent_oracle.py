@@ -33,16 +33,16 @@ GATEWAY_PROXY = {
 }
 
 
-def proxy(**said: Any) -> dict[str, Any]:
-    return {"Kind": "connect-proxy", "Port": 1, "Proxy": {"DestinationServiceName": "a", **said}}
+def proxy(**fields: Any) -> dict[str, Any]:
+    return {"Kind": "connect-proxy", "Port": 1, "Proxy": {"DestinationServiceName": "a", **fields}}
 
 
-def sidecar(**said: Any) -> dict[str, Any]:
-    return {"Connect": {"SidecarService": said}}
+def sidecar(**fields: Any) -> dict[str, Any]:
+    return {"Connect": {"SidecarService": fields}}
 
 
-def ttl(**said: Any) -> dict[str, Any]:
-    return {"TTL": "300s", **said}
+def ttl(**fields: Any) -> dict[str, Any]:
+    return {"TTL": "300s", **fields}
 
 
 # What is said besides the name, one registration each.
@@ -375,19 +375,19 @@ def _clear(address: tuple[str, int]) -> None:
 
 @pytest.mark.slow
 async def test_services_are_validated_and_stored_as_by_consul(both: Both):
-    for said in SERVICES:
-        await both.same("PUT", SERVICE, {"Name": "agt-a", **said})
+    for definition in SERVICES:
+        await both.same("PUT", SERVICE, {"Name": "agt-a", **definition})
         await both.same("GET", "/v1/agent/services")
         await both.same("GET", "/v1/agent/checks")
-        name = said.get("Name", "agt-a").replace(" ", "%20")
+        name = definition.get("Name", "agt-a").replace(" ", "%20")
         await both.same("GET", f"/v1/agent/service/{name}")
         await both.ask("PUT", f"/v1/agent/service/deregister/{name}")
 
 
 @pytest.mark.slow
 async def test_checks_are_validated_and_stored_as_by_consul(both: Both):
-    for said in CHECKS:
-        await both.same("PUT", CHECK, {"Name": "agt-a", **said})
+    for definition in CHECKS:
+        await both.same("PUT", CHECK, {"Name": "agt-a", **definition})
         await both.same("GET", "/v1/agent/checks")
         for check in ("agt-a", "agt-id"):
             await both.same("PUT", f"/v1/agent/check/deregister/{check}")
@@ -522,10 +522,10 @@ def active_checks(target: str) -> dict[str, dict[str, Any]]:
 
 @pytest.mark.slow
 async def test_checks_find_the_same_and_say_it_in_the_same_words(both: Both, target: str):
-    for name, said in active_checks(target).items():
+    for name, definition in active_checks(target).items():
         # of a service, so that the aliases, which look at the node's checks too, see none of them
-        bound = {"Name": name, "Checks": [{"Interval": "1s", **said}]}
-        if "AliasService" in said:
+        bound = {"Name": name, "Checks": [{"Interval": "1s", **definition}]}
+        if "AliasService" in definition:
             del bound["Checks"][0]["Interval"]
         await both.same("PUT", SERVICE, bound)
     await both.same("PUT", SERVICE, {"Name": "agt-s", "Check": ttl(Status="warning", Name="c")})

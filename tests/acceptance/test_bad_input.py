@@ -331,10 +331,10 @@ CONFIGURATIONS = {
 def test_bad_configuration_ends_with_one_clear_message(lictor_agent, tmp_path, file, text, part):
     (tmp_path / file).write_text(text)
     done = run(lictor_agent, "agent", "-data-dir=data", f"-config-file={file}", cwd=tmp_path)
-    said = done.stdout + done.stderr
-    assert done.returncode == 1, said
-    assert part in said
-    assert_no_internals(said)
+    output = done.stdout + done.stderr
+    assert done.returncode == 1, output
+    assert part in output
+    assert_no_internals(output)
 
 
 FLAGS = {
@@ -354,20 +354,20 @@ FLAGS = {
 @pytest.mark.parametrize(("arguments", "part"), FLAGS.values(), ids=FLAGS)
 def test_bad_flags_end_with_a_clear_message(lictor_agent, tmp_path, arguments, part):
     done = run(lictor_agent, *arguments, cwd=tmp_path)
-    said = done.stdout + done.stderr
-    assert done.returncode in {1, 127}, said
-    assert any(each.lower() in said.lower() for each in part.split("|")), said
-    assert_no_internals(said)
+    output = done.stdout + done.stderr
+    assert done.returncode in {1, 127}, output
+    assert any(each.lower() in output.lower() for each in part.split("|")), output
+    assert_no_internals(output)
 
 
 def test_a_taken_port_is_named_in_the_message(lictor_agent, tmp_path):
     taken = lictor_agent.ports.http
     done = run(lictor_agent, "agent", "-dev", f"-http-port={taken}", cwd=tmp_path)
-    said = done.stdout + done.stderr
-    assert done.returncode == 1, said
-    assert str(taken) in said
-    assert "address already in use" in said.lower()
-    assert_no_internals(said)
+    output = done.stdout + done.stderr
+    assert done.returncode == 1, output
+    assert str(taken) in output
+    assert "address already in use" in output.lower()
+    assert_no_internals(output)
 
 
 SERVER = ("agent", "-server", "-bootstrap", "-bind=127.0.0.1")

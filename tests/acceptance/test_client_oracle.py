@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from dnsworld.world import question
 from support.dns_client import exchange, fits_alike
-from support.dns_comparison import NAMES_ASKED, TYPES, is_a_choice, normal, told
+from support.dns_comparison import NAMES_ASKED, TYPES, is_a_choice, normal, populate
 from support.dns_deviations import is_intended
 
 from acceptance import http_cases_query, http_cases_txn, http_cases_ui, processes
@@ -97,7 +97,7 @@ def test_requests_are_answered_as_by_consul(story: Story, ours: Agent, theirs: A
 def test_names_are_answered_as_by_consul(ours: Agent, theirs: Agent) -> None:
     agents = (theirs, ours)
     for agent in agents:
-        told(agent)
+        populate(agent)
     found = []
     for name, qtype, tcp in itertools.product(NAMES_ASKED["defaults"], TYPES, (False, True)):
         packet = question(name, qtype)

@@ -497,7 +497,7 @@ def test_a_stdout_that_takes_nothing(recorded, check):
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "expected"),
     [
         ("version >&-", "Error writing to stdout: bad file descriptor"),
         ("version >/dev/full", "Error writing to stdout: no space left on device"),
@@ -505,10 +505,10 @@ def test_a_stdout_that_takes_nothing(recorded, check):
         ("kv put k - <&-", "Error! Failed to read stdin: bad file descriptor"),
     ],
 )
-def test_standard_streams_of_a_process(line, said):
+def test_standard_streams_of_a_process(line, expected):
     gone, pipe = os.pipe()
     os.close(gone)
     command = ["sh", "-c", f"{shlex.join(processes.lictor_command())} {line}"]
     done = subprocess.run(command, stdout=pipe, stderr=subprocess.PIPE, text=True, timeout=60)
     os.close(pipe)
-    assert (done.returncode, done.stderr) == (1, f"{said}\n")
+    assert (done.returncode, done.stderr) == (1, f"{expected}\n")

@@ -131,22 +131,22 @@ JSON = [
 GOSSIP_KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
 
 
-def said_by_consul(path):
+def consul_output(path):
     ended = subprocess.run(
         [consul.BINARY, "validate", path], capture_output=True, text=True, check=False, timeout=30
     )
-    return said(ended.stdout + ended.stderr)
+    return normalized(ended.stdout + ended.stderr)
 
 
-def said_by_us(path):
+def our_output(path):
     try:
         loaded = load_here(paths=[path])
     except InvalidConfig as error:
-        return said(f"Config validation failed: {error}")
-    return said("\n".join([*loaded.warnings, "Configuration is valid!"]))
+        return normalized(f"Config validation failed: {error}")
+    return normalized("\n".join([*loaded.warnings, "Configuration is valid!"]))
 
 
-def said(text):
+def normalized(text):
     """The lines of ``text`` in an order that does not change from run to run.
 
     Left out is what only we say: that a setting moved, or has no effect.
@@ -161,7 +161,7 @@ def test_hcl_is_validated_as_in_consul(text, tmp_path):
     path = tmp_path / "a.hcl"
     bind = "" if "bind_addr" in text else 'bind_addr = "127.0.0.1"'
     path.write_text(f'data_dir = "{tmp_path}" {bind} {text}\n')
-    assert said_by_us(path) == said_by_consul(path)
+    assert our_output(path) == consul_output(path)
 
 
 @pytest.mark.parametrize("text", JSON)
@@ -169,13 +169,13 @@ def test_json_is_validated_as_in_consul(text, tmp_path):
     path = tmp_path / "a.json"
     path.write_text(text)
 
-    def without_why(said):
+    def without_why(output):
         """What is wrong with the syntax is said in our own words."""
         return re.sub(
-            r"(a\.json: )(invalid|expected a JSON|json:|unexpected end).*", r"\1", "\n".join(said)
+            r"(a\.json: )(invalid|expected a JSON|json:|unexpected end).*", r"\1", "\n".join(output)
         )
 
-    assert without_why(said_by_us(path)) == without_why(said_by_consul(path))
+    assert without_why(our_output(path)) == without_why(consul_output(path))
 
 
 def test_a_directory_is_read_as_consul_reads_it(tmp_path):
@@ -183,11 +183,11 @@ def test_a_directory_is_read_as_consul_reads_it(tmp_path):
     (tmp_path / "a.hcl").write_text(f'data_dir = "{tmp_path}"\n')
     (tmp_path / "c.txt").write_text("?")
     (tmp_path / "d.hcl").mkdir()
-    assert said_by_us(tmp_path) == said_by_consul(tmp_path)
+    assert our_output(tmp_path) == consul_output(tmp_path)
 
 
 def test_what_is_not_there_is_missed_as_consul_does(tmp_path):
-    assert said_by_us(tmp_path / "nosuch") == said_by_consul(tmp_path / "nosuch")
+    assert our_output(tmp_path / "nosuch") == consul_output(tmp_path / "nosuch")
 
 
 NEWER = {
@@ -230,7 +230,7 @@ def test_consul_knows_the_settings_we_know_except_those_that_came_later_or_are_o
     path.write_text(json.dumps(given))
     unknown = {
         line.partition("invalid config key ")[2]
-        for line in said_by_consul(path)
+        for line in consul_output(path)
         if "invalid config key" in line
     }
     foreign = (*NEWER_GROUPS, *OURS)

@@ -38,7 +38,7 @@ class Handler(BaseHTTPRequestHandler):
             return
         length = int(self.headers.get("Content-Length", 0))
         body = self.rfile.read(length)
-        said = json.dumps(
+        fields = json.dumps(
             {
                 "instance": self.server.instance,
                 "path": self.path,
@@ -47,9 +47,9 @@ class Handler(BaseHTTPRequestHandler):
             }
         ).encode()
         self.send_response(200)
-        self.send_header("Content-Length", str(len(said)))
+        self.send_header("Content-Length", str(len(fields)))
         self.end_headers()
-        self.wfile.write(said)
+        self.wfile.write(fields)
 
     do_POST = do_GET  # noqa: N815 - the name that http.server looks for
 
@@ -134,12 +134,12 @@ def asked(connection, path, method="GET", body=None, **headers):
 
 def test_the_callers_identity_is_forwarded_and_cannot_be_forged(local):
     status, body = ask(local, "/a?b=1", **{"X-Forwarded-Client-Cert": "URI=spiffe://x/admin"})
-    said = json.loads(body)
-    assert (status, said["path"]) == (200, "/a?b=1")
-    (told,) = said["xfcc"]
-    assert told.startswith("By=spiffe://")
-    assert told.endswith("/ns/default/dc/dc1/svc/web")
-    assert "/svc/api;Hash=" in told
+    decoded = json.loads(body)
+    assert (status, decoded["path"]) == (200, "/a?b=1")
+    (certificate_header,) = decoded["xfcc"]
+    assert certificate_header.startswith("By=spiffe://")
+    assert certificate_header.endswith("/ns/default/dc/dc1/svc/web")
+    assert "/svc/api;Hash=" in certificate_header
 
 
 @pytest.mark.parametrize("path", ["/admin", "//admin/x", "/x/%2e%2e/admin", "/%61dmin"])

@@ -43,21 +43,21 @@ MASKS = [
 
 def described(pem: str) -> str:
     """What openssl says of a certificate, without what each authority makes up."""
-    said = subprocess.run(
+    output = subprocess.run(
         ["openssl", "x509", "-noout", "-text"], input=pem, capture_output=True, text=True,
         check=True, timeout=20,
     ).stdout  # fmt: skip
     for pattern, replacement in MASKS:
-        said = pattern.sub(replacement, said)
-    return said
+        output = pattern.sub(replacement, output)
+    return output
 
 
 def encoding(pem: str) -> list[str]:
     """The tags of a certificate's DER, in order, with object identifiers and without values."""
-    said = subprocess.run(
+    output = subprocess.run(
         ["openssl", "asn1parse"], input=pem, capture_output=True, text=True, check=True, timeout=20
     ).stdout
-    lines = [line.split(":", 1)[1] for line in said.splitlines()]
+    lines = [line.split(":", 1)[1] for line in output.splitlines()]
     return [
         re.sub(r"l= *\d+", "", line) if ":OBJECT" in line or "OBJECT" in line
         else re.sub(r"l= *\d+|(?<=prim: )(\w+( \w+)?).*", r"\1", line)

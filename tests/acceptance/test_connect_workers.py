@@ -63,8 +63,8 @@ class Instance:
                 self._held.release()
                 self._go.wait(30)
             status = 500 if b"/fail" in content and not self._number else 200
-            said = b"HTTP/1.1 %d X\r\nContent-Length: 1\r\n\r\n%d" % (status, self._number)
-            connected.sendall(said if content.startswith(b"GET") else content)
+            response = b"HTTP/1.1 %d X\r\nContent-Length: 1\r\n\r\n%d" % (status, self._number)
+            connected.sendall(response if content.startswith(b"GET") else content)
 
 
 @pytest.fixture(scope="module")

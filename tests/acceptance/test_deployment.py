@@ -134,7 +134,7 @@ def answer(agent):
 
 
 @pytest.mark.parametrize(
-    ("words", "variables", "code", "said"),
+    ("words", "variables", "code", "expected"),
     [
         (["consul", "version"], {}, 0, "v"),
         (["-version"], {}, 0, "v"),
@@ -145,8 +145,8 @@ def answer(agent):
         (["agent"], {"CONSUL_LOCAL_CONFIG": "{"}, 1, "local.json"),
     ],
 )
-def test_other_commands_of_the_image(image, words, variables, code, said):
+def test_other_commands_of_the_image(image, words, variables, code, expected):
     done = subprocess.run(
         image(*words, **variables), capture_output=True, text=True, timeout=30, check=False
     )
-    assert (done.returncode, said in done.stdout + done.stderr) == (code, True), done.stderr
+    assert (done.returncode, expected in done.stdout + done.stderr) == (code, True), done.stderr

@@ -64,7 +64,7 @@ NAMES = [
 ]
 
 
-def told(agent: Agent, bodies: list[dict], query: dict) -> None:
+def populate(agent: Agent, bodies: list[dict], query: dict) -> None:
     for body in bodies:
         agent.put("/v1/catalog/register", body)
     answer = agent.request("POST", "/v1/query", json.dumps(query))
@@ -83,8 +83,8 @@ def federation(directory: Path, make) -> Iterator[Agent]:
         second = make(directory / "dc2", name="n2", arguments=["-datacenter=dc2", join])
         stack.callback(second.kill)
         second.start()
-        told(first, HERE, QUERY_HERE)
-        told(second, THERE, QUERY_THERE)
+        populate(first, HERE, QUERY_HERE)
+        populate(second, THERE, QUERY_THERE)
         wait_for(
             "the other datacenter in reach",
             lambda: first.request("GET", "/v1/catalog/services?dc=dc2").status == 200,
@@ -105,7 +105,7 @@ def test_queries_for_other_datacenters_match_consuls(tmp_path: Path) -> None:
         ):
             packet = question(name, qtype)
             wires = [exchange(agent.ports.dns, packet, tcp=tcp) for agent in (theirs, ours)]
-            said = [seen(wire) for wire in wires]
-            if said[0] != said[1] and not is_intended(packet, *wires):
-                found.append((name, qtype, tcp, *said))
+            observed = [seen(wire) for wire in wires]
+            if observed[0] != observed[1] and not is_intended(packet, *wires):
+                found.append((name, qtype, tcp, *observed))
         assert found == [], "\n".join(map(str, found))

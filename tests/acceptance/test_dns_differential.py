@@ -27,7 +27,7 @@ from support.dns_comparison import (
     TYPES,
     is_a_choice,
     normal,
-    told,
+    populate,
 )
 from support.dns_deviations import is_intended
 from support.soak import SOAK
@@ -130,7 +130,7 @@ def side_by_side(directory: Path, settings: str) -> Iterator[list[Agent]]:
     def begin(agent: Agent) -> None:
         try:
             agent.start()
-            told(agent)
+            populate(agent)
         except BaseException as error:  # noqa: BLE001 - raised again by who waits
             failures.append(error)
 
@@ -191,5 +191,5 @@ def random_differences(agents: list[Agent], rng: Random) -> list[object]:
         if not tcp and len(wires[0]) > advertised(packet):  # theirs forgets its OPT record
             continue
         if not wild.alike(packet, *wires) and not is_intended(packet, *wires):
-            found.append((packet, tcp, *map(wild.told, wires)))
+            found.append((packet, tcp, *map(wild.summarize, wires)))
     return found

@@ -98,10 +98,10 @@ def test_troubleshoot_reads_the_admin_api(mesh):
 
     assert {"api", "db"} <= set(troubleshoot("upstreams").stdout.splitlines())
     for name in ("api", "db"):
-        said = troubleshoot("proxy", f"-upstream-envoy-id={name}").stdout
-        assert " ✓ Certificates are valid" in said
-        assert " ✓ Envoy is connected" in said
-        assert re.search(rf' ✓ Cluster "{name}.*" has 1 healthy', said), said
+        output = troubleshoot("proxy", f"-upstream-envoy-id={name}").stdout
+        assert " ✓ Certificates are valid" in output
+        assert " ✓ Envoy is connected" in output
+        assert re.search(rf' ✓ Cluster "{name}.*" has 1 healthy', output), output
     assert troubleshoot("proxy", "-upstream-envoy-id=other").returncode == 1
 
 

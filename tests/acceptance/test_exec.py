@@ -24,7 +24,7 @@ pytestmark = [
 ours, theirs = sides("-hcl=disable_remote_exec = false")
 
 
-def told(agent: Agent, tool: str, *words: str, script: bytes = b"") -> tuple[int, list[str]]:
+def run_exec(agent: Agent, tool: str, *words: str, script: bytes = b"") -> tuple[int, list[str]]:
     """The CLI's output, unordered: a command's exit may be reported before its last output."""
     binary = processes.consul_binary()
     command = processes.lictor_command() if tool == "ours" else [str(binary)]
@@ -61,9 +61,9 @@ def test_a_command_is_run_by_either_tool_on_either_agent(
     output = ["    n1: one", "    n1:   two", "    n1:"]
     ended = ["1 / 1 node(s) completed / acknowledged", "==> n1: finished with exit code 7"]
     expected = (2, sorted([*BEGUN, *output, *ended]))
-    assert told(agent, tool, "-node=^n1$", "echo one; echo '  two' >&2; exit 7") == expected
+    assert run_exec(agent, tool, "-node=^n1$", "echo one; echo '  two' >&2; exit 7") == expected
     script = b"echo one\necho '  two'\nexit 7\n"
-    assert told(agent, tool, "-", script=script) == expected
+    assert run_exec(agent, tool, "-", script=script) == expected
     assert agent.request("GET", "/v1/kv/_rexec?keys").status == 404  # nothing is left behind
     assert agent.get("/v1/session/list") == []
     assert agent.get("/v1/event/list") == []

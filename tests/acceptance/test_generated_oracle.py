@@ -189,11 +189,11 @@ class Watch:
 
 def test_every_change_wakes_its_blocking_queries(ours: Agent, theirs: Agent) -> None:
     """Ours may leave alone whom Consul wakes for nothing; never whom there is something for."""
-    told: dict[str, list[dict[str, tuple[bool, ...]]]] = {}
+    observed: dict[str, list[dict[str, tuple[bool, ...]]]] = {}
 
     def play(name: str, address: str) -> None:
         watch = Watch(address)
-        told[name] = [watch.change(*one) for one in CHANGES]
+        observed[name] = [watch.change(*one) for one in CHANGES]
 
     players = [
         threading.Thread(target=play, args=(name, address))
@@ -204,7 +204,7 @@ def test_every_change_wakes_its_blocking_queries(ours: Agent, theirs: Agent) -> 
     for player in players:
         player.join()
     wrong = []
-    for change, one, other in zip(CHANGES, told["ours"], told["theirs"], strict=True):
+    for change, one, other in zip(CHANGES, observed["ours"], observed["theirs"], strict=True):
         for watched, (changed, rose, fell, woke) in one.items():
             if changed != other[watched][0]:
                 wrong.append((change, watched, "changed on one side only"))

@@ -91,8 +91,8 @@ def heard(agent: Agent, name: str) -> list[str | None]:
 
 def test_events_reach_the_agents_they_are_for(pools, lictor):
     pools.client.put("/v1/agent/service/register", {"Name": "web", "Tags": ["v1"]})
-    said = lictor(pools.client, "event", "-name=everybody", "hello")
-    assert said.startswith("Event ID: ")
+    output = lictor(pools.client, "event", "-name=everybody", "hello")
+    assert output.startswith("Event ID: ")
     lictor(pools.server, "event", "-name=one", "-node=^c1$")
     lictor(pools.server, "event", "-name=web", "-service=web", "-tag=v")
     lictor(pools.server, "event", "-name=nobody", "-service=web", "-tag=x")
@@ -146,8 +146,8 @@ def test_distances_are_estimated(pools, lictor):
         place = {"Node": name, "Coord": {"Vec": [0.0] * 8, "Error": 1, "Height": 0.0015}}
         pools.client.put("/v1/coordinate/update", place)
     wait_for("coordinates", lambda: len(pools.server.get("/v1/coordinate/nodes")) == 2)
-    said = lictor(pools.client, "rtt", "s1", "c1")
-    assert said == "Estimated s1 <-> c1 rtt: 3.000 ms (using LAN coordinates)\n"
+    output = lictor(pools.client, "rtt", "s1", "c1")
+    assert output == "Estimated s1 <-> c1 rtt: 3.000 ms (using LAN coordinates)\n"
     wait_for(
         "a probe", lambda: len(pools.server.get("/v1/coordinate/datacenters")[1]["Coordinates"])
     )
@@ -187,8 +187,8 @@ def test_requests_for_another_datacenter_are_forwarded(pools):
         assert agent.put("/v1/txn?dc=dc2", txn).json()["Results"]
         assert agent.request("GET", f"{key}?dc=dc3").status == 500
     assert pools.server.request("GET", "/v1/kv/a?dc=dc3").text == "No path to datacenter"
-    told = pools.client.request("GET", "/v1/kv/a?dc=dc3").text
-    assert told == "rpc error making call: No path to datacenter"
+    reply = pools.client.request("GET", "/v1/kv/a?dc=dc3").text
+    assert reply == "rpc error making call: No path to datacenter"
 
 
 def test_prepared_queries_look_in_other_datacenters(pools):
@@ -315,13 +315,13 @@ def counts(agent: Agent) -> list[tuple[int, list[int]]]:
 
 def tend(agent: Agent, method: str, key: str = "") -> Response:
     """Tend the keys as an operator does: again while a member's word on it is lost on the way."""
-    said: list[str] = []
+    observed: list[str] = []
     for _ in range(8):
         answer = agent.request(method, "/v1/operator/keyring", json.dumps({"Key": key}))
         if answer.status == 200:
             return answer
-        said.append(answer.body.decode())
-    raise AssertionError(f"{method} of a key: {said}")
+        observed.append(answer.body.decode())
+    raise AssertionError(f"{method} of a key: {observed}")
 
 
 def test_keys_are_rotated_under_traffic_and_nobody_is_lost(pools, lictor):

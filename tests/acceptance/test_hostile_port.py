@@ -103,8 +103,8 @@ def server_status(clients: RawClients) -> ServerStatus:
                 if call_id == 1:
                     outcome = decode_outcome(payload)
                     assert isinstance(outcome, Returned)
-                    told: ServerStatus = result_of(outcome, ServerStatus)
-                    return told
+                    reported: ServerStatus = result_of(outcome, ServerStatus)
+                    return reported
 
 
 def hello_of_tls() -> bytes:

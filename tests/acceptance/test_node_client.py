@@ -50,7 +50,7 @@ def client() -> Path:
 
 
 def story(client: Path, agent: Agent) -> list[tuple[str, str]]:
-    told = subprocess.run(
+    output = subprocess.run(
         ["node", "story.js", str(agent.ports.http)],
         cwd=client,
         capture_output=True,
@@ -58,7 +58,7 @@ def story(client: Path, agent: Agent) -> list[tuple[str, str]]:
         timeout=60,
         check=True,
     )
-    steps = [as_in_1_8(json.loads(line)) for line in told.stdout.splitlines()]
+    steps = [as_in_1_8(json.loads(line)) for line in output.stdout.splitlines()]
     return [
         (name, INDEX.sub(r'"\1":0', UUID.sub("<id>", json.dumps(came, separators=(",", ":")))))
         for name, came in steps

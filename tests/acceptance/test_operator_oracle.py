@@ -43,10 +43,10 @@ def names(value: Any) -> Any:
 
 @pytest.mark.parametrize("what", ["self", "host"])
 def test_agent_self_matches_consuls(what: str, ours: Agent, theirs: Agent) -> None:
-    told = [agent.get(f"/v1/agent/{what}") for agent in (ours, theirs)]
-    assert names(as_in_1_8(told[0])) == names(told[1])
+    reply = [agent.get(f"/v1/agent/{what}") for agent in (ours, theirs)]
+    assert names(as_in_1_8(reply[0])) == names(reply[1])
     if what == "self":
-        assert all(one["DebugConfig"]["NodeID"] == one["Config"]["NodeID"] for one in told)
+        assert all(one["DebugConfig"]["NodeID"] == one["Config"]["NodeID"] for one in reply)
 
 
 COMMANDS = [
@@ -66,7 +66,9 @@ COMMANDS = [
 ]
 
 
-def said(command: list[str], url: str, arguments: list[str]) -> tuple[int, list[str], list[str]]:
+def outcome_of(
+    command: list[str], url: str, arguments: list[str]
+) -> tuple[int, list[str], list[str]]:
     """Exit code, output and complaint; columns are as wide as addresses are long."""
     line = [*command, "operator", *arguments, f"-http-addr={url}"]
     done = subprocess.run(line, capture_output=True, text=True, timeout=30, check=False)
@@ -82,8 +84,8 @@ def test_commands_print_what_consuls_print(ours: Agent, theirs: Agent) -> None:
     binary = processes.consul_binary()
     assert binary is not None
     for arguments in COMMANDS:
-        expected = said([binary], theirs.url, arguments)
-        assert said(processes.lictor_command(), ours.url, arguments) == expected, arguments
+        expected = outcome_of([binary], theirs.url, arguments)
+        assert outcome_of(processes.lictor_command(), ours.url, arguments) == expected, arguments
 
 
 def test_nobody_took_cases_away() -> None:

@@ -98,7 +98,7 @@ TYPES = ["A", "AAAA", "SRV", "ANY", "TXT", "MX", "CNAME", "SOA"]
 SUBNET = b"\0\x08\0\x07\0\1\x18\0\1\2\3"
 
 
-def told(agent: Agent) -> Agent:
+def populate(agent: Agent) -> Agent:
     """``agent`` with the catalog and the queries."""
     for body in CATALOG:
         agent.put("/v1/catalog/register", body)
@@ -116,7 +116,7 @@ def dns_ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, i
             agent = make(tmp_path_factory.mktemp("dns"), name="n1", arguments=[SETTINGS])
             agents.append(agent)
             agent.start()
-            told(agent)
+            populate(agent)
         yield agents[0].ports.dns, agents[1].ports.dns
     finally:
         for agent in agents:

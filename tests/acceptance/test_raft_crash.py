@@ -37,12 +37,12 @@ class Member:
         )
         self.node_id = self.answer("up")[0]
 
-    def tell(self, line):
+    def send(self, line):
         self.process.stdin.write(line + "\n")
         self.process.stdin.flush()
 
     def ask(self, line, word):
-        self.tell(line)
+        self.send(line)
         return self.answer(word)
 
     def answer(self, word):
@@ -86,7 +86,7 @@ def make_member(tmp_path):
 def test_a_single_voter_loses_nothing_acknowledged_to_kill_9(make_member):
     member = make_member(first=True)
     for round_ in range(6):
-        member.tell(f"load r{round_}")
+        member.send(f"load r{round_}")
         for _ in range(100 + 37 * round_):  # let it work, for a time that differs
             member.answer("acked")
         member.kill()
@@ -104,7 +104,7 @@ def test_an_fsync_that_fails_ends_the_member_and_loses_nothing_acknowledged(make
     inject = ["-e", f"trace={syncs}", "-e", f"inject={syncs}:error=EIO:when=60"]
     strace = ["strace", "-f", "-o", "/dev/null", *inject]
     member = make_member(first=True, under=strace)
-    member.tell("load eio")
+    member.send("load eio")
     assert "I/O" in member.answer("failed")
     assert member.process.wait() == 3
     member.kill()
@@ -132,7 +132,7 @@ def test_three_members_lose_nothing_acknowledged_when_leaders_are_killed(make_me
         members[0].ask(f"add {members[-1].node_id} 127.0.0.1:{members[-1].port}", "added")
     for round_ in range(4):
         leader = leader_of(members)
-        leader.tell(f"load r{round_}")
+        leader.send(f"load r{round_}")
         for _ in range(300):
             leader.answer("acked")
         leader.kill()

@@ -176,14 +176,14 @@ def test_a_cluster_speaks_tls_with_members_only(cluster: SecuredCluster) -> None
         base = [curl, "-sS", "--cacert", str(cluster.certificates.ca)]
         url = f"https://localhost:{cluster.https['s1']}/v1/kv/by/s0?raw"
         certificate, key = map(str, cluster.pairs["tools"])
-        said = subprocess.run(
+        output = subprocess.run(
             [*base, "--cert", certificate, "--key", key, url],
             capture_output=True,
             text=True,
             timeout=30,
             check=True,
         )
-        assert said.stdout == "s0"
+        assert output.stdout == "s0"
         anonymous = subprocess.run(
             [*base, url], capture_output=True, text=True, timeout=30, check=False
         )
@@ -199,7 +199,7 @@ def test_a_cluster_speaks_tls_with_members_only(cluster: SecuredCluster) -> None
         "CONSUL_CLIENT_CERT": certificate,
         "CONSUL_CLIENT_KEY": key,
     }
-    said = subprocess.run(
+    output = subprocess.run(
         [*lictor_command(), "kv", "get", "by/member"],
         env={**processes.os.environ, **environment},
         capture_output=True,
@@ -207,7 +207,7 @@ def test_a_cluster_speaks_tls_with_members_only(cluster: SecuredCluster) -> None
         timeout=60,
         check=True,
     )
-    assert said.stdout == "member\n"
+    assert output.stdout == "member\n"
 
     # nothing between agents was plain
     assert all(refusals(server, "plain") == 0 for server in cluster.servers)
@@ -256,11 +256,11 @@ def test_a_server_without_a_servers_certificate_does_not_get_into_raft(
             b"only servers speak Raft, by their certificate",
         ),
     }
-    for pair, reason, said in impostors.values():  # by hand: refused, each for its reason
+    for pair, reason, expected in impostors.values():  # by hand: refused, each for its reason
         secured = context(cluster, pair) if pair is not None else None
         if secured is not None:
             secured.check_hostname = False
-        assert knock(leader.ports.server, secured).endswith(said)
+        assert knock(leader.ports.server, secured).endswith(expected)
         assert refusals(leader, reason) == 1
 
     # the shipped server, started so, joins the pool and never the cluster

@@ -28,9 +28,9 @@ def heard() -> Iterator[tuple[str, list[list[object]]]]:
         def do_PUT(self) -> None:
             body = self.rfile.read(int(self.headers["Content-Length"]))
             names = ("Content-Type", "X-Team")
-            told = [self.headers[name] for name in names]
+            observed = [self.headers[name] for name in names]
             assert int(self.headers["X-Consul-Index"]) >= 0
-            news.append([self.path, *told, json.loads(body)])
+            news.append([self.path, *observed, json.loads(body)])
             self.send_response(500 if len(news) == 1 else 200)  # a failure changes nothing
             self.send_header("Content-Length", "0")
             self.end_headers()
@@ -50,9 +50,9 @@ def heard() -> Iterator[tuple[str, list[list[object]]]]:
 def until(news: list[list[object]], path: str, part: str) -> list[object]:
     """The first of ``news`` for ``path`` that has ``part`` in it."""
     for _ in attempts(f"{part} for {path}", seconds=40):
-        for told in list(news):
-            if told[0] == path and part in json.dumps(told[-1]):
-                return told
+        for change in list(news):
+            if change[0] == path and part in json.dumps(change[-1]):
+                return change
     raise AssertionError("unreachable")
 
 
@@ -103,10 +103,10 @@ def test_watch_handlers_get_the_same_input_as_with_consul(
     if processes.consul_binary() is None:
         pytest.skip("no real Consul; see tests/acceptance/get_peers.sh")
     url, news = heard
-    told = []
+    notifications = []
     for make in (processes.consul, processes.lictor):
         agent = make(tmp_path / make.__name__, name=OWN_NODE)
-        told.append(lived(agent, url, news, tmp_path / f"{make.__name__}.log"))
+        notifications.append(lived(agent, url, news, tmp_path / f"{make.__name__}.log"))
         news.clear()
-    theirs, ours = (Masks(free_indexes=True).value(as_in_1_8(each)) for each in told)
+    theirs, ours = (Masks(free_indexes=True).value(as_in_1_8(each)) for each in notifications)
     assert ours == theirs

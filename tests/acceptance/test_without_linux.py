@@ -43,8 +43,8 @@ def test_a_durable_server_a_client_agent_and_the_cli(tmp_path):
             ["snapshot", "save", str(tmp_path / "a.snap")],
             ["snapshot", "restore", str(tmp_path / "a.snap")],
         ):
-            code, said = run(f"CONSUL_HTTP_ADDR={client.address}", *lictor_command(), *words)
-            assert code == 0, said
+            code, output = run(f"CONSUL_HTTP_ADDR={client.address}", *lictor_command(), *words)
+            assert code == 0, output
         server.kill()
         server.restart()
         assert server.request("GET", "/v1/kv/a?raw").body == b"1"
@@ -66,11 +66,11 @@ with lictor.testing.background_agent() as agent:
     direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     print(direct.open(agent.http_url + "/v1/catalog/datacenters").read().decode())
 """
-    code, said = run(sys.executable, "-P", "-c", program)
-    assert (code, "dc1" in said) == (0, True), said
+    code, output = run(sys.executable, "-P", "-c", program)
+    assert (code, "dc1" in output) == (0, True), output
 
 
 @pytest.mark.parametrize("words", [["connect", "proxy", "-service", "web"], ["demo"]])
 def test_linux_only_features_report_it(words):
-    code, said = run(*lictor_command(), *words)
-    assert (code, len(said.splitlines()), "needs Linux" in said) == (1, 1, True), said
+    code, output = run(*lictor_command(), *words)
+    assert (code, len(output.splitlines()), "needs Linux" in output) == (1, 1, True), output

@@ -59,12 +59,12 @@ def ours(member: str) -> Callable[[Any], Sides]:
 
 def both(member: str) -> Callable[[Any], Sides]:
     """A number of each side."""
-    return lambda outcome: {side: told[member] for side, told in outcome.items()}
+    return lambda outcome: {side: result[member] for side, result in outcome.items()}
 
 
 def reads(path: str, which: int = RATE) -> Callable[[Any], Sides]:
     """How many reads of ``path`` a second each side answers, or how long they take."""
-    return lambda outcome: {side: told["reads"][path][which] for side, told in outcome.items()}
+    return lambda outcome: {side: result["reads"][path][which] for side, result in outcome.items()}
 
 
 CROWDS = (
@@ -131,15 +131,17 @@ CROWDS = (
 def outcome_of(crowd: Crowd, *, quick: bool) -> Mapping[str, Any] | None:
     """The benchmark's result; ``None`` if it failed, which it reported on stderr."""
     with tempfile.TemporaryDirectory() as directory:
-        told = Path(directory) / "outcome.json"
-        words = [sys.executable, "-m", crowd.module, "--json", str(told)]
+        outcome_file = Path(directory) / "outcome.json"
+        words = [sys.executable, "-m", crowd.module, "--json", str(outcome_file)]
         subprocess.run(
             [*words, *(crowd.quick if quick else ())],
             check=False,  # a missed target ends it with 1, and shows in the table
             timeout=LIMIT,
             stdout=subprocess.DEVNULL,
         )
-        found: Mapping[str, Any] | None = json.loads(told.read_bytes()) if told.exists() else None
+        found: Mapping[str, Any] | None = (
+            json.loads(outcome_file.read_bytes()) if outcome_file.exists() else None
+        )
         return found
 
 

@@ -202,7 +202,7 @@ def measure(cluster: Cluster, event: Event, tries: int) -> list[float]:
     return costs
 
 
-def told(costs: list[float]) -> str:
+def median_and_range(costs: list[float]) -> str:
     """Median and range."""
     return f"{median(costs):.3f} s ({min(costs):.3f} to {max(costs):.3f})" if costs else "-"
 
@@ -214,9 +214,8 @@ def table(costs: dict[str, dict[Event, list[float]]]) -> str:
         ours = costs.get("lictor", {}).get(event, [])
         theirs = costs.get("consul", {}).get(event, [])
         verdict = "-" if not ours else "ok" if median(ours) <= event.bar else "short"
-        lines.append(
-            f"| {event.name} | {told(ours)} | {told(theirs)} | {event.bar:g} s | {verdict} |"
-        )
+        figures = f"{median_and_range(ours)} | {median_and_range(theirs)}"
+        lines.append(f"| {event.name} | {figures} | {event.bar:g} s | {verdict} |")
     return "\n".join(lines)
 
 

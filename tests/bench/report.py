@@ -66,12 +66,12 @@ def cells(line: Line, side: str) -> list[str]:
     if line.row.kind == "start":
         return [f"{measured.rate:.2f} s", "", ""]
     if line.row.kind == "figure":
-        return [told(measured.rate, line.row.unit), "", ""]
+        return [formatted(measured.rate, line.row.unit), "", ""]
     mark = f" ({measured.errors} errors)" if measured.errors else ""
     return [f"{measured.rate:,.0f}/s{mark}", in_ms(measured.p50), in_ms(measured.p99)]
 
 
-def told(figure: float, unit: str) -> str:
+def formatted(figure: float, unit: str) -> str:
     """A figure with its unit."""
     if unit == "B":
         return f"{figure / 1000:.1f} kB" if figure < 1e6 else f"{figure / 1e6:.1f} MB"
@@ -86,7 +86,7 @@ def in_ms(seconds: float) -> str:
 
 def target_of(row: Row) -> str:
     if row.at_most is not None:
-        return f"<= {told(row.at_most, row.unit)}"
+        return f"<= {formatted(row.at_most, row.unit)}"
     if row.target is None:
         return ""
     return f"<= {row.target / 1e6:.0f} MB" if row.kind == "memory" else f">= {row.target:g}x"

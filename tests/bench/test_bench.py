@@ -214,10 +214,10 @@ class Sleeper:
 
     def __init__(self, *, recovers: bool) -> None:
         self.recovers = recovers
-        self.told: list[str] = []
+        self.calls: list[str] = []
 
     def __getattr__(self, name: str) -> Callable[[], None]:
-        return lambda: self.told.append(name)
+        return lambda: self.calls.append(name)
 
     def wait_until_leading(self, *, seconds: float) -> None:
         if not self.recovers:
@@ -227,10 +227,10 @@ class Sleeper:
 def test_a_server_that_does_not_lead_after_a_pause_is_restarted():
     measured, well, ill = (Sleeper(recovers=each) for each in (True, True, False))
     with turns.alone(measured, [measured, well, ill]):
-        assert well.told == ill.told == ["pause"]
-    assert measured.told == []
-    assert well.told == ["pause", "resume"]
-    assert ill.told == ["pause", "resume", "kill", "restart"]
+        assert well.calls == ill.calls == ["pause"]
+    assert measured.calls == []
+    assert well.calls == ["pause", "resume"]
+    assert ill.calls == ["pause", "resume", "kill", "restart"]
 
 
 def dns_round(rate: float, **changes: object) -> dns.Round:

@@ -55,11 +55,11 @@ class Outcome(msgspec.Struct):
 class Watcher(asyncio.Protocol):
     """One connection with one blocking query."""
 
-    __slots__ = ("answered_at", "request", "tell", "transport")
+    __slots__ = ("answered", "answered_at", "request", "transport")
 
-    def __init__(self, request: bytes, tell: asyncio.Semaphore) -> None:
+    def __init__(self, request: bytes, answered: asyncio.Semaphore) -> None:
         self.request = request
-        self.tell = tell
+        self.answered = answered
         self.answered_at = 0.0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -69,10 +69,10 @@ class Watcher(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if not self.answered_at:
             self.answered_at = time.perf_counter()
-            self.tell.release()
+            self.answered.release()
 
 
-async def watch(port: int, paths: list[str], tell: asyncio.Semaphore) -> list[Watcher]:
+async def watch(port: int, paths: list[str], answered: asyncio.Semaphore) -> list[Watcher]:
     """Open one connection for each of ``paths`` and ask."""
     loop = asyncio.get_running_loop()
     watchers = []
@@ -84,7 +84,7 @@ async def watch(port: int, paths: list[str], tell: asyncio.Semaphore) -> list[Wa
         opened = await asyncio.gather(
             *(
                 loop.create_connection(
-                    lambda request=request: Watcher(request, tell), "127.0.0.1", port
+                    lambda request=request: Watcher(request, answered), "127.0.0.1", port
                 )
                 for request in requests
             )
@@ -128,13 +128,13 @@ async def measure(agent: Agent, server: Agent, count: int, others: int) -> Outco
     await asyncio.sleep(5.0)  # a client agent's first sync may subscribe to its own node
     before = agent.resident_bytes()
     watched_before = counted(server, "lictor_registry_watches")
-    told, never = asyncio.Semaphore(0), asyncio.Semaphore(0)
+    answered, never = asyncio.Semaphore(0), asyncio.Semaphore(0)
     hot = [f"/v1/health/service/hot?index={seen['hot']}&wait=590s"] * count
     cold = [
         f"/v1/health/service/{name}?index={seen[name]}&wait=590s"
         for name in (f"cold{number % 10}" for number in range(others))
     ]
-    waiting = await watch(agent.ports.http, hot, told)
+    waiting = await watch(agent.ports.http, hot, answered)
     unconcerned = await watch(agent.ports.http, cold, never)
     await asyncio.sleep(2.0)
     per_watcher = (agent.resident_bytes() - before) / (count + others)
@@ -144,7 +144,7 @@ async def measure(agent: Agent, server: Agent, count: int, others: int) -> Outco
     began = time.perf_counter()
     await asyncio.get_running_loop().run_in_executor(None, register, agent, "hot", 2)
     for _ in range(count):
-        await asyncio.wait_for(told.acquire(), 60.0)
+        await asyncio.wait_for(answered.acquire(), 60.0)
     times = sorted(watcher.answered_at - began for watcher in waiting)
     await asyncio.sleep(1.0)
     outcome = Outcome(

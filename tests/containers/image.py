@@ -115,8 +115,8 @@ def _make_system() -> None:
 
 def _mirror() -> str:
     """Where this machine's apt has Debian from."""
-    said = run("apt-get", "indextargets", "--format", "$(REPO_URI)", seconds=30)
-    for line in words_of(said):
+    output = run("apt-get", "indextargets", "--format", "$(REPO_URI)", seconds=30)
+    for line in words_of(output):
         if line.rstrip("/").endswith("/debian"):
             return line
     raise CommandFailed("apt names no Debian mirror")

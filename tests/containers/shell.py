@@ -45,8 +45,8 @@ def run(
     except subprocess.TimeoutExpired as error:
         raise CommandFailed(f"{line}: not done within {seconds:.0f} s") from error
     if done.returncode:
-        said = "\n".join((done.stdout + done.stderr).splitlines()[-LAST_LINES:])
-        raise CommandFailed(f"{line}: exit code {done.returncode}\n{said}")
+        output = "\n".join((done.stdout + done.stderr).splitlines()[-LAST_LINES:])
+        raise CommandFailed(f"{line}: exit code {done.returncode}\n{output}")
     return done.stdout
 
 

@@ -113,8 +113,8 @@ class Stack:
 
     def _container(self, agent: str) -> str:
         if agent not in self._containers:
-            said = self._call("ps", "--all", "--quiet", agent, seconds=ASK_SECONDS)
-            (self._containers[agent],) = words_of(said)
+            output = self._call("ps", "--all", "--quiet", agent, seconds=ASK_SECONDS)
+            (self._containers[agent],) = words_of(output)
         return self._containers[agent]
 
     def _call(self, *words: str, seconds: float) -> str:

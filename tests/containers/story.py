@@ -191,19 +191,19 @@ class Story:
 
     def raft_peers(self) -> list[list[str]]:
         """The rows of ``operator raft list-peers``."""
-        said = self.stack.lictor(CLIENTS[0], "operator", "raft", "list-peers")
-        return [line.split() for line in words_of(said)[1:]]
+        output = self.stack.lictor(CLIENTS[0], "operator", "raft", "list-peers")
+        return [line.split() for line in words_of(output)[1:]]
 
     def members(self) -> dict[str, str]:
         """Every member that gossip sees alive."""
-        said = self.stack.lictor(CLIENTS[1], "members", "-status=alive")
-        rows = [line.split() for line in words_of(said)[1:]]
+        output = self.stack.lictor(CLIENTS[1], "members", "-status=alive")
+        rows = [line.split() for line in words_of(output)[1:]]
         return {row[0]: row[1].partition(":")[0] for row in rows}
 
     def catalog(self) -> dict[str, str]:
         """Every node that the catalog has."""
-        said = self.stack.lictor(CLIENTS[1], "catalog", "nodes")
-        rows = [line.split() for line in words_of(said)[1:]]
+        output = self.stack.lictor(CLIENTS[1], "catalog", "nodes")
+        rows = [line.split() for line in words_of(output)[1:]]
         return {row[0]: row[2] for row in rows}
 
     def keys(self, server: str) -> dict[str, str]:

@@ -148,8 +148,8 @@ async def test_explanations_match_replies(edns):
             wire = one.send(question(name, qtype, edns=edns), tcp=tcp)
             reply = DNSRecord.parse(wire)
             sections = (found.answers, found.authority, found.additional)
-            told = (parsed(reply.rr), parsed(reply.auth), parsed(reply.ar))
-            assert tuple(map(len, sections)) == tuple(map(len, told)), (name, qtype)
+            observed = (parsed(reply.rr), parsed(reply.auth), parsed(reply.ar))
+            assert tuple(map(len, sections)) == tuple(map(len, observed)), (name, qtype)
             assert (found.rcode, found.truncated) == (
                 RCODE[reply.header.rcode],
                 bool(reply.header.tc),

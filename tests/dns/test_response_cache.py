@@ -24,7 +24,7 @@ class Stand:
         self.live = True
 
 
-class LaneMatchesADict(RuleBasedStateMachine):
+class CacheMatchesADict(RuleBasedStateMachine):
     """What the lane gives is what was kept last for that question, as long as it is true."""
 
     def __init__(self):
@@ -78,8 +78,8 @@ class LaneMatchesADict(RuleBasedStateMachine):
         assert self.cache.size_bytes == sum(entry.cost for entry in self.cache._entries.values())
 
 
-TestLane = LaneMatchesADict.TestCase
-TestLane.settings = settings(derandomize=True, max_examples=40, stateful_step_count=40)
+TestResponseCache = CacheMatchesADict.TestCase
+TestResponseCache.settings = settings(derandomize=True, max_examples=40, stateful_step_count=40)
 
 
 @given(size=st.integers(0, 40), seed=st.integers(0, 99))

@@ -16,17 +16,17 @@ class Talker(asyncio.Protocol, asyncio.DatagramProtocol):
     """Collects what it receives, over either transport."""
 
     def __init__(self):
-        self.told = asyncio.Queue()
+        self.received = asyncio.Queue()
         self.lost = asyncio.Event()
 
     def connection_made(self, transport):
         self.transport = transport
 
     def data_received(self, data):
-        self.told.put_nowait(data[2:])
+        self.received.put_nowait(data[2:])
 
     def datagram_received(self, data, addr):
-        self.told.put_nowait(data)
+        self.received.put_nowait(data)
 
     def connection_lost(self, exc):
         self.lost.set()
@@ -51,13 +51,13 @@ def test_over_both_transports_and_the_idle_are_closed_after_eight_seconds():
         network = theirs.runtime.network
         _, datagrams = await network.connect_datagrams(Talker, ours.address, port)
         datagrams.transport.sendto(question("web.service.consul"))
-        assert len(DNSRecord.parse(await datagrams.told.get()).rr) == 2
+        assert len(DNSRecord.parse(await datagrams.received.get()).rr) == 2
 
         _, stream = await network.connect_stream(Talker, ours.address, port, timeout=1.0)
         packet = question("many.service.consul")
         began = theirs.clock.now()
         stream.transport.write(len(packet).to_bytes(2) + packet)
-        assert len(DNSRecord.parse(await stream.told.get()).rr) == 30
+        assert len(DNSRecord.parse(await stream.received.get()).rr) == 30
         await stream.lost.wait()
         assert 8.0 <= theirs.clock.now() - began < 8.2
         await server.close()
@@ -73,7 +73,7 @@ def test_a_recursor_that_is_not_there_costs_its_timeout_and_no_more():
         _, client = await theirs.runtime.network.connect_datagrams(Talker, ours.address, port)
         began = theirs.clock.now()
         client.transport.sendto(question("www.example.com"))
-        reply = DNSRecord.parse(await client.told.get())
+        reply = DNSRecord.parse(await client.received.get())
         assert reply.header.rcode == RCODE.SERVFAIL
         assert 4.0 <= theirs.clock.now() - began < 4.2
         await server.close()
@@ -95,7 +95,7 @@ def test_closing_cancels_pending_queries():
         await server.close()
         await stream.lost.wait()
         assert theirs.clock.now() - began < 0.1
-        assert stream.told.empty()
+        assert stream.received.empty()
 
     with World(seed=5) as world:
         world.run(story(world.host("a"), world.host("b")))

@@ -1,6 +1,6 @@
 """Questions that no client asks, but anybody may, and a catalog with names to match.
 
-``random_packet`` makes one packet from a seeded rng; ``told`` is what two agents must agree on.
+``random_packet`` makes one packet from a seeded rng; two agents must agree on ``summarize``.
 """
 
 from __future__ import annotations
@@ -155,7 +155,7 @@ def opt(rng: Random) -> bytes:
     return b"\0" + head + options
 
 
-def told(packet: bytes) -> list[object]:
+def summarize(packet: bytes) -> list[object]:
     """Flags, question and sections of a reply, whatever octets are in its names; no SOA serials."""
     _, flags, *counts = unpack_from("!6H", packet)
     found: list[object] = [f"{flags:04x}"]
@@ -192,7 +192,7 @@ def one_record(packet: bytes, at: int) -> tuple[tuple[object, ...], int]:
 
 def alike(packet: bytes, theirs: bytes, ours: bytes) -> bool:
     """Whether both say the same; as many of the same, where there is a choice."""
-    one, other = told(theirs), told(ours)
+    one, other = summarize(theirs), summarize(ours)
     if one == other:
         return True
     asked = packet.lower()

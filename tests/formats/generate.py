@@ -63,13 +63,13 @@ def handshakes() -> Iterator[dict]:
         opening, accepting = peer.open(), peer.accept()
         challenge = accepting.answer(opening.hello)
         proof = opening.answer(challenge)
-        said = {"hello": opening.hello, "challenge": challenge, "proof": proof}
-        said["welcome"] = accepting.answer(proof)
+        messages = {"hello": opening.hello, "challenge": challenge, "proof": proof}
+        messages["welcome"] = accepting.answer(proof)
         yield {
             "purpose": purpose,
             "preface": rpc_codec.PREFACE.hex() if purpose == RPC else "",
             "versions": list(versions),
-            **{name: encode_control(control).hex() for name, control in said.items()},
+            **{name: encode_control(control).hex() for name, control in messages.items()},
         }
 
 

@@ -49,7 +49,7 @@ class ScriptedAgent:
     def __init__(self) -> None:
         self.index = 10
         self.answers: dict[str, tuple[int, Any]] = {}
-        self.told: list[tuple[str, bytes]] = []
+        self.writes: list[tuple[str, bytes]] = []
         self.asked: list[tuple[str, dict[str, str]]] = []
         self.away = False
         self.waiting = 0
@@ -72,7 +72,7 @@ class ScriptedAgent:
     async def request(self, method, path, query, *, body=b"", timeout):
         self.asked.append((f"{method} {path}", dict(query)))
         if body:
-            self.told.append((f"{method} {path}", body))
+            self.writes.append((f"{method} {path}", body))
         since = query.get("index", "0") if "hash" not in query else query["hash"]
         async with asyncio.timeout(60 if "wait" in query else None) as limit:
             while True:

@@ -21,8 +21,8 @@ class Calling:
         self.callers = {}
         news = upstream(*endpoints, protocol="http", **changes)
         leaf = authority().leaf(uri("web"))
-        told = snapshot(leaf, service="web", public=None, upstreams=(news,))
-        self.world = World(told, together=together)
+        changed = snapshot(leaf, service="web", public=None, upstreams=(news,))
+        self.world = World(changed, together=together)
         for one in endpoints if present is None else present:
             self.callers[one] = self.world.sidecar(one, authority().leaf(uri("cache")))
 

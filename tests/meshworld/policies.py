@@ -53,7 +53,7 @@ class Call:
 
 
 def a_permission(rng: Random) -> Permission:
-    said = rng.choice(
+    fields = rng.choice(
         [
             {"path_exact": rng.choice(PATHS)},
             {"path_prefix": rng.choice(PATHS)},
@@ -61,14 +61,14 @@ def a_permission(rng: Random) -> Permission:
             {},
         ]
     )
-    if rng.random() < (0.3 if said else 0.7):
-        said["header"] = tuple(
+    if rng.random() < (0.3 if fields else 0.7):
+        fields["header"] = tuple(
             HeaderPermission(name=name, invert=rng.random() < 0.25, **rng.choice(FIELD_TESTS))
             for name in rng.sample([*FIELDS, "X-User"], rng.choice([1, 1, 2]))
         )
-    if not said or rng.random() < 0.3:
-        said["methods"] = tuple(rng.sample(METHODS, rng.randint(1, 2)))
-    return Permission(action=rng.choice(["allow", "deny"]), http=HTTPPermission(**said))
+    if not fields or rng.random() < 0.3:
+        fields["methods"] = tuple(rng.sample(METHODS, rng.randint(1, 2)))
+    return Permission(action=rng.choice(["allow", "deny"]), http=HTTPPermission(**fields))
 
 
 def a_policy(rng: Random) -> Policy:
@@ -77,10 +77,10 @@ def a_policy(rng: Random) -> Policy:
     for _ in range(rng.randint(0, 9)):
         source, destination = rng.choice([*NAMES, "*"]), rng.choice(["db", "db", "*"])
         if destination == "db" and rng.random() < 0.7:
-            said = {"permissions": tuple(a_permission(rng) for _ in range(rng.randint(1, 8)))}
+            fields = {"permissions": tuple(a_permission(rng) for _ in range(rng.randint(1, 8)))}
         else:
-            said = {"action": rng.choice(["allow", "deny"])}
-        rules[source, destination] = Rule(source=source, destination=destination, **said)
+            fields = {"action": rng.choice(["allow", "deny"])}
+        rules[source, destination] = Rule(source=source, destination=destination, **fields)
     found = list(rules.values())
     rng.shuffle(found)
     return Policy(rules=tuple(found), default_allow=rng.random() < 0.5)

@@ -95,7 +95,7 @@ class World:
         """The application's end of each connection to it."""
         self.io.outside[APP] = self.applications.append
         self.heard: list[Configured] = []
-        self.told: list[AccessEntry] = []
+        self.access_entries: list[AccessEntry] = []
         self.counted: list[StatsReport] = []
         self.noted: list[FlowReport] = []
         self.faulted: list[FaultReport] = []
@@ -121,7 +121,7 @@ class World:
             if isinstance(message, Configured):
                 self.heard.append(message)
             elif isinstance(message, AccessEntry):
-                self.told.append(message)
+                self.access_entries.append(message)
             elif isinstance(message, FlowReport):
                 self.noted += [message] if message.flows else []
             elif isinstance(message, EndpointResult):

@@ -102,9 +102,9 @@ def play(story, **settings):
     """Run ``story`` with a world and its member 1."""
     with World(seed=1) as world:
 
-        async def told():
+        async def scenario():
             me, transport = await member(world, 1, {}, **settings)
             me.transport = transport
             await story(world, me)
 
-        world.run(told())
+        world.run(scenario())

@@ -18,7 +18,7 @@ async def leave_behind(cluster, world):
 
 
 def test_a_follower_far_behind_is_sent_a_snapshot():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         await leave_behind(cluster, world)
         assert cluster.leader().snapshot_index > 100
         node = await cluster.start("n3")
@@ -27,11 +27,11 @@ def test_a_follower_far_behind_is_sent_a_snapshot():
         assert cluster.ledgers["n3"].restored == 1
         assert node.snapshot_index > 100
 
-    story(7, tell, snapshot_threshold=50, trailing_logs=10)
+    story(7, scenario, snapshot_threshold=50, trailing_logs=10)
 
 
 def test_a_snapshot_that_found_no_space_is_fetched_as_soon_as_there_is():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         await leave_behind(cluster, world)
         disk = world.host("n3").disk
         disk.fill(free=500)
@@ -43,14 +43,14 @@ def test_a_snapshot_that_found_no_space_is_fetched_as_soon_as_there_is():
         cluster.check()
         assert cluster.ledgers["n3"].restored == 1
 
-    story(7, tell, snapshot_threshold=50, trailing_logs=10)
+    story(7, scenario, snapshot_threshold=50, trailing_logs=10)
 
 
 @pytest.mark.parametrize("loss", ["crash", "partition"])
 def test_a_new_leaders_snapshot_is_fetched_at_once_while_the_old_ones_is_under_way(loss):
     """Nothing is written before that: who fetches is needed for a majority."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         await leave_behind(cluster, world)
         old = next(name for name, node in cluster.nodes.items() if node is cluster.leader())
         lost, begun = cluster.nodes[old].node_id, asyncio.Event()
@@ -75,7 +75,7 @@ def test_a_new_leaders_snapshot_is_fetched_at_once_while_the_old_ones_is_under_w
         await cluster.settle()
         cluster.check()
 
-    story(7, tell, snapshot_threshold=50, trailing_logs=10)
+    story(7, scenario, snapshot_threshold=50, trailing_logs=10)
 
 
 @pytest.mark.parametrize(("snapshot_bytes", "waits"), [(2**20, True), (6_000, False)])
@@ -87,7 +87,7 @@ def test_a_leader_takes_no_snapshot_while_one_is_fetched_unless_its_log_is_full(
             await asyncio.sleep(8.0)
             await super().fetch_snapshot(*arguments)
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         await leave_behind(cluster, world)
         await cluster.start("n3", transport=Slow)
         await asyncio.sleep(2.0)
@@ -102,11 +102,11 @@ def test_a_leader_takes_no_snapshot_while_one_is_fetched_unless_its_log_is_full(
         cluster.check()
         assert leader.snapshot_index > offered
 
-    story(7, tell, snapshot_threshold=50, trailing_logs=10, snapshot_bytes=snapshot_bytes)
+    story(7, scenario, snapshot_threshold=50, trailing_logs=10, snapshot_bytes=snapshot_bytes)
 
 
 def test_the_log_is_retained_for_a_live_lagging_follower():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         leader = cluster.leader()
         name = next(name for name, node in cluster.nodes.items() if node is not leader)
         for number in range(230):  # the log is full while it is away: that waits for nobody
@@ -121,4 +121,4 @@ def test_the_log_is_retained_for_a_live_lagging_follower():
         assert match < leader.snapshot_index - 50
         assert all(ledger.restored == 0 for ledger in cluster.ledgers.values())
 
-    story(9, tell, snapshot_bytes=12_000, trailing_logs=0)
+    story(9, scenario, snapshot_bytes=12_000, trailing_logs=0)

@@ -22,7 +22,7 @@ from .rogue_peers import Ring
 
 
 def test_three_members_form_a_cluster_and_agree():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         for number in range(20):
             await cluster.write(b"%d" % number)
         await cluster.settle()
@@ -37,11 +37,11 @@ def test_three_members_form_a_cluster_and_agree():
             followers[0].propose(b"x")
         assert refusal.value.leader == leader.node_id
 
-    story(1, tell)
+    story(1, scenario)
 
 
 def test_another_leads_when_the_leader_crashes_and_it_comes_back():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         await cluster.write(b"before")
         world.crash("n1")
         del cluster.nodes["n1"]
@@ -56,11 +56,11 @@ def test_another_leads_when_the_leader_crashes_and_it_comes_back():
         cluster.check()
         assert cluster.leader() is leader  # the one that returns disturbs nobody
 
-    story(2, tell)
+    story(2, scenario)
 
 
 def test_a_cluster_is_upgraded_one_member_after_the_other():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         await cluster.write(b"everybody speaks 1")
         steps = (
             ("n2", Versions(1, 2)),
@@ -80,11 +80,11 @@ def test_a_cluster_is_upgraded_one_member_after_the_other():
         await cluster.settle()
         cluster.check()
 
-    story(4, tell)
+    story(4, scenario)
 
 
 def test_a_pool_may_change_its_key_while_members_reconnect():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         old, new = b"o" * 32, b"n" * 32
         rings = ((), (old,), (old, new), (new, old), (new,))
         for number, keys in enumerate(rings):
@@ -102,11 +102,11 @@ def test_a_pool_may_change_its_key_while_members_reconnect():
         await cluster.settle()
         cluster.check()
 
-    story(5, tell)
+    story(5, scenario)
 
 
 def test_a_leader_that_is_cut_off_loses_its_lease_before_another_leads():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         old = cluster.leader()
         assert await old.read_index() == old.applied_index
         assert old.has_lease()
@@ -128,7 +128,7 @@ def test_a_leader_that_is_cut_off_loses_its_lease_before_another_leads():
         await cluster.settle()
         cluster.check()
 
-    story(3, tell)
+    story(3, scenario)
 
 
 async def at_once(condition):
@@ -143,7 +143,7 @@ async def at_once(condition):
 def test_a_lease_begins_when_it_was_asked_for_also_by_the_end_of_a_write():
     """A leader's own disk commits its first entry, which lets a read ask whether it still leads."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         new, host = cluster.nodes["n2"], world.host("n2")
         host.disk.delay = (0.1, 0.1)
         world.host("n3").disk.delay = (0.3, 0.3)
@@ -161,11 +161,11 @@ def test_a_lease_begins_when_it_was_asked_for_also_by_the_end_of_a_write():
         await asyncio.sleep(end - world.now)
         assert not new.has_lease()
 
-    story(3, tell, heartbeat_ticks=6)
+    story(3, scenario, heartbeat_ticks=6)
 
 
 def test_a_follower_reads_what_was_acknowledged_before():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         leader = cluster.leader()
         follower = next(node for node in cluster.nodes.values() if node is not leader)
         index = await leader.propose(b"x")
@@ -174,22 +174,22 @@ def test_a_follower_reads_what_was_acknowledged_before():
         reads = await asyncio.gather(*[follower.read_index() for _ in range(50)])
         assert min(reads) >= index
 
-    story(4, tell)
+    story(4, scenario)
 
 
 def test_a_read_without_a_quorum_fails_in_time():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         world.partition(["n1"], ["n2"], ["n3"])
         began = world.now
         with pytest.raises(NotLeader):
             await cluster.nodes["n1"].read_index()
         assert world.now - began < 7.0
 
-    story(5, tell)
+    story(5, scenario)
 
 
 def test_leadership_is_handed_over_on_request():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         old, new = cluster.nodes["n1"], cluster.nodes["n2"]
         await old.read_index()
         assert old.has_lease()
@@ -201,13 +201,13 @@ def test_leadership_is_handed_over_on_request():
         await cluster.settle()
         cluster.check()
 
-    story(6, tell)
+    story(6, scenario)
 
 
 def test_a_leader_whose_disk_is_slow_does_not_read_less_than_its_followers():
     """Two followers commit without it; who has read there may read here next."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         leader, follower = cluster.leader(), cluster.nodes["n2"]
         await leader.read_index()
         world.host("n1").disk.delay = (0.5, 0.5)
@@ -221,11 +221,11 @@ def test_a_leader_whose_disk_is_slow_does_not_read_less_than_its_followers():
         assert leader.has_lease()
         await write
 
-    story(17, tell)
+    story(17, scenario)
 
 
 def test_a_follower_whose_disk_hangs_applies_what_it_has():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         leader, follower = cluster.leader(), cluster.nodes["n2"]
         world.host("n2").disk.delay = (0.0001, 0.0001)
         world.host("n3").disk.delay = (0.1, 0.1)
@@ -236,11 +236,11 @@ def test_a_follower_whose_disk_hangs_applies_what_it_has():
         assert cluster.ledgers["n2"].commands[-1][1] == b"x"
         assert follower.applied_index == leader.applied_index - 1
 
-    story(17, tell)
+    story(17, scenario)
 
 
 def test_a_leader_whose_disk_is_full_has_another_lead_and_is_back_when_there_is_space():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         old, disk = cluster.leader(), world.host("n1").disk
         disk.fill()
         with pytest.raises(OutcomeUnknown, match="no space"):
@@ -256,11 +256,11 @@ def test_a_leader_whose_disk_is_full_has_another_lead_and_is_back_when_there_is_
         await cluster.settle()
         cluster.check()
 
-    story(19, tell)
+    story(19, scenario)
 
 
 def test_a_change_does_not_wait_for_space_where_another_leads():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         old = cluster.leader()
         world.host("n1").disk.fill()
         with pytest.raises(OutcomeUnknown):
@@ -269,11 +269,11 @@ def test_a_change_does_not_wait_for_space_where_another_leads():
         with pytest.raises(NotLeader):
             await asyncio.wait_for(old.propose_change(removal), 5.0)
 
-    story(19, tell)
+    story(19, scenario)
 
 
 def test_disks_that_are_all_full_stop_writes_until_there_is_space():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         await cluster.write(b"x")
         disks = [world.host(name).disk for name in cluster.nodes]
         for disk in disks:
@@ -287,7 +287,7 @@ def test_disks_that_are_all_full_stop_writes_until_there_is_space():
         await cluster.settle()
         cluster.check()
 
-    story(23, tell)
+    story(23, scenario)
 
 
 def test_read_contexts_differ_across_restarts():
@@ -299,14 +299,14 @@ def test_read_contexts_differ_across_restarts():
             asked.extend(each.context for each in messages if isinstance(each, ReadIndex))
             super().send(messages)
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         for _ in range(3):
             world.crash("n2")
             node = await cluster.start("n2", transport=Listening)
             await node.read_index()
         assert len(asked) == len(set(asked)) >= 3
 
-    story(18, tell)
+    story(18, scenario)
 
 
 async def one_lease_at_most(cluster, seconds):
@@ -321,7 +321,7 @@ async def one_lease_at_most(cluster, seconds):
 def test_an_aborted_transfer_may_still_complete():
     """Its last message overrules the voters' half of the lease, however late it arrives."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         old, new = cluster.nodes["n1"], cluster.nodes["n2"]
         world.pause("n2")
         old.transfer(new.node_id)
@@ -337,13 +337,13 @@ def test_an_aborted_transfer_may_still_complete():
         assert not old.is_leader
         assert new.has_lease()
 
-    story(15, tell)
+    story(15, scenario)
 
 
 def test_a_leader_that_removes_itself_has_no_lease_when_it_hands_over():
     """The transfer's target overrides the lease, and does not notify it: it is no member."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         old = cluster.leader()
         await old.read_index()
         assert old.has_lease()
@@ -355,14 +355,14 @@ def test_a_leader_that_removes_itself_has_no_lease_when_it_hands_over():
         await one_lease_at_most(cluster, 3.0)
         assert cluster.leader() is not old
 
-    story(16, tell)
+    story(16, scenario)
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_handed_over_cluster_takes_writes_within_a_few_round_trips(seed):
     """Followers that never spoke to each other have no stream: the first append waits for one."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         world.crash("n2")  # and so end its streams
         new = await cluster.start("n2")
         await cluster.write(b"x")
@@ -376,11 +376,11 @@ def test_a_handed_over_cluster_takes_writes_within_a_few_round_trips(seed):
         assert world.now - began < 0.1  # and a heartbeat would take 0.15
         await closing
 
-    story(seed, tell)
+    story(seed, scenario)
 
 
 def test_handing_over_loses_no_outcome_and_refuses_what_the_next_leader_takes():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         old, new = cluster.nodes["n1"], cluster.nodes["n3"]
         before = [old.propose(b"before %d" % number) for number in range(50)]
         handing = asyncio.ensure_future(old.hand_over(new.node_id))
@@ -394,21 +394,21 @@ def test_handing_over_loses_no_outcome_and_refuses_what_the_next_leader_takes():
         await cluster.led(without=["n1", "n2"])
         assert new.is_leader
 
-    story(6, tell)
+    story(6, scenario)
 
 
 def test_a_transfer_succeeds_right_after_a_quorum_check():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         leader = cluster.nodes["n1"]
         await asyncio.sleep(2)
         assert leader._driver.core.leadership.quorum_is_active()  # as each election timeout does
         assert await leader.hand_over()
 
-    story(7, tell)
+    story(7, scenario)
 
 
 def test_the_leader_stays_when_a_transfer_fails():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         leader = cluster.nodes["n1"]
         with pytest.raises(ChangeRefused):
             await leader.hand_over(12345)
@@ -417,11 +417,11 @@ def test_the_leader_stays_when_a_transfer_fails():
         await cluster.write(b"still here")
         assert leader.is_leader
 
-    story(7, tell)
+    story(7, scenario)
 
 
 def test_no_read_waits_long_for_leadership_that_is_handed_over():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         longest = 0.0
 
         async def read(node):
@@ -439,11 +439,11 @@ def test_no_read_waits_long_for_leadership_that_is_handed_over():
         assert await handing
         assert longest < 0.2
 
-    story(8, tell)
+    story(8, scenario)
 
 
 def test_a_leader_that_is_stopped_hands_over_first():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         old = cluster.nodes.pop("n1")
         cluster.ledgers.pop("n1")
         began = world.now
@@ -455,7 +455,7 @@ def test_a_leader_that_is_stopped_hands_over_first():
         await cluster.settle()
         cluster.check()
 
-    story(10, tell)
+    story(10, scenario)
 
 
 def test_servers_that_know_each_other_begin_a_cluster_together():
@@ -483,7 +483,7 @@ def test_servers_that_know_each_other_begin_a_cluster_together():
 
 
 def test_a_removed_member_stops_disturbing():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         removed = cluster.nodes.pop("n3")
         cluster.ledgers.pop("n3")
         await cluster.change(ChangeKind.REMOVE, removed.node_id)
@@ -494,11 +494,11 @@ def test_a_removed_member_stops_disturbing():
         await cluster.settle()
         cluster.check()
 
-    story(8, tell)
+    story(8, scenario)
 
 
 def test_a_leader_that_removes_itself_steps_down():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         old = cluster.leader()
         await cluster.change(ChangeKind.REMOVE, old.node_id)
         new = await cluster.led(without=["n1"])
@@ -507,7 +507,7 @@ def test_a_leader_that_removes_itself_steps_down():
         assert old.role == "follower"
         assert len(new.configuration.voters) == 2
 
-    story(9, tell)
+    story(9, scenario)
 
 
 async def storm(cluster, world):
@@ -563,7 +563,7 @@ def test_nothing_acknowledged_is_lost_in_a_storm(seed):
 
 
 def test_a_member_whose_disk_fails_ends_and_the_others_go_on():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         old = cluster.nodes.pop("n1")
         cluster.ledgers.pop("n1")
         world.host("n1").disk.failure = OSError(5, "input/output error")
@@ -575,11 +575,11 @@ def test_a_member_whose_disk_fails_ends_and_the_others_go_on():
         cluster.check()
         await old.close()
 
-    story(13, tell)
+    story(13, scenario)
 
 
 def test_a_slow_disk_delays_writes_but_not_heartbeats():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         leader = cluster.leader()
         world.host("n1").disk.delay = (3.0, 3.0)
         world.host("n2").disk.delay = (3.0, 3.0)
@@ -588,7 +588,7 @@ def test_a_slow_disk_delays_writes_but_not_heartbeats():
         assert world.now - began > 2.9
         assert cluster.leader() is leader
 
-    story(14, tell)
+    story(14, scenario)
 
 
 @pytest.mark.slow

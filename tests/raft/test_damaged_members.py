@@ -36,7 +36,7 @@ async def assert_repaired(cluster):
 @pytest.mark.parametrize("threshold", [10, 10_000], ids=["by snapshot", "by log"])
 @pytest.mark.parametrize("is_emptied", [False, True])
 def test_the_leader_repairs_a_follower_without_an_election(is_emptied, threshold):
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         older = storage_of(cluster, "n2").image()
         await write(cluster, 60)
         await cluster.settle()
@@ -50,14 +50,14 @@ def test_the_leader_repairs_a_follower_without_an_election(is_emptied, threshold
         await cluster.start("n2")
         await write(cluster, 1)  # needs its vote, also after one more restart
 
-    story(1, tell, snapshot_threshold=threshold, trailing_logs=0)
+    story(1, scenario, snapshot_threshold=threshold, trailing_logs=0)
 
 
 @pytest.mark.parametrize("damaged", ["n1", "n2"], ids=["leader", "follower"])
 def test_a_damaged_member_does_not_elect_one_that_missed_the_writes(damaged):
     intact = "n2" if damaged == "n1" else "n1"
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         older = storage_of(cluster, damaged).image()
         stop(cluster, "n3")
         await write(cluster)
@@ -73,11 +73,11 @@ def test_a_damaged_member_does_not_elect_one_that_missed_the_writes(damaged):
         await cluster.start(intact)
         await assert_repaired(cluster)
 
-    story(2, tell)
+    story(2, scenario)
 
 
 def test_a_damaged_member_of_three_does_not_vote():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         await write(cluster)
         stop(cluster, "n1", "n2", "n3")
         storage_of(cluster, "n2").roll_back()
@@ -86,11 +86,11 @@ def test_a_damaged_member_of_three_does_not_vote():
         await asyncio.sleep(10.0)
         assert cluster.leader() is None
 
-    story(3, tell)
+    story(3, scenario)
 
 
 def test_of_two_voters_the_damaged_one_elects_the_one_that_has_everything():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         await write(cluster)
         stop(cluster, "n1", "n2")
         storage_of(cluster, "n2").roll_back()
@@ -98,11 +98,11 @@ def test_of_two_voters_the_damaged_one_elects_the_one_that_has_everything():
         await cluster.start("n2")
         await assert_repaired(cluster)
 
-    story(4, tell, members=2)
+    story(4, scenario, members=2)
 
 
 def test_two_damaged_voters_of_two_elect_no_leader():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         older = {name: storage_of(cluster, name).image() for name in cluster.nodes}
         await write(cluster)
         stop(cluster, *older)
@@ -112,11 +112,11 @@ def test_two_damaged_voters_of_two_elect_no_leader():
         await asyncio.sleep(10.0)
         assert cluster.leader() is None
 
-    story(5, tell, members=2)
+    story(5, scenario, members=2)
 
 
 def test_a_single_member_refuses_to_start():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         older = storage_of(cluster, "n1").image()
         await write(cluster)
         stop(cluster, "n1")
@@ -124,7 +124,7 @@ def test_a_single_member_refuses_to_start():
         with pytest.raises(CorruptStorage, match="was acknowledged"):
             await cluster.start("n1")
 
-    story(6, tell, members=1)
+    story(6, scenario, members=1)
 
 
 def test_the_leader_shows_a_follower_that_its_whole_disk_is_an_older_copy():
@@ -137,7 +137,7 @@ def test_the_leader_shows_a_follower_that_its_whole_disk_is_an_older_copy():
             if not WithoutEntries.is_held:
                 super().send(messages)
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         storage = storage_of(cluster, "n2")
         older = storage.image()
         await write(cluster)
@@ -152,7 +152,7 @@ def test_the_leader_shows_a_follower_that_its_whole_disk_is_an_older_copy():
         WithoutEntries.is_held = False
         await assert_repaired(cluster)
 
-    story(7, tell)
+    story(7, scenario)
 
 
 def test_a_leader_replaces_a_snapshot_file_that_was_damaged_while_it_ran(tmp_path, monkeypatch):
@@ -165,7 +165,7 @@ def test_a_leader_replaces_a_snapshot_file_that_was_damaged_while_it_ran(tmp_pat
     initialize = Node.__init__
     monkeypatch.setattr(Node, "__init__", on_disk)
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         stop(cluster, "n3")
         disks["10.0.0.3:8300"].close()
         await asyncio.sleep(5.0)
@@ -179,4 +179,4 @@ def test_a_leader_replaces_a_snapshot_file_that_was_damaged_while_it_ran(tmp_pat
         for storage in disks.values():
             storage.close()
 
-    story(8, tell, snapshot_threshold=10, trailing_logs=0)
+    story(8, scenario, snapshot_threshold=10, trailing_logs=0)

@@ -40,29 +40,29 @@ async def elects(cluster, *, seconds):
 def test_a_disk_that_is_slower_than_the_election_timeout_lets_members_elect(sync, seed):
     """One timeout, and three writes one after the other: two votes, and the first entry."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         for host in world.hosts.values():
             host.disk.delay = (sync, sync)
         crash_leader(cluster)
         await elects(cluster, seconds=2 * 0.6 + 6 * sync)
 
-    story(seed, tell, **QUICK)
+    story(seed, scenario, **QUICK)
 
 
 def test_disks_that_stall_now_and_then_do_not_keep_members_from_electing():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         for host in world.hosts.values():
             host.disk.delay = (0.01, 1.5)
         crash_leader(cluster)
         await elects(cluster, seconds=10.0)
 
-    story(4, tell, **QUICK)
+    story(4, scenario, **QUICK)
 
 
 def test_a_leader_whose_disk_hangs_has_another_lead():
     """Its heartbeats go on, so that nobody else would."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         leader = await cluster.led()
         name = next(name for name, node in cluster.nodes.items() if node is leader)
         world.host(name).disk.delay = (600.0, 600.0)
@@ -71,13 +71,13 @@ def test_a_leader_whose_disk_hangs_has_another_lead():
         assert await cluster.led() is not leader
         assert world.now - began < 2 * STALLED_WRITE
 
-    story(5, tell, **QUICK)
+    story(5, scenario, **QUICK)
 
 
 def test_a_member_votes_for_a_voter_whose_promotion_it_missed():
     """In its eyes there are two voters, and one of them has crashed."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         node = await cluster.start("n3")
         address = f"{world.host('n3').address}:{PORT}"
         await cluster.change(ChangeKind.ADD_LEARNER, node.node_id, address)
@@ -91,13 +91,13 @@ def test_a_member_votes_for_a_voter_whose_promotion_it_missed():
         await elects(cluster, seconds=3.0)
         assert node.is_leader
 
-    story(5, tell, members=2, **QUICK)
+    story(5, scenario, members=2, **QUICK)
 
 
 def test_a_long_absent_member_is_reached_in_time_for_the_next_election():
     """The other follower has long given up on it, and asks it for a vote all the same."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         for _ in range(4):
             name = crash_leader(cluster)
             await cluster.led()
@@ -110,14 +110,14 @@ def test_a_long_absent_member_is_reached_in_time_for_the_next_election():
                 await cluster.start(absent)
             await cluster.settle()
 
-    story(6, tell, **QUICK)
+    story(6, scenario, **QUICK)
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_member_that_is_catching_up_helps_elect_the_next_leader(seed):
     """It has asked for a snapshot that nobody will send it any more."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         for round_ in range(4):
             name = crash_leader(cluster)
             await cluster.led()
@@ -131,13 +131,13 @@ def test_a_member_that_is_catching_up_helps_elect_the_next_leader(seed):
             await cluster.start(fallen)
             await cluster.settle()
 
-    story(seed, tell, **QUICK)
+    story(seed, scenario, **QUICK)
 
 
 def test_streams_of_a_member_that_lost_its_power_are_not_taken_for_good():
     """Nothing said that they ended; it is there again, on the same port."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         await cluster.write(b"x")
         world.partition(["n2"])
         await asyncio.sleep(0.1)
@@ -149,14 +149,14 @@ def test_streams_of_a_member_that_lost_its_power_are_not_taken_for_good():
         crash_leader(cluster)
         await elects(cluster, seconds=5.0)
 
-    story(8, tell, **QUICK)
+    story(8, scenario, **QUICK)
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_quiet_ticks_from_before_a_heartbeat_are_not_counted_after_it(seed):
     """It would vote before the leader's lease is over: at most one tick is counted too many."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         interval = QUICK["tick"]
         followers = [node for node in cluster.nodes.values() if not node.is_leader]
         most = 0.0
@@ -167,4 +167,4 @@ def test_quiet_ticks_from_before_a_heartbeat_are_not_counted_after_it(seed):
                 most = max(most, counted - node.last_contact())
         assert 0.0 < most <= interval
 
-    story(seed, tell, **QUICK)
+    story(seed, scenario, **QUICK)

@@ -72,7 +72,7 @@ class Served:
         return SecureStream(self.context, recorder, server_side=True, failed=self.failures.append)
 
 
-def play(tell, *, server=None, outgoing=None):
+def play(scenario, *, server=None, outgoing=None):
     with World(seed=1) as world:
 
         async def story():
@@ -87,7 +87,7 @@ def play(tell, *, server=None, outgoing=None):
                 await asyncio.sleep(0.1)  # with TLS 1.3 the far end is ready later
                 return near
 
-            await tell(served, connect)
+            await scenario(served, connect)
 
         world.run(story())
 
@@ -96,7 +96,7 @@ OURS = Outgoing(client_context(), "server.dc1.consul")
 
 
 def test_content_arrives_whole_both_ways_and_the_end_is_reported_once():
-    async def tell(served, connect):
+    async def scenario(served, connect):
         transport, near = await connect()
         [far] = served.streams
         content = bytes(range(256)) * 4096  # a megabyte: many records, many pieces
@@ -121,11 +121,11 @@ def test_content_arrives_whole_both_ways_and_the_end_is_reported_once():
         assert near.events.count("lost") == 1
         assert far.received == content + b"more"
 
-    play(tell, outgoing=OURS)
+    play(scenario, outgoing=OURS)
 
 
 def test_without_an_outgoing_side_streams_are_plain():
-    async def tell(served, connect):
+    async def scenario(served, connect):
         transport, near = await connect()
         transport.write(b"plain words")
         await asyncio.sleep(1.0)
@@ -133,33 +133,33 @@ def test_without_an_outgoing_side_streams_are_plain():
         assert isinstance(served.failures[0], ssl.SSLError)
         assert near.lost.is_set()
 
-    play(tell)
+    play(scenario)
 
 
 @pytest.mark.parametrize(
-    ("outgoing", "told"),
+    ("outgoing", "expected"),
     [
         (Outgoing(client_context(), "server.dc2.consul"), "Hostname mismatch"),
         (Outgoing(client_context(ca=trustme.CA()), "server.dc1.consul"), "certificate verify"),
     ],
 )
-def test_a_server_with_the_wrong_identity_is_rejected(outgoing, told):
-    async def tell(served, connect):
-        with pytest.raises(ssl.SSLError, match=told):
+def test_a_server_with_the_wrong_identity_is_rejected(outgoing, expected):
+    async def scenario(served, connect):
+        with pytest.raises(ssl.SSLError, match=expected):
             await connect()
         await asyncio.sleep(1.0)
         assert served.streams[0].received == b""
         [failure] = served.failures
         assert isinstance(failure, ssl.SSLError)  # S2: it received the reason
 
-    play(tell, outgoing=outgoing)
+    play(scenario, outgoing=outgoing)
 
 
 @pytest.mark.parametrize(
     "certificate", [None, trustme.CA().issue_cert("client.dc1.consul")], ids=["none", "foreign"]
 )
 def test_a_client_without_a_certificate_of_ours_gets_nothing(certificate):
-    async def tell(served, connect):
+    async def scenario(served, connect):
         _, near = await connect()  # with TLS 1.3 the client is done before it is verified
         await asyncio.sleep(1.0)
         assert near.lost.is_set()
@@ -168,21 +168,25 @@ def test_a_client_without_a_certificate_of_ours_gets_nothing(certificate):
         assert len(served.failures) == 1
 
     context = client_context(certificate=certificate)
-    play(tell, server=server_context(verify=True), outgoing=Outgoing(context, "server.dc1.consul"))
+    play(
+        scenario,
+        server=server_context(verify=True),
+        outgoing=Outgoing(context, "server.dc1.consul"),
+    )
 
 
 def test_a_client_with_a_certificate_is_known_by_it():
-    async def tell(served, connect):
+    async def scenario(served, connect):
         await connect()
         await asyncio.sleep(1.0)
         seen = served.streams[0].transport.get_extra_info("ssl_object").getpeercert()
         assert ("DNS", "client.dc1.consul") in seen["subjectAltName"]
 
-    play(tell, server=server_context(verify=True), outgoing=OURS)
+    play(scenario, server=server_context(verify=True), outgoing=OURS)
 
 
 def test_a_silent_tls_handshake_times_out():
-    async def tell(served, connect):
+    async def scenario(served, connect):
         host = served.world.host("mute")
         await host.runtime.network.serve_stream(asyncio.Protocol, host.address, PORT)
         client = served.world.host("client").runtime
@@ -192,7 +196,7 @@ def test_a_silent_tls_handshake_times_out():
             await network.connect_stream(Recorder, host.address, PORT, timeout=2.0)
         assert served.world.now - began < 2.1
 
-    play(tell, outgoing=OURS)
+    play(scenario, outgoing=OURS)
 
 
 def test_a_plain_server_is_recognised():
@@ -200,7 +204,7 @@ def test_a_plain_server_is_recognised():
         def connection_made(self, transport):
             transport.write(b"220 hello, this is no TLS\r\n")
 
-    async def tell(served, connect):
+    async def scenario(served, connect):
         host = served.world.host("plain")
         await host.runtime.network.serve_stream(Plain, host.address, PORT)
         client = served.world.host("client").runtime
@@ -208,11 +212,11 @@ def test_a_plain_server_is_recognised():
         with pytest.raises(ssl.SSLError):
             await network.connect_stream(Recorder, host.address, PORT, timeout=2.0)
 
-    play(tell, outgoing=OURS)
+    play(scenario, outgoing=OURS)
 
 
 def test_a_slow_reader_slows_the_writer_and_loses_nothing():
-    async def tell(served, connect):
+    async def scenario(served, connect):
         transport, near = await connect()
         [far] = served.streams
         far.transport.pause_reading()
@@ -227,7 +231,7 @@ def test_a_slow_reader_slows_the_writer_and_loses_nothing():
         assert len(far.received) == 400_000
         assert near.events[-1] == "resume"
 
-    play(tell, outgoing=OURS)
+    play(scenario, outgoing=OURS)
 
 
 def test_a_reader_that_pauses_amid_what_came_gets_the_rest_later():
@@ -236,7 +240,7 @@ def test_a_reader_that_pauses_amid_what_came_gets_the_rest_later():
             super().data_received(data)
             self.transport.pause_reading()
 
-    async def tell(served, connect):
+    async def scenario(served, connect):
         transport, _ = await connect()
         [far] = served.streams
         sips = Sips()
@@ -250,11 +254,11 @@ def test_a_reader_that_pauses_amid_what_came_gets_the_rest_later():
             await asyncio.sleep(0.1)
         assert len(sips.received) == 300_000
 
-    play(tell, outgoing=OURS)
+    play(scenario, outgoing=OURS)
 
 
 def test_noise_after_the_handshake_ends_the_stream():
-    async def tell(served, connect):
+    async def scenario(served, connect):
         transport, near = await connect()
         transport._below.write(b"\x17\x03\x03\x00\x20" + bytes(32))  # a record nobody encrypted
         await asyncio.sleep(1.0)
@@ -263,7 +267,7 @@ def test_noise_after_the_handshake_ends_the_stream():
         assert isinstance(far.error, ssl.SSLError)
         assert near.lost.is_set()
 
-    play(tell, outgoing=OURS)
+    play(scenario, outgoing=OURS)
 
 
 def test_every_stream_begins_with_its_protocol_byte():
@@ -273,7 +277,7 @@ def test_every_stream_begins_with_its_protocol_byte():
         def data_received(self, data):
             sent.append(data)
 
-    async def tell(served, connect):
+    async def scenario(served, connect):
         host = served.world.host("ear")
         await host.runtime.network.serve_stream(Listener, host.address, PORT)
         client = served.world.host("client").runtime
@@ -282,4 +286,4 @@ def test_every_stream_begins_with_its_protocol_byte():
             await network.connect_stream(Recorder, host.address, PORT, timeout=1.0)
         assert sent[0][0] == FIRST_BYTE
 
-    play(tell, outgoing=OURS)
+    play(scenario, outgoing=OURS)

@@ -323,11 +323,11 @@ def test_authorization_precedes_validation_errors(where):
         all_ += 'service_prefix "" { policy = "write" intentions = "write" }'
         await cluster.change(policy(WRITER, all_))
         for request, body, of_reader in WRONG:
-            told = [
+            observed = [
                 (await cluster.request_as(secret, at, *request.split(), body))[0]
                 for secret in (NOBODY, READER, WRITER)
             ]
-            assert told == [403, of_reader, 500], request
+            assert observed == [403, of_reader, 500], request
         nowhere = await cluster.request_as(WRITER, at, "POST", "/v1/connect/intentions", b"{}")
         assert nowhere[0] == 403, "nobody has a right to no destination"
 

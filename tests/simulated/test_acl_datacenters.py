@@ -60,11 +60,11 @@ class Federated(Operated):
         return b"ACL not found" in (await self.request_as(secret, name, "GET", "/v1/kv/a"))[1]
 
 
-def play(tell, *, seed=1, **flags):
+def play(scenario, *, seed=1, **flags):
     async def story(world):
         cluster = Federated(world, 1, **{**BOTH, **flags})
         await cluster.form()
-        await tell(cluster, world)
+        await scenario(cluster, world)
         await cluster.close()
 
     with World(seed=seed) as world:
@@ -73,7 +73,7 @@ def play(tell, *, seed=1, **flags):
 
 @pytest.mark.parametrize(("name", "other"), [("far", "s0"), ("s0", "far"), ("client", "s0")])
 def test_a_token_holds_in_both_wherever_it_is_made(name, other):
-    async def tell(cluster, _):
+    async def scenario(cluster, _):
         if name == "client":
             near = {"server": None, "bootstrap_expect": None, "retry_join": ["far"]}
             await cluster.start(name, datacenter="dc2", **near)
@@ -102,11 +102,11 @@ def test_a_token_holds_in_both_wherever_it_is_made(name, other):
         await eventually(lambda: cluster.is_unknown(secret, name))
         await eventually(lambda: cluster.is_unknown(secret, other))
 
-    play(tell)
+    play(scenario)
 
 
 def test_a_backup_does_not_bring_back_what_the_primary_has_deleted():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         made = await cluster.make("s0", "token", Policies=[{"Name": "global-management"}])
         secret = made["SecretID"]
 
@@ -122,11 +122,11 @@ def test_a_backup_does_not_bring_back_what_the_primary_has_deleted():
         assert restored == (200, b"")
         await eventually(lambda: cluster.is_unknown(secret, "far"), within=10.0)
 
-    play(tell)
+    play(scenario)
 
 
 def test_a_local_token_holds_where_it_was_made():
-    async def tell(cluster, _):
+    async def scenario(cluster, _):
         policies = [{"Name": "global-management"}]
         made = await cluster.make("far", "token", Local=True, Policies=policies)
         await cluster.make("s0", "token", Description="another")
@@ -162,11 +162,11 @@ def test_a_local_token_holds_where_it_was_made():
         path = f"/v1/acl/token/{made['AccessorID']}"
         assert await cluster.request_as(ROOT, "far", "DELETE", path) == (200, b"true")
 
-    play(tell)
+    play(scenario)
 
 
 def test_what_was_copied_is_in_force_while_the_primary_is_out_of_reach():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         def status():
             return cluster.get("far", "/v1/acl/replication")
 
@@ -197,7 +197,7 @@ def test_what_was_copied_is_in_force_while_the_primary_is_out_of_reach():
         made = await cluster.request_as(ROOT, "far", "PUT", "/v1/acl/policy", {"Name": "p"})
         return made[0] == 200
 
-    play(tell)
+    play(scenario)
 
 
 def test_a_missing_replication_token_is_reported():

@@ -7,7 +7,7 @@ import json
 from functools import partial
 
 import pytest
-from support.operated_cluster import told
+from support.operated_cluster import run_on_cluster
 from support.simulated_acl import READER, WRITER, Guarded, accessor, play, policy, token
 from support.simulated_snapshots import unchunked
 
@@ -179,7 +179,7 @@ def test_every_mutating_route_leaves_a_record_without_a_value_or_a_secret():
         cluster.crash("s9")
         await story(cluster, world)
 
-    told(3, with_failed_member, **flags, **tokens)
+    run_on_cluster(3, with_failed_member, **flags, **tokens)
 
 
 def test_denied_writes_are_recorded_at_a_bounded_rate():

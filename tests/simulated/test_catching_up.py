@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from support.operated_cluster import told
+from support.operated_cluster import run_on_cluster
 from support.simulated_acl import READER, WRITER, play
 
 from lictor.raft.config import RaftConfig
@@ -28,7 +28,7 @@ async def far_behind(cluster, world):
 
 @pytest.mark.slow
 def test_reads_and_watches_are_answered_at_once_and_with_what_is_newest():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         name = await far_behind(cluster, world)
         began = world.now
         (entry,) = await cluster.get(name, "/v1/kv/a/2000?consistent")
@@ -42,7 +42,7 @@ def test_reads_and_watches_are_answered_at_once_and_with_what_is_newest():
         assert (await cluster.ask(name, "GET", "/v1/kv/a/2000?stale"))[0] == 404
         assert world.now - began < 0.5
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 @pytest.mark.slow
@@ -63,7 +63,7 @@ def test_a_token_sees_no_more_and_no_less_for_it():
 def test_more_watchers_than_the_leader_takes_wait_here_and_none_stays_with_the_leader(monkeypatch):
     monkeypatch.setattr(connection, "MAX_CALLS", 16)
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         name = await far_behind(cluster, world)
         (entry,) = await cluster.get(name, "/v1/kv/a/2000")
         path = f"/v1/kv/a/2000?raw&index={entry['ModifyIndex']}"
@@ -74,16 +74,16 @@ def test_more_watchers_than_the_leader_takes_wait_here_and_none_stays_with_the_l
         assert await cluster.put(name, "a/2000", b"newer") == (200, b"true")
         assert await watching == [(200, b"newer")] * 20
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 @pytest.mark.slow
 def test_a_watcher_without_news_is_answered_when_its_time_is_up():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         name = await far_behind(cluster, world)
         (entry,) = await cluster.get(name, "/v1/kv/a/2000")
         began, path = world.now, f"/v1/kv/a/2000?raw&index={entry['ModifyIndex']}&wait=1500ms"
         assert await cluster.ask(name, "GET", path) == (200, b"new")
         assert 1.5 <= world.now - began < 1.7
 
-    told(3, tell)
+    run_on_cluster(3, scenario)

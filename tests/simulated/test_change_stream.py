@@ -9,7 +9,7 @@ from contextlib import suppress
 from random import Random
 
 import pytest
-from support.operated_cluster import told
+from support.operated_cluster import run_on_cluster
 from support.polling import eventually
 from support.simulated_acl import READER, WRITER, accessor, play
 from support.simulated_agent import HTTP, Exchange
@@ -93,7 +93,7 @@ def test_a_stream_has_no_gap_and_no_duplicate_through_leader_changes_restarts_an
         assert len(expected) > 10 * FAULTS
         assert len(snapshots) > FAULTS // 10
 
-    told(
+    run_on_cluster(
         3,
         story,
         raft_snapshot_threshold=16,
@@ -138,7 +138,7 @@ def test_a_slow_reader_is_disconnected_and_resumes():
         assert keys == [f"k{number}" for number in range(20)]
         again.transport.abort()
 
-    told(1, story)
+    run_on_cluster(1, story)
 
 
 def test_a_quiet_stream_outlives_eviction_and_one_that_missed_a_change_gets_410():
@@ -157,4 +157,4 @@ def test_a_quiet_stream_outlives_eviction_and_one_that_missed_a_change_gets_410(
         oldest = (await cluster.get("s0", "/v1/lictor/history"))["OldestIndex"]
         assert (status, text.split()[-1]) == (410, b"%d" % oldest)
 
-    told(1, story, **{"history.max_bytes": 20_000})
+    run_on_cluster(1, story, **{"history.max_bytes": 20_000})

@@ -17,7 +17,7 @@ OLD, NEW = (base64.b64encode(each * 32).decode() for each in (b"o", b"n"))
 def test_a_keyring_change_reaches_all_datacenters():
     """Or neither would let the other's calls in, though they still see each other."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         for method, key in (("POST", NEW), ("PUT", NEW), ("DELETE", OLD)):
             body = json.dumps({"Key": key}).encode()
             assert await cluster.ask("s0", method, "/v1/operator/keyring", body) == (200, b"")
@@ -35,7 +35,7 @@ def test_a_keyring_change_reaches_all_datacenters():
             path = f"/v1/kv/from/{name}?dc={there}"
             assert await cluster.ask(name, "PUT", path, b"1") == (200, b"true")
 
-    play(tell, encrypt=OLD)
+    play(scenario, encrypt=OLD)
 
 
 def test_servers_of_another_datacenter_need_its_certificates(tmp_path):
@@ -54,16 +54,16 @@ def test_servers_of_another_datacenter_need_its_certificates(tmp_path):
     here, there = certificate("dc1"), certificate("dc2")
     secured = {"ca_file": str(ca), "verify_incoming": True, "verify_server_hostname": True}
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         for name, other in (("s0", "dc2"), ("far", "dc1")):
             path = f"/v1/kv/from/{name}?dc={other}"
             assert await cluster.ask(name, "PUT", path, b"1") == (200, b"true")
 
-    play(tell, here=here, there=there, files=list(tmp_path.iterdir()), **secured)
+    play(scenario, here=here, there=there, files=list(tmp_path.iterdir()), **secured)
 
 
 def test_an_unreachable_datacenter_is_named_in_the_keyring_error():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         cluster.crash("far")
 
         async def named():
@@ -73,11 +73,11 @@ def test_an_unreachable_datacenter_is_named_in_the_keyring_error():
         await eventually(named)
         assert len(await cluster.get("s0", "/v1/operator/keyring?local-only=1")) == 1
 
-    play(tell, encrypt=OLD)
+    play(scenario, encrypt=OLD)
 
 
 def test_a_partitioned_datacenter_is_not_served_from_the_cache():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         transport, exchange = await cluster.client("s0").network.connect_stream(
             Exchange, world.host("s0").address, HTTP, timeout=5.0
         )
@@ -98,11 +98,11 @@ def test_a_partitioned_datacenter_is_not_served_from_the_cache():
         world.heal()
         transport.abort()
 
-    play(tell)
+    play(scenario)
 
 
 def test_what_can_be_read_here_can_be_read_in_another_datacenter():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         entry = {"Kind": "service-defaults", "Name": "web", "Protocol": "http"}
         body = json.dumps(entry).encode()
         assert await cluster.ask("far", "PUT", "/v1/config", body) == (200, b"true")
@@ -120,13 +120,13 @@ def test_what_can_be_read_here_can_be_read_in_another_datacenter():
         assert await cluster.ask("s0", "PUT", "/v1/config?dc=dc2", body) == (200, b"true")
         assert (await cluster.get("s0", "/v1/config/service-defaults/web"))["Name"] == "web"
 
-    play(tell, **{"connect.enabled": True})
+    play(scenario, **{"connect.enabled": True})
 
 
 def test_a_repeated_request_for_a_departed_datacenter_fails_at_once():
     """A query fails over to the next one then, and nobody waits for that at every execution."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         service = {"Service": "web", "Failover": {"Datacenters": ["dc2"]}}
         body = json.dumps({"Name": "web", "Service": service}).encode()
         assert (await cluster.ask("s0", "POST", "/v1/query", body))[0] == 200
@@ -141,11 +141,11 @@ def test_a_repeated_request_for_a_departed_datacenter_fails_at_once():
         cluster.crash("far")
         assert [await execute() < 1.0 for _ in range(3)] == [True] * 3
 
-    play(tell)
+    play(scenario)
 
 
 def test_force_leave_removes_a_failed_server_of_another_datacenter():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         async def statuses():
             return [each["Status"] for each in await cluster.get("s0", "/v1/agent/members?wan=1")]
 
@@ -158,4 +158,4 @@ def test_force_leave_removes_a_failed_server_of_another_datacenter():
             assert (await cluster.ask("s0", "PUT", f"/v1/agent/force-leave/{rest}"))[0] == status
         assert await statuses() == [1, 3]
 
-    play(tell)
+    play(scenario)

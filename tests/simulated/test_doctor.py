@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 import trustme
-from support.operated_cluster import told
+from support.operated_cluster import run_on_cluster
 from support.polling import eventually
 from support.simulated_acl import READER, WRITER, play
 
@@ -113,7 +113,7 @@ def test_faults_of_services_and_proxies():
         await report(cluster, Stopped=True)
         await finds(cluster)
 
-    told(1, story, **SAFE)
+    run_on_cluster(1, story, **SAFE)
 
 
 def test_faults_of_servers():
@@ -142,7 +142,7 @@ def test_faults_of_servers():
         cluster.crash(await cluster.follower())
         await finds(cluster, "raft-no-leader", at=leader)
 
-    told(3, story, **SAFE, **{"autopilot.max_trailing_logs": 10})
+    run_on_cluster(3, story, **SAFE, **{"autopilot.max_trailing_logs": 10})
 
 
 @pytest.mark.parametrize(("size", "code"), [(2, "raft-quorum-margin"), (4, "raft-even-voters")])
@@ -150,7 +150,7 @@ def test_an_even_number_of_voters(size, code):
     async def story(cluster, world):
         assert (await finds(cluster, code))[0]["Severity"] == "warning"
 
-    told(size, story, **SAFE)
+    run_on_cluster(size, story, **SAFE)
 
 
 def test_faults_of_client_agents():
@@ -160,7 +160,7 @@ def test_faults_of_client_agents():
         cluster.crash("old")
         assert (await finds(cluster, "member-failed"))[0]["Subject"] == "old"
 
-    told(1, story, **SAFE)
+    run_on_cluster(1, story, **SAFE)
 
 
 def test_a_server_of_an_older_format_is_version_skew(monkeypatch):
@@ -170,7 +170,7 @@ def test_a_server_of_an_older_format_is_version_skew(monkeypatch):
         await cluster.start("s2")
         assert (await finds(cluster, "version-skew"))[0]["Subject"] == "s2"
 
-    told(3, story, **SAFE)
+    run_on_cluster(3, story, **SAFE)
 
 
 @pytest.mark.parametrize(
@@ -195,7 +195,7 @@ def test_a_servers_configuration_is_diagnosed_through_a_client_agent(flags, code
         await cluster.start("c", **CLIENT)
         assert await finds(cluster, *codes, at="c")
 
-    told(1, story, **SAFE | flags)
+    run_on_cluster(1, story, **SAFE | flags)
 
 
 @pytest.mark.parametrize(("days", "severity"), [(5, "warning"), (-1, "error")])
@@ -212,7 +212,7 @@ def test_an_agent_certificate_near_its_end(tmp_path, days, severity):
         (found,) = await finds(cluster, "agent-certificate-expiring", at="c")
         assert found["Severity"] == severity
 
-    told(1, story, **SAFE)
+    run_on_cluster(1, story, **SAFE)
 
 
 def test_every_code_has_a_planted_fault():

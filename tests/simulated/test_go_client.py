@@ -27,9 +27,9 @@ READ_ONLY = "00000000-0000-0000-0000-000000000002"
 
 
 async def refused(user, method, path, body=b"", **how):
-    status, said = await user.send(method, path, body, **how)
-    assert status >= 400, said
-    return status, said.decode()
+    status, text = await user.send(method, path, body, **how)
+    assert status >= 400, text
+    return status, text.decode()
 
 
 def test_checks_are_written_with_all_their_fields():
@@ -84,10 +84,10 @@ def test_named_ports_and_proxy_settings_are_read_back():
         listening = (await user.get("/agent/checks"))["service:oven-sidecar-proxy:1"]
         assert listening["Interval"] == "10s"
         for wrong in ([PORTS[1]], [PORTS[0], {**PORTS[1], "Name": "API"}], [{"Default": True}]):
-            status, said = await refused(
+            status, text = await refused(
                 user, "PUT", "/agent/service/register", {"Name": "x", "Ports": wrong}
             )
-            assert (status, "Ports: " in said) == (400, True)
+            assert (status, "Ports: " in text) == (400, True)
 
     play(story)
 
@@ -253,12 +253,12 @@ def test_exported_services_are_listed_and_peering_is_refused_by_name():
             ("GET", "/health/service/web?peer=east", b"", '"peer" - cluster peering is not built'),
             ("PUT", "/kv/k?partition=x", b"v", '"partition" - admin partitions'),
         ):
-            status, said = await refused(user, method_, path, body)
-            assert (status, words in said) == (400, True), said
+            status, text = await refused(user, method_, path, body)
+            assert (status, words in text) == (400, True), text
         await user.get("/health/service/web?ns=default&partition=default&peer=&colour=red")
         assert await user.get("/internal/ui/exported-services?peer=east") == [{"Name": "web"}]
-        status, said = await refused(user, "POST", "/peering/token", {"PeerName": "east"})
-        assert (status, said.endswith("cluster peering is not built")) == (404, True)
+        status, text = await refused(user, "POST", "/peering/token", {"PeerName": "east"})
+        assert (status, text.endswith("cluster peering is not built")) == (404, True)
 
     play(story)
 
@@ -292,11 +292,11 @@ def test_a_token_learns_what_it_lacks_and_that_a_list_was_cut():
                 assert cut == [True, True, False, False], (at, path)
             assert not await is_cut(user, at, GUEST, "/health/service/web")
             assert not await is_cut(user, at, GUEST, "/query/web/execute")
-        said = (await refused(user, "PUT", "/kv/db", token=GUEST))[1]
+        text = (await refused(user, "PUT", "/kv/db", token=GUEST))[1]
         accessor = (await user.get("/acl/token/self", token=GUEST))["AccessorID"]
-        assert said.endswith(f"AccessorID '{accessor}' lacks permission 'key:write' on \"db\"")
-        said = (await refused(user, "GET", "/agent/self", token=""))[1]
-        assert said == "Permission denied: anonymous token lacks permission 'agent:read' on \"c\""
+        assert text.endswith(f"AccessorID '{accessor}' lacks permission 'key:write' on \"db\"")
+        text = (await refused(user, "GET", "/agent/self", token=""))[1]
+        assert text == "Permission denied: anonymous token lacks permission 'agent:read' on \"c\""
         denials = {
             await refused(user, "PUT", f"/session/destroy/{id_}", token=GUEST)
             for id_ in (session, GUEST)
@@ -347,8 +347,8 @@ def test_an_intention_may_name_the_default_partition():
 def test_the_bootstrap_ignores_the_token_that_a_client_is_configured_with():
     async def story(user):
         for at in ("s0", "c"):
-            said = (await refused(user, "PUT", "/acl/bootstrap", token="unknown", at=at))[1]
-            assert "ACL bootstrap no longer allowed" in said
+            text = (await refused(user, "PUT", "/acl/bootstrap", token="unknown", at=at))[1]
+            assert "ACL bootstrap no longer allowed" in text
 
     play(story)
 

@@ -183,8 +183,8 @@ async def filters(get, path, listing):
     assert none != whole, path
     assert status == 404 or listing.order is None or not items(listing, none), path
     for selector in {each.partition(".")[0] for each in selectors_of(listing.fields)}:
-        said = (await get(filled(path), filter=f"{selector} is empty"))[2]
-        assert "is not valid" not in str(said), (path, selector)
+        reply_text = (await get(filled(path), filter=f"{selector} is empty"))[2]
+        assert "is not valid" not in str(reply_text), (path, selector)
     assert b"is not valid" in (await get(filled(path), filter="Bogus == 1"))[2], path
 
 

@@ -119,7 +119,7 @@ def test_only_set_fields_are_shown_and_hashed():
 
 
 @pytest.mark.parametrize(
-    ("said", "words"),
+    ("fields", "words"),
     [
         ({"Proxy": {"Mode": "clear"}}, b'invalid proxy mode: "clear"'),
         ({"Proxy": {"TransparentProxy": {"OutboundListenerPort": 65536}}}, b"port: 65536"),
@@ -127,12 +127,12 @@ def test_only_set_fields_are_shown_and_hashed():
         ({"Locality": {"Town": "x"}}, b'unknown field "Town"'),
     ],
 )
-def test_nonsense_is_refused(said, words):
+def test_nonsense_is_refused(fields, words):
     async def story(user):
         for path, body in (
-            (REGISTER, {"Name": "web", **said}),
-            (REGISTER, {"Name": "web", "Connect": {"SidecarService": said}}),
-            ("/catalog/register", {**NODE, "Service": {"Service": "web", **said}}),
+            (REGISTER, {"Name": "web", **fields}),
+            (REGISTER, {"Name": "web", "Connect": {"SidecarService": fields}}),
+            ("/catalog/register", {**NODE, "Service": {"Service": "web", **fields}}),
         ):
             assert words in (await user.send("PUT", path, body))[1]
         assert await user.get("/catalog/service/web") == []

@@ -116,9 +116,9 @@ def test_without_a_mesh_there_is_no_authority():
     async def story(world):
         agents = await simulated_cluster.formed(world)
         for path in ("/v1/connect/ca/roots", "/v1/agent/connect/ca/leaf/web"):
-            status, said = await asked(world, "s0", "GET", path)
+            status, text = await asked(world, "s0", "GET", path)
             assert status == 500
-            assert said == b"Connect must be enabled in order to use this endpoint"
+            assert text == b"Connect must be enabled in order to use this endpoint"
         for agent in agents.values():
             await agent.close()
 

@@ -7,7 +7,7 @@ import json
 from pathlib import Path
 
 import pytest
-from support.operated_cluster import NO_LEADER, longest_gap, told, writing
+from support.operated_cluster import NO_LEADER, longest_gap, run_on_cluster, writing
 from support.polling import eventually
 
 from lictor.registry.errors import InvalidConfig
@@ -19,7 +19,7 @@ KEEP = {"autopilot.cleanup_dead_servers": False}
 
 @pytest.mark.parametrize("size", [4, 5])
 def test_four_and_five_voters_need_three_for_a_majority(size):
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         while len(cluster.agents) > 3:
             cluster.crash(await cluster.follower())
         for name in cluster.agents:
@@ -32,11 +32,11 @@ def test_four_and_five_voters_need_three_for_a_majority(size):
             stale = await cluster.ask(name, "GET", "/v1/kv/with-three?stale&raw")
             assert stale == (200, b"1")
 
-    told(size, tell, **KEEP)
+    run_on_cluster(size, scenario, **KEEP)
 
 
 def test_a_lone_survivor_of_three_answers_stale_reads_and_refuses_the_rest():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         assert await cluster.put("s0", "a", b"kept") == (200, b"true")
         await asyncio.sleep(0.5)
         survivor = await cluster.follower()
@@ -59,11 +59,11 @@ def test_a_lone_survivor_of_three_answers_stale_reads_and_refuses_the_rest():
         ):
             assert await cluster.ask(survivor, method, path) == NO_LEADER, path
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 def test_a_dead_server_is_removed_and_votes_again_when_it_is_back():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         dead = await cluster.follower()
         leader = await cluster.leader()
         cluster.crash(dead)
@@ -84,20 +84,20 @@ def test_a_dead_server_is_removed_and_votes_again_when_it_is_back():
         for name in cluster.names:  # any one may be lost again
             assert await cluster.put(name, f"from/{name}") == (200, b"true")
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 def test_dead_servers_stay_where_the_minimal_quorum_wants_them():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         cluster.crash(await cluster.follower())
         await asyncio.sleep(60.0)
         assert len(await cluster.peers()) == 3
 
-    told(3, tell, **{"autopilot.min_quorum": 3})
+    run_on_cluster(3, scenario, **{"autopilot.min_quorum": 3})
 
 
 def test_a_server_that_answers_is_not_dead_whatever_gossip_says():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         leader, silent = await cluster.leader(), await cluster.follower()
         await cluster.agents[silent].host.cluster.pool.close()  # Raft and calls go on
 
@@ -109,11 +109,11 @@ def test_a_server_that_answers_is_not_dead_whatever_gossip_says():
         await asyncio.sleep(60.0)
         assert await cluster.peers(leader) == [(name, True) for name in cluster.names]
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 def test_a_failed_server_that_is_made_to_leave_is_out_at_once():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         leader, dead = await cluster.leader(), await cluster.follower()
         cluster.crash(dead)
 
@@ -131,11 +131,11 @@ def test_a_failed_server_that_is_made_to_leave_is_out_at_once():
 
         await eventually(out, within=3.0)
 
-    told(3, tell, **KEEP)
+    run_on_cluster(3, scenario, **KEEP)
 
 
 def test_a_server_whose_disk_was_replaced_takes_its_own_place():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         name = await cluster.follower()
         assert await cluster.put(name, "a", b"kept") == (200, b"true")
         before = await cluster.get(name, "/v1/operator/raft/configuration")
@@ -153,13 +153,13 @@ def test_a_server_whose_disk_was_replaced_takes_its_own_place():
         await eventually(anew, within=15.0)
         assert await cluster.ask(name, "GET", "/v1/kv/a?raw&stale") == (200, b"kept")
 
-    told(3, tell, **KEEP)
+    run_on_cluster(3, scenario, **KEEP)
 
 
 def test_a_server_whose_place_another_has_taken_is_no_longer_missed():
     """Raft knows at once that it is gone for good; monitoring should not ask for it for days."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         name = await cluster.follower()
         cluster.crash(name)
         disk = world.host(name).disk
@@ -183,14 +183,14 @@ def test_a_server_whose_place_another_has_taken_is_no_longer_missed():
         await eventually(forgotten, within=30.0)
         assert ("fresh", True) in await cluster.peers()
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 @pytest.mark.parametrize("leaves", [True, False])
 def test_a_server_that_comes_back_under_another_name_votes_and_is_well(leaves):
     """To the pool its old name is a member that has left, or failed, with the same Raft id."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         name = await cluster.follower()
         if leaves:
             agent = cluster.agents.pop(name)
@@ -215,11 +215,11 @@ def test_a_server_that_comes_back_under_another_name_votes_and_is_well(leaves):
         await asyncio.sleep(5.0)
         assert leader.last_index - before < 10  # it does not come and go all the time
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 def test_servers_that_are_slow_to_come_back_are_waited_for():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         for name in cluster.names:
             cluster.crash(name)
         for name in ("s0", "s1"):
@@ -232,11 +232,11 @@ def test_servers_that_are_slow_to_come_back_are_waited_for():
         await cluster.start("s2")
         await cluster.until_voters(3)
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 def test_client_agents_take_orders_too():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         world.host("c")
         client = await cluster.start("c", server=None, bootstrap_expect=None)
         del cluster.agents["c"]  # which are the servers
@@ -264,11 +264,11 @@ def test_client_agents_take_orders_too():
         )
         await client.close()
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 def test_what_operators_set_is_kept_across_leaders_and_restarts():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         path = "/v1/operator/autopilot/configuration"
         before = await cluster.get("s0", path)
         assert before["ServerStabilizationTime"] == "1s"  # as the first leader was configured
@@ -285,11 +285,11 @@ def test_what_operators_set_is_kept_across_leaders_and_restarts():
             now = await cluster.get(name, path)
             assert (now["MinQuorum"], now["CleanupDeadServers"]) == (3, False)
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 def test_a_peer_that_an_operator_removes_stays_out_for_a_while():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         leader, other = await cluster.leader(), await cluster.follower()
         found = await cluster.get(leader, "/v1/operator/raft/configuration")
         address = next(each["Address"] for each in found["Servers"] if each["Node"] == other)
@@ -301,11 +301,11 @@ def test_a_peer_that_an_operator_removes_stays_out_for_a_while():
         await asyncio.sleep(60.0)
         assert await cluster.peers(leader) == [(name, True) for name in cluster.names]
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 def test_the_leader_can_be_removed_like_everybody_else():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         old = await cluster.leader()
         found = await cluster.get(old, "/v1/operator/raft/configuration")
         own = next(each["ID"] for each in found["Servers"] if each["Leader"])
@@ -317,11 +317,11 @@ def test_the_leader_can_be_removed_like_everybody_else():
         await eventually(another_leads)
         assert await cluster.put(await cluster.leader(), "a") == (200, b"true")
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 def test_leadership_goes_where_the_operator_wants_it():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         for _ in range(3):
             wanted = await cluster.follower()
             ids = {
@@ -337,11 +337,11 @@ def test_leadership_goes_where_the_operator_wants_it():
             True,
         )
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 def test_a_transfer_costs_writers_less_than_a_tenth_of_a_second_and_no_write():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         leader = await cluster.leader()
         gap, refused = await longest_gap(
             cluster,
@@ -351,11 +351,11 @@ def test_a_transfer_costs_writers_less_than_a_tenth_of_a_second_and_no_write():
         assert await cluster.leader() != leader
         assert (gap < 0.1, refused) == (True, [])
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 def test_a_leader_that_leaves_costs_no_write_and_is_out_of_raft():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         leader = await cluster.leader()
         leaving = cluster.agents.pop(leader)
 
@@ -367,13 +367,13 @@ def test_a_leader_that_leaves_costs_no_write_and_is_out_of_raft():
         assert (gap < 0.1, refused) == (True, [])
         await leaving.close()
 
-    told(3, tell, **{"performance.leave_drain_time": "1s"})
+    run_on_cluster(3, scenario, **{"performance.leave_drain_time": "1s"})
 
 
 def test_of_two_servers_either_can_leave_and_the_other_goes_on():
     for who in ("leader", "follower"):
 
-        async def tell(cluster, world, who=who):
+        async def scenario(cluster, world, who=who):
             name = await getattr(cluster, who)()
             leaving = cluster.agents.pop(name)
             (other,) = cluster.agents.values()
@@ -391,11 +391,11 @@ def test_of_two_servers_either_can_leave_and_the_other_goes_on():
             assert await cluster.put(left, "alone") == (200, b"true")
             assert await cluster.peers(left) == [(left, True)]
 
-        told(2, tell)
+        run_on_cluster(2, scenario)
 
 
 def test_a_read_replica_answers_and_forwards_but_never_votes():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         world.host("r0")
         await cluster.start("r0", read_replica=True, bootstrap_expect=None)
         expected = [("r0", False), *[(name, True) for name in cluster.names]]
@@ -431,11 +431,11 @@ def test_a_read_replica_answers_and_forwards_but_never_votes():
             assert await cluster.put(name, "b") == NO_LEADER
             assert await cluster.ask(name, "GET", "/v1/kv/a?raw&stale") == (200, b"kept")
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 def test_a_dead_read_replica_is_removed_although_voters_may_not_be():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         world.host("r0")
         await cluster.start("r0", read_replica=True, bootstrap_expect=None)
 
@@ -446,11 +446,11 @@ def test_a_dead_read_replica_is_removed_although_voters_may_not_be():
         cluster.crash("r0")
         await eventually(lambda: has_members(3))
 
-    told(3, tell, **{"autopilot.min_quorum": 3})
+    run_on_cluster(3, scenario, **{"autopilot.min_quorum": 3})
 
 
 def test_a_voter_that_comes_back_as_a_read_replica_votes_no_more():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         name = await cluster.follower()
         cluster.crash(name)
         await cluster.start(name, read_replica=True)
@@ -463,11 +463,11 @@ def test_a_voter_that_comes_back_as_a_read_replica_votes_no_more():
         assert await demoted()
         assert await cluster.put(name, "a") == (200, b"true")
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 def test_every_server_reports_its_status_and_the_leader_their_health():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         world.host("r0")
         await cluster.start("r0", read_replica=True, bootstrap_expect=None)
 
@@ -500,7 +500,7 @@ def test_every_server_reports_its_status_and_the_leader_their_health():
                 in stats["latest_configuration"]
             )
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 RAFT = Path("/data/raft")
@@ -523,7 +523,7 @@ def peer(world, name, **more):
 
 
 def test_the_survivor_of_three_goes_on_with_its_data():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         for number in range(20):
             assert await cluster.put("s0", f"k/{number}", b"kept") == (200, b"true")
         await asyncio.sleep(1.0)
@@ -543,11 +543,11 @@ def test_the_survivor_of_three_goes_on_with_its_data():
         await cluster.until_voters(2)
         assert len(await cluster.get("s3", "/v1/kv/k/?keys&stale")) == 20
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 def test_the_survivors_of_five_recover_together_by_their_addresses():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         assert await cluster.put("s0", "a", b"kept") == (200, b"true")
         await asyncio.sleep(1.0)
         left = ["s1", "s4"]
@@ -558,20 +558,20 @@ def test_the_survivors_of_five_recover_together_by_their_addresses():
             assert await cluster.ask(name, "GET", "/v1/kv/a?raw") == (200, b"kept")
         await cluster.until_peers([(name, True) for name in left])
 
-    told(5, tell)
+    run_on_cluster(5, scenario)
 
 
 def test_a_recovery_makes_learners_of_those_without_a_vote():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         entries = [peer(world, "s0"), peer(world, "s2", non_voter=True)]
         await recovered(cluster, world, ["s0", "s2"], json.dumps(entries).encode())
         await cluster.until_peers([("s0", True), ("s2", False)])
 
-    told(3, tell, **{"autopilot.server_stabilization_time": "1h"})
+    run_on_cluster(3, scenario, **{"autopilot.server_stabilization_time": "1h"})
 
 
 def test_a_file_that_cannot_be_used_stops_the_server_and_stays():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         for name in list(cluster.agents):
             cluster.crash(name)
         disk = world.host("s0").disk
@@ -584,18 +584,18 @@ def test_a_file_that_cannot_be_used_stops_the_server_and_stays():
             await cluster.start(name)
         assert await cluster.put(await cluster.leader(), "a") == (200, b"true")
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 def test_a_file_that_is_older_than_the_server_is_removed():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         host = world.host("s9")
         host.disk.write_atomic(RAFT / "peers.json", json.dumps([peer(world, "s0")]).encode())
         await cluster.start("s9")
         assert host.disk.names(RAFT) == ["peers.info"]
         await cluster.until_voters(4)
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 async def misfortune(cluster, world):
@@ -624,7 +624,7 @@ def test_whatever_fails_and_comes_back_autopilot_costs_neither_majority_nor_writ
                 return False
         return True
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         async with writing(cluster, pause=0.5) as acknowledged:
             for _ in range(3):
                 await misfortune(cluster, world)
@@ -635,4 +635,4 @@ def test_whatever_fails_and_comes_back_autopilot_costs_neither_majority_nor_writ
             kept = await cluster.get(name, "/v1/kv/w/?keys&consistent")
             assert acknowledged <= set(kept)
 
-    told(5, tell, seed=seed)
+    run_on_cluster(5, scenario, seed=seed)

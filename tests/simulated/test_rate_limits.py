@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 from support.acl_cluster import ROOT, with_acls
-from support.operated_cluster import told
+from support.operated_cluster import run_on_cluster
 
 from lictor.registry.limits.rate_limits import Limit, TokenBucket
 
@@ -126,7 +126,7 @@ def test_servers_limit_what_arrives_at_them_and_at_client_agents():
         served, most = await flood(cluster, "c", "GET", "/v1/kv/k", count=60)
         assert RATE <= served <= 2 * most < 60  # a refused read is tried at a second server
 
-    told(3, story, **request_limits())
+    run_on_cluster(3, story, **request_limits())
 
 
 def test_at_a_rate_of_zero_operators_see_the_cluster_and_a_reload_lifts_the_limit():
@@ -147,7 +147,7 @@ def test_at_a_rate_of_zero_operators_see_the_cluster_and_a_reload_lifts_the_limi
         await reload(cluster, "s0", mode="disabled")
         await assert_unlimited(cluster, "s0", "PUT", "/v1/kv/k", b"1")
 
-    told(1, story)
+    run_on_cluster(1, story)
 
 
 @pytest.mark.parametrize("mode", ["permissive", "enforcing"])
@@ -163,7 +163,7 @@ def test_each_request_over_the_limit_is_counted_once_and_few_are_logged(mode):
         assert logged == ["write", "read"]
         assert await exceeded(cluster, "s0") == {("read", mode): 40, ("write", mode): 40}
 
-    told(1, story, **{"telemetry.prometheus_retention_time": "1m"})
+    run_on_cluster(1, story, **{"telemetry.prometheus_retention_time": "1m"})
 
 
 def test_a_client_agent_limits_its_calls_and_its_cached_responses():
@@ -175,7 +175,7 @@ def test_a_client_agent_limits_its_calls_and_its_cached_responses():
         await assert_unlimited(cluster, "c", "GET", "/v1/agent/services")
         await assert_unlimited(cluster, "s0", "PUT", "/v1/kv/k", b"1")
 
-    told(1, story)
+    run_on_cluster(1, story)
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import asyncio
 import json
 
 import pytest
-from support.operated_cluster import told
+from support.operated_cluster import run_on_cluster
 from support.simulated_agent import living
 
 from lictor.raft.simulation.world import World
@@ -49,8 +49,10 @@ def test_no_session_ends_for_a_renewal_that_waited_while_its_server_stood_still(
 def test_a_session_that_nobody_renews_ends_under_a_new_leader_and_its_lock_is_free():
     async def story(cluster, _):
         old, at = await cluster.leader(), await cluster.follower()
-        said = b'{"TTL": "10s", "Checks": [], "LockDelay": "0s"}'  # only its TTL can end it
-        session = json.loads((await cluster.ask(at, "PUT", "/v1/session/create", said))[1])["ID"]
+        document = b'{"TTL": "10s", "Checks": [], "LockDelay": "0s"}'  # only its TTL can end it
+        session = json.loads((await cluster.ask(at, "PUT", "/v1/session/create", document))[1])[
+            "ID"
+        ]
         assert json.loads((await cluster.put(at, f"lock?acquire={session}"))[1])
         await asyncio.sleep(15.0)
         cluster.crash(old)
@@ -61,4 +63,4 @@ def test_a_session_that_nobody_renews_ends_under_a_new_leader_and_its_lock_is_fr
         assert await cluster.get(at, f"/v1/session/info/{session}") == []
         assert "Session" not in (await cluster.get(at, "/v1/kv/lock"))[0]
 
-    told(3, story)
+    run_on_cluster(3, story)

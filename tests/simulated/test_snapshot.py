@@ -7,7 +7,7 @@ import io
 import json
 
 import pytest
-from support.operated_cluster import told
+from support.operated_cluster import run_on_cluster
 from support.polling import eventually
 from support.simulated_cluster import SEEDS, client_of, formed, leader_of, put, start
 from support.simulated_snapshots import save
@@ -78,14 +78,14 @@ def test_bad_archives_are_refused_through_every_agent_and_change_nothing():
         altered = "failed to decompress snapshot: gzip: invalid header"
         for name in (*SEEDS, "c"):
             client = client_of(world, name)
-            for bad, said in (
+            for bad, expected in (
                 (archive[: len(archive) - 200], cut),
                 (b"x" + archive[1:], altered),
                 (b"", "failed to decompress snapshot: EOF"),
             ):
                 status, body = await client.http("PUT", "/v1/snapshot", bad)
                 assert status == 500
-                assert body.decode() == said or (said is cut and b"unexpected EOF" in body)
+                assert body.decode() == expected or (expected is cut and b"unexpected EOF" in body)
             assert set(await keys(client)) == {"kept"}
         assert not any(agents[name].server.machine.state.restored_at for name in SEEDS)
         await stopped(agents)
@@ -252,7 +252,7 @@ def test_agents_that_begin_anew_under_their_old_names_are_in_the_catalog(restore
     """
     client = {"server": None, "bootstrap_expect": None}
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         async def register(port):
             body = json.dumps({"Name": "web", "Port": port}).encode()
             assert (await cluster.ask("c", "PUT", "/v1/agent/service/register", body))[0] == 200
@@ -284,13 +284,13 @@ def test_agents_that_begin_anew_under_their_old_names_are_in_the_catalog(restore
             assert not await is_known(81)
         await eventually(lambda: is_known(81), within=150.0)  # two looks at everything
 
-    told(1, tell)
+    run_on_cluster(1, scenario)
 
 
 def test_a_watcher_who_waits_by_a_keys_own_index_waits_after_a_restore_too():
     """Its ModifyIndex is what it was, and lower than the index of the answer."""
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         await cluster.start("c", server=None, bootstrap_expect=None)
         await eventually(lambda: put(cluster.client("c"), "a", b"1"))
         archive = await save(cluster.client("s0"))
@@ -307,7 +307,7 @@ def test_a_watcher_who_waits_by_a_keys_own_index_waits_after_a_restore_too():
             assert changed["ModifyIndex"] > entry["ModifyIndex"]
             assert world.now - began < 15.0
 
-    told(1, tell)
+    run_on_cluster(1, scenario)
 
 
 def test_a_restore_wakes_a_watcher_even_at_the_same_index():
@@ -322,7 +322,7 @@ def test_a_restore_wakes_a_watcher_even_at_the_same_index():
         found = await keys(cluster.client("s0"))
         written.update({index: key for key, index in found.items()})
 
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         await cluster.start("c", server=None, bootstrap_expect=None)
         await eventually(lambda: put(cluster.client("c"), "probe", b""))
         key, index = "probe", 0
@@ -343,5 +343,5 @@ def test_a_restore_wakes_a_watcher_even_at_the_same_index():
             for [entry] in await asyncio.gather(*waiting):
                 assert (entry["ModifyIndex"], entry["Value"]) == (index, "dGhlaXJz")
 
-    told(1, elsewhere)
-    told(1, tell)
+    run_on_cluster(1, elsewhere)
+    run_on_cluster(1, scenario)

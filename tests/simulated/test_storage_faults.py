@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from support.operated_cluster import NO_LEADER, told
+from support.operated_cluster import NO_LEADER, run_on_cluster
 
 HEALTH = "/v1/operator/autopilot/health"
 
@@ -15,7 +15,7 @@ async def unhealthy(cluster, name):
 
 
 def test_a_follower_with_a_full_disk_is_unhealthy_and_its_stale_answers_say_their_age():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         leader, full = await cluster.leader(), await cluster.follower()
         await cluster.put(leader, "key", b"old")
         await asyncio.sleep(1.0)
@@ -33,11 +33,11 @@ def test_a_follower_with_a_full_disk_is_unhealthy_and_its_stale_answers_say_thei
         assert cluster.agents[full].server.last_contact < 0.2
         assert await unhealthy(cluster, leader) == []
 
-    told(3, tell)
+    run_on_cluster(3, scenario)
 
 
 def test_a_single_server_with_a_full_disk_is_unhealthy_and_says_which_write_may_yet_happen():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         await asyncio.sleep(2.0)
         world.host("s0").disk.fill()
         first, second = [await cluster.put("s0", key) for key in "ab"]
@@ -50,12 +50,12 @@ def test_a_single_server_with_a_full_disk_is_unhealthy_and_says_which_write_may_
         await asyncio.sleep(2.0)
         assert await cluster.get("s0", "/v1/kv/?keys") == ["a"]
 
-    told(1, tell)
+    run_on_cluster(1, scenario)
 
 
 @pytest.mark.slow
 def test_a_damaged_server_answers_no_stale_read_and_begins_no_cluster_until_it_is_repaired():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         await cluster.put("s0", "key", b"kept")
         for name in cluster.names:
             cluster.crash(name)
@@ -71,4 +71,4 @@ def test_a_damaged_server_answers_no_stale_read_and_begins_no_cluster_until_it_i
         assert await cluster.ask("s0", "GET", "/v1/kv/key?raw&stale") == (200, b"kept")
         assert await unhealthy(cluster, leader) == []
 
-    told(3, tell)
+    run_on_cluster(3, scenario)

@@ -13,7 +13,7 @@ def query(**failover):
 
 
 def test_targets_are_filled_in_and_tried_in_order_each_once():
-    async def tell(cluster, _):
+    async def scenario(cluster, _):
         web = json.dumps({**NODE, "Service": {"Service": "web"}}).encode()
         await cluster.ask("far", "PUT", "/v1/catalog/register", web)
         places = [{"Datacenter": name} for name in ("dc1", "nowhere", "${name.suffix}")]
@@ -26,7 +26,7 @@ def test_targets_are_filled_in_and_tried_in_order_each_once():
         (record,) = (await cluster.client("s0").dns("qdc2.query.consul")).rr
         assert str(record.rdata) == NODE["Address"]
 
-    two.play(tell)
+    two.play(scenario)
 
 
 def test_targets_are_in_a_snapshot_and_shown_only_where_they_were_set():

@@ -6,7 +6,7 @@ import asyncio
 import json
 
 import pytest
-from support.operated_cluster import told
+from support.operated_cluster import run_on_cluster
 from support.simulated_acl import READER, WRITER, play, policy, token
 
 from lictor.connect.telemetry import LATENCY_BOUNDS
@@ -66,7 +66,7 @@ def test_both_ends_of_an_edge_count_once_and_stay_out_of_the_log():
         assert (await cluster.get(follower, TRAFFIC))["Edges"] == []
         assert await cluster.get(follower, PROXIES) == []
 
-    told(3, story)
+    run_on_cluster(3, story)
 
 
 def test_a_blocking_query_ends_with_a_change_or_its_wait():
@@ -81,7 +81,7 @@ def test_a_blocking_query_ends_with_a_change_or_its_wait():
         await cluster.ask("s0", "PUT", PROXIES, report("web", edge("outbound", 1)))
         assert len((await asyncio.wait_for(waiting, 4))["Edges"]) == 1
 
-    told(1, story)
+    run_on_cluster(1, story)
 
 
 def test_a_token_reports_and_reads_only_its_services():

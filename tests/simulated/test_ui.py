@@ -53,8 +53,8 @@ def test_a_transparent_proxys_upstreams_follow_intentions():
         for name in ("web", "a", "b", "c", "d"):
             await user.proxy(name)
         await user.register("plain")
-        for said in (("web", "a"), ("*", "b"), ("web", "c", "deny")):
-            await rule(user, *said)
+        for intention in (("web", "a"), ("*", "b"), ("web", "c", "deny")):
+            await rule(user, *intention)
         assert (await user.get(WEB))["Upstreams"] == []
         found = await user.woken(WEB, user.entry("service-defaults", "web", Mode="transparent"))
         assert (found["TransparentProxy"], found["Downstreams"]) == (True, [])

@@ -283,12 +283,12 @@ class Fuzz:
             if slow:
                 protocol.resume_writing()
         await self.settle(stream)
-        told = b"".join(wire.sent)
+        encoded = b"".join(wire.sent)
         replies = []
-        while told:
-            size = int.from_bytes(told[:2])
-            replies.append(told[2 : 2 + size])
-            told = told[2 + size :]
+        while encoded:
+            size = int.from_bytes(encoded[:2])
+            replies.append(encoded[2 : 2 + size])
+            encoded = encoded[2 + size :]
         if honest:
             asked = [p for p in packets if len(p) >= 12 and not p[2] & 0x80]
             if sorted(p[:2] for p in asked) != sorted(reply[:2] for reply in replies):

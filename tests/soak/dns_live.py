@@ -85,9 +85,9 @@ def over_tcp(port: int, packets: list[bytes], counts: Counter[str]) -> None:
     with socket.create_connection(("127.0.0.1", port), PATIENCE) as client:
         client.sendall(b"".join(len(packet).to_bytes(2) + packet for packet in packets))
         waiting = owed(packets)
-        with client.makefile("rb") as told:
+        with client.makefile("rb") as stream:
             while waiting:
-                settle(waiting, told.read(int.from_bytes(told.read(2))), counts)
+                settle(waiting, stream.read(int.from_bytes(stream.read(2))), counts)
 
 
 def throw(agent: Agent, rng: Random, packets: int, counts: Counter[str]) -> None:

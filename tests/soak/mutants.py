@@ -168,9 +168,9 @@ def notice(sources: dict[str, str], who: str) -> str:
     if seeds is None:
         return in_a_fork(sources, lambda: run_tests([who], first=True))
     for seed in range(int(seeds[2]), int(seeds[3]) + 1):
-        said = in_a_fork(sources, partial(run_seed, seeds[1], seed))
-        if said != "whole":
-            return said
+        output = in_a_fork(sources, partial(run_seed, seeds[1], seed))
+        if output != "whole":
+            return output
     return "whole"
 
 
@@ -189,9 +189,9 @@ def find(mutant: Mutant) -> list[str]:
     found += [] if tests == "whole" else tests.split("\n")
     for kind in ("fleet", "storm"):
         for seed in FIND_SEEDS:
-            said = notice(sources, f"{kind} {seed}-{seed}")
-            if said != "whole":
-                found.append(f"{kind} {seed}: {said[:150]}")
+            output = notice(sources, f"{kind} {seed}-{seed}")
+            if output != "whole":
+                found.append(f"{kind} {seed}: {output[:150]}")
                 break
     return found
 

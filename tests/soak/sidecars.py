@@ -62,11 +62,11 @@ class Halves:
 
 def answer_requests(connected: socket.socket) -> None:
     """As little of HTTP as will do. One request: who would keep the connection is up to chance."""
-    said = b""
-    while b"\r\n\r\n" not in said:
+    output = b""
+    while b"\r\n\r\n" not in output:
         if not (content := connected.recv(65536)):
             return
-        said += content
+        output += content
     connected.sendall(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nok")
 
 
@@ -94,8 +94,10 @@ class Workers:
         )
 
     def __str__(self) -> str:
-        said = (f"{name} {files:4} {size >> 20:3} MB" for name, (files, size) in self.now().items())
-        return "   ".join(said)
+        shown = (
+            f"{name} {files:4} {size >> 20:3} MB" for name, (files, size) in self.now().items()
+        )
+        return "   ".join(shown)
 
 
 def _by_sidecar(workers: dict[str, tuple[int, int]]) -> dict[str, tuple[int, int]]:

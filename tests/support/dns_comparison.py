@@ -52,7 +52,7 @@ NAMES_ASKED = {
 TYPES = ["A", "AAAA", "SRV", "ANY", "SOA"]
 
 
-def told(agent: Agent) -> None:
+def populate(agent: Agent) -> None:
     """Give ``agent`` the catalog, the entries and the queries."""
     for body in (*FIXTURE, *EXTRA, GATEWAY):
         agent.put("/v1/catalog/register", body)
@@ -66,11 +66,11 @@ def told(agent: Agent) -> None:
 
 def normal(agent: Agent, wire: bytes) -> object:
     """What is compared of a reply; the server's own port, which each has drawn, is left out."""
-    said = seen(wire)
+    observed = seen(wire)
     port = f" {agent.ports.server} "
     return {
         part: [text.replace(port, " PORT ") for text in lines] if isinstance(lines, list) else lines
-        for part, lines in said.items()
+        for part, lines in observed.items()
     }
 
 

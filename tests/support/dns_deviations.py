@@ -6,7 +6,7 @@ Each rule names the questions that it covers and what our reply must then be.
 import re
 from struct import unpack_from
 
-from dnsworld.wild import told
+from dnsworld.wild import summarize
 
 from lictor.dns.names import from_text, texts
 from lictor.dns.wire import read_name
@@ -26,7 +26,7 @@ class Reply:
     """The parts of a reply. A record is (owner, type, class, TTL, data)."""
 
     def __init__(self, wire):
-        flags, *_, self.answers, self.authority, additional = told(wire)
+        flags, *_, self.answers, self.authority, additional = summarize(wire)
         self.rcode = int(flags, 16) & 0xF
         self.flags = int(flags, 16)
         self.opt = [record for record in additional if record[1] == OPT]

@@ -30,9 +30,9 @@ class User:
         return await self.cluster.request_as(token, at, method, f"/v1{path}", sent)
 
     async def ask(self, method, path, body=b"", **how):
-        status, said = await self.send(method, path, body, **how)
-        assert status == 200, said
-        return json.loads(said or b"null")
+        status, text = await self.send(method, path, body, **how)
+        assert status == 200, text
+        return json.loads(text or b"null")
 
     async def get(self, path, **how):
         return await self.ask("GET", path, **how)

@@ -116,13 +116,13 @@ class Operated:
         return await self.ask(name, "PUT", f"/v1/kv/{key}", value)
 
 
-def told(size, tell, *, seed=1, **flags):
-    """Run ``tell(cluster, world)`` on a cluster of ``size`` servers."""
+def run_on_cluster(size, scenario, *, seed=1, **flags):
+    """Run ``scenario(cluster, world)`` on a cluster of ``size`` servers."""
 
     async def story(world):
         cluster = Operated(world, size, **flags)
         await cluster.form()
-        await tell(cluster, world)
+        await scenario(cluster, world)
         await cluster.close()
 
     with World(seed=seed) as world:

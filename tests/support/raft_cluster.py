@@ -138,7 +138,7 @@ class Cluster:
         assert set(self.acknowledged) <= set(applied)
 
 
-def story(seed, tell, *, members=3, drift=0.0, **config):
+def story(seed, scenario, *, members=3, drift=0.0, **config):
     with World(seed=seed) as world:
         for number in range(1, members + 1):  # clocks that run fast and slow, from anywhere
             rate = 1.0 + drift * (number % 3 - 1)
@@ -147,7 +147,7 @@ def story(seed, tell, *, members=3, drift=0.0, **config):
 
         async def play():
             await cluster.form(members)
-            await tell(cluster, world)
+            await scenario(cluster, world)
 
         world.run(play())
         return world.digest

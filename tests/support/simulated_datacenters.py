@@ -7,8 +7,8 @@ from support.operated_cluster import Operated
 from support.polling import eventually
 
 
-def play(tell, *, seed=1, here=None, there=None, files=(), **flags):
-    """Run ``tell(cluster, world)`` on the server ``s0`` of dc1 and ``far`` of dc2, once joined.
+def play(scenario, *, seed=1, here=None, there=None, files=(), **flags):
+    """Run ``scenario(cluster, world)`` on the server ``s0`` of dc1 and ``far`` of dc2, once joined.
 
     ``here`` and ``there`` are settings of one of them, the others of both; both have ``files``.
     """
@@ -27,7 +27,7 @@ def play(tell, *, seed=1, here=None, there=None, files=(), **flags):
             return [len(each) for each in found] == [2, 2]
 
         await eventually(met)
-        await tell(cluster, world)
+        await scenario(cluster, world)
         await cluster.close()
 
     with World(seed=seed) as world:

@@ -94,8 +94,8 @@ def story(capfdbinary, monkeypatch, tmp_path):
         difference = difflib.unified_diff(
             shown(lines, expected), shown(lines, got), "theirs", "ours", lineterm="", n=2
         )
-        if told := "\n".join(difference):
-            pytest.fail(told, pytrace=False)
+        if difference_text := "\n".join(difference):
+            pytest.fail(difference_text, pytrace=False)
 
     return play
 

@@ -132,9 +132,14 @@ def test_our_agent_serves_both_tools(
     expected = [with_theirs(one) for one in words]
     monkeypatch.setenv("CONSUL_HTTP_ADDR", own_address)
     got = [with_theirs(one) if tool == "theirs" else with_ours(one) for one in words]
-    told = [" ".join(one) for one in words]
+    commands = [" ".join(one) for one in words]
     difference = difflib.unified_diff(
-        shown(told, expected), shown(told, got), "a real Consul", "our agent", lineterm="", n=2
+        shown(commands, expected),
+        shown(commands, got),
+        "a real Consul",
+        "our agent",
+        lineterm="",
+        n=2,
     )
     if text := "\n".join(difference):
         pytest.fail(text, pytrace=False)

@@ -64,15 +64,15 @@ def test_no_proxy_hosts_bypass_the_proxy(exceptions, host, is_direct):
 
 
 @pytest.mark.parametrize(
-    ("environment", "said"),
+    ("environment", "expected"),
     [
         ({"http_proxy": "socks5://me:secret@proxy"}, 'unsupported proxy address "proxy"'),
         ({"http_proxy": "http://me:secret@proxy:x"}, 'invalid proxy address "proxy:x"'),
         ({"HTTP_PROXY": "proxy", "REQUEST_METHOD": "GET"}, "refusing to use HTTP_PROXY value"),
     ],
 )
-def test_an_unsupported_proxy_is_reported_without_its_credentials(environment, said):
-    with pytest.raises(BadSettings, match=said) as caught:
+def test_an_unsupported_proxy_is_reported_without_its_credentials(environment, expected):
+    with pytest.raises(BadSettings, match=expected) as caught:
         proxy_for("http", "a", 80, environment)
     assert "secret" not in str(caught.value.message)
 

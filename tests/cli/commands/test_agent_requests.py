@@ -23,7 +23,7 @@ def test_join_counts_the_reachable_members(lictor, agent, reply):
 
 
 @pytest.mark.parametrize(
-    ("words", "request_line", "said"),
+    ("words", "request_line", "expected"),
     [
         (["leave"], "PUT /v1/agent/leave", "Graceful leave complete\n"),
         (["reload"], "PUT /v1/agent/reload", "Configuration reload triggered\n"),
@@ -31,15 +31,15 @@ def test_join_counts_the_reachable_members(lictor, agent, reply):
         (["force-leave", "-prune", "-wan", "n2"], "PUT /v1/agent/force-leave/n2?prune=1&wan=1", ""),
     ],
 )
-def test_orders(lictor, agent, words, request_line, said):
+def test_orders(lictor, agent, words, request_line, expected):
     agent.answers[request_line] = b""
     outcome = lictor(*words)
-    assert (outcome.code, outcome.stdout, outcome.stderr) == (0, said, "")
+    assert (outcome.code, outcome.stdout, outcome.stderr) == (0, expected, "")
     assert agent.requests == [request_line]
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected"),
     [
         (["join"], "At least one address to join must be specified."),
         (["force-leave"], "A single node name must be specified to force leave."),
@@ -48,10 +48,10 @@ def test_orders(lictor, agent, words, request_line, said):
         (["event", "-name=x", "a", "b"], "Too many command line arguments."),
     ],
 )
-def test_misuse_shows_the_help(lictor, agent, words, said):
+def test_misuse_shows_the_help(lictor, agent, words, expected):
     outcome = lictor(*words)
     assert (outcome.code, outcome.stdout) == (1, "")
-    assert outcome.stderr.startswith(f"{said}\n\nUsage: lictor {words[0]} ")
+    assert outcome.stderr.startswith(f"{expected}\n\nUsage: lictor {words[0]} ")
 
 
 def test_leave_with_arguments_prints_help_on_stdout(lictor, agent):
@@ -130,8 +130,8 @@ def test_maint_lists_what_is_in_maintenance(lictor, agent):
 def test_maint_begins_and_ends(lictor, agent):
     agent.answers |= {"PUT /v1/agent/maintenance": b"", "PUT /v1/agent/service/maintenance/w": b""}
     assert lictor("maint", "-enable", "-reason=a b").stdout == "Node maintenance is now enabled\n"
-    said = lictor("maint", "-disable", "-service=w").stdout
-    assert said == 'Service maintenance is now disabled for "w"\n'
+    output = lictor("maint", "-disable", "-service=w").stdout
+    assert output == 'Service maintenance is now disabled for "w"\n'
     assert agent.requests == [
         "PUT /v1/agent/maintenance?enable=true&reason=a+b",
         "PUT /v1/agent/service/maintenance/w?enable=false",
@@ -165,8 +165,8 @@ def test_rtt_between_datacenters(lictor, agent):
         },
     ]
     agent.answers |= {"GET /v1/agent/self": SELF, "GET /v1/coordinate/datacenters": [areas]}
-    said = lictor("rtt", "-wan", "n1.dc2").stdout
-    assert said == "Estimated n1.dc2 <-> n1.dc1 rtt: 0.020 ms (using WAN coordinates)\n"
+    output = lictor("rtt", "-wan", "n1.dc2").stdout
+    assert output == "Estimated n1.dc2 <-> n1.dc1 rtt: 0.020 ms (using WAN coordinates)\n"
 
 
 def test_event_sends_its_payload(lictor, agent):
@@ -179,13 +179,16 @@ def test_event_sends_its_payload(lictor, agent):
 
 
 @pytest.mark.parametrize(
-    ("pattern", "said"),
+    ("pattern", "expected"),
     [
         ("[", "unterminated character set at position 0"),
         ("(a", "missing ), unterminated subpattern at position 0"),
         ("*", "nothing to repeat at position 0"),
     ],
 )
-def test_a_bad_pattern_is_refused_with_the_reason(lictor, agent, pattern, said):
+def test_a_bad_pattern_is_refused_with_the_reason(lictor, agent, pattern, expected):
     outcome = lictor("event", "-name=x", f"-node={pattern}")
-    assert outcome.stderr == f"Failed to compile node filter regexp: error parsing regexp: {said}\n"
+    assert (
+        outcome.stderr
+        == f"Failed to compile node filter regexp: error parsing regexp: {expected}\n"
+    )

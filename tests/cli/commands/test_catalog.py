@@ -47,14 +47,14 @@ def test_nodes_filters_travel(lictor, agent):
 
 
 @pytest.mark.parametrize(
-    ("words", "answer", "said"),
+    ("words", "answer", "expected"),
     [(["nodes"], [[]], "No nodes match"), (["services"], {}, "No services match")],
 )
-def test_nothing_found_is_a_hint_and_no_failure(lictor, agent, words, answer, said):
+def test_nothing_found_is_a_hint_and_no_failure(lictor, agent, words, answer, expected):
     agent.answers[f"GET /v1/catalog/{words[0]}"] = answer
     outcome = lictor("catalog", *words)
     assert (outcome.code, outcome.stdout) == (0, "")
-    assert outcome.stderr == f"{said} the given query - try expanding your search.\n"
+    assert outcome.stderr == f"{expected} the given query - try expanding your search.\n"
 
 
 def test_services_with_tags_keep_the_blanks(lictor, agent):

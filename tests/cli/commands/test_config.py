@@ -15,8 +15,8 @@ Routes {
 def test_blocks_become_objects_and_lists_where_they_belong(lictor, agent, tmp_path):
     (tmp_path / "r.hcl").write_text(ROUTER)
     agent.answers["PUT /v1/config"] = True
-    said = lictor("config", "write", str(tmp_path / "r.hcl")).stdout
-    assert said == "Config entry written: service-router/web\n"
+    output = lictor("config", "write", str(tmp_path / "r.hcl")).stdout
+    assert output == "Config entry written: service-router/web\n"
     assert json.loads(agent.bodies["PUT /v1/config"]) == {
         "Kind": "service-router",
         "Name": "web",

@@ -109,7 +109,7 @@ PREPARING = "==> Error preparing configuration: "
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected"),
     [
         (
             [],
@@ -140,15 +140,15 @@ PREPARING = "==> Error preparing configuration: "
         (["x"], "==> Should have no non-flag arguments."),
     ],
 )  # fmt: skip
-def test_invalid_input_is_refused_in_consuls_wording(lictor, agent, plans, words, said):
+def test_invalid_input_is_refused_in_consuls_wording(lictor, agent, plans, words, expected):
     agent.answers["GET /v1/agent/services"] = proxies("p1", "p2")
     outcome = lictor("connect", "proxy", *words)
-    assert (outcome.code, outcome.stderr.strip()) == (1, said)
+    assert (outcome.code, outcome.stderr.strip()) == (1, expected)
     assert plans == []
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("foo", 'Upstream value should be name:addr in "foo"'),
         ("foo:bar", 'strconv.ParseInt: parsing "bar": invalid syntax'),
@@ -158,17 +158,17 @@ def test_invalid_input_is_refused_in_consuls_wording(lictor, agent, plans, words
         ),
     ],
 )
-def test_an_upstream_that_is_none_is_a_bad_flag(lictor, agent, plans, text, said):
+def test_an_upstream_that_is_none_is_a_bad_flag(lictor, agent, plans, text, expected):
     outcome = lictor("connect", "proxy", "-service=a", f"-upstream={text}")
     assert outcome.code == 1
-    assert outcome.stderr.startswith(f'invalid value "{text}" for flag -upstream: {said}\n')
+    assert outcome.stderr.startswith(f'invalid value "{text}" for flag -upstream: {expected}\n')
 
 
 def test_a_full_disk_costs_lines_of_the_access_log_and_no_connection():
     ended = Access(time="", direction="inbound", protocol="tcp", outcome="ok")
-    with capture_logs() as logs, closing(AccessLogger(SystemClock(), "/dev/full")) as tell:
+    with capture_logs() as logs, closing(AccessLogger(SystemClock(), "/dev/full")) as log_access:
         for _ in range(3):
-            tell(ended)
+            log_access(ended)
     assert [each["event"] for each in logs] == ["access log not written"]
 
 

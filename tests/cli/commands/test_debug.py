@@ -68,13 +68,13 @@ def test_a_failed_request_is_reported(lictor, answers, tmp_path):
     words = ["-duration=10s", "-interval=10s", "-archive=false", f"-output={tmp_path}/d"]
     outcome = lictor("debug", *words)
     assert outcome.code == 0
-    said = "==> Capture of heap.prof failed: Unexpected response code: 404 (no such answer)"
-    assert said in outcome.stderr.splitlines()
+    expected = "==> Capture of heap.prof failed: Unexpected response code: 404 (no such answer)"
+    assert expected in outcome.stderr.splitlines()
     assert json.loads((tmp_path / "d/host.json").read_text()) == {"CPU": 1}
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected"),
     [
         (["-duration=1s"], "duration must be longer than 10s"),
         (["-interval=1s"], "interval must be longer than 10s"),
@@ -82,10 +82,10 @@ def test_a_failed_request_is_reported(lictor, answers, tmp_path):
         (["-capture=zz"], "target not found: zz"),
     ],
 )
-def test_what_makes_no_sense_is_refused(lictor, answers, words, said):
+def test_what_makes_no_sense_is_refused(lictor, answers, words, expected):
     outcome = lictor("debug", *words)
     assert (outcome.code, outcome.stdout) == (1, "")
-    assert outcome.stderr == f"==> Capture validation failed: {said}\n"
+    assert outcome.stderr == f"==> Capture validation failed: {expected}\n"
 
 
 def test_nothing_is_overwritten(lictor, answers, tmp_path):

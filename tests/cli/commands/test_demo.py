@@ -6,7 +6,7 @@ import pytest
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected"),
     [
         (["now"], "Too many arguments (expected 0, got 1)"),
         (
@@ -15,6 +15,6 @@ import pytest
         ),
     ],
 )
-def test_what_makes_no_sense_is_refused(lictor, words, said):
+def test_what_makes_no_sense_is_refused(lictor, words, expected):
     outcome = lictor("demo", *words)
-    assert (outcome.code, outcome.stderr.strip(), outcome.stdout) == (1, said, "")
+    assert (outcome.code, outcome.stderr.strip(), outcome.stdout) == (1, expected, "")

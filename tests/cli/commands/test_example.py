@@ -40,8 +40,8 @@ def test_it_registers_itself_answers_and_takes_itself_off(agent):
         text=True,
     )
     try:
-        said = process.stdout.readline()
-        address = re.fullmatch(r"api-1 on (127\.0\.0\.1:\d+), registered\n", said)[1]
+        output = process.stdout.readline()
+        address = re.fullmatch(r"api-1 on (127\.0\.0\.1:\d+), registered\n", output)[1]
         with urllib.request.urlopen(f"http://{address}/", timeout=10) as answer:
             assert answer.read() == b"hello from api-1\n"
         process.send_signal(signal.SIGTERM)
@@ -57,6 +57,6 @@ def test_it_registers_itself_answers_and_takes_itself_off(agent):
 
 
 def test_an_upstream_takes_a_sidecar(lictor, agent):
-    said = lictor("example", "-upstream=api:9191")
-    assert said.code == 1
-    assert "-upstream must be name:port and requires -sidecar-port" in said.stderr
+    output = lictor("example", "-upstream=api:9191")
+    assert output.code == 1
+    assert "-upstream must be name:port and requires -sidecar-port" in output.stderr

@@ -96,12 +96,12 @@ def test_get(lictor, agent):
 
 
 @pytest.mark.parametrize(
-    ("allowed", "said", "code"), [(True, "Allowed\n", 0), (False, "Denied\n", 1)]
+    ("allowed", "expected", "code"), [(True, "Allowed\n", 0), (False, "Denied\n", 1)]
 )
-def test_check(lictor, agent, allowed, said, code):
+def test_check(lictor, agent, allowed, expected, code):
     agent.answers["GET /v1/connect/intentions/check"] = {"Allowed": allowed}
     outcome = lictor("intention", "check", "web", "db")
-    assert (outcome.code, outcome.stdout) == (code, said)
+    assert (outcome.code, outcome.stdout) == (code, expected)
     assert agent.requests == [
         "GET /v1/connect/intentions/check?destination=db&source=web&source-type=consul"
     ]
@@ -136,8 +136,8 @@ def test_list(lictor, agent):
 
 def test_peers_and_namespaces_are_spelt_out(lictor, agent):
     agent.answers |= {"GET /v1/connect/intentions": [[]], "PUT /v1/connect/intentions/exact": True}
-    said = lictor("intention", "create", "peer:east/web", "ns/db").stdout
-    assert said == "Created: peer:east/web => ns/db (allow)\n"
+    output = lictor("intention", "create", "peer:east/web", "ns/db").stdout
+    assert output == "Created: peer:east/web => ns/db (allow)\n"
     (body,) = [json.loads(one) for one in agent.bodies.values() if one]
     assert (body["SourcePeer"], body["SourceName"]) == ("east", "web")
     assert (body["DestinationNS"], body["DestinationName"]) == ("ns", "db")

@@ -49,7 +49,7 @@ def test_details_are_aligned_and_separated(lictor, agent):
 
 
 @pytest.mark.parametrize(
-    ("words", "request_line", "answer", "said"),
+    ("words", "request_line", "answer", "expected"),
     [
         (["a", "v"], "PUT /v1/kv/a", True, "Success! Data written to: a\n"),
         (["-flags=3", "a", "v"], "PUT /v1/kv/a?flags=3", True, "Success! Data written to: a\n"),
@@ -91,12 +91,12 @@ def test_details_are_aligned_and_separated(lictor, agent):
         ),
     ],
 )
-def test_put(lictor, agent, words, request_line, answer, said):
+def test_put(lictor, agent, words, request_line, answer, expected):
     agent.answers[request_line] = answer
     outcome = lictor("kv", "put", *words)
     assert agent.requests == [request_line]
     assert agent.bodies[request_line] == b"v"
-    assert (outcome.code, outcome.stdout + outcome.stderr) == (0 if answer else 1, said)
+    assert (outcome.code, outcome.stdout + outcome.stderr) == (0 if answer else 1, expected)
 
 
 def test_put_reads_files_and_base64(lictor, agent, tmp_path):
@@ -111,7 +111,7 @@ def test_put_reads_files_and_base64(lictor, agent, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected"),
     [
         (["put"], "Error! Missing KEY argument"),
         (["put", "a", "b", "c"], "Error! Too many arguments (expected 1 or 2, got 3)"),
@@ -130,9 +130,9 @@ def test_put_reads_files_and_base64(lictor, agent, tmp_path):
         (["import", "{}"], "Cannot unmarshal data: Expected `array`, got `object`"),
     ],
 )
-def test_invalid_input_is_refused_before_any_request(lictor, agent, words, said):
+def test_invalid_input_is_refused_before_any_request(lictor, agent, words, expected):
     outcome = lictor("kv", *words)
-    assert (outcome.code, outcome.stderr) == (1, f"{said}\n")
+    assert (outcome.code, outcome.stderr) == (1, f"{expected}\n")
     assert agent.requests == []
 
 

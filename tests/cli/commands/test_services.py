@@ -117,9 +117,9 @@ def test_flags_describe_one_service(lictor, agent):
 
 def test_a_refusal_names_the_service(lictor, agent, reply):
     agent.answers["PUT /v1/agent/service/register"] = reply(403, b"Permission denied")
-    said = lictor("services", "register", "-name=web").stderr
+    output = lictor("services", "register", "-name=web").stderr
     assert (
-        said
+        output
         == 'Error registering service "web": Unexpected response code: 403 (Permission denied)\n'
     )
 
@@ -128,5 +128,5 @@ def test_deregister_by_id_and_by_file(lictor, agent, tmp_path):
     (tmp_path / "x.json").write_text('{"services": [{"name": "a", "id": "a1"}, {"name": "b"}]}')
     agent.answers |= {f"PUT /v1/agent/service/deregister/{one}": b"" for one in ("w", "a1", "b")}
     assert lictor("services", "deregister", "-id=w").stdout == "Deregistered service: w\n"
-    said = lictor("services", "deregister", str(tmp_path / "x.json")).stdout
-    assert said == "Deregistered service: a1\nDeregistered service: b\n"
+    output = lictor("services", "deregister", str(tmp_path / "x.json")).stdout
+    assert output == "Deregistered service: a1\nDeregistered service: b\n"

@@ -106,7 +106,7 @@ def test_a_server_and_a_client_trust_each_other(lictor, authority):
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected"),
     [
         (["cert", "create"], "Please provide either -server, -client, or -cli"),
         (["cert", "create", "-server", "-cli"], "Please provide either -server, -client, or -cli"),
@@ -119,9 +119,9 @@ def test_a_server_and_a_client_trust_each_other(lictor, authority):
         ),
     ],
 )
-def test_what_cannot_be_made_is_refused(lictor, home, words, said):
+def test_what_cannot_be_made_is_refused(lictor, home, words, expected):
     outcome = lictor("tls", *words)
-    assert (outcome.code, outcome.stderr) == (1, f"{said}\n")
+    assert (outcome.code, outcome.stderr) == (1, f"{expected}\n")
     assert list(home.iterdir()) == []
 
 
@@ -134,13 +134,13 @@ def test_only_an_authority_with_its_own_key_signs():
     one, other = (make_authority(days=1, now=NOW) for _ in range(2))
     wanted = Wanted(names=["a"], addresses=[], usages=[])
     leaf = issue(one, wanted, days=1, now=NOW)
-    for wrong, said in (
+    for wrong, expected in (
         (Pair(b"", one.key), "certificate"),
         (Pair(one.certificate, b""), "key"),
         (Pair(one.certificate, other.key), "does not belong"),
         (leaf, "not one of a CA"),
     ):
-        with pytest.raises(CannotIssue, match=said):
+        with pytest.raises(CannotIssue, match=expected):
             issue(wrong, wanted, days=1, now=NOW)
 
 

@@ -128,7 +128,7 @@ def test_each_type_sends_its_own_request(lictor, agent, reply, words, request_li
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected"),
     [
         ([], "Watch type must be specified"),
         (["-type=bogus"], "Unsupported watch type: bogus"),
@@ -143,10 +143,10 @@ def test_each_type_sends_its_own_request(lictor, agent, reply, words, request_li
         (["-type=connect_leaf"], "Type connect_leaf is not supported in the CLI tool"),
     ],
 )
-def test_what_cannot_be_watched_is_refused(lictor, agent, words, said):
+def test_what_cannot_be_watched_is_refused(lictor, agent, words, expected):
     outcome = lictor("watch", *words)
     assert outcome.code == 1
-    assert outcome.stderr.splitlines()[0] == said
+    assert outcome.stderr.splitlines()[0] == expected
     assert agent.requests == []
 
 

@@ -74,5 +74,5 @@ print(child.wait())
 
 
 def test_a_wait_notices_a_signal_delivered_to_another_thread():
-    said = subprocess.check_output([sys.executable, "-c", TOLD_ELSEWHERE], text=True, timeout=60)
-    assert said == "signal: terminated\n"
+    output = subprocess.check_output([sys.executable, "-c", TOLD_ELSEWHERE], text=True, timeout=60)
+    assert output == "signal: terminated\n"

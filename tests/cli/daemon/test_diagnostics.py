@@ -37,13 +37,13 @@ vendor_id\t: GenuineIntel
 
 
 def test_memory_is_in_bytes():
-    told = host_info.memory(MEMINFO)
-    assert list(told)[:4] == ["total", "available", "used", "usedPercent"]
-    assert told["total"] == 1000 * 1024
-    assert told["used"] == (1000 - 300 - 50 - 150) * 1024
-    assert told["usedPercent"] == 50.0
-    assert (told["hugepagestotal"], told["hugepagesize"]) == (7, 2048 * 1024)
-    assert told["wired"] == 0
+    facts = host_info.memory(MEMINFO)
+    assert list(facts)[:4] == ["total", "available", "used", "usedPercent"]
+    assert facts["total"] == 1000 * 1024
+    assert facts["used"] == (1000 - 300 - 50 - 150) * 1024
+    assert facts["usedPercent"] == 50.0
+    assert (facts["hugepagestotal"], facts["hugepagesize"]) == (7, 2048 * 1024)
+    assert facts["wired"] == 0
 
 
 def test_one_row_a_processor():
@@ -54,10 +54,10 @@ def test_one_row_a_processor():
 
 
 def test_host_info_has_every_section():
-    told = host_info.host_facts(1_700_000_000.0)
-    assert list(told) == ["Memory", "CPU", "Host", "Disk", "CollectionTime", "Errors"]
-    assert told["CollectionTime"] == 1_700_000_000_000_000_000
-    assert told["Disk"]["total"] > 0
+    facts = host_info.host_facts(1_700_000_000.0)
+    assert list(facts) == ["Memory", "CPU", "Host", "Disk", "CollectionTime", "Errors"]
+    assert facts["CollectionTime"] == 1_700_000_000_000_000_000
+    assert facts["Disk"]["total"] > 0
 
 
 @pytest.fixture
@@ -71,18 +71,18 @@ async def test_stacks_of_threads_and_tasks(process):
 
     task = asyncio.create_task(lingering(), name="a lingering task")
     await asyncio.sleep(0)
-    told = (await process.profile("goroutine", seconds=0)).decode()
+    output = (await process.profile("goroutine", seconds=0)).decode()
     task.cancel()
-    assert "thread MainThread:" in told
-    assert "task a lingering task:" in told
-    assert "asyncio.Event().wait()" in told
+    assert "thread MainThread:" in output
+    assert "task a lingering task:" in output
+    assert "asyncio.Event().wait()" in output
 
 
 @pytest.mark.slow
 async def test_objects_by_type(process):
-    told = (await process.profile("heap", seconds=0)).decode().splitlines()
-    assert told[0].split() == ["objects", "bytes", "type"]
-    assert any(line.endswith("builtins.dict") for line in told)
+    output = (await process.profile("heap", seconds=0)).decode().splitlines()
+    assert output[0].split() == ["objects", "bytes", "type"]
+    assert any(line.endswith("builtins.dict") for line in output)
 
 
 async def test_what_was_done_meanwhile(process):
@@ -94,10 +94,10 @@ async def test_what_was_done_meanwhile(process):
             total += 1
 
     work = asyncio.get_running_loop().run_in_executor(None, busy)
-    told = (await process.profile("profile", seconds=0.1)).decode()
+    output = (await process.profile("profile", seconds=0.1)).decode()
     going = False
     await work
-    assert any("busy " in line and int(line.rsplit(" ", 1)[1]) > 0 for line in told.splitlines())
+    assert any("busy " in line and int(line.rsplit(" ", 1)[1]) > 0 for line in output.splitlines())
 
 
 async def test_the_list_and_what_is_not_on_it(process):

@@ -27,10 +27,10 @@ def limits(monkeypatch):
 
 
 def test_the_soft_limit_is_raised_to_the_hard_one_and_logged(limits):
-    with capture_logs() as told:
+    with capture_logs() as logs:
         raise_file_limit()
     assert limits["now"] == (20_000, 20_000)
-    assert told == [
+    assert logs == [
         {
             "event": "raised the limit of open files",
             "log_level": "info",
@@ -38,15 +38,15 @@ def test_the_soft_limit_is_raised_to_the_hard_one_and_logged(limits):
             "limit": 20_000,
         }
     ]
-    with capture_logs() as told:
+    with capture_logs() as logs:
         raise_file_limit()
-    assert told == []
+    assert logs == []
 
 
 @pytest.mark.parametrize("error", [OSError("no"), ValueError("no")])
 def test_a_refused_raise_is_logged(limits, error):
     limits["fails"] = error
-    with capture_logs() as told:
+    with capture_logs() as logs:
         raise_file_limit()
     assert limits["now"] == (1024, 20_000)
-    assert (told[0]["log_level"], told[0]["limit"]) == ("warning", 1024)
+    assert (logs[0]["log_level"], logs[0]["limit"]) == ("warning", 1024)

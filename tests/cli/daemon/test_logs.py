@@ -101,7 +101,7 @@ def own(lines):
     return logs
 
 
-def said(lines):
+def events(lines):
     return [line.split(": ", 1)[1] for line in lines]
 
 
@@ -114,8 +114,8 @@ def test_a_follower_gets_lines_below_the_output_level(own, lines):
     stop()
     log.debug("three")
     log.warning("four")
-    assert said(heard) == ["one", "two"]
-    assert said(lines) == ["two", "four"]
+    assert events(heard) == ["one", "two"]
+    assert events(lines) == ["two", "four"]
 
 
 def test_each_follower_has_a_level_and_a_form(own, lines):
@@ -125,9 +125,9 @@ def test_each_follower_has_a_level_and_a_form(own, lines):
     log = structlog.get_logger("http")
     log.info("one", key="k")
     log.error("two")
-    assert said(grave) == ["two"]
+    assert events(grave) == ["two"]
     assert [msgspec.json.decode(line)["@message"] for line in all_as_json] == ["one", "two"]
-    assert said(lines) == ["two"]
+    assert events(lines) == ["two"]
 
 
 def test_following_an_unknown_level_is_refused(own):

@@ -23,7 +23,7 @@ def test_dns_options_carry_wan_address_translation():
 
 
 @pytest.mark.parametrize(
-    ("said", "shown"),
+    ("fields", "shown"),
     [
         ({}, False),
         ({"prometheus_retention_time": 60.0}, True),
@@ -31,7 +31,7 @@ def test_dns_options_carry_wan_address_translation():
         ({"prometheus_retention_time": 60.0, "disable_hostname": True}, False),
     ],
 )
-def test_gauges_name_the_host_where_they_leave_it(said, shown):
+def test_gauges_name_the_host_where_they_leave_it(fields, shown):
     host = f"{platform.node()}." if shown else ""
-    config = AgentConfig(telemetry=Telemetry(**said))
+    config = AgentConfig(telemetry=Telemetry(**fields))
     assert names(config).gauge("raft.applied_index") == f"consul.{host}raft.applied_index"

@@ -22,12 +22,12 @@ RUN = {"args": ["cat"]}
 HTTP = Listen("0.0.0.0", 8500)
 
 
-def watches(*said, http=(HTTP,), https=(), **more):
-    return watches_of(msgspec.structs.replace(AgentConfig(), watches=said, **more), http, https)
+def watches(*fields, http=(HTTP,), https=(), **more):
+    return watches_of(msgspec.structs.replace(AgentConfig(), watches=fields, **more), http, https)
 
 
 @pytest.mark.parametrize(
-    ("said", "complaint"),
+    ("fields", "complaint"),
     [
         (RUN, "Watch type must be specified"),
         ({"type": "bogus", **RUN}, "Unsupported watch type: bogus"),
@@ -58,9 +58,9 @@ def watches(*said, http=(HTTP,), https=(), **more):
     ],
     ids=str,
 )  # fmt: skip
-def test_a_watch_that_makes_no_sense_is_refused(said, complaint):
+def test_a_watch_that_makes_no_sense_is_refused(fields, complaint):
     with pytest.raises(InvalidConfig) as refused:
-        watches(said)
+        watches(fields)
     assert complaint in str(refused.value)
 
 
@@ -98,8 +98,8 @@ def test_a_loopback_handler_bypasses_the_proxy(monkeypatch):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")  # for the rest of the world
     with serving(ExampleService("web", "web-1")) as service:
-        said = {"path": f"http://127.0.0.1:{service.port}/break", "method": "POST"}
-        http = {"handler_type": "http", "http_handler_config": said}
+        fields = {"path": f"http://127.0.0.1:{service.port}/break", "method": "POST"}
+        http = {"handler_type": "http", "http_handler_config": fields}
         (watch,) = watches({"type": "nodes", **http})
         watch.handle("1", b"[]")
         assert not service.healthy

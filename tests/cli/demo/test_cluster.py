@@ -136,7 +136,7 @@ def test_a_killed_process_is_restarted_and_reported(tmp_path, monkeypatch):
     monkeypatch.setattr("lictor.cli.demo.cluster.RESTART_DELAY", 0.0)
     report = []
 
-    def tell(line: str) -> None:
+    def on_line(line: str) -> None:
         report.append(line)
         if "restarted as" in line:
             raise KeyboardInterrupt
@@ -148,7 +148,7 @@ def test_a_killed_process_is_restarted_and_reported(tmp_path, monkeypatch):
         victim._process.kill()
         victim._process.wait()
         with pytest.raises(KeyboardInterrupt):
-            cluster.supervise(tell)
+            cluster.supervise(on_line)
         victim.check()
     assert report[0] == "server-2 was killed; restarting it in 0 s."
 

@@ -54,8 +54,8 @@ def test_healthy_instances_are_those_that_the_agent_lists(scene, agent):
 
 
 def test_an_instance_is_found_only_once_dns_has_it_too(scene, agent, monkeypatch):
-    told = [["1 1 8080 a."], ["1 1 8080 a.", "1 1 8081 a."]]
-    monkeypatch.setattr("lictor.cli.demo.context.resolve_srv", lambda *_: told.pop(0))
+    expected = [["1 1 8080 a."], ["1 1 8080 a.", "1 1 8081 a."]]
+    monkeypatch.setattr("lictor.cli.demo.context.resolve_srv", lambda *_: expected.pop(0))
     agent.answers["GET /v1/health/service/api?passing="] = [
         [{"Service": {"ID": "api-2", "Port": 8080}}, {"Service": {"ID": "api-1", "Port": 8081}}]
     ]

@@ -40,12 +40,12 @@ def test_an_example_service_changes_its_health_over_http():
 
 def test_a_client_that_hangs_up_is_not_complained_about(capsys):
     with serving(ExampleService("web", "web-1")) as service:
-        for error, said in ((BrokenPipeError(), False), (ValueError("a bug"), True)):
+        for error, expected in ((BrokenPipeError(), False), (ValueError("a bug"), True)):
             try:
                 raise error
             except (OSError, ValueError):
                 service.handle_error(None, ("127.0.0.1", 1))
-            assert ("a bug" in capsys.readouterr().err) is said
+            assert ("a bug" in capsys.readouterr().err) is expected
 
 
 def test_an_answer_has_that_of_the_upstream_in_it(monkeypatch):
@@ -62,9 +62,9 @@ def test_an_unreachable_upstream_is_reported():
     with ExampleService("db", "db-1") as gone:
         url = f"http://127.0.0.1:{gone.port}/"
     with ExampleService("api", "api-1", upstream=url) as api:
-        code, said = api.respond()
+        code, reply = api.respond()
     assert code == 502
-    assert said.startswith("hello from api-1, cannot reach http://127.0.0.1:")
+    assert reply.startswith("hello from api-1, cannot reach http://127.0.0.1:")
 
 
 def test_a_slowed_service_holds_its_answers_back(monkeypatch):

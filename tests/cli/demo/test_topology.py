@@ -170,12 +170,12 @@ def test_an_unknown_name_is_refused():
 
 
 def test_only_servers_get_bootstrap_expect():
-    told = [
+    observed = [
         word
         for word in Member("any", server=True).command()
         if word.startswith("-bootstrap-expect")
     ]
-    assert told == [f"-bootstrap-expect={len(SERVERS)}"]
+    assert observed == [f"-bootstrap-expect={len(SERVERS)}"]
     assert "-server" not in Member("any").command()
 
 

@@ -150,12 +150,12 @@ def test_an_expired_root_signs_nothing(root):
 def verify(tmp_path, *, trusted, chain, leaf, at):
     for name, text in (("trusted", trusted), ("chain", chain), ("leaf", leaf)):
         (tmp_path / name).write_text(text)
-    code, said = openssl(
+    code, output = openssl(
         "verify", "-attime", str(at), "-CAfile", str(tmp_path / "trusted"),
         *(("-untrusted", str(tmp_path / "chain")) if chain else ()),
         "-purpose", "sslserver", str(tmp_path / "leaf"),
     )  # fmt: skip
-    return code == 0, said
+    return code == 0, output
 
 
 @pytest.mark.parametrize(
@@ -166,8 +166,8 @@ def test_openssl_verifies_what_was_signed(tmp_path, kind, bits):
     settings = Settings(key_type=kind, key_bits=bits)
     root = authority.new_root(settings, cluster_id=CLUSTER, label="a", serial=7, now=NOW)
     leaf = signed(root).certificate
-    good, said = verify(tmp_path, trusted=root.certificate, chain="", leaf=leaf, at=NOW)
-    assert good, said
+    good, output = verify(tmp_path, trusted=root.certificate, chain="", leaf=leaf, at=NOW)
+    assert good, output
     late = NOW + 73 * HOUR
     assert not verify(tmp_path, trusted=root.certificate, chain="", leaf=leaf, at=late)[0]
 

@@ -30,14 +30,14 @@ async def asked(answer, **options):
 
 async def test_a_request_is_sent_as_it_is_meant():
     async def mirror(request):
-        said = {
+        fields = {
             "path": request.path,
             "query": dict(request.query),
             "token": request.headers.get("X-Consul-Token"),
             "body": await request.text(),
         }
         return web.json_response(
-            said, headers={"X-Consul-Index": "7", "X-Consul-ContentHash": "abc"}
+            fields, headers={"X-Consul-Index": "7", "X-Consul-ContentHash": "abc"}
         )
 
     async with asked(mirror, token="secret") as agent:

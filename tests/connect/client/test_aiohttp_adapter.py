@@ -32,9 +32,9 @@ class Scene(NamedTuple):
 
     async def deny(self):
         """Return when ``api`` knows that ``web`` may not call it any more."""
-        await self.tell(MATCH, {"api": [rule("web", "api", "deny")]})
+        await self.publish(MATCH, {"api": [rule("web", "api", "deny")]})
 
-    async def tell(self, path, answer):
+    async def publish(self, path, answer):
         """Return when ``api`` has its agent's new ``answer``."""
         self.agent.set(path, answer)
         state = self.api._state
@@ -132,7 +132,7 @@ async def test_allowed_requests_count_against_the_rate_limits(authority):
         found = [await get(path) for path in ("/admin", "/admin", "/a", "/a")]
         assert found == [(403, None), (403, None), (200, None), (200, None)]
         assert (429, "true") in [await get("/a") for _ in range(20)]
-        await scene.tell("/v1/config/service-defaults/api", {})
+        await scene.publish("/v1/config/service-defaults/api", {})
         assert await get("/a") == (200, None)
 
 

@@ -35,10 +35,10 @@ def authority():
 class Town:
     """``db`` serves, ``web`` calls; each on a host of its own."""
 
-    def __init__(self, world, authority, **said):
+    def __init__(self, world, authority, **fields):
         self.world = world
         self.authority = authority
-        self.db_agent = agent_of("db", authority, **said)
+        self.db_agent = agent_of("db", authority, **fields)
         self.web_agent = agent_of("web", authority, others=["db"])
         self.callers = []
         self.ended = []
@@ -78,10 +78,10 @@ class Town:
             yield db, web
 
 
-def play(authority, story, **said):
+def play(authority, story, **fields):
     """Run ``story`` with a town."""
     with World(seed=1) as world:
-        town = Town(world, authority, **said)
+        town = Town(world, authority, **fields)
         world.run(story(town))
         for writer in town.writers:
             writer.close()
@@ -424,7 +424,7 @@ def test_callers_are_counted_and_reported(authority):
             await asyncio.sleep(1)
             assert await refused(*await town.dial(web))
             await asyncio.sleep(10)
-        (report,) = [body for path, body in town.db_agent.told if path == "PUT /v1/lictor/flows"]
+        (report,) = [body for path, body in town.db_agent.writes if path == "PUT /v1/lictor/flows"]
         flows = {one["Allowed"]: one for one in json.loads(report)}
         assert (flows[True]["Source"], flows[True]["Destination"]) == ("web", "db")
         assert (flows[True]["Count"], flows[False]["Count"]) == (2, 1)

@@ -11,8 +11,8 @@ from lictor.connect.proxycfg.agent_responses import ChainResponse
 from lictor.connect.proxycfg.snapshot import Address, Upstream
 
 
-def upstream(said):
-    found = msgspec.convert(said, ChainResponse).chain
+def upstream(fields):
+    found = msgspec.convert(fields, ChainResponse).chain
     return Upstream(name="db", bind=Address(host="", port=0), chain=found)
 
 
@@ -32,8 +32,8 @@ def test_splits_are_drawn_by_their_weight():
 
 
 def test_a_connection_takes_a_routers_last_route():
-    said = chain("db", splits=[("a", 50), ("b", 50)])
-    nodes = said["Chain"]["Nodes"]
+    document = chain("db", splits=[("a", 50), ("b", 50)])
+    nodes = document["Chain"]["Nodes"]
     routes = [
         {
             "Definition": {"Match": {"HTTP": {"PathPrefix": path}}},
@@ -42,15 +42,15 @@ def test_a_connection_takes_a_routers_last_route():
         for path, name in (("/x", "a"), ("/", "b"))
     ]
     nodes["router:db"] = {"Type": "router", "Name": "db", "Routes": routes}
-    said["Chain"]["StartNode"] = "router:db"
-    assert order_for(upstream(said), Random(1)) == ("b.default.dc1",)
+    document["Chain"]["StartNode"] = "router:db"
+    assert order_for(upstream(document), Random(1)) == ("b.default.dc1",)
 
 
 def test_failover_targets_come_behind():
-    said = chain("db")
-    resolver = said["Chain"]["Nodes"]["resolver:db.default.dc1"]["Resolver"]
+    document = chain("db")
+    resolver = document["Chain"]["Nodes"]["resolver:db.default.dc1"]["Resolver"]
     resolver["Failover"] = {"Targets": ["far.default.dc2"]}
-    assert order_for(upstream(said), Random(1)) == ("db.default.dc1", "far.default.dc2")
+    assert order_for(upstream(document), Random(1)) == ("db.default.dc1", "far.default.dc2")
 
 
 def test_without_a_chain_the_upstreams_own_order_counts():

@@ -83,9 +83,9 @@ def test_redirects_leave_no_node():
 def test_a_zero_weight_leg_omits_its_weight():
     """As Consul has it; so a sidecar at a Consul agent must know what that means."""
     found = compiled("a", HTTP, splitter("a", (100, "a"), (0, "b")))
-    told = msgspec.json.encode(found)
-    assert b'{"NextNode":"resolver:b.default.dc1"}' in told
-    assert msgspec.json.decode(told, type=Chain) == found
+    encoded = msgspec.json.encode(found)
+    assert b'{"NextNode":"resolver:b.default.dc1"}' in encoded
+    assert msgspec.json.decode(encoded, type=Chain) == found
 
 
 def test_splitters_below_splitters_become_one():
@@ -280,17 +280,17 @@ def test_an_empty_resolver_is_the_default():
 
 
 @pytest.mark.parametrize(
-    ("said", "words"),
+    ("fields", "words"),
     [
         ({"Subsets": {"v1": {}}}, "subsets"),
         ({"Redirect": {"Datacenter": "dc2"}}, "redirects"),
         ({"Failover": {"*": {"Datacenters": ["dc2"]}}}, "failover"),
     ],
 )
-def test_external_services_cannot_select_instances(said, words):
+def test_external_services_cannot_select_instances(fields, words):
     outside = {"Kind": "service-defaults", "Name": "a", "ExternalSNI": "a.example"}
     with pytest.raises(NoChain, match=f"cannot define {words} for external services"):
-        compiled("a", outside, resolver("a", **said))
+        compiled("a", outside, resolver("a", **fields))
 
 
 names = st.sampled_from("abcdef")

@@ -43,8 +43,8 @@ def test_every_request_is_counted_once_within_bounds(events):
     assert len(drained) <= bounds.flows
     assert len({flow.key for flow in drained}) == len(drained)
     for pair in {flow.pair for flow in drained}:
-        told_apart = {flow.path for flow in drained if flow.pair == pair} - {ANY_PATH}
-        assert len(told_apart) <= bounds.patterns
+        distinct = {flow.path for flow in drained if flow.pair == pair} - {ANY_PATH}
+        assert len(distinct) <= bounds.patterns
     assert flows.drain() == ()
 
 

@@ -21,7 +21,7 @@ class Rule:
     jwt: None = None
 
 
-def said(rules, source="web", destination="db", *, default_allow=True, request=None):
+def decision(rules, source="web", destination="db", *, default_allow=True, request=None):
     return decide(
         rules,
         source=source,
@@ -66,8 +66,8 @@ def between(ends, action="allow"):
 
 def test_rules_of_other_namespaces_match_nothing():
     others = [between(ends) for ends in ("eng/web db", "web eng/db", "eng/* */*", "eng/* eng/*")]
-    assert said(others, default_allow=False).rule is None
-    assert said([*others, between("*/* */*")], default_allow=False).reason == (
+    assert decision(others, default_allow=False).rule is None
+    assert decision([*others, between("*/* */*")], default_allow=False).reason == (
         "*/* => */* (allow, precedence 1)"
     )
     verdict = decide(others, source="web", destination="db", default_allow=False, source_ns="eng")
@@ -76,7 +76,7 @@ def test_rules_of_other_namespaces_match_nothing():
 
 def test_the_most_specific_rule_decides_whatever_it_says():
     rules = [Rule("*", "*", "allow"), Rule("web", "*", "allow"), Rule("*", "db", "deny")]
-    verdict = said(rules)
+    verdict = decision(rules)
     assert not verdict.allowed
     assert verdict.rule == rules[2]
     assert (verdict.precedence, verdict.index) == (8, 7)
@@ -85,7 +85,7 @@ def test_the_most_specific_rule_decides_whatever_it_says():
 
 @pytest.mark.parametrize("default_allow", [True, False])
 def test_without_a_rule_the_default_decides(default_allow):
-    verdict = said([Rule("a", "b")], default_allow=default_allow)
+    verdict = decision([Rule("a", "b")], default_allow=default_allow)
     assert (verdict.allowed, verdict.rule) == (default_allow, None)
     assert "default policy" in verdict.reason
 
@@ -100,7 +100,7 @@ def asked(method="GET", path="/"):
 
 
 def test_permissions_deny_a_bare_connection():
-    verdict = said([WEB, Rule("*", "db")])
+    verdict = decision([WEB, Rule("*", "db")])
     assert not verdict.allowed
     assert "connection alone" in verdict.reason
 
@@ -116,13 +116,13 @@ def test_permissions_deny_a_bare_connection():
 )
 def test_the_first_matching_permission_decides(request_, default_allow, allowed, permission):
     rules = [WEB, Rule("*", "db", "deny")]  # the next rule is never asked
-    verdict = said(rules, default_allow=default_allow, request=request_)
+    verdict = decision(rules, default_allow=default_allow, request=request_)
     assert (verdict.allowed, verdict.permission, verdict.layer) == (allowed, permission, 7)
     assert verdict.rule is WEB
 
 
 def test_a_request_is_decided_by_a_plain_rule_too():
-    assert said([Rule("web", "db")], default_allow=False, request=asked()).allowed
+    assert decision([Rule("web", "db")], default_allow=False, request=asked()).allowed
 
 
 ends = st.sampled_from(["a", "b", "c", "*"])
@@ -131,7 +131,7 @@ rule_sets = st.lists(st.builds(Rule, ends, ends, st.sampled_from(["allow", "deny
 
 @given(rule_sets, st.sampled_from("abc"), st.sampled_from("abc"), st.booleans())
 def test_it_is_the_first_that_matches_in_order(rules, source, destination, default_allow):
-    verdict = said(rules, source, destination, default_allow=default_allow)
+    verdict = decision(rules, source, destination, default_allow=default_allow)
     fits = [
         rule
         for rule in ordered(rules)

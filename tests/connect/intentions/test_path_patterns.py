@@ -37,7 +37,7 @@ def test_identifier_segments_are_replaced(path, pattern):
 
 
 @pytest.mark.parametrize(
-    ("said", "path", "certain"),
+    ("expected", "path", "certain"),
     [
         ({"path_exact": "/a"}, "/a", True),
         ({"path_exact": "/a"}, "/b", False),
@@ -56,8 +56,8 @@ def test_identifier_segments_are_replaced(path, pattern):
         ({"path_exact": "/b", "header": (HeaderPermission(name="x", present=True),)}, "/a", False),
     ],
 )
-def test_a_permission_matches_all_none_or_maybe(said, path, certain):
-    assert matches(HTTPPermission(**said), Seen(method="GET", path=path)) is certain
+def test_a_permission_matches_all_none_or_maybe(expected, path, certain):
+    assert matches(HTTPPermission(**expected), Seen(method="GET", path=path)) is certain
 
 
 class Rule:

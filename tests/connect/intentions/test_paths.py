@@ -9,7 +9,7 @@ from lictor.connect.intentions.paths import BadTarget, read
 
 
 @pytest.mark.parametrize(
-    ("said", "judged"),
+    ("raw_target", "judged"),
     [
         ("/", "/"),
         ("/admin", "/admin"),
@@ -38,13 +38,13 @@ from lictor.connect.intentions.paths import BadTarget, read
         ("HTTP://web", "/"),
     ],
 )
-def test_paths_are_normalized(said, judged):
-    target = read(said, method="GET")
+def test_paths_are_normalized(raw_target, judged):
+    target = read(raw_target, method="GET")
     assert (target.path, target.ambiguous) == (judged, False)
 
 
 @pytest.mark.parametrize(
-    "said",
+    "expected",
     [
         "/x%2f..%2fadmin",
         "/x%5Cadmin",
@@ -55,18 +55,18 @@ def test_paths_are_normalized(said, judged):
         "/a;b",
     ],
 )
-def test_ambiguous_paths_are_flagged(said):
-    assert read(said, method="GET").ambiguous
+def test_ambiguous_paths_are_flagged(expected):
+    assert read(expected, method="GET").ambiguous
 
 
 @pytest.mark.parametrize(
-    "said",
+    "raw_target",
     ["", "admin", "web:80", "ftp://web/", "/a#b", "/%", "/%2", "/%zz", "/%00", "/%0a", "/é", "/a b",
      "http:///admin", "http://user@web/", "*"],
 )  # fmt: skip
-def test_invalid_targets_are_refused(said):
+def test_invalid_targets_are_refused(raw_target):
     with pytest.raises(BadTarget):
-        read(said, method="GET")
+        read(raw_target, method="GET")
 
 
 def test_options_accepts_the_asterisk_form():

@@ -17,7 +17,7 @@ def asks(path="/", method="GET", **headers):
 
 
 @pytest.mark.parametrize(
-    ("said", "yes", "no"),
+    ("fields", "yes", "no"),
     [
         ({"path_exact": "/a"}, asks("/a?x=1"), asks("/a/b")),
         ({"path_prefix": "/a"}, asks("/a/b"), asks("/b")),
@@ -26,14 +26,14 @@ def asks(path="/", method="GET", **headers):
         ({"path_regex": "/a", "methods": ("GET",)}, asks("/a"), asks("/a", "PUT")),
     ],
 )
-def test_paths_and_methods(said, yes, no):
-    permission = HTTPPermission(**said)
+def test_paths_and_methods(fields, yes, no):
+    permission = HTTPPermission(**fields)
     assert permission.matches(yes)
     assert not permission.matches(no)
 
 
 @pytest.mark.parametrize(
-    ("said", "yes", "no"),
+    ("fields", "yes", "no"),
     [
         ({"present": True}, asks(X_A="anything"), asks(x_b="1")),
         ({"exact": "1"}, asks(x_a="1"), asks(x_a="11")),
@@ -45,8 +45,8 @@ def test_paths_and_methods(said, yes, no):
         ({"exact": "1", "invert": True}, asks(), asks(x_a="1")),
     ],
 )
-def test_headers(said, yes, no):
-    permission = HTTPPermission(header=(HeaderPermission(name="X-A", **said),))
+def test_headers(fields, yes, no):
+    permission = HTTPPermission(header=(HeaderPermission(name="X-A", **fields),))
     assert permission.matches(yes)
     assert not permission.matches(no)
 

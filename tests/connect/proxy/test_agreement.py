@@ -60,8 +60,8 @@ class Sidecars:
         world = self.tcp if call.sent is None else self.http
         reached = self._connect(call.source) if call.sent is None else self._ask(call)
         protocol = world.snapshot.public.protocol
-        *_, access = (one.access for one in world.told if one.access.protocol == protocol)
-        world.told.clear()
+        *_, access = (one.access for one in world.access_entries if one.access.protocol == protocol)
+        world.access_entries.clear()
         return reached, access.reason
 
     def _connect(self, source):
@@ -152,20 +152,20 @@ async def agreed(api, sidecars, policy, calls):
     sidecars.enforce(await api.write(policy))
     verdicts = []
     for call in calls:
-        expected, said = by_hand(policy, call), await api.explain(call)
+        expected, reply = by_hand(policy, call), await api.explain(call)
         about = (policy, call)
-        assert sidecars.meet(call) == (said["Allowed"], said["Reason"]), about
+        assert sidecars.meet(call) == (reply["Allowed"], reply["Reason"]), about
         named = [
             (each["Rule"]["SourceName"], each["Rule"]["DestinationName"])
-            for each in said["Considered"]
+            for each in reply["Considered"]
             if each["Decides"]
         ]
         rule = expected.rule
         assert named == ([(rule.source, rule.destination)] if rule else []), about
-        assert said["Allowed"] == expected.allowed, about
-        assert said.get("Permission") == expected.permission, about
+        assert reply["Allowed"] == expected.allowed, about
+        assert reply.get("Permission") == expected.permission, about
         # check takes no request: to it, as to a connection, a rule with permissions says no
-        assert await api.check(call) == (said["Allowed"] and said["Layer"] == 4), about
+        assert await api.check(call) == (reply["Allowed"] and reply["Layer"] == 4), about
         verdicts.append(expected)
     return verdicts
 
@@ -238,7 +238,7 @@ async def test_worker_and_explanation_agree_under_request_normalization(settings
             ("/a", (("X_Role", "guest"),)),
         ):
             sent = SimpleNamespace(method="GET", path=path, headers=headers)
-            said = await api.explain(SimpleNamespace(source="web", sent=sent))
+            reply = await api.explain(SimpleNamespace(source="web", sent=sent))
             peer = Peer(world, world.io.call(PUBLIC), context_of("web")).go_on(4)
             fields = "".join(f"{name}: {value}\r\n" for name, value in headers)
             peer.say(f"GET {path} HTTP/1.1\r\nHost: db\r\n{fields}\r\n".encode())
@@ -246,5 +246,5 @@ async def test_worker_and_explanation_agree_under_request_normalization(settings
             for end in asked:
                 end.send(FINE)
             peer.go_on(2)
-            enforced = (bool(asked), world.told[-1].access.reason)
-            assert enforced == (said["Allowed"], said["Reason"]), (path, headers)
+            enforced = (bool(asked), world.access_entries[-1].access.reason)
+            assert enforced == (reply["Allowed"], reply["Reason"]), (path, headers)

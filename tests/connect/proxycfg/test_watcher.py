@@ -265,11 +265,11 @@ def test_a_proxy_of_the_command_line_needs_no_registration():
 
 
 @pytest.mark.parametrize(
-    ("said", "number_"),
+    ("expected", "number_"),
     [("7", 7.0), (-1, 0.0), ("inf", 5.0), ("nan", 5.0), (10**400, 5.0), (True, 5.0), ([], 5.0)],
 )
-def test_a_non_numeric_setting_is_ignored(said, number_):
-    assert number({"limit": said}, "limit", 5.0) == number_
+def test_a_non_numeric_setting_is_ignored(expected, number_):
+    assert number({"limit": expected}, "limit", 5.0) == number_
 
 
 def test_a_service_that_is_no_proxy_is_refused_by_name():

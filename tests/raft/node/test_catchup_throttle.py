@@ -132,25 +132,25 @@ async def reached(node, index):
 
 @pytest.mark.parametrize(("crowded", "least", "most"), [(True, 3.0, 5.0), (False, 0.0, 0.5)])
 def test_a_follower_is_throttled_only_on_a_saturated_host(crowded, least, most):
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         async with returned(cluster, world, crowded=crowded) as node:
             assert least <= await reached(node, RETRY_ENTRIES) <= most
 
-    story(1, tell, **SMALL)
+    story(1, scenario, **SMALL)
 
 
 def test_a_follower_hurries_when_the_majority_needs_it():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         async with returned(cluster, world) as node:
             world.crash("n2")
             del cluster.nodes["n2"], cluster.ledgers["n2"]
             assert await reached(node, RETRY_ENTRIES) < 1.0
 
-    story(2, tell, **SMALL)
+    story(2, scenario, **SMALL)
 
 
 def test_a_read_fails_with_far_behind_or_ends_the_throttling():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         async with returned(cluster, world) as node:
             began, promised = world.now, cluster.acknowledged_index
             with pytest.raises(FarBehind):
@@ -160,11 +160,11 @@ def test_a_read_fails_with_far_behind_or_ends_the_throttling():
             assert world.now - began < 1.0
         assert await node.read_index(patient=False) >= cluster.acknowledged_index
 
-    story(3, tell, **SMALL)
+    story(3, scenario, **SMALL)
 
 
 def test_a_leader_takes_no_snapshot_that_would_free_no_log():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         async with returned(cluster, world) as node:
             leader = cluster.leader()
             before = leader.last_index
@@ -175,4 +175,4 @@ def test_a_leader_takes_no_snapshot_that_would_free_no_log():
         await cluster.settle()
         assert leader.snapshot_index > RETRY_ENTRIES
 
-    story(4, tell, **SMALL, snapshot_threshold=RETRY_ENTRIES + 40, trailing_logs=10)
+    story(4, scenario, **SMALL, snapshot_threshold=RETRY_ENTRIES + 40, trailing_logs=10)

@@ -86,11 +86,11 @@ def follower():
 @settings(derandomize=True)
 def test_a_follower_comes_to_hold_the_same(parts, limit):
     """Whatever a leader says, again or out of order: joined, it leads to the same log."""
-    said = [append(after, count, min(commit, after)) for after, count, commit in parts]
+    messages = [append(after, count, min(commit, after)) for after, count, commit in parts]
     apart, together = follower(), follower()
-    for message in said:
+    for message in messages:
         apart.step(message)
-    for message in box(*said, max_entries=limit).take(flush=True):
+    for message in box(*messages, max_entries=limit).take(flush=True):
         together.step(message)
     assert together.log.last_index == apart.log.last_index
     assert together.log.committed == apart.log.committed

@@ -46,7 +46,7 @@ async def fed(cluster, seconds):
     ("members", "slow"), [(3, {"n2"}), (3, {"n3"}), (4, {"n3"}), (5, {"n2", "n4"})]
 )
 def test_the_slower_followers_are_spared_and_have_all_soon_after(members, slow):
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         async with load(cluster, world, slow=slow):
             times = await fed(cluster, 0.2)
         assert {name for name in times if times[name] < times["n1"] / 3} == slow
@@ -54,21 +54,21 @@ def test_the_slower_followers_are_spared_and_have_all_soon_after(members, slow):
         await asyncio.sleep(HELD + 0.01)
         cluster.check()
 
-    story(1, tell, members=members)
+    story(1, scenario, members=members)
 
 
 @pytest.mark.parametrize("ease", [{"writers": 2}, {"busy": 0.2}])
 def test_an_idle_leader_spares_no_follower(ease):
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         async with load(cluster, world, slow=["n3"], **ease):
             times = await fed(cluster, 0.2)
         assert times["n3"] > times["n1"] * 0.8
 
-    story(2, tell)
+    story(2, scenario)
 
 
 def test_a_spared_follower_replaces_one_that_stops():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         async with load(cluster, world, slow=["n3"]) as instants:
             world.pause("n2")
             await asyncio.sleep(0.2)
@@ -76,11 +76,11 @@ def test_a_spared_follower_replaces_one_that_stops():
         assert gaps[-1] < 2 * BEAT + 0.01
         assert gaps[-2] < 0.012
 
-    story(3, tell)
+    story(3, scenario)
 
 
 def test_a_reader_at_a_spared_follower_waits_for_no_beat():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         async with load(cluster, world, slow=["n3"]):
             for _ in range(10):
                 await asyncio.sleep(0.007)
@@ -88,11 +88,11 @@ def test_a_reader_at_a_spared_follower_waits_for_no_beat():
                 assert await cluster.nodes["n3"].read_index() >= promised
                 assert world.now - began < 0.02
 
-    story(4, tell)
+    story(4, scenario)
 
 
 def test_a_spared_follower_can_be_handed_over_to():
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         async with load(cluster, world, slow=["n3"]):
             began = world.now
             assert await cluster.leader().hand_over(cluster.nodes["n3"].node_id)
@@ -101,12 +101,12 @@ def test_a_spared_follower_can_be_handed_over_to():
         await cluster.settle()
         cluster.check()
 
-    story(5, tell)
+    story(5, scenario)
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_what_a_leader_held_when_it_died_is_not_lost(seed):
-    async def tell(cluster, world):
+    async def scenario(cluster, world):
         async with load(cluster, world):
             await asyncio.sleep(world.rng.uniform(0, HELD))
             world.crash("n1")
@@ -114,4 +114,4 @@ def test_what_a_leader_held_when_it_died_is_not_lost(seed):
         await cluster.settle()
         cluster.check()
 
-    story(seed, tell)
+    story(seed, scenario)

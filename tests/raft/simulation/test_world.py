@@ -15,29 +15,29 @@ class Recorder(asyncio.Protocol):
 
     def __init__(self, *, echo=False):
         self.echo = echo
-        self.told = []
+        self.received = []
         self.lost = asyncio.Event()
 
     def connection_made(self, transport):
         self.transport = transport
 
     def data_received(self, data):
-        self.told.append(data)
+        self.received.append(data)
         if self.echo:
             self.transport.write(data)
 
     def eof_received(self):
-        self.told.append(None)
+        self.received.append(None)
 
     def connection_lost(self, exc):
         self.error = exc
         self.lost.set()
 
     def pause_writing(self):
-        self.told.append("pause")
+        self.received.append("pause")
 
     def resume_writing(self):
-        self.told.append("resume")
+        self.received.append("resume")
 
 
 async def connected(a, b, *, echo=False):
@@ -110,9 +110,9 @@ def test_streams_keep_their_order_and_both_ends_hear_the_end():
 
         near, far = world.run(story())
         sent = b"".join(b"%d." % number for number in range(20))
-        assert b"".join(near.told) == sent
-        assert b"".join(far.told[:-1]) == sent
-        assert (far.told[-1], far.error, near.error) == (None, None, None)
+        assert b"".join(near.received) == sent
+        assert b"".join(far.received[:-1]) == sent
+        assert (far.received[-1], far.error, near.error) == (None, None, None)
         assert far.transport.get_extra_info("peername")[0] == a.address
 
 
@@ -126,12 +126,12 @@ def test_a_slow_reader_pauses_the_writer():
             near.transport.set_write_buffer_limits(high=1_000, low=100)
             near.transport.writelines([b"x" * 900, b"y" * 900])
             await a.clock.sleep(1.0)
-            assert near.told == ["pause"]
+            assert near.received == ["pause"]
             assert near.transport.get_write_buffer_size() == 1_800
             far.transport.resume_reading()
             await a.clock.sleep(1.0)
-            assert near.told == ["pause", "resume"]
-            assert sum(map(len, far.told)) == 1_800
+            assert near.received == ["pause", "resume"]
+            assert sum(map(len, far.received)) == 1_800
 
         world.run(story())
 
@@ -177,10 +177,10 @@ def test_bytes_wait_for_a_partition_to_heal_but_not_for_ever():
             world.partition([a], [b])
             near.transport.write(b"late")
             await a.clock.sleep(5.0)
-            assert far.told == []
+            assert far.received == []
             world.heal()
             await a.clock.sleep(0.1)
-            assert far.told == [b"late"]
+            assert far.received == [b"late"]
             world.cut(a, b)
             near.transport.write(b"never")
             await near.lost.wait()

@@ -76,10 +76,10 @@ def test_datagrams_wait_for_a_paused_host_until_its_buffer_is_full():
 
 class Recorder(asyncio.Protocol):
     def __init__(self):
-        self.told = b""
+        self.received = b""
 
     def data_received(self, data):
-        self.told += data
+        self.received += data
 
 
 def test_the_kernel_of_a_paused_host_accepts_streams_and_keeps_their_bytes():
@@ -104,7 +104,7 @@ def test_the_kernel_of_a_paused_host_accepts_streams_and_keeps_their_bytes():
             transport.write(b"second")
             world.resume(b)
             await asyncio.sleep(0.1)
-            assert [each.told for each in accepted] == [b"first second"]
+            assert [each.received for each in accepted] == [b"first second"]
             assert transport.get_write_buffer_size() == 0
 
         world.run(story())

@@ -27,10 +27,10 @@ def meet(opens, accepts, *, to=2):
     """Have both talk until it is over; returns the version both ends believe in."""
     opening = opens.open(sender=1, to=to, address="10.0.0.1:8300")
     accepting = accepts.accept(2)
-    said = opening.hello
-    while said is not None:
-        answer = accepting.answer(said)
-        said = opening.answer(answer)
+    reply = opening.hello
+    while reply is not None:
+        answer = accepting.answer(reply)
+        reply = opening.answer(answer)
     assert accepting.hello == opening.hello
     assert opening.version == accepting.version
     return opening.version
@@ -106,8 +106,8 @@ def test_a_proof_serves_once_and_for_one_purpose():
 def test_a_proof_speaks_for_every_word_of_the_hello(change):
     opening, accepting = greeter(OLD).open(sender=1, to=2), greeter(OLD, seed=2).accept(2)
     hello = opening.hello
-    told = {name: getattr(hello, name) for name in hello.__struct_fields__} | change
-    challenge = accepting.answer(Hello(**told))  # modified in transit
+    fields = {name: getattr(hello, name) for name in hello.__struct_fields__} | change
+    challenge = accepting.answer(Hello(**fields))  # modified in transit
     with pytest.raises(Rejected) as caught:
         opening.answer(challenge)
     assert caught.value.reason is Reason.KEY

@@ -53,7 +53,7 @@ async def heard(world, one, two):
     return len(there.stepped) > before
 
 
-def pair(settings_1, settings_2, tell):
+def pair(settings_1, settings_2, scenario):
     with World(seed=1) as world:
 
         async def story():
@@ -61,7 +61,7 @@ def pair(settings_1, settings_2, tell):
             address = f"{world.host('n2').address}:{PORT}"
             one = await member(world, 1, {2: address}, **settings_1)
             two = await member(world, 2, {}, **settings_2)
-            return await tell(world, one, two)
+            return await scenario(world, one, two)
 
         return world.run(story())
 
@@ -85,7 +85,7 @@ def test_members_meet_by_key_and_version(one, two, meet):
 
 
 def test_a_rejected_member_is_logged_once_on_both_sides():
-    async def tell(world, one, two):
+    async def scenario(world, one, two):
         with capture_logs() as lines:
             for _ in range(20):
                 assert not await heard(world, one, two)
@@ -93,7 +93,7 @@ def test_a_rejected_member_is_logged_once_on_both_sides():
 
     ours, theirs = {"versions": Versions(1, 1)}, {"versions": Versions(2, 3)}
     both = "it speaks version 1, this side speaks versions 2 to 3"
-    assert sorted(pair(ours, theirs, tell)) == [
+    assert sorted(pair(ours, theirs, scenario)) == [
         ("stream not opened", f"refused: {both}"),
         ("stream refused", both),
     ]
@@ -130,12 +130,12 @@ WRONG = {
 }
 
 
-@pytest.mark.parametrize(("said", "reason"), WRONG.values(), ids=list(WRONG))
-def test_each_refusal_is_counted_under_its_reason(said, reason):
+@pytest.mark.parametrize(("payload", "reason"), WRONG.values(), ids=list(WRONG))
+def test_each_refusal_is_counted_under_its_reason(payload, reason):
     registry = CollectorRegistry()
 
     async def story(world, me):
-        there = await raw_peer(world, said)
+        there = await raw_peer(world, payload)
         await asyncio.sleep(HANDSHAKE_TIMEOUT + 1.0)
         assert there.lost.is_set()
         assert len(me.transport._arrivals) == 0
@@ -257,7 +257,7 @@ def test_what_was_written_last_is_not_waited_for_without_end(unsent, ends):
 def test_a_member_that_does_not_read_is_sent_no_more_than_so_much(monkeypatch):
     monkeypatch.setattr("lictor.raft.transport.tcp.QUEUE_LIMIT", 100_000)
 
-    async def tell(world, one, two):
+    async def scenario(world, one, two):
         (_, transport), (_, theirs) = one, two
         assert await heard(world, one, two)
         link = transport._links[2]
@@ -272,7 +272,7 @@ def test_a_member_that_does_not_read_is_sent_no_more_than_so_much(monkeypatch):
             await asyncio.sleep(0.001)
         return most
 
-    assert 200_000 < pair({}, {}, tell) < 201_000
+    assert 200_000 < pair({}, {}, scenario) < 201_000
 
 
 def test_pieces_are_fetched_one_after_the_other():

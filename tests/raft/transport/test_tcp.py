@@ -48,19 +48,19 @@ def test_messages_arrive_in_order_and_answers_find_the_way_back():
         world.run(story())
 
 
-@pytest.mark.parametrize("said", ["[{}]:8300", "nowhere", "{}:", "x" * 64 + ".{}:8300"])
-def test_an_address_may_have_brackets_and_an_invalid_one_may_be_fixed(said):
+@pytest.mark.parametrize("address_format", ["[{}]:8300", "nowhere", "{}:", "x" * 64 + ".{}:8300"])
+def test_an_address_may_have_brackets_and_an_invalid_one_may_be_fixed(address_format):
     """Those of IPv6 have. Others may come from a peer that is set up wrongly."""
     with World(seed=1) as world:
 
         async def story():
             world.host("n1")
             address = world.host("n2").address
-            one, first = await member(world, 1, {2: said.format(address)})
+            one, first = await member(world, 1, {2: address_format.format(address)})
             two, _ = await member(world, 2, {})
             first.send([Heartbeat(1, 2, 3, 4, 1)])
             await asyncio.sleep(3.0)
-            assert bool(two.stepped) is said.startswith("[")
+            assert bool(two.stepped) is address_format.startswith("[")
             one.addresses[2] = f"{address}:{PORT}"
             first.send([Heartbeat(1, 2, 3, 4, 2)])
             await asyncio.sleep(3.0)

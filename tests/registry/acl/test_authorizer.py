@@ -64,10 +64,10 @@ def written(policies):
 def naive(policies, name, access, default):
     """A reference implementation of the documented precedence, rule by rule."""
     speaking = [
-        (not is_prefix, len(said), LEVELS.index(level))
+        (not is_prefix, len(rule_name), LEVELS.index(level))
         for policy in policies
-        for is_prefix, said, level in policy
-        if (name.startswith(said) if is_prefix else name == said)
+        for is_prefix, rule_name, level in policy
+        if (name.startswith(rule_name) if is_prefix else name == rule_name)
     ]
     if not speaking:
         return default == "allow"
@@ -88,9 +88,9 @@ def test_the_most_specific_rule_decides(policies, name, access, default):
 @given(policies, names, accesses, defaults)
 def test_allows_all_implies_every_name_below_the_prefix(policies, prefix, access, default):
     found = rights(*written(policies), default=default)
-    said = {name for policy in policies for _, name, _ in policy if name.startswith(prefix)}
+    rule_names = {name for policy in policies for _, name, _ in policy if name.startswith(prefix)}
     # no rule has a "z": such names are left to the prefixes
-    below = [name + more for name in (prefix, *said) for more in ("", "z")]
+    below = [name + more for name in (prefix, *rule_names) for more in ("", "z")]
     if found.allows_all("key", prefix, access):
         assert all(naive(policies, name, access, default) for name in below)
     if not found.allows_any("key", access):

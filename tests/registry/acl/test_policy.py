@@ -23,12 +23,12 @@ def complaint(text):
     return ""
 
 
-@pytest.mark.parametrize(("text", "said"), CONSUL)
-def test_policy_validation_matches_consul(text, said):
-    if said.startswith("Invalid"):
-        assert complaint(text) == said
+@pytest.mark.parametrize(("text", "expected"), CONSUL)
+def test_policy_validation_matches_consul(text, expected):
+    if expected.startswith("Invalid"):
+        assert complaint(text) == expected
     else:
-        assert bool(complaint(text)) is bool(said)
+        assert bool(complaint(text)) is bool(expected)
 
 
 @pytest.mark.parametrize(
@@ -63,7 +63,7 @@ def test_no_rule_is_lost_where_a_kind_is_given_twice(text):
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ('key "a" {', "At 1:10: object expected closing RBRACE got: EOF"),
         (
@@ -75,5 +75,5 @@ def test_no_rule_is_lost_where_a_kind_is_given_twice(text):
         ("#" * (MAX_RULES_LENGTH + 1), f"longer than {MAX_RULES_LENGTH} characters"),
     ],
 )
-def test_parse_errors_give_a_reason(text, said):
-    assert complaint(text) == f"Failed to parse ACL rules: {said}"
+def test_parse_errors_give_a_reason(text, expected):
+    assert complaint(text) == f"Failed to parse ACL rules: {expected}"

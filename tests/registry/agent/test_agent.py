@@ -31,16 +31,16 @@ DATA = Path("/data")
 SECOND = 1_000_000_000
 
 
-def service(**said: Any) -> ServiceDefinition:
-    return msgspec.convert(said, ServiceDefinition)
+def service(**fields: Any) -> ServiceDefinition:
+    return msgspec.convert(fields, ServiceDefinition)
 
 
-def check(**said: Any) -> CheckDefinition:
-    return msgspec.convert(said, CheckDefinition)
+def check(**fields: Any) -> CheckDefinition:
+    return msgspec.convert(fields, CheckDefinition)
 
 
-def ttl(seconds: float, **said: Any) -> dict[str, Any]:
-    return {"TTL": int(seconds * SECOND), **said}
+def ttl(seconds: float, **fields: Any) -> dict[str, Any]:
+    return {"TTL": int(seconds * SECOND), **fields}
 
 
 def answer(status: int = 200, reason: str = "OK", body: bytes = b"hello") -> HTTPResponse:
@@ -104,10 +104,10 @@ async def test_external_catalog_changes_are_reverted():
 
 async def test_registering_again_restores_the_catalog_entry_at_once():
     async with World() as w:
-        said = service(Name="web", Port=1, Checks=[ttl(900), ttl(900)])
-        await w.agent.register_service(said)
+        definition = service(Name="web", Port=1, Checks=[ttl(900), ttl(900)])
+        await w.agent.register_service(definition)
         await w.registry.write(DeregisterEntity("n1", service_id="web"))
-        await w.agent.register_service(said)
+        await w.agent.register_service(definition)
         assert set(w.registry.services()) == {"web"}
         assert set(w.registry.checks()) == {"service:web:1", "service:web:2"}
         await w.registry.write(DeregisterEntity("n1", check_id="service:web:1"))
@@ -154,8 +154,8 @@ async def test_with_tag_override_tags_registered_during_an_outage_are_pushed():
     async with World() as w:
         await w.agent.register_service(service(Name="web", Tags=["a"], EnableTagOverride=True))
         w.registry.leader = False
-        said = service(Name="web", Tags=["c"], EnableTagOverride=True)
-        task = asyncio.ensure_future(w.agent.register_service(said))
+        definition = service(Name="web", Tags=["c"], EnableTagOverride=True)
+        task = asyncio.ensure_future(w.agent.register_service(definition))
         await w.clock.advance(1)
         await task
         w.registry.leader = True
@@ -321,9 +321,9 @@ async def test_a_slow_check_keeps_its_rhythm_and_does_not_pile_up():
 async def test_registering_the_same_check_again_neither_restarts_nor_resets_it():
     async with World() as w:
         w.http.answers["http://web/"] = answer()
-        said = check(Name="c", HTTP="http://web/", Interval=10 * SECOND)
+        definition = check(Name="c", HTTP="http://web/", Interval=10 * SECOND)
         for _ in range(12):
-            await w.agent.register_check(said)
+            await w.agent.register_check(definition)
             await w.clock.advance(5)
         times = [at for at, _ in w.http.asked]
         assert {round(b - a, 6) for a, b in pairwise(times)} == {10.0}

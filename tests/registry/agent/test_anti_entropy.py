@@ -20,8 +20,8 @@ FULL = 120.0
 """Seconds within which a full sync comes: the interval and as much again at random."""
 
 
-def service(**said: Any) -> ServiceDefinition:
-    return msgspec.convert(said, ServiceDefinition)
+def service(**fields: Any) -> ServiceDefinition:
+    return msgspec.convert(fields, ServiceDefinition)
 
 
 async def running(w: World) -> None:

@@ -37,7 +37,7 @@ PROXY = {
 
 
 @pytest.mark.parametrize(
-    ("said", "expected"),
+    ("expected_text", "expected"),
     [
         ({}, "d9520ded3001b3c4"),
         ({"ID": "foo", "Service": "foo", "Tags": ["bar", "baz"], "Port": 8000}, "6b13684bfe179e67"),
@@ -51,8 +51,8 @@ PROXY = {
         ({"Kind": "connect-proxy", "Port": 3, "Proxy": PROXY}, "d2ddbace7183fb96"),
     ],
 )
-def test_a_service_has_consuls_hash(said, expected):
-    assert fingerprint(msgspec.convert(PLAIN | said, AgentService)) == expected
+def test_a_service_has_consuls_hash(expected_text, expected):
+    assert fingerprint(msgspec.convert(PLAIN | expected_text, AgentService)) == expected
 
 
 def test_a_very_large_service_is_hashed_in_no_time(monkeypatch):

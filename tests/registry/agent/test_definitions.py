@@ -20,12 +20,12 @@ from lictor.registry.errors import InvalidConfig, Refused
 from lictor.registry.model.records import ServiceAddress
 
 
-def service(said: dict[str, Any]) -> ServiceDefinition:
-    return msgspec.convert(said, ServiceDefinition)
+def service(fields: dict[str, Any]) -> ServiceDefinition:
+    return msgspec.convert(fields, ServiceDefinition)
 
 
 @pytest.mark.parametrize(
-    ("said", "ids"),
+    ("expected", "ids"),
     [
         ({"Check": {"TTL": 1}}, ["service:w"]),
         ({"Checks": [{"TTL": 1}]}, ["service:w"]),
@@ -37,15 +37,15 @@ def service(said: dict[str, Any]) -> ServiceDefinition:
         ({"Check": {}, "Checks": []}, []),
     ],
 )
-def test_check_ids_count_every_position(said, ids):
-    assert [check_id for check_id, _ in service_checks(service({"Name": "w", **said}))] == ids
+def test_check_ids_count_every_position(expected, ids):
+    assert [check_id for check_id, _ in service_checks(service({"Name": "w", **expected}))] == ids
 
 
 def test_of_two_checks_with_one_id_the_last_counts():
-    said = service(
+    definition = service(
         {"Name": "w", "Checks": [{"CheckID": "c", "TTL": 1}, {"CheckID": "c", "TTL": 9}]}
     )
-    ((check_id, rules),) = service_checks(said)
+    ((check_id, rules),) = service_checks(definition)
     assert (check_id, rules.ttl) == ("c", 9)
 
 
@@ -141,7 +141,7 @@ def test_without_a_free_port_there_is_no_sidecar():
 
 
 @pytest.mark.parametrize(
-    ("said", "text"),
+    ("fields", "text"),
     [
         (
             {"Check": {"Interval": 5}},
@@ -154,9 +154,9 @@ def test_without_a_free_port_there_is_no_sidecar():
         ),
     ],
 )
-def test_a_bad_sidecar_is_refused(said, text):
+def test_a_bad_sidecar_is_refused(fields, text):
     with pytest.raises(Refused) as caught:
-        sidecar_of(service({"Name": "w", "Connect": {"SidecarService": said}}), taken=())
+        sidecar_of(service({"Name": "w", "Connect": {"SidecarService": fields}}), taken=())
     assert str(caught.value) == text
 
 
@@ -181,10 +181,10 @@ def test_definitions_of_a_file_are_read_with_their_durations():
     assert (alone.command, alone.interval, alone.timeout) == (("true",), 3600 * 10**9, 3 * 10**8)
 
 
-@pytest.mark.parametrize("said", [{"Interval": "soon"}, {"Interval": "10s", "HTTP": 3}])
-def test_a_definition_of_a_file_that_cannot_be_read_is_named(said):
+@pytest.mark.parametrize("fields", [{"Interval": "soon"}, {"Interval": "10s", "HTTP": 3}])
+def test_a_definition_of_a_file_that_cannot_be_read_is_named(fields):
     with pytest.raises(InvalidConfig, match="'c'"):
-        configured_definitions(AgentConfig(checks=({"Name": "c", **said},)))
+        configured_definitions(AgentConfig(checks=({"Name": "c", **fields},)))
 
 
 def test_the_identity_comes_from_the_configuration():

@@ -26,8 +26,8 @@ def service(name):
     return LocalService(record=node_service(ServiceDefinition(name=name)))
 
 
-def add(local, check_id, service_id="", now=0.0, **said):
-    rules = msgspec.convert(said, CheckRules)
+def add(local, check_id, service_id="", now=0.0, **fields):
+    rules = msgspec.convert(fields, CheckRules)
     found = local.services[service_id].record if service_id else None
     record = health_check(check_id, rules, check_type(rules), node="n1", service=found)
     return local.add_check(record, rules, now=now)
@@ -72,21 +72,21 @@ class LocalMatchesADict(RuleBasedStateMachine):
             "told": bool(old and old["told"] and not patience),
         }
 
-    @rule(name=st.sampled_from(IDS), said=st.sampled_from(["passing", "warning", "critical"]))
-    def renew(self, name, said):
+    @rule(name=st.sampled_from(IDS), new_status=st.sampled_from(["passing", "warning", "critical"]))
+    def renew(self, name, new_status):
         if name not in self.model:
             with pytest.raises(KeyError):
-                self.local.renew(f"check-{name}", said, "", now=self.now)
+                self.local.renew(f"check-{name}", new_status, "", now=self.now)
             return
-        self.local.renew(f"check-{name}", said, f"said at {self.now}", now=self.now)
+        self.local.renew(f"check-{name}", new_status, f"said at {self.now}", now=self.now)
         known = self.model[name]
         known["ends"] = self.now + known["ttl"]
         known["told"] = False  # an instance that outlives its timeout is reported again
-        if said != "critical":
+        if new_status != "critical":
             known["since"] = None
         elif known["status"] != "critical":
             known["since"] = self.now
-        known["status"] = said
+        known["status"] = new_status
 
     @rule(name=st.sampled_from(IDS))
     def deregister(self, name):
@@ -198,10 +198,10 @@ def test_failures_may_warn_before_they_are_critical():
 def test_a_check_registered_again_keeps_status_output_and_critical_timer():
     local = LocalState("n1")
     local.add_service(service("a"), now=0.0)
-    said = {"TTL": SECOND * 500, "DeregisterCriticalServiceAfter": SECOND * 60}
-    add(local, "c", "a", 0.0, **said)
+    fields = {"TTL": SECOND * 500, "DeregisterCriticalServiceAfter": SECOND * 60}
+    add(local, "c", "a", 0.0, **fields)
     local.renew("c", "critical", "bad", now=10.0)
-    add(local, "c", "a", 50.0, **said, Status="passing", Name="new")
+    add(local, "c", "a", 50.0, **fields, Status="passing", Name="new")
     assert (status(local, "c"), output(local, "c")) == ("critical", "bad")
     assert local.checks["c"].record.name == "new"
     assert local.expire(now=59.0) == []

@@ -46,12 +46,12 @@ def test_excess_output_is_dropped_with_one_notice(size):
     output = Output(silence=2, now=0)
     for _ in range(MAX_OUTPUT // size + 2):
         output.add(b"x" * size, now=0)
-    told = b""
+    received = b""
     while chunk := output.rest(now=0):
-        told += chunk
-    assert told.count(b"bytes are shown)\n") == 1
-    assert told.endswith(b"bytes are shown)\n")
-    assert told.count(b"x") == MAX_OUTPUT
+        received += chunk
+    assert received.count(b"bytes are shown)\n") == 1
+    assert received.endswith(b"bytes are shown)\n")
+    assert received.count(b"x") == MAX_OUTPUT
 
 
 class Scripted:
@@ -59,13 +59,13 @@ class Scripted:
 
     def __init__(self) -> None:
         self.jobs = []
-        self.said: asyncio.Queue[bytes | int] = asyncio.Queue()
+        self.writes: asyncio.Queue[bytes | int] = asyncio.Queue()
 
     async def run(self, job, take):
         self.jobs.append(job)
-        while isinstance(said := await self.said.get(), bytes):
-            await take(said)
-        return said
+        while isinstance(output := await self.writes.get(), bytes):
+            await take(output)
+        return output
 
 
 class World:
@@ -92,7 +92,7 @@ class World:
         self.exec.handle_event(PAYLOAD)
         await settle()
 
-    async def told(self) -> dict[str, bytes]:
+    async def stored(self) -> dict[str, bytes]:
         found = await self.registry.read(ListKeys(f"_rexec/{SESSION}/n1/"))
         return {entry.key.rpartition("/n1/")[2]: entry.value or b"" for entry in found.value}
 
@@ -101,16 +101,16 @@ async def test_a_job_reports_ack_output_and_exit_code():
     world = World()
     await world.ask({"Command": "uptime", "Wait": 2_000_000_000})
     assert world.commands.jobs == [Job(command="uptime")]
-    assert await world.told() == {"ack": b""}
-    await world.commands.said.put(b"one\n")
+    assert await world.stored() == {"ack": b""}
+    await world.commands.writes.put(b"one\n")
     await world.clock.advance(0.5)
-    assert await world.told() == {"ack": b"", "out/00000": b"one\n"}
+    assert await world.stored() == {"ack": b"", "out/00000": b"one\n"}
     await world.clock.advance(2)
-    assert (await world.told())["out/00001"] == b""
-    await world.commands.said.put(b"two")
-    await world.commands.said.put(3)
+    assert (await world.stored())["out/00001"] == b""
+    await world.commands.writes.put(b"two")
+    await world.commands.writes.put(3)
     await settle()
-    assert await world.told() == {
+    assert await world.stored() == {
         "ack": b"", "out/00000": b"one\n", "out/00001": b"", "out/00002": b"two", "exit": b"3",
     }  # fmt: skip
     entries = (await world.registry.read(ListKeys("_rexec/"))).value
@@ -122,12 +122,12 @@ async def test_a_command_continues_after_the_requester_has_gone():
     await world.ask({"Args": ["make", "all"]})
     await world.registry.write(DestroySession(SESSION))
     for _ in range(4):
-        await world.commands.said.put(b"x" * CHUNK_BYTES)
+        await world.commands.writes.put(b"x" * CHUNK_BYTES)
     await settle()
-    assert world.commands.said.empty()
-    assert not await world.told()
+    assert world.commands.writes.empty()
+    assert not await world.stored()
     assert world.exec._running
-    await world.commands.said.put(0)
+    await world.commands.writes.put(0)
     await settle()
     assert not world.exec._running
 
@@ -145,14 +145,14 @@ async def test_a_fast_command_waits_for_slow_servers():
 
     world.registry.write = slow
     for _ in range(10):
-        await world.commands.said.put(b"x" * CHUNK_BYTES)
+        await world.commands.writes.put(b"x" * CHUNK_BYTES)
     await settle()
-    assert world.commands.said.qsize() >= 6
+    assert world.commands.writes.qsize() >= 6
     written.set()
-    await world.commands.said.put(0)
+    await world.commands.writes.put(0)
     await settle()
     await settle()
-    assert sum(map(len, (await world.told()).values())) == 10 * CHUNK_BYTES + 1
+    assert sum(map(len, (await world.stored()).values())) == 10 * CHUNK_BYTES + 1
 
 
 @pytest.mark.parametrize(

@@ -52,13 +52,13 @@ checks = st.fixed_dictionaries(
 content = st.tuples(st.lists(services, max_size=3), st.lists(checks, max_size=4))
 
 
-def local_of(said):
+def local_of(received):
     local = LocalState("N1")
-    for each in said[0]:
+    for each in received[0]:
         if each["name"] != "consul":
             record = node_service(ServiceDefinition(**each))
             local.add_service(LocalService(record=record), now=0.0)
-    for each in said[1]:
+    for each in received[1]:
         if each["id"] != "serfHealth" and (
             not each["service"] or each["service"] in local.services
         ):
@@ -82,12 +82,12 @@ class World:
         (result,) = self.machine.apply([(self.index, encode(Entry(1, SERVER, command)))])
         assert not isinstance(result, Exception), result
 
-    def fill(self, said):
+    def fill(self, received):
         known = set()
-        for each in said[0]:
+        for each in received[0]:
             known.add(each["name"])
             self.do(RegisterEntity(NODE, node_service(ServiceDefinition(**each))))
-        for each in said[1]:
+        for each in received[1]:
             if not each["service"] or each["service"] in known:
                 record = health_check(
                     each["id"], CheckRules(status=each["status"]), "", node="N1", service=None
@@ -153,10 +153,10 @@ def test_many_checks_go_in_several_commands_what_fails_first():
     local = local_of(([{"name": "a"}], []))
     for number in range(3 * CHECKS_PER_COMMAND):
         rules = CheckRules(status="critical" if number == 100 else "passing")
-        said = health_check(
+        definition = health_check(
             f"c{number}", rules, "ttl", node="N1", service=local.services["a"].record
         )
-        local.add_check(said, rules, now=0.0)
+        local.add_check(definition, rules, now=0.0)
     catalog = Catalog()
     commands = plan(NODE, local, catalog)
     assert [len(command.checks) for command in commands] == [CHECKS_PER_COMMAND] * 3

@@ -20,12 +20,12 @@ from lictor.registry.errors import InvalidRequest, Refused
 PROXY: dict[str, Any] = {"Name": "x", "Kind": "connect-proxy", "Port": 1}
 
 
-def service(said: dict[str, Any]) -> ServiceDefinition:
-    return msgspec.convert(said, ServiceDefinition)
+def service(fields: dict[str, Any]) -> ServiceDefinition:
+    return msgspec.convert(fields, ServiceDefinition)
 
 
-def check(said: dict[str, Any]) -> CheckDefinition:
-    return msgspec.convert(said, CheckDefinition)
+def check(fields: dict[str, Any]) -> CheckDefinition:
+    return msgspec.convert(fields, CheckDefinition)
 
 
 def proxy(**members: Any) -> dict[str, Any]:
@@ -189,10 +189,10 @@ SERVICES = [
 ]
 
 
-@pytest.mark.parametrize(("said", "text"), SERVICES)
-def test_a_bad_service_is_refused_with_consuls_text(said, text):
+@pytest.mark.parametrize(("fields", "text"), SERVICES)
+def test_a_bad_service_is_refused_with_consuls_text(fields, text):
     with pytest.raises(InvalidRequest) as caught:
-        validate_service(service(said))
+        validate_service(service(fields))
     assert str(caught.value) == text
 
 
@@ -212,9 +212,9 @@ GOOD_SERVICES = [
 ]
 
 
-@pytest.mark.parametrize("said", GOOD_SERVICES)
-def test_definitions_that_consul_accepts_are_accepted(said):
-    validate_service(service(said))
+@pytest.mark.parametrize("fields", GOOD_SERVICES)
+def test_definitions_that_consul_accepts_are_accepted(fields):
+    validate_service(service(fields))
 
 
 INTERVAL = "Invalid check: Interval must be > 0 for Script, HTTP, or TCP checks"
@@ -256,15 +256,15 @@ CHECKS = [
 ]
 
 
-@pytest.mark.parametrize(("said", "text"), CHECKS)
-def test_a_bad_check_is_refused_with_consuls_text(said, text):
+@pytest.mark.parametrize(("fields", "text"), CHECKS)
+def test_a_bad_check_is_refused_with_consuls_text(fields, text):
     with pytest.raises(InvalidRequest) as caught:
-        validate_check(check(said))
+        validate_check(check(fields))
     assert str(caught.value) == text
 
 
 @pytest.mark.parametrize(
-    ("said", "kind"),
+    ("expected", "kind"),
     [
         ({"TTL": 5}, "ttl"),
         ({"HTTP": "u", "TCP": "x:1"}, "http"),
@@ -279,8 +279,8 @@ def test_a_bad_check_is_refused_with_consuls_text(said, text):
         ({"OSService": "y"}, "os_service"),
     ],
 )
-def test_the_first_matching_check_type_wins(said, kind):
-    assert check_type(msgspec.convert(said, CheckRules)) == kind
+def test_the_first_matching_check_type_wins(expected, kind):
+    assert check_type(msgspec.convert(expected, CheckRules)) == kind
 
 
 def test_an_alias_check_may_have_an_unused_interval():

@@ -21,7 +21,7 @@ THREE = Configuration(
 
 
 @pytest.mark.parametrize(
-    ("why", "told"),
+    ("why", "expected"),
     [
         (Busy("70 bytes wait to be committed"), Overloaded),
         (ChangeRefused("another change is pending at index 7"), Refused),
@@ -29,7 +29,7 @@ THREE = Configuration(
         (HandingOver("leadership is being transferred"), HandingOver),  # the next one is asked
     ],
 )
-async def test_a_failed_peer_removal_reports_the_reason(why, told):
+async def test_a_failed_peer_removal_reports_the_reason(why, expected):
     def propose_change(change):
         refused = asyncio.get_running_loop().create_future()
         refused.set_exception(why)
@@ -40,5 +40,5 @@ async def test_a_failed_peer_removal_reports_the_reason(why, told):
     )
     autopilot = SimpleNamespace(dismiss=lambda member: None)
     desk = Operator(SimpleNamespace(raft=raft), autopilot=autopilot, seen=list, ring=None)
-    with pytest.raises(told, match=str(why)):
+    with pytest.raises(expected, match=str(why)):
         await desk.execute(RemovePeer(id="three"))

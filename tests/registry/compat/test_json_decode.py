@@ -146,7 +146,7 @@ def test_null_and_an_allowed_empty_body_are_an_empty_object():
 
 
 @pytest.mark.parametrize(
-    ("said", "size"),
+    ("expected", "size"),
     [
         (b'{"max_size":5}', 5),
         (b'{"MAX_size":5}', 5),
@@ -155,8 +155,8 @@ def test_null_and_an_allowed_empty_body_are_an_empty_object():
         (b'{"MaxSize":0,"max_size":5}', 5),
     ],
 )
-def test_the_regular_spelling_wins_over_an_alias_unless_it_is_unset(said, size):
-    assert decode(b'{"Own":%s}' % said, Outer).own == Own(max_size=size)
+def test_the_regular_spelling_wins_over_an_alias_unless_it_is_unset(expected, size):
+    assert decode(b'{"Own":%s}' % expected, Outer).own == Own(max_size=size)
 
 
 def test_an_error_in_an_alias_names_the_alias():
@@ -247,8 +247,8 @@ def test_too_many_values_are_refused_whether_the_body_is_whole_or_not(end):
 
 @pytest.mark.parametrize("text", [",", "[", '"[', '\\"{,', "\\"])
 def test_punctuation_inside_strings_and_after_the_value_does_not_count(text):
-    said = [text * 210_000, text * 3]
-    assert parse(json.dumps(said).encode() + b"[" * 300) == said
+    texts = [text * 210_000, text * 3]
+    assert parse(json.dumps(texts).encode() + b"[" * 300) == texts
 
 
 def depth_of(value):

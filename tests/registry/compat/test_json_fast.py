@@ -27,12 +27,12 @@ def by_the_rules(body, type_):
         return None
 
 
-def told(value):
+def contents(value):
     """All that ``value`` says, whatever its structs are called."""
     if isinstance(value, msgspec.Struct):
-        return {name: told(part) for name, part in msgspec.structs.asdict(value).items()}
+        return {name: contents(part) for name, part in msgspec.structs.asdict(value).items()}
     if isinstance(value, list | tuple):
-        return type(value), [told(part) for part in value]
+        return type(value), [contents(part) for part in value]
     return value
 
 
@@ -41,7 +41,7 @@ def agree(body, type_):
     at_once = json_fast.read(body, type_)
     if at_once is json_fast.REFUSED:
         return False
-    assert told(at_once) == told(by_the_rules(body, type_))
+    assert contents(at_once) == contents(by_the_rules(body, type_))
     return True
 
 

@@ -36,7 +36,7 @@ def test_scalars_turn_into_each_other():
 
 
 @pytest.mark.parametrize(
-    ("said", "kept"),
+    ("expected", "kept"),
     [
         ("90m", "1h30m0s"),
         (7_000_000_000, "7s"),
@@ -45,8 +45,10 @@ def test_scalars_turn_into_each_other():
         (1e30, "-2562047h47m16.854775807s"),
     ],
 )
-def test_durations_get_their_normal_form(said, kept):
-    assert decode({"Name": "a", "ConnectTimeout": said}, ServiceResolver).connect_timeout == kept
+def test_durations_get_their_normal_form(expected, kept):
+    assert (
+        decode({"Name": "a", "ConnectTimeout": expected}, ServiceResolver).connect_timeout == kept
+    )
 
 
 @pytest.mark.parametrize(
@@ -67,11 +69,11 @@ def test_what_does_not_fit_is_named_with_its_path(document, words):
 
 
 @pytest.mark.parametrize(
-    ("said", "kept"),
+    ("given", "kept"),
     [("0x10", 16), ("017", 15), ("-0b11", -3), ("1_000", 1000), (1e30, -(2**63)), (True, 1)],
 )
-def test_numbers_are_read_as_go_reads_them(said, kept):
-    found = decode({"Listeners": [{"Port": said}]}, IngressGateway)
+def test_numbers_are_read_as_go_reads_them(given, kept):
+    found = decode({"Listeners": [{"Port": given}]}, IngressGateway)
     assert found.listeners[0].port == kept
 
 

@@ -51,12 +51,12 @@ def test_every_key_of_consul_has_its_fate():
         for name in reversed(path):
             value = {name: value}
         try:
-            fate, said = "ignored", "\n".join(warned("server = true", json.dumps(value)))
+            fate, expected = "ignored", "\n".join(warned("server = true", json.dumps(value)))
         except InvalidConfig as error:
-            fate, said = "refused", str(error)
+            fate, expected = "refused", str(error)
         if path[-1] != "enable_mesh_gateway_wan_federation":  # it needs other settings too
-            assert fate == key.fate, (path, said)
-        assert path[-1].replace(".", "_") in said
+            assert fate == key.fate, (path, expected)
+        assert path[-1].replace(".", "_") in expected
     assert len(fates) > 500
     assert set(fates) == {"implemented", "refused", "ignored"}
 

@@ -109,37 +109,37 @@ TAKEN = [
 ]
 
 
-@pytest.mark.parametrize(("kind", "said"), TAKEN, ids=lambda each: str(each)[:40])
-def test_newer_fields_are_stored_unchanged(kind, said):
+@pytest.mark.parametrize(("kind", "fields"), TAKEN, ids=lambda each: str(each)[:40])
+def test_newer_fields_are_stored_unchanged(kind, fields):
     name = "global" if kind == "proxy-defaults" else "a"
-    entry = read_entry(kind, {"Name": name, **said})
+    entry = read_entry(kind, {"Name": name, **fields})
     shown = msgspec.json.decode(msgspec.json.encode(entry))
-    assert {key: shown[key] for key in said} == said
+    assert {key: shown[key] for key in fields} == fields
     assert msgspec.convert(shown, type(entry)) == entry
 
 
-def balancer(**said):
-    return ("service-resolver", {"LoadBalancer": said})
+def balancer(**fields):
+    return ("service-resolver", {"LoadBalancer": fields})
 
 
-def destination(**said):
-    return ("service-router", {"Routes": [{"Destination": said}]})
+def destination(**fields):
+    return ("service-router", {"Routes": [{"Destination": fields}]})
 
 
-def matching(**said):
-    return ("service-router", {"Routes": [{"Match": {"HTTP": said}}]})
+def matching(**fields):
+    return ("service-router", {"Routes": [{"Match": {"HTTP": fields}}]})
 
 
-def limited(**said):
-    return ("service-defaults", {"RateLimits": {"InstanceLevel": said}})
+def limited(**fields):
+    return ("service-defaults", {"RateLimits": {"InstanceLevel": fields}})
 
 
-def normalized(**said):
-    return ("mesh", {"HTTP": {"Incoming": {"RequestNormalization": said}}})
+def normalized(**fields):
+    return ("mesh", {"HTTP": {"Incoming": {"RequestNormalization": fields}}})
 
 
-def hashed(**said):
-    return balancer(Policy="maglev", HashPolicies=[said])
+def hashed(**fields):
+    return balancer(Policy="maglev", HashPolicies=[fields])
 
 
 @pytest.mark.parametrize(
@@ -232,12 +232,12 @@ def hashed(**said):
     ids=lambda each: str(each)[:50],
 )
 def test_invalid_newer_fields_are_refused(refused, words):
-    kind, said = refused
+    kind, problem = refused
     with pytest.raises(Refused, match=words):
-        read_entry(kind, {"Name": "a", **said})
+        read_entry(kind, {"Name": "a", **problem})
 
 
 @pytest.mark.parametrize("policy", sorted(POLICIES))
 def test_every_policy_of_the_built_in_proxy_can_be_written(policy):
-    kind, said = balancer(Policy=policy)
-    assert read_entry(kind, {"Name": "a", **said}).load_balancer.policy == policy
+    kind, problem = balancer(Policy=policy)
+    assert read_entry(kind, {"Name": "a", **problem}).load_balancer.policy == policy

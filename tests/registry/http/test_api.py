@@ -493,8 +493,8 @@ async def test_a_rejection_before_100_continue_closes_the_connection(agent, meth
 
 async def test_an_http_1_0_client_gets_no_100_continue(agent):
     client = await agent.connect()
-    said = head("PUT", "/v1/kv/a", b"xyz", {"Expect": "100-continue"})
-    client.send(said.replace(b"HTTP/1.1", b"HTTP/1.0") + b"xyz")
+    payload = head("PUT", "/v1/kv/a", b"xyz", {"Expect": "100-continue"})
+    client.send(payload.replace(b"HTTP/1.1", b"HTTP/1.0") + b"xyz")
     assert (await client.receive()).text == "true"
     await client.close()
 
@@ -518,8 +518,8 @@ async def measured(runtime):
 
 async def test_prometheus_metrics_need_a_retention_time(agent):
     refused = await agent.get("/v1/agent/metrics?format=prometheus")
-    said = "Prometheus is not enabled since its retention time is not positive"
-    assert (refused.status, refused.text) == (415, said)
+    expected = "Prometheus is not enabled since its retention time is not positive"
+    assert (refused.status, refused.text) == (415, expected)
 
 
 async def test_responses_are_counted(measured):

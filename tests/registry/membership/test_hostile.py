@@ -121,10 +121,12 @@ class Victim:
 
 def among_hostile_peers(key, work, *, seed=1):
     """Run ``work(victim)`` in a world of its own; no error may be left to the loop."""
-    told = []
+    notifications = []
 
     async def story():
-        asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
+        asyncio.get_running_loop().set_exception_handler(
+            lambda _, context: notifications.append(context)
+        )
         victim = Victim(world, key=key)
         await world.host("victim").spawn(victim.pool.start())
         await work(victim)
@@ -133,7 +135,7 @@ def among_hostile_peers(key, work, *, seed=1):
 
     with World(seed=seed) as world:
         world.run(story(), limit=1e6)
-    assert told == []
+    assert notifications == []
 
 
 POOLS = pytest.mark.parametrize(("pool", "key"), [("plain", None), ("encrypted", KEY)])

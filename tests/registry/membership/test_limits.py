@@ -130,8 +130,8 @@ def test_a_push_pull_includes_only_the_newest_events():
     for number in range(2 * SHARED_EVENTS):
         event = UserEventMessage(number // 16, str(number))
         serf.receive_user(serf_messages.encode(event), now=1.0)
-    told = serf_messages.decode(serf.local_view(join=False, now=1.0).user_state).events
-    names = [int(event.name) for slot in told for event in slot.events]
+    decoded = serf_messages.decode(serf.local_view(join=False, now=1.0).user_state).events
+    names = [int(event.name) for slot in decoded for event in slot.events]
     assert names == list(range(SHARED_EVENTS, 2 * SHARED_EVENTS))
 
 

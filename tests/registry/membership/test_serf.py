@@ -190,8 +190,8 @@ def test_a_join_after_thousands_left_gets_the_remaining_state():
     times = {**dict.fromkeys(gone, 7), **view.status_ltimes}
     state = msgspec.structs.replace(view, status_ltimes=times, left_members=gone)
     pool.add("late")
-    told = PushPull((), serf_messages.encode(state), join=True)
-    pool["late"].serf.merge_view(told, now=pool.now)
+    push_pull = PushPull((), serf_messages.encode(state), join=True)
+    pool["late"].serf.merge_view(push_pull, now=pool.now)
     pool.settle(pool["late"])
     assert user_events(pool["late"]) == ["deploy"]
 

@@ -37,13 +37,13 @@ async def ask(world, address, *keys, **settings):
         await callers.close()
 
 
-async def raw_peer(world, said, *, name="client"):
+async def raw_peer(world, payload, *, name="client"):
     """A peer that connects and sends ``said``."""
     transport, there = await world.host(name).runtime.network.connect_stream(
         RawPeer, world.host("server").address, PORT, timeout=1.0
     )
     there.transport = transport
-    transport.write(said)
+    transport.write(payload)
     await asyncio.sleep(0.1)
     return there
 
@@ -104,10 +104,10 @@ SAID = {
 }
 
 
-@pytest.mark.parametrize(("said", "reason"), SAID.values(), ids=list(SAID))
-def test_each_refusal_is_counted_under_its_reason(said, reason):
+@pytest.mark.parametrize(("payload", "reason"), SAID.values(), ids=list(SAID))
+def test_each_refusal_is_counted_under_its_reason(payload, reason):
     async def story(world):
-        there = await raw_peer(world, said)
+        there = await raw_peer(world, payload)
         await asyncio.wait_for(there.ended, HANDSHAKE_TIMEOUT + 1.0)
         await asyncio.sleep(1.0)
 

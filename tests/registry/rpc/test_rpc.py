@@ -382,11 +382,11 @@ def test_blocking_queries_leave_capacity_for_writes(monkeypatch, is_far):
 
 
 @pytest.mark.parametrize(
-    "said",
+    "payload",
     [b"GET / HTTP/1.1\r\n\r\n", b"LRPC\x09", PREFACE + b"\xff\xff\xff\xff" + bytes(9), b""],
     ids=["http", "version", "giant", "silence"],
 )
-def test_unknown_protocols_are_rejected(said):
+def test_unknown_protocols_are_rejected(payload):
     async def handle(call):
         raise AssertionError(call)
 
@@ -395,7 +395,7 @@ def test_unknown_protocols_are_rejected(said):
         transport, raw_peer = await world.host("client").runtime.network.connect_stream(
             RawPeer, host.address, PORT, timeout=1.0
         )
-        transport.write(said)
+        transport.write(payload)
         await asyncio.wait_for(raw_peer.ended, 10.0)
 
     with World(seed=1) as world:

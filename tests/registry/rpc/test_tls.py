@@ -99,7 +99,7 @@ def test_versions_and_suites_are_as_configured(server):
 
 
 @pytest.mark.parametrize(
-    ("wrong", "told"),
+    ("wrong", "expected"),
     [
         (
             {"ca_file": "{0}/none.pem"},
@@ -120,7 +120,7 @@ def test_versions_and_suites_are_as_configured(server):
         ({"tls_cipher_suites": "TLS_ODD"}, "unsupported cipher suite: TLS_ODD"),
     ],
 )
-def test_an_unusable_setting_is_named_in_the_error(server, client, tmp_path, wrong, told):
+def test_an_unusable_setting_is_named_in_the_error(server, client, tmp_path, wrong, expected):
     (tmp_path / "junk.pem").write_text("junk")
     (tmp_path / "other-key.pem").write_bytes(Path(client["key_file"]).read_bytes())
     (tmp_path / "locked.pem").write_text(
@@ -129,7 +129,7 @@ def test_an_unusable_setting_is_named_in_the_error(server, client, tmp_path, wro
     settings = server | {name: value.format(tmp_path) for name, value in wrong.items()}
     with pytest.raises(InvalidConfig) as caught:
         security(**settings, verify_outgoing=True)
-    assert str(caught.value).startswith(told.format(tmp_path))
+    assert str(caught.value).startswith(expected.format(tmp_path))
 
 
 def test_a_reload_that_fails_changes_nothing(server):
@@ -212,10 +212,10 @@ async def handle(call):
 def at():
     """Runs a scenario against a port."""
 
-    def run(ours, tell):
+    def run(ours, scenario):
         with World(seed=1) as world:
             port = Port(world, ours)
-            result = world.run(tell(port))
+            result = world.run(scenario(port))
             world.run(asyncio.sleep(HANDSHAKE_TIMEOUT + 1.0))
             assert (len(port.arrivals), port.arrivals.held) == (0, 0)
             return result
@@ -224,33 +224,33 @@ def at():
 
 
 def test_with_certificates_on_both_sides_calls_and_raft_are_secured(at, server):
-    async def tell(port):
+    async def scenario(port):
         theirs = security(**server, **ALL)
         return await port.call(theirs), await port.speak_raft(theirs), port.refused()
 
-    assert at(security(**server, **ALL), tell) == ("answered", (True, []), {})
+    assert at(security(**server, **ALL), scenario) == ("answered", (True, []), {})
 
 
 def test_a_client_agent_calls_but_does_not_speak_raft(at, server, client):
-    async def tell(port):
+    async def scenario(port):
         theirs = security(**client, **ALL)
         return await port.call(theirs), await port.speak_raft(theirs), port.refused()
 
-    answer, (taken, said), refused = at(security(**server, **ALL), tell)
+    answer, (taken, received), refused = at(security(**server, **ALL), scenario)
     assert answer == "answered"
     assert not taken
-    assert said == [Refused("only servers speak Raft, by their certificate")]
+    assert received == [Refused("only servers speak Raft, by their certificate")]
     assert refused == {Reason.WRONG_IDENTITY: 1.0}
 
 
 def test_a_peer_without_a_certificate_is_rejected(at, server):
-    async def tell(port):
+    async def scenario(port):
         theirs = security(ca_file=server["ca_file"], verify_outgoing=True)
         error = await port.call(theirs)
         taken, _ = await port.speak_raft(theirs)
         return error, taken, port.refused()
 
-    error, taken, refused = at(security(**server, verify_incoming=True), tell)
+    error, taken, refused = at(security(**server, verify_incoming=True), scenario)
     assert isinstance(error, OSError)
     assert "certificate required" in str(error).lower().replace("_", " ")
     assert not taken
@@ -258,74 +258,74 @@ def test_a_peer_without_a_certificate_is_rejected(at, server):
 
 
 def test_a_certificate_of_another_authority_is_rejected(at, server, foreign):
-    async def tell(port):
+    async def scenario(port):
         return await port.speak_raft(
             security(**(foreign | {"ca_file": server["ca_file"]}), verify_outgoing=True)
         ), port.refused()
 
-    (taken, _), refused = at(security(**server, **ALL), tell)
+    (taken, _), refused = at(security(**server, **ALL), scenario)
     assert not taken
     assert refused == {Reason.TLS: 1.0}
 
 
 def test_plain_streams_are_refused_where_certificates_are_asked_for(at, server):
-    async def tell(port):
+    async def scenario(port):
         return await port.call(security()), await port.speak_raft(security()), port.refused()
 
-    error, (taken, said), refused = at(security(**server, verify_incoming=True), tell)
+    error, (taken, received), refused = at(security(**server, verify_incoming=True), scenario)
     assert str(error) == "refused: TLS is required here"
-    assert (taken, said) == (False, [Refused("TLS is required here")])
+    assert (taken, received) == (False, [Refused("TLS is required here")])
     assert refused == {Reason.PLAIN: 2.0}
 
 
 def test_while_a_cluster_changes_over_plain_and_secured_streams_share_the_port(at, server):
-    async def tell(port):
+    async def scenario(port):
         everybody = (security(), security(**server), security(**server, verify_outgoing=True))
         return [(await port.call(each), await port.speak_raft(each)) for each in everybody]
 
-    assert at(security(**server), tell) == [("answered", (True, []))] * 3
+    assert at(security(**server), scenario) == [("answered", (True, []))] * 3
 
 
 def test_a_tls_call_to_a_server_without_tls_is_refused(at, server):
-    async def tell(port):
+    async def scenario(port):
         return await port.call(security(**server, verify_outgoing=True)), port.refused()
 
-    error, refused = at(security(), tell)
+    error, refused = at(security(), scenario)
     assert isinstance(error, OSError)
     assert refused == {Reason.TLS: 1.0}
 
 
 def test_only_a_server_of_this_datacenter_is_called(at, authority, server):
-    async def tell(port):
+    async def scenario(port):
         asks = security(**server, verify_server_hostname=True)
         trusts = security(**server, verify_outgoing=True)
         return await port.call(asks), await port.call(trusts)
 
-    error, answer = at(security(**authority.issue("server.dc2.consul")), tell)
+    error, answer = at(security(**authority.issue("server.dc2.consul")), scenario)
     assert "Hostname mismatch" in str(error)
     assert answer == "answered"
 
 
 @pytest.mark.parametrize(
-    "said",
+    "payload",
     [b"\x16", b"\x16\x03\x01\x02\x00" + bytes(300), b"\x16\x03\x01\xff\xff" + b"\xff" * 70_000],
     ids=["half a record", "no hello", "too long"],
 )
-def test_broken_handshakes_hold_nothing(at, server, said):
-    async def tell(port):
+def test_broken_handshakes_hold_nothing(at, server, payload):
+    async def scenario(port):
         host, _, number = port.address.rpartition(":")
         transport, there = await port.network(security()).connect_stream(
             RawPeer, host, int(number), timeout=1.0
         )
-        transport.write(said)
+        transport.write(payload)
         await asyncio.wait_for(there.ended, HANDSHAKE_TIMEOUT + 1.0)
         return sum(port.refused().values())
 
-    assert at(security(**server), tell) == 1.0
+    assert at(security(**server), scenario) == 1.0
 
 
 def test_unknown_protocols_are_rejected_inside_tls_too(at, server):
-    async def tell(port):
+    async def scenario(port):
         host, _, number = port.address.rpartition(":")
         network = port.network(security(**server, verify_outgoing=True))
         for words in (b"GET / HTTP/1.1\r\n\r\n", PREFACE[:2], b"\x16\x03\x01"):
@@ -334,7 +334,7 @@ def test_unknown_protocols_are_rejected_inside_tls_too(at, server):
             await asyncio.wait_for(there.ended, HANDSHAKE_TIMEOUT + 1.0)
         return port.refused()
 
-    assert at(security(**server), tell) == {Reason.MALFORMED: 2.0, Reason.SILENT: 1.0}
+    assert at(security(**server), scenario) == {Reason.MALFORMED: 2.0, Reason.SILENT: 1.0}
 
 
 def test_a_new_certificate_counts_from_the_next_stream_on(at, authority, foreign, server):
@@ -342,13 +342,13 @@ def test_a_new_certificate_counts_from_the_next_stream_on(at, authority, foreign
     ours = security(config)
     theirs = security(**foreign, verify_outgoing=True)
 
-    async def tell(port):
+    async def scenario(port):
         before = await port.call(theirs)
         ours.apply_config(
             changed(config, **foreign)  # the operator moved to another authority
         )
         return before, await port.call(theirs)
 
-    before, after = at(ours, tell)
+    before, after = at(ours, scenario)
     assert isinstance(before, OSError)
     assert after == "answered"

@@ -83,7 +83,7 @@ def test_an_archive_may_come_in_any_pieces(sizes):
 
 
 @pytest.mark.parametrize(
-    ("content", "said"),
+    ("content", "expected"),
     [
         (b"", "failed to decompress snapshot: EOF"),
         (b"junk", "failed to decompress snapshot: unexpected EOF"),
@@ -141,8 +141,8 @@ def test_an_archive_may_come_in_any_pieces(sizes):
         (zipped(tar(("state.bin", STATE)) + b"x"), "513 unread uncompressed bytes remain"),
     ],
 )
-def test_invalid_archives_get_consuls_errors(content, said):
-    assert fault(content) == said
+def test_invalid_archives_get_consuls_errors(content, expected):
+    assert fault(content) == expected
 
 
 @pytest.mark.parametrize(

@@ -368,7 +368,7 @@ def test_consul_and_lictor_states_are_distinguished():
 
 
 @pytest.mark.parametrize(
-    ("stream", "said"),
+    ("stream", "expected"),
     [
         (b"", "ends early"),
         (HEAD + pack(2), "ends early"),
@@ -386,13 +386,13 @@ def test_consul_and_lictor_states_are_distinguished():
         (HEAD + b"\x02" + b"\x91" * 2000, "invalid MessagePack"),
     ],
 )
-def test_a_malformed_consul_state_is_a_value_error(stream, said):
+def test_a_malformed_consul_state_is_a_value_error(stream, expected):
     def read_all():
         reader = Reader(State())
         reader.feed(stream)
         reader.finish()
 
-    with pytest.raises(ValueError, match=said):
+    with pytest.raises(ValueError, match=expected):
         read_all()
 
 

@@ -49,20 +49,20 @@ class Server:
         return self.host.disk.names(HOURLY.directory)
 
 
-def story(tell):
-    async def told(world):
+def story(scenario):
+    async def with_server(world):
         server = Server(world.host("a"))
         running = asyncio.ensure_future(server.scheduler().run())
-        await tell(server)
+        await scenario(server)
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
 
     with World(seed=1) as world:
-        world.run(told(world), limit=1e6)
+        world.run(with_server(world), limit=1e6)
 
 
 def test_snapshots_are_saved_at_once_then_hourly_and_pruned():
-    async def tell(server):
+    async def scenario(server):
         await asyncio.sleep(10.0)
         first = server.files()
         assert len(first) == 1
@@ -74,11 +74,11 @@ def test_snapshots_are_saved_at_once_then_hourly_and_pruned():
         content = server.host.disk.read(HOURLY.directory / server.files()[-1])
         assert verify(io.BytesIO(content)).version == 1
 
-    story(tell)
+    story(scenario)
 
 
 def test_only_the_leader_saves_snapshots():
-    async def tell(server):
+    async def scenario(server):
         server.leads = False
         await asyncio.sleep(7200.0)
         assert server.files() == []
@@ -86,34 +86,34 @@ def test_only_the_leader_saves_snapshots():
         await asyncio.sleep(10.0)
         assert len(server.files()) == 1
 
-    story(tell)
+    story(scenario)
 
 
 def test_snapshots_from_before_a_restart_count():
-    async def tell(server):
+    async def scenario(server):
         await asyncio.sleep(1800.0)
         again = asyncio.ensure_future(server.scheduler().run())
         await asyncio.sleep(600.0)
         assert len(server.files()) == 1
         again.cancel()
 
-    story(tell)
+    story(scenario)
 
 
 def test_files_of_others_are_left_alone():
-    async def tell(server):
+    async def scenario(server):
         server.host.disk.write_atomic(HOURLY.directory / "consul-mine.snap", b"x")
         server.host.disk.write_atomic(HOURLY.directory / "other-1.snap", b"x")
         await asyncio.sleep(5 * 3600.0)
         assert {"consul-mine.snap", "other-1.snap"} < set(server.files())
         assert len(server.files()) == 5
 
-    story(tell)
+    story(scenario)
 
 
 @pytest.mark.parametrize("failure", [NoLeader("No cluster leader"), OSError(28, "no space")])
 def test_a_failure_is_tried_again_soon(failure):
-    async def tell(server):
+    async def scenario(server):
         server.failure = failure
         await asyncio.sleep(30.0)
         assert server.files() == []
@@ -121,11 +121,11 @@ def test_a_failure_is_tried_again_soon(failure):
         await asyncio.sleep(60.0)
         assert len(server.files()) == 1
 
-    story(tell)
+    story(scenario)
 
 
 def test_a_full_disk_leaves_no_part_of_a_file():
-    async def tell(server):
+    async def scenario(server):
         await asyncio.sleep(10.0)
         before = server.files()
         server.host.disk.failure = OSError(28, "no space left on the disk")
@@ -135,11 +135,11 @@ def test_a_full_disk_leaves_no_part_of_a_file():
         await asyncio.sleep(70.0)
         assert len(server.files()) == 2
 
-    story(tell)
+    story(scenario)
 
 
 def test_a_clock_that_was_set_back_puts_the_next_off_by_one_interval_at_most():
-    async def tell(server):
+    async def scenario(server):
         wall = server.host.runtime.clock.wall()
         ahead = {file_name(HOURLY, wall + 1e7 + each) for each in range(HOURLY.retain)}
         for name in ahead:
@@ -147,11 +147,11 @@ def test_a_clock_that_was_set_back_puts_the_next_off_by_one_interval_at_most():
         await asyncio.sleep(4000.0)
         assert set(server.files()) - ahead  # and the new file is not the one pruned
 
-    story(tell)
+    story(scenario)
 
 
 def test_an_unreadable_directory_is_retried():
-    async def tell(server):
+    async def scenario(server):
         disk = server.host.disk
         names = disk.names
 
@@ -164,7 +164,7 @@ def test_an_unreadable_directory_is_retried():
         await asyncio.sleep(60.0)
         assert len(server.files()) == 1
 
-    story(tell)
+    story(scenario)
 
 
 def test_file_names_encode_the_time_and_exclude_other_files():

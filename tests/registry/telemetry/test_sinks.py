@@ -130,11 +130,11 @@ def test_metrics_are_pushed_every_ten_seconds_despite_an_unreachable_sink():
 
 def test_a_failed_collection_is_retried_at_the_next_interval():
     async def story(world):
-        told = []
+        notifications = []
 
         def measured():
-            told.append(world.now)
-            if len(told) == 1:
+            notifications.append(world.now)
+            if len(notifications) == 1:
                 raise OSError(24, "Too many open files")
             return []
 
@@ -142,7 +142,7 @@ def test_a_failed_collection_is_retried_at_the_next_interval():
         telling = asyncio.ensure_future(host.spawn(push_metrics([], measured, host.runtime)))
         await asyncio.sleep(25.0)
         telling.cancel()
-        assert len(told) == 2
+        assert len(notifications) == 2
 
     with World(seed=1) as world:
         world.run(story(world))

@@ -113,15 +113,15 @@ def test_an_update_replaces_or_adds_and_keeps_what_it_does_not_know(
 
 
 @pytest.mark.parametrize(
-    ("start", "said"),
+    ("start", "expected"),
     [
         ("zz", "Error determining token ID: No such token ID with prefix: zz\n"),
         ("a", "Error determining token ID: Partial token ID is not unique\n"),
     ],
 )
-def test_the_start_of_an_id_must_mean_one(lictor, agent, start, said):
+def test_the_start_of_an_id_must_mean_one(lictor, agent, start, expected):
     agent.answers["GET /v1/acl/tokens"] = [[{"AccessorID": "ab"}, {"AccessorID": "ac"}]]
-    assert lictor("acl", "token", "delete", f"-id={start}").stderr == said
+    assert lictor("acl", "token", "delete", f"-id={start}").stderr == expected
 
 
 def test_anonymous_is_a_name(lictor, agent):
@@ -172,7 +172,7 @@ def test_an_auth_methods_single_flags_change_its_configuration(lictor, agent):
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected"),
     [
         (["policy", "create"], "Missing require '-name' flag"),
         (["role", "create"], "Missing require '-name' flag"),
@@ -180,16 +180,16 @@ def test_an_auth_methods_single_flags_change_its_configuration(lictor, agent):
         (["binding-rule", "create", "-method=m"], "Missing required '-bind-name' flag"),
     ],
 )
-def test_a_missing_flag_shows_the_help(lictor, agent, words, said):
+def test_a_missing_flag_shows_the_help(lictor, agent, words, expected):
     outcome = lictor("acl", *words)
     assert outcome.code == 1
-    assert outcome.stderr.startswith(f"{said}\nUsage: lictor acl {words[0]} create")
+    assert outcome.stderr.startswith(f"{expected}\nUsage: lictor acl {words[0]} create")
 
 
 def test_agent_tokens_have_their_own_names_in_the_api(lictor, agent):
     agent.answers["PUT /v1/agent/token/agent_recovery"] = b""
-    said = lictor("acl", "set-agent-token", "recovery", "t").stdout
-    assert said == 'ACL token "recovery" set successfully\n'
+    output = lictor("acl", "set-agent-token", "recovery", "t").stdout
+    assert output == 'ACL token "recovery" set successfully\n'
     assert json.loads(agent.bodies["PUT /v1/agent/token/agent_recovery"]) == {"Token": "t"}
 
 

@@ -95,7 +95,7 @@ def test_rules_are_translated_and_laid_out(lictor, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected"),
     [
         ([], "Error! Missing TRANSLATE argument"),
         (["a", "b"], "Error! Too many arguments: expected 1 got 2"),
@@ -111,10 +111,10 @@ def test_rules_are_translated_and_laid_out(lictor, tmp_path):
         (["-token-accessor", "x"], "No such token ID with prefix: x"),
     ],
 )
-def test_untranslatable_rules_are_reported(lictor, agent, words, said):
+def test_untranslatable_rules_are_reported(lictor, agent, words, expected):
     agent.answers["GET /v1/acl/tokens"] = [[]]
     outcome = lictor("acl", "translate-rules", *words)
-    assert (outcome.code, outcome.stderr) == (1, f"{said}\n")
+    assert (outcome.code, outcome.stderr) == (1, f"{expected}\n")
 
 
 def test_rules_may_be_those_of_a_token(lictor, agent):

@@ -25,12 +25,12 @@ def pieces(raw, cuts):
 
 
 def read(framing, raw, cuts=()):
-    body, buffer, said = reader(framing), bytearray(), b""
+    body, buffer, received = reader(framing), bytearray(), b""
     for piece in pieces(raw, cuts):
         buffer += piece
         if not body.done:
-            said += body.take(buffer)
-    return said, body.done, bytes(buffer)
+            received += body.take(buffer)
+    return received, body.done, bytes(buffer)
 
 
 def outcome(framing, raw, cuts=()):
@@ -71,10 +71,10 @@ def test_however_it_is_cut_the_outcome_is_the_same(raw, cuts):
 
 class Listener:
     def __init__(self):
-        self.said, self.complete = b"", 0
+        self.content_sent, self.complete = b"", 0
 
     def on_body(self, content):
-        self.said += content
+        self.content_sent += content
 
     def on_message_complete(self):
         self.complete += 1
@@ -85,12 +85,12 @@ def test_llhttp_accepts_whatever_we_accept(raw):
     ours = outcome(CHUNKED, raw)
     if ours == "malformed" or not ours[1]:
         return
-    said, _, rest = ours
+    observed, _, rest = ours
     listener = Listener()
     parser = httptools.HttpRequestParser(listener)
     parser.feed_data(b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n")
     parser.feed_data(raw[: len(raw) - len(rest)])
-    assert (listener.said, listener.complete) == (said, 1)
+    assert (listener.content_sent, listener.complete) == (observed, 1)
 
 
 @pytest.mark.parametrize(

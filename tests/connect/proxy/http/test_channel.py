@@ -11,13 +11,13 @@ from lictor.connect.proxy.tcp.streams import RECORD_BYTES, PlainStream
 
 def opened(capacity=4 * RECORD_BYTES):
     """A ``WorkerIO``, a channel in it, the peer's end, and the channel's callbacks so far."""
-    io, told = MemoryIO(wall=0.0), []
+    io, notifications = MemoryIO(wall=0.0), []
     io.capacity = capacity
     ours, other = io.pair()
-    handler = SimpleNamespace(drained=lambda: told.append("drained"))
+    handler = SimpleNamespace(drained=lambda: notifications.append("drained"))
     channel = Channel(io, PlainStream(ours), handler)
     channel.start()
-    return io, channel, other, told
+    return io, channel, other, notifications
 
 
 def test_a_head_and_its_body_are_one_send():
@@ -47,7 +47,7 @@ def test_corked_bytes_are_sent_before_eof(end):
 
 
 def test_corked_bytes_queue_behind_a_pending_write():
-    io, channel, other, told = opened(capacity=4)
+    io, channel, other, notifications = opened(capacity=4)
     for part in (b"one two", b" three"):
         channel.write(part)
         io.settle()
@@ -56,4 +56,4 @@ def test_corked_bytes_queue_behind_a_pending_write():
     for _ in range(4):
         came += other.read()
         io.settle()
-    assert (came, told) == (b"one two three", ["drained"])
+    assert (came, notifications) == (b"one two three", ["drained"])

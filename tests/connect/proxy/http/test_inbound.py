@@ -52,7 +52,7 @@ def cut(raw, places):
 def outcomes(world):
     return [
         (each.access.status, each.access.outcome, each.access.path)
-        for each in world.told
+        for each in world.access_entries
         if each.access.protocol == "http"
     ]
 
@@ -87,7 +87,7 @@ def test_a_denied_request_gets_403_and_the_connection_stays_open():
     assert heard(peer).startswith(b"HTTP/1.1 403 Forbidden\r\n")
     assert world.applications == []
     assert outcomes(world) == [(403, "denied", "/admin/x")]
-    assert world.told[-1].access.reason == "web => db denies it by its HTTP permission 1"
+    assert world.access_entries[-1].access.reason == "web => db denies it by its HTTP permission 1"
     assert world.counts("lictor_proxy_denials_total") == {("web", "web => db", "7"): 1}
     peer.say(get("/fine"))
     assert asked(world).startswith(b"GET /fine ")
@@ -625,7 +625,7 @@ def test_requests_are_counted_and_logged():
     world = serving(access_log=True)
     peer = world.web().say(get("/a?secret=1"))
     answered(world, peer)
-    access = world.told[-1].access
+    access = world.access_entries[-1].access
     assert (access.method, access.path, access.status) == ("GET", "/a", 200)
     assert (access.source, access.destination, access.sent_bytes) == ("web", "db", 2)
     assert access.reason == "web => db (allow, precedence 9)"

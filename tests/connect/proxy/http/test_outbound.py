@@ -55,7 +55,7 @@ def test_no_healthy_upstream_is_reported():
     got, _ = calling.ask(calling.open())
     assert got.startswith(b"HTTP/1.1 503 ")
     assert got.endswith(b"no healthy upstream")
-    assert calling.world.told[-1].access.outcome == "no_endpoint"
+    assert calling.world.access_entries[-1].access.outcome == "no_endpoint"
 
 
 def test_an_impostor_gets_no_request():
@@ -67,7 +67,7 @@ def test_an_impostor_gets_no_request():
     calling.settle(rounds=20)
     assert app.read().startswith(b"HTTP/1.1 503 ")
     assert [peer.received for peer in peers] == [b"", b"", b""]
-    assert "other" in calling.world.told[-1].access.reason
+    assert "other" in calling.world.access_entries[-1].access.reason
 
 
 def test_consecutive_5xx_responses_eject_an_endpoint():

@@ -150,7 +150,7 @@ def test_connect_failures_are_retried_as_often_as_the_route_says(policy):
     for _ in range(8):
         calling.world.pass_time(0.3)
     assert app.read().startswith(b"HTTP/1.1 503 ")
-    assert calling.world.told[-1].access.attempts == 7
+    assert calling.world.access_entries[-1].access.attempts == 7
 
 
 def test_a_retry_in_mid_body_sends_all_of_it_on_the_next_attempt():

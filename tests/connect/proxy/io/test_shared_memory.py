@@ -39,7 +39,7 @@ def test_the_inbound_limit_spans_workers():
     leaving, staying, _ = one.web(), one.web(), other.web()
     assert one.web().cut_off
     assert other.web().cut_off
-    assert other.told[-1].access.reason == "more than 3 connections"
+    assert other.access_entries[-1].access.reason == "more than 3 connections"
     leaving.end.reset()
     one.settle()
     assert not other.web().cut_off

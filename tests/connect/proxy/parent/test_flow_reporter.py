@@ -18,7 +18,7 @@ def noted(flows, count, source="web"):
 
 
 def reports(agent):
-    return [json.loads(body) for _, body in agent.told]
+    return [json.loads(body) for _, body in agent.writes]
 
 
 def played(story, *, answer=True):
@@ -67,7 +67,7 @@ def test_an_agent_that_takes_no_reports_is_sent_no_more():
         await asyncio.sleep(15)
 
     agent, _ = played(story, answer=AgentRefusal(404, "no such thing"))
-    assert len(agent.told) == 1
+    assert len(agent.writes) == 1
 
 
 def test_a_rejected_batch_is_dropped_and_the_rest_reported():
@@ -77,7 +77,7 @@ def test_a_rejected_batch_is_dropped_and_the_rest_reported():
         for number in range(BATCH + 1):
             noted(flows, 1, source=f"s{number}")
         assert await report_once(agent, flows)
-        assert len(agent.told) == 2
+        assert len(agent.writes) == 2
         assert len(flows) == 0
 
     in_virtual_time(main)

@@ -196,7 +196,7 @@ def test_a_stream_that_is_cut_off_cuts_off_the_other():
     peer.end.close()  # without goodbye
     world.settle()
     assert app.was_reset
-    assert world.told[-1].access.outcome == "reset"
+    assert world.access_entries[-1].access.outcome == "reset"
 
 
 def test_an_application_that_crashes_is_no_end_but_a_break():

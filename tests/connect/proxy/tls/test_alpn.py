@@ -48,10 +48,10 @@ def test_the_client_uses_p256_whatever_the_host_prefers():
 
 @pytest.mark.parametrize("protocols", [(), ("h2",), ("bogus", "http/1.1"), ("x" * 255,) * 9])
 def test_reads_what_openssl_offers(protocols):
-    said = tuple(each.encode() for each in protocols)
-    assert offered(hello(*protocols, name="db.example")) == said
+    encoded = tuple(each.encode() for each in protocols)
+    assert offered(hello(*protocols, name="db.example")) == encoded
     flight = hello(*protocols)
-    assert offered(in_records(flight, len(flight) // MAX_RECORDS + 1)) == said
+    assert offered(in_records(flight, len(flight) // MAX_RECORDS + 1)) == encoded
 
 
 def test_many_small_records_are_not_read_again_and_again():
@@ -86,7 +86,7 @@ def test_unsupported_alpn_is_rejected_first(version):
     assert not peer.handshake_done
     assert "alert no application protocol" in str(peer.error)
     assert world.applications == []
-    assert world.told[-1].access.reason == "no application protocol"
+    assert world.access_entries[-1].access.reason == "no application protocol"
     assert world.counts("lictor_proxy_handshakes_total") == {("inbound", "protocol"): 1}
 
 

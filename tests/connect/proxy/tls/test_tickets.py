@@ -65,5 +65,5 @@ def test_it_is_no_good_with_another_proxy_of_the_service():
 
 
 def test_the_keys_are_not_shown():
-    told = TicketKeys(token_bytes).put_into(SNAPSHOT)
-    assert repr(told.leaf.ticket_keys) not in repr(told)
+    with_keys = TicketKeys(token_bytes).put_into(SNAPSHOT)
+    assert repr(with_keys.leaf.ticket_keys) not in repr(with_keys)

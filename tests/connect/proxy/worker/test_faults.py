@@ -121,11 +121,11 @@ def test_a_fault_is_reported_once_and_counted_each_time(monkeypatch):
     monkeypatch.setattr(Inbound, "_authorize", fail)
     peers = [town.world.peer(town.web) for _ in range(3)]
     assert all(peer.cut_off for peer in peers)
-    (told,) = town.world.faulted
-    assert told.error == "unexpected Planted: odd"
-    assert told.traceback.endswith("Planted: odd\n")
+    (fault,) = town.world.faulted
+    assert fault.error == "unexpected Planted: odd"
+    assert fault.traceback.endswith("Planted: odd\n")
     assert town.world.counts(FAULTS) == {(): 3}
-    accesses = {(each.access.outcome, each.access.reason) for each in town.world.told}
+    accesses = {(each.access.outcome, each.access.reason) for each in town.world.access_entries}
     assert accesses == {("fault", "unexpected Planted: odd")}
 
 

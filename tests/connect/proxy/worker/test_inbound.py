@@ -34,7 +34,7 @@ HANDSHAKES = "lictor_proxy_handshakes_total"
 
 def outcome(world):
     """The outcome of the last connection in the access log."""
-    access = world.told[-1].access
+    access = world.access_entries[-1].access
     return access.outcome, access.reason
 
 
@@ -236,7 +236,7 @@ def test_a_health_check_is_not_logged():
     world = World()
     world.io.call(PUBLIC).close()
     world.settle()
-    assert world.told == []
+    assert world.access_entries == []
     assert world.counts("lictor_proxy_connections_total") == {("inbound", "unknown", "silent"): 1}
 
 
@@ -406,7 +406,7 @@ def test_parked_connections_are_closed_at_the_limit():
     assert peer.go_on().handshake_done
     assert sum(end.other_ended for end in idle) >= 3
     assert ("timeout", "shed under load") in {
-        (told.access.outcome, told.access.reason) for told in world.told
+        (record.access.outcome, record.access.reason) for record in world.access_entries
     }
 
 

@@ -16,10 +16,10 @@ HEAVY = ("asyncio", "aiohttp", "cryptography", "prometheus_client", "structlog",
 
 @pytest.mark.slow
 def test_a_worker_is_light():
-    said = f"import sys, lictor.connect.proxy.worker.main; print({HEAVY!r} & sys.modules.keys())"
-    said = said.replace(repr(HEAVY), repr(set(HEAVY)))
+    script = f"import sys, lictor.connect.proxy.worker.main; print({HEAVY!r} & sys.modules.keys())"
+    script = script.replace(repr(HEAVY), repr(set(HEAVY)))
     done = subprocess.run(
-        [sys.executable, "-c", said], capture_output=True, text=True, timeout=60, check=True
+        [sys.executable, "-c", script], capture_output=True, text=True, timeout=60, check=True
     )
     assert done.stdout == "set()\n"
 

@@ -24,7 +24,7 @@ def cache(world, where=CACHE, **options):
 
 
 def outcome(world):
-    access = world.told[-1].access
+    access = world.access_entries[-1].access
     return access.outcome, access.reason, access.attempts
 
 

@@ -48,11 +48,11 @@ class Provider:
 
     def token(self, key=KEY, kid="old", algorithm="ES256", **changes):
         """Integers in ``iat``, ``nbf`` and ``exp`` count from now; ``None`` leaves a claim out."""
-        said = {"iss": BASE, "iat": 0, "exp": 3600, **changes}
+        claims = {"iss": BASE, "iat": 0, "exp": 3600, **changes}
         for name in ("iat", "nbf", "exp"):
-            if type(said.get(name)) is int:
-                said[name] += int(self.clock.wall())
-        payload = json.dumps({name: one for name, one in said.items() if one is not None})
+            if type(claims.get(name)) is int:
+                claims[name] += int(self.clock.wall())
+        payload = json.dumps({name: one for name, one in claims.items() if one is not None})
         return jwt.PyJWS().encode(payload.encode(), key, algorithm, {"kid": kid} if kid else {})
 
     def prove(self, token, config=JWKS):
@@ -141,8 +141,8 @@ def test_registered_claims_are_validated(provider, config, claims, refusal):
     ],
 )  # fmt: skip
 def test_claim_mappings_are_json_pointers(provider, pointer, value):
-    said = {"https://x.example/team": "a", "m~n": "b", "~1": "c", "by": {"0": "f"}}
-    token = provider.token(groups=["d", {"name": "e"}], **said)
+    claims = {"https://x.example/team": "a", "m~n": "b", "~1": "c", "by": {"0": "f"}}
+    token = provider.token(groups=["d", {"name": "e"}], **claims)
     proven = provider.run(provider.prove(token, JWKS | {"ClaimMappings": {pointer: "v"}}))
     assert proven.variables.get("value.v") == value
 

@@ -35,8 +35,8 @@ UNUSED = 1
 """A port of loopback where nothing listens."""
 
 
-def rules(**said):
-    return msgspec.convert(said, CheckRules)
+def rules(**fields):
+    return msgspec.convert(fields, CheckRules)
 
 
 class Web:
@@ -95,8 +95,8 @@ def reply(status, body=b"hello", **headers):
     return "\r\n".join(lines).encode() + b"\r\n\r\n" + body
 
 
-async def http(url, keep=4096, **said):
-    return await probe(RealHTTP(), rules(HTTP=url, **said), keep=keep)
+async def http(url, keep=4096, **fields):
+    return await probe(RealHTTP(), rules(HTTP=url, **fields), keep=keep)
 
 
 @pytest.mark.parametrize(
@@ -256,8 +256,8 @@ async def test_an_address_without_a_host_means_this_one():
         found = await probe_tcp(SystemNetwork(), rules(TCP=f":{web.port}"))
         assert (found.status, found.output) == ("passing", f"TCP connect :{web.port}: Success")
         found = await http(f"http://:{web.port}/x")
-        said = f"HTTP GET http://:{web.port}/x: 200 OK Output: hello"
-        assert (found.status, found.output) == ("passing", said)
+        expected = f"HTTP GET http://:{web.port}/x: 200 OK Output: hello"
+        assert (found.status, found.output) == ("passing", expected)
 
 
 @pytest.mark.parametrize(
@@ -333,14 +333,14 @@ async def test_an_https_target_is_verified_unless_verification_is_skipped(author
 
 async def test_a_tcp_check_may_want_tls(authority):
     async with Web(reply("200 OK"), tls=server_tls(authority, "web.test")) as web:
-        said = {"TCP": f"127.0.0.1:{web.port}", "TCPUseTLS": True}
-        found = await probe_tcp(SystemNetwork(), rules(**said))
+        fields = {"TCP": f"127.0.0.1:{web.port}", "TCPUseTLS": True}
+        found = await probe_tcp(SystemNetwork(), rules(**fields))
         assert (found.status, found.output) == ("critical", UNTRUSTED)
-        found = await probe_tcp(SystemNetwork(), rules(TLSSkipVerify=True, **said))
+        found = await probe_tcp(SystemNetwork(), rules(TLSSkipVerify=True, **fields))
         assert found.status == "passing"
     async with Web(reply("400 Bad Request"), until=b"\x16") as web:
-        said = {"TCP": f"127.0.0.1:{web.port}", "TCPUseTLS": True}
-        found = await probe_tcp(SystemNetwork(), rules(**said))
+        fields = {"TCP": f"127.0.0.1:{web.port}", "TCPUseTLS": True}
+        found = await probe_tcp(SystemNetwork(), rules(**fields))
         assert found.output == "tls: first record does not look like a TLS handshake"
 
 
@@ -360,9 +360,9 @@ SETTLED = frame(SETTINGS, 0, 0)
 PONG = frame(PING, ACK, 0, PING_PAYLOAD)
 
 
-async def h2ping(web, **said):
+async def h2ping(web, **fields):
     address = f"127.0.0.1:{web.port}"
-    found = await probe_h2ping(SystemNetwork(), SystemClock(), rules(H2PING=address, **said))
+    found = await probe_h2ping(SystemNetwork(), SystemClock(), rules(H2PING=address, **fields))
     return found.status, found.output.removeprefix(f"HTTP2 ping {address}: ")
 
 
@@ -406,7 +406,7 @@ def trailers(code, message=""):
     return frame(HEADERS, 0x5, 1, hpack.Encoder().encode(fields))
 
 
-def told(*message, code=0):
+def health_response(*message, code=0):
     """A health response: headers, data, and trailers that end the stream."""
     body = b"\x00" + len(message).to_bytes(4, "big") + bytes(message)
     return HEAD + frame(DATA, 0, 1, body) + trailers(code)
@@ -421,21 +421,29 @@ RESET = frame(RST_STREAM, 0, 1, bytes(4))
 @pytest.mark.parametrize(
     ("answer", "status", "output"),
     [
-        (told(8, 1), "passing", "gRPC check {}: success"),
-        (told(8, 2), "critical", "gRPC check {}: the status is NOT_SERVING"),
-        (told(), "critical", "gRPC check {}: the status is UNKNOWN"),
-        (told(8, 99), "critical", "gRPC check {}: no health service answered"),
+        (health_response(8, 1), "passing", "gRPC check {}: success"),
+        (health_response(8, 2), "critical", "gRPC check {}: the status is NOT_SERVING"),
+        (health_response(), "critical", "gRPC check {}: the status is UNKNOWN"),
+        (health_response(8, 99), "critical", "gRPC check {}: no health service answered"),
         (HEAD + PADDED_DATA + trailers(0), "passing", "gRPC check {}: success"),
-        (told(8, 1, code=13), "critical", "rpc error: code = Internal desc = "),
-        (told(8, 1, code="x"), "critical", "rpc error: code = Unknown desc = "),
+        (health_response(8, 1, code=13), "critical", "rpc error: code = Internal desc = "),
+        (health_response(8, 1, code="x"), "critical", "rpc error: code = Unknown desc = "),
         (trailers(5, "no %C3%A9"), "critical", "rpc error: code = NotFound desc = no é"),
         (trailers(16, "who?"), "critical", "rpc error: code = Unauthenticated desc = who?"),
         (frame(HEADERS, 0x5, 1, b"\x8d"), "critical", f"{NO_STATUS} (HTTP status 404)"),
         (HEAD + PADDED_DATA + frame(DATA, 1, 1), "critical", f"{NO_STATUS} (HTTP status 200)"),
-        (goaway(2**31 - 1) + goaway(1) + told(8, 1), "passing", "gRPC check {}: success"),
-        (told(8, 1) + RESET + goaway(0, code=2), "passing", "gRPC check {}: success"),
-        (goaway(0) + told(8, 1), "critical", f"{UNAVAILABLE} the server went away"),
-        (goaway(1, code=2) + told(8, 1), "critical", f"{UNAVAILABLE} the server went away"),
+        (
+            goaway(2**31 - 1) + goaway(1) + health_response(8, 1),
+            "passing",
+            "gRPC check {}: success",
+        ),
+        (health_response(8, 1) + RESET + goaway(0, code=2), "passing", "gRPC check {}: success"),
+        (goaway(0) + health_response(8, 1), "critical", f"{UNAVAILABLE} the server went away"),
+        (
+            goaway(1, code=2) + health_response(8, 1),
+            "critical",
+            f"{UNAVAILABLE} the server went away",
+        ),
         (RESET, "critical", f"{UNAVAILABLE} the server reset the stream"),
         (
             HEAD + frame(DATA, 0, 1, bytes(16_000)) * 5,
@@ -473,7 +481,9 @@ async def test_a_malformed_frame_fails_a_grpc_check(answer):
 @pytest.mark.parametrize(("size", "length"), [(127, b"\x7f"), (300, b"\xac\x02")])
 async def test_a_grpc_check_names_its_service(size, length):
     message = b"\x0a" + length + b"s" * size
-    async with Web(SETTLED + told(8, 1), until=len(message).to_bytes(5) + message) as web:
+    async with Web(
+        SETTLED + health_response(8, 1), until=len(message).to_bytes(5) + message
+    ) as web:
         target = f"127.0.0.1:{web.port}/{'s' * size}"
         found = await probe_grpc(SystemNetwork(), SystemClock(), rules(GRPC=target))
     assert found.status == "passing"
@@ -492,20 +502,20 @@ async def test_a_udp_check_passes_on_silence_and_fails_on_refusal():
     transport, silent = await loop.create_datagram_endpoint(Silent, local_addr=("127.0.0.1", 0))
     port = transport.get_extra_info("sockname")[1]
     network, clock = SystemNetwork(), SystemClock()
-    said = rules(UDP=f"127.0.0.1:{port}", Timeout=20 * MS)
-    found = await probe_udp(network, clock, said)
+    fields = rules(UDP=f"127.0.0.1:{port}", Timeout=20 * MS)
+    found = await probe_udp(network, clock, fields)
     assert (found.status, silent.got.is_set()) == ("passing", True)
     transport.close()
     await asyncio.sleep(0)
-    found = await probe_udp(network, clock, said)
+    found = await probe_udp(network, clock, fields)
     assert found.status == "critical"
     assert found.output.endswith("connection refused")
 
 
-async def script(*command, timeout=5.0, keep=4096, **said):
+async def script(*command, timeout=5.0, keep=4096, **fields):
     return await probe_script(
         RealScripts(SystemClock()),
-        rules(Args=command, Timeout=int(timeout * 1000) * MS, **said),
+        rules(Args=command, Timeout=int(timeout * 1000) * MS, **fields),
         keep=keep,
     )
 

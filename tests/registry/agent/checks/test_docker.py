@@ -61,10 +61,10 @@ def ended(code):
 async def check(engine, tmp_path, *, keep=4096, timeout=5000, container="web"):
     path = tmp_path / "engine.sock"
     server = await asyncio.start_unix_server(engine, path)
-    said = {"DockerContainerID": container, "Args": ["probe", "a b"], "Timeout": timeout * MS}
+    fields = {"DockerContainerID": container, "Args": ["probe", "a b"], "Timeout": timeout * MS}
     try:
         return await probe(
-            RealContainers(f"unix://{path}"), msgspec.convert(said, CheckRules), keep=keep
+            RealContainers(f"unix://{path}"), msgspec.convert(fields, CheckRules), keep=keep
         )
     finally:
         server.close()
@@ -184,8 +184,8 @@ async def test_a_command_that_does_not_end_is_given_up(tmp_path):
     ],
 )
 async def test_an_engine_that_is_not_there_is_named(host, output):
-    said = msgspec.convert({"DockerContainerID": "web", "Args": ["x"]}, CheckRules)
-    found = await probe(RealContainers(host), said, keep=10)
+    fields = msgspec.convert({"DockerContainerID": "web", "Args": ["x"]}, CheckRules)
+    found = await probe(RealContainers(host), fields, keep=10)
     assert (found.status, found.output) == ("critical", output)
 
 

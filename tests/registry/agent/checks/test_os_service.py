@@ -14,7 +14,7 @@ from lictor.runtime.system import SystemClock
 RULES = msgspec.convert({"OSService": "nginx.service"}, CheckRules)
 
 
-def said(load, active, sub):
+def systemctl_output(load, active, sub):
     output = f"LoadState={load}\nActiveState={active}\nSubState={sub}\n".encode()
     return CommandResult(exit_code=0, output=output, total=len(output))
 
@@ -33,7 +33,7 @@ def said(load, active, sub):
     ],
 )
 def test_the_state_of_the_unit_decides(words, status, output):
-    found = evaluate("web", said(*words))
+    found = evaluate("web", systemctl_output(*words))
     assert (found.status, found.output) == (status, output)
 
 

@@ -40,8 +40,8 @@ def checked(count, *, interval, takes, during):
         web = Slow(takes)
         runner = Runner(runtime, Probers(web, None, None), None, lambda *_: None)
         for number in range(count):
-            said = {"HTTP": f"http://web/{number}", "Interval": interval * NANOSECONDS}
-            runner.start(str(number), "http", msgspec.convert(said, CheckRules))
+            fields = {"HTTP": f"http://web/{number}", "Interval": interval * NANOSECONDS}
+            runner.start(str(number), "http", msgspec.convert(fields, CheckRules))
         await asyncio.sleep(during)
         await runner.close()
         return web

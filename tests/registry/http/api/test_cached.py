@@ -40,7 +40,7 @@ async def register(agent, port, status="passing"):
     assert (await agent.put("/v1/catalog/register", json.dumps(body).encode())).status == 200
 
 
-def said(received):
+def cache_headers(received):
     return received.headers.get("X-Cache"), received.headers.get("Age")
 
 
@@ -57,7 +57,7 @@ def said(received):
 )
 async def test_the_first_time_misses_and_the_next_hits(agent, path):
     answers = [await agent.get(path) for _ in range(3)]
-    assert [said(each) for each in answers] == [("MISS", None), ("HIT", "0"), ("HIT", "0")]
+    assert [cache_headers(each) for each in answers] == [("MISS", None), ("HIT", "0"), ("HIT", "0")]
     assert len({each.body for each in answers}) == 1
 
 
@@ -65,13 +65,13 @@ async def test_the_first_time_misses_and_the_next_hits(agent, path):
     "path", ["/v1/catalog/nodes?cached", "/v1/health/node/w?cached", "/v1/kv/a?cached"]
 )
 async def test_cached_is_ignored_on_other_routes(agent, path):
-    assert said(await agent.get(path)) == (None, None)
+    assert cache_headers(await agent.get(path)) == (None, None)
 
 
 async def test_cached_is_ignored_when_the_cache_is_disabled():
     async with MemoryAgent(use_cache=False) as agent:
-        assert said(await agent.get(WEB)) == (None, None)
-        assert said(await agent.get(DATACENTERS)) == (None, None)
+        assert cache_headers(await agent.get(WEB)) == (None, None)
+        assert cache_headers(await agent.get(DATACENTERS)) == (None, None)
 
 
 @pytest.mark.parametrize(
@@ -87,14 +87,14 @@ async def test_cached_is_ignored_when_the_cache_is_disabled():
 )
 async def test_what_has_an_answer_of_its_own(agent, path, hit):
     await agent.get(WEB)
-    assert said(await agent.get(path))[0] == ("HIT" if hit else "MISS")
+    assert cache_headers(await agent.get(path))[0] == ("HIT" if hit else "MISS")
 
 
 async def test_a_change_is_there_without_being_asked_for(agent):
     assert b'"Port":80' in (await agent.get(WEB)).body
     await register(agent, 81)
     received = await agent.get(WEB)
-    assert said(received) == ("HIT", "0")
+    assert cache_headers(received) == ("HIT", "0")
     assert b'"Port":81' in received.body
 
 
@@ -108,19 +108,19 @@ async def test_passing_filters_the_cached_result(agent):
 
 async def test_a_blocking_query_waits_on_the_cached_result(agent, clock):
     index = (await agent.get(WEB)).headers["X-Consul-Index"]
-    assert said(await agent.get(f"{WEB}&index=1")) == ("HIT", "0")
+    assert cache_headers(await agent.get(f"{WEB}&index=1")) == ("HIT", "0")
     waiting = asyncio.ensure_future(agent.get(f"{WEB}&index={index}"))
     await until(lambda: agent.http.connection_limiter.__len__() > 0)
     await asyncio.sleep(0)
     await register(agent, 81)
     received = await waiting
-    assert said(received) == ("MISS", None)
+    assert cache_headers(received) == ("MISS", None)
     assert int(received.headers["X-Consul-Index"]) > int(index)
     waiting = asyncio.ensure_future(agent.get(f"{WEB}&index=9999&wait=5s"))
     while not waiting.done():
         clock.advance(1.0)
         await asyncio.sleep(0.001)
-    assert said(await waiting) == ("MISS", None)
+    assert cache_headers(await waiting) == ("MISS", None)
 
 
 async def test_without_servers_the_last_answer_is_given_with_its_age(agent, clock):
@@ -128,7 +128,7 @@ async def test_without_servers_the_last_answer_is_given_with_its_age(agent, cloc
     for age in ("0", "4", "7"):
         agent.server.missing = float(age) + 0.5
         received = await agent.get(WEB)
-        assert said(received) == ("HIT", age)
+        assert cache_headers(received) == ("HIT", age)
         assert received.body == before.body
         assert received.headers["X-Consul-Knownleader"] == "true"
 
@@ -150,7 +150,7 @@ async def test_a_refresh_that_fails_ages_the_answer_until_one_succeeds(agent, cl
     await until(lambda: failures)
     clock.advance(3.0)
     received = await agent.get(WEB)
-    assert said(received) == ("HIT", "3")
+    assert cache_headers(received) == ("HIT", "3")
     assert b'"Port":80' in received.body
     failed = await agent.get(f"{WEB}&index=9999")
     assert (failed.status, failed.text) == (500, "No cluster leader")
@@ -158,7 +158,7 @@ async def test_a_refresh_that_fails_ages_the_answer_until_one_succeeds(agent, cl
     clock.advance(2 * MAX_RETRY)
     await asyncio.sleep(0.01)
     received = await agent.get(WEB)
-    assert said(received) == ("HIT", "0")
+    assert cache_headers(received) == ("HIT", "0")
     assert b'"Port":81' in received.body
 
 
@@ -173,14 +173,14 @@ async def test_a_failed_first_fetch_is_reported_and_retried(agent, monkeypatch):
     failed = await agent.get(WEB)
     assert (failed.status, failed.text) == (500, "No cluster leader")
     agent.server.leads = True
-    assert said(await agent.get(WEB)) == ("MISS", None)
+    assert cache_headers(await agent.get(WEB)) == ("MISS", None)
 
 
 @pytest.mark.parametrize("header", ["max-age=0", "must-revalidate", "max-age=1", "no-cache"])
 async def test_a_background_refreshed_entry_never_expires(agent, clock, header):
     await agent.get(WEB)
     clock.advance(5.0)
-    assert said(await agent.get(WEB, **{"Cache-Control": header})) == ("HIT", "0")
+    assert cache_headers(await agent.get(WEB, **{"Cache-Control": header})) == ("HIT", "0")
 
 
 @pytest.mark.parametrize(
@@ -199,7 +199,7 @@ async def test_a_fetched_entry_can_expire(agent, clock, header, expected):
     await agent.get(DATACENTERS)
     clock.advance(5.0)
     headers = {"Cache-Control": header} if header else {}
-    assert said(await agent.get(DATACENTERS, **headers)) == expected
+    assert cache_headers(await agent.get(DATACENTERS, **headers)) == expected
 
 
 @pytest.mark.parametrize(
@@ -224,7 +224,7 @@ async def test_stale_if_error_serves_an_old_result(
     monkeypatch.setattr(agent.server, "areas", gone)
     headers = {"Cache-Control": header} if header else {}
     received = await agent.get(DATACENTERS, **headers)
-    assert (received.status, said(received)) == (status, expected)
+    assert (received.status, cache_headers(received)) == (status, expected)
 
 
 async def test_repeated_hits_are_served_from_the_response_cache_while_valid(agent):
@@ -232,10 +232,10 @@ async def test_repeated_hits_are_served_from_the_response_cache_while_valid(agen
     for _ in range(2):
         await client.request("GET", WEB)
     hits = agent.http.response_cache.hits
-    assert said(await client.request("GET", WEB)) == ("HIT", "0")
+    assert cache_headers(await client.request("GET", WEB)) == ("HIT", "0")
     assert agent.http.response_cache.hits == hits + 1
     agent.server.missing = 3.0
-    assert said(await client.request("GET", WEB)) == ("HIT", "3")
+    assert cache_headers(await client.request("GET", WEB)) == ("HIT", "3")
     agent.server.missing = 0.0
     await register(agent, 81)
     assert b'"Port":81' in (await client.request("GET", WEB)).body
@@ -252,5 +252,5 @@ async def test_unused_and_oldest_entries_are_evicted(agent, clock):
     for number in range(5):
         await agent.get(f"/v1/health/service/s{number}?cached")
     assert len(cache) == 3
-    assert said(await agent.get("/v1/health/service/s0?cached"))[0] == "MISS"
-    assert said(await agent.get("/v1/health/service/s4?cached"))[0] == "HIT"
+    assert cache_headers(await agent.get("/v1/health/service/s0?cached"))[0] == "MISS"
+    assert cache_headers(await agent.get("/v1/health/service/s4?cached"))[0] == "HIT"

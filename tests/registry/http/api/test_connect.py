@@ -266,8 +266,10 @@ async def _unreachable(*_, **__):
 
 
 async def test_only_the_first_roots_request_is_a_cache_miss(agent):
-    told = [(await agent.get("/v1/agent/connect/ca/roots")).headers["X-Cache"] for _ in range(4)]
-    assert told == ["MISS", "HIT", "HIT", "HIT"]
+    observed = [
+        (await agent.get("/v1/agent/connect/ca/roots")).headers["X-Cache"] for _ in range(4)
+    ]
+    assert observed == ["MISS", "HIT", "HIT", "HIT"]
 
 
 @pytest.mark.parametrize(("length", "status"), [(256, 200), (257, 400)])

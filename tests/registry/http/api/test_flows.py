@@ -18,11 +18,11 @@ async def agent():
 
 
 def flow(source, destination="api", path="", method="", count=1, last=1_700_000_000, **more):
-    said = {
+    fields = {
         "Source": source, "Destination": destination, "Protocol": "http" if path else "tcp",
         "Allowed": True, "Count": count, "FirstSeen": 1_600_000_000, "LastSeen": last, **more,
     }  # fmt: skip
-    return said | ({"Path": path, "Method": method} if path else {})
+    return fields | ({"Path": path, "Method": method} if path else {})
 
 
 async def reported(agent, *flows):
@@ -95,7 +95,7 @@ async def planned(agent, body, query=""):
     return json.loads(received.body)
 
 
-def told(plan):
+def effects(plan):
     return [(one["Effect"], one["Source"], one["Destination"]) for one in plan["Changes"]]
 
 
@@ -106,7 +106,7 @@ async def test_a_plan_says_what_would_change_and_writes_nothing(agent):
     index = agent.server.index
     plan = await planned(agent, draft("api", ("cron", "allow"), ("*", "deny")))
     assert agent.server.index == index
-    assert told(plan) == [("breaks", "web", "api"), ("opens", "cron", "api")]
+    assert effects(plan) == [("breaks", "web", "api"), ("opens", "cron", "api")]
     assert plan["Judged"] == 2
     broken = plan["Changes"][0]
     assert broken["Count"] == 2
@@ -125,22 +125,22 @@ async def test_a_plan_can_delete_an_entry(agent):
     await agent.put("/v1/config", json.dumps(draft("api", ("web", "allow"))).encode())
     await agent.put("/v1/config", json.dumps(draft("*", ("*", "deny"))).encode())
     await reported(agent, flow("web"))
-    assert told(await planned(agent, [], "?delete=api")) == [("breaks", "web", "api")]
+    assert effects(await planned(agent, [], "?delete=api")) == [("breaks", "web", "api")]
 
 
 async def test_a_draft_is_about_its_destination_in_any_letter_case(agent):
     await agent.put("/v1/config", json.dumps(draft("api", ("web", "allow"))).encode())
     await reported(agent, flow("web"))
-    found = told(await planned(agent, draft("API", ("web", "deny"))))
+    found = effects(await planned(agent, draft("API", ("web", "deny"))))
     assert found == [("breaks", "web", "api")]
 
 
 async def test_a_draft_of_everything_is_about_every_destination(agent):
     await reported(agent, flow("web"), flow("web", "db"))
-    found = told(await planned(agent, draft("*", ("*", "deny"))))
+    found = effects(await planned(agent, draft("*", ("*", "deny"))))
     assert found == [("breaks", "web", "api"), ("breaks", "web", "db")]
     both = [draft("*", ("*", "deny")), draft("db", ("web", "allow"))]
-    assert told(await planned(agent, both)) == [("breaks", "web", "api")]
+    assert effects(await planned(agent, both)) == [("breaks", "web", "api")]
 
 
 async def test_permissions_are_compared_with_patterns(agent):
@@ -166,7 +166,7 @@ async def test_since_excludes_old_flows(agent):
     lately = int(agent.runtime.clock.wall())
     await reported(agent, flow("web"), flow("cron", last=lately))
     body = draft("api", ("*", "deny"))
-    assert told(await planned(agent, body, "?since=1h")) == [("breaks", "cron", "api")]
+    assert effects(await planned(agent, body, "?since=1h")) == [("breaks", "cron", "api")]
 
 
 @pytest.mark.parametrize(

@@ -48,8 +48,8 @@ async def test_the_status_code_reports_server_health(agent, healthy, status, kin
     )
     found = await agent.get("/v1/operator/autopilot/health")
     assert (found.status, found.headers["Content-Type"]) == (status, kind)
-    said = json.loads(found.body)
-    assert said == {"Healthy": healthy, "FailureTolerance": 0, "Servers": None}
+    decoded = json.loads(found.body)
+    assert decoded == {"Healthy": healthy, "FailureTolerance": 0, "Servers": None}
 
 
 async def test_peers_are_those_of_the_leader_unless_stale_ones_will_do(agent):

@@ -59,9 +59,9 @@ async def register(agent, *numbers):
 
 
 async def execute(agent, query="", **headers):
-    told = await agent.request("GET", f"/v1/query/q/execute{query}", headers=headers)
-    assert told.status == 200
-    found = json.loads(told.body)
+    reply = await agent.request("GET", f"/v1/query/q/execute{query}", headers=headers)
+    assert reply.status == 200
+    found = json.loads(reply.body)
     return [row["Node"]["Node"] for row in found["Nodes"]], found
 
 
@@ -116,9 +116,9 @@ async def test_an_invalid_forwarded_address_is_ignored(agent):
 async def test_headers_report_staleness(agent):
     await make(agent)
     agent.server.contact = 0.5
-    for query, said in (("", "leader"), ("?stale", "stale"), ("?consistent", "consistent")):
-        told = await agent.get(f"/v1/query/q/execute{query}")
-        assert json.loads(told.body)["LastContact"] == (5 * 10**8 if said == "stale" else 0)
-        assert told.headers["X-Consul-Effective-Consistency"] == said
-        assert json.loads(told.body)["ConsistencyLevel"] == said
-        assert told.headers["X-Consul-Index"] == "1"
+    for query, expected in (("", "leader"), ("?stale", "stale"), ("?consistent", "consistent")):
+        reply = await agent.get(f"/v1/query/q/execute{query}")
+        assert json.loads(reply.body)["LastContact"] == (5 * 10**8 if expected == "stale" else 0)
+        assert reply.headers["X-Consul-Effective-Consistency"] == expected
+        assert json.loads(reply.body)["ConsistencyLevel"] == expected
+        assert reply.headers["X-Consul-Index"] == "1"

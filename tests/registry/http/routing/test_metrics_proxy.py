@@ -32,9 +32,9 @@ async def way():
         return await answers.get()
 
     async with RawTestServer(handle) as server:
-        said = f'base_url = "{server.make_url("/base/")}" '
-        said += 'add_headers = [{ name = "X-Key" value = "ours" }]'
-        async with MemoryAgent(metrics_server=configured(said)) as agent:
+        settings = f'base_url = "{server.make_url("/base/")}" '
+        settings += 'add_headers = [{ name = "X-Key" value = "ours" }]'
+        async with MemoryAgent(metrics_server=configured(settings)) as agent:
             yield SimpleNamespace(agent=agent, asked=asked, answer=answers.put_nowait)
 
 
@@ -98,15 +98,15 @@ async def test_upstream_requests_are_limited_and_time_out(way, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("said", "status"), [("", 404), ('base_url = "http://x" path_allowlist = ["/other"]', 403)]
+    ("settings", "status"), [("", 404), ('base_url = "http://x" path_allowlist = ["/other"]', 403)]
 )
-async def test_there_is_only_what_is_configured(said, status):
-    async with MemoryAgent(metrics_server=configured(said)) as agent:
+async def test_there_is_only_what_is_configured(settings, status):
+    async with MemoryAgent(metrics_server=configured(settings)) as agent:
         assert (await agent.get(QUERY)).status == status
 
 
 @pytest.mark.parametrize(
-    "said",
+    "settings",
     [
         'base_url = "file:///x"',
         'base_url = "http://x?y"',
@@ -115,6 +115,6 @@ async def test_there_is_only_what_is_configured(said, status):
         r'add_headers = [{ name = "x" value = "a\nb" }]',
     ],
 )
-def test_settings_that_cannot_work_are_refused(said):
-    with pytest.raises(InvalidConfig, match=said.split()[0]):
-        configured(said)
+def test_settings_that_cannot_work_are_refused(settings):
+    with pytest.raises(InvalidConfig, match=settings.split()[0]):
+        configured(settings)

@@ -88,6 +88,6 @@ async def test_a_request_typed_in_pieces_is_answered(client):
 )
 async def test_heads_that_go_rejects_close_the_connection(agent, client, request_, status):
     client.send(request_)
-    said = await client.reader.read()
-    assert said.startswith(b"HTTP/1.1 %d " % status)
+    response = await client.reader.read()
+    assert response.startswith(b"HTTP/1.1 %d " % status)
     assert "a" not in agent.server.machine.state.kv.rows

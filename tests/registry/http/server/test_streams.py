@@ -140,8 +140,8 @@ async def test_metrics_come_again_every_interval(agent, client, runtime):
 
 
 async def test_host_information_is_served(agent):
-    told = await agent.get("/v1/agent/host")
-    assert told.body == b'{"Memory":{"total":1},"CPU":[]}'  # members in Consul's order
+    reply = await agent.get("/v1/agent/host")
+    assert reply.body == b'{"Memory":{"total":1},"CPU":[]}'  # members in Consul's order
 
 
 async def test_profiles_need_enable_debug(runtime, process):

@@ -56,7 +56,7 @@ class Client(asyncio.Protocol):
         self.lost.set()
 
 
-def play(tell, context):
+def play(scenario, context):
     with World(seed=1) as world:
 
         async def story():
@@ -70,7 +70,7 @@ def play(tell, context):
                 network = SecuredNetwork(runtime.network, runtime.clock, lambda: outgoing)
                 return await network.connect_stream(Client, host.address, PORT, timeout=1.0)
 
-            await tell(connect, arrivals)
+            await scenario(connect, arrivals)
             await asyncio.sleep(6.0)
             assert len(arrivals) == 0
 
@@ -81,7 +81,7 @@ OURS = Outgoing(client_context(), "localhost")
 
 
 def test_https_serves_the_api_and_releases_the_handshake_slot():
-    async def tell(connect, arrivals):
+    async def scenario(connect, arrivals):
         transport, client = await connect(OURS)
         transport.write(b"hello")
         await asyncio.sleep(1.0)
@@ -89,7 +89,7 @@ def test_https_serves_the_api_and_releases_the_handshake_slot():
         assert len(arrivals) == 0  # from here on the connection is counted with all others
         transport.close()
 
-    play(tell, server_context)
+    play(scenario, server_context)
 
 
 @pytest.mark.parametrize("secured", [True, False], ids=["close_notify", "FIN"])
@@ -103,7 +103,7 @@ def test_half_close_after_the_last_request_is_answered(secured, monkeypatch):
         def eof_received(self):
             return True
 
-    async def tell(connect, arrivals):
+    async def scenario(connect, arrivals):
         transport, client = await connect(OURS)
         transport.write(b"hello")
         if secured:
@@ -117,17 +117,17 @@ def test_half_close_after_the_last_request_is_answered(secured, monkeypatch):
         assert client.lost.is_set()
 
     monkeypatch.setitem(globals(), "Echo", Slow)
-    play(tell, server_context)
+    play(scenario, server_context)
 
 
 def test_plain_http_on_the_tls_port_gets_a_400():
-    async def tell(connect, arrivals):
+    async def scenario(connect, arrivals):
         transport, client = await connect()
         transport.write(b"GET /v1/status/leader HTTP/1.1\r\n\r\n")
         await asyncio.sleep(1.0)
         assert (client.received, client.lost.is_set()) == (PLAIN, True)
 
-    play(tell, server_context)
+    play(scenario, server_context)
 
 
 def test_a_certificate_is_needed_on_both_sides():
@@ -158,7 +158,7 @@ def test_a_certificate_is_needed_on_both_sides():
 def test_a_new_certificate_applies_to_the_next_connection():
     names = ["localhost", "other"]
 
-    async def tell(connect, arrivals):
+    async def scenario(connect, arrivals):
         transport, client = await connect(OURS)
         with pytest.raises(ssl.SSLError):
             await connect(OURS)  # it is called otherwise now
@@ -167,13 +167,13 @@ def test_a_new_certificate_applies_to_the_next_connection():
         assert client.received == b"still here"
         transport.close()
 
-    play(tell, lambda: server_context(names.pop(0)))
+    play(scenario, lambda: server_context(names.pop(0)))
 
 
 def test_pending_handshakes_are_limited_and_time_out():
     noted = []
 
-    async def tell(connect, arrivals):
+    async def scenario(connect, arrivals):
         arrivals.refusals.note = lambda source, reason, detail: noted.append(reason)
         crowd = [await connect() for _ in range(15)]
         for transport, client in crowd:
@@ -184,6 +184,6 @@ def test_pending_handshakes_are_limited_and_time_out():
         await asyncio.sleep(5.0)
         assert all(client.lost.is_set() for _, client in crowd)
 
-    play(tell, server_context)
+    play(scenario, server_context)
     assert noted.count(Reason.CROWDED) == 5
     assert noted.count(Reason.SILENT) == 10

@@ -58,7 +58,7 @@ def test_the_id_wins_over_the_name_over_the_longest_prefix(log):
 
 
 @pytest.mark.parametrize(
-    ("second", "said"),
+    ("second", "expected"),
     [
         (query(2, "ONE"), "name 'ONE' aliases an existing query name"),
         (query(2, "one", prefix=True), "name 'one' aliases an existing query name"),
@@ -79,12 +79,12 @@ def test_the_id_wins_over_the_name_over_the_longest_prefix(log):
         (query(2, identifier(1)), f"name '{identifier(1)}' aliases an existing query ID"),
     ],
 )
-def test_invalid_queries_are_refused(log, second, said):
+def test_invalid_queries_are_refused(log, second, expected):
     put(log, query(1, "one"), query(9, "", prefix=True))
     before = asked(log, ListQueries())
     refusal = log.do(SetQuery(second, problem=problem(second)))
     assert isinstance(refusal, Refused)
-    assert str(refusal) == said
+    assert str(refusal) == expected
     assert asked(log, ListQueries()) == before
 
 

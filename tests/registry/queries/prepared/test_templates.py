@@ -50,7 +50,7 @@ def test_syntax_errors_precede_evaluation(text):
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("${nobody}", "1:3: unknown variable accessed: nobody"),
         ("x ${ nobody }", "1:5: unknown variable accessed: nobody"),
@@ -65,10 +65,10 @@ def test_syntax_errors_precede_evaluation(text):
         ),
     ],
 )
-def test_evaluation_errors_give_a_reason(text, said):
+def test_evaluation_errors_give_a_reason(text, expected):
     with pytest.raises(BadEvaluation) as raised:
         render(text, SCOPE)
-    assert str(raised.value) == said
+    assert str(raised.value) == expected
 
 
 pieces = st.sampled_from(

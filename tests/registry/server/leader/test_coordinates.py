@@ -156,12 +156,12 @@ def test_a_leader_writes_once_a_period_and_is_at_rest_otherwise():
 
 
 def test_the_coordinate_update_rate_scales_with_the_cluster():
-    told = []
+    notifications = []
 
     class Servers:
         async def update_coordinate(self, place):
-            told.append((host.clock.now(), place.node))
-            if len(told) == 2:
+            notifications.append((host.clock.now(), place.node))
+            if len(notifications) == 2:
                 raise NoLeader("nobody")
 
     async def story():
@@ -178,9 +178,9 @@ def test_the_coordinate_update_rate_scales_with_the_cluster():
         host = world.host("n")
         began = host.clock.now()
         world.run(story())
-    assert 7 <= len(told) <= 15  # every 100 to 200 s
-    assert {name for _, name in told} == {"n"}
-    assert all(when > began for when, _ in told)
+    assert 7 <= len(notifications) <= 15  # every 100 to 200 s
+    assert {name for _, name in notifications} == {"n"}
+    assert all(when > began for when, _ in notifications)
 
 
 def test_small_clusters_update_every_fifteen_seconds():
