@@ -23,10 +23,13 @@ class CompiledPart:
 
 
 class Compiler:
-    """Holds one client's resources. Only changed parts are built, and changed ones serialized."""
+    """Holds one client's resources. Only changed parts are built, and changed ones serialized.
 
-    def __init__(self) -> None:
-        self.resources: Resources = {type_url: {} for type_url in SERVICES}
+    ``resources`` are reused where a part builds the same again.
+    """
+
+    def __init__(self, resources: Resources | None = None) -> None:
+        self.resources: Resources = resources or {type_url: {} for type_url in SERVICES}
         self.unsupported: tuple[str, ...] = ()
         """The settings that could not be followed."""
         self.certificate_expiry = 0

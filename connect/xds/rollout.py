@@ -49,25 +49,23 @@ class Rollout:
         while True:  # each round but the last takes a step, and a part has at most four left
             for key, progress in self._progress.items():
                 if not progress.steps and progress.target is not staged[key]:
-                    progress.steps = _steps(progress.target, staged[key])
+                    progress.steps = _steps(progress.target, staged[key], resources)
                     progress.target = staged[key]
             changing = [each.steps for each in self._progress.values() if each.steps]
             self._stream.update(_overlaid(resources, [steps[0] for steps in changing]))
-            done = [
-                steps
-                for steps in changing
-                if all(self._stream.is_acknowledged(*key) for key in steps[0])
-            ]
+            types = {type_url for steps in changing for type_url, _ in steps[0]}
+            awaited = {(url, name) for url in types for name in self._stream.unacknowledged(url)}
+            done = [steps for steps in changing if awaited.isdisjoint(steps[0])]
             if not done:
                 return
             for steps in done:
                 del steps[0]
 
 
-def _steps(old: CompiledPart, new: CompiledPart) -> list[_Step]:
+def _steps(old: CompiledPart, new: CompiledPart, resources: Resources) -> list[_Step]:
     assert new.part.transition is not None
     arguments = (*old.part.arguments, *new.part.arguments)
-    transitional = Compiler().compile(Part(new.part.key, new.part.transition, arguments))
+    transitional = Compiler(resources).compile(Part(new.part.key, new.part.transition, arguments))
     return [
         {(type_url, each.name): each for type_url, each in part.resources + transitional.resources}
         for part in (old, new)

@@ -144,14 +144,12 @@ class Stream:
                 due += self._removals(type_url, now)
         return due
 
-    def is_acknowledged(self, type_url: str, name: str) -> bool:
-        """Whether the client has answered a resource's current version, or does not want it."""
-        subscription = self.subscriptions.get(type_url)
-        if subscription is None or (wanted := self._wanted(type_url).get(name)) is None:
-            return True
-        unanswered = (each for _, sent in subscription.pending.values() for each in sent)
-        is_sent = subscription.held.get(name) == wanted.version
-        return is_sent and all(each.name != name for each in unanswered)
+    def unacknowledged(self, type_url: str) -> set[str]:
+        """The subscribed resources whose current version is still to be sent or answered."""
+        if (subscription := self.subscriptions.get(type_url)) is None:
+            return set()
+        sent = (each for _, resources in subscription.pending.values() for each in resources)
+        return {each.name for each in (*sent, *self._changed(type_url))}
 
     def waiting_since(self) -> float | None:
         """When the oldest unacknowledged response was made."""
