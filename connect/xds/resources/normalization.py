@@ -98,7 +98,8 @@ end
 local function refusal(handle)
   local headers, checks = handle:headers(), {}
   if S.sources then
-    local peer = handle:connection():ssl():uriSanPeerCertificate()[1] or ""
+    local tls = handle:streamInfo():downstreamSslConnection()
+    local peer = tls:uriSanPeerCertificate()[1] or ""
     checks = S.sources[peer:match("/svc/([^/]+)$") or ""] or S.others
   end
   return check_path(handle, headers, checks) or S.vouched and check_headers(headers, checks)
