@@ -10,6 +10,7 @@ import ssl
 import threading
 import time
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -62,10 +63,17 @@ def mesh(agent, tmp_path_factory):
             for name in world.apps:
                 intend(agent, "rogue", name, "deny")
             for name in world.apps:
+                wait_for(f"{name} denies rogue", partial(denies_rogue, world, name))
                 refused(world, f"rogue>{name}")
             yield world
         finally:
             world.close()
+
+
+def denies_rogue(mesh, name):
+    """Whether ``name``'s sidecar has denied it; a caller without endpoints fails as well."""
+    outcome(mesh.local[f"rogue>{name}"], b"x")
+    return mesh.sidecars[name].counted("lictor_proxy_denials_total", 'source="rogue"')
 
 
 def refused(mesh, way):

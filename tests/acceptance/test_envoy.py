@@ -198,6 +198,14 @@ def extend(mesh, name, **arguments):
     configure(mesh.agent, "service-defaults", "api", Protocol="http", EnvoyExtensions=[extension])
 
 
+def test_requests_use_nothing_that_envoy_has_deprecated(mesh):
+    sources = [{"Name": "web", "Permissions": [{"Action": "deny", "HTTP": {"PathExact": "/no"}}]}]
+    configure(mesh.agent, "service-intentions", "api", Sources=sources)
+    wait_for_status(mesh.api, 403, "/no")
+    for each in mesh.envoys.values():
+        assert "deprecated" not in each.log_path.read_text().lower()
+
+
 def test_lua_and_external_authorization_run_on_inbound_requests(mesh):
     script = 'function envoy_on_request(h) h:headers():add("x-lua", "ran") end'
     extend(mesh, "builtin/lua", ProxyType="connect-proxy", Listener="inbound", Script=script)
@@ -337,13 +345,14 @@ def test_queries_host_names_and_the_other_escape_hatches_are_accepted(mesh):
         )
         wait_for("the query", lambda: outcome(ports["query"], b"") == BANNER)
         wait_for_status(mesh.api, 402)  # nothing listens at the authorizer's address
+        for expected in ('"7s"', '"value": 37', "STRICT_DNS", "exact_balance"):
+            wait_for(
+                expected, lambda e=expected: e in mesh.envoys["api"].ask("/config_dump").decode()
+            )
         wait_for(
             "acceptance", lambda: streams(mesh.agent)["api-sidecar-proxy"]["State"] == "synced"
         )
         assert streams(mesh.agent)["api-sidecar-proxy"]["Unsupported"] == []
-        dump = mesh.envoys["api"].ask("/config_dump").decode()
-        for expected in ('"7s"', '"value": 37', "STRICT_DNS", "exact_balance"):
-            assert expected in dump
         assert outcome(ports["named"], b"") is None  # db's sidecar is not "named"
 
 
@@ -359,6 +368,13 @@ def test_a_path_is_exposed_and_requests_are_logged(mesh, tmp_path):
         wait_for("a line", lambda: get(mesh.api) and log.exists() and "/svc/web" in log.read_text())
     finally:
         mesh.agent.request("DELETE", "/v1/config/proxy-defaults/global")
+        configure(mesh.agent, "service-defaults", "api", Protocol="http")
+
+    def is_undone():
+        dumps = b"".join(each.ask("/config_dump") for each in mesh.envoys.values()).decode()
+        return not any(each in dumps for each in ("exposed_path_", "exposed_cluster_", log.name))
+
+    wait_for("the removal of the path and the log", is_undone, interval=0.1)
 
 
 @contextmanager
