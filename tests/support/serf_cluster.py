@@ -20,8 +20,12 @@ KEY = b"0123456789abcdef" * 2
 PATIENCE = 45.0
 """Seconds that anything may take; failures are found in about six."""
 
-LAN = PoolConfig(leave_propagate_delay=1.0, compress=True)
-"""What `serf agent -profile lan` uses, and compression, which Serf must understand."""
+LAN = PoolConfig(leave_propagate_delay=1.0, compress=True, retransmit_mult=16)
+"""What `serf agent -profile lan` uses, and compression, which Serf must understand.
+
+Our members retransmit more often. With the usual four transmissions to random peers, a broadcast
+at times misses one of six members, and the push-pull that repairs it may take a minute.
+"""
 
 
 class SerfAgent:
