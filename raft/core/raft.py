@@ -181,6 +181,15 @@ class Core:
             left = self.election.ticks_to_campaign(most + 1)
         return max(0, min(most, left - 1))
 
+    def miss_ticks(self, count: int) -> None:
+        """Report ticks lost to a stall. They advance the heartbeat timer, and no other.
+
+        The peers were not stalled, so their election timers ran on. Their messages may still be
+        queued here, so this member must not conclude that they were silent.
+        """
+        if self.leadership is not None:
+            self.leadership.heartbeat_elapsed += count
+
     def _count_tick(self) -> None:
         if self.election.boot_left > 0:
             self.election.boot_left -= 1

@@ -65,7 +65,7 @@ class Ticker:
                 self._quiet = 0  # the core changed meanwhile: the next tick is not quiet
 
     async def run(self) -> None:
-        """Tick until cancelled. A stall of the event loop counts as one tick."""
+        """Tick until cancelled. A stall of the event loop is one tick, except for heartbeats."""
         interval = self._interval
         late = interval * self._config.heartbeat_ticks
         self._counted = self._clock.now()
@@ -79,7 +79,8 @@ class Ticker:
                 self._metrics.late_ticks.inc()
                 log.warning("event loop stalled", seconds=round(now - due, 3))
             self.count_quiet(now)
-            self._counted = now  # lateness is dropped
+            self._core().miss_ticks(int(max(0.0, now - due) / interval))
+            self._counted = now
             if self._is_due or self._has_chores(now) or not self._core().tick_quietly():
                 self._is_due = True
                 self._wake()

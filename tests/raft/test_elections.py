@@ -168,3 +168,27 @@ def test_quiet_ticks_from_before_a_heartbeat_are_not_counted_after_it(seed):
         assert 0.0 < most <= interval
 
     story(seed, scenario, **QUICK)
+
+
+@pytest.mark.parametrize("stall", [0.06, 0.12, 0.24])
+@pytest.mark.parametrize("seed", range(3))
+def test_a_leader_that_stalls_again_and_again_sends_heartbeats_in_between(stall, seed):
+    """As under a burst of slow requests, each of them shorter than the election timeout."""
+
+    async def scenario(cluster, world):
+        leader = await cluster.led()
+        name = next(name for name, node in cluster.nodes.items() if node is leader)
+        followers = [node for node in cluster.nodes.values() if node is not leader]
+        await asyncio.sleep(0.5)
+        silence = 0.0
+        for _ in range(40):
+            world.pause(name)
+            await asyncio.sleep(stall)
+            silence = max(silence, *(node.last_contact() for node in followers))
+            world.resume(name)
+            await asyncio.sleep(0.001)
+        heartbeat_interval = 3 * QUICK["tick"]
+        assert silence <= stall + heartbeat_interval
+        assert leader.is_leader
+
+    story(seed, scenario, **{**QUICK, "election_ticks": 16})

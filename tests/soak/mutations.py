@@ -140,6 +140,12 @@ MUTANTS: tuple[Mutant, ...] = (
         "test_elections.py::test_quiet_ticks_from_before_a_heartbeat_are_not_counted_after_it",
     ),
     fault(
+        "a stall delays the leader's next heartbeat",
+        "self.leadership.heartbeat_elapsed += count",
+        "pass",
+        "test_elections.py::test_a_leader_that_stalls_again_and_again_sends_heartbeats_in_between",
+    ),
+    fault(
         "votes are dropped once the next pre-vote starts",
         "if not is_pre and not self._was_candidate:",
         "if not is_pre and core.role is not Role.CANDIDATE:",
