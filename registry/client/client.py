@@ -2,7 +2,7 @@
 
 A one-off read goes to a server. A repeated or blocking read is served from a local copy that a
 server keeps current (:mod:`.subscriptions`); its freshness is confirmed by a small fence RPC
-(:mod:`.server_connection`).
+(:mod:`.server_connection`). :mod:`.failover` chooses the server for every other call.
 """
 
 from __future__ import annotations
@@ -13,13 +13,12 @@ from functools import partial
 from random import Random
 from typing import Any, Final, cast
 
-import structlog
 from typing_extensions import override
 
 from lictor.registry.backend.interface import Backend
 from lictor.registry.backend.token_scoped import TokenScopedBackend
 from lictor.registry.backend.writes import WriteAPI
-from lictor.registry.errors import NoLeader, NoServers, Overloaded, Refused, Unavailable
+from lictor.registry.errors import NoLeader, Overloaded, Refused
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.model import questions as q
 from lictor.registry.model.acl_settings import ACLSettings
@@ -27,13 +26,11 @@ from lictor.registry.model.commands import AnyCommand, Origin
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.queries.answer_cache import Answer, AnswerCache
 from lictor.registry.queries.blocking import BlockingQueries, effective_wait
-from lictor.registry.rpc.admission import operation_of, operation_of_question
+from lictor.registry.rpc.admission import operation_of_question
 from lictor.registry.rpc.codec import (
-    KINDS,
     answer_of,
     can_ask,
     leaders_result,
-    raised,
     reading_call,
     result_of,
 )
@@ -48,17 +45,12 @@ from lictor.registry.rpc.protocol import (
     Failed,
     Forward,
     ForwardedCall,
-    Operate,
     Outcome,
-    Read,
     Reading,
-    Redirect,
-    Renew,
     Returned,
     ServerStatus,
     Status,
     Write,
-    is_repeatable,
     plain_call,
 )
 from lictor.registry.snapshots.remote import open_remote, restore_remote
@@ -67,43 +59,20 @@ from lictor.registry.snapshots.save import Pieces
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Runtime
 
+from .failover import ServerFailover, rpc_addresses
+from .recent_reads import RecentReads
 from .server_connection import (
     NO_SERVERS,
-    RETRY_INTERVAL,
     ServerConnection,
     retrieve_exception,
-    unreachable,
 )
 from .server_list import ServerList
-from .subscriptions import MAX_COPIES, Subscriptions
-
-log = structlog.get_logger("client")
-
-LEADER_CALLS: Final = (Write, Renew, Operate)
-"""Calls that only the leader executes."""
-
-REPEAT_WINDOW: Final = 10.0
-"""A read that is repeated within this many seconds gets a subscription."""
-
-READER_PERIOD: Final = 0.1
-"""Seconds for which one-off reads go to the same server without consulting the server list."""
-
-RELAY_PERIOD: Final = 30.0
-"""Seconds until an unreachable leader is tried directly again."""
+from .subscriptions import Subscriptions
 
 LOCAL_ONLY: Final = "this request cannot be forwarded to another datacenter"
 
 MAX_CACHED_LENGTH: Final = 4096
 """Length in characters above which a question gets no subscription."""
-
-FEW_COPIES: Final = 64
-"""With this many subscriptions, a question needs two repeats to get another."""
-
-REPEATS_TO_EVICT: Final = 8
-"""The repeats that it needs to replace another subscription."""
-
-MAX_RECENT_READS: Final = 4096
-"""Most questions remembered for detecting a repeat."""
 
 
 def _reads_history(question: q.Question) -> bool:
@@ -147,27 +116,23 @@ class RemoteServers(WriteAPI):
         self._acls_enabled = judged
         self.forwarded_token = forwarded_token
         rng = Random(runtime.rng.getrandbits(64))  # noqa: S311 - spreads load, no secret
-        self._rotation = ServerList(rng)
+        rotation = ServerList(rng)
         self.uplink = ServerConnection(
             runtime,
             self._callers,
-            self._rotation,
-            self._addresses,
+            rotation,
+            partial(rpc_addresses, servers),
             hold=hold,
             agents=agents,
             insists=insists,
         )
-        self._asked: dict[int, tuple[float, int]] = {}
-        """By the hash of a question: when it was last read from a server, and how often."""
-        self._reader = ("", 0.0)
-        """The server for one-off reads, and until when."""
+        self._failover = ServerFailover(
+            runtime.clock, callers, rotation, servers, self.uplink, self._limiter, hold=hold
+        )
+        self._recent = RecentReads(runtime.clock.now)
         self._reading: dict[tuple[q.Question, q.Mode], asyncio.Task[Answer]] = {}
         """Reads about to be sent, shared by all callers that want them."""
-        self._leader = ""
-        """The server that executed the last leader-only call."""
         self._status = ServerStatus(0, (), ())
-        self._relaying_until = 0.0
-        """Until when calls are relayed to the leader through another server right away."""
 
     async def close(self) -> None:
         """Close all connections."""
@@ -214,11 +179,7 @@ class RemoteServers(WriteAPI):
 
     def _begin(self, call: Call) -> asyncio.Future[object] | None:
         """Send ``call`` to the last known leader, if it is alive and connected."""
-        if self._leader not in self._addresses():
-            return None
-        if self._limiter.enabled and not self._limiter.try_admit("write"):
-            return None
-        return self._callers.begin(self._leader, call)
+        return self._failover.begin_at_leader(call)
 
     def outcome(self, proposed: asyncio.Future[object]) -> object:
         """See :class:`~.interface.Backend`."""
@@ -250,18 +211,14 @@ class RemoteServers(WriteAPI):
         if self._limiter.enabled or self._is_hot(question):
             return None
         call, now = reading_call(question, mode=mode, index=0, wait=0.0), self._clock.now()
-        address, until = self._reader
-        if mode == "stale" or now >= until:
-            address = next(iter(self._in_order(call)), "")
-            if mode != "stale":
-                self._reader = (address, now + READER_PERIOD)
+        address = self._failover.reader(call, now, stale=mode == "stale")
         try:
             sent = self._callers.begin(address, call)
         except UnicodeEncodeError:  # see can_ask()
             return None
         if sent is None:
             return None
-        self._note_read(question)
+        self._recent.add(question)
         done: asyncio.Future[Answer | None] = asyncio.get_running_loop().create_future()
         sent.add_done_callback(partial(self._arrived, question, address, now, done))
         return done
@@ -281,14 +238,14 @@ class RemoteServers(WriteAPI):
                 done.set_result(self._answer_of(question, address, outcome, sent_at))
                 return
             if isinstance(outcome, Failed):
-                raise self._failure(address, outcome)
+                raise self._failover.error_of(address, outcome)
         except Exception as error:  # noqa: BLE001 - it is the caller's to see
             done.set_exception(error)
             retrieve_exception(done)
             return
         if outcome is None:
-            self._leave(address)
-        self._asked.pop(hash(question), None)  # the retry is no repeat
+            self._failover.failed(address)
+        self._recent.discard(question)  # the retry is no repeat
         done.set_result(None)
 
     async def read(
@@ -302,7 +259,7 @@ class RemoteServers(WriteAPI):
         if q.length_of(question) > MAX_CACHED_LENGTH or _reads_history(question):
             return await self._read_once(question, mode=mode, index=index, wait=wait)
         if not index and not self._is_hot(question):
-            self._note_read(question)
+            self._recent.add(question)
             return await self._read_once(question, mode=mode)
         until = self._clock.now() + effective_wait(wait)
         try:
@@ -326,20 +283,8 @@ class RemoteServers(WriteAPI):
         """Whether ``question`` has a subscription or should get one."""
         if question in self.copies:
             return True
-        before = self._asked.get(hash(question))
-        if before is None or self._clock.now() - before[0] > REPEAT_WINDOW:
-            return False
-        # among many keys a second read is often chance, which is not worth a watch
-        copies = len(self.copies)
-        needed = 1 if copies < FEW_COPIES else 2 if copies < MAX_COPIES else REPEATS_TO_EVICT
-        return before[1] >= needed and q.plain_question(question) not in self._synced
-
-    def _note_read(self, question: q.Question) -> None:
-        """Remember a one-off read, so that a repeat gets a subscription."""
-        asked, digest = self._asked, hash(question)
-        if len(asked) >= MAX_RECENT_READS:
-            asked.clear()
-        asked[digest] = (self._clock.now(), asked[digest][1] + 1 if digest in asked else 1)
+        is_repeated = self._recent.is_repeated(question, subscriptions=len(self.copies))
+        return is_repeated and q.plain_question(question) not in self._synced
 
     async def _current(self, question: q.Question, mode: q.Mode) -> Answer:
         """The cached answer if it is as fresh as ``mode`` requires, else one from a server."""
@@ -378,7 +323,7 @@ class RemoteServers(WriteAPI):
         """Read from a server, without caching."""
         call = reading_call(question, mode=mode, index=index, wait=wait)
         at = self._clock.now()
-        address, outcome = await self._call_at(call)
+        address, outcome = await self._failover.call(call)
         return self._answer_of(question, address, outcome, at)
 
     def _answer_of(
@@ -400,7 +345,7 @@ class RemoteServers(WriteAPI):
         return RelayedServers(self, datacenter)
 
     async def send_call(self, call: Call) -> Returned:
-        """Execute ``call`` on some server and return the encoded result; see :meth:`_call_at`."""
+        """Execute ``call`` on some server, with failover, and return the encoded result."""
         return await self._call(call)
 
     async def areas(self) -> list[Area]:
@@ -443,144 +388,20 @@ class RemoteServers(WriteAPI):
 
     # -- RPC ---------------------------------------------------------------------------------------
 
-    def _addresses(self) -> list[str]:
-        return [server.rpc_address for server in self._servers()]
-
-    def _in_order(self, call: Call) -> list[str]:
-        """The server addresses in the order to try them for ``call``."""
-        addresses = self._rotation.order(self._addresses())
-        asked = plain_call(call)
-        first = self._leader if isinstance(asked, LEADER_CALLS) else ""
-        if isinstance(asked, Read) and asked.mode == "stale" and self.uplink.is_attached:
-            first = self.uplink.address  # so that the answer's staleness is known
-        if first in addresses:
-            addresses.remove(first)
-            addresses.insert(0, first)
-        return addresses
-
     async def open_snapshot(self, *, stale: bool = False, secret: str | None = None) -> Pieces:
         """Save a snapshot, for the token ``secret`` if one is given."""
-        return await open_remote(self._callers, self._call_at, stale=stale, secret=secret)
+        return await open_remote(self._callers, self._failover.call, stale=stale, secret=secret)
 
     async def restore_snapshot(
         self, pieces: AsyncIterator[bytes], origin: Origin, *, secret: str | None = None
     ) -> LeftOut:
         """Restore a snapshot, for the token ``secret`` if one is given."""
-        return await restore_remote(self._callers, self._call_at, pieces, origin, secret=secret)
+        return await restore_remote(
+            self._callers, self._failover.call, pieces, origin, secret=secret
+        )
 
     async def _call(self, call: Call) -> Returned:
-        return (await self._call_at(call))[1]
-
-    async def _call_at(self, call: Call) -> tuple[str, Returned]:
-        """Execute ``call`` on some server; return its address and the result.
-
-        A write is retried only if it certainly had no effect.
-
-        Raises:
-            NoLeader: no server is known, or none could execute it in time.
-            Overloaded: it is over this agent's rate limit.
-            RegistryError: the server's error.
-        """
-        if self._limiter.enabled and not isinstance(call, Read):  # read() charges reads
-            self._limiter.admit(operation_of(call))
-        until = self._clock.now() + self._hold
-        while True:
-            addresses = self._in_order(call)
-            if not addresses:
-                raise NoServers(NO_SERVERS)
-            found = await self._ask_each(addresses, call)
-            if found is not None:
-                return found
-            if self._clock.now() >= until:
-                raise NoLeader("No cluster leader")
-            await self._clock.sleep(RETRY_INTERVAL)
-
-    async def _ask_each(self, addresses: list[str], call: Call) -> tuple[str, Returned] | None:
-        """Try ``call`` on each server once; ``None`` if none can execute it now.
-
-        If one is unreachable, it may be the leader, so another is asked to relay the call.
-
-        Raises:
-            NoLeader: no server was reached.
-            RegistryError: a server's error.
-        """
-        unreached = relay = ""
-        is_reached = False
-        is_cut_off = self._clock.now() < self._relaying_until
-        for address in addresses:
-            outcome = None
-            try:
-                outcome = await self._try(address, call)
-                is_reached = True
-            except OSError as error:
-                unreached = unreachable(address, error)
-            if isinstance(outcome, Returned):
-                return address, outcome
-            if outcome is None:
-                is_cut_off = True
-            elif outcome.leader:
-                relay = address
-            if is_cut_off and relay and (relayed := await self._relay(relay, call)):
-                return relay, relayed
-        if not is_reached:
-            raise NoLeader(unreached)  # Consul's clients do not wait either
-        return None
-
-    async def _relay(self, address: str, call: Call) -> Returned | None:
-        """Have a server relay ``call`` to a leader that is unreachable from here."""
-        if not isinstance(plain_call(call), FORWARDABLE):
-            return None
-        datacenter = next((each.datacenter for each in self._servers()), "")
-        try:
-            if (await self._callers.connected(address)).version < 2:
-                return None  # an older server cannot relay within its datacenter
-            outcome = await self._try(address, Forward(datacenter, cast(ForwardedCall, call)))
-        except OSError:
-            return None
-        if not isinstance(outcome, Returned):
-            return None
-        self._relaying_until = self._clock.now() + RELAY_PERIOD
-        return outcome
-
-    async def _try(self, address: str, call: Call) -> Returned | Redirect | None:
-        """Send ``call`` to one server; ``None`` if it stopped answering and a retry is safe.
-
-        Raises:
-            OSError: it could not be reached.
-            RegistryError: its error, or the outcome of a write is unknown.
-        """
-        try:
-            outcome = await self._callers.call(address, call)
-        except OSError as error:
-            log.warning("server not reached", server=address, error=str(error))
-            self._leave(address)
-            raise
-        except Unavailable:
-            self._leave(address)
-            if not is_repeatable(call):
-                raise  # it may have been executed
-            return None
-        if isinstance(outcome, Failed):
-            raise self._failure(address, outcome)
-        if isinstance(outcome, Returned) and isinstance(plain_call(call), LEADER_CALLS):
-            self._leader = address
-        return outcome
-
-    def _failure(self, address: str, outcome: Failed) -> Exception:
-        """The error of the server at ``address``. One without a leader is tried last from now."""
-        if KINDS.get(outcome.kind) is NoLeader:
-            self._leave_for_reads(address)
-        return raised(outcome)
-
-    def _leave(self, address: str) -> None:
-        """Move the server at ``address`` to the end of the list."""
-        self._leave_for_reads(address)
-        if address == self._leader:
-            self._leader = ""
-
-    def _leave_for_reads(self, address: str) -> None:
-        self._rotation.failed(address)
-        self._reader = ("", 0.0)
+        return (await self._failover.call(call))[1]
 
 
 class RelayedServers(RemoteServers):

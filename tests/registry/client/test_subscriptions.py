@@ -74,7 +74,7 @@ def test_a_very_long_question_is_not_cached():
         farm.put(key, b"1")
         for _ in range(3):
             assert await value(client, key) == b"1"
-        assert (farm.watches, len(client.copies), len(client._asked)) == (0, 0, 0)
+        assert (farm.watches, len(client.copies), len(client._recent)) == (0, 0, 0)
 
     play(story)
 
@@ -614,7 +614,7 @@ def test_whatever_happens_a_default_read_is_the_newest_and_a_watchers_index_neve
 def test_a_read_goes_on_at_the_next_server_and_a_change_only_where_it_was_not_made():
     async def story(farm, client):
         farm.put("a", b"1")
-        first, second = client._in_order(Status())
+        first, second = client._failover.in_order(Status())
         servers = {server.address: server for server in farm.servers.values()}
 
         async def cut(call):
@@ -627,12 +627,12 @@ def test_a_read_goes_on_at_the_next_server_and_a_change_only_where_it_was_not_ma
         with pytest.raises(Unavailable, match="rpc error making call: EOF"):
             await client.write(SetKey("a", b"2"), SERVER)
         assert len(farm.log) == 1
-        client._rotation.failed(second)
-        assert client._in_order(Status())[0] == first
+        client._failover._rotation.failed(second)
+        assert client._failover.in_order(Status())[0] == first
         assert await value(client) == b"1"
-        assert client._in_order(Status())[0] == second
+        assert client._failover.in_order(Status())[0] == second
         farm.world.crash(servers[first].host)
-        client._rotation.failed(second)
+        client._failover._rotation.failed(second)
         await client.write(SetKey("a", b"3"), SERVER)  # refused before it was sent
         assert len(farm.log) == 2
         farm.world.crash(servers[second].host)
@@ -656,7 +656,7 @@ def test_servers_of_an_older_release_are_not_asked_to_pass_calls_on():
             return Redirect("10.0.0.9:8300")
 
         servers = {server.address: server for server in farm.servers.values()}
-        away, follower, _ = client._in_order(Status())
+        away, follower, _ = client._failover.in_order(Status())
         farm.world.crash(servers[away].host)
         servers[follower].handle = elsewhere
         await client.write(SetKey("a", b"1"), SERVER)
@@ -668,7 +668,7 @@ def test_servers_of_an_older_release_are_not_asked_to_pass_calls_on():
 
 def test_a_cross_datacenter_read_is_retried_and_a_write_is_not():
     async def story(farm, client):
-        first, second = client._in_order(Status())
+        first, second = client._failover.in_order(Status())
         servers = {server.address: server for server in farm.servers.values()}
 
         async def cut(call):
@@ -685,8 +685,8 @@ def test_a_cross_datacenter_read_is_retried_and_a_write_is_not():
         far = client.for_datacenter("dc2")
         with pytest.raises(Unavailable, match="rpc error making call: EOF"):
             await far.write(SetKey("a", b"2"), SERVER)
-        client._rotation.failed(second)
-        assert client._in_order(Status())[0] == first
+        client._failover._rotation.failed(second)
+        assert client._failover.in_order(Status())[0] == first
         assert (await far.read(ReadKey("a"))).index == 7
 
     play(story, "s1", "s2")

@@ -1,0 +1,228 @@
+"""Sends a client agent's RPCs: which server is tried first, and when another one is."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Final, cast
+
+import structlog
+
+from lictor.registry.errors import NoLeader, NoServers, Unavailable
+from lictor.registry.limits.rate_limits import RateLimiter
+from lictor.registry.model.server_tags import ServerInfo
+from lictor.registry.rpc.admission import operation_of
+from lictor.registry.rpc.codec import (
+    KINDS,
+    raised,
+)
+from lictor.registry.rpc.pool import ConnectionPool
+from lictor.registry.rpc.protocol import (
+    FORWARDABLE,
+    Call,
+    Failed,
+    Forward,
+    ForwardedCall,
+    Operate,
+    Read,
+    Redirect,
+    Renew,
+    Returned,
+    Write,
+    is_repeatable,
+    plain_call,
+)
+from lictor.runtime.interfaces import Clock
+
+from .server_connection import (
+    NO_SERVERS,
+    RETRY_INTERVAL,
+    ServerConnection,
+    unreachable,
+)
+from .server_list import ServerList
+
+log = structlog.get_logger("client")
+
+LEADER_CALLS: Final = (Write, Renew, Operate)
+"""Calls that only the leader executes."""
+
+READER_PERIOD: Final = 0.1
+"""Seconds for which one-off reads go to the same server without consulting the server list."""
+
+RELAY_PERIOD: Final = 30.0
+"""Seconds until an unreachable leader is tried directly again."""
+
+
+def rpc_addresses(servers: Callable[[], Sequence[ServerInfo]]) -> list[str]:
+    """The addresses of the servers that are alive now."""
+    return [server.rpc_address for server in servers()]
+
+
+class ServerFailover:
+    """Tries the servers in turn, for up to ``hold`` seconds, and remembers the leader."""
+
+    def __init__(
+        self,
+        clock: Clock,
+        callers: ConnectionPool,
+        rotation: ServerList,
+        servers: Callable[[], Sequence[ServerInfo]],
+        uplink: ServerConnection,
+        limiter: RateLimiter,
+        *,
+        hold: float,
+    ) -> None:
+        self._clock = clock
+        self._callers = callers
+        self._rotation = rotation
+        self._servers = servers
+        self._uplink = uplink
+        self._limiter = limiter
+        self._hold = hold
+        self._reader = ("", 0.0)
+        """The server for one-off reads, and until when."""
+        self._leader = ""
+        """The server that executed the last leader-only call."""
+        self._relaying_until = 0.0
+        """Until when calls are relayed to the leader through another server right away."""
+
+    def in_order(self, call: Call) -> list[str]:
+        """The server addresses in the order to try them for ``call``."""
+        addresses = self._rotation.order(rpc_addresses(self._servers))
+        asked = plain_call(call)
+        first = self._leader if isinstance(asked, LEADER_CALLS) else ""
+        if isinstance(asked, Read) and asked.mode == "stale" and self._uplink.is_attached:
+            first = self._uplink.address  # so that the answer's staleness is known
+        if first in addresses:
+            addresses.remove(first)
+            addresses.insert(0, first)
+        return addresses
+
+    def reader(self, call: Call, now: float, *, stale: bool) -> str:
+        """The server for the one-off read ``call``; empty if none is known."""
+        address, until = self._reader
+        if stale or now >= until:
+            address = next(iter(self.in_order(call)), "")
+            if not stale:
+                self._reader = (address, now + READER_PERIOD)
+        return address
+
+    def begin_at_leader(self, call: Call) -> asyncio.Future[object] | None:
+        """Send ``call`` to the last known leader, if it is alive and connected."""
+        if self._leader not in rpc_addresses(self._servers):
+            return None
+        if self._limiter.enabled and not self._limiter.try_admit("write"):
+            return None
+        return self._callers.begin(self._leader, call)
+
+    async def call(self, call: Call) -> tuple[str, Returned]:
+        """Execute ``call`` on some server; return its address and the result.
+
+        A write is retried only if it certainly had no effect.
+
+        Raises:
+            NoLeader: no server is known, or none could execute it in time.
+            Overloaded: it is over this agent's rate limit.
+            RegistryError: the server's error.
+        """
+        if self._limiter.enabled and not isinstance(call, Read):  # read() charges reads
+            self._limiter.admit(operation_of(call))
+        until = self._clock.now() + self._hold
+        while True:
+            addresses = self.in_order(call)
+            if not addresses:
+                raise NoServers(NO_SERVERS)
+            found = await self._ask_each(addresses, call)
+            if found is not None:
+                return found
+            if self._clock.now() >= until:
+                raise NoLeader("No cluster leader")
+            await self._clock.sleep(RETRY_INTERVAL)
+
+    async def _ask_each(self, addresses: list[str], call: Call) -> tuple[str, Returned] | None:
+        """Try ``call`` on each server once; ``None`` if none can execute it now.
+
+        If one is unreachable, it may be the leader, so another is asked to relay the call.
+
+        Raises:
+            NoLeader: no server was reached.
+            RegistryError: a server's error.
+        """
+        unreached = relay = ""
+        is_reached = False
+        is_cut_off = self._clock.now() < self._relaying_until
+        for address in addresses:
+            outcome = None
+            try:
+                outcome = await self._try(address, call)
+                is_reached = True
+            except OSError as error:
+                unreached = unreachable(address, error)
+            if isinstance(outcome, Returned):
+                return address, outcome
+            if outcome is None:
+                is_cut_off = True
+            elif outcome.leader:
+                relay = address
+            if is_cut_off and relay and (relayed := await self._relay(relay, call)):
+                return relay, relayed
+        if not is_reached:
+            raise NoLeader(unreached)  # Consul's clients do not wait either
+        return None
+
+    async def _relay(self, address: str, call: Call) -> Returned | None:
+        """Have a server relay ``call`` to a leader that is unreachable from here."""
+        if not isinstance(plain_call(call), FORWARDABLE):
+            return None
+        datacenter = next((each.datacenter for each in self._servers()), "")
+        try:
+            if (await self._callers.connected(address)).version < 2:
+                return None  # an older server cannot relay within its datacenter
+            outcome = await self._try(address, Forward(datacenter, cast(ForwardedCall, call)))
+        except OSError:
+            return None
+        if not isinstance(outcome, Returned):
+            return None
+        self._relaying_until = self._clock.now() + RELAY_PERIOD
+        return outcome
+
+    async def _try(self, address: str, call: Call) -> Returned | Redirect | None:
+        """Send ``call`` to one server; ``None`` if it stopped answering and a retry is safe.
+
+        Raises:
+            OSError: it could not be reached.
+            RegistryError: its error, or the outcome of a write is unknown.
+        """
+        try:
+            outcome = await self._callers.call(address, call)
+        except OSError as error:
+            log.warning("server not reached", server=address, error=str(error))
+            self.failed(address)
+            raise
+        except Unavailable:
+            self.failed(address)
+            if not is_repeatable(call):
+                raise  # it may have been executed
+            return None
+        if isinstance(outcome, Failed):
+            raise self.error_of(address, outcome)
+        if isinstance(outcome, Returned) and isinstance(plain_call(call), LEADER_CALLS):
+            self._leader = address
+        return outcome
+
+    def error_of(self, address: str, outcome: Failed) -> Exception:
+        """The error of the server at ``address``. One without a leader is tried last from now."""
+        if KINDS.get(outcome.kind) is NoLeader:
+            self._try_last(address)
+        return raised(outcome)
+
+    def failed(self, address: str) -> None:
+        """Move the server at ``address`` to the end of the list."""
+        self._try_last(address)
+        if address == self._leader:
+            self._leader = ""
+
+    def _try_last(self, address: str) -> None:
+        self._rotation.failed(address)
+        self._reader = ("", 0.0)
