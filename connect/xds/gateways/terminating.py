@@ -25,12 +25,16 @@ from lictor.connect.proxycfg.spec import ProxySpec
 from lictor.connect.proxycfg.upstreams import endpoints_of
 from lictor.connect.proxycfg.watches import defaults_question, subset_query
 from lictor.connect.xds.resource import JSON, Built, Part
-from lictor.connect.xds.resources import clusters, inbound, tls
+from lictor.connect.xds.resources import clusters, tls
 from lictor.connect.xds.resources.access_logs import agent_logs
+from lictor.connect.xds.resources.authorization import (
+    Destination,
+    authorization_parts,
+    mesh_filter_chain,
+)
 from lictor.connect.xds.resources.base import HTTP2, HTTP_PROTOCOLS, duration, extension
 from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.extensions import Filters
-from lictor.connect.xds.resources.inbound import Destination
 from lictor.connect.xds.resources.routes import (
     NO_TIMEOUT,
     route_configuration,
@@ -86,7 +90,7 @@ def parts(inputs: Inputs) -> list[Part] | None:
         policy = replace(snapshot.policy, index=0)
         served.append(_Served(destination, policy, tuple(targets)))
         gateway.notes.extend(_notes(snapshot, snapshot.public, link))
-        found += inbound.authorization(gateway.context, destination, policy, snapshot.roots_pem)
+        found += authorization_parts(gateway.context, destination, policy, snapshot.roots_pem)
         found.append(Part(f"leaf {name}", tls.leaf_secret, (snapshot.leaf, destination.leaf)))
         members = _cluster_members(link, snapshot.public.protocol, resolver)
         for sni, endpoints in targets.items():
@@ -169,7 +173,7 @@ def _listeners(
             logs = agent_logs(context.client, "inbound", "tcp", each.destination.service)
             refusals += [log | {"filter": _asked_for(each.names)} for log in logs]
         for name in each.names:
-            chain = inbound.mesh_filter_chain(
+            chain = mesh_filter_chain(
                 context, each.destination, each.policy, name=name, cluster=name, added=added
             )
             chains.append(for_names([name], chain))

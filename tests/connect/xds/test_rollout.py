@@ -14,8 +14,8 @@ from lictor.connect.proxycfg.snapshot import Policy, Rule
 from lictor.connect.xds.client import Client
 from lictor.connect.xds.compiler import Compiler
 from lictor.connect.xds.resource import CLUSTER, EXTENSION
+from lictor.connect.xds.resources.authorization import Destination, authorization_parts
 from lictor.connect.xds.resources.context import Context
-from lictor.connect.xds.resources.inbound import Destination, authorization
 from lictor.connect.xds.rollout import Rollout
 from lictor.connect.xds.stream import Request, Stream
 
@@ -56,7 +56,7 @@ class Envoy:
         self.sync()
 
     def change(self, new):
-        self.compiler.update(authorization(CONTEXT, API, new, ()))
+        self.compiler.update(authorization_parts(CONTEXT, API, new, ()))
 
     def read(self):
         """The short names of the resources that arrive with a new version."""

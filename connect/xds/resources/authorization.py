@@ -1,0 +1,195 @@
+"""The filter chains that terminate mutual TLS and enforce intentions, and their resources."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from lictor.connect.discovery.config_entries import RequestNormalization
+from lictor.connect.intentions.permissions import fields_of
+from lictor.connect.proxycfg.snapshot import Policy
+from lictor.connect.xds.resource import (
+    EXTENSION,
+    JSON,
+    Built,
+    Definition,
+    Part,
+)
+
+from . import jwt, normalization, rbac, tls
+from .access_logs import agent_logs, operator_logs, tcp_logs
+from .base import HTTP_PROTOCOLS, BadSetting
+from .context import Context
+from .extensions import Filters
+from .listeners import (
+    CONNECTION_MANAGER,
+    discovered_filter,
+    http_connection_manager,
+    tcp_proxy,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Destination:
+    """A service whose intentions a filter chain enforces. A terminating gateway has several."""
+
+    service: str
+    protocol: str
+    leaf: str = tls.LEAF
+    """The name of the secret with its certificate."""
+
+    def resource(self, what: str) -> str:
+        """The name of one of its authorization resources."""
+        return f"lictor.{what}.{self.service}"
+
+
+@dataclass(frozen=True, slots=True)
+class _Authorization:
+    """The inputs of a destination's authorization resources."""
+
+    context: Context
+    destination: Destination
+    policy: Policy
+
+    def decisions(self) -> rbac.Decisions:
+        return rbac.Decisions.of(self.policy, self.destination.service)
+
+
+def authorization_parts(
+    context: Context, destination: Destination, policy: Policy, roots_pem: tuple[str, ...]
+) -> Iterator[Part]:
+    """The parts that change with the intentions; :func:`mesh_filter_chain` refers to them."""
+    given = _Authorization(context, destination, policy)
+    yield Part(destination.resource("peers"), _allowed_peers, (given, roots_pem))
+    yield Part(destination.resource("filters"), _http_filters, (given,), _transitional_filters)
+
+
+def _allowed_peers(given: _Authorization, roots_pem: tuple[str, ...]) -> Built:
+    peers = rbac.allowed_peers(given.decisions(), given.context.trust_domain)
+    yield tls.peers_secret(given.destination.resource("peers"), roots_pem, peers)
+
+
+def _http_filters(given: _Authorization) -> Built:
+    decisions, name = given.decisions(), given.destination.resource("rbac")
+    yield from _filters_before_rbac(given, decisions)
+    deciding = rbac.http_filter(name, decisions, given.context.trust_domain)
+    yield Definition(EXTENSION, deciding, fallback=rbac.deny_requests(name))
+
+
+def _transitional_filters(old: _Authorization, new: _Authorization) -> Built:
+    """Filters that verify the tokens and validate the requests for either RBAC filter."""
+    return _filters_before_rbac(new, old.decisions().merged(new.decisions()))
+
+
+def _filters_before_rbac(given: _Authorization, decisions: rbac.Decisions) -> Built:
+    name, mesh = given.destination.resource, given.context.mesh
+    settings = mesh.http.incoming.request_normalization or RequestNormalization()
+    normalizing = normalization.inbound_filter(name("normalization"), decisions, settings)
+    yield Definition(EXTENSION, normalizing)
+    inspected = fields_of(decisions.permissions).values()
+    yield from jwt.resources(name("jwt"), decisions.providers, inspected)
+
+
+def mesh_filter_chain(
+    context: Context,
+    destination: Destination,
+    policy: Policy,
+    *,
+    name: str,
+    cluster: str,
+    added: Filters,
+    **members: Any,
+) -> JSON:
+    """A filter chain that terminates mutual TLS and enforces the intentions.
+
+    HTTP goes to the RDS resource ``name``, and TCP to ``cluster``. ``members`` are further settings
+    of the HTTP connection manager or the TCP proxy.
+    """
+    protocol, mesh = destination.protocol, context.mesh.http
+    reported = agent_logs(context.client, "inbound", protocol, destination.service)
+    if protocol not in HTTP_PROTOCOLS:
+        proxy = tcp_proxy(
+            context,
+            name,
+            cluster,
+            # RBAC decides at the first byte, by which time a banner could have been sent
+            upstream_connect_mode="ON_DOWNSTREAM_TLS_HANDSHAKE",
+            max_early_data_bytes=64 << 10,
+            **tcp_logs(context.access_logs, reported),
+            **members,
+        )
+        filters = [_network_rbac(context, destination, policy), *added.network, proxy]
+        return {"filters": filters, "transport_socket": _socket(context, destination, protocol)}
+    settings = mesh.incoming.request_normalization or RequestNormalization()
+    manager = http_connection_manager(
+        context,
+        name,
+        name,
+        protocol=protocol,
+        filters=[*_http_authorization(destination), *added.http],
+        access_log=[*operator_logs(context.access_logs), *reported],
+        forward_client_cert_details=(
+            "SANITIZE" if mesh.sanitize_x_forwarded_client_cert else "SANITIZE_SET"
+        ),
+        set_current_client_cert_details={"uri": True},
+        merge_slashes=settings.merge_slashes,
+        path_with_escaped_slashes_action=settings.path_with_escaped_slashes_action or None,
+        common_http_protocol_options={
+            "headers_with_underscores_action": settings.headers_with_underscores_action or None
+        },
+        **members,
+    )
+    return {"filters": [manager], "transport_socket": _socket(context, destination, protocol)}
+
+
+def _socket(context: Context, destination: Destination, protocol: str) -> JSON:
+    """A denied HTTP client gets a 403; a denied TCP client fails the handshake."""
+    peers = "" if protocol in HTTP_PROTOCOLS else destination.resource("peers")
+    return tls.downstream_socket(context, protocol=protocol, peers=peers, leaf=destination.leaf)
+
+
+def _network_rbac(context: Context, destination: Destination, policy: Policy) -> JSON:
+    """In the listener itself: a change then drains the connections that were allowed before."""
+    return rbac.network_filter(rbac.Decisions.of(policy, destination.service), context.trust_domain)
+
+
+def _http_authorization(destination: Destination) -> list[JSON]:
+    return [
+        discovered_filter(destination.resource("normalization"), normalization.MESSAGE),
+        discovered_filter(destination.resource("jwt"), jwt.MESSAGE),
+        discovered_filter(destination.resource("rbac"), "filters.http.rbac.v3.RBAC"),
+    ]
+
+
+def secure_listener(
+    own: JSON, context: Context, destination: Destination, policy: Policy, added: Filters
+) -> None:
+    """Put mutual TLS and the intentions into each chain of an operator's listener."""
+    try:
+        chains = _take(own, "filter_chains", "filterChains") or []
+        default = _take(own, "default_filter_chain", "defaultFilterChain")
+        for chain in (*chains, *([default] if default else ())):
+            protocol = "tcp"
+            for each in chain.get("filters") or ():
+                manager = _take(each, "typed_config", "typedConfig") or {}
+                if str(manager.get("@type")).endswith(CONNECTION_MANAGER):
+                    protocol = destination.protocol
+                    protocol = protocol if protocol in HTTP_PROTOCOLS else "http"
+                    theirs = _take(manager, "http_filters", "httpFilters") or []
+                    ours = [*_http_authorization(destination), *added.http]
+                    manager["http_filters"] = [*ours, *theirs]
+            if protocol == "tcp":
+                ours = [_network_rbac(context, destination, policy), *added.network]
+                chain["filters"] = [*ours, *(chain.get("filters") or ())]
+            chain.pop("transportSocket", None)
+            chain["transport_socket"] = _socket(context, destination, protocol)
+    except (AttributeError, TypeError) as error:
+        raise BadSetting("envoy_public_listener_json is not a listener") from error
+
+
+def _take(message: JSON, name: str, alias: str) -> Any:
+    """The member ``name``, after renaming its other JSON spelling, so that there is only one."""
+    if alias in message:
+        message[name] = message.pop(alias)
+    return message.get(name)
