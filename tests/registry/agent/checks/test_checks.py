@@ -1,98 +1,23 @@
-"""Checks as they are run: against tiny servers on loopback and real commands."""
+"""HTTP, TCP and UDP checks, against small servers on loopback."""
 
 from __future__ import annotations
 
 import asyncio
-import gc
-import os
-import signal
 import socket
-import ssl
-from contextlib import suppress
 
-import hpack
-import msgspec
 import pytest
 import trustme
 
 from lictor.registry.agent.checks.http import HTTPResponse, evaluate, probe, request_of
-from lictor.registry.agent.checks.http2 import PING_PAYLOAD, probe_grpc, probe_h2ping
 from lictor.registry.agent.checks.http_client import RealHTTP
-from lictor.registry.agent.checks.probers import RealScripts
 from lictor.registry.agent.checks.result import Tail, cut
 from lictor.registry.agent.checks.runner import RUN
-from lictor.registry.agent.checks.script import CommandResult
-from lictor.registry.agent.checks.script import evaluate as judge_script
-from lictor.registry.agent.checks.script import probe as probe_script
 from lictor.registry.agent.checks.tcp import probe_tcp, probe_udp
-from lictor.registry.agent.definitions import CheckRules
 from lictor.registry.agent.validation import CHECK_TYPES
 from lictor.registry.compat.error_text import dial_failed, host_port
 from lictor.runtime.system import SystemClock, SystemNetwork
 
-MS = 1_000_000
-UNUSED = 1
-"""A port of loopback where nothing listens."""
-
-
-def rules(**fields):
-    return msgspec.convert(fields, CheckRules)
-
-
-class Web:
-    """Answers every request with the bytes it was made with, and keeps the heads."""
-
-    def __init__(self, *answers, until=b"\r\n\r\n", tls=None):
-        self._until = until
-        self._tls = tls
-        self._answers = list(answers)
-        self.heads = []
-        self._busy = set()
-
-    async def __aenter__(self):
-        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0, ssl=self._tls)
-        self.port = self._server.sockets[0].getsockname()[1]
-        self.url = f"http://127.0.0.1:{self.port}"
-        return self
-
-    async def __aexit__(self, *error):
-        self._server.close()
-        await self._server.wait_closed()
-        await asyncio.gather(*self._busy)
-
-    async def _serve(self, reader, writer):
-        self._busy.add(asyncio.current_task())
-        try:
-            await self._answer(reader, writer)
-        except (asyncio.IncompleteReadError, ConnectionError):
-            pass  # what is no request gets no answer
-        finally:
-            writer.close()
-
-    async def _answer(self, reader, writer):
-        head = await reader.readuntil(self._until)
-        length = next(
-            (
-                int(line[15:])
-                for line in head.split(b"\r\n")
-                if line.lower().startswith(b"content-length:")
-            ),
-            0,
-        )
-        body = await reader.readexactly(length)
-        self.heads.append(head + body)
-        answer = self._answers.pop(0) if len(self._answers) > 1 else self._answers[0]
-        if answer is None:
-            await reader.read()  # say nothing until the other side hangs up
-        else:
-            writer.write(answer)
-            await writer.drain()
-
-
-def reply(status, body=b"hello", **headers):
-    lines = [f"HTTP/1.1 {status}", f"Content-Length: {len(body)}"]
-    lines += [f"{name}: {value}" for name, value in headers.items()]
-    return "\r\n".join(lines).encode() + b"\r\n\r\n" + body
+from .targets import MS, UNTRUSTED, UNUSED, Web, reply, rules, server_tls
 
 
 async def http(url, keep=4096, **fields):
@@ -313,16 +238,6 @@ def authority():
     return trustme.CA()
 
 
-def server_tls(authority, name):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    authority.issue_cert(name).configure_cert(context)
-    context.set_alpn_protocols(["h2", "http/1.1"])
-    return context
-
-
-UNTRUSTED = "x509: certificate signed by unknown authority"
-
-
 async def test_an_https_target_is_verified_unless_verification_is_skipped(authority):
     async with Web(reply("200 OK"), tls=server_tls(authority, "web.test")) as web:
         url = web.url.replace("http", "https")
@@ -342,151 +257,6 @@ async def test_a_tcp_check_may_want_tls(authority):
         fields = {"TCP": f"127.0.0.1:{web.port}", "TCPUseTLS": True}
         found = await probe_tcp(SystemNetwork(), rules(**fields))
         assert found.output == "tls: first record does not look like a TLS handshake"
-
-
-PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, ACK = 0, 1, 3, 4, 6, 7, 1
-
-
-def frame(kind, flags, stream, payload=b""):
-    return len(payload).to_bytes(3) + bytes((kind, flags)) + stream.to_bytes(4) + payload
-
-
-def goaway(last_stream, code=0):
-    return frame(GOAWAY, 0, 0, last_stream.to_bytes(4) + code.to_bytes(4))
-
-
-SETTLED = frame(SETTINGS, 0, 0)
-PONG = frame(PING, ACK, 0, PING_PAYLOAD)
-
-
-async def h2ping(web, **fields):
-    address = f"127.0.0.1:{web.port}"
-    found = await probe_h2ping(SystemNetwork(), SystemClock(), rules(H2PING=address, **fields))
-    return found.status, found.output.removeprefix(f"HTTP2 ping {address}: ")
-
-
-@pytest.mark.parametrize(
-    ("answer", "status", "output"),
-    [
-        (SETTLED + PONG, "passing", "Success"),
-        (SETTLED + frame(PING, 0, 0, b"12345678") + PONG, "passing", "Success"),
-        (PONG, "critical", "not an HTTP/2 server"),
-        (SETTLED + frame(PING, ACK, 0, b"otherone"), "critical", "EOF"),
-        (SETTLED + goaway(0), "critical", "the server went away"),
-        (SETTLED + goaway(0) + PONG, "passing", "Success"),
-        (SETTLED + goaway(0, code=2) + PONG, "critical", "the server went away"),
-        (SETTLED * 1024 + PONG, "critical", "the response is too large"),
-        (reply("400 Bad Request"), "critical", "not an HTTP/2 server, or a frame too large"),
-        (b"", "critical", "EOF"),
-    ],
-)
-async def test_an_h2ping_check_wants_its_pong(answer, status, output):
-    async with Web(answer, until=PREFACE) as web:
-        assert await h2ping(web, H2PingUseTLS=False) == (status, output)
-
-
-async def test_an_h2ping_check_speaks_tls_by_default(authority):
-    async with Web(SETTLED + PONG, until=PREFACE, tls=server_tls(authority, "web.test")) as web:
-        assert await h2ping(web) == ("critical", UNTRUSTED)
-        assert await h2ping(web, TLSSkipVerify=True) == ("passing", "Success")
-
-
-async def test_an_h2ping_check_ends_in_time():
-    async with Web(None, until=PREFACE) as web:
-        found = await h2ping(web, H2PingUseTLS=False, Timeout=30 * MS)
-        assert found == ("critical", "context deadline exceeded")
-
-
-HEAD = frame(HEADERS, 0x4, 1, b"\x88")
-
-
-def trailers(code, message=""):
-    fields = {"grpc-status": code, "grpc-message": message}
-    return frame(HEADERS, 0x5, 1, hpack.Encoder().encode(fields))
-
-
-def health_response(*message, code=0):
-    """A health response: headers, data, and trailers that end the stream."""
-    body = b"\x00" + len(message).to_bytes(4, "big") + bytes(message)
-    return HEAD + frame(DATA, 0, 1, body) + trailers(code)
-
-
-PADDED_DATA = frame(DATA, 0x8, 1, b"\x02\x00\x00\x00\x00\x02\x08\x01zz")
-UNAVAILABLE = "rpc error: code = Unavailable desc ="
-NO_STATUS = "rpc error: code = Internal desc = the response has no grpc-status"
-RESET = frame(RST_STREAM, 0, 1, bytes(4))
-
-
-@pytest.mark.parametrize(
-    ("answer", "status", "output"),
-    [
-        (health_response(8, 1), "passing", "gRPC check {}: success"),
-        (health_response(8, 2), "critical", "gRPC check {}: the status is NOT_SERVING"),
-        (health_response(), "critical", "gRPC check {}: the status is UNKNOWN"),
-        (health_response(8, 99), "critical", "gRPC check {}: no health service answered"),
-        (HEAD + PADDED_DATA + trailers(0), "passing", "gRPC check {}: success"),
-        (health_response(8, 1, code=13), "critical", "rpc error: code = Internal desc = "),
-        (health_response(8, 1, code="x"), "critical", "rpc error: code = Unknown desc = "),
-        (trailers(5, "no %C3%A9"), "critical", "rpc error: code = NotFound desc = no é"),
-        (trailers(16, "who?"), "critical", "rpc error: code = Unauthenticated desc = who?"),
-        (frame(HEADERS, 0x5, 1, b"\x8d"), "critical", f"{NO_STATUS} (HTTP status 404)"),
-        (HEAD + PADDED_DATA + frame(DATA, 1, 1), "critical", f"{NO_STATUS} (HTTP status 200)"),
-        (
-            goaway(2**31 - 1) + goaway(1) + health_response(8, 1),
-            "passing",
-            "gRPC check {}: success",
-        ),
-        (health_response(8, 1) + RESET + goaway(0, code=2), "passing", "gRPC check {}: success"),
-        (goaway(0) + health_response(8, 1), "critical", f"{UNAVAILABLE} the server went away"),
-        (
-            goaway(1, code=2) + health_response(8, 1),
-            "critical",
-            f"{UNAVAILABLE} the server went away",
-        ),
-        (RESET, "critical", f"{UNAVAILABLE} the server reset the stream"),
-        (
-            HEAD + frame(DATA, 0, 1, bytes(16_000)) * 5,
-            "critical",
-            f"{UNAVAILABLE} the response is too large",
-        ),
-    ],
-    ids=lambda value: value if isinstance(value, str) else "",
-)
-async def test_a_grpc_check_reads_the_health_answer(answer, status, output):
-    async with Web(SETTLED + answer, until=PREFACE) as web:
-        target = f"127.0.0.1:{web.port}/db"
-        found = await probe_grpc(SystemNetwork(), SystemClock(), rules(GRPC=target))
-    assert (found.status, found.output) == (status, output.format(target))
-
-
-async def test_a_grpc_server_that_is_not_there_gets_gos_error_text():
-    found = await probe_grpc(SystemNetwork(), SystemClock(), rules(GRPC=f"127.0.0.1:{UNUSED}"))
-    assert found.output == (
-        'rpc error: code = Unavailable desc = connection error: desc = "transport: Error while '
-        f'dialing dial tcp 127.0.0.1:{UNUSED}: connect: connection refused"'
-    )
-
-
-@pytest.mark.parametrize(
-    "answer", [frame(GOAWAY, 0, 0), frame(HEADERS, 0x5, 1, b"\xff"), frame(DATA, 0, 0), PADDED_DATA]
-)
-async def test_a_malformed_frame_fails_a_grpc_check(answer):
-    async with Web(SETTLED + answer, until=PREFACE) as web:
-        target = f"127.0.0.1:{web.port}"
-        found = await probe_grpc(SystemNetwork(), SystemClock(), rules(GRPC=target))
-    assert found.output.startswith(f"{UNAVAILABLE} HTTP/2 protocol error")
-
-
-@pytest.mark.parametrize(("size", "length"), [(127, b"\x7f"), (300, b"\xac\x02")])
-async def test_a_grpc_check_names_its_service(size, length):
-    message = b"\x0a" + length + b"s" * size
-    async with Web(
-        SETTLED + health_response(8, 1), until=len(message).to_bytes(5) + message
-    ) as web:
-        target = f"127.0.0.1:{web.port}/{'s' * size}"
-        found = await probe_grpc(SystemNetwork(), SystemClock(), rules(GRPC=target))
-    assert found.status == "passing"
 
 
 class Silent(asyncio.DatagramProtocol):
@@ -512,137 +282,6 @@ async def test_a_udp_check_passes_on_silence_and_fails_on_refusal():
     assert found.output.endswith("connection refused")
 
 
-async def script(*command, timeout=5.0, keep=4096, **fields):
-    return await probe_script(
-        RealScripts(SystemClock()),
-        rules(Args=command, Timeout=int(timeout * 1000) * MS, **fields),
-        keep=keep,
-    )
-
-
-@pytest.mark.parametrize(
-    ("line", "status", "output"),
-    [
-        ("echo hi; echo err >&2", "passing", "hi\nerr\n"),
-        ("echo warn; exit 1", "warning", "warn\n"),
-        ("exit 2", "critical", ""),
-        ("kill -9 $$", "critical", ""),
-    ],
-)
-async def test_the_exit_code_decides(line, status, output):
-    found = await script("/bin/sh", "-c", line)
-    assert (found.status, found.output) == (status, output)
-
-
-@pytest.mark.parametrize(
-    ("program", "text"),
-    [
-        ("/nosuch", "fork/exec /nosuch: no such file or directory"),
-        ("nosuchcmd", 'exec: "nosuchcmd": executable file not found in $PATH'),
-        ("/etc/passwd", "fork/exec /etc/passwd: permission denied"),
-    ],
-)
-async def test_a_command_that_does_not_start_gets_gos_error_text(program, text):
-    found = await script(program)
-    assert (found.status, found.output) == ("critical", text)
-
-
-async def test_long_output_is_truncated_to_its_end():
-    found = await script("/bin/sh", "-c", "echo 1234567890", keep=5)
-    assert found.output == "Captured 5 of 11 bytes\n...\n7890\n"
-
-
-async def test_a_command_is_no_shell_line():
-    found = await script("/bin/echo", "$HOME;", "`id`")
-    assert found.output == "$HOME; `id`\n"
-
-
-async def test_a_command_out_of_time_is_killed_with_its_children(tmp_path):
-    pids = tmp_path / "pids"
-    line = f"echo partial; sleep 60 & echo $! > {pids}; wait"
-    found = await script("/bin/sh", "-c", line, timeout=0.2)
-    assert found.status == "critical"
-    assert found.output == "Timed out (200ms) running check\n\npartial\n"
-    assert await _ends(int(pids.read_text()))
-
-
-async def _ends(pid):
-    """Whether a process that is not ours to wait for ends soon."""
-    for _ in range(200):
-        try:
-            os.kill(pid, 0)
-        except ProcessLookupError:
-            return True
-        with open(f"/proc/{pid}/stat") as stat:  # noqa: ASYNC230, PTH123
-            if stat.read().rsplit(")", 1)[1].split()[0] == "Z":
-                return True
-        await asyncio.sleep(0.005)
-    return False
-
-
-async def test_a_child_that_left_its_group_does_not_block_the_check(tmp_path):
-    pid = tmp_path / "pid"
-    line = f"setsid sh -c 'echo $$ > {pid}; exec sleep 60' & sleep 0.05; echo left"
-    found = await script("/bin/sh", "-c", line, timeout=0.3)
-    os.kill(int(pid.read_text()), signal.SIGKILL)
-    assert found.output == "Timed out (300ms) running check\n\nleft\n"
-
-
-async def test_a_detached_child_of_a_finished_command_survives(tmp_path):
-    pid = tmp_path / "pid"
-    line = f"sleep 60 >/dev/null 2>&1 & echo $! > {pid}; echo done"
-    found = await script("/bin/sh", "-c", line)
-    assert (found.status, found.output) == ("passing", "done\n")
-    os.kill(int(pid.read_text()), signal.SIGKILL)  # fails if it was killed before
-
-
-async def test_a_cancelled_check_leaves_no_process():
-    started = asyncio.get_running_loop().create_task(script("/bin/sleep", "61"))
-    for _ in range(200):
-        await asyncio.sleep(0.005)
-        found = _children("61")
-        if found:
-            break
-    assert found
-    started.cancel()
-    with pytest.raises(asyncio.CancelledError):
-        await started
-    assert await _ends(found[0])
-
-
-def _children(argument):
-    """Pids of this process's children that were given ``argument``."""
-    found = []
-    for entry in os.listdir("/proc"):  # noqa: PTH208
-        try:
-            with open(f"/proc/{entry}/cmdline", "rb") as file:  # noqa: PTH123
-                words = file.read().split(b"\0")
-            with open(f"/proc/{entry}/stat") as file:  # noqa: PTH123
-                parent = int(file.read().rsplit(")", 1)[1].split()[1])
-        except (OSError, ValueError):
-            continue
-        if argument.encode() in words and parent == os.getpid():
-            found.append(int(entry))
-    return found
-
-
-@pytest.mark.parametrize(
-    ("ran", "status", "output"),
-    [
-        (
-            CommandResult(exit_code=None, output=b"", total=0),
-            "critical",
-            "Timed out (1s) running check",
-        ),
-        (CommandResult(exit_code=-9, output=b"x", total=1), "critical", "x"),
-        (CommandResult(exit_code=0, output=b"\xff", total=1), "passing", "\ufffd"),
-    ],
-)
-def test_command_results_are_evaluated(ran, status, output):
-    found = judge_script(ran, timeout=1.0)
-    assert (found.status, found.output) == (status, output)
-
-
 def test_undecodable_bodies_are_shown():
     request = request_of(rules(HTTP="u"), keep=9)
     found = evaluate(request, HTTPResponse(status=200, reason="OK", body=b"\xff"))
@@ -663,22 +302,3 @@ def test_cutting_never_splits_a_character():
 
 def test_every_active_check_type_has_a_runner():
     assert {kind for kind, _ in CHECK_TYPES} == {*RUN, "alias"}
-
-
-def test_a_command_whose_check_is_cancelled_is_killed_and_reaped(tmp_path):
-    pid = tmp_path / "pid"
-    os.mkfifo(pid)
-    command = ("/bin/sh", "-c", f"echo $$ > {pid}; exec sleep 60")
-
-    async def cancelled():
-        run = asyncio.create_task(RealScripts(SystemClock()).run(command, timeout=30.0, keep=100))
-        number = int(await asyncio.to_thread(pid.read_text))
-        run.cancel()
-        with suppress(asyncio.CancelledError):
-            await run
-        return number
-
-    number = asyncio.run(cancelled())  # the loop ends at once, as at an agent's end
-    with pytest.raises(ProcessLookupError):  # not even a zombie is left
-        os.kill(number, 0)
-    gc.collect()  # nor a transport that nobody closed, which would warn now

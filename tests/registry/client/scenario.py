@@ -1,0 +1,36 @@
+"""Runs a client agent against simulated servers."""
+
+from lictor.raft.simulation.world import World
+from lictor.registry.model.questions import ReadKey
+from lictor.registry.rpc.versions import VERSIONS
+
+from ..farm import Farm
+
+
+def play(story, *names, seed=1, versions=VERSIONS):
+    """Run ``story(farm, client)`` in a world with servers called ``names``."""
+
+    async def whole(world):
+        farm = Farm(world, *(names or ("s1",)))
+        for server in farm.servers.values():
+            server.versions = versions
+        client = await farm.client()
+        try:
+            return await story(farm, client)
+        finally:
+            await client.close()
+
+    with World(seed=seed) as world:
+        return world.run(whole(world))
+
+
+async def value(client, key="a", **options):
+    entry = (await client.read(ReadKey(key), **options)).value
+    return entry and entry.value
+
+
+async def warm(client, key="a"):
+    """Ask twice: then there is a copy."""
+    await value(client, key)
+    await value(client, key)
+    assert ReadKey(key) in client.copies

@@ -1,0 +1,375 @@
+"""A client agent's cached answers are never staler than the read's consistency mode allows."""
+
+import asyncio
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from lictor.registry.agent.cache import Cache
+from lictor.registry.client import server_connection, subscriptions
+from lictor.registry.errors import NoLeader, NoToken, RegistryError
+from lictor.registry.model.acl import ACLToken
+from lictor.registry.model.commands import DeleteToken, SetToken
+from lictor.registry.model.questions import ReadKey, WithToken
+from lictor.registry.rpc.codec import question_of
+
+from .scenario import play, value, warm
+
+SECRET = "11111111-1111-1111-1111-111111111111"
+
+
+def test_a_read_sees_every_change_that_was_made_before_it_began():
+    async def story(farm, client):
+        farm.put("a", b"0")
+        await warm(client)
+        for number in range(1, 200):
+            farm.put("a", b"%d" % number)
+            assert await value(client) == b"%d" % number
+
+    play(story)
+
+
+def test_a_read_sees_every_change_before_it_while_others_are_on_their_way():
+    async def story(farm, client):
+        pause = lambda: asyncio.sleep(farm.world.rng.uniform(0.0, 0.003))  # noqa: E731
+        newest = 0
+
+        async def change():
+            nonlocal newest
+            while True:
+                newest += 1
+                farm.put("a", b"%d" % newest)
+                await pause()
+
+        changing = asyncio.ensure_future(change())
+        await warm(client)
+        for _ in range(300):
+            await pause()
+            before = newest
+            assert int(await value(client)) >= before
+        changing.cancel()
+
+    play(story)
+
+
+def test_a_cached_answer_is_current_once_confirmed():
+    async def story(farm, client):
+        pause = lambda: asyncio.sleep(farm.world.rng.uniform(0.0, 0.003))  # noqa: E731
+        farm.put("a", b"0")
+        await warm(client)
+        held = None
+        newest = 0
+        confirmed = 0
+
+        async def change():
+            nonlocal newest
+            while True:
+                await pause()
+                newest += 1
+                farm.put("a", b"%d" % newest)
+
+        async def hold():
+            nonlocal held
+            while True:
+                held = await client.read(ReadKey("a"), mode="stale")
+                await asyncio.sleep(0.0001)
+
+        others = [asyncio.ensure_future(change()), asyncio.ensure_future(hold())]
+        for _ in range(300):
+            await pause()
+            before = newest
+            await client.confirm()
+            if held.live:
+                confirmed += 1
+                assert int(held.value.value) >= before
+        for other in others:
+            other.cancel()
+        assert confirmed > 100
+
+    play(story)
+
+
+def test_a_fence_waits_for_a_lagging_follower_and_its_watches():
+    async def story(farm, client):
+        farm.put("a", b"1")
+        await warm(client)
+        farm.servers["s1"].lags = True
+        farm.put("a", b"2")
+        assert await value(client, mode="stale") == b"1"
+        assert await value(client) == b"2"
+
+    play(story)
+
+
+def test_readers_at_the_same_time_share_a_fence():
+    async def story(farm, client):
+        farm.put("a", b"1")
+        await warm(client)
+        before = client.uplink.fences
+        await asyncio.gather(*(value(client) for _ in range(500)))
+        assert client.uplink.fences - before == 1
+
+    play(story)
+
+
+def test_a_reader_does_not_share_a_fence_that_was_sent_before_it_came():
+    async def story(farm, client):
+        farm.put("a", b"1")
+        await warm(client)
+        before = client.uplink.fences
+        readers = []
+        for _ in range(4):
+            readers.append(asyncio.ensure_future(value(client)))
+            await asyncio.sleep(0.0001)
+        await asyncio.gather(*readers)
+        assert client.uplink.fences - before == 2
+
+    play(story)
+
+
+def test_how_stale_a_copy_is_is_known_and_bounded():
+    async def story(farm, client):
+        farm.put("a", b"1")
+        await warm(client)
+        server = farm.servers["s1"]
+        seen = []
+        for _ in range(10):
+            await asyncio.sleep(0.7)
+            assert await value(client, mode="stale") == b"1"
+            seen.append(client.last_contact)
+        assert max(seen) < server_connection.PING_INTERVAL + 0.1
+        assert client.known_leader
+        server.leader = False
+        await asyncio.sleep(2 * server_connection.PING_INTERVAL)
+        assert await value(client, mode="stale") == b"1"
+        assert not client.known_leader
+        assert 1.5 <= client.last_contact < 1.5 + server_connection.PING_INTERVAL + 0.1
+        farm.world.crash(server.host)
+        await asyncio.sleep(server_connection.MAX_UNCONFIRMED + 2 * server_connection.PING_INTERVAL)
+        assert not client.may_be_stale()
+        with pytest.raises(NoLeader):
+            await value(client, mode="stale")
+        assert len(client.copies) == 0
+
+    play(story)
+
+
+def test_the_cache_outlives_the_servers_and_knows_how_old_it_is():
+    async def story(farm, client):
+        cache = Cache(client, farm.world.host("client").runtime)
+        farm.put("a", b"1")
+        assert not (await cache.get(ReadKey("a"))).hit
+        await asyncio.sleep(0.1)
+        assert farm.watches == 1
+        await asyncio.sleep(2 * subscriptions.IDLE_TIMEOUT)
+        found = await cache.get(ReadKey("a"))
+        assert (found.hit, found.age, farm.watches) == (True, 0.0, 1)
+        server = farm.servers["s1"]
+        farm.world.crash(server.host)
+        began = farm.world.now
+        for _ in range(5):
+            await asyncio.sleep(4.0)
+            found = await cache.get(ReadKey("a"))
+            assert found.answer.value.value == b"1"
+            assert farm.world.now - began - 1.5 <= found.age <= farm.world.now - began
+        farm.put("a", b"2")
+        await server.serve()
+        await asyncio.sleep(20.0)
+        found = await cache.get(ReadKey("a"))
+        assert (found.answer.value.value, found.age) == (b"2", 0.0)
+        await cache.close()
+
+    play(story)
+
+
+def test_the_cache_has_nothing_for_a_token_that_was_deleted():
+    async def story(farm, client):
+        [server] = farm.servers.values()
+        server.asked = lambda call: WithToken(question_of(call), call.secret)
+        token = ACLToken(
+            accessor_id=SECRET.replace("1", "2"), secret_id=SECRET, description="", local=False,
+            create_index=0, modify_index=0,
+        )  # fmt: skip
+        farm.apply(SetToken(token))
+        farm.put("a", b"1")
+        cache = Cache(client, farm.world.host("client").runtime)
+        for _ in range(2):
+            assert (await cache.get(WithToken(ReadKey("a"), SECRET))).answer.value.value == b"1"
+        farm.apply(DeleteToken(token.accessor_id))
+        await asyncio.sleep(0.1)
+        with pytest.raises(NoToken):
+            await cache.get(WithToken(ReadKey("a"), SECRET))
+        await cache.close()
+
+    play(story)
+
+
+def test_a_server_without_a_leader_confirms_nothing():
+    async def story(farm, client):
+        farm.put("a", b"1")
+        await warm(client)
+        farm.servers["s1"].leader = False
+        with pytest.raises(NoLeader, match="rpc error making call: No cluster leader"):
+            await value(client)
+
+    play(story)
+
+
+def test_a_fence_on_an_abandoned_connection_confirms_nothing():
+    async def story(farm, client):
+        farm.put("a", b"old")
+        await warm(client)
+        attached = next(s for s in farm.servers.values() if s.all_watches)
+        other = next(s for s in farm.servers.values() if s is not attached)
+        other.lags, attached.pace = True, 1.0
+        attached.callees[0].pause_writing()  # so that it does not report the change by itself
+        farm.put("a", b"new")
+        reading = asyncio.ensure_future(value(client))
+        await asyncio.sleep(0.1)
+        while not other.all_watches:
+            await client.uplink.rebalance()
+            await asyncio.sleep(0.01)
+        assert await reading == b"new"
+
+    play(story, "s1", "s2")
+
+
+class Trouble:
+    """Servers that lag, crash and are left, and a client that follows one key through it."""
+
+    def __init__(self, farm, client):
+        self.farm, self.client = farm, client
+        self.rng = farm.world.rng
+        self.crashed = set()
+        self.indexes = []
+        self.newest = None
+
+    @property
+    def alive(self):
+        return [each for name, each in self.farm.servers.items() if name not in self.crashed]
+
+    async def follow_along(self):
+        index = 0
+        while True:
+            try:
+                answer = await self.client.read(ReadKey("a"), index=index, wait=5.0)
+            except RegistryError:
+                await asyncio.sleep(0.1)
+                continue
+            index = answer.index
+            self.indexes.append(index)
+
+    async def put(self):
+        self.newest = b"%d" % len(self.farm.log)
+        self.farm.put("a", self.newest)
+
+    async def read(self):
+        assert await value(self.client) == self.newest
+
+    async def lag(self):
+        self.rng.choice(self.alive).lags = True
+
+    async def catch_up(self):
+        server = self.rng.choice(self.alive)
+        server.lags = False
+        server.follow()
+
+    async def move(self):
+        await self.client.uplink.rebalance()
+
+    async def crash(self):
+        if len(self.alive) > 1:
+            server = self.rng.choice(self.alive)
+            self.crashed.add(server.host.name)
+            self.farm.world.crash(server.host)
+
+    async def rest(self):
+        await asyncio.sleep(self.rng.uniform(0.0, 2.0))
+
+
+STEPS = ["put", "put", "read", "read", "lag", "catch_up", "move", "crash", "rest"]
+
+
+@given(steps=st.lists(st.sampled_from(STEPS), min_size=5, max_size=40), seed=st.integers(0, 1000))
+@settings(derandomize=True, max_examples=25, deadline=None)
+def test_whatever_happens_a_default_read_is_the_newest_and_a_watchers_index_never_falls(
+    steps, seed
+):
+    async def story(farm, client):
+        trouble = Trouble(farm, client)
+        follower = asyncio.ensure_future(trouble.follow_along())
+        for step in steps:
+            await getattr(trouble, step)()
+        follower.cancel()
+        assert trouble.indexes == sorted(trouble.indexes)
+
+    play(story, "s1", "s2", "s3", seed=seed)
+
+
+def test_a_stale_read_after_an_agent_stall_goes_to_a_server():
+    """Neither from a copy of unknown age, nor by a loop that starves its update."""
+
+    async def story(farm, client):
+        farm.put("a", b"1")
+        await warm(client)
+        farm.world.host("client").clock.skew += server_connection.MAX_UNCONFIRMED + 1.0
+        assert not client.may_be_stale()
+        assert await value(client, mode="stale") == b"1"
+        assert client.may_be_stale()
+
+    play(story)
+
+
+def test_what_changes_all_the_time_can_be_read_where_the_leader_is_far():
+    """Its copy is given up again and again while the fence is under way."""
+
+    async def story(farm, client):
+        farm.servers["s1"].pace = 0.05
+
+        async def change():
+            while True:
+                farm.put("a", b"%d" % len(farm.log))
+                await asyncio.sleep(0.001)
+
+        changing = asyncio.ensure_future(change())
+        await value(client)
+        for _ in range(10):
+            began, before = farm.world.now, len(farm.log)
+            assert int(await value(client)) >= before - 1
+            assert farm.world.now - began < 0.5
+        changing.cancel()
+
+    play(story)
+
+
+def test_a_fence_times_out_without_subscriptions():
+    async def story(farm, client):
+        await client.confirm()
+        attached = next(s for s in farm.servers.values() if s.address == client.uplink.address)
+        attached.silent = True
+        began = farm.world.now
+        await client.confirm()
+        assert (
+            farm.world.now - began
+            <= server_connection.PING_INTERVAL + server_connection.PING_TIMEOUT + 0.5
+        )
+
+    play(story, "s1", "s2")
+
+
+def test_staleness_comes_from_the_subscribed_server():
+    async def story(farm, client):
+        farm.put("a", b"1")
+        await warm(client)
+        attached = next(s for s in farm.servers.values() if s.all_watches)
+        attached.leader = False
+        await asyncio.sleep(2 * server_connection.PING_INTERVAL)
+        with pytest.raises(NoLeader):
+            await value(client, "other")  # which has others asked first
+        assert await value(client, "another") is None
+        assert await value(client, mode="stale") == b"1"
+        assert client.last_contact >= 1.5
+        assert not client.known_leader
+
+    play(story, "s1", "s2")
