@@ -230,7 +230,7 @@ class Authorizer:
             return self._find(resource, name, access).gives(access)
         return self._allows(resource, name, access)
 
-    @lru_cache(maxsize=1 << 16)  # noqa: B019 - one bound for all rights: names come from outside
+    @lru_cache(maxsize=1 << 16)  # noqa: B019 - one bound for all authorizers: names come from outside
     def _allows(self, resource: Resource, name: str, access: Access) -> bool:
         return self._find(resource, name, access).gives(access)
 

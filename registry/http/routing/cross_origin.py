@@ -59,7 +59,7 @@ def _is_trusted(origin: str, config: HTTPConfig) -> bool:
 
 
 def _has_token(headers: Mapping[str, str], config: HTTPConfig) -> bool:
-    """Whether the request's rights come from a secret, and not from reaching the agent."""
+    """Whether the request's permissions come from a token, and not from reaching the agent."""
     return config.acl_enabled and headers.get("X-Consul-Token", "") not in {"", "anonymous"}
 
 
