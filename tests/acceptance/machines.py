@@ -66,12 +66,12 @@ class Machine:
         self.directory = directory
         self._holder: subprocess.Popen[bytes] | None = None
         if isolated:
-            self._make(number)
+            self._make()
         self.agent = Agent(
             name, [*self.inside(), *processes.lictor_command()], directory, host=self.address
         )
 
-    def _make(self, number: int) -> None:
+    def _make(self) -> None:
         self._holder = subprocess.Popen(["unshare", "--net", "sleep", "3600"])
         own = Path("/proc/self/ns/net").readlink()
         wait_for(
@@ -79,7 +79,7 @@ class Machine:
             lambda: Path(f"/proc/{self._holder.pid}/ns/net").readlink() != own,
             seconds=10.0,
         )
-        link = f"v{number}"
+        link = f"v{self._holder.pid}"  # an ended machine's link disappears only after a while
         run("ip", "link", "add", link, "type", "veth", "peer", "name", "eth0", "netns",
             str(self._holder.pid))  # fmt: skip
         run("ip", "link", "set", link, "master", "bridge0", "up")
