@@ -337,7 +337,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "an installed snapshot leaves the old log on the disk",
         'db.execute("DELETE FROM log")\n            db.execute("DELETE FROM snapshot")',
         'db.execute("DELETE FROM snapshot")',
-        "storage/test_sqlite.py::test_an_installed_snapshot_replaces_everything",
+        "storage/test_sqlite.py::test_an_installed_snapshot_discards_a_longer_log",
     ),
     fault(
         "the log is compacted past the older retained snapshot",

@@ -108,6 +108,15 @@ def test_an_installed_snapshot_replaces_everything(reopen):
     assert old.index != recovered.snapshot.index
 
 
+def test_an_installed_snapshot_discards_a_longer_log(reopen):
+    storage, _ = reopen()
+    storage.save(HardState(1, 0, 2), entries(1, [1] * 30))
+    header = storage.write_snapshot(20, 3, ONE, lambda write: write(b"theirs"))
+    storage.install_snapshot(header, HardState(4, 0, 20))
+    _, recovered = reopen()
+    assert (recovered.snapshot, recovered.entries) == (header, [])
+
+
 def test_a_snapshot_may_be_installed_twice(reopen):
     """What follows it may have found no space; then both are done again."""
     storage, _ = reopen()
