@@ -16,7 +16,7 @@ import asyncio
 import logging
 import sys
 import time
-from collections import Counter
+from collections import Counter, deque
 from pathlib import Path
 from random import Random
 
@@ -85,8 +85,9 @@ class Wire:
 class Upstream(Wire):
     """A recursor, seen by the server: lies in every way there is, then breaks."""
 
-    def __init__(self, protocol, rng, *, tcp):
+    def __init__(self, protocol, rng, history, *, tcp):
         super().__init__()
+        self.history = history
         self.protocol = protocol
         self.rng = rng
         self.tcp = tcp
@@ -101,6 +102,7 @@ class Upstream(Wire):
     def lie(self, packet):
         for _ in range(self.rng.randrange(3)):
             reply = hostile(packet, self.rng)
+            self.history.append(reply)
             if self.tcp:
                 self.protocol.data_received(len(reply).to_bytes(2) + reply)
             else:
@@ -137,6 +139,8 @@ class Wires:
 
     def __init__(self, rng):
         self.rng = rng
+        self.from_recursors = deque(maxlen=64)
+        """Their latest replies."""
         self.accept = None
         self.datagrams = None
         self.udp = Wire()
@@ -152,11 +156,11 @@ class Wires:
 
     async def connect_stream(self, factory, host, port, *, timeout):
         protocol = factory()
-        return Upstream(protocol, self.rng, tcp=True), protocol
+        return Upstream(protocol, self.rng, self.from_recursors, tcp=True), protocol
 
     async def connect_datagrams(self, factory, host, port):
         protocol = factory()
-        return Upstream(protocol, self.rng, tcp=False), protocol
+        return Upstream(protocol, self.rng, self.from_recursors, tcp=False), protocol
 
 
 def advertised(packet: bytes) -> int:
@@ -168,14 +172,28 @@ def advertised(packet: bytes) -> int:
     return size
 
 
-def check_whole(reply: bytes) -> None:
-    """That ``reply`` holds what its counts say, and no more."""
+def end_of_name(reply: bytes, at: int) -> int:
+    """The offset behind the name at ``at``, whose compression pointer is not followed."""
+    while at < len(reply) and 0 < reply[at] < 0x40:
+        at += 1 + reply[at]
+    return at + (2 if reply[at : at + 1] >= b"\xc0" else 1)
+
+
+def check_whole(reply: bytes, *, relayed: bool = False) -> None:
+    """That ``reply`` holds what its counts say, and no more.
+
+    Its names must decompress, unless it is ``relayed``: a recursor's reply is passed on unchanged.
+    """
+
+    def skip_name(at: int) -> int:
+        return end_of_name(reply, at) if relayed else read_name(reply, at)[1]
+
     at = 12
     try:
         for _ in range(int.from_bytes(reply[4:6])):
-            at = read_name(reply, at)[1] + 4
+            at = skip_name(at) + 4
         for _ in range(sum(int.from_bytes(reply[n : n + 2]) for n in (6, 8, 10))):
-            at = read_name(reply, at)[1] + 10
+            at = skip_name(at) + 10
             at += int.from_bytes(reply[at - 2 : at])
     except MalformedMessage as error:
         raise Broken(f"no whole reply, {error}: {reply.hex()}") from error
@@ -312,7 +330,8 @@ class Fuzz:
             raise Broken(f"no reply to {packet.hex()}: {reply.hex()}")
         self.counts[f"rcode {reply[3] & 15}"] += 1
         self.longest[transport] = max(self.longest[transport], len(reply))
-        check_whole(reply)
+        relayed = any(each.startswith(reply) for each in self.network.from_recursors)
+        check_whole(reply, relayed=relayed)
 
 
 def resident_bytes() -> int:
