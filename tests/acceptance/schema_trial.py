@@ -28,8 +28,16 @@ GONE = ("ConnectionRefusedError", "TimeoutError")
 """The placeholder for the response of a process that has ended or hangs."""
 
 NEWER_PARAMETERS = frozenset({"after", "merge-central-config", "pem", "servicename"})
-NEWER_MEMBERS = frozenset({"TemplatedPolicies", "Locality", "Permissions", "Targets", "BindVars"})
+NEWER_MEMBERS = frozenset(
+    {"TemplatedPolicies", "Locality", "Permissions", "Targets", "BindVars", "TokenNameFormat"}
+)
 """What 1.8.7 passes over or refuses, and we look at: docs/deviations.md."""
+
+BEFORE_AUTHORIZATION = (
+    "Failed to create boolean expression evaluator: ",
+    "failed inserting service: failed inserting service: object missing primary index",
+)
+"""Errors in the request itself that we report before the token is checked: docs/deviations.md."""
 
 
 class Verdict(Enum):
@@ -42,6 +50,7 @@ class Verdict(Enum):
     NEWER_ENDPOINT = "500 in words, of an endpoint that 1.8.7 does not have"
     NEWER_FIELD = "500 in words, for a parameter, member or letter that 1.8.7 does not have"
     CONSUL_FAILS = "500 in words, where Consul gives no answer"
+    INVALID_FIRST = "500 in words for an invalid request, which Consul denies first"
     DIVERGED = "500 in words, but not unlike Consul once both hold the same again"
     UNLIKE = "FINDING: 500, where Consul answers otherwise"
     BROKEN = "FINDING: internal error, no answer, or a traceback"
@@ -132,7 +141,7 @@ class Trial:
         elif theirs is None:
             verdict = Verdict.UNCOMPARED if compared else Verdict.NEWER_ENDPOINT
         else:
-            verdict = self._compare(asked, theirs, diverged=diverged)
+            verdict = self._compare(asked, ours, theirs, diverged=diverged)
         self.asked[operation.label] += 1
         self.done[operation.label] += verdict is Verdict.DONE
         self.verdicts[verdict] += 1
@@ -153,11 +162,13 @@ class Trial:
         self._diverged |= writes and taken[0] != taken[1]
         return ours, theirs
 
-    def _compare(self, asked: Asked, theirs: Answer, *, diverged: bool) -> Verdict:
+    def _compare(self, asked: Asked, ours: Answer, theirs: Answer, *, diverged: bool) -> Verdict:
         if theirs.status == 500:
             return Verdict.ALIKE
         if theirs.status == NO_ANSWER:
             return Verdict.CONSUL_FAILS
+        if theirs.status == 403 and ours.text.startswith(BEFORE_AUTHORIZATION):
+            return Verdict.INVALID_FIRST
         if diverged and not self._differs_anew(asked):
             return Verdict.DIVERGED
         older = _as_of_old(asked, self._unheeded(asked))
