@@ -223,6 +223,8 @@ def _length(headers: Headers, deciding: dict[str, list[str]], version: str) -> F
     lengths = deciding.get("content-length")
     if "transfer-encoding" in deciding:
         codings = tokens(headers, "transfer-encoding")
+        if not codings:  # older versions of llhttp accept it
+            raise Malformed("Transfer-Encoding is empty")
         if codings != ["chunked"] or version != "1.1" or lengths:
             raise Malformed("the only supported transfer coding is chunked", 501)
         return CHUNKED
