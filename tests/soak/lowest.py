@@ -18,6 +18,7 @@ from acceptance.processes import REPOSITORY
 from support.source_archive import without_links
 
 TESTS = ["tests/cli", "tests/connect", "tests/dns", "tests/registry", "tests/runtime"]
+BROWSER_TESTS = "tests/registry/ui"
 OWN_EXTRAS = ("dev", "bench", "bench-proxy", "soak", "image")
 """The extras that users do not install."""
 
@@ -53,6 +54,7 @@ def main() -> int:
         # old libraries may warn of each other
         pytest = [venv / "bin/pytest", "-q", "-p", "no:cacheprovider", "-W", "default"]
         everything = [*pytest, *TESTS, "-n", "auto", "--dist", "loadfile", "--timeout", "300"]
+        everything += ["--ignore", BROWSER_TESTS]
         tour = [venv / "bin/lictor", "demo", "-tour"]
         variables = os.environ | {"PATH": f"{venv}/bin{os.pathsep}{os.environ['PATH']}"}
         codes = [
