@@ -28,7 +28,9 @@ def reopen(request, tmp_path):
         if current is not None:
             current.close()
         current = SqliteStorage(tmp_path / "raft") if request.param == "sqlite" else memory
-        return current, current.open(new_node_id=77)
+        recovered = current.open(new_node_id=77)
+        assert recovered.lost is None, "it was found damaged, and salvaged"
+        return current, recovered
 
     yield reopen
     current.close()
