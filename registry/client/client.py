@@ -27,13 +27,7 @@ from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.queries.answer_cache import Answer, AnswerCache
 from lictor.registry.queries.blocking import BlockingQueries, effective_wait
 from lictor.registry.rpc.admission import operation_of_question
-from lictor.registry.rpc.codec import (
-    answer_of,
-    can_ask,
-    leaders_result,
-    reading_call,
-    result_of,
-)
+from lictor.registry.rpc.codec import answer_of, can_ask, leaders_result, reading_call, result_of
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.protocol import (
     FORWARDABLE,
@@ -61,11 +55,7 @@ from lictor.runtime.interfaces import Runtime
 
 from .failover import ServerFailover, rpc_addresses
 from .recent_reads import RecentReads
-from .server_connection import (
-    NO_SERVERS,
-    ServerConnection,
-    retrieve_exception,
-)
+from .server_connection import NO_SERVERS, ServerConnection, retrieve_exception
 from .server_list import ServerList
 from .subscriptions import Subscriptions
 

@@ -12,10 +12,7 @@ from lictor.registry.errors import NoLeader, NoServers, Unavailable
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.rpc.admission import operation_of
-from lictor.registry.rpc.codec import (
-    KINDS,
-    raised,
-)
+from lictor.registry.rpc.codec import KINDS, raised
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.protocol import (
     FORWARDABLE,
@@ -34,12 +31,7 @@ from lictor.registry.rpc.protocol import (
 )
 from lictor.runtime.interfaces import Clock
 
-from .server_connection import (
-    NO_SERVERS,
-    RETRY_INTERVAL,
-    ServerConnection,
-    unreachable,
-)
+from .server_connection import NO_SERVERS, RETRY_INTERVAL, ServerConnection, unreachable
 from .server_list import ServerList
 
 log = structlog.get_logger("client")

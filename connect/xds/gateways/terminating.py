@@ -42,14 +42,7 @@ from lictor.connect.xds.resources.routes import (
     virtual_host,
 )
 
-from .instance import (
-    NOWHERE,
-    for_names,
-    gateway_of,
-    listeners,
-    plain_cluster,
-    registration,
-)
+from .instance import NOWHERE, for_names, gateway_of, listeners, plain_cluster, registration
 from .watcher import Inputs
 
 

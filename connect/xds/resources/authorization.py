@@ -9,25 +9,14 @@ from typing import Any
 from lictor.connect.discovery.config_entries import RequestNormalization
 from lictor.connect.intentions.permissions import fields_of
 from lictor.connect.proxycfg.snapshot import Policy
-from lictor.connect.xds.resource import (
-    EXTENSION,
-    JSON,
-    Built,
-    Definition,
-    Part,
-)
+from lictor.connect.xds.resource import EXTENSION, JSON, Built, Definition, Part
 
 from . import jwt, normalization, rbac, tls
 from .access_logs import agent_logs, operator_logs, tcp_logs
 from .base import HTTP_PROTOCOLS, BadSetting
 from .context import Context
 from .extensions import Filters
-from .listeners import (
-    CONNECTION_MANAGER,
-    discovered_filter,
-    http_connection_manager,
-    tcp_proxy,
-)
+from .listeners import CONNECTION_MANAGER, discovered_filter, http_connection_manager, tcp_proxy
 
 
 @dataclass(frozen=True, slots=True)

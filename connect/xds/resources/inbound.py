@@ -26,11 +26,7 @@ from .base import HTTP_PROTOCOLS, MAX_UINT32, BadSetting, duration, extension, p
 from .clusters import circuit_breakers, static_cluster
 from .context import Context
 from .extensions import Filters
-from .listeners import (
-    http_connection_manager,
-    listener,
-    tcp_proxy,
-)
+from .listeners import http_connection_manager, listener, tcp_proxy
 from .routes import NO_TIMEOUT, route_configuration, route_match, virtual_host
 from .transparent import RESTORE_DESTINATION
 

@@ -7,13 +7,7 @@ import asyncio
 import msgspec
 import pytest
 
-from lictor.registry.errors import (
-    InvalidRequest,
-    NotFound,
-    PermissionDenied,
-    Refused,
-    TooLarge,
-)
+from lictor.registry.errors import InvalidRequest, NotFound, PermissionDenied, Refused, TooLarge
 from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
 from lictor.registry.queries.answer_cache import encode_json
 

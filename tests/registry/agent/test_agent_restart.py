@@ -8,11 +8,7 @@ import msgspec
 import pytest
 
 from lictor.registry.agent.checks.script import CommandResult
-from lictor.registry.errors import (
-    InvalidRequest,
-    Refused,
-    RegistryError,
-)
+from lictor.registry.errors import InvalidRequest, Refused, RegistryError
 from lictor.registry.model.commands import RegisterEntity
 
 from .builders import SECOND, answer, check, service, ttl

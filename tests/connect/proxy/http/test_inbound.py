@@ -24,11 +24,7 @@ from meshworld.http_callee import (
 from meshworld.world import APP
 from msgspec.structs import replace
 
-from lictor.connect.intentions.permissions import (
-    HeaderPermission,
-    HTTPPermission,
-    Permission,
-)
+from lictor.connect.intentions.permissions import HeaderPermission, HTTPPermission, Permission
 from lictor.connect.proxy.http.interfaces import REQUEST_TIMEOUT
 from lictor.connect.proxy.http.parser import MAX_HEAD
 from lictor.connect.proxy.http.session import HEAD_TIMEOUT, IDLE_TIMEOUT

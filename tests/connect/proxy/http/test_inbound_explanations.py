@@ -3,22 +3,11 @@
 import random
 
 import pytest
-from meshworld.http_callee import (
-    FINE,
-    answered,
-    asked,
-    get,
-    heard,
-    serving,
-)
+from meshworld.http_callee import FINE, answered, asked, get, heard, serving
 
 from lictor.connect.intentions.match import decide
 from lictor.connect.intentions.paths import read
-from lictor.connect.intentions.permissions import (
-    HTTPPermission,
-    Permission,
-    Request,
-)
+from lictor.connect.intentions.permissions import HTTPPermission, Permission, Request
 from lictor.connect.proxy.http.interfaces import Route
 from lictor.connect.proxy.http.parser import parse_request
 from lictor.connect.proxy.policy.rbac import RBACFilter
