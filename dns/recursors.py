@@ -122,8 +122,8 @@ class Recursors:
                 )
             await self._runtime.clock.wait(exchange.done, until=deadline)
         except OSError as error:
-            log.debug("recursor failed", recursor=host, error=str(error))
-            return None
+            if exchange.reply is None:  # a fast one answers and closes before the connect returns
+                log.debug("recursor failed", recursor=host, error=str(error))
         finally:
             if transport is not None:
                 transport.close()

@@ -16,6 +16,7 @@ from lictor.dns.names import from_text
 from lictor.dns.options import DNSOptions
 from lictor.dns.recursors import Recursors, parse_recursor
 from lictor.dns.wire import parse_reply
+from lictor.runtime.system import system_runtime
 
 ZONE = [f"www.example.com. 300 IN A 192.0.2.{n}" for n in range(1, 10)]
 
@@ -311,6 +312,21 @@ def test_the_order_of_recursors():
     assert fixed._order() == [(f"10.0.0.{n}", 53) for n in range(1, 6)]
     mixed = Recursors(texts, runtime, timeout=2.0, strategy="random")
     assert len({tuple(mixed._order()) for _ in range(20)}) > 5
+
+
+async def test_a_reply_counts_if_the_recursor_closes_before_the_connect_returns(monkeypatch):
+    packet = question("www.example.com")
+    reply = Upstream().answer(packet)
+
+    async def create_connection(factory, host, port):
+        exchange = factory()
+        exchange.data_received(frame(reply))
+        exchange.connection_lost(None)
+        return asyncio.Transport(), exchange  # as uvloop's, it no longer has a socket
+
+    monkeypatch.setattr(asyncio.get_running_loop(), "create_connection", create_connection)
+    recursors = Recursors(["127.0.0.1:1"], system_runtime(), timeout=2.0)
+    assert await recursors.relay(packet, tcp=True) == reply
 
 
 def test_an_upstream_reply_is_read_with_its_compression():
