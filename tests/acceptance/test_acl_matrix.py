@@ -106,10 +106,14 @@ def _replies(answer: Response, path: str) -> object:
         return answer.status, _plain(without_denial_details(answer.text))
 
 
-def _is_hidden(who: str, method: str, path: str, body: bytes, reply: object) -> bool:
-    """Whether ``replies`` is the denial that stands for both an existing and a missing object."""
-    request = f"{method} {path}{body.decode()}"
-    return "Permission denied" in str(reply) and any(
+def _is_hidden(policy: str, who: str, request: str, reply: object) -> bool:
+    """Whether ``reply`` is the denial that stands for both an existing and a missing object."""
+    if who == "stranger":
+        is_denied = reply == (403, "ACL not found")
+    else:  # under default allow, only a read rule for every name denies all writes of a kind
+        is_restricted = policy == "deny" or who in {"read-all", "node"}
+        is_denied = is_restricted and "Permission denied" in str(reply)
+    return is_denied and any(
         request.startswith(start) and who not in answered
         for start, answered in EXISTENCE_HIDDEN.items()
     )
@@ -205,7 +209,7 @@ def test_everybody_sees_and_does_what_they_would_with_consul(
                 f"{method} {path} {body[:150]!r} {who}: {got[who]}, not {expected[who]}"
                 for who in expected
                 if expected[who] != got[who]
-                and not (policy == "deny" and _is_hidden(who, method, path, body, got[who]))
+                and not _is_hidden(policy, who, f"{method} {path}{body.decode()}", got[who])
             ]
             if method != "GET" and path.startswith(MADE_ANEW):
                 for side in (theirs, ours):

@@ -51,7 +51,7 @@ class Reply:
 
     def own(self, name):
         """The answers for ``name`` itself."""
-        return {record for record in self.answers if record[0].lower() == name}
+        return {(name, *record[1:]) for record in self.answers if record[0].lower() == name}
 
     def move(self, domain):
         """Put the names of the primary domain, ``consul`` or ``corp.example``, into ``domain``."""
@@ -73,6 +73,8 @@ def is_intended(packet, their_wire, our_wire):
         return not ours.answers and re.search(rb"(?s)\0\0\x29..\0[^\0]", packet[end:]) is not None
     if qclass not in (1, ANY) and ours.rcode == REFUSED:
         return True
+    for section in (ours.answers, ours.additional):  # node metadata of later versions
+        section[:] = [it for it in section if not it[4].startswith(b"consul-version=", 1)]
     if text.endswith(".test.example") or text == "test.example":
         theirs.move(from_text("test.example"))
     if theirs.parts() == ours.parts():  # only the OPT record differs: DO, or REFUSED has one
@@ -99,9 +101,10 @@ def _in_zone(name, text, qtype, theirs, ours):
         return ours.is_negative
     if theirs.rcode != NXDOMAIN:  # no SOA, or SERVFAIL for a service without a name
         return not theirs.answers and not theirs.authority and ours.is_negative
-    if NON_TERMINAL.fullmatch(text):
+    is_registered = re.fullmatch(rf"_srv\.(dc1\.)?{DOMAIN}", text)  # a service of that name
+    if NON_TERMINAL.fullmatch(text) and not is_registered:
         return ours.rcode == NOERROR and (ours.is_negative or qtype == ANY)
-    is_short_srv_name = re.fullmatch(rf".*\._[^.]*\.(dc1\.)?{DOMAIN}", text) is not None
+    is_short_srv_name = re.fullmatch(rf"(.*\.)?_[^.]*\.(dc1\.)?{DOMAIN}", text) is not None
     return is_short_srv_name and ours.rcode == NOERROR
 
 
