@@ -65,7 +65,7 @@ TOKENS: Final[dict[str, dict[str, Any]]] = {
 
 SECRETS: Final = {
     "anonymous": "",
-    "stranger": _secret(999),
+    "unknown": _secret(999),
     **{name: _secret(number) for number, name in enumerate(TOKENS, 1)},
 }
 
@@ -430,8 +430,8 @@ OF_SERVERS: Final = frozenset(
 
 OTHERWISE: Final = frozenset(
     {
-        ("stranger", "PUT", "/v1/event/fire/deploy"),  # 500 there, and 403 everywhere else
-        ("stranger", "PUT", "/v1/event/fire/hidden"),
+        ("unknown", "PUT", "/v1/event/fire/deploy"),  # 500 there, and 403 everywhere else
+        ("unknown", "PUT", "/v1/event/fire/hidden"),
     }
 )
 """Who is answered otherwise than by Consul, and where."""

@@ -108,10 +108,11 @@ def _replies(answer: Response, path: str) -> object:
 
 def _is_hidden(policy: str, who: str, request: str, reply: object) -> bool:
     """Whether ``reply`` is the denial that stands for both an existing and a missing object."""
-    if who == "stranger":
+    if who == "unknown":
         is_denied = reply == (403, "ACL not found")
     else:  # under default allow, only a read rule for every name denies all writes of a kind
-        is_restricted = policy == "deny" or who in {"read-all", "node"}
+        reads_all = who == "read-all" or (who == "node" and "/v1/agent/service/" in request)
+        is_restricted = policy == "deny" or reads_all
         is_denied = is_restricted and "Permission denied" in str(reply)
     return is_denied and any(
         request.startswith(start) and who not in answered

@@ -6,7 +6,6 @@ import asyncio
 import socket
 
 import pytest
-import trustme
 
 from lictor.registry.agent.checks.http import HTTPResponse, evaluate, probe, request_of
 from lictor.registry.agent.checks.http_client import RealHTTP
@@ -231,11 +230,6 @@ def test_addresses_are_split(address, wanted):
 def test_an_invalid_address_is_rejected(address):
     with pytest.raises(ValueError, match="address"):
         host_port(address)
-
-
-@pytest.fixture(scope="module")
-def authority():
-    return trustme.CA()
 
 
 async def test_an_https_target_is_verified_unless_verification_is_skipped(authority):

@@ -4,18 +4,11 @@ from __future__ import annotations
 
 import hpack
 import pytest
-import trustme
 
 from lictor.registry.agent.checks.http2 import PING_PAYLOAD, probe_grpc, probe_h2ping
 from lictor.runtime.system import SystemClock, SystemNetwork
 
 from .targets import MS, UNTRUSTED, UNUSED, Web, reply, rules, server_tls
-
-
-@pytest.fixture(scope="module")
-def authority():
-    return trustme.CA()
-
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, ACK = 0, 1, 3, 4, 6, 7, 1
