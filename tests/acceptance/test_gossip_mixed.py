@@ -65,7 +65,12 @@ def test_a_client_of_one_kind_in_the_pool_of_the_other(
         if key:
             (ring,) = server.get("/v1/operator/keyring?local-only=true")
             assert (ring["NumNodes"], ring["Keys"]) == (2, {KEY: 2})
-        assert client.stop() == 0
+        if make_client is processes.consul:
+            # After SIGTERM it takes the SIGPIPE of a refused RPC for a second signal, and aborts.
+            client.put("/v1/agent/leave")
+            assert client.process.wait(timeout=20) == 0
+        else:
+            assert client.stop() == 0
         wait_for("its leave", lambda: statuses(server)["client"] == 3)
     finally:
         client.kill()

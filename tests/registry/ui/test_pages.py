@@ -172,7 +172,7 @@ def test_a_page_follows_the_cluster_with_a_blocking_query(tab, demo):
     tab.shows("api-3")
     demo.services["api-3"].healthy = False
     try:
-        tab.shows("503")
+        tab.shows("503 Service Unavailable")  # the number alone may be part of a port
     finally:
         demo.services["api-3"].healthy = True
     assert any("/v1/health/service/api?index=" in url for url in tab.requests)
