@@ -15,6 +15,12 @@ from pathlib import Path
 
 import pytest
 
+from lictor.raft.node.node import Node
+from lictor.registry.backend.token_scoped import TokenScopedBackend
+from lictor.registry.backend.writes import WriteAPI
+from lictor.registry.client.client import RemoteServers
+from lictor.registry.server.server import Server
+
 ROOT = Path(__file__).resolve().parents[1]
 PACKAGES = ("raft", "registry", "dns", "connect", "cli")
 FOLDERS = [*(ROOT / package for package in PACKAGES), ROOT / "src" / "lictor" / "runtime"]
@@ -388,3 +394,36 @@ def test_compatibility_import_paths_are_not_used_inside_the_project():
     }
     assert kept
     assert {name for name, imports in import_graph().items() if imports & kept} == set()
+
+
+def test_server_and_node_inherit_no_state():
+    assert Node.__bases__ == (object,)
+    assert Server.__bases__ == (WriteAPI,)
+    assert "__init__" not in vars(WriteAPI)
+
+
+@pytest.mark.parametrize("backend", [Server, RemoteServers, TokenScopedBackend])
+def test_backends_share_one_write_api(backend):
+    assert issubclass(backend, WriteAPI)
+    methods = {name for name in vars(WriteAPI) if not name.startswith("_")}
+    assert methods & vars(backend).keys() == {"execute"}
+
+
+AVOIDED_WORDS = re.compile(
+    r"\b(data centres?|catalogues?|judg(e|es|ed|ing)|mend(s|ed|ing)?|strangers?|whoever|doors?)\b",
+    re.IGNORECASE,
+)
+"""Write datacenter, catalog, authorize, fix, unauthenticated peer, the actor's name, listener."""
+
+RELEASED_NAMES = re.compile(r'`judged`|\bjudged[=:]|= judged|"Judged"|/mend\b|(a |")stranger"')
+"""A keyword argument, a JSON field, a route of the example service and two metric labels."""
+
+
+def test_source_and_docs_use_the_terms_of_the_field():
+    paths = [*MODULES, ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+    assert [
+        f"{name_of(path)}:{number}: {found[0]}"
+        for path in paths
+        for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), 1)
+        if (found := AVOIDED_WORDS.search(RELEASED_NAMES.sub("", line)))
+    ] == []

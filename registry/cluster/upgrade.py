@@ -21,8 +21,8 @@ def older_servers(
 ) -> tuple[str, ...]:
     """The names of the Raft members that have an older format version.
 
-    A member that gossip does not know, such as one that is down since this server started, is
-    judged by its last registration in the catalog.
+    For a member that gossip does not know, such as one that is down since this server started,
+    the version comes from its last registration in the catalog.
     """
     known = {server.raft_id: server for server in seen if server.raft_id in configuration.members}
     names = {server.name for server in known.values() if server.format_version < FORMAT_VERSION}
