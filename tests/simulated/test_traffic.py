@@ -10,7 +10,7 @@ from support.operated_cluster import run_on_cluster
 from support.simulated_acl import READER, WRITER, play, policy, token
 
 from lictor.connect.telemetry import LATENCY_BOUNDS
-from lictor.registry.model.operator import ReadTraffic
+from lictor.registry.model.operator import ListProxies, ReadTraffic
 
 pytestmark = pytest.mark.slow
 
@@ -80,6 +80,24 @@ def test_a_blocking_query_ends_with_a_change_or_its_wait():
         assert not waiting.done()
         await cluster.ask("s0", "PUT", PROXIES, report("web", edge("outbound", 1)))
         assert len((await asyncio.wait_for(waiting, 4))["Edges"]) == 1
+
+    run_on_cluster(1, story)
+
+
+@pytest.mark.parametrize("path", [TRAFFIC, PROXIES])
+def test_blocking_queries_do_not_time_out_together(path):
+    async def story(cluster, world):
+        order = ReadTraffic() if path == TRAFFIC else ListProxies()
+        index = (await cluster.agents["s0"].server.operate(order)).index
+        began = world.now
+
+        async def waited():
+            await cluster.get("s0", f"{path}?index={index}&wait=32s")
+            return world.now - began
+
+        waits = await asyncio.gather(*(waited() for _ in range(8)))
+        assert all(32 <= each < 34.1 for each in waits)
+        assert max(waits) - min(waits) > 0.5
 
     run_on_cluster(1, story)
 

@@ -14,7 +14,7 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.operator import ListProxies, Proxies, ReadTraffic, ReportProxy, Traffic
-from lictor.registry.queries.blocking import effective_wait
+from lictor.registry.queries.blocking import deadline
 
 POLL_INTERVAL: Final = 1.0
 """Seconds between two reads from the leader while a blocking query waits."""
@@ -57,10 +57,13 @@ def _decode_report(body: bytes) -> ProxyReport:
 
 
 async def _read(request: Request, order: Callable[[int], ListProxies | ReadTraffic]) -> Any:
-    """Execute ``order`` once its index differs from ``?index``, or the wait time is over."""
+    """Execute ``order`` once its index differs from ``?index``, or the wait time is over.
+
+    This polls: reports are in the leader's memory, so no watch on the replicated state sees them.
+    """
     options, clock = request.read_options, request.context.runtime.clock
-    deadline = clock.now() + effective_wait(options.wait)
-    while options.index and (left := deadline - clock.now()) > 0:
+    until = deadline(options.wait, request.context.runtime)
+    while options.index and (left := until - clock.now()) > 0:
         found = await request.server.operate(order(options.index))
         if found.index != options.index:
             return found
