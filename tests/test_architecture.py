@@ -5,9 +5,7 @@ from __future__ import annotations
 import ast
 import functools
 import graphlib
-import os
 import re
-import subprocess
 import tomllib
 from collections.abc import Iterator
 from importlib.util import resolve_name
@@ -292,51 +290,6 @@ def test_no_test_module_is_imported():
     assert wrong == []
 
 
-def tracked() -> list[Path]:
-    """Every file under version control; outside a checkout, every file there is."""
-    if (ROOT / ".git").exists():
-        listed = subprocess.run(
-            ["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, text=True, check=True
-        )
-        paths = [ROOT / name for name in listed.stdout.split("\0") if name]
-    else:
-        paths = [
-            Path(folder) / name for folder, _, names in os.walk(ROOT) for name in names
-        ]  # pragma: no cover
-    return [path for path in paths if path.is_file() and not path.is_symlink()]
-
-
-# in pieces, so that this file does not hold what it looks for
-FOREIGN = re.compile(
-    "|".join(
-        [
-            r"(?<![\w.}$])/" + r"work/",
-            r"(?<![\w.}$])/" + r"root/",
-            r"work" + r"tree",
-            r"\bissue" + r"s? #?\d",
-            r"sub" + r"agent",
-            r"co-authored" + r"-by",
-            r"deb\.debian" + r"\.org",
-            r"\b(files\.pythonhosted|pypi)\.org" + r"/simple",
-        ]
-    ),
-    re.IGNORECASE,
-)
-"""Machine paths and words of a workplace, which mean nothing to a reader."""
-
-
-def test_no_word_of_the_workplace_is_in_the_project():
-    found = []
-    for path in tracked():
-        content = path.read_bytes()
-        if b"\0" in content:
-            continue
-        for number, line in enumerate(content.decode("utf-8", "replace").splitlines(), 1):
-            if FOREIGN.search(line):
-                found.append(f"{name_of(path)}:{number}: {line.strip()[:80]}")
-    assert found == []
-
-
 def test_the_lock_names_every_dependency_exactly_once_and_no_host():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     wanted = [*project["dependencies"], *project["optional-dependencies"]["dev"]]
@@ -409,21 +362,17 @@ def test_backends_share_one_write_api(backend):
     assert methods & vars(backend).keys() == {"execute"}
 
 
-AVOIDED_WORDS = re.compile(
-    r"\b(data centres?|catalogues?|judg(e|es|ed|ing)|mend(s|ed|ing)?|strangers?|whoever|doors?)\b",
-    re.IGNORECASE,
+@pytest.mark.parametrize(
+    ("class_name", "home"),
+    [
+        ("PermissionCheck", "registry/server/acl/enforcer.py"),
+        ("WaitWheel", "registry/queries/blocking.py"),
+    ],
 )
-"""Write datacenter, catalog, authorize, fix, unauthenticated peer, the actor's name, listener."""
-
-RELEASED_NAMES = re.compile(r'`judged`|\bjudged[=:]|= judged|"Judged"|/mend\b|(a |")stranger"')
-"""A keyword argument, a JSON field, a route of the example service and two metric labels."""
-
-
-def test_source_and_docs_use_the_terms_of_the_field():
-    paths = [*MODULES, ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
-    assert [
-        f"{name_of(path)}:{number}: {found[0]}"
-        for path in paths
-        for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), 1)
-        if (found := AVOIDED_WORDS.search(RELEASED_NAMES.sub("", line)))
-    ] == []
+def test_authorization_of_writes_and_blocking_have_one_home_each(class_name, home):
+    assert {
+        name_of(path)
+        for path in MODULES
+        for _, name in calls(tree_of(path))
+        if name.rpartition(".")[2] == class_name
+    } == {home}

@@ -271,7 +271,8 @@ class Serf:
         header, message = read_relay(content)
         to = (to_text(header.dest_addr.ip), header.dest_addr.port)
         if not any(peer.address == to for peer in self.swim.peers):
-            self._drop("relay to a stranger")  # not a member; a released metric label
+            # The destination is not a member. The reason is a metric label, so it cannot change.
+            self._drop("relay to a stranger")
             return
         self._send_user(to, message)
 
