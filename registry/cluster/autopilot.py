@@ -28,6 +28,9 @@ NONE: Final = "none"
 UNKNOWN_CONTACT: Final = -1e-9
 """Last contact of a server that did not answer. Source: observed, minus one nanosecond."""
 
+MIN_VOTERS: Final = 3
+"""The smallest cluster that tolerates a failure."""
+
 
 def settings_of(given: Autopilot) -> AutopilotSettings:
     """An agent's autopilot configuration as the replicated record."""
@@ -188,16 +191,35 @@ def failure_tolerance(health: Iterable[Health]) -> int:
     return max(0, healthy - (len(voters) // 2 + 1))
 
 
+def desired_voters(voters: int, expect: int) -> int:
+    """The number of voters that autopilot maintains in a cluster that has ``voters``.
+
+    It is ``expect``, the servers' ``bootstrap_expect``. If that is not set, or the cluster was
+    shrunk below it, it is the largest odd number that the cluster has: a removal from an odd
+    number of voters does not lower the quorum.
+    """
+    if MIN_VOTERS <= expect <= voters:
+        return expect
+    return max(MIN_VOTERS, voters if voters % 2 else voters - 1)
+
+
 def promotion(
     configuration: Configuration,
     health: Mapping[int, Health],
     settings: AutopilotSettings,
     *,
     now: float,
+    expect: int = 0,
 ) -> Promotion:
-    """The learner to promote now: one that has been healthy for the stabilization time."""
+    """The learner to promote now: one that has been healthy for the stabilization time.
+
+    It need not wait if the cluster lacks a voter and one more does not raise the quorum: then
+    even an unstable server only adds to the failure tolerance.
+    """
     reasons = []
-    stabilization = settings.server_stabilization_time / NANOSECONDS
+    voters = len(configuration.all_voters)
+    is_needed = voters % 2 == 0 and voters < (settings.min_quorum or max(expect, MIN_VOTERS))
+    stabilization = 0.0 if is_needed else settings.server_stabilization_time / NANOSECONDS
     for learner in configuration.learners:
         found = health.get(learner)
         if found is None:
@@ -215,12 +237,17 @@ def promotion(
 
 
 def removal(
-    configuration: Configuration, dead: Sequence[ServerMember], settings: AutopilotSettings
+    configuration: Configuration,
+    dead: Sequence[ServerMember],
+    settings: AutopilotSettings,
+    *,
+    expect: int = 0,
 ) -> Removal:
     """Which of the ``dead`` members to remove next, or why none.
 
     A dead read replica or learner can always be removed. Voters are removed only if at most
-    (n - 1) / 2 of all n are dead, and never below the minimum quorum.
+    (n - 1) / 2 of all n are dead, and never below the minimum quorum or, if that is not set, below
+    :func:`desired_voters`. A voter that stays can vote as soon as it returns.
     """
     if not dead:
         return Removal(None, "no server is dead")
@@ -237,6 +264,8 @@ def removal(
             f"removing {gone} of {size} servers would leave fewer than the minimal quorum"
             f" of {settings.min_quorum}",
         )
+    if not settings.min_quorum and size <= (desired := desired_voters(size, expect)):
+        return Removal(None, f"the cluster needs {desired} voters, and there is no replacement")
     if gone > (size - 1) // 2:
         return Removal(None, f"{gone} of {size} servers are dead: too many to remove any safely")
     return Removal(dead[0], f"{gone} of {size} servers are dead")

@@ -103,7 +103,8 @@ class AutopilotLoop:
         settings = await self.settings()
         await self._examine(seen, settings)
         now = self._clock.now()
-        change = self._membership_change(alive, gone, settings, now)
+        expect = max((each.expect for each in alive), default=0)
+        change = self._membership_change(alive, gone, settings, now, expect)
         if change is not None:
             await self._make(change)
             return True
@@ -117,7 +118,7 @@ class AutopilotLoop:
             for each in seen:
                 if each.status == FAILED and each.raft_id not in members:
                     await self._make_leave(each.name)  # it was replaced, or never was a member
-        return await self._clean_up(settings)
+        return await self._clean_up(settings, expect)
 
     async def settings(self) -> AutopilotSettings:
         """The cluster's settings; this agent's are written if there are none."""
@@ -195,6 +196,7 @@ class AutopilotLoop:
         gone: Collection[int],
         settings: AutopilotSettings,
         now: float,
+        expect: int,
     ) -> ChangeSet | None:
         """The next Raft configuration change, or ``None``.
 
@@ -212,10 +214,11 @@ class AutopilotLoop:
             change = leaving(raft.configuration, raft_id)
             if change is not None:
                 return change
-        promoted = promotion(raft.configuration, self.health, settings, now=now)
+        promoted = promotion(raft.configuration, self.health, settings, now=now, expect=expect)
         if promoted.raft_id is None:
             return None
         log.info("promoting server to voter", reason=promoted.reason)
+        self._next_cleanup = now  # it may replace a dead voter, which raises the quorum meanwhile
         address = raft.address_of(promoted.raft_id) or ""
         return ChangeSet((Change(ChangeKind.ADD_VOTER, promoted.raft_id, address),))
 
@@ -232,9 +235,9 @@ class AutopilotLoop:
 
     # -- the dead ----------------------------------------------------------------------------------
 
-    async def _clean_up(self, settings: AutopilotSettings) -> bool:
+    async def _clean_up(self, settings: AutopilotSettings, expect: int) -> bool:
         """Remove one dead server if that is safe; return whether one was removed."""
-        decision = removal(self._server.raft.configuration, self._dead(), settings)
+        decision = removal(self._server.raft.configuration, self._dead(), settings, expect=expect)
         server = decision.server
         if server is None:
             if decision.reason != self._last_reason:

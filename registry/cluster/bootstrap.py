@@ -95,12 +95,15 @@ def replaced(configuration: Configuration, alive: Iterable[ServerInfo]) -> Chang
     """The change that removes a server which another has replaced; ``None`` if none.
 
     A server with a member's address or node ID but another Raft id was restarted with an empty data
-    directory, so that member is gone for good.
+    directory, so that member is gone for good. A voter or read replica that has moved to a member's
+    address replaces nothing: that member may return at another address.
     """
     servers = list(alive)
     here = {server.raft_id for server in servers}
-    places = {server.rpc_address for server in servers} | {
-        server.node_id for server in servers if server.node_id
+    places = {server.node_id for server in servers if server.node_id} | {
+        server.rpc_address
+        for server in servers
+        if server.raft_id not in configuration.all_voters and not server.read_replica
     }
     for member in configuration.members:
         if member in here:

@@ -344,11 +344,11 @@ class Cluster:
         return self._older[1]
 
     def _departed(self) -> set[int]:
-        """Raft ids of the servers that left or were reaped."""
+        """Raft ids of the servers that left. One that failed and was reaped is only dead."""
         left = {each.raft_id for each in self._seen() if each.status == LEFT}
         for gone in self._gone.values():
             info = server_info(gone.name, gone.address, gone.tags)
-            if info is not None:
+            if info is not None and gone.status is not MemberStatus.FAILED:
                 left.add(info.raft_id)
         return left - {each.raft_id for each in self.servers()}  # back under another name
 

@@ -64,7 +64,7 @@ def unreachable_servers(facts: Facts) -> Iterator[Finding]:
             yield error(
                 server.name or server.address,
                 f"it does not answer at {server.address}; gossip has it as {server.serf_status}",
-                "Start it, or remove it with "
+                "Start it or a replacement. To shrink the cluster instead, remove it with "
                 f"`lictor operator raft remove-peer -address={server.address}`.",
             )
 

@@ -85,7 +85,6 @@ def test_every_server_takes_writes_and_knows_the_others(cluster: Cluster) -> Non
 def test_killed_leaders_cost_no_acknowledged_write(cluster: Cluster) -> None:
     with Writers(cluster) as writers:
         for _ in range(3):
-            # one that was slow to return was removed by autopilot, and must vote again first
             wait_for("three voters", lambda: all(voters(each) == 3 for each in cluster.servers))
             wait_for_more("writes", writers.acknowledged, 50)
             leader = cluster.leader()

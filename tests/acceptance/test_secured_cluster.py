@@ -339,7 +339,6 @@ def test_a_plain_cluster_changes_over_to_tls_server_by_server(tmp_path: Path) ->
     try:
         for settings in (VERIFY[1:], VERIFY[:1]):
             for server in plain.servers:
-                # one that was slow to return was removed by autopilot, and must vote again first
                 wait_for("three voters", lambda: all(voters(each) == 3 for each in plain.servers))
                 server.kill()
                 server.arguments = [*server.arguments, *(f"-hcl={each}" for each in settings)]

@@ -82,6 +82,50 @@ def test_a_dead_server_is_removed_and_votes_again_when_it_is_back():
         for name in cluster.names:  # any one may be lost again
             assert await cluster.put(name, f"from/{name}") == (200, b"true")
 
+    run_on_cluster(3, scenario, **{"autopilot.min_quorum": 2})
+
+
+def wipe(world, name):
+    disk = world.host(name).disk
+    disk._files.clear()
+    disk._storages.clear()
+
+
+@pytest.mark.parametrize(
+    ("size", "absence"), [(3, "crash"), (3, "stop"), (3, "wipe"), (5, "crash")]
+)
+def test_reboots_in_a_row_do_not_stop_writes(size, absence):
+    async def scenario(cluster, world):
+        name = await cluster.follower()
+        if absence == "stop":
+            await cluster.agents[name].close()
+        cluster.crash(name)
+        await asyncio.sleep(40.0)
+        if absence == "wipe":
+            wipe(world, name)
+        await cluster.start(name)
+        await asyncio.sleep(3.0)
+        leader = await cluster.leader()
+        others = [each for each in cluster.names if each not in {name, leader}]
+        for each in [leader, *others][: size // 2]:
+            cluster.crash(each)
+        assert await cluster.put(name, "a") == (200, b"true")
+
+    run_on_cluster(size, scenario, **{"autopilot.server_stabilization_time": "10s"})
+
+
+def test_a_dead_voter_stays_after_gossip_reaps_it_and_goes_once_it_is_replaced():
+    async def scenario(cluster, world):
+        leader, dead = await cluster.leader(), await cluster.follower()
+        pool = cluster.agents[leader].host.cluster.pool
+        cluster.crash(dead)
+        await eventually(lambda: pool.member(dead).status.name == "FAILED")
+        pool._serf.roster.erase(dead)  # as after reconnect_timeout, which is 8 hours or more
+        await asyncio.sleep(75.0)
+        assert [votes for _, votes in await cluster.peers()] == [True] * 3
+        await cluster.start("new", bootstrap_expect=None)
+        await cluster.until_peers(sorted((name, True) for name in cluster.agents))
+
     run_on_cluster(3, scenario)
 
 
@@ -138,9 +182,7 @@ def test_a_server_whose_disk_was_replaced_takes_its_own_place():
         assert await cluster.put(name, "a", b"kept") == (200, b"true")
         before = await cluster.get(name, "/v1/operator/raft/configuration")
         cluster.crash(name)
-        disk = world.host(name).disk
-        disk._files.clear()
-        disk._storages.clear()
+        wipe(world, name)
         await cluster.start(name)
 
         async def anew():
@@ -160,9 +202,7 @@ def test_a_server_whose_place_another_has_taken_is_no_longer_missed():
     async def scenario(cluster, world):
         name = await cluster.follower()
         cluster.crash(name)
-        disk = world.host(name).disk
-        disk._files.clear()
-        disk._storages.clear()
+        wipe(world, name)
         await cluster.start(name, node_name="fresh")
         leader = await cluster.leader()
 
@@ -230,7 +270,7 @@ def test_servers_that_are_slow_to_come_back_are_waited_for():
         await cluster.start("s2")
         await cluster.until_voters(3)
 
-    run_on_cluster(3, scenario)
+    run_on_cluster(3, scenario, **{"autopilot.min_quorum": 2})
 
 
 def test_client_agents_take_orders_too():

@@ -146,7 +146,19 @@ def test_a_learner_votes_once_it_was_healthy_long_enough(health, now, promoted):
     assert found.reason
 
 
-def removed(voters, dead, *, learners=0, **settings):
+@pytest.mark.parametrize(
+    ("voters", "expect", "at_once"),
+    [(2, 3, True), (2, 0, True), (4, 5, True), (1, 3, False), (3, 5, False), (4, 3, False)],
+)
+def test_a_missing_voter_that_does_not_raise_the_quorum_is_promoted_at_once(
+    voters, expect, at_once
+):
+    configuration = Configuration(voters=tuple(range(1, voters + 1)), learners=(9,))
+    found = promotion(configuration, {9: healthy(9)}, SETTINGS, now=0.0, expect=expect)
+    assert (found.raft_id == 9) == at_once
+
+
+def removed(voters, dead, *, learners=0, expect=0, **settings):
     """What is decided where the last ``dead`` of so many voters are dead, or learners."""
     configuration = Configuration(
         voters=tuple(range(1, voters + 1)), learners=tuple(range(101, 101 + learners))
@@ -155,20 +167,31 @@ def removed(voters, dead, *, learners=0, **settings):
         configuration,
         [server(number, "failed") for number in dead],
         msgspec.structs.replace(SETTINGS, **settings),
+        expect=expect,
     )
 
 
 @pytest.mark.parametrize(
     ("voters", "dead", "settings", "gone"),
     [
-        (3, [3], {}, 3),
+        (3, [3], {}, None),
+        (3, [3], {"expect": 3}, None),
+        (3, [3], {"expect": 2}, None),
+        (3, [3], {"expect": 3, "min_quorum": 2}, 3),
+        (4, [4], {"expect": 3}, 4),
+        (4, [4], {"expect": 5}, 4),  # shrunk to three, and one of them was replaced
+        (5, [5], {}, None),
+        (5, [5], {"expect": 5}, None),
+        (5, [5], {"expect": 3}, 5),
+        (6, [5, 6], {"expect": 5}, 5),
+        (6, [6], {}, 6),
         (3, [3], {"cleanup_dead_servers": False}, None),
         (3, [3], {"min_quorum": 3}, None),
         (3, [3], {"min_quorum": 2}, 3),
         (3, [2, 3], {}, None),
         (4, [4], {}, 4),
         (4, [3, 4], {}, None),
-        (5, [4, 5], {}, 4),
+        (5, [4, 5], {"expect": 3}, 4),
         (5, [3, 4, 5], {}, None),
         (5, [4, 5], {"min_quorum": 4}, None),
         (2, [2], {}, None),

@@ -96,6 +96,7 @@ def test_a_wiped_server_replaces_its_old_member():
     assert replaced(three, [*others, server(9, address="10.0.0.3", node_id="d")]) == gone
     assert replaced(three, [*others, server(9, node_id="c")]) == gone
     assert replaced(three, [*others, server(9, node_id="d")]) is None
+    assert replaced(three, [others[0], server(2, address="10.0.0.3")]) is None  # a voter moved
     assert replaced(three, [*others, server(3, node_id="c")]) is None
     assert replaced(Configuration(voters=(3,)), others) is None
 
