@@ -13,7 +13,7 @@ unexport PYTHONPATH
 # With this set, every agent that a test starts would recompile all modules, doubling its startup time.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test quick compose-test lint docs bench bench-proxy beside soak lock clean
+.PHONY: help demo site test quick compose-test lint docs bench bench-proxy beside soak lock clean
 .DEFAULT_GOAL := help
 
 help:  ## Show this list
@@ -21,6 +21,9 @@ help:  ## Show this list
 
 demo: $(STAMP)  ## Start a local cluster with a mesh and tour it; Ctrl-C stops it (ARGS=-tour exits after the tour)
 	@$(BIN)/lictor demo $(ARGS)
+
+site: $(STAMP)  ## Keep the reference site running: secured, shared, old and busy; Ctrl-C stops it
+	@PYTHONPATH=tests exec $(BIN)/python -m support.site $(ARGS)
 
 test: $(STAMP)  ## Run all checks: format, lint, types, imports and tests
 	@tests/gate.sh $(BIN)

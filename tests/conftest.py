@@ -21,7 +21,7 @@ import subprocess
 from collections import Counter
 from collections.abc import Generator
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 import structlog
@@ -30,6 +30,9 @@ from hypothesis import settings
 pytest.register_assert_rewrite("support")
 
 from support.soak import SOAK  # noqa: E402 - after the registration
+
+if TYPE_CHECKING:
+    from support.site.base import Site
 
 MORE_EXAMPLES: Final = 20
 ACCEPTANCE: Final = Path(__file__).parent / "acceptance"
@@ -102,6 +105,51 @@ def _own_log_settings() -> Generator[None]:
     before = structlog.get_config()
     yield
     structlog.configure(**before)
+
+
+@pytest.fixture(scope="session")
+def _simulated_site(tmp_path_factory: pytest.TempPathFactory) -> Generator[Site]:
+    from support.site.simulated import SimulatedSite
+
+    from lictor.raft.simulation.world import World
+
+    with World(seed=1) as world:
+        built = SimulatedSite(world, tmp_path_factory.mktemp("site"))
+        built.run(built.build())
+        yield built
+        built.run(built.load.stop())
+
+
+@pytest.fixture(scope="session")
+def _process_site(tmp_path_factory: pytest.TempPathFactory) -> Generator[Site]:
+    from support.envoy import HAS_ENVOY
+    from support.site.processes import ProcessSite
+
+    if not HAS_ENVOY:
+        pytest.skip("there is no Envoy wheel for this platform")
+    with ProcessSite(tmp_path_factory.mktemp("site")) as built:
+        yield built
+
+
+@pytest.fixture
+def simulated_site(_simulated_site: Site) -> Site:
+    """The reference site in virtual time. Tests share it, so leave it working."""
+    return _simulated_site
+
+
+@pytest.fixture
+def process_site(_process_site: Any) -> Generator[Site]:
+    """The reference site as processes. Tests share it, so leave it working."""
+    _process_site.load.is_paused = False
+    yield _process_site
+    _process_site.load.is_paused = True  # other tests need the CPU
+    print(_process_site.logs())  # shown if the test failed
+
+
+@pytest.fixture(params=["simulated", pytest.param("process", marks=pytest.mark.acceptance)])
+def site(request: pytest.FixtureRequest) -> Site:
+    """The reference site in each of its forms."""
+    return request.getfixturevalue(f"{request.param}_site")
 
 
 def pytest_collection_finish() -> None:

@@ -145,8 +145,8 @@ class Sidecar:
     def log_path(self) -> Path:
         return self.directory / f"sidecar-{self.admin}.log"
 
-    def start(self, *, seconds: float = PATIENCE) -> None:
-        """Start it, and wait until it serves where that can be asked."""
+    def launch(self) -> Sidecar:
+        """Start the process, and wait for nothing."""
         more = [f"-admin-addr=127.0.0.1:{self.admin}"] if self.ours else []
         environment = {**os.environ, "PYTHONSAFEPATH": "1"}
         if self.token:
@@ -157,6 +157,12 @@ class Sidecar:
                  *more, *self.arguments],
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment,
             )  # fmt: skip
+        return self
+
+    def start(self, *, seconds: float = PATIENCE) -> None:
+        """Start it unless it runs, and wait until it serves where that can be asked."""
+        if self.process is None or self.process.poll() is not None:
+            self.launch()
         if self.ours:
             self.until(lambda: self.status()["Ready"], "a sidecar that is ready", seconds=seconds)
 

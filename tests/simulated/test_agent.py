@@ -4,7 +4,8 @@ import asyncio
 import json
 
 import pytest
-from support.simulated_agent import HTTP, Client, Exchange, config_of, living, started
+from support.network_client import Exchange
+from support.simulated_agent import HTTP, Client, config_of, living, started
 
 from lictor.cli.daemon.watch_handlers import Watches
 from lictor.raft.simulation.world import World

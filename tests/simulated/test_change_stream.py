@@ -9,10 +9,11 @@ from contextlib import suppress
 from random import Random
 
 import pytest
+from support.network_client import Exchange
 from support.operated_cluster import run_on_cluster
 from support.polling import eventually
 from support.simulated_acl import READER, WRITER, accessor, play
-from support.simulated_agent import HTTP, Exchange
+from support.simulated_agent import HTTP
 from support.soak import SOAK
 
 from lictor.registry.model.commands import DeleteToken

@@ -7,8 +7,9 @@ import base64
 import json
 
 import trustme
+from support.network_client import Exchange
 from support.polling import eventually
-from support.simulated_agent import HTTP, Exchange
+from support.simulated_agent import HTTP
 from support.simulated_datacenters import play
 
 OLD, NEW = (base64.b64encode(each * 32).decode() for each in (b"o", b"n"))

@@ -1,13 +1,12 @@
 """One agent in a simulated world, and an HTTP and DNS client for it."""
 
-import asyncio
 from contextlib import asynccontextmanager
 
-import dnslib
 import msgspec
 
 from lictor.cli.daemon.assemble import start_agent
 from lictor.registry.config import Listen, load
+from support.network_client import Exchange, resolve
 
 HTTP = 8500
 DNS = 8600
@@ -46,20 +45,6 @@ async def started(host, *, settings=None, **more):
     )
 
 
-class Exchange(asyncio.Protocol):
-    """One request and its whole response."""
-
-    def __init__(self):
-        self.received = b""
-        self.closed = asyncio.get_running_loop().create_future()
-
-    def data_received(self, data):
-        self.received += data
-
-    def connection_lost(self, exc):
-        self.closed.set_result(exc)
-
-
 class Client:
     """A machine beside the agent that asks it."""
 
@@ -82,20 +67,7 @@ class Client:
         return int(head.split()[1]), payload
 
     async def dns(self, name, qtype="A"):
-        answer = asyncio.get_running_loop().create_future()
-
-        class Ask(asyncio.DatagramProtocol):
-            def datagram_received(self, data, addr):
-                answer.set_result(dnslib.DNSRecord.parse(data))
-
-        transport, _ = await self.network.connect_datagrams(Ask, self.address, DNS)
-        question = dnslib.DNSRecord.question(name, qtype)
-        question.header.id = 7  # dnslib would draw one
-        transport.sendto(question.pack())
-        try:
-            return await asyncio.wait_for(answer, 5.0)
-        finally:
-            transport.close()
+        return await resolve(self.network, (self.address, DNS), name, qtype)
 
 
 @asynccontextmanager

@@ -1,0 +1,279 @@
+"""The interface of the reference site, and the set-up steps that both of its forms share."""
+
+import asyncio
+import base64
+import functools
+import json
+from abc import ABC, abstractmethod
+
+import trustme
+
+from lictor.connect.ca import certificates
+from lictor.runtime.interfaces import uuid4
+from support.network_client import fetch, resolve
+from support.polling import eventually
+
+from . import layout
+from .load import Load
+
+FIRST_KEY = "shop/first"
+"""Written once during the set-up; the history has since evicted that change."""
+
+
+class RequestFailed(AssertionError):
+    """An agent answered with another status than 200."""
+
+
+class API:
+    """The HTTP API of one agent, called with one token."""
+
+    def __init__(self, network, address, secret):
+        self._network = network
+        self._address = address
+        self._headers = {"X-Consul-Token": secret} if secret else {}
+
+    async def request(self, method, path, body=b"", *, timeout=15.0):
+        """The response, whatever its status. A body other than bytes or text is sent as JSON."""
+        if not isinstance(body, bytes):
+            body = (body if isinstance(body, str) else json.dumps(body)).encode()
+        return await fetch(
+            self._network, self._address, method, path, body, headers=self._headers, timeout=timeout
+        )
+
+    async def get(self, path):
+        """The JSON of a successful GET."""
+        return await self._json("GET", path)
+
+    async def put(self, path, body=b""):
+        """The JSON of a successful PUT; ``None`` if the response has no body."""
+        return await self._json("PUT", path, body)
+
+    async def _json(self, method, path, body=b""):
+        response = await self.request(method, path, body)
+        if response.status != 200:
+            raise RequestFailed(f"{method} {path}: {response.status} {response.text}")
+        return response.json() if response.body else None
+
+
+class Site(ABC):
+    """Servers ``s0`` to ``s2`` and client agents ``c0`` and ``c1``; ``layout`` has the rest.
+
+    Its coroutines run on the site's own event loop: pass them to :meth:`run`, or decorate a test
+    with :func:`on_site`.
+    """
+
+    def __init__(self, network, rng, *, servers=layout.SERVERS, clients=layout.CLIENTS):
+        self.network = network
+        self.servers = servers
+        self.clients = clients
+        self.names = (*servers, *clients)
+        self.gossip_key = base64.b64encode(rng.randbytes(32)).decode()
+        self.tokens = {"management": uuid4(rng)}
+        """Secrets by holder: ``operator``, a team, an agent, ``<agent>-dns``, a service."""
+        self.overrides = {name: {} for name in self.names}
+        """Further settings of each agent, by dotted name. They apply from its next start."""
+        self.load = Load(self)
+
+    # -- what each form provides ------------------------------------------------------------------
+
+    @abstractmethod
+    def run(self, work):
+        """Run a coroutine on the site's event loop, and return its result."""
+
+    @abstractmethod
+    def address(self, name, listener="http"):
+        """Host and port of an agent's ``http``, ``dns``, ``server`` or ``serf_lan`` listener."""
+
+    @abstractmethod
+    def port(self, listener):
+        """The port of a workload's or the gateway's listener, as ``layout`` names it."""
+
+    @abstractmethod
+    async def launch(self, name):
+        """Start an agent on its data directory, without waiting for it."""
+
+    @abstractmethod
+    def kill(self, name):
+        """End an agent as a crash would."""
+
+    @abstractmethod
+    async def start_workloads(self):
+        """Start the applications, their sidecars and the gateway."""
+
+    @abstractmethod
+    async def visit(self, team):
+        """Whether one request from outside reaches the team's ``api`` service."""
+
+    # -- using it ---------------------------------------------------------------------------------
+
+    def api(self, name, holder="operator"):
+        """The HTTP API of an agent, with the token of ``holder``; ``None`` sends no token."""
+        return API(self.network, self.address(name), holder and self.tokens[holder])
+
+    async def dns(self, name, domain, qtype="A"):
+        """An agent's answer to a DNS query."""
+        return await resolve(self.network, self.address(name, "dns"), domain, qtype)
+
+    async def start(self, name):
+        """Start an agent, and wait until it reaches a leader."""
+        await self.launch(name)
+        await self.until(lambda: self._is_serving(name))
+
+    async def restart(self, name):
+        """Kill an agent and start it again."""
+        self.kill(name)
+        await self.start(name)
+
+    async def leader(self):
+        """The name of the leader, once there is one."""
+
+        async def find():
+            for name in self.servers:
+                host, port = self.address(name, "server")
+                try:
+                    if await self.api(name, None).get("/v1/status/leader") == f"{host}:{port}":
+                        return name
+                except OSError:
+                    continue  # it is down
+            return None
+
+        return await self.until(find)
+
+    async def until(self, condition, *, within=60.0):
+        """The first true result of ``await condition()``. A failed request counts as false."""
+        errors = [None]
+
+        async def attempt():
+            try:
+                return await condition()
+            except (OSError, RequestFailed) as error:
+                errors[0] = error
+                return None
+
+        try:
+            async with asyncio.timeout(within):
+                return await eventually(attempt, within=2 * within)
+        except TimeoutError:
+            raise AssertionError(f"{condition!r}: not within {within} s") from errors[0]
+
+    async def rotate_root(self):
+        """Give the mesh's CA a new root."""
+        body = {"Provider": "consul", "Config": {"PrivateKey": certificates.make_key()}}
+        await self.api(self.servers[0]).put("/v1/connect/ca/configuration", body)
+
+    async def _is_serving(self, name):
+        response = await self.api(name, None).request("GET", "/v1/catalog/nodes?consistent")
+        return response.status == 200
+
+    # -- building it ------------------------------------------------------------------------------
+
+    def settings(self, name):
+        """The settings of an agent, except addresses, paths and TLS."""
+        seeds = [self.address(server, "serf_lan") for server in self.servers]
+        settings = layout.AGENT_SETTINGS | {
+            "encrypt": self.gossip_key,
+            "retry_join": [f"{host}:{port}" for host, port in seeds],
+        }
+        if name in self.servers:
+            settings |= layout.SERVER_SETTINGS | {
+                "server": True,
+                "bootstrap_expect": len(self.servers),
+                "acl.tokens.initial_management": self.tokens["management"],
+            }
+        return settings | self.overrides[name]
+
+    def write_certificates(self, name, directory):
+        """Write an agent's PEM files; return the settings for verified TLS with them."""
+        directory.mkdir(parents=True, exist_ok=True)
+        role = "server" if name in self.servers else "client"
+        issued = self.authority.issue_cert(f"{role}.dc1.consul", "localhost", "127.0.0.1")
+        pems = {
+            "ca": self.authority.cert_pem,
+            "cert": issued.cert_chain_pems[0],
+            "key": issued.private_key_pem,
+        }
+        paths = {f"tls.defaults.{kind}_file": str(directory / f"{kind}.pem") for kind in pems}
+        for kind, pem in pems.items():
+            if not (path := directory / f"{kind}.pem").exists():  # a restart keeps them
+                write_private(path, pem.bytes())
+        return layout.TLS_SETTINGS | paths
+
+    @functools.cached_property
+    def authority(self):
+        """The CA of the agents' own certificates."""
+        return trustme.CA()
+
+    async def build(self):
+        """All steps, from empty data directories to a busy site."""
+        await self.form()
+        await self.secure()
+        await self.share()
+        await self.start_workloads()
+        await self.age()
+        await self.load.start()
+
+    async def form(self):
+        """Start all agents, and wait until every server votes."""
+        for name in self.names:
+            await self.launch(name)
+        for name in self.names:
+            await self.until(functools.partial(self._is_serving, name))
+        await self.until(self._all_vote)
+
+    async def _all_vote(self):
+        api = self.api(self.servers[0], "management")
+        found = await api.get("/v1/operator/raft/configuration")
+        return sum(each["Voter"] for each in found["Servers"]) == len(self.servers)
+
+    async def secure(self):
+        """Create the tokens, and give the agents theirs. Only this needs the management token."""
+        api = self.api(await self.leader(), "management")
+        for name, rules in layout.policies().items():
+            await api.put("/v1/acl/policy", {"Name": name, "Rules": rules})
+        for holder, grants in layout.token_grants(self.names).items():
+            token = await api.put("/v1/acl/token", {"Description": holder, **grants})
+            self.tokens[holder] = token["SecretID"]
+        for name in self.names:
+            for kind, holder in (("agent", name), ("dns", f"{name}-dns")):
+                await self.api(name).put(f"/v1/agent/token/{kind}", {"Token": self.tokens[holder]})
+
+    async def share(self):
+        """Write the teams' config entries, and register each service with its own token."""
+        for holder, entry in layout.config_entries(self.port):
+            await self.api(self.clients[0], holder).put("/v1/config", entry)
+        for name, service in layout.registrations(self.port):
+            await self.api(name, service["Name"]).put("/v1/agent/service/register", service)
+        for each in layout.WORKLOADS:  # only a status that was reported survives a restart
+            check = f"service:{each.name}-sidecar-proxy"
+            await self.api(each.agent, each.name).put(f"/v1/agent/check/pass/{check}")
+
+    async def age(self):
+        """Compact the log, wrap the history, rotate the root and restart every agent."""
+        await self.api(self.clients[0], "shop").put(f"/v1/kv/{FIRST_KEY}", "1")
+
+        async def overwrite(team):
+            for number in range(layout.SERVER_SETTINGS["raft_snapshot_threshold"]):
+                await self.api(self.servers[0], team).put(f"/v1/kv/{team}/old", f"{number:2048}")
+
+        await asyncio.gather(*map(overwrite, layout.TEAMS))
+        await self.rotate_root()
+        for name in self.names:
+            await self.restart(name)
+        await self.until(self._all_vote)
+
+
+def write_private(path, content):
+    """Write a file that only its owner may read."""
+    path.touch(mode=0o600)
+    path.write_bytes(content)
+
+
+def on_site(test):
+    """Decorate an ``async`` test, so that it runs on the event loop of its site fixture."""
+
+    @functools.wraps(test)
+    def run(**fixtures):
+        (site,) = (each for each in fixtures.values() if isinstance(each, Site))
+        site.run(test(**fixtures))
+
+    return run

@@ -1,0 +1,88 @@
+"""The reference site in virtual time."""
+
+from lictor.cli.daemon.assemble import start_agent
+from lictor.registry.config import load
+from support.simulated_agent import DNS, HTTP, nothing
+
+from . import layout
+from .base import Site
+
+PORTS = {"http": HTTP, "dns": DNS, "server": 8300, "serf_lan": 8301}
+
+
+class SimulatedSite(Site):
+    """The shipped agents on hosts of ``world``. Time passes only during :meth:`run`.
+
+    There are no applications, sidecars or Envoys: services and the gateway are only registered,
+    and :meth:`visit` asks the agents what the proxies would ask. Agents have no HTTPS or gRPC
+    port. They use TLS with each other only if there is a real ``directory``, from which OpenSSL can
+    read their keys. Sites in one world have the same gossip key.
+    """
+
+    def __init__(self, world, directory=None, **names):
+        super().__init__(world.host("client").runtime.network, world.child_rng("site"), **names)
+        self.world = world
+        self.agents = {}
+        """The ``RunningAgent`` of each agent that is up."""
+        self._directory = directory
+        self._ports = {}
+
+    def run(self, work):
+        return self.world.run(work)
+
+    def address(self, name, listener="http"):
+        return self.world.host(name).address, PORTS[listener]
+
+    def port(self, listener):
+        return self._ports.setdefault(listener, 9000 + len(self._ports))
+
+    async def launch(self, name):
+        assert name not in self.agents, f"{name} is running"
+        host = self.world.host(name)
+        settings = {"data_dir": "/data", "bind_addr": host.address, "client_addr": host.address}
+        if self._directory:
+            settings |= self.write_certificates(name, self._directory / name)
+            for path in sorted((self._directory / name).iterdir()):
+                host.disk.write_atomic(path, path.read_bytes())
+        config = load(
+            flags=settings | self.settings(name),
+            read=nothing,
+            names=nothing,
+            hostname=name,
+            rng=host.runtime.rng,
+        ).config
+        self.agents[name] = await host.spawn(
+            start_agent(config, host.runtime, storage=lambda _: host.disk.storage())
+        )
+
+    def kill(self, name):
+        self.agents.pop(name, None)
+        self.world.crash(name)
+
+    async def start_workloads(self):
+        """There are none."""
+
+    async def visit(self, team):
+        for each in layout.WORKLOADS:
+            if each.team == team and not await self._admits_caller(each):
+                return False
+        return True
+
+    async def _admits_caller(self, workload):
+        """Whether its caller finds the workload, which has a leaf and authorizes the caller."""
+        caller_agent = next(
+            (each.agent for each in layout.WORKLOADS if each.name == workload.caller),
+            layout.GATEWAY_AGENT,
+        )
+        caller, callee = (
+            self.api(caller_agent, workload.caller),
+            self.api(workload.agent, workload.name),
+        )
+        found = await caller.request("GET", f"/v1/health/connect/{workload.name}?passing")
+        leaf = await caller.request("GET", f"/v1/agent/connect/ca/leaf/{workload.caller}")
+        own = await callee.request("GET", f"/v1/agent/connect/ca/leaf/{workload.name}")
+        if {found.status, leaf.status, own.status} != {200} or not found.json():
+            return False
+        call = {"Target": workload.name, "ClientCertURI": leaf.json()["ServiceURI"]}
+        decision = await callee.request("POST", "/v1/agent/connect/authorize", call)
+        return decision.status == 200 and decision.json()["Authorized"]
