@@ -15,7 +15,7 @@ RELEASED = {
     """,
     "lictor.raft.config": "RaftConfig",
     "lictor.raft.errors": "Busy NotLeader",
-    "lictor.raft.greeting": "Greeter",
+    "lictor.raft.greeting": "SPOKEN Accepting Greeter Keys Opening Versions",
     "lictor.raft.machine": "StateMachine",
     "lictor.raft.membership": "Configuration",
     "lictor.raft.node": "Node",
@@ -23,9 +23,9 @@ RELEASED = {
         Clock Disk Listener Network Pinned Prompter Replacement Runtime uuid4
     """,
     "lictor.raft.simulation": "Host SimulatedClock SimulatedDisk SimulatedNetwork Stalled World",
-    "lictor.raft.storage": "SqliteStorage",
-    "lictor.raft.system": "system_runtime",
-    "lictor.raft.transport": "PeerTransport",
+    "lictor.raft.storage": "IncomingSnapshot Recovered SqliteStorage Storage check_recovered",
+    "lictor.raft.system": "SystemClock SystemDisk SystemNetwork system_runtime",
+    "lictor.raft.transport": "PeerTransport stuck",
     "lictor.registry.acl.rights": """
         MANAGEMENT MANAGEMENT_RULES Access Decision Default Grant Resource Rights compile_rights
         granted

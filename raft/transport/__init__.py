@@ -1,5 +1,5 @@
 """TCP transport between Raft peers: handshake, framing and snapshot transfer."""
 
-from .tcp import PeerTransport
+from .tcp import PeerTransport, stuck
 
-__all__ = ["PeerTransport"]
+__all__ = ["PeerTransport", "stuck"]

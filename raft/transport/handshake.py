@@ -138,6 +138,9 @@ class Handshake:
         ]
         return any(found)
 
+    believes = verifies
+    """The released name of :meth:`verifies`."""
+
     def _transcript(self, side: str, hello: Hello, nonce: bytes) -> bytes:
         return _encoder.encode(("lictor greeting", self.purpose, side, hello, nonce))
 

@@ -48,7 +48,7 @@ RETRY_DELAYS = (0.05, 2.0)
 """First and longest pause between two attempts to connect, in seconds."""
 
 
-def _drops(stream: Stream, message: AnyMessage) -> bool:
+def stuck(stream: Stream, message: AnyMessage) -> bool:
     """Whether ``message`` is dropped on a full stream. A stream that stays full is closed."""
     if isinstance(message, Append):
         return True
@@ -145,7 +145,7 @@ class PeerTransport:
                 link.keep(message)
                 link.wanted.set()
                 lost[message.to] = None
-            elif stream.queued_bytes > QUEUE_LIMIT and _drops(stream, message):
+            elif stream.queued_bytes > QUEUE_LIMIT and stuck(stream, message):
                 lost[message.to] = None
             else:
                 stream.send(message_frame(message))
