@@ -257,7 +257,7 @@ def _assemble_server(
         machine=machine,
         runtime=runtime,
         address=address,
-        older_servers=lambda: () if (pools := gossip()) is None else pools.older_servers,
+        older_servers=lambda: {} if (pools := gossip()) is None else pools.older_servers,
     )
     timings, hold = config.timings, config.performance.rpc_hold_timeout
     directory = Path(config.data_dir) if config.data_dir and not config.dev else None

@@ -117,7 +117,7 @@ class Cluster:
         """The WAN pool; ``None`` on client agents and if WAN gossip is disabled."""
         self.founders: tuple[int, ...] = ()
         """Raft ids of the servers, including this one, that it would bootstrap a cluster with."""
-        self._older: tuple[object, tuple[str, ...]] = (None, ())
+        self._older: tuple[object, dict[str, int]] = (None, {})
         """:attr:`older_servers`, with the Raft configuration that it was computed for."""
         self._node_id = node_id
         self._changed = asyncio.Event()
@@ -153,7 +153,7 @@ class Cluster:
         if isinstance(event, MemberEvent):
             member = event.member
             self._servers = None
-            self._older = (None, ())
+            self._older = (None, {})
             if self._server is not None:
                 self._note(event)
             self._resized(self._pool.size)
@@ -335,8 +335,8 @@ class Cluster:
         return list(found.values())
 
     @property
-    def older_servers(self) -> tuple[str, ...]:
-        """The names of the Raft members that have an older format version."""
+    def older_servers(self) -> dict[str, int]:
+        """The format version of each Raft member that may be older than this server, by name."""
         assert self._server is not None
         configuration, state = self._server.raft.configuration, self._server.machine.state
         if self._older[0] is not configuration:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from lictor.registry.compat import durations
 from lictor.registry.config import AgentConfig
 from lictor.registry.membership.serf_members import RECONNECT_TIMEOUT_TAG
-from lictor.registry.model.server_tags import FORMAT, FORMAT_VERSION, RAFT_ID
+from lictor.registry.model.format_version import FORMAT_VERSION
+from lictor.registry.model.server_tags import FORMAT, RAFT_ID
 
 
 def agent_tags(config: AgentConfig, *, node_id: str, raft_id: int | None = None) -> dict[str, str]:

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Final
 
+from lictor.registry.model.format_version import FORMAT_VERSION
 from lictor.registry.model.operator import SelfCheck
-from lictor.registry.model.server_tags import FORMAT_VERSION
 
 from .facts import Facts, Finding, Skipped, Unknown, error, known, warning
 

@@ -1,122 +1,157 @@
-"""What a command may contain while servers of an older format version are in the cluster.
+"""What each format version added to the commands, and the gate that keeps it from older servers.
 
 An older server stops at a tag that it does not know, and silently drops a field that it does not
-know, after which its state differs. So such a command is refused until every server is upgraded.
-A test compares the tables below with the fixtures of the last release (``docs/formats.md``).
+know, after which its state differs. So such a command is refused until every server has the version
+that added it. A test compares :data:`ADDITIONS` with each version's fixtures (``docs/formats.md``).
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from functools import cache
 from typing import Any, Final, TypeVar
 
 import msgspec
 
 T = TypeVar("T")
 
-NEW_TYPES: Final[frozenset[str]] = frozenset(
-    {
-        "APIGateway",
-        "FileSystemCertificate",
-        "HTTPRoute",
-        "InlineCertificate",
-        "TCPRoute",
-        "JWTProvider",
-        "SetManualVirtualIPs",
-        "SetRetention",
-        "RollBackKeys",
-        "PurgeHistory",
-        "RecordAudit",
-    }
-)
-"""The classes that the last release cannot decode."""
+FORMAT_VERSION: Final = 4
+"""The version of the stored and wire formats; servers advertise it since version 3."""
 
-NEW_FIELDS: Final[dict[str, tuple[str, ...]]] = {
-    "ACLToken": ("name",),
-    "AuthMethod": ("token_name_format",),
-    "BeginRestore": ("snapshot_with_history",),
-    "CASigner": ("provider",),
-    "CheckDefinition": (
-        "tcp_use_tls",
-        "udp",
-        "h2ping",
-        "h2ping_use_tls",
-        "os_service",
-        "disable_redirects",
-        "session_name",
+
+class Additions(msgspec.Struct, frozen=True):
+    """What a command may contain since one format version. Classes are matched by name."""
+
+    types: frozenset[str] = frozenset()
+    fields: Mapping[str, tuple[str, ...]] = {}
+    """By class, the fields that a caller sets on purpose. Setting one is refused."""
+    optional_fields: Mapping[str, tuple[str, ...]] = {}
+    """By class, the informational fields that agents fill in unasked. These are left out."""
+
+
+ADDITIONS: Final[dict[int, Additions]] = {
+    3: Additions(
+        types=frozenset(
+            {
+                "APIGateway",
+                "FileSystemCertificate",
+                "HTTPRoute",
+                "InlineCertificate",
+                "TCPRoute",
+                "JWTProvider",
+                "SetManualVirtualIPs",
+                "SetRetention",
+                "RollBackKeys",
+                "PurgeHistory",
+                "RecordAudit",
+            }
+        ),
+        fields={
+            "ACLToken": ("name",),
+            "AuthMethod": ("token_name_format",),
+            "BeginRestore": ("snapshot_with_history",),
+            "CASigner": ("provider",),
+            "CheckDefinition": (
+                "tcp_use_tls",
+                "udp",
+                "h2ping",
+                "h2ping_use_tls",
+                "os_service",
+                "disable_redirects",
+                "session_name",
+            ),
+            "Failover": ("policy",),
+            "GatewayTLS": ("sds",),
+            "HealthCheck": ("exposed_port",),
+            "IngressService": ("tls",),
+            "ListenerTLS": ("sds",),
+            "Mesh": ("validate_clusters",),
+            "NodeService": ("ports",),
+            "Permission": ("jwt",),
+            "Proxy": ("envoy_extensions", "access_logs", "local_service_socket_path"),
+            "ProxyDefaults": ("failover_policy", "prioritize_by_locality"),
+            "RouteDestination": ("fault", "mirror"),
+            "ServiceDefaults": ("max_request_headers_kb", "rate_limits"),
+            "ServiceIntentions": ("jwt",),
+            "ServiceResolver": ("prioritize_by_locality",),
+            "SetAuthMethod": ("long_lived",),
+            "SetBindingRule": ("binds_policy",),
+            "SetPolicy": ("allows_slash",),
+            "SetToken": ("long_lived",),
+            "Upstream": ("local_bind_socket_mode", "local_bind_socket_path"),
+            "VirtualAddress": ("manual",),
+        },
+        optional_fields={"HealthCheck": ("interval", "timeout")},
     ),
-    "Failover": ("policy",),
-    "GatewayTLS": ("sds",),
-    "HealthCheck": ("exposed_port",),
-    "IngressService": ("tls",),
-    "ListenerTLS": ("sds",),
-    "Mesh": ("validate_clusters",),
-    "NodeService": ("ports",),
-    "Permission": ("jwt",),
-    "Proxy": ("envoy_extensions", "access_logs", "local_service_socket_path"),
-    "ProxyDefaults": ("failover_policy", "prioritize_by_locality"),
-    "RouteDestination": ("fault", "mirror"),
-    "ServiceDefaults": ("max_request_headers_kb", "rate_limits"),
-    "ServiceIntentions": ("jwt",),
-    "ServiceResolver": ("prioritize_by_locality",),
-    "SetAuthMethod": ("long_lived",),
-    "SetBindingRule": ("binds_policy",),
-    "SetPolicy": ("allows_slash",),
-    "SetToken": ("long_lived",),
-    "Upstream": ("local_bind_socket_mode", "local_bind_socket_path"),
-    "VirtualAddress": ("manual",),
+    4: Additions(),
 }
-"""By class, the fields that it does not know, and that a caller sets on purpose."""
-
-OPTIONAL_FIELDS: Final[dict[str, tuple[str, ...]]] = {"HealthCheck": ("interval", "timeout")}
-"""Likewise, the informational fields that agents fill in unasked. These are left out."""
+"""By format version. Versions 1 and 2 have the same commands."""
 
 
 class NeedsUpgrade(Exception):
-    """A command uses something new; the message is its name in the API."""
+    """A command uses something of format version ``since``; the message is its name in the API."""
+
+    def __init__(self, name: str, since: int) -> None:
+        super().__init__(name)
+        self.since = since
 
 
-def for_older_servers(value: T) -> T:
-    """``value`` without its :data:`OPTIONAL_FIELDS`.
+def for_version(value: T, version: int) -> T:
+    """``value`` without the optional fields that format ``version`` lacks.
 
     Raises:
-        NeedsUpgrade: it contains one of :data:`NEW_TYPES`, or sets one of :data:`NEW_FIELDS`.
+        NeedsUpgrade: it contains a type, or sets another field, that ``version`` lacks.
     """
-    found: Any = value
-    if isinstance(value, msgspec.Struct):
-        found = _struct(value)
-    elif isinstance(value, tuple | list):
-        items = [for_older_servers(each) for each in value]
-        if any(new is not old for new, old in zip(items, value, strict=True)):
-            found = type(value)(items)
-    elif isinstance(value, dict):
-        found = {key: for_older_servers(each) for key, each in value.items()}
-    result: T = found
+    result: T = _convert(value, version) if _lacking(version) else value
     return result
 
 
-def _struct(value: msgspec.Struct) -> msgspec.Struct:
-    name = type(value).__name__
-    if name in NEW_TYPES:
-        raise NeedsUpgrade(value.__struct_config__.tag or name)
-    if name in NEW_FIELDS or name in OPTIONAL_FIELDS:
-        value = _without_new_fields(value, name)
+@cache
+def _lacking(version: int) -> dict[str, list[tuple[int, Additions]]]:
+    """By class, the versions after ``version`` that added or changed it."""
+    found: dict[str, list[tuple[int, Additions]]] = {}
+    for since, added in ADDITIONS.items():
+        if since > version:
+            for name in {*added.types, *added.fields, *added.optional_fields}:
+                found.setdefault(name, []).append((since, added))
+    return found
+
+
+def _convert(value: Any, version: int) -> Any:
+    if isinstance(value, msgspec.Struct):
+        return _convert_struct(value, version)
+    if isinstance(value, tuple | list):
+        items = [_convert(each, version) for each in value]
+        if any(new is not old for new, old in zip(items, value, strict=True)):
+            return type(value)(items)
+    elif isinstance(value, dict):
+        return {key: _convert(each, version) for key, each in value.items()}
+    return value
+
+
+def _convert_struct(value: msgspec.Struct, version: int) -> msgspec.Struct:
+    for since, added in _lacking(version).get(type(value).__name__, ()):
+        value = _without(value, added, since)
     changed = {}
     for field in value.__struct_fields__:
         old = getattr(value, field)
-        if (new := for_older_servers(old)) is not old:
+        if (new := _convert(old, version)) is not old:
             changed[field] = new
     return msgspec.structs.replace(value, **changed) if changed else value
 
 
-def _without_new_fields(value: msgspec.Struct, name: str) -> msgspec.Struct:
+def _without(value: msgspec.Struct, added: Additions, since: int) -> msgspec.Struct:
+    name = type(value).__name__
+    if name in added.types:
+        raise NeedsUpgrade(str(value.__struct_config__.tag or name), since)
     left_out = {}
     for field in msgspec.structs.fields(value):
         factory = field.default_factory
         default = field.default if factory is msgspec.NODEFAULT else factory()
         if getattr(value, field.name) == default:
             continue
-        if field.name in NEW_FIELDS.get(name, ()):
-            raise NeedsUpgrade(field.encode_name)
-        if field.name in OPTIONAL_FIELDS.get(name, ()):
+        if field.name in added.fields.get(name, ()):
+            raise NeedsUpgrade(field.encode_name, since)
+        if field.name in added.optional_fields.get(name, ()):
             left_out[field.name] = default
     return msgspec.structs.replace(value, **left_out)

@@ -10,6 +10,8 @@ from typing import Final
 
 import msgspec
 
+from .format_version import FORMAT_VERSION
+
 COMPATIBLE_VERSION: Final = "1.22.0"
 """The Consul version reported to clients by default; see ``docs/decisions/0003``."""
 
@@ -17,9 +19,6 @@ RAFT_ID: Final = "raft_id"
 FORMAT: Final = "lictor_format"
 OWN_TAGS: Final = frozenset({RAFT_ID, FORMAT})
 """Lictor's own tags; hidden from clients."""
-
-FORMAT_VERSION: Final = 3
-"""The version of the stored and wire formats (``docs/formats.md``); advertised since version 3."""
 
 
 class ServerInfo(msgspec.Struct, frozen=True, kw_only=True):

@@ -12,7 +12,7 @@ from lictor.registry.model.commands import (
     CopyTokens,
     ReplaceIntention,
 )
-from lictor.registry.model.format_version import NeedsUpgrade, for_older_servers
+from lictor.registry.model.format_version import NeedsUpgrade, for_version
 from lictor.registry.model.operator import (
     ChangeRings,
     ListProxies,
@@ -37,110 +37,103 @@ from .protocol import (
     plain_call,
 )
 
-VERSIONS: Final = Versions(1, 5)
+VERSIONS: Final = Versions(1, 6)
 """The protocol versions that this release supports.
 
-Version 2 adds results longer than a call, forwarding to the server's own leader, and
-:data:`SINCE_2`; version 3 adds :data:`SINCE_3`; version 4 adds filters on key names; version 5 adds
-:data:`SINCE_5` and the commands of format version 3. An older peer closes the connection
-on a message that it does not know.
+An older peer closes the connection on a message that it does not know. Version 2 also added results
+longer than a call, and forwarding to the server's own leader.
 """
 
-SINCE_2: Final = (
-    ListRings,
-    ChangeRings,
-    ReadReplication,
-    CopyPolicies,
-    CopyRoles,
-    CopyTokens,
-    ReplaceIntention,
-    q.DumpGateway,
-    q.KindInstances,
-    q.ReadIntention,
-    q.ReadRights,
-    q.ReadToken,
-    q.ReadOwnToken,
-    q.ListTokens,
-    q.ReadPolicy,
-    q.ListPolicies,
-    q.ReadRole,
-    q.ListRoles,
-    q.ReadAuthMethod,
-    q.ListAuthMethods,
-    q.ReadBindingRule,
-    q.ListBindingRules,
-)
-"""Operator requests, commands and queries added in protocol version 2."""
+ADDED: Final[dict[int, tuple[type, ...]]] = {
+    2: (
+        ListRings,
+        ChangeRings,
+        ReadReplication,
+        CopyPolicies,
+        CopyRoles,
+        CopyTokens,
+        ReplaceIntention,
+        q.DumpGateway,
+        q.KindInstances,
+        q.ReadIntention,
+        q.ReadRights,
+        q.ReadToken,
+        q.ReadOwnToken,
+        q.ListTokens,
+        q.ReadPolicy,
+        q.ListPolicies,
+        q.ReadRole,
+        q.ListRoles,
+        q.ReadAuthMethod,
+        q.ListAuthMethods,
+        q.ReadBindingRule,
+        q.ListBindingRules,
+    ),
+    3: (
+        q.ReadUsage,
+        q.ReadVirtualAddress,
+        q.GatewayIntentions,
+        q.ReadTopology,
+        q.NameExported,
+    ),
+    5: (
+        ReportAudit,
+        q.ReadHistoryStatus,
+        q.ListRevisions,
+        q.ReadTimeline,
+        q.PlanRollback,
+        q.ReadChanges,
+        q.ReadAudit,
+        ReadServers,
+        ReportProxy,
+        ListProxies,
+        ReadTraffic,
+        q.SearchKeys,
+    ),
+    6: (),
+}
+"""The calls, operator requests, commands and queries that each protocol version added."""
 
-SINCE_3: Final = (
-    q.ReadUsage,
-    q.ReadVirtualAddress,
-    q.GatewayIntentions,
-    q.ReadTopology,
-    q.NameExported,
-)
-"""Queries added in protocol version 3."""
+FORMATS: Final = {5: 3, 6: 4}
+"""The format version of the commands that a protocol version carries; 2 before these."""
 
-SINCE_5: Final = (
-    ReportAudit,
-    q.ReadHistoryStatus,
-    q.ListRevisions,
-    q.ReadTimeline,
-    q.PlanRollback,
-    q.ReadChanges,
-    q.ReadAudit,
-    ReadServers,
-    ReportProxy,
-    ListProxies,
-    ReadTraffic,
-    q.SearchKeys,
-)
-"""Calls, operator requests and queries added in protocol version 5."""
-
-
-def _is_since_5(call: Call) -> bool:
-    if isinstance(call, Write):
-        try:
-            for_older_servers(call.command)
-        except NeedsUpgrade:
-            return True
-        return False
-    if isinstance(call, Read | Watch):
-        return call.at is not None or isinstance(call.question, SINCE_5)
-    return isinstance(call.order if isinstance(call, Operate) else call, SINCE_5)
-
-
-def _is_since_3(question: q.Question) -> bool:
-    if isinstance(question, q.ServiceInstances | q.ServiceHealth | q.ListNodeServices):
-        return question.merged  # an older server would ignore the field, and answer wrongly
-    return isinstance(question, SINCE_3)
+_SINCE: Final = {kind: version for version, kinds in ADDED.items() for kind in kinds}
 
 
 def is_known(call: Call, version: int) -> bool:
     """Whether protocol ``version`` supports ``call``."""
-    if version > 4:
+    if version >= VERSIONS.newest:
         return True
-    asked = plain_call(call)
-    if _is_since_5(asked):
-        return False
-    if version > 3:
-        return True
-    if isinstance(asked, Read | Watch) and asked.expression and type(asked.question) is q.NameKeys:
-        return False
-    if version > 2:
-        return True
-    if isinstance(asked, Read | Watch) and _is_since_3(asked.question):
-        return False
-    return version > 1 or _is_in_version_1(call)
+    plain = plain_call(call)
+    if isinstance(plain, Write):
+        try:
+            for_version(plain.command, FORMATS.get(version, 2))
+        except NeedsUpgrade:
+            return False
+    return _since(call) <= version
 
 
-def _is_in_version_1(call: Call) -> bool:
+def _since(call: Call) -> int:
+    """The first protocol version that has ``call``, apart from the content of a command."""
     if isinstance(call, AuthenticatedCall):
-        return False
+        return max(2, _since(call.call))
     if isinstance(call, Forward):
-        return not isinstance(call.call, SignLeaf | Report) and _is_in_version_1(call.call)
+        return max(2 if isinstance(call.call, SignLeaf | Report) else 1, _since(call.call))
+    if isinstance(call, Read | Watch):
+        return _read_since(call)
     if isinstance(call, Write):
-        return not isinstance(call.command, SINCE_2)
-    if isinstance(call, Operate):
-        return not isinstance(call.order, SINCE_2)
-    return not (isinstance(call, Read | Watch) and isinstance(call.question, SINCE_2))
+        return _SINCE.get(type(call.command), 1)
+    return _SINCE.get(type(call.order if isinstance(call, Operate) else call), 1)
+
+
+def _read_since(call: Read | Watch) -> int:
+    """Also checks the later fields of a read, which an older server would ignore."""
+    question = call.question
+    since = _SINCE.get(type(question), 1)
+    if call.at is not None:
+        return max(since, 5)
+    if call.expression and type(question) is q.NameKeys:
+        return 4
+    if isinstance(question, q.ServiceInstances | q.ServiceHealth | q.ListNodeServices):
+        return 3 if question.merged else since
+    return since

@@ -17,8 +17,8 @@ class Gossip(Protocol):
     """Raft ids of the servers, including this one, that it would bootstrap a cluster with."""
 
     @property
-    def older_servers(self) -> tuple[str, ...]:
-        """The names of the Raft members that have an older format version."""
+    def older_servers(self) -> dict[str, int]:
+        """The format version of each Raft member that may be older than this server, by name."""
 
     def areas(self) -> list[Area]:
         """The known datacenters, nearest first."""

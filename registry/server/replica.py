@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping
 
 from lictor.raft.errors import Busy, EntryTooLarge, HandingOver, NoSpace, NotLeader, OutcomeUnknown
 from lictor.raft.node.node import Node
@@ -11,7 +11,7 @@ from lictor.registry.errors import MustWait, NoLeader, Overloaded, Refused, TooL
 from lictor.registry.fsm.chunking import steps, takes_steps
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands import AnyCommand, ApplyOperations, Entry, Origin, encode
-from lictor.registry.model.format_version import NeedsUpgrade, for_older_servers
+from lictor.registry.model.format_version import NeedsUpgrade, for_version
 from lictor.registry.model.questions import Mode, Question
 from lictor.registry.queries.answer_cache import Answer
 from lictor.registry.queries.blocking import BlockingQueries
@@ -30,11 +30,11 @@ class Replica:
         machine: FSM,
         runtime: Runtime,
         address: str,
-        older_servers: Callable[[], Sequence[str]],
+        older_servers: Callable[[], Mapping[str, int]],
     ) -> None:
         """``address``: this server's advertised RPC address.
 
-        ``older_servers`` names the Raft members that have an older format version.
+        ``older_servers`` gives the format version of each Raft member that may be older, by name.
         """
         self._older_servers = older_servers
         self.node = node
@@ -77,9 +77,10 @@ class Replica:
     def _propose(self, command: AnyCommand, origin: Origin) -> asyncio.Future[object] | None:
         if self.node.is_leader and (older := self._older_servers()):
             try:
-                command = for_older_servers(command)
+                command = for_version(command, min(older.values()))
             except NeedsUpgrade as new:
-                raise Refused(f"{new} cannot be used until {', '.join(older)} is upgraded") from new
+                names = ", ".join(sorted(name for name, has in older.items() if has < new.since))
+                raise Refused(f"{new} cannot be used until {names} is upgraded") from new
         if type(command) is ApplyOperations and self.node.is_leader:
             check_trees(self.machine.state, command.operations)
         try:

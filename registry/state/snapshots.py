@@ -8,6 +8,8 @@ state: its frames lie between two marker frames.
 Invariants
     F1  Frames are small, so the worker thread that writes or reads one holds the GIL only briefly.
     F2  Nothing is trusted before the end frame, which holds the frame count.
+    F3  A table that a later format version added is left out until it is used: an older server
+        refuses a snapshot that names a table it does not know.
 """
 
 from __future__ import annotations
@@ -209,7 +211,9 @@ class StateCopy:
             state.time,
         )
         self._tables = [
-            (table.name, untracked(table.rows.values()), table.memory()) for table in state.tables
+            (table.name, untracked(table.rows.values()), table.memory())
+            for table in state.tables
+            if table.since == 1 or table.rows or table.index > state.restored_at  # F3
         ]
         history, audit = state.history, state.audit
         self._history = HistoryHead(state.retention, copy(history.extent), audit.last, audit.hash)

@@ -55,6 +55,7 @@ class Table(Generic[R]):
     ``indexes`` its entries in each secondary index. An ``ordered`` table has string keys and can be
     read by prefix. ``private`` indexes serve only transactions: their entries are unbounded, so
     changes are not tracked and cannot be watched. ``bulk`` gives the work units of large records.
+    ``since`` is the format version that added the table; only its commands may write to it.
     """
 
     def __init__(
@@ -70,8 +71,10 @@ class Table(Generic[R]):
         private: Collection[str] = (),
         ordered: bool = False,
         bulk: Callable[[list[R]], int] | None = None,
+        since: int = 1,
     ) -> None:
         self.name = name
+        self.since = since
         self._topic: Topic = (name,)
         self.record = record
         self.key_of = key_of

@@ -8,6 +8,7 @@ import inspect
 import json
 import sys
 from functools import cache
+from typing import get_args
 
 import msgspec
 import msgspec.inspect as types
@@ -89,26 +90,60 @@ def test_every_format_type_field_and_enum_member_has_a_fixture():
     assert wanted - met == set(), HOW_TO_ADD
 
 
-def test_the_format_gate_knows_all_that_a_command_has_gained_since_version_2():
-    samples = [each for each in stored_samples("v[12]") if each["format"] == "log-entry"]
-    old = {goal for each in samples for goal in goals_met(decoded(each), type_of("log-entry"))}
+def command_goals(versions):
+    samples = [each for each in stored_samples(versions) if each["format"] == "log-entry"]
+    return {goal for each in samples for goal in goals_met(decoded(each), type_of("log-entry"))}
+
+
+@pytest.mark.parametrize("version", range(2, format_version.FORMAT_VERSION))
+def test_the_format_gate_knows_all_that_a_command_has_gained_since_a_version(version):
+    old = command_goals(f"v[1-{version}]")
     old_types = {kind for kind, _ in old}
-    declared = (format_version.NEW_FIELDS, format_version.OPTIONAL_FIELDS)
-    missing = set()
+    later = [added for since, added in format_version.ADDITIONS.items() if since > version]
+    new_types = {name for added in later for name in added.types}
+    new_fields = {
+        f"{name}.{field}"
+        for added in later
+        for table in (added.fields, added.optional_fields)
+        for name, fields in table.items()
+        for field in fields
+    }
+    missing, too_many = set(), set()
     for struct in reachable(type_of("log-entry")):
         if not isinstance(struct, types.StructType) or struct.cls not in old_types:
             continue
         name = struct.cls.__name__
+        too_many |= {name} & new_types
         for field in struct.fields:
-            if (struct.cls, field.name) in old:
-                options = getattr(field.type, "item_type", field.type)
-                for option in getattr(options, "types", ()):
-                    is_new = isinstance(option, types.StructType) and option.cls not in old_types
-                    if is_new and option.cls.__name__ not in format_version.NEW_TYPES:
-                        missing.add(option.cls.__name__)
-            elif not any(field.name in table.get(name, ()) for table in declared):
-                missing.add(f"{name}.{field.name}")
+            if (struct.cls, field.name) not in old:
+                missing |= {f"{name}.{field.name}"} - new_fields
+                continue
+            too_many |= {f"{name}.{field.name}"} & new_fields
+            options = getattr(field.type, "item_type", field.type)
+            for option in getattr(options, "types", ()):
+                if isinstance(option, types.StructType) and option.cls not in old_types:
+                    missing |= {option.cls.__name__} - new_types
     assert not missing, f"add to registry/model/format_version.py: {sorted(missing)}"
+    assert not too_many
+
+
+@pytest.mark.parametrize(("protocol", "version"), [(4, 2), *rpc_versions.FORMATS.items()][:-1])
+def test_the_rpc_gate_knows_all_calls_that_a_release_lacks(protocol, version):
+    def kinds(samples):
+        return {
+            kind for each in samples for kind, _ in goals_met(decoded(each), type_of("rpc-call"))
+        }
+
+    def calls(versions):
+        return [each for each in stored_samples(versions) if each["format"] == "rpc-call"]
+
+    roots = (Question, OperatorRequest, *get_args(rpc_protocol.Call))
+    gained = kinds(calls("*")) - kinds(calls(f"v[1-{version}]"))
+    declared = {
+        kind for since, added in rpc_versions.ADDED.items() if since > protocol for kind in added
+    }
+    new = {kind for kind in gained if isinstance(kind, type) and issubclass(kind, roots)}
+    assert new == declared, "correct ADDED in registry/rpc/versions.py"
 
 
 @pytest.mark.parametrize("base", [Command, Question, OperatorRequest, Message])

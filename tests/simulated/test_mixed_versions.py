@@ -44,3 +44,18 @@ def test_new_fields_and_the_history_wait_for_the_last_server(monkeypatch):
 
     with World(seed=1) as world:
         world.run(story(world))
+
+
+def test_an_upgrade_leaves_what_the_older_servers_have_usable(monkeypatch):
+    async def story(world):
+        cluster = Operated(world, 3)
+        with monkeypatch.context() as patch:
+            patch.setattr(tags, "FORMAT_VERSION", 3)
+            await cluster.form()
+        written = await cluster.ask("s0", "PUT", "/v1/config", json.dumps(NEW).encode())
+        assert written == (200, b"true")
+        assert (await cluster.get("s0", "/v1/lictor/history"))["Enabled"]
+        await cluster.close()
+
+    with World(seed=1) as world:
+        world.run(story(world))

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from lictor.connect.discovery import gateway_binding as binding
 from lictor.registry.config_entries.validation import read_entry
 from lictor.registry.errors import RegistryError
-from lictor.registry.model.format_version import NeedsUpgrade, for_older_servers
+from lictor.registry.model.format_version import NeedsUpgrade, for_version
 
 HTTP = {"Name": "web", "Port": 80, "Protocol": "http", "Hostname": "*.shop.test"}
 TCP = {"Name": "raw", "Port": 81}
@@ -92,7 +92,7 @@ def test_a_key_must_belong_to_its_certificate_and_is_not_printed():
 )
 def test_new_kinds_and_fields_wait_for_all_servers(kind, fields):
     with pytest.raises(NeedsUpgrade):
-        for_older_servers(entry(kind, **fields))
+        for_version(entry(kind, **fields), 2)
 
 
 GATEWAY = entry("api-gateway", "front", Listeners=[HTTP, TCP])

@@ -19,7 +19,7 @@ class Leader:
         self.times = []
         self._machine = machine
         self._replica = Replica(
-            node=self, machine=machine, runtime=runtime, address="", older_servers=tuple
+            node=self, machine=machine, runtime=runtime, address="", older_servers=dict
         )
 
     def propose(self, data):

@@ -22,7 +22,8 @@ from lictor.registry.model.records import KVEntry, ServiceIntentions, SourceInte
 from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.state import snapshots
 from lictor.registry.state.snapshots import BATCH_RECORDS, Head, Loader, Rows, framed
-from lictor.registry.state.store import State
+from lictor.registry.state.store import State, Transaction
+from lictor.registry.state.table import Table
 
 KEY = KVEntry(lock_index=0, key="a", flags=0, value=b"", session="", create_index=1, modify_index=1)
 ONCE = Rows("kv", msgspec.Raw(msgspec.msgpack.encode([KEY])))
@@ -246,3 +247,30 @@ def test_answers_after_a_restore_are_those_of_the_state_that_was_saved(log):
     assert AnswerCache(log.state).get(ListKeys("a")).value == wanted
     entry = encode(Entry(0, SERVER, DeleteKey("a")))
     assert apply(log.state, [(log.index + 1, entry)])[0] == [True]
+
+
+class LaterState(State):
+    """The state of a later format version, with one more table."""
+
+    def __init__(self):
+        super().__init__()
+        self.later = Table("later", record=KVEntry, key_of=lambda entry: entry.key, since=5)
+
+    @property
+    def tables(self):
+        return (*super().tables, self.later)
+
+
+def test_an_older_server_reads_a_snapshot_until_a_new_table_is_used():
+    state = LaterState()
+    assert State.restored(state.snapshot().frames()).index == 0
+    state.replace(LaterState(), index=5)
+    assert State.restored(state.snapshot().frames()).index == 5
+
+    change = Transaction(state)
+    change.begin(6, 0)
+    change.put(state.later, KEY)
+    assert list(LaterState.restored(state.snapshot().frames()).later.rows) == ["a"]
+    change.begin(7, 0)
+    change.delete(state.later, "a")
+    assert LaterState.restored(state.snapshot().frames()).later.index == 7
