@@ -67,6 +67,10 @@ class DiskFull(StorageError):
     """The disk is full and nothing was written. Retry after the operator has freed space."""
 
 
+class OutOfResources(StorageError):
+    """A file was not opened for lack of descriptors or memory. It is not damaged; retry."""
+
+
 class DataDirectoryInUse(StorageError):
     """Another process has this data directory open. Stop it, or choose another directory."""
 

@@ -7,7 +7,7 @@ Invariants
     N1  At most one write is in flight (``log_writer.py``).
     N2  A proposal's future is resolved after its entry is on disk on a quorum and applied here.
         "Not committed" is reported only when certain; otherwise the error is OutcomeUnknown.
-    N3  The first storage error stops the node.
+    N3  The first error of the log's storage stops the node. Snapshot files are retried.
     N4  Messages are stepped before ticks: a stalled event loop must not start an election while
         the leader's messages are queued.
 """
@@ -24,7 +24,7 @@ import structlog
 
 from lictor.raft.config import RaftConfig
 from lictor.raft.core.raft import Core
-from lictor.raft.errors import DiskFull, OutcomeUnknown, RaftError
+from lictor.raft.errors import DiskFull, OutcomeUnknown, OutOfResources, RaftError
 from lictor.raft.machine import StateMachine
 from lictor.raft.membership import Configuration
 from lictor.raft.messages import AnyMessage, Append, Entry, Heartbeat, SnapshotHeader, SnapshotOffer
@@ -43,7 +43,7 @@ from .log_writer import FULL_RETRY, LogWriter
 from .metrics import RaftMetrics
 from .outbox import Outbox
 from .recovery import bootstrapped, core_of
-from .snapshotter import Snapshotter
+from .snapshotter import FIRST_RETRY, Snapshotter
 from .thrifty import BEAT, LOAD, ThriftyReplication
 from .ticker import Ticker
 from .wakeup import Wakeup
@@ -222,7 +222,7 @@ class Driver:
                 if not self.writer.in_flight:
                     self._take_proposals()
                     await self._work()
-                    if self.snapshots.is_damaged:
+                    if self.snapshots.is_damaged or self.snapshots.retry_delay:
                         self._maybe_snapshot()
                 elif self._applies_meanwhile():
                     await self._apply_meanwhile()
@@ -441,11 +441,12 @@ class Driver:
             self._spawn(self._write_snapshot(self.snapshots.take(self.core, self.applier.index)))
 
     async def _write_snapshot(self, write: Callable[[], Awaitable[bool]]) -> None:
-        try:
-            if await write():
-                self._metrics.snapshots.labels("taken").inc()
-        except DiskFull as error:
-            log.warning("snapshot not taken", error=str(error))
+        if await write():
+            self._metrics.snapshots.labels("taken").inc()
+        elif self.snapshots.is_postponed:
+            await self._clock.sleep(self.snapshots.retry_delay)
+            self.snapshots.is_postponed = False
+            self.wakeup.set()
 
     def _consider_offer(self, offer: SnapshotOffer) -> None:
         if self._transport is None:
@@ -478,7 +479,15 @@ class Driver:
             offer = self._offer  # from a later leader
 
     async def _install(self, header: SnapshotHeader) -> None:
-        await self.snapshots.restore(header)
+        while True:
+            try:
+                await self.snapshots.restore(header)
+                break
+            except OutOfResources as error:
+                if self.closing:
+                    raise
+                log.warning("snapshot not loaded", error=str(error), retry_in=FIRST_RETRY)
+                await self._clock.sleep(FIRST_RETRY)
         self.core.latest_snapshot = header
         self._metrics.snapshots.labels("installed").inc()
         log.info("installed a snapshot", index=header.index)

@@ -18,7 +18,7 @@ import structlog
 from lictor.raft.config import RaftConfig
 from lictor.raft.core.progress import ProgressState
 from lictor.raft.core.raft import Core
-from lictor.raft.errors import CorruptStorage, DiskFull
+from lictor.raft.errors import CorruptStorage, DiskFull, StorageError
 from lictor.raft.machine import StateMachine
 from lictor.raft.membership import Configuration
 from lictor.raft.messages import SnapshotHeader, SnapshotOffer
@@ -35,8 +35,9 @@ log = structlog.get_logger("raft")
 FETCH_TIMEOUT = 10.0
 """Seconds without a fetch request after which a follower is offered its snapshot again."""
 
-RETRY_ENTRIES = 1_024
-"""Entries after which a snapshot that failed on a full disk is retried."""
+FIRST_RETRY = 1.0
+MAX_RETRY = 60.0
+"""Bounds of the exponential backoff after a snapshot could not be written, in seconds."""
 
 DISK_SHARE = 8
 """A snapshot is due when the log exceeds the disk size divided by this."""
@@ -101,8 +102,10 @@ class Snapshotter:
         """The snapshot that each follower began to fetch last."""
         self.is_damaged = False
         """Whether the current snapshot's file is damaged, so that another must be taken."""
-        self._failed_at = -RETRY_ENTRIES
-        """The applied index at which a snapshot last failed on a full disk."""
+        self.retry_delay = 0.0
+        """The current backoff in seconds; 0 unless the last snapshot failed."""
+        self.is_postponed = False
+        """Whether that time has yet to pass. The driver clears it."""
 
     @property
     def index(self) -> int:
@@ -114,7 +117,7 @@ class Snapshotter:
         if core.log.pending_snapshot is not None:
             return False  # a snapshot that is being installed has replaced the log
         entries = applied - self.index
-        if self.is_taking or applied - self._failed_at < RETRY_ENTRIES:
+        if self.is_taking or self.is_postponed:
             return False
         if self.is_damaged or entries == 0:
             return self.is_damaged
@@ -136,7 +139,8 @@ class Snapshotter:
     def take(self, core: Core, index: int) -> Callable[[], Awaitable[bool]]:
         """Copy the state at ``index`` now; return the coroutine function that writes it.
 
-        That returns whether the snapshot became current, and raises StorageError if the disk fails.
+        That returns whether the snapshot became current. A failure of the snapshot file or a full
+        disk postpones it; any other failure of the log's database raises StorageError.
         """
         self.is_taking = True
         term = core.log.term(index)
@@ -148,6 +152,7 @@ class Snapshotter:
         self, core: Core, index: int, term: int, configuration: Configuration, encoder: Encoder
     ) -> bool:
         config = self._config
+        header = None
         try:
             header = await self._thread.aside(
                 lambda: self._storage.write_snapshot(index, term, configuration, encoder)
@@ -167,9 +172,13 @@ class Snapshotter:
             await self._thread.run(
                 lambda: self._storage.keep_snapshot(header, compact_to=compact_to)
             )
-        except DiskFull:
-            self._failed_at = core.log.applied
-            raise
+        except StorageError as error:
+            if header is not None and not isinstance(error, DiskFull):
+                raise
+            self.is_postponed = True
+            self.retry_delay = min(max(2 * self.retry_delay, FIRST_RETRY), MAX_RETRY)
+            log.warning("snapshot not taken", error=str(error), retry_in=self.retry_delay)
+            return False
         finally:
             self.is_taking = False
         self.adopt(header)
@@ -182,6 +191,7 @@ class Snapshotter:
         """Make ``header`` the current snapshot."""
         self.latest = header
         self.is_damaged = False
+        self.retry_delay = 0.0
 
     async def restore(self, header: SnapshotHeader) -> None:
         """Replace the state machine's state by the snapshot ``header``, and make that current.
@@ -197,8 +207,7 @@ class Snapshotter:
         """Download the offered snapshot; return whether the offer may be passed to the core.
 
         Raises:
-            DiskFull: there is no space for it.
-            StorageError: the disk failed.
+            DiskFull: there is no space for it. After other failures, the leader offers it again.
         """
         header = offer.snapshot
         if header.index <= committed or not header.size:
@@ -206,7 +215,9 @@ class Snapshotter:
         self.is_fetching = True
         try:
             await self._receive(transport, offer.sender, header)
-        except (OSError, CorruptStorage) as error:
+        except DiskFull:
+            raise
+        except (OSError, StorageError) as error:
             if isinstance(error, OSError) and error.errno == errno.ENOSPC:
                 raise DiskFull(str(error)) from error
             log.warning("snapshot could not be fetched", index=header.index, error=str(error))

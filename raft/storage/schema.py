@@ -55,6 +55,7 @@ def connect(path: Path) -> sqlite3.Connection:
         db.execute("PRAGMA fullfsync=ON")  # F_FULLFSYNC on macOS, no effect elsewhere
         db.execute("PRAGMA wal_autocheckpoint=0")
         db.execute("PRAGMA mmap_size=0")
+        db.execute("PRAGMA temp_store=MEMORY")  # a write must not need another descriptor
     except BaseException:
         db.close()
         raise

@@ -8,6 +8,7 @@ and renamed, and then its directory is synced. So a ``.snap`` file is complete, 
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import sha256
@@ -18,7 +19,7 @@ from zlib import crc32
 
 import msgspec
 
-from lictor.raft.errors import CorruptStorage
+from lictor.raft.errors import CorruptStorage, OutOfResources, StorageError
 from lictor.raft.membership import Configuration, decode_configuration, encode
 from lictor.raft.messages import SnapshotHeader
 from lictor.runtime.directories import make_directory, sync_directory, sync_file
@@ -194,7 +195,7 @@ class SnapshotFiles:
                 stream.seek(offset)
                 return stream.read(size)
         except OSError as error:
-            raise CorruptStorage(f"snapshot {path} cannot be read ({error.strerror})") from error
+            raise _unreadable(path, error) from error
 
     def remove_all_but(self, kept: Iterable[SnapshotHeader]) -> None:
         """Remove every file that is not in ``kept``, including unfinished ones."""
@@ -268,11 +269,17 @@ def _verify(path: Path, header: SnapshotHeader) -> None:
         pass
 
 
+def _unreadable(path: Path, error: OSError) -> StorageError:
+    is_temporary = error.errno in {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
+    kind = OutOfResources if is_temporary else CorruptStorage
+    return kind(f"snapshot {path} cannot be read ({error.strerror})")
+
+
 def _records(path: Path, header: SnapshotHeader) -> Iterator[bytes]:
     try:
         stream = path.open("rb")
     except OSError as error:
-        raise CorruptStorage(f"snapshot {path} cannot be read ({error.strerror})") from error
+        raise _unreadable(path, error) from error
     with stream:
         yield from _parse(stream, str(path), header)
 

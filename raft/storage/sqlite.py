@@ -323,8 +323,12 @@ class SqliteStorage:
         A commit that extends the file takes two, as the file system records the new length. SQLite
         treats the zeros as invalid frames and overwrites them.
         """
-        path = self._directory / WAL
-        with path.open("r+b", buffering=0) as file:
+        try:
+            file = (self._directory / WAL).open("r+b", buffering=0)
+        except OSError as error:  # the next checkpoint tries again
+            log.warning("write-ahead log not preallocated", error=str(error))
+            return
+        with file:
             missing = WAL_LIMIT_BYTES - file.seek(0, os.SEEK_END)
             if missing <= 0 or self._unused_bytes() < PREALLOCATE_FACTOR * missing:
                 return
@@ -336,6 +340,5 @@ class SqliteStorage:
     def _remove_old_snapshots(self, kept: Sequence[SnapshotHeader]) -> None:
         try:
             self._files.remove_older(kept)
-        except OSError as error:
-            self._failed = True
-            raise StorageError(str(error)) from error
+        except OSError as error:  # the next snapshot or start removes them
+            log.warning("old snapshots not removed", error=str(error))

@@ -6,7 +6,8 @@ import threading
 
 import pytest
 from prometheus_client import CollectorRegistry
-from support.polling import until
+from structlog.testing import capture_logs
+from support.polling import eventually, until
 from support.state_machines import Ledger, make_node, outcomes
 
 from lictor.raft.config import RaftConfig
@@ -337,12 +338,18 @@ async def test_a_log_that_cannot_be_applied_fails_the_start_with_the_reason(stor
     await node.close()
 
 
-async def test_a_snapshot_that_cannot_be_written_stops_the_node(tmp_path):
+async def test_a_snapshot_that_cannot_be_written_is_retried(tmp_path, monkeypatch):
+    monkeypatch.setattr("lictor.raft.node.snapshotter.FIRST_RETRY", 0.01)
     node = make_node(SqliteStorage(tmp_path / "raft"), snapshot_threshold=5)
     await node.start()
     (tmp_path / "raft" / "snapshots").rmdir()
-    await outcomes([node.propose(b"x") for _ in range(10)])
-    assert isinstance(await node.failed, StorageError)
+    with capture_logs() as logs:
+        await asyncio.gather(*[node.propose(b"x") for _ in range(10)])
+        await eventually(lambda: len(logs) >= 2, interval=0.01)
+    assert [each["retry_in"] for each in logs[:2]] == [0.01, 0.02]
+    (tmp_path / "raft" / "snapshots").mkdir()
+    await eventually(lambda: node.snapshot_index >= 10, interval=0.01)  # without another write
+    assert not node.failed.done()
     await node.close()
 
 

@@ -3,9 +3,14 @@
 from types import SimpleNamespace
 
 import pytest
+from support.raft_cluster import PORT, Cluster
 
 from lictor.raft.config import MIB, RaftConfig
+from lictor.raft.errors import OutOfResources
+from lictor.raft.membership import ChangeKind
 from lictor.raft.node.snapshotter import Snapshotter
+from lictor.raft.simulation.world import World
+from lictor.raft.storage.memory import MemoryStorage
 
 
 @pytest.mark.parametrize(("last", "log"), [(4, 1), (20, 5), (200, 50), (1000, 64)])
@@ -22,3 +27,33 @@ def test_the_log_grows_to_a_quarter_of_the_last_snapshot_within_its_limit(last, 
         return snapshotter.is_due(core, log.applied)
 
     assert (is_due(log * MIB - 1), is_due(log * MIB + 1)) == (False, True)
+
+
+@pytest.mark.parametrize("step", ["receive_snapshot", "read_snapshot"])
+def test_a_follower_without_descriptors_installs_the_snapshot_later(step, monkeypatch):
+    errors = [OutOfResources("too many open files")] * 2
+    works = getattr(MemoryStorage, step)
+
+    def fails_twice(*arguments):
+        if errors:
+            raise errors.pop()
+        return works(*arguments)
+
+    async def scenario(world):
+        cluster = Cluster(world, snapshot_threshold=10, trailing_logs=2)
+        await cluster.form(1)
+        for number in range(40):
+            await cluster.write(b"%d" % number)
+        monkeypatch.setattr(MemoryStorage, step, fails_twice)
+        late = await cluster.start("n2")
+        await cluster.change(
+            ChangeKind.ADD_LEARNER, late.node_id, f"{world.host('n2').address}:{PORT}"
+        )
+        await cluster.settle()
+        cluster.check()
+        assert not errors
+        for node in cluster.nodes.values():
+            await node.close()
+
+    with World() as world:
+        world.run(scenario(world))
