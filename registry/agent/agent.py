@@ -133,6 +133,7 @@ class Agent:
             self._resume(later)
         self._syncing = self._begin(self._run_sync(), "sync")
         self._begin(self.run_deadlines(), "deadlines")
+        self._begin(self._effects.run_retries(self._clock), "file retries")
 
     async def _run_sync(self) -> None:
         """Run anti-entropy, after a first result of the checks that proxies depend on.

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from typing import Final
 
 import structlog
 
 from lictor.registry.errors import RegistryError
+from lictor.runtime.interfaces import Clock
 
 from .anti_entropy import AntiEntropy
 from .checks.runner import Runner
@@ -27,6 +29,10 @@ from .removals import Entity, Removal
 from .sidecar import sidecar_id
 
 log = structlog.get_logger("agent")
+
+FIRST_RETRY: Final = 1.0
+MAX_RETRY: Final = 30.0
+"""Bounds of the exponential backoff after a file could not be written, in seconds."""
 
 
 class Effects:
@@ -48,6 +54,7 @@ class Effects:
         self.moved = asyncio.Event()
         """Set when a deadline may have changed, or a file write is pending."""
         self._watched: dict[str, asyncio.Event] = {}
+        self._write_failed = asyncio.Event()
         sync.removals.persist = self._save_removal
 
     def watch(self, service_id: str) -> asyncio.Event:
@@ -127,7 +134,20 @@ class Effects:
         try:
             await self._persistence.flush()
         except OSError as error:
+            self._write_failed.set()
             raise RegistryError(f"failed to persist: {error}") from error
+
+    async def run_retries(self, clock: Clock) -> None:
+        """Write the files that failed again, with backoff, until cancelled."""
+        while True:
+            await clock.wait(self._write_failed, until=None)
+            self._write_failed.clear()
+            delay = FIRST_RETRY
+            while self._persistence is not None and self._persistence.has_failed:
+                await clock.sleep(delay)
+                delay = min(2 * delay, MAX_RETRY)
+                if (error := await self._persistence.retry()) is not None:
+                    log.warning("registration not persisted", error=str(error), retry_in=delay)
 
     async def flush_or_log(self) -> None:
         """Like :meth:`flush`, but log a failure: for background work without a caller."""

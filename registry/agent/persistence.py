@@ -83,15 +83,15 @@ def file_name(identity: str) -> str:
     return md5(identity.encode(), usedforsecurity=False).hexdigest()
 
 
-def _do_all(actions: Iterable[Callable[[], None]]) -> OSError | None:
-    """Run every action, and return the first error."""
-    first: OSError | None = None
-    for action in actions:
+def _do_all(actions: Iterable[tuple[Path, Callable[[], None]]]) -> dict[Path, OSError]:
+    """Run every action, and return the errors."""
+    errors = {}
+    for path, action in actions:
         try:
             action()
         except OSError as error:
-            first = first or error
-    return first
+            errors[path] = error
+    return errors
 
 
 class Persistence:
@@ -105,6 +105,8 @@ class Persistence:
         self._disk = disk
         self._in_order = asyncio.Lock()
         self._due: dict[Path, Callable[[], None]] = {}
+        self._failed: dict[Path, Callable[[], None]] = {}
+        """The changes that could not be written, and that no later one has replaced."""
         self._services = data_dir / "services"
         self._checks = data_dir / "checks"
         self._states = data_dir / "checks" / "state"
@@ -170,18 +172,33 @@ class Persistence:
         due, self._due = self._due, {}
         if not due and not self._in_order.locked():
             return
-        error = await asyncio.shield(self._write(list(due.values())))
+        error = await asyncio.shield(self._write(due))
         if error is not None:
             raise error
 
-    async def _write(self, actions: list[Callable[[], None]]) -> OSError | None:
-        """Run ``actions`` a few at a time: Raft's log shares the storage thread."""
+    @property
+    def has_failed(self) -> bool:
+        """Whether a change waits for :meth:`retry`."""
+        return bool(self._failed)
+
+    async def retry(self) -> OSError | None:
+        """Write the changes that failed before; return the first error."""
+        return await asyncio.shield(self._write(self._failed))
+
+    async def _write(self, due: dict[Path, Callable[[], None]]) -> OSError | None:
+        """Run ``due`` a few at a time: Raft's log shares the storage thread."""
         first: OSError | None = None
         async with self._in_order:
+            actions = list(due.items())  # only now: an earlier write may have replaced a failed one
             for start in range(0, len(actions), FILES_AT_ONCE):
                 some = actions[start : start + FILES_AT_ONCE]
-                error = await self._disk.run(partial(_do_all, some))
-                first = first or error
+                errors = await self._disk.run(partial(_do_all, some))
+                for path, action in some:
+                    if path in errors:
+                        self._failed[path] = action
+                        first = first or errors[path]
+                    else:
+                        self._failed.pop(path, None)
         return first
 
     def _later(self, directory: Path, identity: str, content: Record | None) -> None:

@@ -189,6 +189,22 @@ async def test_a_registration_fails_and_rolls_back_on_a_full_disk():
         assert set(w.agent.checks()) == set(w.registry.checks()) == {"service:old", "kept"}
 
 
+async def test_a_file_that_could_not_be_written_is_written_later():
+    w = World(data_dir=DATA)
+    async with w:
+        await w.agent.register_check(check(Name="c", **ttl(600)))
+        w.disk.full = True
+        await w.agent.update_ttl("c", "passing", "fine")
+        with pytest.raises(RegistryError, match="failed to persist"):
+            await w.agent.register_service(service(Name="refused"))
+        await w.clock.advance(5)
+        w.disk.full = False
+        await w.clock.advance(30)
+        await w.restart()
+        assert w.agent.checks()["c"].status == "passing"
+        assert not w.agent.services()
+
+
 async def test_definitions_from_the_configuration_are_not_persisted_and_follow_a_reload():
     w = World(data_dir=DATA)
     async with w:
