@@ -30,6 +30,7 @@ from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.server.server import Server
 from lictor.registry.telemetry.collector import Telemetry
 from lictor.registry.telemetry.sinks import Sink, push_metrics
+from lictor.runtime.descriptors import Priority
 from lictor.runtime.interfaces import Listener, Runtime
 
 from .grpc_ports import GRPCPorts
@@ -80,6 +81,7 @@ class RunningAgent:
         self._tokens = tokens
         self.port = port
         self._runtime = runtime
+        self._gossip_runtime = port.budgeted(runtime, Priority.GOSSIP)
         self._telemetry = telemetry
         self._sinks = sinks
         self._flushing: asyncio.Task[None] | None = None
@@ -159,7 +161,7 @@ class RunningAgent:
             tags["wan_join_port"] = str(wan.address[1])
         pool = lan_pool(
             self.config,
-            self._runtime,
+            self._gossip_runtime,
             keyring=self.port.keyring,
             tags=tags,
             events=lambda event: cluster.receive(event),
@@ -187,7 +189,7 @@ class RunningAgent:
         if listen is None:
             return None
         pool = wan_pool(
-            self.config, self._runtime, listen, tags=tags, events=_ignored, metrics=metrics
+            self.config, self._gossip_runtime, listen, tags=tags, events=_ignored, metrics=metrics
         )
         with listener_errors("WAN gossip", listen):
             await pool.start()

@@ -53,6 +53,7 @@ from lictor.registry.server.server import Server
 from lictor.registry.snapshots.service import Snapshots
 from lictor.registry.telemetry.collector import Telemetry
 from lictor.registry.telemetry.read_metrics import ReadMetrics
+from lictor.runtime.descriptors import Priority
 from lictor.runtime.interfaces import Listener, Runtime, uuid4
 
 from .agent import RunningAgent
@@ -125,9 +126,10 @@ async def start_agent(
     if config.server:
         log_storage = storage(config)
         with listener_errors("RPC", config.listeners.rpc):
-            rpc = await serve_calls(config.listeners.rpc, port, runtime.network)
+            network = port.descriptors.network(runtime.network, Priority.RAFT)
+            rpc = await serve_calls(config.listeners.rpc, port, network)
         config = _with_rpc_port(config, rpc.address[1])
-    grpc = GRPCPorts(config, runtime)
+    grpc = GRPCPorts(config, port.budgeted(runtime, Priority.CLIENT))
     try:
         grpc.bind(has_certificate=port.security.grpc() is not None or config.tls.grpc.use_auto_cert)
         config = grpc.served(config)
@@ -411,7 +413,7 @@ def _assemble_agent(
 
     dns = DNSServer(
         dns_options(config),
-        runtime=runtime,
+        runtime=port.budgeted(runtime, Priority.CLIENT),
         registry=dns_backend,
         node_name=config.node_name,
         datacenter=config.datacenter,
@@ -426,7 +428,7 @@ def _assemble_agent(
     telemetry = Telemetry(port.metrics, process.runtime_facts, names(config))
     http = HTTPServer(
         http_config(config, node_id, telemetry.names),
-        runtime=runtime,
+        runtime=port.budgeted(runtime, Priority.CLIENT),
         server=server,
         agent=host,
         metrics=port.metrics,

@@ -23,6 +23,7 @@ from lictor.registry.rpc.tls import Security
 from lictor.registry.rpc.versions import VERSIONS
 from lictor.registry.server.server import Server
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection
+from lictor.runtime.descriptors import DescriptorBudget, Priority
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.rejections import Rejections
 from lictor.runtime.tls import Outgoing, SecuredNetwork
@@ -72,7 +73,13 @@ class RPCPort:
         """Shared with the HTTP server: both draw on the same limits."""
         self.limiter.configure(rate_limits(config))
         metrics.register(self.limiter)
-        self.gate = PortMultiplexer(self.arrivals, self.security)
+        self.descriptors = DescriptorBudget(runtime.clock)
+        """Shared by all listeners of the agent."""
+        self.gate = PortMultiplexer(self.arrivals, self.security, self.descriptors)
+
+    def budgeted(self, runtime: Runtime, priority: Priority) -> Runtime:
+        """``runtime``, with its connections held to ``priority`` in the descriptor budget."""
+        return replace(runtime, network=self.descriptors.network(runtime.network, priority))
 
     def transport(self, address: str) -> PeerTransport:
         """The Raft transport of a server that is advertised at ``address``."""

@@ -18,6 +18,7 @@ from typing_extensions import override
 from lictor.raft.transport.frames import FIRST_BYTE, HANDSHAKE_FRAME_LIMIT, Refused, control_frame
 from lictor.raft.transport.handshake import Rejected
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection, close_gracefully
+from lictor.runtime.descriptors import DescriptorBudget, Priority
 from lictor.runtime.rejections import Reason
 from lictor.runtime.tls import FIRST_BYTE as TLS_FIRST_BYTE
 from lictor.runtime.tls import SecureStream, describe_tls_error
@@ -62,8 +63,14 @@ class PortSecurity(Protocol):
 class PortMultiplexer:
     """The protocol factory of the server port. Connections wait until :meth:`open` is called."""
 
-    def __init__(self, arrivals: AdmissionControl, security: PortSecurity | None = None) -> None:
+    def __init__(
+        self,
+        arrivals: AdmissionControl,
+        security: PortSecurity | None = None,
+        descriptors: DescriptorBudget | None = None,
+    ) -> None:
         self.arrivals = arrivals
+        self.descriptors = descriptors or DescriptorBudget(arrivals.refusals.clock)
         self._security = security
         self._raft: ProtocolFactory | None = None
         self._calls: ProtocolFactory | None = None
@@ -87,6 +94,13 @@ class PortMultiplexer:
     def __call__(self) -> asyncio.Protocol:
         """The protocol of a new connection."""
         return _Undecided(self)
+
+    def admit(self, transport: asyncio.Transport) -> AdmittedConnection | None:
+        """Admit a new connection. When descriptors are short, it replaces a pending handshake."""
+        pending = self.arrivals.handshaking
+        if pending and not self.descriptors.allows(transport, Priority.RPC):
+            next(iter(pending)).reject(Reason.CROWDED, "too many open files")
+        return self.arrivals.admit(transport)
 
     def needs_more(self, first: bytes) -> bool:
         """Whether :meth:`secure` needs the rest of the TLS record that ``first`` begins."""
@@ -166,7 +180,7 @@ class _Undecided(asyncio.Protocol):
         transport = cast("asyncio.Transport", transport)  # uvloop's does not subclass it
         self._transport = transport
         if not self._is_secured:
-            self._arrival = self._gate.arrivals.admit(transport)
+            self._arrival = self._gate.admit(transport)
         if self._arrival is not None:
             self._gate.wait(self)
 
@@ -197,9 +211,14 @@ class _Undecided(asyncio.Protocol):
             transport.write(_rejection(self._first, str(error)))
             close_gracefully(transport)
             return
-        if taker is not None:
-            skipped = 0 if self._first[0] == FIRST_BYTE else len(PREFACE)
-            self._become(taker(arrival), transport, self._first[skipped:])
+        if taker is None:
+            return
+        if self._first[0] == FIRST_BYTE:
+            self._become(taker(arrival), transport, self._first)
+        elif self._gate.descriptors.admit(transport, Priority.RPC):
+            self._become(taker(arrival), transport, self._first[len(PREFACE) :])
+        else:
+            self._gate.forget(self)
 
     def _become(self, chosen: asyncio.Protocol, transport: asyncio.Transport, rest: bytes) -> None:
         self._gate.forget(self)
