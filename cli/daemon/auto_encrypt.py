@@ -15,13 +15,8 @@ import structlog
 
 from lictor.connect.ca import certificates, spiffe
 from lictor.connect.ca.authority import leaf_name
-from lictor.registry.agent.leaf_certs import (
-    MAX_WAIT,
-    RECHECK,
-    RENEW_FROM,
-    RENEW_UNTIL,
-    ROOT_JITTER,
-)
+from lictor.registry.agent.leaf_certs import MAX_WAIT, RECHECK, ROOT_JITTER
+from lictor.registry.agent.renewal import Renewal
 from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.config import AgentConfig
@@ -103,10 +98,7 @@ class AutoEncrypt:
         self._issuer = issuer
         self._servers = servers
         self._on_first = on_first
-        self._root = ""
-        """The ID of the root that signed the current certificate."""
-        self._renew_at = 0.0
-        """By the wall clock."""
+        self._renewal: Renewal[AutoCertificate] = Renewal(runtime.rng)
         self._rescheduled = asyncio.Event()
         self.ready = asyncio.Event()
         """Set once there is a certificate."""
@@ -125,21 +117,25 @@ class AutoEncrypt:
         await self._issuer.close()
 
     async def _run(self) -> None:
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._renew_when_due())
-            await self.ready.wait()
-            self._on_first()
-            await self._follow_roots()
+        with self._clock.notify_jumps(self._rescheduled):
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._renew_when_due())
+                await self.ready.wait()
+                self._on_first()
+                await self._follow_roots()
 
     async def _renew_when_due(self) -> None:
         pause = FIRST_RETRY
         while True:
             self._rescheduled.clear()
-            if (left := self._renew_at - self._clock.wall()) > 0:
-                until = self._clock.now() + min(left, RECHECK)
-                await self._clock.wait(self._rescheduled, until=until)
-                continue
+            now, wall = self._clock.now(), self._clock.wall()
+            self._renewal.advance(wall)
             try:
+                self._install()
+                if (left := self._renewal.until_due(now=now, wall=wall)) > 0:
+                    left = min(left, self._renewal.until_successor(wall), RECHECK)
+                    await self._clock.wait(self._rescheduled, until=now + left)
+                    continue
                 await self._fetch()
             except NoServers:  # not joined yet, which the join itself reports
                 await self._clock.sleep(FIRST_RETRY)
@@ -165,13 +161,23 @@ class AutoEncrypt:
         if self._tokens is not None:
             call = AuthenticatedCall(self._tokens.agent, SignLeaf(request))
         issued: IssuedLeaf = await self._issuer.execute(call, IssuedLeaf)
-        self._security.set_auto_certificate(AutoCertificate(issued.cert_pem, key))
-        part = RENEW_FROM + (RENEW_UNTIL - RENEW_FROM) * self._rng.random()
-        due = issued.not_before + (issued.not_after - issued.not_before) * part
-        self._renew_at = max(due, self._clock.wall() + ROOT_JITTER)  # also with a clock far ahead
-        self._root = issued.root_id
-        log.info("auto_encrypt: certificate issued", valid_before=issued.valid_before)
-        self.ready.set()
+        certificate = AutoCertificate(issued.cert_pem, key)
+        now, wall = self._clock.now(), self._clock.wall()
+        if self._renewal.accept(certificate, issued, now=now, wall=wall):
+            log.info("auto_encrypt: certificate issued", valid_before=issued.valid_before)
+        else:
+            log.warning(
+                "auto_encrypt: certificate is not valid now; compare this clock with the leader's",
+                valid_after=issued.valid_after,
+                valid_before=issued.valid_before,
+            )
+
+    def _install(self) -> None:
+        held = self._renewal.current
+        if held is not None:
+            if held.value is not self._security.auto_certificate:
+                self._security.set_auto_certificate(held.value)
+            self.ready.set()
 
     async def _follow_roots(self) -> None:
         index = 0
@@ -183,13 +189,15 @@ class AutoEncrypt:
             except RegistryError as error:
                 # Servers that have dropped our root refuse the certificate, and so this read.
                 log.warning("auto_encrypt: failed to read CA roots", error=str(error))
-                self._renew_within(UNREACHABLE_RENEWAL)
+                self._renew_within(UNREACHABLE_RENEWAL, is_rejected=True)
                 await self._clock.sleep(ROOT_JITTER * self._rng.random() + 1.0)
                 continue
             index = answer.index
-            if roots.active_root_id not in {"", self._root}:
+            held = self._renewal.current
+            if held is not None and roots.active_root_id not in {"", held.root}:
                 self._renew_within(ROOT_JITTER)
 
-    def _renew_within(self, seconds: float) -> None:
-        self._renew_at = min(self._renew_at, self._clock.wall() + seconds * self._rng.random())
+    def _renew_within(self, seconds: float, *, is_rejected: bool = False) -> None:
+        instant = self._clock.now() + seconds * self._rng.random()
+        self._renewal.renew_by(instant, is_rejected=is_rejected)
         self._rescheduled.set()

@@ -199,6 +199,32 @@ def _check_root(certificate: x509.Certificate, *, now: int) -> None:
         raise Unusable("the root certificate is not a CA certificate")
     if certificates.validity_of(certificate).not_after <= now:
         raise Unusable("the root certificate has expired")
+    if is_postdated(certificates.certificate_pem(certificate), now=now):
+        raise Unusable("the root certificate is not valid yet")
+
+
+def is_postdated(certificate: str, *, now: float) -> bool:
+    """Whether ``certificate`` begins later than ordinary clock skew explains."""
+    start = certificates.validity_of(certificates.read_certificate(certificate)).not_before
+    return start > now + BACKDATING
+
+
+def backdated(root: Root, *, cluster_id: str, serial: int, now: int) -> Root:
+    """``root`` with a certificate that is valid from ``now``, and has the same key, name and end.
+
+    Each certificate verifies the other's leaves, so this is harmless even if ``now`` is wrong.
+    """
+    old = certificates.read_certificate(root.certificate)
+    pem = certificates.sign_authority(
+        _issuer(root),
+        subject=old.subject,
+        key=certificates.public_key_of(old),
+        identifier=certificates.subject_key_id(old),
+        uri=AuthorityIdentity(trust_domain(cluster_id)).uri,
+        serial=serial,
+        validity=Validity(now - BACKDATING, certificates.validity_of(old).not_after),
+    )
+    return Root(pem, root.private_key)
 
 
 def cross_sign(old: Root, new: str, *, cluster_id: str, serial: int, now: int) -> str:

@@ -13,7 +13,8 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Iterator
+from contextlib import contextmanager
 from hashlib import sha256
 from io import BytesIO
 from pathlib import Path
@@ -41,8 +42,8 @@ class SimulatedClock:
         self._loop = loop
         self.skew = skew
         self.rate = rate
-        self.wall_error = 0.0
-        """An additional error of the wall clock in seconds; it may jump in both directions."""
+        self._wall_error = 0.0
+        self._on_jump: list[asyncio.Event] = []
         self.busy = 0.0
         """The CPU utilization that the host reports; it slows nothing down."""
         self.crowded = False
@@ -54,7 +55,27 @@ class SimulatedClock:
 
     def wall(self) -> float:
         """This host's wall clock."""
-        return EPOCH + self.now() + self.wall_error
+        return EPOCH + self.now() + self._wall_error
+
+    @property
+    def wall_error(self) -> float:
+        """An additional error of the wall clock in seconds; it may jump in both directions."""
+        return self._wall_error
+
+    @wall_error.setter
+    def wall_error(self, seconds: float) -> None:
+        self._wall_error = seconds
+        for event in self._on_jump:
+            event.set()
+
+    @contextmanager
+    def notify_jumps(self, event: asyncio.Event) -> Iterator[None]:
+        """Set ``event`` whenever ``wall_error`` is assigned."""
+        self._on_jump.append(event)
+        try:
+            yield
+        finally:
+            self._on_jump.remove(event)
 
     def spent(self) -> float:
         """CPU time, according to ``busy``."""

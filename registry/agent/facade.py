@@ -315,6 +315,10 @@ class AgentFacade(Agent):
         found["serf_wan"] = wan.stats() if wan else self_info.serf_stats(1)
         return dict(sorted(found.items()))
 
+    def postdated_leaves(self) -> dict[str, tuple[float, bool]]:
+        """See :meth:`.leaf_certs.LeafCerts.postdated`."""
+        return self.leaves.postdated()
+
     def self_check(self) -> SelfCheck:
         """What the configuration exposes, for ``lictor doctor``."""
         return self_check(self._config, self._runtime.disk)

@@ -5,8 +5,10 @@ renews; both start with the first leaf.
 
 Invariants
     I1  At most one signing request per service is in flight.
-    I2  A returned leaf was valid when it was fetched; it is renewed at a random moment between
-        60 and 90% of its lifetime, or up to 30 s after its root was rotated out.
+    I2  A leaf is renewed at a random moment between 60 and 90% of its lifetime, up to 30 s after
+        its root was rotated out, and at once when the wall clock is outside its validity period.
+    I3  While the CA returns leaves that are not valid here, cached ones are signed again one at a
+        time, seconds apart: an agent with a wrong clock cannot use up the CA's rate limit.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from math import inf
 from typing import Final, Protocol
 
 import structlog
@@ -24,21 +27,22 @@ from lictor.registry.model.responses import CARoots, IssuedLeaf
 from lictor.registry.queries.answer_cache import Answer
 from lictor.runtime.interfaces import Runtime
 
+from .renewal import Renewal, skew_pause
 from .responses import Leaf
 
 log = structlog.get_logger("connect")
-
-RENEW_FROM, RENEW_UNTIL = 0.6, 0.9
-"""Fractions of a leaf's lifetime. Source: Consul's agent cache."""
 
 ROOT_JITTER: Final = 30.0
 """Seconds over which agents spread renewals after a root rotation; also the retry step."""
 
 MAX_RETRY: Final = 10
-"""Maximum retry backoff, in steps of ``ROOT_JITTER``."""
+"""Maximum retry backoff, in steps."""
+
+URGENT_RETRY: Final = 1.0
+"""The retry step in seconds while there is no leaf that works."""
 
 RECHECK: Final = 3600.0
-"""Maximum seconds between readings of the wall clock, which may jump."""
+"""Maximum seconds between readings of the wall clock, which drifts."""
 
 FORGET_AFTER: Final = 72 * 3600.0
 """Seconds after which an unused leaf is no longer renewed."""
@@ -67,16 +71,15 @@ class _Entry:
 
     service: str
     token: str
-    names: tuple[str, ...] = ()
+    names: tuple[str, ...]
     """The DNS SANs that are asked for."""
+    renewal: Renewal[Leaf]
     leaf: Leaf | None = None
-    root: str = ""
+    """The leaf that callers get."""
     fetched_at: float = 0.0
-    """By the monotonic clock, as is ``used_at``."""
+    """By the monotonic clock, as are ``used_at`` and ``tried_at``."""
     used_at: float = 0.0
-    expires: float = 0.0
-    """By the wall clock, as is ``renew_at``."""
-    renew_at: float = 0.0
+    tried_at: float = 0.0
     failures: int = 0
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     changed: asyncio.Event = field(default_factory=asyncio.Event)
@@ -96,6 +99,8 @@ class LeafCerts:
         self._make_key = make_key
         self._entries: dict[tuple[str, tuple[str, ...]], _Entry] = {}
         self._rescheduled = asyncio.Event()
+        self._paused_until = -inf
+        """See I3."""
         self._tasks: list[asyncio.Task[None]] = []
 
     async def close(self) -> None:
@@ -108,7 +113,17 @@ class LeafCerts:
     def lifetimes(self) -> list[float]:
         """Seconds until each leaf expires; below 0 for one that could not be renewed."""
         now = self._clock.wall()
-        return [entry.expires - now for entry in self._entries.values() if entry.leaf]
+        held = (entry.renewal.current for entry in self._entries.values())
+        return [leaf.not_after - now for leaf in held if leaf]
+
+    def postdated(self) -> dict[str, tuple[float, bool]]:
+        """By service, when its newest leaf begins, if in the future, and whether another works."""
+        wall = self._clock.wall()
+        return {
+            entry.service: (leaf.not_before, entry.renewal.works(wall))
+            for entry in self._entries.values()
+            if (leaf := entry.renewal.successor or entry.renewal.current) and wall < leaf.not_before
+        }
 
     async def get(
         self,
@@ -123,6 +138,7 @@ class LeafCerts:
 
         With an ``index`` it blocks for at most ``wait`` seconds until the leaf's index exceeds it;
         a request that blocked counts as a miss. ``names`` are DNS SANs, for an ingress gateway.
+        The leaf is valid, unless the CA's clock disagrees with ours and there is no better one.
 
         Raises:
             RegistryError: no valid leaf is cached, and signing failed.
@@ -133,14 +149,15 @@ class LeafCerts:
         if entry is None:
             if len(self._entries) >= MAX_LEAVES:
                 raise Refused("this agent caches too many leaf certificates")
-            entry = self._entries[service, names] = _Entry(service, token, names)
+            entry = _Entry(service, token, names, Renewal(self._rng))
+            self._entries[service, names] = entry
         entry.used_at = self._clock.now()
         if token:
             entry.token = token
-        known = self._valid(entry) is not None
+        known = self._is_servable(entry)
         if not known:
             try:
-                await self._fetch(entry, unless=self._valid)
+                await self._fetch(entry, unless=self._is_servable)
             except RegistryError:
                 if entry.leaf is None and not entry.turn.locked():
                     self._entries.pop((service, names), None)
@@ -162,19 +179,31 @@ class LeafCerts:
                 break
         return waited
 
-    def _valid(self, entry: _Entry) -> Leaf | None:
-        return entry.leaf if entry.expires > self._clock.wall() else None
+    def _is_servable(self, entry: _Entry) -> bool:
+        """Whether the cached leaf is valid, or the best that the CA gives for now."""
+        held = entry.renewal.current
+        return held is not None and (
+            held.is_valid(self._clock.wall()) or self._clock.now() < self._paused_until
+        )
 
     # -- fetching ---------------------------------------------------------------------------------
 
-    async def _fetch(self, entry: _Entry, *, unless: Callable[[_Entry], Leaf | None]) -> None:
-        """Have a new leaf signed, ``unless`` one exists once the entry's lock is acquired."""
+    async def _fetch(self, entry: _Entry, *, unless: Callable[[_Entry], bool]) -> None:
+        """Have a new leaf signed, ``unless`` that is needless once the entry's lock is acquired."""
         async with entry.turn:
-            if unless(entry) is not None:
+            if unless(entry):
                 return
+            entry.tried_at = self._clock.now()
+            held = entry.renewal.current
+            if held is not None and self._clock.wall() < held.not_before:
+                log.warning(
+                    "leaf certificate is not valid yet; replacing it",
+                    service=entry.service,
+                    valid_after=held.value.valid_after,
+                )
             key, request = await self._request(entry.service, entry.names)
             issued = await self._servers.sign_leaf(request, token=entry.token)
-            entry.leaf = Leaf(
+            leaf = Leaf(
                 serial_number=issued.serial_number,
                 cert_pem=issued.cert_pem,
                 private_key_pem=key,
@@ -185,16 +214,28 @@ class LeafCerts:
                 create_index=issued.create_index,
                 modify_index=issued.modify_index,
             )
-            life = issued.not_after - issued.not_before
-            part = RENEW_FROM + (RENEW_UNTIL - RENEW_FROM) * self._rng.random()
-            entry.root = issued.root_id
-            entry.expires = issued.not_after
-            entry.renew_at = issued.not_before + life * part
-            entry.fetched_at = self._clock.now()
+            now = self._clock.now()
+            if entry.renewal.accept(leaf, issued, now=now, wall=self._clock.wall()):
+                self._paused_until = -inf
+            else:
+                self._paused_until = now + skew_pause(self._rng)
+                log.warning(
+                    "new leaf certificate is not valid now; compare this clock with the leader's",
+                    service=entry.service,
+                    valid_after=issued.valid_after,
+                    valid_before=issued.valid_before,
+                )
             entry.failures = 0
+            self._publish(entry)
+            self._rescheduled.set()
+
+    def _publish(self, entry: _Entry) -> None:
+        """Wake the entry's watchers if another leaf is in use."""
+        held = entry.renewal.current
+        if held is not None and held.value is not entry.leaf:
+            entry.leaf, entry.fetched_at = held.value, self._clock.now()
             changed, entry.changed = entry.changed, asyncio.Event()
             changed.set()
-            self._rescheduled.set()
 
     async def _request(self, service: str, names: tuple[str, ...]) -> tuple[str, str]:
         """A new private key and CSR for ``service``, both PEM."""
@@ -224,37 +265,53 @@ class LeafCerts:
             self._tasks.append(loop.create_task(duty()))
 
     async def _renew_when_due(self) -> None:
-        while True:
-            self._rescheduled.clear()
-            now, wall = self._clock.now(), self._clock.wall()
-            for entry in [e for e in self._entries.values() if e.leaf and e.renew_at <= wall]:
-                if now - entry.used_at > FORGET_AFTER:
-                    del self._entries[entry.service, entry.names]
-                else:
-                    await self._renew(entry)
-            nearest = min(
-                (e.renew_at - wall for e in self._entries.values() if e.leaf), default=1e9
-            )
-            until = self._clock.now() + max(0.0, min(nearest, RECHECK))
-            await self._clock.wait(self._rescheduled, until=until)
+        clock = self._clock
+        with clock.notify_jumps(self._rescheduled):
+            while True:
+                self._rescheduled.clear()
+                for entry in sorted(self._with_leaf(), key=lambda each: each.tried_at):
+                    await self._maintain(entry)
+                nearest = min(map(self._until_change, self._with_leaf()), default=inf)
+                await clock.wait(self._rescheduled, until=clock.now() + min(nearest, RECHECK))
 
-    async def _renew(self, entry: _Entry) -> None:
-        due = entry.renew_at
+    def _with_leaf(self) -> list[_Entry]:
+        return [entry for entry in self._entries.values() if entry.leaf]
+
+    def _until_due(self, entry: _Entry) -> float:
+        now = self._clock.now()
+        left = entry.renewal.until_due(now=now, wall=self._clock.wall())
+        return max(left, self._paused_until - now)
+
+    def _until_change(self, entry: _Entry) -> float:
+        return min(self._until_due(entry), entry.renewal.until_successor(self._clock.wall()))
+
+    async def _maintain(self, entry: _Entry) -> None:
+        entry.renewal.advance(self._clock.wall())
+        self._publish(entry)
+        if self._until_due(entry) > 0:
+            return
+        if self._clock.now() - entry.used_at > FORGET_AFTER:
+            del self._entries[entry.service, entry.names]
+            return
         try:
-            await self._fetch(entry, unless=lambda e: e.leaf if e.renew_at != due else None)
+            await self._fetch(entry, unless=lambda each: self._until_due(each) > 0)
         except RegistryError as error:
-            step = min(entry.failures, MAX_RETRY)
+            held, wall = entry.renewal.current, self._clock.wall()
+            assert held is not None
+            step = ROOT_JITTER if entry.renewal.works(wall) else URGENT_RETRY
+            steps = min(entry.failures, MAX_RETRY) + self._rng.random()
             entry.failures += 1
-            entry.renew_at = self._clock.wall() + ROOT_JITTER * (step + self._rng.random())
+            entry.renewal.postpone(self._clock.now() + step * steps)
             log.warning(
                 "leaf certificate renewal failed",
                 service=entry.service,
                 error=str(error),
-                hours_left=round((entry.expires - self._clock.wall()) / 3600, 1),
+                hours_left=round((held.not_after - wall) / 3600, 1),
             )
 
     async def _follow_roots(self) -> None:
         index = 0
+        keys: dict[str, str] = {}  # by root ID: a reissued root has a new ID and the same key
         while True:
             try:
                 answer = await self._servers.read(ReadCARoots(), index=index, wait=MAX_WAIT)
@@ -264,8 +321,12 @@ class LeafCerts:
                 continue
             index = answer.index
             active = answer.value.active_root_id
+            current = {root.id: root.signing_key_id for root in answer.value.roots or ()}
+            keys |= current
             for entry in self._entries.values():
-                if entry.leaf is not None and active and entry.root != active:
-                    soon = self._clock.wall() + ROOT_JITTER * self._rng.random()
-                    entry.renew_at = min(entry.renew_at, soon)
+                held = entry.renewal.current
+                if held is not None and active and held.root != active:
+                    soon = self._clock.now() + ROOT_JITTER * self._rng.random()
+                    is_rejected = keys.get(held.root) not in current.values()
+                    entry.renewal.renew_by(soon, is_rejected=is_rejected)
                     self._rescheduled.set()

@@ -36,6 +36,7 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "ca-not-initialized": mesh.uninitialized_ca,
         "ca-root-expiring": mesh.root_certificate,
         "proxy-certificate-expiring": mesh.proxy_certificates,
+        "certificate-not-yet-valid": mesh.postdated_certificates,
     },
     "services": {
         "service-no-healthy-instance": mesh.unhealthy_services,

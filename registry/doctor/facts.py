@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal, TypeAlias, TypeVar
 
@@ -68,6 +68,8 @@ class Facts:
     routed: frozenset[str] | Unknown
     """Services that config entries lead elsewhere, in lower case; they need no instances."""
     proxies: Sequence[ProxyStatus] | Unknown
+    postdated_leaves: Mapping[str, tuple[float, bool]]
+    """The agent's leaves that are not valid yet, by service: the start, and if another works."""
 
 
 class Finding(Record, frozen=True, kw_only=True):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Final
 
 from lictor.connect.intentions.match import WILDCARD, Rule, decide
@@ -12,10 +12,13 @@ from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import CRITICAL, CheckServiceNode
 
 from .cluster import expiring
-from .facts import Facts, Finding, Skipped, error, known, warning
+from .facts import Facts, Finding, Skipped, Unknown, error, known, warning
 
 LEAF_WARNING: Final = 300.0
 """Seconds. The shortest leaf lasts an hour and is renewed with at least six minutes left."""
+
+MAX_SKEW: Final = 60.0
+"""Seconds by which a certificate may begin after the agent's time."""
 
 MAX_OUTPUT: Final = 200
 """Characters of a health check's output in a finding."""
@@ -133,6 +136,34 @@ def proxy_certificates(facts: Facts) -> Iterator[Finding]:
                 "Check that the proxy's token is valid and that the CA can sign.",
                 within=LEAF_WARNING,
             )
+
+
+def postdated_certificates(facts: Facts) -> Iterator[Finding]:
+    """No certificate of the mesh begins in the future."""
+    fix = "Compare the clocks of this agent, the leader and Vault, if used; correct the wrong one."
+    for subject, start, is_in_use in _certificate_starts(facts):
+        if start > facts.now + MAX_SKEW:
+            moment = f"{datetime.fromtimestamp(start, UTC):%Y-%m-%dT%H:%M:%SZ}"
+            if is_in_use:
+                yield error(subject, f"the certificate is not valid before {moment}", fix)
+            else:
+                yield warning(subject, f"the next certificate is not valid before {moment}", fix)
+
+
+def _certificate_starts(facts: Facts) -> Iterator[tuple[str, float, bool]]:
+    """Each certificate's subject and start, and whether it is in use."""
+    for service, (start, has_other) in sorted(facts.postdated_leaves.items()):
+        yield f"{facts.node}: leaf of {service}", start, not has_other
+    if isinstance(facts.roots, Unknown) and facts.postdated_leaves:
+        return
+    for root in known(facts.roots).roots:
+        if root.active:
+            yield root.name, datetime.fromisoformat(root.not_before).timestamp(), True
+            for pem in root.intermediate_certs or ():
+                from lictor.connect.ca import certificates  # saves 7 MB without a mesh
+
+                validity = certificates.validity_of(certificates.read_certificate(pem))
+                yield f"{root.name}: intermediate", validity.not_before, True
 
 
 def unsupported_settings(facts: Facts) -> Iterator[Finding]:

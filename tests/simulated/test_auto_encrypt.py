@@ -124,7 +124,6 @@ def test_the_certificate_is_replaced_after_a_rotation_and_before_it_expires(run)
         assert await asks(cluster, agent, agent.port.callers())  # on a new connection
 
         agent.auto_encrypt._clock.wall_error += 3300  # nine tenths of its life
-        agent.auto_encrypt._rescheduled.set()
         await eventually(lambda: certificate_of(agent) != second, within=5)
 
     run(story)
@@ -194,3 +193,25 @@ def test_the_connect_ca_admits_only_agents_and_only_to_rpc(run, monkeypatch):
         story,
         **{"tls.defaults.verify_server_hostname": False, "tls.defaults.verify_outgoing": True},
     )
+
+
+@pytest.mark.parametrize("wrong", [("s0", "s1", "s2", "c"), ("s0", "s1", "s2")])
+def test_a_certificate_from_a_clock_that_was_ahead_is_replaced(run, wrong):
+    async def story(cluster):
+        await cluster.client("first")  # the CA is initialized
+        clocks = [cluster.world.host(name).clock for name in wrong]
+        for clock in clocks:
+            clock.wall_error = 4 * 86_400
+        agent = await cluster.client("c")
+        wall = cluster.world.host("c").clock.wall
+
+        def is_valid():
+            return certificate_of(agent).not_valid_before_utc.timestamp() <= wall()
+
+        await asyncio.sleep(10)
+        for clock in clocks:
+            clock.wall_error = 0
+        assert not is_valid()
+        await eventually(is_valid, within=6)
+
+    run(story)

@@ -215,6 +215,27 @@ def test_an_agent_certificate_near_its_end(tmp_path, days, severity):
     run_on_cluster(1, story, **SAFE)
 
 
+def test_a_leaf_from_a_leader_whose_clock_is_ahead():
+    async def story(cluster, world):
+        await cluster.start("c", **CLIENT)
+        await finds(cluster, at="c")
+        world.host("s0").clock.wall_error = 3600
+        await cluster.get("c", "/v1/agent/connect/ca/leaf/web")
+        (found,) = await finds(cluster, "certificate-not-yet-valid", at="c")
+        assert (found["Subject"], found["Severity"]) == ("c: leaf of web", "error")
+        world.host("s0").clock.wall_error = 0
+        await asyncio.sleep(6)
+        assert not await findings(cluster, "c")
+
+        world.host("c").clock.wall_error = -DAY
+        subjects = [
+            it["Subject"] for it in (await findings(cluster, "c"))["certificate-not-yet-valid"]
+        ]
+        assert subjects == ["c: leaf of web", "Consul CA Root Cert"]
+
+    run_on_cluster(1, story, **SAFE)
+
+
 def test_every_code_has_a_planted_fault():
     source = Path(__file__).read_text()
     assert [code for group in CHECKS.values() for code in group if f'"{code}"' not in source] == []

@@ -63,6 +63,11 @@ async def diagnose(request: Request) -> Reply:
         roots=roots if config.connect else Unknown("the service mesh is not enabled"),
         default_allow=config.default_allow,
         proxies=proxies if isinstance(proxies, Unknown) else proxies.proxies,
+        postdated_leaves={
+            service: leaf
+            for service, leaf in request.agent.postdated_leaves().items()
+            if not request.context.is_remote and authorizer.allows("service", service, "read")
+        },
     )
 
     def check() -> list[CheckResult]:

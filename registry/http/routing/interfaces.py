@@ -145,6 +145,9 @@ class AgentAccess(Protocol):
     def stats(self) -> Mapping[str, Mapping[str, str]]:
         """``Stats`` of ``/v1/agent/self``; every value is a string."""
 
+    def postdated_leaves(self) -> Mapping[str, tuple[float, bool]]:
+        """By service, when its newest leaf begins, if in the future, and whether another works."""
+
     def self_check(self) -> SelfCheck:
         """What the configuration exposes, for ``lictor doctor``."""
 

@@ -41,7 +41,7 @@ from lictor.runtime.interfaces import Runtime, uuid4
 from .config import CONSUL, DEFAULTS, VAULT, ProviderConfig, read, spelled
 from .metrics import AuthorityMetrics
 from .rate_limit import SigningRateLimiter
-from .roots import cross_signed_of, expiry_of, instant, records_of
+from .roots import cross_signed_of, expiry_of, instant, records_of, supersedes
 from .validation import check_credential_files, checked, settings_of
 from .vault import VaultCA, is_issued_by, renewal_time
 from .vault_client import HTTPTransport, Send, VaultClient, VaultError
@@ -325,6 +325,10 @@ class CAManager:
     # -- routine ----------------------------------------------------------------------------------
 
     async def _run(self) -> None:
+        with self._clock.notify_jumps(self._recheck):
+            await self._maintain()
+
+    async def _maintain(self) -> None:
         pause = RETRY
         while True:
             self._recheck.clear()
@@ -333,11 +337,13 @@ class CAManager:
                     await self._initialize()
                 finally:
                     self._attempted.set()
+                await self._backdate_root()
                 await self._check_roots()
                 due = await self._check_vault()
             except RegistryError as error:
                 log.warning("connect ca not ready", error=str(error))
-                await self._clock.sleep(pause)
+                await self._clock.sleep(RETRY)
+                await self._clock.wait(self._recheck, until=self._clock.now() + pause - RETRY)
                 pause = min(2 * pause, MAX_RETRY)
             else:
                 if due < inf:
@@ -369,6 +375,27 @@ class CAManager:
             command = SetAuthority(wanted, 0, *records_of(root, cluster_id))
         if await self._submit(command, SERVER) and command.root is not None:
             log.info("ca root created", root=command.root.id, provider=wanted.provider)
+
+    async def _backdate_root(self) -> None:
+        """Replace a generated root that is not valid yet: the clock was ahead when it was made."""
+        async with self._changing:
+            active, now = self._active(), self._now()
+            if active is None or not rules.is_postdated(active[0].root_cert, now=now):
+                return
+            old, signer = active
+            if signer.provider or self._given().root_certificate:
+                log.warning("ca root is not valid yet", root=old.id, not_before=old.not_before)
+                return
+            state = self._machine.state
+            current = state.ca_config.rows[ONLY]
+            cluster_id, serial, _ = await self._serial(old.external_trust_domain)
+            own = rules.Root(old.root_cert, signer.private_key)
+            root = rules.backdated(own, cluster_id=cluster_id, serial=serial, now=now)
+            chain = cross_signed_of(old, signer)
+            chain = tuple(each for each in chain if not rules.is_postdated(each, now=now))
+            records = records_of(root, cluster_id, cross_signed=chain)
+            if await self._submit(SetAuthority(current, current.modify_index, *records), SERVER):
+                log.warning("ca root was not valid yet; reissued it", old=old.id, root=root.id)
 
     async def _check_vault(self) -> float:
         """Renew Vault's token and intermediate when they are due; return the next such instant."""
@@ -404,17 +431,20 @@ class CAManager:
         state = self._machine.state
         now = self._clock.wall()
         leaf_ttl = self._given().leaf_ttl
+        log_time = max(now, state.time / 1e9)  # it stays ahead after the clock was set back
+        active = self._active()
         for signer in list(state.ca_signers.rows.values()):
-            gone = signer.rotated_out_at
-            if gone and now - gone / 1e9 > 2 * leaf_ttl:
+            gone, root = signer.rotated_out_at, state.ca_roots.rows.get(signer.root)
+            # some TLS libraries try only the first root of a name, even if it is not valid yet
+            is_redundant = root and active and supersedes(active[0], root)
+            if gone and (is_redundant or log_time - gone / 1e9 > 2 * leaf_ttl):
                 await self._submit(PruneRoot(signer.root), SERVER)
                 log.info("ca root pruned", root=signer.root)
-        active = self._active()
         if active is None:
             return
         left = expiry_of(active[0]) - now
         self._metrics.root_lifetime = left
-        if left < WARN_BELOW and now - self._warned_at >= 24 * 3600:
+        if left < WARN_BELOW and abs(now - self._warned_at) >= 24 * 3600:
             self._warned_at = now
             log.warning("root expires soon", root=active[0].id, days=round(left / 86400, 1))
 

@@ -54,6 +54,16 @@ def cross_signed_of(root: CARoot, signer: CASigner) -> tuple[str, ...]:
     return chain[:-1] if signer.provider else chain
 
 
+def supersedes(new: CARoot, old: CARoot) -> bool:
+    """Whether ``new`` verifies all that ``old`` does: same name and key, and a longer validity."""
+    ours, theirs = (certificates.read_certificate(root.root_cert) for root in (new, old))
+    return (
+        (ours.subject, ours.public_key()) == (theirs.subject, theirs.public_key())
+        and ours.not_valid_before_utc < theirs.not_valid_before_utc
+        and ours.not_valid_after_utc >= theirs.not_valid_after_utc
+    )
+
+
 def expiry_of(root: CARoot) -> float:
     """When ``root`` expires, in seconds since the Unix epoch."""
     return datetime.fromisoformat(root.not_after).timestamp()

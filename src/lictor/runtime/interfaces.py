@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
@@ -41,6 +42,12 @@ class Clock(Protocol):
 
     async def wait(self, event: asyncio.Event, *, until: float | None) -> bool:
         """Wait for ``event``, at most ``until`` that instant if given; return whether it is set."""
+
+    def notify_jumps(self, event: asyncio.Event) -> AbstractContextManager[None]:
+        """Set ``event`` within a second of each jump of the wall clock, while in the context.
+
+        For loops that sleep until a wall time: after a jump their timer is wrong.
+        """
 
 
 class Listener(Protocol):

@@ -7,8 +7,8 @@ import errno
 import os
 import socket
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
@@ -20,6 +20,8 @@ from .directories import make_directory, sync_directory, sync_file
 from .interfaces import BoundListener, Listener, Network, Runtime
 from .offload import offload
 
+JUMP = 1.0
+"""Seconds by which the wall clock must move against the monotonic one; also the poll interval."""
 KEEPALIVE_IDLE = 30
 """Seconds of silence after which the other end is asked whether it is there."""
 KEEPALIVE_INTERVAL = 10
@@ -70,6 +72,26 @@ class SystemClock:
             except TimeoutError:
                 return event.is_set()
         return event.is_set()
+
+    @contextmanager
+    def notify_jumps(self, event: asyncio.Event) -> Iterator[None]:
+        """Set ``event`` after each jump of the wall clock, also that of a resumed machine."""
+        loop = asyncio.get_running_loop()
+        timer: asyncio.TimerHandle
+
+        def poll(known: float) -> None:
+            nonlocal timer
+            offset = self.wall() - self.now()
+            if abs(offset - known) >= JUMP:
+                known = offset
+                event.set()
+            timer = loop.call_later(JUMP, poll, known)
+
+        timer = loop.call_later(JUMP, poll, self.wall() - self.now())
+        try:
+            yield
+        finally:
+            timer.cancel()
 
 
 class _Worker:
