@@ -185,6 +185,7 @@ async def _started(
             if storage is not None:
                 await running.recover(storage)
             await running.server.start()
+            running.port.open_rpc(running.server)
         await running.join(give_up)
         if running.auto_encrypt is not None:
             await running.auto_encrypt.start()
@@ -338,7 +339,7 @@ def _assemble_server(
         self_check=port.self_check,
         primary=primary,
     )
-    port.open(transport, server)
+    port.open_raft(transport)
     return server
 
 

@@ -76,6 +76,7 @@ class RPCPort:
         self.descriptors = DescriptorBudget(runtime.clock)
         """Shared by all listeners of the agent."""
         self.gate = PortMultiplexer(self.arrivals, self.security, self.descriptors)
+        self._raft: ProtocolFactory | None = None
 
     def budgeted(self, runtime: Runtime, priority: Priority) -> Runtime:
         """``runtime``, with its connections held to ``priority`` in the descriptor budget."""
@@ -107,8 +108,14 @@ class RPCPort:
         greeter = self._handshake(RPC)
         return ConnectionPool(network, clock, greeter, self._refusals, AUTO_ENCRYPT_PREFACE)
 
-    def open(self, transport: PeerTransport, server: Server) -> None:
-        """Start accepting connections: Raft streams for ``transport``, and RPC for ``server``."""
+    def open_raft(self, transport: PeerTransport) -> None:
+        """Start accepting Raft streams for ``transport``. RPC connections wait."""
+        self._raft = transport.accept
+        self.gate.open(raft=self._raft)
+
+    def open_rpc(self, server: Server) -> None:
+        """Start accepting RPC for ``server``, which must have started: before, it has no state."""
+        assert self._raft is not None
         greeter = self._handshake(RPC)
         begin = limited(server.begin, self.limiter, is_leader=lambda: server.raft.is_leader)
 
@@ -116,7 +123,7 @@ class RPCPort:
             return Callee(server.handle, greeter, arrival, server, begin)
 
         signing = self._serve_auto_encrypt(server) if self._config.auto_encrypt.allow_tls else None
-        self.gate.open(raft=transport.accept, calls=calls, auto_encrypt=signing)
+        self.gate.open(raft=self._raft, calls=calls, auto_encrypt=signing)
 
     def _serve_auto_encrypt(self, server: Server) -> ProtocolFactory:
         from .auto_encrypt import only_signing, trust_roots  # loads cryptography

@@ -81,10 +81,13 @@ class PortMultiplexer:
         self,
         *,
         raft: ProtocolFactory,
-        calls: ProtocolFactory,
+        calls: ProtocolFactory | None = None,
         auto_encrypt: ProtocolFactory | None = None,
     ) -> None:
-        """Start dispatching connections to ``raft``, ``calls`` or ``auto_encrypt``."""
+        """Start dispatching connections to ``raft``, ``calls`` or ``auto_encrypt``.
+
+        Without ``calls``, all but Raft's connections wait until it is opened again with them.
+        """
         self._auto_encrypt = auto_encrypt
         self._raft = raft
         self._calls = calls
@@ -133,7 +136,7 @@ class PortMultiplexer:
         Raises:
             Rejected: the protocol is unknown, or the TLS ``stream`` is not authorized for it.
         """
-        if self._raft is None or self._calls is None:
+        if (self._raft if first[0] == FIRST_BYTE else self._calls) is None:
             return None
         if first[0] == FIRST_BYTE:
             if self._security is not None and not self._security.is_server(stream):

@@ -79,7 +79,16 @@ class Watched(Protocol):
 
 
 class _Watch:
-    __slots__ = ("answer", "as_of", "call_id", "has_copy", "index", "owner", "question")
+    __slots__ = (
+        "answer",
+        "as_of",
+        "call_id",
+        "has_copy",
+        "index",
+        "owner",
+        "question",
+        "slow_since",
+    )
 
     def __init__(
         self, owner: Subscriber, call_id: int, question: Question, index: int, as_of: int
@@ -90,6 +99,8 @@ class _Watch:
         self.index = index
         self.has_copy = index != NO_VERSION
         self.as_of = as_of
+        self.slow_since = 0.0
+        """When its last long evaluation began."""
         self.answer: Answer | None = None
         """What it listens to."""
 
@@ -146,7 +157,14 @@ class Subscriber:
         await self._examine_all(list(self._dirty.values()))
         if self._slow and call.mode != "stale":
             await self._settle_slow()
-        return returned(FenceResult(self._watched.known_leader, self._watched.last_contact, as_of))
+        return returned(FenceResult(self._watched.known_leader, self._copies_age(), as_of))
+
+    def _copies_age(self) -> float:
+        """Seconds by which the caller's copies may lag: some updates are still being evaluated."""
+        slow = (self._watches[call_id] for call_id in self._slow)
+        since = next((watch.slow_since for watch in slow if watch.has_copy), None)  # the oldest
+        evaluating = 0.0 if since is None else self._watched.evaluator.clock.now() - since
+        return self._watched.last_contact + evaluating
 
     async def _examine_all(self, due: list[_Watch]) -> None:
         for at in range(0, len(due), WATCHES_PER_STEP):
@@ -255,11 +273,12 @@ class Subscriber:
                     packed = b"" if answer.version == watch.index else answer.packed
                 self._conclude(watch, answer, packed, watched.applied_index)
                 return
-        except RegistryError as error:
-            self._end(watch, failed(error))
-            return
         except OverBudget:
             pass
+        except Exception as error:  # noqa: BLE001 - the caller must not wait for a lost watch (I1)
+            self._end(watch, failed(error))
+            return
+        watch.slow_since = watched.evaluator.clock.now()
         self._slow[watch.call_id] = asyncio.get_running_loop().create_task(self._evaluate(watch))
 
     async def _evaluate(self, watch: _Watch) -> None:
@@ -292,7 +311,7 @@ class Subscriber:
         if packed:
             watched, value = self._watched, msgspec.Raw(packed)
             reading = Reading(
-                answer.index, watched.known_leader, watched.last_contact, value, as_of,
+                answer.index, watched.known_leader, self._copies_age(), value, as_of,
                 answer.version, answer.filtered,
             )  # fmt: skip
             self._end(watch, returned(reading))
