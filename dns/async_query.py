@@ -121,6 +121,8 @@ class AsyncQuery:
             if unread.sent is not None:
                 with suppress(NoLeader):  # the read below waits for one
                     found = await asyncio.shield(unread.sent)
+                if self._source.is_too_stale():
+                    found = None
             found = found or await self._source.read(question, datacenter, until=self._until)
         except RegistryError as error:
             self._known[question, datacenter] = error

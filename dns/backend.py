@@ -155,9 +155,15 @@ class DNSBackend:
                 if clock.now() >= until:
                     raise
             else:
+                if stale and self.is_too_stale():
+                    continue
                 self.stale += stale and self._registry.last_contact > STALE_THRESHOLD
                 return answer
             await clock.sleep(RETRY_INTERVAL * (1 + self._runtime.rng.random()))
+
+    def is_too_stale(self) -> bool:
+        """Whether a stale read that has just returned came from a server beyond ``max_stale``."""
+        return self.options.allow_stale and not self._may_be_stale()
 
     def ask_remote(self, question: Question, datacenter: str) -> None:
         """Return ``None`` if there is no route to ``datacenter``.
@@ -186,7 +192,8 @@ class DNSBackend:
         if not (options.use_cache and self._cached and type(question) in CACHEABLE):
             return None
         answer, age = await self._cached(question)
-        return answer if not options.cache_max_age or age <= options.cache_max_age else None
+        limit = min(options.cache_max_age or options.max_stale, options.max_stale)
+        return answer if age <= limit else None
 
     async def _read_remote(self, question: Question, datacenter: str) -> Answer | None:
         servers = self._registry.for_datacenter(datacenter)

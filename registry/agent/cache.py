@@ -43,6 +43,9 @@ FIRST_RETRY: Final = 1.0
 MAX_RETRY: Final = 8.0
 """Bounds of the exponential backoff after a failed refresh, in seconds."""
 
+MAX_LAG: Final = 2.0
+"""Seconds of ``last_contact`` up to which a watched result counts as current: pings take one."""
+
 
 class Servers(Protocol):
     """The part of the ``Backend`` that the cache reads from."""
@@ -63,6 +66,12 @@ class Servers(Protocol):
     @property
     def disconnected_for(self) -> float:
         """Seconds for which no server has been reachable; 0 while one is."""
+
+
+def watch_age(servers: Servers) -> float:
+    """Seconds for which watched results may have missed changes; 0 while they are current."""
+    contact = servers.last_contact
+    return max(servers.disconnected_for, contact if contact > MAX_LAG else 0.0)
 
 
 class Cached(msgspec.Struct, frozen=True):
@@ -115,8 +124,8 @@ class _Entry:
         self.changed = asyncio.Event()
         self.waiting = 0
         """Requests blocked on this entry."""
-        self.known_leader = True
-        self.last_contact = 0.0
+        self.wanted = asyncio.Event()
+        """Set by a request that finds it failing, to cut the backoff short."""
         self.task: asyncio.Task[None] | None = None
 
     def notify(self) -> None:
@@ -168,6 +177,8 @@ class Cache:
         """
         whole, only_passing = _unfiltered(question)
         entry = self._entry(whole, token)
+        if entry.error is not None:
+            entry.wanted.set()
         waited = False
         highest = 0
         until = self._clock.now() + (min(wait, MAX_WAIT) if wait > 0 else DEFAULT_WAIT)
@@ -191,13 +202,14 @@ class Cache:
             self.misses += 1
         else:
             self.hits += 1
+        age = self._age(entry)
         return Cached(
             answer=self._passing(entry, question) if only_passing else entry.answer,
             rests_on=entry.answer,
             hit=not waited,
-            age=self._age(entry),
-            known_leader=entry.known_leader,
-            last_contact=entry.last_contact,
+            age=age,
+            known_leader=self._servers.known_leader,
+            last_contact=max(age, self._servers.last_contact),
         )
 
     def _entry(self, question: Question, token: str) -> _Entry:
@@ -216,7 +228,7 @@ class Cache:
     def _age(self, entry: _Entry) -> float:
         failing = entry.failing_since
         own = 0.0 if failing is None else self._clock.now() - failing
-        return max(own, self._servers.disconnected_for)
+        return max(own, watch_age(self._servers))
 
     def _passing(self, entry: _Entry, question: Question) -> Answer:
         """The entry's result filtered to passing instances; Consul's agent also filters locally."""
@@ -241,8 +253,10 @@ class Cache:
         while True:
             try:
                 answer = await servers.read(key[0], mode="stale", index=index, wait=MAX_WAIT)
-            except RegistryError as error:
-                entry.error = error
+            except Exception as error:  # noqa: BLE001 - a dead task would leave the entry frozen
+                entry.error = (
+                    error if isinstance(error, RegistryError) else Unavailable(repr(error))
+                )
                 if isinstance(
                     error, PermissionDenied
                 ):  # a denied token gets no stale results either
@@ -252,10 +266,10 @@ class Cache:
                     entry.notify()
                     return
                 if entry.failing_since is None:
-                    entry.failing_since = clock.now()
+                    entry.failing_since = clock.now() - watch_age(servers)
                     log.warning("cache refresh failed", error=str(error))
                 entry.notify()
-                await clock.sleep(retry * self._rng.uniform(0.75, 1.25))
+                await self._back_off(entry, retry)
                 retry = min(2 * retry, MAX_RETRY)
                 index = WATCH_INDEX
                 continue
@@ -263,8 +277,6 @@ class Cache:
             entry.error = entry.failing_since = None
             if answer is not entry.answer:
                 entry.answer, entry.passing = answer, None
-                entry.known_leader = servers.known_leader
-                entry.last_contact = servers.last_contact
                 entry.notify()
             index = max(answer.index, 1)
             if answer.asked:  # also used by the fast path
@@ -273,6 +285,14 @@ class Cache:
             if clock.now() - entry.used_at > TTL:
                 self._entries.pop(key, None)
                 return
+
+    async def _back_off(self, entry: _Entry, delay: float) -> None:
+        """Wait about ``delay`` seconds, or only the first retry's if a request wants the entry."""
+        jitter = self._rng.uniform(0.75, 1.25)
+        until = self._clock.now() + delay * jitter
+        entry.wanted.clear()
+        await self._clock.sleep(FIRST_RETRY * jitter)
+        await self._clock.wait(entry.wanted, until=until)
 
     def _evict(self) -> None:
         """Evict the least recently used entries over the limit, except those with waiters."""
@@ -315,7 +335,7 @@ class Cache:
             if known is None or now - known[0] > terms.stale_if_error:
                 raise
             return Fetched(known[1], hit=False, age=now - known[0])
-        self._fetched[key] = (self._clock.now(), value)
+        self._fetched[key] = (now, value)
         if len(self._fetched) > self._max_entries:
             self._fetched.popitem(last=False)
         return Fetched(value, hit=False, age=0.0)

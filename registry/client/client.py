@@ -210,12 +210,13 @@ class RemoteServers(WriteAPI):
             return None
         self._recent.add(question)
         done: asyncio.Future[Answer | None] = asyncio.get_running_loop().create_future()
-        sent.add_done_callback(partial(self._arrived, question, address, now, done))
+        sent.add_done_callback(partial(self._arrived, question, mode, address, now, done))
         return done
 
     def _arrived(
         self,
         question: q.Question,
+        mode: q.Mode,
         address: str,
         sent_at: float,
         done: asyncio.Future[Answer | None],
@@ -225,7 +226,7 @@ class RemoteServers(WriteAPI):
         try:
             outcome = sent.result() if sent.exception() is None else None
             if isinstance(outcome, Returned):
-                done.set_result(self._answer_of(question, address, outcome, sent_at))
+                done.set_result(self._answer_of(question, mode, address, outcome, sent_at))
                 return
             if isinstance(outcome, Failed):
                 raise self._failover.error_of(address, outcome)
@@ -255,7 +256,7 @@ class RemoteServers(WriteAPI):
         try:
             current = partial(self._current, question, mode)
             return await self._blocking.run(await current(), index, wait, current)
-        except Overloaded:  # no subscription: too many, or the evaluation takes too long
+        except Overloaded:  # no subscription: too many, or the watch takes too long
             left = until - self._clock.now()
             return await self._read_once(
                 question, mode=mode, index=index if left > 0 else 0, wait=max(left, 0.0)
@@ -314,18 +315,16 @@ class RemoteServers(WriteAPI):
         call = reading_call(question, mode=mode, index=index, wait=wait)
         at = self._clock.now()
         address, outcome = await self._failover.call(call)
-        return self._answer_of(question, address, outcome, at)
+        return self._answer_of(question, mode, address, outcome, at)
 
     def _answer_of(
-        self, question: q.Question, address: str, outcome: Returned, at: float
+        self, question: q.Question, mode: q.Mode, address: str, outcome: Returned, at: float
     ) -> Answer:
         """The result of a one-off read that was sent to ``address`` at the instant ``at``."""
         reading: Reading = result_of(outcome, Reading)
-        has_copies = self.uplink.is_attached and len(self.copies) > 0
-        if address == self.uplink.address or not has_copies:  # only it knows the copies' age
-            self.uplink.record_status(
-                known_leader=reading.known_leader, last_contact=reading.last_contact, at=at
-            )
+        self.uplink.record_read(address, reading, mode=mode, at=at)
+        if not reading.known_leader:
+            self._failover.failed(address)
         answer = answer_of(question, reading, self.copies.owner)
         answer.live = False
         return answer

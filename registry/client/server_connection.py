@@ -18,7 +18,16 @@ from lictor.registry.model.questions import Mode
 from lictor.registry.rpc.codec import raised, result_of
 from lictor.registry.rpc.connection import Caller
 from lictor.registry.rpc.pool import ConnectionPool
-from lictor.registry.rpc.protocol import Failed, Fence, FenceResult, Outcome, Reading, Returned
+from lictor.registry.rpc.protocol import (
+    Failed,
+    Fence,
+    FenceResult,
+    Outcome,
+    Reading,
+    Returned,
+    ServerStatus,
+    Status,
+)
 from lictor.runtime.interfaces import Clock, Runtime
 
 from .server_list import ServerList
@@ -46,6 +55,12 @@ FENCE_DELAY: Final = 0.05
 
 RETRY_INTERVAL: Final = 0.1
 """Seconds between two passes through the server list."""
+
+MAX_LAG: Final = 3.0
+"""Seconds that the server may lag before the agent looks for another, and between two searches."""
+
+READ_AGE_HOLD: Final = 1.0
+"""Seconds for which the age of a one-off stale read is reported, so that its response has it."""
 
 
 class _Round:
@@ -89,6 +104,8 @@ class ServerConnection:
         """Whether the server that answered last knew a leader."""
         self._contact = 0.0
         self._last_received_at = runtime.clock.now()
+        self._oldest_read = (0.0, 0.0)
+        """The highest age of the recent one-off stale reads, and until when it is reported."""
         self.address = ""
         """``host:port`` of the current or last server."""
         self._caller: Caller | None = None
@@ -117,8 +134,10 @@ class ServerConnection:
 
     @property
     def last_contact(self) -> float:
-        """The maximum age of the copies, in seconds."""
-        return self._contact + max(0.0, self._clock.now() - self._last_received_at)
+        """The maximum age of the copies and of the stale reads just answered, in seconds."""
+        now, (age, until) = self._clock.now(), self._oldest_read
+        copies = self._contact + max(0.0, now - self._last_received_at)
+        return max(copies, age) if now < until else copies
 
     @property
     def disconnected_for(self) -> float:
@@ -141,11 +160,17 @@ class ServerConnection:
         self._contact = last_contact
         self._last_received_at = max(self._last_received_at, at)
 
-    def _read(self, reading: Reading) -> None:
+    def record_read(self, address: str, reading: Reading, *, mode: Mode, at: float) -> None:
+        """Record the status in a one-off read that was sent to ``address`` at ``at``."""
+        if not len(self.copies) or (self.is_attached and address == self.address):
+            self._read(reading, at)  # another server does not know the age of the copies
+        now, (age, until) = self._clock.now(), self._oldest_read
+        if mode == "stale" and (reading.last_contact >= age or now >= until):
+            self._oldest_read = (reading.last_contact, now + READ_AGE_HOLD)
+
+    def _read(self, reading: Reading, at: float) -> None:
         self.record_status(
-            known_leader=reading.known_leader,
-            last_contact=reading.last_contact,
-            at=self._clock.now(),
+            known_leader=reading.known_leader, last_contact=reading.last_contact, at=at
         )
 
     # -- fences -----------------------------------------------------------------------------------
@@ -300,6 +325,7 @@ class ServerConnection:
         clock = self._clock
         sweep_at = clock.now() + SWEEP_INTERVAL
         move_at = clock.now() + self._stay()
+        search_at = clock.now()
         while True:
             await clock.sleep(PING_INTERVAL)
             if not len(self.copies) and not self._fencing:
@@ -315,6 +341,9 @@ class ServerConnection:
             if now >= sweep_at:
                 self.copies.sweep()
                 sweep_at = now + SWEEP_INTERVAL
+            if self._contact > MAX_LAG and now >= search_at and self.is_attached:
+                self._spawn(self._find_current_server())
+                search_at = now + MAX_LAG
             if now >= move_at:
                 await self.rebalance()
                 move_at = now + self._stay()
@@ -334,6 +363,27 @@ class ServerConnection:
             self._rotation.failed(addresses[0])
             return
         self._attach_to(addresses[0], caller)
+
+    async def _find_current_server(self) -> None:
+        """Move from a lagging server to one that is in contact with the leader, if there is one."""
+        attachment = self._attachment
+        for address in self._rotation.order(self._servers()):
+            if address == self.address:
+                continue
+            try:
+                outcome = await self._callers.call(address, Status())
+                caller = await self._callers.connected(address)
+            except (OSError, RegistryError):
+                continue
+            if attachment != self._attachment or self._contact <= MAX_LAG:
+                return
+            if isinstance(outcome, Returned):
+                status: ServerStatus = result_of(outcome, ServerStatus)
+                if status.leader and status.last_contact < MAX_LAG:
+                    log.info("changing servers", server=self.address)
+                    self._rotation.failed(self.address)
+                    self._attach_to(address, caller)
+                    return
 
     def _attach_to(self, address: str, caller: Caller) -> None:
         self.address, self._caller = address, caller

@@ -22,7 +22,7 @@ from typing import Final
 import structlog
 
 from lictor.registry.errors import NoLeader, Overloaded, RegistryError, Unavailable
-from lictor.registry.model.questions import Question
+from lictor.registry.model.questions import Question, plain_question
 from lictor.registry.queries.answer_cache import Answer, AnswerCache
 from lictor.registry.rpc.codec import answer_of, raised, result_of, watch_call
 from lictor.registry.rpc.connection import Caller
@@ -43,7 +43,7 @@ IDLE_TIMEOUT: Final = 60.0
 class _Copy:
     __slots__ = (
         "answer", "as_of", "asked_at", "begun", "call_id", "caller", "doubtful", "error", "known",
-        "question", "ready", "size",
+        "question", "ready", "size", "watched_at",
     )  # fmt: skip
 
     def __init__(self, question: Question, now: float) -> None:
@@ -56,6 +56,8 @@ class _Copy:
         self.call_id = 0
         self.begun = 0
         """The sequence number of its watch."""
+        self.watched_at = now
+        """When that watch was sent. Its update is no older, however late it is read."""
         self.doubtful = False
         """Whether the last fence failed to confirm the answer."""
         self.size = 0
@@ -82,14 +84,15 @@ def _is_same(one: Answer, other: Answer) -> bool:
 class Subscriptions:
     """The copies of one agent.
 
-    ``lost`` is called when the connection ends, ``on_update`` with every update.
+    ``lost`` is called when the connection ends, ``on_update`` with every update and the time at
+    which its watch was sent.
     """
 
     def __init__(
         self,
         clock: Clock,
         lost: Callable[[Caller], None],
-        on_update: Callable[[Reading], None],
+        on_update: Callable[[Reading, float], None],
         *,
         max_copies: int = MAX_COPIES,
         max_bytes: int = MAX_BYTES,
@@ -134,8 +137,9 @@ class Subscriptions:
         """The copy of the answer; subscribes if there is none.
 
         Raises:
-            NoLeader: no server answered by the instant ``until``.
-            RegistryError: the read failed, or the subscription limit is reached.
+            NoLeader: no server was reached by the instant ``until``.
+            Overloaded: the subscription limit is reached, or the server left the watch unanswered.
+            RegistryError: the read failed.
         """
         found = self.find(question)
         if found is not None:
@@ -145,7 +149,11 @@ class Subscriptions:
             self._evict()
             copy = self._copies[question] = _Copy(question, self._clock.now())
             self._watch(copy)
-        await self._clock.wait(copy.ready, until=until)
+        if not await self._clock.wait(copy.ready, until=until) and copy.caller is not None:
+            # an older server loses a watch that arrives while it starts
+            log.warning("watch not answered", query=type(plain_question(question)).__name__)
+            copy.caller.unwatch((copy.call_id,))
+            self._end(copy, Overloaded("rpc error making call: the watch was not answered"))
         if copy.error is not None:
             raise type(copy.error)(str(copy.error))
         if copy.answer is None:
@@ -228,7 +236,7 @@ class Subscriptions:
             return
         copy.caller, copy.call_id = caller, call_id
         self.begun += 1
-        copy.begun = self.begun
+        copy.begun, copy.watched_at = self.begun, self._clock.now()
         self._unproven[copy] = None
         # a callback, so that it runs before any task that awaits a later response
         outcome.add_done_callback(lambda done: self._arrived(copy, caller, call_id, done))
@@ -260,7 +268,7 @@ class Subscriptions:
     def _take(self, copy: _Copy, reading: Reading) -> None:
         """Store the update ``reading``."""
         self.changes += 1
-        self._on_update(reading)
+        self._on_update(reading, copy.watched_at)
         old = copy.answer
         wanted = copy.is_wanted
         answer = answer_of(copy.question, reading, self.owner)

@@ -98,6 +98,8 @@ async def _take(request: Request, mode: Mode, step: Step) -> tuple[object, bool]
             return UNREACHABLE, False
     else:
         answer = await server.read(step, mode=mode)
+        if mode == "stale" and mode_of(request) != mode:  # the server that answered lags
+            answer = await server.read(step)
     return answer.value, answer.filtered
 
 

@@ -158,6 +158,10 @@ class Reads:
         status = (True, 0.0, answer.filtered, effective)  # as the leader would answer
         if read.mode == "stale":
             server = context.server
+            if options.fresh_enough(read, server.last_contact).mode != "stale":
+                # another server answered, or this one fell behind while the query blocked
+                again = structs.replace(read, mode="default", index=0)
+                return self._read(exchange, ask, again, _refined(exchange, ask.question))
             status = (server.known_leader, server.last_contact, answer.filtered, effective)
         build = partial(self._encode, exchange, ask, answer, status, None)
         work = self._responder.render(exchange, build, answer)

@@ -22,6 +22,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from lictor.registry.agent.cache import watch_age
 from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.backend.interface import Backend
 from lictor.registry.errors import RegistryError
@@ -97,7 +98,7 @@ class ResponseCache:
             return None
         servers, mode = self._servers, entry.freshness
         if mode != "default" and (
-            not servers.may_be_stale() or (mode == "cached" and servers.disconnected_for)
+            not servers.may_be_stale() or (mode == "cached" and watch_age(servers))
         ):
             return None
         if self._limiter.enabled and not self._limiter.try_admit("read"):
@@ -160,7 +161,7 @@ class ResponseCache:
         self.hits += 1
         entry.answer.asked = True
         wire = entry.wire
-        if entry.freshness != "stale":
+        if entry.freshness == "default":
             return wire
         lines = contact_lines(self._servers.known_leader, self._servers.last_contact)
         return Wire(_CONTACT.sub(lines, wire.head, 1), wire.tail, wire.body, wire.status)

@@ -172,7 +172,7 @@ def test_the_cache_outlives_the_servers_and_knows_how_old_it_is():
             await asyncio.sleep(4.0)
             found = await cache.get(ReadKey("a"))
             assert found.answer.value.value == b"1"
-            assert farm.world.now - began - 1.5 <= found.age <= farm.world.now - began
+            assert 0.0 <= found.age - (farm.world.now - began) <= 1.1  # since the last ping
         farm.put("a", b"2")
         await server.serve()
         await asyncio.sleep(20.0)

@@ -1,0 +1,169 @@
+"""A client agent reports the true age of its answers in an outage, and is right again after it."""
+
+import asyncio
+
+import pytest
+from support.network_client import Exchange
+from support.operated_cluster import NO_LEADER, run_on_cluster
+from support.polling import eventually
+from support.simulated_agent import HTTP
+
+from lictor.raft.node.node import Node
+from lictor.registry.rpc.subscriber import Subscriber
+
+pytestmark = pytest.mark.slow
+
+INSTANCES = "/v1/health/service/web?cached"
+
+
+async def start_client(cluster, name="c"):
+    agent = await cluster.start(name, server=False, bootstrap_expect=None)
+    del cluster.agents[name]  # those are the servers
+    await eventually(lambda: is_written(cluster, name))
+    return agent
+
+
+async def is_written(cluster, name):
+    return await cluster.put(name, "k") == (200, b"true")
+
+
+def test_a_watch_that_reaches_a_starting_server_is_answered(monkeypatch):
+    recover = Node._recover
+
+    async def recover_slowly(node):
+        await asyncio.sleep(1.0)
+        return await recover(node)
+
+    async def scenario(cluster, world):
+        await start_client(cluster)
+        monkeypatch.setattr(Node, "_recover", recover_slowly)
+        cluster.crash("s0")
+        reading = asyncio.ensure_future(cluster.ask("c", "GET", "/v1/kv/k?raw&index=1"))
+        began = world.now
+        await cluster.start("s0")
+        assert await reading == (200, b"1")
+        assert world.now - began < 2.0
+
+    run_on_cluster(1, scenario)
+
+
+def test_a_read_succeeds_although_the_server_loses_its_watch(monkeypatch):
+    async def scenario(cluster, world):
+        await start_client(cluster)
+        with monkeypatch.context() as older_server:
+            older_server.setattr(Subscriber, "receive", lambda *_: None)
+            assert await cluster.ask("c", "GET", "/v1/kv/k?raw&index=1") == (200, b"1")
+        began = world.now
+        assert await cluster.ask("c", "GET", "/v1/kv/k?raw&index=1") == (200, b"1")
+        assert world.now - began < 0.1
+
+    run_on_cluster(1, scenario)
+
+
+def test_cached_answers_show_their_age_without_a_quorum_and_are_current_after_it():
+    async def headers(cluster, name):
+        client = cluster.client(name)
+        transport, exchange = await client.network.connect_stream(
+            Exchange, client.address, HTTP, timeout=5.0
+        )
+        transport.write(f"GET {INSTANCES} HTTP/1.1\r\nHost: a\r\n\r\n".encode())
+        await eventually(lambda: exchange.received, interval=0.01)
+        transport.close()
+        head = exchange.received.partition(b"\r\n\r\n")[0].decode().lower()
+        return dict(line.split(": ", 1) for line in head.splitlines()[1:])
+
+    async def scenario(cluster, world):
+        await start_client(cluster)
+        survivor = await cluster.follower()
+        for name in ("c", survivor) * 3:  # the last ones come from the response cache
+            await headers(cluster, name)
+        blocked = asyncio.ensure_future(
+            cluster.ask("c", "GET", "/v1/kv/k?index=9999&wait=15s&max_stale=5s")
+        )
+        await asyncio.sleep(0.1)
+        lost = [name for name in cluster.names if name != survivor]
+        for name in lost:
+            cluster.crash(name)
+        await asyncio.sleep(20.0)
+        for name in ("c", survivor):
+            found = await headers(cluster, name)
+            assert int(found["age"]) >= 19
+            assert int(found["x-consul-lastcontact"]) >= 19_000
+            assert found["x-consul-knownleader"] == "false"
+        assert (await blocked)[0] == NO_LEADER[0]
+
+        for name in lost:
+            await cluster.start(name)
+        await eventually(lambda: is_written(cluster, "c"))
+        await asyncio.sleep(2.0)
+        for name in ("c", survivor):
+            found = await headers(cluster, name)
+            assert (found["age"], found["x-consul-knownleader"]) == ("0", "true")
+
+    run_on_cluster(3, scenario)
+
+
+@pytest.mark.parametrize("has_copies", [False, True])
+def test_a_read_from_a_lagging_server_respects_max_stale(has_copies):
+    async def scenario(cluster, world):
+        client = await start_client(cluster)
+        if has_copies:
+            await cluster.ask("c", "GET", "/v1/kv/other?index=1&wait=1ms")
+        leader, current = await cluster.leader(), client.server.uplink.address
+        lagging = next(
+            name
+            for name in cluster.names
+            if name != leader and not current.startswith(f"{world.host(name).address}:")
+        )
+        for name in cluster.names:
+            if name != lagging:
+                world.cut(name, lagging)
+        await asyncio.sleep(6.0)
+        assert await cluster.put(leader, "k", b"2") == (200, b"true")
+        stale, fresh = ([f"{world.host(name).address}:8300"] for name in (lagging, leader))
+        client.server._failover.in_order = lambda call: (  # as after a failover
+            stale if getattr(call, "mode", "") == "stale" else fresh
+        )
+        await cluster.ask("c", "GET", "/v1/kv/fresh")
+        assert await cluster.ask("c", "GET", "/v1/kv/k?raw&max_stale=3s") == (200, b"2")
+        world.heal()
+
+    run_on_cluster(3, scenario)
+
+
+def test_an_update_that_waited_for_a_paused_agent_does_not_count_as_fresh():
+    async def scenario(cluster, world):
+        client = await start_client(cluster)
+        await cluster.ask("c", "GET", "/v1/kv/k?index=1")
+        await asyncio.sleep(0.1)
+        world.pause("c")
+        for value in (b"2", b"3"):
+            await cluster.put("s0", "k", value)
+        await asyncio.sleep(2.5)
+        ages, copies = [], client.server.copies
+        copies.find(next(iter(copies._copies))).listen(
+            lambda: ages.append(client.server.last_contact)
+        )
+        world.resume("c")
+        await eventually(lambda: ages)
+        assert ages[0] >= 2.5
+
+    run_on_cluster(1, scenario)
+
+
+def test_an_agent_leaves_a_server_that_is_cut_off_from_the_leader():
+    async def scenario(cluster, world):
+        client = await start_client(cluster)
+        await cluster.ask("c", "GET", "/v1/kv/k?index=1")
+        host = client.server.uplink.address.partition(":")[0]
+        others = [name for name in cluster.names if world.host(name).address != host]
+        (isolated,) = set(cluster.names) - set(others)
+        for name in others:
+            world.cut(name, isolated)
+        await asyncio.sleep(3.0)
+        assert await cluster.put(others[0], "k", b"2") == (200, b"true")
+        await asyncio.sleep(3.0)
+        assert await cluster.ask("c", "GET", "/v1/kv/k?raw&stale") == (200, b"2")
+        world.heal()
+
+    run_on_cluster(3, scenario)
