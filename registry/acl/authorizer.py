@@ -9,9 +9,10 @@ Source: observed on Consul 1.8.7.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from copy import copy
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Final, Literal, NamedTuple, TypeAlias, get_args
 
 import msgspec
@@ -167,10 +168,20 @@ class _Table:
     def below(self, prefix: str) -> Iterator[_Winner]:
         """The rule that applies to ``prefix``, and every rule at or below it."""
         yield self.find_prefix(prefix)
-        for table in (self.exact, self.prefixes):
-            for name, held in table.items():
-                if name.startswith(prefix):
-                    yield held
+        if not prefix:
+            yield from (*self.exact.values(), *self.prefixes.values())
+            return
+        names = self._sorted_names
+        for at in range(bisect_left(names, prefix), len(names)):
+            if not names[at].startswith(prefix):
+                return
+            yield from (
+                each[names[at]] for each in (self.exact, self.prefixes) if names[at] in each
+            )
+
+    @cached_property
+    def _sorted_names(self) -> list[str]:
+        return sorted({*self.exact, *self.prefixes})
 
 
 class Authorizer:
@@ -256,9 +267,9 @@ class Authorizer:
         """Whether ``access`` is allowed for every possible name that starts with ``prefix``."""
         return all(held.gives(access) for held in self._tables[resource].below(prefix))
 
-    def allows_any(self, resource: Resource, access: Access) -> bool:
-        """Whether ``access`` is allowed for at least one name."""
-        return any(held.gives(access) for held in self._tables[resource].below(""))
+    def allows_any(self, resource: Resource, access: Access, *, prefix: str = "") -> bool:
+        """Whether ``access`` is allowed for at least one name that starts with ``prefix``."""
+        return any(held.gives(access) for held in self._tables[resource].below(prefix))
 
 
 @lru_cache(maxsize=1024)

@@ -234,7 +234,7 @@ def _dump_nodes(caller: Caller, _: q.DumpNodes, value: list[NodeDump]) -> list[N
 
 
 def key_filter(caller: Caller, prefix: str) -> Callable[[str], bool]:
-    """A predicate for the readable keys or names below ``prefix``.
+    """A predicate for the readable keys below ``prefix``.
 
     Raises:
         PermissionDenied: the caller may not list the prefix.
@@ -250,6 +250,11 @@ def key_filter(caller: Caller, prefix: str) -> Callable[[str], bool]:
         return False
 
     return sees
+
+
+def may_read_below(caller: Caller, prefix: str) -> bool:
+    """Whether the rules allow reading some key that starts with ``prefix``."""
+    return caller.authorizer.allows_any("key", "read", prefix=prefix)
 
 
 def _list_keys(caller: Caller, question: q.ListKeys, value: list[KVEntry]) -> list[KVEntry]:

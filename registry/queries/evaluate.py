@@ -60,7 +60,14 @@ from .acl import (
     read_role,
     read_token,
 )
-from .acl_filter import Caller, denied_operations, filter_answer, is_filtered, key_filter
+from .acl_filter import (
+    Caller,
+    denied_operations,
+    filter_answer,
+    is_filtered,
+    key_filter,
+    may_read_below,
+)
 from .catalog import (
     checks_in_state,
     dump_node,
@@ -261,10 +268,13 @@ def _with_token(view: View, question: q.WithToken) -> object:
         return ask(view, replace(inner, question=replace(question, question=inner.question)))
     reader = Caller(view, question.secret, question.manner)
     asked = q.plain_question(question)
-    if isinstance(asked, q.ListKeys | q.NameKeys) and (inner is not asked or is_part(asked)):
+    if isinstance(asked, q.ListKeys | q.NameKeys) and (
+        inner is not asked or is_part(asked) or (isinstance(asked, q.NameKeys) and asked.separator)
+    ):
         text = inner.expression if isinstance(inner, q.Filtered) else ""
         matches = compile_filter(text, KEY_FIELDS) if text else None
-        return select_keys(view, asked, sees=key_filter(reader, asked.prefix), matches=matches)
+        sees, below = key_filter(reader, asked.prefix), partial(may_read_below, reader)
+        return select_keys(view, asked, sees=sees, sees_below=below, matches=matches)
     if isinstance(asked, q.SearchKeys):
         return search_keys(view, asked, key_filter(reader, asked.prefix))
     if isinstance(asked, q.ReadOperations) and (refused := denied_operations(reader, asked)):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import islice
 from typing import TypeVar
 
@@ -33,7 +34,7 @@ def list_keys(view: View, question: ListKeys) -> list[KVEntry]:
 def name_keys(view: View, question: NameKeys) -> list[str]:
     """See :class:`~.questions.NameKeys`."""
     if question.separator or is_part(question):
-        return _first(_names(_watched(view, question), question, _any, None), question.limit)
+        return _first(_names(_watched(view, question), question), question.limit)
     return [entry.key for entry in list_keys(view, ListKeys(question.prefix))]
 
 
@@ -42,15 +43,18 @@ def select_keys(
     question: ListKeys | NameKeys,
     *,
     sees: Callable[[str], bool] | None = None,
+    sees_below: Callable[[str], bool] | None = None,
     matches: Callable[[KVEntry], bool] | None = None,
 ) -> list[KVEntry] | list[str]:
     """Answer ``question`` from only the keys that pass ``sees`` and ``matches``.
 
-    A name is returned if it passes ``sees`` and covers a key that passes both.
+    A name is returned if it covers a key that passes both. ``sees_below`` says whether any key
+    with a prefix can pass ``sees``, so that a hidden tree is not scanned.
     """
     if isinstance(question, NameKeys):
-        names = _names(_watched(view, question), question, sees or _any, matches)
-        return _first(names, question.limit)
+        table = _watched(view, question)
+        covers = partial(_covers, table, question, sees or _any, sees_below or _any, matches)
+        return _first(filter(covers, _names(table, question)), question.limit)
     if not is_part(question):  # all keys are scanned anyway, so the index is exact
         entries = list_keys(view, question)
         seen = [entry for entry in metered(entries) if sees(entry.key)] if sees else entries
@@ -96,12 +100,7 @@ def _entries(
                 yield entry
 
 
-def _names(
-    table: Table[KVEntry],
-    question: NameKeys,
-    sees: Callable[[str], bool],
-    matches: Callable[[KVEntry], bool] | None,
-) -> Iterator[str]:
+def _names(table: Table[KVEntry], question: NameKeys) -> Iterator[str]:
     prefix, separator, after = question.prefix, question.separator, question.after
     first = max(prefix, after)
     names = (
@@ -111,11 +110,26 @@ def _names(
     )
     for name in names:
         spend(1)
-        if name <= after or not sees(name):
-            continue
-        if matches is not None:
-            is_cut = separator and separator in name[len(prefix) :]
-            keys = table.prefix_keys(name) if is_cut else (name,)
-            if not any(matches(table.rows[key]) and sees(key) for key in keys):
-                continue
-        yield name
+        if name > after:
+            yield name
+
+
+def _covers(
+    table: Table[KVEntry],
+    question: NameKeys,
+    sees: Callable[[str], bool],
+    sees_below: Callable[[str], bool],
+    matches: Callable[[KVEntry], bool] | None,
+    name: str,
+) -> bool:
+    """Whether ``name`` stands for a key that passes ``sees`` and ``matches``."""
+    is_cut = question.separator and question.separator in name[len(question.prefix) :]
+    may_see = None
+    for key in table.prefix_keys(name) if is_cut else (name,):
+        spend(1)
+        if sees(key):
+            if matches is None or matches(table.rows[key]):
+                return True
+        elif is_cut and not (may_see := may_see or sees_below(name)):
+            break
+    return False

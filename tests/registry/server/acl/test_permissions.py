@@ -112,6 +112,26 @@ def test_a_changed_policy_makes_another_answer_of_the_same_index(world):
     assert after.version > before.version
 
 
+@pytest.mark.parametrize("limit", [0, 5])
+@pytest.mark.parametrize(
+    ("rules", "prefix", "names"),
+    [
+        ('key_prefix "teams/pay/" { policy = "write" }', "", ["teams/"]),
+        ('key_prefix "teams/pay/" { policy = "write" }', "teams/", ["teams/pay/"]),
+        ('key "teams/pay/x" { policy = "read" }', "tea", ["teams/"]),
+        ('key_prefix "teams/none/" { policy = "read" }', "", []),
+        ('key "teams/" { policy = "read" }', "", []),
+        ('key_prefix "" { policy = "read" } key "teams/" { policy = "deny" }', "t", ["teams/"]),
+        ('key_prefix "" { policy = "read" } key "a/x" { policy = "deny" }', "", ["b", "teams/"]),
+    ],
+)
+def test_a_folder_is_listed_if_a_key_below_it_is_readable(world, rules, prefix, names, limit):
+    for key in ("teams/ads/x", "teams/pay/x", "teams/web/x"):
+        world.do(SetKey(key, b"1"))
+    world.allow(rules)
+    assert world.see(q.NameKeys(prefix, separator="/", limit=limit)).value == names
+
+
 def test_what_is_named_is_denied_be_it_there_or_not(world):
     for key in ("b", "none"):
         with pytest.raises(
