@@ -294,6 +294,7 @@ def _assemble_server(
             management="" if replicates_tokens(config) else config.acl.tokens.initial_management,
             directory=directory,
             is_primary=not replicates_tokens(config),
+            primary_datacenter=config.primary_datacenter,
         )
     if tokens is not None and replicates_tokens(config):
         primary = ACLReplicator(

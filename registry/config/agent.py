@@ -105,7 +105,8 @@ class AgentConfig(Section, frozen=True):
     primary_datacenter: Annotated[
         str,
         Key(
-            "The authoritative datacenter for ACLs; each has its own intentions and CA.",
+            "The only datacenter that bootstraps ACLs. Others get its tokens only with "
+            "`acl.enable_token_replication`; each has its own intentions and CA.",
             default="datacenter",
         ),
     ] = ""

@@ -31,6 +31,7 @@ def notices(config: AgentConfig) -> Iterator[str]:
     """Yields the warnings."""
     yield from _about_names(config)
     yield from _about_servers(config)
+    yield from _about_secondary(config)
     if (
         config.enable_script_checks
         and not config.acl.enabled
@@ -72,6 +73,19 @@ def _about_names(config: AgentConfig) -> Iterator[str]:
         )
     elif len(name) > 63:
         yield f"{unseen} it being too long. Valid lengths are between 1 and 63 bytes."
+
+
+def _about_secondary(config: AgentConfig) -> Iterator[str]:
+    acl, primary = config.acl, config.primary_datacenter
+    is_secondary = config.server and primary != config.datacenter
+    if is_secondary and acl.enabled and not acl.enable_token_replication:
+        yield (
+            f'primary_datacenter is "{primary}", but acl.enable_token_replication is off: the '
+            f'tokens and policies of "{primary}" are not valid in "{config.datacenter}", and ACL '
+            "bootstrap is refused here. Only tokens that this datacenter already has, and "
+            "acl.tokens.initial_management, work. Set acl.enable_token_replication and "
+            "acl.tokens.replication to replace them with those of the primary."
+        )
 
 
 def _about_checks(config: AgentConfig) -> Iterator[str]:

@@ -211,3 +211,36 @@ def test_a_missing_replication_token_is_reported():
 
     with World(seed=1) as world:
         world.run(story(world))
+
+
+@pytest.mark.parametrize("setting", ["primary_datacenter", "acl_datacenter"])
+def test_a_secondary_without_replication_refuses_the_bootstrap(setting):
+    async def story(world):
+        cluster = Operated(world, 1, **{"acl.enabled": True, setting: "dc1"})
+        await cluster.start("s0", datacenter="dc2")
+        await cluster.leader()
+        for body in (b"", json.dumps({"BootstrapSecret": ROOT}).encode()):
+            status, text = await cluster.ask("s0", "PUT", "/v1/acl/bootstrap", body)
+            assert (status, b'"dc1"' in text) == (403, True)
+        assert not cluster.agents["s0"].server.machine.state.bootstrap.rows
+        await cluster.close()
+
+    with World(seed=1) as world:
+        world.run(story(world))
+
+
+def test_a_secondary_keeps_the_tokens_that_it_bootstrapped_itself():
+    async def story(world):
+        cluster = Federated(world, 1, **{"acl.enabled": True, "acl.default_policy": "deny"})
+        await cluster.start("s0", datacenter="dc2")
+        await cluster.leader()
+        await cluster.make("s0", "bootstrap", BootstrapSecret=ROOT)
+        cluster.crash("s0")
+        await cluster.start("s0", datacenter="dc2", primary_datacenter="dc1")
+        await cluster.until_known("s0")
+        made = await cluster.make("s0", "token", Policies=[{"Name": "global-management"}])
+        assert await cluster.may_read(made["SecretID"], "s0")
+        await cluster.close()
+
+    with World(seed=1) as world:
+        world.run(story(world))

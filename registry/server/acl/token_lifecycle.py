@@ -71,10 +71,12 @@ class TokenLifecycle:
         management: str = "",
         directory: Path | None = None,
         is_primary: bool = True,
+        primary_datacenter: str = "",
     ) -> None:
         """``management``: the secret of the configured initial management token.
 
         ``is_primary``: whether global tokens are created in this datacenter.
+        ``primary_datacenter``: the only one that may be bootstrapped; empty for this one.
         ``directory``: where an operator puts the bootstrap reset file.
         """
         self._machine = machine
@@ -85,6 +87,7 @@ class TokenLifecycle:
         self._datacenter = datacenter
         self._web = web
         self._is_primary = is_primary
+        self._primary_datacenter = primary_datacenter or datacenter
         self._validator: LoginValidator | None = None
         self._founding = InitializeACL(
             self._first(management, "Master Token") if management else None
@@ -153,6 +156,12 @@ class TokenLifecycle:
         return await self._log_out(order)
 
     async def _make_first(self, secret: str, origin: Origin) -> ACLToken:
+        if self._primary_datacenter != self._datacenter:
+            raise PermissionDenied(
+                "Permission denied: ACL bootstrap is only allowed in the primary datacenter "
+                f'"{self._primary_datacenter}". Set acl.enable_token_replication and '
+                f'acl.tokens.replication on the servers of "{self._datacenter}" to use its tokens'
+            )
         token = self._first(secret, "Bootstrap Token (Global Management)")
         reset = self._allowed_reset()
         accessor = await self._submit(BootstrapACL(token, reset), _as_holder(origin, token))

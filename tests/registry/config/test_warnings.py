@@ -56,3 +56,19 @@ def test_rate_limits_do_not_warn_as_unimplemented(tmp_path):
 def test_an_unknown_rate_limit_mode_is_refused(tmp_path):
     with pytest.raises(InvalidConfig, match='mode cannot be "enforced"'):
         warnings(tmp_path, 'limits { request_limits { mode = "enforced" } }')
+
+
+@pytest.mark.parametrize(
+    ("fragment", "warns"),
+    [
+        ('primary_datacenter = "main"', True),
+        ('acl_datacenter = "main"', True),
+        ('primary_datacenter = "main" acl { enable_token_replication = true }', False),
+        ('primary_datacenter = "main" acl { enabled = false }', False),
+        ('primary_datacenter = "main" server = false', False),
+        ('primary_datacenter = "main" datacenter = "Main"', False),
+        ("", False),
+    ],
+)
+def test_a_secondary_without_replication_warns(tmp_path, fragment, warns):
+    assert any('"main"' in each for each in warnings(tmp_path, KEY, fragment)) is warns

@@ -88,6 +88,15 @@ async def test_a_new_leader_writes_built_in_tokens_and_expires_tokens(server):
     await keeping.step_down()
 
 
+async def test_the_reset_file_allows_no_bootstrap_in_a_secondary(server, tmp_path):
+    await keeper(server).execute(BootstrapToken(SERVER))
+    (made,) = server.machine.state.bootstrap.rows.values()
+    (tmp_path / "acl-bootstrap-reset").write_text(str(made.modify_index))
+    secondary = keeper(server, directory=tmp_path, primary_datacenter="main")
+    with pytest.raises(PermissionDenied, match='"main"'):
+        await secondary.execute(BootstrapToken(SERVER))
+
+
 async def test_the_reset_file_allows_another_bootstrap(server, tmp_path):
     keeping = keeper(server, directory=tmp_path)
     first = await keeping.execute(BootstrapToken(SERVER))
