@@ -99,6 +99,9 @@ _IMPLIES: Final[dict[Access, frozenset[Access]]] = {
 }
 """The access levels that each rule level implies."""
 
+_CASELESS: Final = frozenset({"node", "session", "service", "intentions", "query"})
+"""The resources whose names the store compares without letter case."""
+
 _STRENGTH: Final = {access: strength for strength, access in enumerate(get_args(Access))}
 
 
@@ -164,6 +167,31 @@ class _Table:
             if held := self.prefixes.get(name[:length]):
                 return held
         return self._default
+
+    def find_other_spelling(self, name: str) -> _Winner | None:
+        """The rule that matches ``name`` in any letter case, if more specific than its own."""
+        if name in self.exact:
+            return None
+        held = self.find_prefix(name)
+        exact, prefixes, lengths = self._folded
+        folded, matched = name.lower(), len(held.rule.name.lower()) if held.rule else 0
+        other = exact.get(folded)
+        for length in lengths:
+            if other or length <= matched:
+                break
+            other = prefixes.get(folded[:length])
+        return other
+
+    @cached_property
+    def _folded(self) -> tuple[dict[str, _Winner], dict[str, _Winner], list[int]]:
+        """The exact and prefix rules by lower-cased name, and the prefix lengths, longest first."""
+        exact: dict[str, _Winner] = {}
+        prefixes: dict[str, _Winner] = {}
+        for rules, into in ((self.exact, exact), (self.prefixes, prefixes)):
+            for name, held in rules.items():
+                if name.lower() not in into or not held.gives("write"):
+                    into[name.lower()] = held
+        return exact, prefixes, sorted(set(map(len, prefixes)), reverse=True)
 
     def below(self, prefix: str) -> Iterator[_Winner]:
         """The rule that applies to ``prefix``, and every rule at or below it."""
@@ -252,6 +280,17 @@ class Authorizer:
         reading needs read access to any service's intentions, writing needs write access to all.
         """
         return self._find(resource, name, access).decide(access)
+
+    def denied_spelling(self, resource: Resource, name: str, access: Access) -> Decision | None:
+        """The denial of a write by a rule for another spelling of ``name``, if there is one.
+
+        Rules match letter case, but the store does not. So a rule that withholds ``write`` covers
+        every spelling, except one whose own rule is at least as specific.
+        """
+        if access != "write" or resource not in _CASELESS:
+            return None
+        other = self._tables[resource].find_other_spelling(name)
+        return None if other is None or other.gives(access) else other.decide(access)
 
     def _find(self, resource: Resource, name: str, access: Access) -> _Winner:
         table = self._tables[resource]

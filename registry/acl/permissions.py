@@ -38,6 +38,9 @@ def require(authorizer: Authorizer, resource: Resource, name: str, access: Acces
     """
     if not authorizer.allows(resource, name, access):
         raise denial(authorizer, access, resource, name=name)
+    if access == "write" and (other := authorizer.denied_spelling(resource, name, access)):
+        lacking = denial(authorizer, access, resource, name=name)
+        raise PermissionDenied(f"{lacking}: the rule {other.rule} applies in any letter case")
 
 
 def require_stored(authorizer: Authorizer, resource: Resource, name: str, access: Access) -> None:

@@ -26,6 +26,7 @@ from lictor.registry.model.records import (
     SERVICE_MAINTENANCE_PREFIX,
     WARNING,
     HealthCheck,
+    NodeService,
 )
 from lictor.registry.model.responses import listed_check
 from lictor.runtime.interfaces import Runtime
@@ -269,6 +270,11 @@ class Agent:
         here = self.identity.datacenter
         services = self.local.services.items()
         return {name: agent_service(each.record, here) for name, each in services}
+
+    def record_of(self, service_id: str) -> NodeService | None:
+        """The record of an instance; ``None`` for an unknown id."""
+        found = self.local.services.get(service_id)
+        return None if found is None else found.record
 
     def name_of(self, service_id: str) -> str | None:
         """The service name of an instance; ``None`` for an unknown id."""

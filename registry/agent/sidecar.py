@@ -79,11 +79,16 @@ def sidecar_of(
 
 
 def with_sidecar(definition: ServiceDefinition) -> list[ServiceDefinition]:
-    """``definition`` and its sidecar, if any; only the ids of the sidecar are reliable."""
+    """``definition`` and its sidecar, if any; only the sidecar's ids, kind and proxy are final."""
     spec = definition.connect.sidecar_service if definition.connect else None
     if spec is None:
         return [definition]
-    named = msgspec.structs.replace(spec, id=sidecar_id(definition.instance_id))
+    named = msgspec.structs.replace(
+        spec,
+        kind=spec.kind or CONNECT_PROXY,
+        id=sidecar_id(definition.instance_id),
+        proxy=_proxy(spec.proxy or ProxyDefinition(), definition),
+    )
     return [definition, _with_checks(named, definition)]
 
 

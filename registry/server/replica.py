@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from typing import TypeAlias
 
 from lictor.raft.errors import Busy, EntryTooLarge, HandingOver, NoSpace, NotLeader, OutcomeUnknown
 from lictor.raft.node.node import Node
@@ -16,8 +17,14 @@ from lictor.registry.model.questions import Mode, Question
 from lictor.registry.queries.answer_cache import Answer
 from lictor.registry.queries.blocking import BlockingQueries
 from lictor.registry.queries.evaluator import Evaluator
+from lictor.registry.state.store import State
 from lictor.registry.state.weights import check_trees, reads_trees
 from lictor.runtime.interfaces import Runtime
+
+ProposalHook: TypeAlias = Callable[
+    [State, AnyCommand, asyncio.Future[object]], asyncio.Future[object]
+]
+"""Sees each proposed command with the future of its result, and returns the future to await."""
 
 
 class Replica:
@@ -46,6 +53,7 @@ class Replica:
         self._time = 0
         self._time_taken_at = 0.0
         """When :meth:`_log_time` last ran."""
+        self.on_propose: ProposalHook | None = None
 
     async def close(self) -> None:
         """Stop the Raft node. Every acknowledged write is on disk."""
@@ -84,7 +92,7 @@ class Replica:
         if type(command) is ApplyOperations and self.node.is_leader:
             check_trees(self.machine.state, command.operations)
         try:
-            return self.node.propose(encode(Entry(self._log_time(), origin, command)))
+            applied = self.node.propose(encode(Entry(self._log_time(), origin, command)))
         except (NotLeader, HandingOver):
             return None
         except NoSpace as error:
@@ -93,6 +101,8 @@ class Replica:
             raise Overloaded(str(error)) from error
         except EntryTooLarge as error:
             raise TooLarge(str(error)) from error
+        hook = self.on_propose
+        return applied if hook is None else hook(self.machine.state, command, applied)
 
     def _log_time(self) -> int:
         """The timestamp of a log entry: wall time, but never going back or standing still.

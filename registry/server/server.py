@@ -233,7 +233,8 @@ class Server(WriteAPI):
             authorized = self._acl.authorize_now(secret, write)
             if authorized is None:
                 return None
-            origin = cast(Write, authorized.call).origin
+            write = cast(Write, authorized.call)
+            command, origin = write.command, write.origin
         if self.raft.is_leader:
             return self._replica.propose(command, origin)
         return self._pool.begin(self.leader_address, Write(command, origin))

@@ -11,7 +11,13 @@ from typing import Any
 
 from lictor.registry.acl.authorizer import MANAGEMENT, Access, Authorizer, Resource
 from lictor.registry.acl.permissions import require_any, require_stored
-from lictor.registry.agent.definitions import CheckDefinition, ServiceDefinition, service_checks
+from lictor.registry.acl.proxy_settings import require_settings
+from lictor.registry.agent.definitions import (
+    CheckDefinition,
+    ServiceDefinition,
+    node_service,
+    service_checks,
+)
 from lictor.registry.agent.responses import ShownMember
 from lictor.registry.agent.sidecar import with_sidecar
 from lictor.registry.compat.url import quoted
@@ -74,7 +80,8 @@ def require_registration(
     """Require the permissions to register ``definition`` and its sidecar.
 
     That is ``service:write`` on each, on the service that each is a proxy of, and on whatever has
-    their service or check ids now. ``sidecar_rights`` are those of the sidecar's own token.
+    their service or check ids now, and ``mesh:write`` for new code or paths in a proxy's settings.
+    ``sidecar_permissions`` are those of the sidecar's own token.
     """
     if request.authorizer is MANAGEMENT:
         return
@@ -93,6 +100,9 @@ def require_registration(
             owner = request.agent.owner_of(check_id)
             if owner is not None and owner != name:
                 _require_owner(request, owner)
+        if own is None or not own.allows("mesh", "", "write"):
+            replaced = request.agent.record_of(each.instance_id)
+            require_settings(request.authorizer, node_service(each), [replaced])
 
 
 async def sidecar_permissions(request: Request, definition: ServiceDefinition) -> Authorizer | None:

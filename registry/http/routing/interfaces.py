@@ -15,7 +15,7 @@ from lictor.registry.limits import input_limits
 from lictor.registry.membership.coordinates import Coordinate
 from lictor.registry.model.operator import SelfCheck
 from lictor.registry.model.questions import Mode
-from lictor.registry.model.records import HealthCheck
+from lictor.registry.model.records import HealthCheck, NodeService
 from lictor.registry.model.server_tags import COMPATIBLE_VERSION
 from lictor.registry.queries.blocking import DEFAULT_WAIT, MAX_WAIT
 from lictor.registry.telemetry.collector import MetricNames
@@ -52,6 +52,9 @@ class AgentAccess(Protocol):
 
     def checks(self) -> Mapping[str, Any]:
         """Local checks by id, ready to encode."""
+
+    def record_of(self, service_id: str) -> NodeService | None:
+        """The record of a local service; ``None`` when there is none."""
 
     def name_of(self, service_id: str) -> str | None:
         """The name of a local service; ``None`` when there is none."""

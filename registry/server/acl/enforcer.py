@@ -37,7 +37,9 @@ from lictor.registry.rpc.protocol import (
 )
 from lictor.registry.server.replica import Replica
 
-from .permissions import CALLS, PermissionCheck, denied_steps
+from .check import PermissionCheck
+from .in_flight import InFlight
+from .permissions import CALLS, authorized_command, denied_steps
 
 
 def needs_leader(call: AuthenticatableCall) -> bool:
@@ -70,11 +72,15 @@ class ACLEnforcer:
         self.settings = settings
         self._replica = replica
         self._node = replica.node
+        self._in_flight = InFlight()
+        replica.on_propose = self._in_flight.track
 
     async def authorize(self, secret: str, call: AuthenticatableCall) -> Authorized:
         """Authorize ``call`` for the token ``secret``, first bringing the state up to date.
 
-        A call that any server can execute waits for that only before it is denied.
+        A call that any server can execute waits for that only before it is denied. The caller must
+        propose a write before it yields to the event loop: the decision covers only the commands
+        that are in flight now.
 
         Raises:
             NotLeader: the leader must authorize and execute it.
@@ -110,15 +116,16 @@ class ACLEnforcer:
             return Authorized(call)  # clients send their configured token, which cannot exist yet
         answers = self._replica.machine.answers
         granted: Granted = answers.get(WithToken(ReadRights(), secret, self.settings)).value
-        check = PermissionCheck(answers.state, granted.authorizer)
+        check = PermissionCheck(answers.state, granted.authorizer, self._in_flight)
+        if isinstance(call, Write):
+            command = authorized_command(check, call)
+            write = Write(command, replace(call.origin, accessor=granted.accessor))
+            if isinstance(command, ApplyOperations):
+                return Authorized(write, granted.authorizer, denied_steps(check, command))
+            return Authorized(write)
         CALLS[type(call)](check, call)
         if isinstance(call, Operate) and isinstance(call.order, ListProxies | ReadTraffic):
             return Authorized(call, granted.authorizer)
         if isinstance(call, ConfigureAuthority | FinishRestore):
             return Authorized(replace(call, origin=replace(call.origin, accessor=granted.accessor)))
-        if not isinstance(call, Write):
-            return Authorized(call)
-        write = Write(call.command, replace(call.origin, accessor=granted.accessor))
-        if isinstance(call.command, ApplyOperations):
-            return Authorized(write, granted.authorizer, denied_steps(check, call.command))
-        return Authorized(write)
+        return Authorized(call)

@@ -1,5 +1,7 @@
 """The ACL permission that each call, command and operator request requires, as tables.
 
+A write needs permission for each record that it changes, before and after the change, apart from
+the cascades in ``docs/acl.md``; ``tests/registry/server/acl/test_write_property.py`` holds that.
 The executing server checks against its own state. Each operation of a transaction is checked
 separately, and the result lists those that were denied.
 
@@ -9,25 +11,24 @@ Source: observed of Consul 1.8.7.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from os.path import commonprefix
 from typing import Any, Final, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
 
-from lictor.connect.discovery.config_entries import ServiceDefaults
+from lictor.connect.discovery.config_entries import KIND_OF, AnyEntry, ServiceDefaults
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceRouter, ServiceSplitter
 from lictor.registry.acl.authorizer import Access, Authorizer, Resource
 from lictor.registry.acl.permissions import (
-    denial,
-    require,
     require_all,
     require_any,
-    require_stored,
 )
-from lictor.registry.acl.txn import denied, require_key, require_reading, visible_records
-from lictor.registry.errors import Refused
+from lictor.registry.acl.proxy_settings import require_settings
+from lictor.registry.acl.txn import denied, require_key, visible_records
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.commands import (
+    AnyCommand,
     ApplyOperations,
     CheckOperation,
     Command,
@@ -82,7 +83,6 @@ from lictor.registry.model.operator import (
     TransferLeader,
 )
 from lictor.registry.model.prepared_query import is_named
-from lictor.registry.model.records import HealthCheck, Node, NodeService
 from lictor.registry.model.responses import Settled
 from lictor.registry.rpc.protocol import (
     AbortTransfer,
@@ -100,31 +100,12 @@ from lictor.registry.rpc.protocol import (
     Write,
     WriteChunk,
 )
-from lictor.registry.state.store import State
+
+from . import catalog_permissions as catalog
+from .check import PermissionCheck
 
 EVENT_PREFIX: Final = "consul:event:"
 """Prefix of a user event's name in gossip."""
-
-
-class PermissionCheck:
-    """A token's authorizer, with the state that resource names are looked up in."""
-
-    def __init__(self, state: State, authorizer: Authorizer) -> None:
-        self.state = state
-        self.authorizer = authorizer
-
-    def require(self, resource: Resource, name: str, access: Access = "write") -> None:
-        """Raise ``PermissionDenied`` unless the access is allowed."""
-        require(self.authorizer, resource, name, access)
-
-    def require_stored(self, resource: Resource, name: str) -> None:
-        """Require write access to a name that is from the state, not from the request."""
-        require_stored(self.authorizer, resource, name, "write")
-
-    def service_of(self, node: str, instance: str) -> str | None:
-        """The service name of a registered instance."""
-        row = self.state.services.rows.get((node.lower(), instance))
-        return None if row is None else row.service.name
 
 
 Requirement: TypeAlias = Callable[[PermissionCheck, Any], None]
@@ -147,109 +128,29 @@ def _public(acl: PermissionCheck, request: object) -> None:
     del acl, request
 
 
-# -- catalog ---------------------------------------------------------------------------------------
-
-
-def _register(acl: PermissionCheck, command: RegisterEntity) -> None:
-    """Require write on the node if it changes, on the service, and on each check's owner.
-
-    Raises:
-        Refused: a check belongs to another node.
-    """
-    known = acl.state.nodes.rows.get(command.node.name.lower())
-    if known is None or not (command.skip_node_update or _is_same(command.node, known)):
-        acl.require("node", command.node.name)
-    service = command.service
-    if service is not None:
-        _write_service(acl, command.node.name, service)
-    for check in command.checks:
-        if check.node != command.node.name:
-            message = f'check node "{check.node}" does not match node "{command.node.name}"'
-            raise Refused(message)
-        _write_check(acl, check, "" if service is None else service.id)
-
-
-def _write_service(acl: PermissionCheck, node: str, service: NodeService) -> None:
-    """Require write on the service, the one that it replaces, and a proxy's destination."""
-    acl.require("service", service.name)
-    other = acl.service_of(node, service.id)
-    if other is not None:
-        acl.require_stored("service", other)
-    if service.kind == "connect-proxy" and service.proxy.destination_service_name:
-        acl.require("service", service.proxy.destination_service_name)  # receives its traffic
-
-
-def _is_same(node: Node, known: Node) -> bool:
-    return (node.id or known.id, node.name, node.address, node.tagged_addresses, node.meta) == (
-        known.id,
-        known.name,
-        known.address,
-        known.tagged_addresses,
-        known.meta,
-    ) and node.locality == known.locality
-
-
-def _write_check(acl: PermissionCheck, check: HealthCheck, allowed: str = "") -> None:
-    """Require write on the check's new and old owner; the instance ``allowed`` is exempt."""
-    known = acl.state.checks.rows.get((check.node.lower(), check.check_id))
-    for owner in {check.service_id, check.service_id if known is None else known.service_id}:
-        if not owner:
-            acl.require("node", check.node)
-        elif owner != allowed:
-            service = acl.service_of(check.node, owner)
-            if service is None:  # rejected later, unless a transaction registers the service
-                require_any(acl.authorizer, "write", "service")
-            else:
-                acl.require_stored("service", service)
-
-
-def _deregister(acl: PermissionCheck, command: DeregisterEntity) -> None:
-    """Require write on the node, or else on the service that is removed or owns the check.
-
-    Raises:
-        Refused: the service or check does not exist, and the node is not writable.
-    """
-    if acl.authorizer.allows("node", command.node, "write"):
-        return
-    if not (command.service_id or command.check_id):
-        acl.require("node", command.node)
-    require_any(acl.authorizer, "write", "service")
-    service: str | None = ""
-    if command.service_id:
-        service = acl.service_of(command.node, command.service_id)
-        if service is None:
-            message = f"Unknown service '{command.service_id}'"
-            raise Refused(message)
-    elif command.check_id:
-        check = acl.state.checks.rows.get((command.node.lower(), command.check_id))
-        if check is None:
-            message = f"Unknown check '{command.check_id}'"
-            raise Refused(message)
-        service = check.service_name
-    if not service:
-        raise denial(acl.authorizer, "write", "node", name=command.node)
-    acl.require_stored("service", service)
-
-
 # -- keys, sessions, queries ----------------------------------------------------------------------
 
 
-def _delete_tree(acl: PermissionCheck, command: DeleteTree | DeleteKeys) -> None:
+def _delete_tree(acl: PermissionCheck, command: DeleteTree) -> None:
     require_all(acl.authorizer, "key", command.prefix, "write")
+
+
+def _delete_keys(acl: PermissionCheck, command: DeleteKeys) -> None:
+    """The range decides what is deleted, also where it reaches beyond the prefix."""
+    bounds = [command.prefix, command.first, command.prefix if command.end is None else command.end]
+    _delete_tree(acl, DeleteTree(commonprefix(bounds)))  # noqa: RUF071 - keys, not paths
 
 
 def _create_session(acl: PermissionCheck, command: CreateSession) -> None:
     """Require session write on its node, and on that of a session that it would replace."""
-    acl.require("session", command.session.node)
+    acl.require_node(command.session.node, "session")
     _end_session(acl, DestroySession(command.session.id))
 
 
 def _end_session(acl: PermissionCheck, request: DestroySession | Renew) -> None:
     id_ = request.session if isinstance(request, Renew) else request.id
-    session = acl.state.sessions.rows.get(id_)
-    if session is None:
-        require_any(acl.authorizer, "write", "session")
-    else:
+    require_any(acl.authorizer, "write", "session")
+    for session in filter(None, acl.versions("session", acl.state.sessions, id_)):
         acl.require_stored("session", session.node)
 
 
@@ -261,9 +162,9 @@ def _set_query(acl: PermissionCheck, command: SetQuery) -> None:
 
 def _delete_query(acl: PermissionCheck, id_: str) -> None:
     """An unnamed query needs no permission: knowing its ID is enough."""
-    query = acl.state.queries.rows.get(id_)
-    if query is not None and is_named(query):
-        acl.require_stored("query", query.name)
+    for query in acl.versions("query", acl.state.queries, id_):
+        if query is not None and is_named(query):
+            acl.require_stored("query", query.name)
 
 
 # -- the mesh -------------------------------------------------------------------------------------
@@ -271,24 +172,41 @@ def _delete_query(acl: PermissionCheck, id_: str) -> None:
 
 def _replace_intention(acl: PermissionCheck, command: ReplaceIntention) -> None:
     if command.source is not None:
-        acl.require("intentions", command.destination)
+        acl.require_intentions(command.destination, command.destination_ns)
     if command.old is not None:
-        acl.require("intentions", command.old.destination)
+        acl.require_intentions(command.old.destination, command.old.destination_ns)
     if command.old_id:
         require_any(acl.authorizer, "write", "intentions")
+        holders = acl.in_flight.versions("intention-id", command.old_id)
         for entry in acl.state.intentions.rows.values():
             if any(source.legacy_id == command.old_id for source in entry.sources):
-                acl.require_stored("intentions", entry.name)
+                holders.append((entry.name, entry.ns))
+        for destination, namespace in holders:
+            acl.require_stored_intentions(destination, namespace)
+
+
+def _set_intentions(acl: PermissionCheck, command: SetServiceIntentions) -> None:
+    acl.require_intentions(command.entry.name, command.entry.ns)
 
 
 def _set_entry(acl: PermissionCheck, command: SetConfigEntry) -> None:
     entry = command.entry
     if isinstance(entry, ServiceDefaults | ServiceResolver | ServiceRouter | ServiceSplitter):
-        acl.require("service", entry.name)
+        replaced = _write_service_entry(acl, KIND_OF[type(entry)], entry.name)
         for name in _referred(entry):
             acl.require("service", name, "read")
+        require_settings(acl.authorizer, entry, replaced)
     else:
         acl.require("mesh", "")
+
+
+def _write_service_entry(acl: PermissionCheck, kind: str, name: str) -> list[AnyEntry | None]:
+    """Require write on a service's entry; return the versions that it has."""
+    acl.require_service(name)
+    versions = acl.versions("entry", acl.state.config_entries, (kind, name.lower()))
+    for entry in filter(None, versions):
+        acl.require_stored("service", entry.name)
+    return versions
 
 
 def _referred(
@@ -322,9 +240,9 @@ SERVICE_KINDS: Final = frozenset(
 
 def _delete_entry(acl: PermissionCheck, command: DeleteConfigEntry) -> None:
     if command.kind == "service-intentions":
-        acl.require("intentions", command.name)
+        acl.require_intentions(command.name)
     elif command.kind in SERVICE_KINDS:
-        acl.require("service", command.name)
+        _write_service_entry(acl, command.kind, command.name)
     else:
         acl.require("mesh", "")
 
@@ -338,9 +256,9 @@ def _sign(acl: PermissionCheck, call: SignLeaf) -> None:
     except (certificates.Unusable, spiffe.NotAnIdentity):
         return  # the CA rejects it
     if isinstance(identity, spiffe.ServiceIdentity):
-        acl.require("service", identity.service)
+        acl.require_service(identity.service)
     elif isinstance(identity, spiffe.AgentIdentity):
-        acl.require("node", identity.agent)
+        acl.require_node(identity.agent)
     else:
         acl.require("operator", "")
 
@@ -371,32 +289,11 @@ def _key_step(acl: PermissionCheck, step: KeyOperation) -> None:
     require_key(acl.authorizer, step)
 
 
-def _node_step(acl: PermissionCheck, step: NodeOperation) -> None:
-    if step.verb == "get":
-        require_reading(acl.authorizer, step)
-    else:
-        acl.require("node", step.node.name)
-
-
-def _service_step(acl: PermissionCheck, step: ServiceOperation) -> None:
-    if step.verb == "get":
-        require_reading(acl.authorizer, step)
-    else:
-        _write_service(acl, step.node, step.service)
-
-
-def _check_step(acl: PermissionCheck, step: CheckOperation) -> None:
-    if step.verb == "get":
-        require_reading(acl.authorizer, step)
-    else:
-        _write_check(acl, step.check)
-
-
 STEPS: Final[dict[type[Operation], Requirement]] = {
     KeyOperation: _key_step,
-    NodeOperation: _node_step,
-    ServiceOperation: _service_step,
-    CheckOperation: _check_step,
+    NodeOperation: catalog.node_step,
+    ServiceOperation: catalog.service_step,
+    CheckOperation: catalog.check_step,
 }
 
 
@@ -445,8 +342,8 @@ def _key_or_tree(acl: PermissionCheck, command: RollBackKeys | PurgeHistory) -> 
 
 
 COMMANDS: Final[dict[type[Command], Requirement]] = {
-    RegisterEntity: _register,
-    DeregisterEntity: _deregister,
+    RegisterEntity: catalog.register,
+    DeregisterEntity: catalog.deregister,
     SetKey: _requires("key", _key),
     CompareAndSetKey: _requires("key", _key),
     LockKey: _requires("key", _key),
@@ -454,13 +351,13 @@ COMMANDS: Final[dict[type[Command], Requirement]] = {
     DeleteKey: _requires("key", _key),
     CompareAndDeleteKey: _requires("key", _key),
     DeleteTree: _delete_tree,
-    DeleteKeys: _delete_tree,
+    DeleteKeys: _delete_keys,
     RollBackKeys: _key_or_tree,
     PurgeHistory: _key_or_tree,
     CreateSession: _create_session,
     DestroySession: _end_session,
-    SetIntention: _requires("intentions", lambda command: command.destination),
-    DeleteIntention: _requires("intentions", lambda command: command.destination),
+    SetIntention: lambda acl, command: acl.require_intentions(command.destination),
+    DeleteIntention: lambda acl, command: acl.require_intentions(command.destination),
     ReplaceIntention: _replace_intention,
     SetQuery: _set_query,
     DeleteQuery: lambda acl, command: _delete_query(acl, command.id),
@@ -468,7 +365,7 @@ COMMANDS: Final[dict[type[Command], Requirement]] = {
     SetManualVirtualIPs: _requires("mesh", _unnamed),
     SetConfigEntry: _set_entry,
     DeleteConfigEntry: _delete_entry,
-    SetServiceIntentions: _requires("intentions", lambda command: command.entry.name),
+    SetServiceIntentions: _set_intentions,
 }
 """Commands that clients send. All others are internal or change ACLs, and need ``acl:write``."""
 
@@ -501,7 +398,7 @@ CALLS: Final[dict[type[msgspec.Struct], Requirement]] = {
     Write: _write,
     Renew: _end_session,
     Operate: lambda acl, call: ORDERS[type(call.order)](acl, call.order),
-    UpdateCoordinate: _requires("node", lambda call: call.place.node),
+    UpdateCoordinate: lambda acl, call: acl.require_node(call.place.node),
     Report: _report,
     FireEvent: _requires("event", lambda call: call.name.removeprefix(EVENT_PREFIX)),
     SignLeaf: _sign,
@@ -514,3 +411,16 @@ CALLS: Final[dict[type[msgspec.Struct], Requirement]] = {
     AbortTransfer: _management,
 }
 """One row for each call that can carry a token."""
+
+
+def authorized_command(acl: PermissionCheck, write: Write) -> AnyCommand:
+    """The command to propose for ``write``. A transaction also needs :func:`denied_steps`.
+
+    Raises:
+        PermissionDenied: the token does not allow it.
+    """
+    command = write.command
+    if type(command) is RegisterEntity:
+        command = catalog.narrowed(acl, command, write.origin)
+    _write(acl, Write(command, write.origin))
+    return command

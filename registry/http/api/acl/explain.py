@@ -41,7 +41,10 @@ async def explain_access(request: Request) -> Reply:
     name = request.query.get("name")
     answer = await request.server.read(ReadRights(request.query.get("accessor")))
     granted: Granted = answer.value
-    decision = granted.authorizer.decide(cast(Resource, resource), name, cast(Access, access))
+    asked = (cast(Resource, resource), name, cast(Access, access))
+    decision = granted.authorizer.decide(*asked)
+    if decision.allowed:
+        decision = granted.authorizer.denied_spelling(*asked) or decision
     return Reply.of(
         Explanation(
             accessor=granted.accessor,

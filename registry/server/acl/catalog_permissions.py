@@ -1,0 +1,204 @@
+"""The permissions that catalog writes need: write on each record, before and after the change.
+
+The operations of a transaction are all checked against the state before it. That suffices: what
+an earlier operation writes is writable by the token, whatever a later one does to it.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import structlog
+from msgspec.structs import replace
+
+from lictor.registry.acl.permissions import denial, require_any
+from lictor.registry.acl.proxy_settings import added_setting, require_settings, without_settings
+from lictor.registry.acl.txn import require_reading
+from lictor.registry.errors import Refused
+from lictor.registry.model.commands import (
+    CheckOperation,
+    DeregisterEntity,
+    NodeOperation,
+    Origin,
+    RegisterEntity,
+    ServiceOperation,
+)
+from lictor.registry.model.records import (
+    NODE_MAINTENANCE,
+    SERF_HEALTH,
+    HealthCheck,
+    Node,
+    NodeService,
+)
+
+from .check import PermissionCheck
+from .in_flight import DELETES
+
+log = structlog.get_logger("acl")
+
+NODE_CHECKS: Final = frozenset({SERF_HEALTH, NODE_MAINTENANCE})
+"""Check IDs that belong to the node, also while it has no such check."""
+
+
+def narrowed(acl: PermissionCheck, command: RegisterEntity, origin: Origin) -> RegisterEntity:
+    """``command`` without the parts that the token may not write and the caller does not need.
+
+    A registration that repeats its node's fields leaves the node alone. An agent's sync of a proxy
+    leaves out the settings that need ``mesh:write``: the agent has accepted them and its proxies
+    read them from it, so denying the sync would only take the instance out of the catalog.
+    """
+    service, node = command.service, command.node.name
+    if not command.skip_node_update:
+        is_repeated = not (acl.may_write_node(node) or _changes_node(acl, command))
+        return replace(command, skip_node_update=True) if is_repeated else command
+    is_sync = not origin.address
+    if service is None or not is_sync or acl.authorizer.allows("mesh", "", "write"):
+        return command
+    if setting := added_setting(service, acl.instances(node, service.id)):
+        command = replace(command, service=without_settings(service))
+        register(acl, command)  # a denied sync is not logged as a partial one
+        log.warning(
+            "proxy settings left out of the catalog, the token lacks mesh:write",
+            node=node,
+            service=service.id,
+            setting=setting,
+        )
+    return command
+
+
+def register(acl: PermissionCheck, command: RegisterEntity) -> None:
+    """Require write on the node if it changes, on the service, and on each check's owner.
+
+    The command that is proposed must come from :func:`narrowed`.
+
+    Raises:
+        Refused: a check belongs to another node.
+    """
+    node, service = command.node, command.service
+    if _changes_node(acl, command) or (
+        not command.skip_node_update and acl.may_write_node(node.name)
+    ):
+        _write_node(acl, node)
+    if service is not None:
+        _write_service(acl, node.name, service)
+    for check in command.checks:
+        if check.node != node.name:
+            raise Refused(f'check node "{check.node}" does not match node "{node.name}"')
+        _write_check(acl, check, "" if service is None else service.id)
+
+
+def _changes_node(acl: PermissionCheck, command: RegisterEntity) -> bool:
+    node, (known, *in_flight) = command.node, acl.nodes(command.node.name)
+    if known is None or None in in_flight:
+        return True
+    return not command.skip_node_update and (
+        (
+            node.id or known.id,
+            node.name,
+            node.address,
+            node.tagged_addresses,
+            node.meta,
+            node.locality,
+        )
+        != (known.id, known.name, known.address, known.tagged_addresses, known.meta, known.locality)
+    )
+
+
+def _write_node(acl: PermissionCheck, node: Node) -> None:
+    """Require write on the node, and on the one that holds its ID and would be removed."""
+    acl.require_node(node.name)
+    if node.id:
+        holders = (*acl.state.nodes.by("id", node.id), *acl.in_flight.versions("node-id", node.id))
+        for holder in holders:
+            acl.require_stored("node", holder.name)
+
+
+def _write_service(acl: PermissionCheck, node: str, service: NodeService) -> None:
+    """Require write on the service, the one that it replaces, and a proxy's destination."""
+    acl.require_service(service.name)
+    _require_instance(acl, node, service.id)
+    if service.kind == "connect-proxy" and service.proxy.destination_service_name:
+        acl.require_service(service.proxy.destination_service_name)  # receives its traffic
+    require_settings(acl.authorizer, service, acl.instances(node, service.id))
+
+
+def _require_instance(acl: PermissionCheck, node: str, id_: str) -> bool:
+    """Require write on the service of an instance; return whether there is one."""
+    found = [each for each in acl.instances(node, id_) if each]
+    for each in found:
+        acl.require_stored("service", each.name)
+    return bool(found)
+
+
+def _checks(acl: PermissionCheck, node: str, check_id: str) -> list[HealthCheck | None]:
+    return acl.versions("check", acl.state.checks, (node.lower(), check_id))
+
+
+def _write_check(acl: PermissionCheck, check: HealthCheck, allowed: str = "") -> None:
+    """Require write on the check's new and old owner; the instance ``allowed`` is exempt."""
+    known = _checks(acl, check.node, check.check_id)
+    owners = [check.service_id, *(each.service_id for each in known if each)]
+    if check.check_id in NODE_CHECKS:
+        owners.append("")
+    for owner in dict.fromkeys(owners):
+        if not owner:
+            acl.require_node(check.node)
+        elif owner != allowed and not _require_instance(acl, check.node, owner):
+            # rejected later, unless a transaction registers the service
+            require_any(acl.authorizer, "write", "service")
+    name = "" if check.service_id else check.service_name
+    if name and not all(each and each.service_name == name for each in known):
+        acl.require_service(name)  # a node's check would be listed among that service's
+
+
+def deregister(acl: PermissionCheck, command: DeregisterEntity) -> None:
+    """Require write on the node, or else on the service that is removed or owns the check.
+
+    Raises:
+        Refused: the service or check does not exist, and the node is not writable.
+    """
+    node = command.node
+    if acl.may_write_node(node):
+        return
+    if not (command.service_id or command.check_id):
+        acl.require_node(node)
+    require_any(acl.authorizer, "write", "service")
+    if command.service_id:
+        if not _require_instance(acl, node, command.service_id):
+            raise Refused(f"Unknown service '{command.service_id}'")
+        return
+    checks = [each for each in _checks(acl, node, command.check_id) if each]
+    if not checks:
+        raise Refused(f"Unknown check '{command.check_id}'")
+    for check in checks:
+        if not (check.service_id and _require_instance(acl, node, check.service_id)):
+            raise denial(acl.authorizer, "write", "node", name=node)
+
+
+def node_step(acl: PermissionCheck, step: NodeOperation) -> None:
+    """Authorize a node operation of a transaction."""
+    if step.verb == "get":
+        require_reading(acl.authorizer, step)
+    elif step.verb in DELETES:  # by name: the ID only selects the index to compare
+        acl.require_node(step.node.name)
+    else:
+        _write_node(acl, step.node)
+
+
+def service_step(acl: PermissionCheck, step: ServiceOperation) -> None:
+    """Authorize a service operation of a transaction."""
+    if step.verb == "get":
+        require_reading(acl.authorizer, step)
+    elif step.verb in DELETES:
+        acl.require("service", step.service.name)
+        _require_instance(acl, step.node, step.service.id)
+    else:
+        _write_service(acl, step.node, step.service)
+
+
+def check_step(acl: PermissionCheck, step: CheckOperation) -> None:
+    """Authorize a check operation of a transaction."""
+    if step.verb == "get":
+        require_reading(acl.authorizer, step)
+    else:
+        _write_check(acl, step.check)
