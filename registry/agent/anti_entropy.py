@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from math import ceil, log2
+from math import ceil, inf, log2
 from random import Random
 from typing import Final, Protocol, TypeVar
 
@@ -211,14 +211,15 @@ class AntiEntropy:
         try:
             self._is_read = now >= self._full_at or self.failures > 0
             if self._is_read:
+                self._full_at = inf  # a request during the read needs another one
                 await self._read_catalog()
-                self._full_at = self._clock.now() + self._full_interval()
+                self._full_at = min(self._full_at, self._clock.now() + self._full_interval())
                 self._is_ours = await self._claim()
                 self._denied.clear()
             if self._is_ours:
                 await self._write_changes(None if self._is_read else changes)
         except RegistryError as error:
-            self._retry_at = self._clock.now() + self._backoff()
+            self._retry_at = min(self._clock.now() + self._backoff(), self._full_at)
             self.failures += 1
             log.warning("sync failed", error=str(error), failures=self.failures)
         else:

@@ -42,6 +42,7 @@ from .registry import Registry
 from .remote_exec import EVENT as EXEC
 from .remote_exec import RemoteExec
 from .responses import Leaf, ShownMember
+from .resync import sync_on_new_epoch
 from .tokens import AgentTokens
 from .user_events import PREFIX, RecentEvents, UserEvent, concerns, decode, encode, index_of
 from .xds import XDSAccess
@@ -137,6 +138,8 @@ class AgentFacade(Agent):
     async def begin(self) -> None:
         """Start with the configured definitions; raises RegistryError for an invalid one."""
         await self.start(*configured_definitions(self._config))
+        polling = sync_on_new_epoch(self._server.epoch, self.sync, self._clock, self._runtime.rng)
+        self._begin(polling, "resync")
         if self.cluster is not None and not self._config.disable_coordinates:
             timings = self._config.timings
             sending = send_coordinates(

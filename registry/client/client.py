@@ -18,7 +18,7 @@ from typing_extensions import override
 from lictor.registry.backend.interface import Backend
 from lictor.registry.backend.token_scoped import TokenScopedBackend
 from lictor.registry.backend.writes import WriteAPI
-from lictor.registry.errors import NoLeader, Overloaded, Refused
+from lictor.registry.errors import NoLeader, Overloaded, Refused, RegistryError
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.model import questions as q
 from lictor.registry.model.acl_settings import ACLSettings
@@ -345,6 +345,18 @@ class RemoteServers(WriteAPI):
     async def refresh(self) -> None:
         """Fetch the leader and the peers; ``RegistryError`` if no server answers."""
         self._status = result_of(await self._call(Status()), ServerStatus)
+
+    async def epoch(self) -> tuple[int, int] | None:
+        """The term of the log and the index of the last restore; ``None`` without a leader."""
+        try:
+            address, outcome = await self._failover.call(Status())
+        except RegistryError:
+            return None
+        status: ServerStatus = result_of(outcome, ServerStatus)
+        if not status.leader:
+            self._failover.failed(address)
+            return None
+        return status.last_term, status.restored_at
 
     @property
     def known_leader(self) -> bool:

@@ -50,6 +50,7 @@ from .cloud_join import join_addresses
 from .keyring import KeyringPool
 from .metrics import AutopilotMetrics
 from .operator import Operator
+from .reconnect import reconnect_to_servers
 from .upgrade import older_servers
 from .wan import WANPool
 
@@ -105,6 +106,7 @@ class Cluster:
         self._resized = resized
         self._met_server = met_server
         self._config = config
+        self._runtime = runtime
         self._clock = runtime.clock
         self._offload = runtime.offload
         self._pool = pool
@@ -201,6 +203,8 @@ class Cluster:
                 )
             self._server.raft.on_leadership(lambda _: self._changed.set())
             self._begin(self._run())
+        else:
+            self._begin(reconnect_to_servers(self._pool, self.servers, self._runtime))
 
     async def close(self, *, leave: bool = False) -> None:
         """Stop; with ``leave``, announce a graceful leave first."""
@@ -358,7 +362,7 @@ class Cluster:
         server, autopilot = self._server, self._autopilot
         assert server is not None
         assert autopilot is not None
-        next_look = 0.0
+        next_look, restored_at = 0.0, 0
         while True:
             self._changed.clear()
             now = self._clock.now()
@@ -372,6 +376,8 @@ class Cluster:
                 elif server.raft.is_leader:
                     if await autopilot.run_round(self.servers(), self._seen(), self._departed()):
                         self._changed.set()  # there may be more
+                    if restored_at != server.machine.state.restored_at:  # with outdated members
+                        next_look, restored_at = 0.0, server.machine.state.restored_at
                     await self._reconcile(server, full=now >= next_look)
                     if now >= next_look:
                         next_look = now + RECONCILE_INTERVAL

@@ -68,6 +68,8 @@ class ServerStatus(msgspec.Struct, frozen=True, array_like=True):
     """Why it cannot be relied on to store entries; empty while it can. Since format version 2."""
     self_check: SelfCheck | None = None
     """Only if it was asked for. Since format version 3."""
+    restored_at: int = 0
+    """The index of the last snapshot restore; 0 if there was none. Since format version 4."""
 
 
 AnyQuestion: Any = Union[tuple(RESULTS)]  # noqa: UP007 - known only when the table is

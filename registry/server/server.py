@@ -444,6 +444,7 @@ class Server(WriteAPI):
             node.last_index,
             node.storage_fault,
             self.self_check() if isinstance(call, Status) and call.self_check else None,
+            restored_at=self.machine.state.restored_at,
         )
 
     async def status_of(self, address: str, *, self_check: bool = False) -> ServerStatus | None:
@@ -456,6 +457,10 @@ class Server(WriteAPI):
 
     async def refresh(self) -> None:
         """Do nothing: a server's view of the leader and the peers is always current."""
+
+    async def epoch(self) -> tuple[int, int] | None:
+        """The term of the log and the index of the last restore; ``None`` without a leader."""
+        return (self.raft.last_term, self.machine.state.restored_at) if self.known_leader else None
 
     def known_areas(self) -> list[Area]:
         """The known datacenters, nearest first."""

@@ -1,12 +1,15 @@
 """A client agent reports the true age of its answers in an outage, and is right again after it."""
 
 import asyncio
+import json
+from pathlib import Path
 
 import pytest
 from support.network_client import Exchange
 from support.operated_cluster import NO_LEADER, run_on_cluster
 from support.polling import eventually
 from support.simulated_agent import HTTP
+from support.simulated_snapshots import save
 
 from lictor.raft.node.node import Node
 from lictor.registry.rpc.subscriber import Subscriber
@@ -165,5 +168,87 @@ def test_an_agent_leaves_a_server_that_is_cut_off_from_the_leader():
         await asyncio.sleep(3.0)
         assert await cluster.ask("c", "GET", "/v1/kv/k?raw&stale") == (200, b"2")
         world.heal()
+
+    run_on_cluster(3, scenario)
+
+
+def test_an_agent_that_has_given_up_on_its_servers_finds_them_again():
+    async def scenario(cluster, world):
+        client = await start_client(cluster)
+        world.partition(["s0"])
+        await eventually(lambda: not client.servers())
+        world.heal()
+        await eventually(lambda: is_written(cluster, "c"), within=3.0)
+
+    run_on_cluster(1, scenario)
+
+
+async def passing(cluster, name):
+    return len(await cluster.get(name, "/v1/health/service/web?passing"))
+
+
+async def register_web(cluster, name):
+    body = b'{"Name": "web", "Check": {"TTL": "1h", "Status": "passing"}}'
+    assert await cluster.ask(name, "PUT", "/v1/agent/service/register", body) == (200, b"")
+
+
+async def fail_web(cluster, name):
+    assert await cluster.ask(name, "PUT", "/v1/agent/check/fail/service:web") == (200, b"")
+
+
+@pytest.mark.parametrize("fault", ["none", "short partition", "long partition", "dead agent"])
+def test_a_restore_does_not_bring_back_failed_instances(fault):
+    async def is_empty(cluster):
+        return not await passing(cluster, "s0")
+
+    async def scenario(cluster, world):
+        await start_client(cluster)
+        for name in ("c", "s1"):
+            await register_web(cluster, name)
+        await asyncio.sleep(8.0)  # past the syncs of the start
+        assert await passing(cluster, "s0") == 2
+        archive = await save(cluster.client("s0"))
+        for name in ("c", "s1"):
+            await fail_web(cluster, name)
+        await asyncio.sleep(1.0)
+        if fault != "none":
+            world.partition(["c"])
+            await asyncio.sleep(0.0 if fault == "short partition" else 15.0)
+        assert (await cluster.ask("s0", "PUT", "/v1/snapshot", archive))[0] == 200
+        if fault.endswith("partition"):
+            await asyncio.sleep(2.0)
+            world.heal()
+        await eventually(lambda: is_empty(cluster), within=5.0)
+        if fault.endswith("partition"):
+            await asyncio.sleep(8.0)
+            checks = await cluster.get("s0", "/v1/health/node/c")
+            assert {each["CheckID"]: each["Status"] for each in checks} == {
+                "serfHealth": "passing",
+                "service:web": "critical",
+            }
+
+    run_on_cluster(3, scenario)
+
+
+def test_agents_repeat_the_writes_that_a_recovery_has_lost():
+    async def is_empty(cluster, name):
+        return not await passing(cluster, name)
+
+    async def scenario(cluster, world):
+        await start_client(cluster)
+        await register_web(cluster, "c")
+        await asyncio.sleep(8.0)
+        leader, survivor = await cluster.leader(), await cluster.follower()
+        world.cut(leader, survivor)
+        await fail_web(cluster, "c")
+        await asyncio.sleep(0.2)
+        for name in cluster.names:
+            cluster.crash(name)
+        world.heal()
+        host = world.host(survivor)
+        peers = json.dumps([f"{host.address}:8300"]).encode()
+        host.disk.write_atomic(Path("/data/raft/peers.json"), peers)
+        await cluster.start(survivor)
+        await eventually(lambda: is_empty(cluster, survivor), within=8.0)
 
     run_on_cluster(3, scenario)
