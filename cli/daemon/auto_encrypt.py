@@ -189,6 +189,7 @@ class AutoEncrypt:
             except RegistryError as error:
                 # Servers that have dropped our root refuse the certificate, and so this read.
                 log.warning("auto_encrypt: failed to read CA roots", error=str(error))
+                index = 0  # the servers may come back with lower indexes
                 self._renew_within(UNREACHABLE_RENEWAL, is_rejected=True)
                 await self._clock.sleep(ROOT_JITTER * self._rng.random() + 1.0)
                 continue

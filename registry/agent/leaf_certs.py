@@ -317,6 +317,7 @@ class LeafCerts:
                 answer = await self._servers.read(ReadCARoots(), index=index, wait=MAX_WAIT)
             except RegistryError as error:
                 log.warning("failed to read CA roots", error=str(error))
+                index = 0  # the servers may come back with lower indexes
                 await self._clock.sleep(ROOT_JITTER * self._rng.random() + 1.0)
                 continue
             index = answer.index

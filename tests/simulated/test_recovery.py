@@ -230,6 +230,13 @@ def test_a_restore_does_not_bring_back_failed_instances(fault):
     run_on_cluster(3, scenario)
 
 
+async def recover_alone(cluster, name):
+    host = cluster.world.host(name)
+    peers = json.dumps([f"{host.address}:8300"]).encode()
+    host.disk.write_atomic(Path("/data/raft/peers.json"), peers)
+    await cluster.start(name)
+
+
 def test_agents_repeat_the_writes_that_a_recovery_has_lost():
     async def is_empty(cluster, name):
         return not await passing(cluster, name)
@@ -245,10 +252,35 @@ def test_agents_repeat_the_writes_that_a_recovery_has_lost():
         for name in cluster.names:
             cluster.crash(name)
         world.heal()
-        host = world.host(survivor)
-        peers = json.dumps([f"{host.address}:8300"]).encode()
-        host.disk.write_atomic(Path("/data/raft/peers.json"), peers)
-        await cluster.start(survivor)
+        await recover_alone(cluster, survivor)
         await eventually(lambda: is_empty(cluster, survivor), within=8.0)
+
+    run_on_cluster(3, scenario)
+
+
+def test_an_alias_check_follows_servers_that_come_back_with_lower_indexes():
+    async def scenario(cluster, world):
+        async def set_target(status):
+            check = {"Name": "up", "Status": status}
+            body = json.dumps({"Node": "far", "Address": "10.9.9.9", "Check": check}).encode()
+            assert (await cluster.ask(leader, "PUT", "/v1/catalog/register", body))[0] == 200
+
+        async def shows(status):
+            return (await cluster.get("c", "/v1/agent/checks"))["alias"]["Status"] == status
+
+        await start_client(cluster)
+        leader, survivor = await cluster.leader(), await cluster.follower()
+        await set_target("critical")
+        alias = b'{"Name": "alias", "AliasNode": "far"}'
+        assert (await cluster.ask("c", "PUT", "/v1/agent/check/register", alias))[0] == 200
+        await asyncio.sleep(1.0)
+        cluster.crash(survivor)
+        await set_target("passing")
+        await eventually(lambda: shows("passing"))
+        for name in list(cluster.agents):
+            cluster.crash(name)
+        await asyncio.sleep(20.0)
+        await recover_alone(cluster, survivor)
+        await eventually(lambda: shows("critical"), within=10.0)
 
     run_on_cluster(3, scenario)

@@ -41,6 +41,7 @@ async def follow_remote(
             services = (await registry.read(NodeServices(rules.alias_node))).value
         except RegistryError as error:
             log.warning("failed to read alias target", check=check_id, error=str(error))
+            index = 0  # the servers may come back with lower indexes
             await clock.sleep(RETRY)
             continue
         index = max(checks.index, 1)
