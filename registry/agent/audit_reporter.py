@@ -8,9 +8,11 @@ from typing import Final
 import structlog
 
 from lictor.registry.backend.interface import Backend
-from lictor.registry.errors import RegistryError
+from lictor.registry.errors import PermissionDenied, RegistryError
 from lictor.registry.model.operator import AuditedRequest, ReportAudit
 from lictor.runtime.interfaces import Clock
+
+from .tokens import AgentTokens
 
 log = structlog.get_logger("agent")
 
@@ -26,7 +28,10 @@ RETRY_INTERVAL: Final = 2.0
 class AuditReporter:
     """A bounded queue with a sender. Requests never wait for it."""
 
-    def __init__(self, servers: Backend, clock: Clock) -> None:
+    def __init__(self, servers: Backend, clock: Clock, tokens: AgentTokens | None) -> None:
+        """``tokens`` is ``None`` without ACLs."""
+        self._tokens = tokens
+        self._is_denied = False
         self._servers = servers
         self._clock = clock
         self._pending: list[AuditedRequest] = []
@@ -52,7 +57,9 @@ class AuditReporter:
         while self._pending:
             order = ReportAudit(tuple(self._pending[:BATCH]), self._left_out)
             try:
-                await self._servers.operate(order)
+                await self._operate(order)
+            except PermissionDenied:  # a retry would only hold up the later ones
+                self._left_out += len(order.requests) + order.left_out
             except RegistryError as error:
                 log.debug("audit events not sent", error=str(error))
                 await self._clock.sleep(RETRY_INTERVAL)
@@ -60,3 +67,17 @@ class AuditReporter:
             del self._pending[: len(order.requests)]
             self._left_out -= order.left_out
             await self._clock.sleep(INTERVAL)
+
+    async def _operate(self, order: ReportAudit) -> None:
+        """Send with the agent token, or else anonymously: the leader then records less."""
+        if self._tokens is not None and self._tokens.agent:
+            try:
+                await self._servers.with_token(self._tokens.agent).operate(order)
+            except PermissionDenied as error:
+                if not self._is_denied:
+                    log.warning("audit report blocked by ACLs", error=str(error))
+                self._is_denied = True
+            else:
+                self._is_denied = False
+                return
+        await self._servers.operate(order)

@@ -143,6 +143,12 @@ class AuditedRequest(msgspec.Struct, frozen=True):
     objects: tuple[str, ...]
     denied: bool
 
+    @property
+    def node(self) -> str:
+        """The node of the agent that served it, from its first object; empty if that is none."""
+        kind, _, name = next(iter(self.objects), "").partition("/")
+        return name if kind == "agents" else ""
+
     @override
     def __repr__(self) -> str:
         return f"AuditedRequest({self.operation!r})"

@@ -192,7 +192,7 @@ class Server(WriteAPI):
         authorized = await self._authorize(request.secret, request.call)
         if authorized.denied is not None:
             return authorized.denied
-        result = await self._run(authorized.call)
+        result = await self._run(authorized.call, authorized.accessor)
         if authorized.filter_by is None:
             return result
         visible = partial(visible_results, authorized.filter_by, result)
@@ -203,7 +203,7 @@ class Server(WriteAPI):
             return Authorized(call)
         return await self._acl.authorize(secret, call)
 
-    async def _run(self, call: AuthenticatableCall) -> object:
+    async def _run(self, call: AuthenticatableCall, accessor: str | None = "") -> object:
         """Pass an authorized call to the collaborator that executes it."""
         if isinstance(call, Write):
             return await self._replica.write(call.command, call.origin)
@@ -211,7 +211,7 @@ class Server(WriteAPI):
             return await self.leader.execute(call)
         if isinstance(call, Operate):
             if isinstance(call.order, TokenOrder | ReadReplication | MeshOrder | ReportAudit):
-                return await self.leader.operate(call.order)
+                return await self.leader.operate(call.order, accessor)
             if (gossip := self._gossip()) is None:
                 raise NotLeader(None)
             return await gossip.operate(call.order)

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections import Counter
 from functools import partial
 
 import pytest
+from support.acl_cluster import with_acls
 from support.operated_cluster import run_on_cluster
 from support.simulated_acl import READER, WRITER, Guarded, accessor, play, policy, token
 from support.simulated_snapshots import unchunked
 
+from lictor.registry.errors import PermissionDenied
 from lictor.registry.fsm.audit import NOT_AUDITED
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.routing.audited import NOT_MUTATING, REPLICATED
+from lictor.registry.model.operator import AuditedRequest, ReportAudit
 
 pytestmark = pytest.mark.slow
 
@@ -199,6 +203,65 @@ def test_denied_writes_are_recorded_at_a_bounded_rate():
         assert (100 <= len(denied) < 120, len(denied) + left_out) == (True, 300)
 
     play(story, size=1)
+
+
+def test_audit_reports_need_node_write_and_are_rationed_by_sender():
+    node_token = "aaaaaaaa-0000-0000-0000-00000000000e"
+
+    async def story(cluster, world):
+        await cluster.change(policy(ROOT, 'acl = "read" operator = "read"'))
+        await cluster.change(policy(node_token, 'node_prefix "x" { policy = "write" }'))
+        for secret in (ROOT, node_token):
+            await cluster.change(token(secret, secret))
+        anonymous = cluster.agents["c"].server
+
+        async def send(servers, operation, *, nodes=("c",), secret="", denied=False):
+            requests = (
+                AuditedRequest(secret, "", operation, (f"agents/{n}",), denied) for n in nodes
+            )
+            await servers.operate(ReportAudit(tuple(requests)))
+
+        for servers, secret in (
+            (anonymous, ""),
+            (anonymous, "anonymous"),
+            (anonymous, "no such token"),
+            (anonymous.with_token(WRITER), WRITER),
+            (anonymous.with_token(node_token), ""),
+        ):
+            with pytest.raises(PermissionDenied):
+                await send(servers, "forged", secret=secret)
+        for batch in range(8):
+            made_up = [f"x{batch}-{number}" for number in range(256)]
+            await send(anonymous.with_token(node_token), "flood", nodes=made_up)
+            await send(anonymous.with_token(node_token), "denials", nodes=made_up, denied=True)
+            await send(anonymous, "older agent", nodes=made_up, secret=READER)
+        await cluster.request_as(WRITER, "c", "PUT", "/v1/agent/service/register", b'{"Name":"a"}')
+        await cluster.request_as("", "c", "PUT", "/v1/kv/a")
+        await asyncio.sleep(1)
+        found = Counter()
+        for after in (0, 1000):
+            page = await cluster.get("c", f"/v1/lictor/audit?limit=1000&after={after}&token={ROOT}")
+            found.update(each["Operation"] for each in page)
+        assert found["forged"] == 0
+        for operation, burst in (("flood", 1024), ("denials", 100), ("older agent", 100)):
+            assert burst <= found[operation] < burst + 20
+        assert found["PUT /v1/agent/service/register"] == found["PUT /v1/kv/{key}"] == 1
+
+    play(story, size=1)
+
+
+def test_an_agent_without_a_token_reports_the_requests_of_known_tokens():
+    async def story(cluster):
+        await cluster.call("", "PUT", "/v1/kv/a")
+        await asyncio.sleep(1)
+        secret = await cluster.token('service "a" { policy = "write" }')
+        await cluster.do(secret, "/v1/agent/service/register", {"Name": "a"})
+        await asyncio.sleep(15)
+        found = {each["Operation"]: each for each in await cluster.read("/v1/lictor/audit")}
+        assert found["PUT /v1/agent/service/register"]["Accessor"] == cluster.accessors[secret]
+        assert (found["left-out"]["Objects"], "PUT /v1/kv/{key}" in found) == (["1"], False)
+
+    with_acls(story)
 
 
 def test_todays_permissions_apply_to_the_past_at_every_agent():

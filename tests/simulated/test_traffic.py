@@ -116,11 +116,44 @@ def test_a_token_reports_and_reads_only_its_services():
             assert (await cluster.request_as(WEB_ONLY, "c", "PUT", PROXIES, body))[0] == status
         assert (await cluster.request_as(WRITER, "c", "PUT", PROXIES, report("api")))[0] == 200
         impostor = report("web", ProxyID="api-proxy")
-        assert (await cluster.request_as(WEB_ONLY, "c", "PUT", PROXIES, impostor))[0] == 400
-        for secret, edges, proxies in ((READER, 1, 2), (WEB_ONLY, 0, 0), ("", 0, 0)):
+        assert (await cluster.request_as(WEB_ONLY, "c", "PUT", PROXIES, impostor))[0] == 200
+        assert (await cluster.request_as(WRITER, "c", "PUT", PROXIES, report("api")))[0] == 200
+        for secret, edges, proxies in ((READER, 1, 3), (WEB_ONLY, 0, 0), ("", 0, 0)):
             _, body = await cluster.request_as(secret, "c", "GET", TRAFFIC)
             assert len(json.loads(body)["Edges"]) == edges
             _, body = await cluster.request_as(secret, "c", "GET", PROXIES)
             assert len(json.loads(body)) == proxies
+
+    play(story, size=1)
+
+
+@pytest.mark.parametrize("flood", ["one service", "many services", "one shared token"])
+def test_a_full_table_costs_the_owner_that_filled_it(flood, monkeypatch):
+    monkeypatch.setattr("lictor.registry.server.leader.traffic.MAX_SERIES", 10)
+    monkeypatch.setattr("lictor.registry.server.leader.proxy_reports.MAX_PROXIES", 10)
+
+    async def story(cluster, world):
+        await cluster.change(policy(WEB_ONLY, 'service_prefix "web" { policy = "write" }'))
+        await cluster.change(token(WEB_ONLY, WEB_ONLY))
+
+        async def send(secret, service, count):
+            for number in range(count):
+                name = f"web{number}" if (service, flood) == ("web", "many services") else service
+                sent = edge("outbound", 1, source=name, destination=f"d{number}")
+                body = report(name, sent, ProxyID=f"p{number}")
+                status, _ = await cluster.request_as(secret, "c", "PUT", PROXIES, body)
+            return status
+
+        flooder = WRITER if flood == "one shared token" else WEB_ONLY
+        assert await send(flooder, "web", 12) == 429
+        assert await send(WRITER, "api", 4) == 200
+        assert await send(flooder, "web", 12) == 429
+        traffic = await cluster.get("c", f"{TRAFFIC}?token={READER}")
+        proxies = await cluster.get("c", f"{PROXIES}?token={READER}")
+        for names in ([e["Source"] for e in traffic["Edges"]], [p["Service"] for p in proxies]):
+            assert (names.count("api"), len(names)) == (4, 10)
+        assert traffic["Truncated"]
+        await asyncio.sleep(90)
+        assert await send(flooder, "web", 10) == 200
 
     play(story, size=1)

@@ -83,7 +83,7 @@ class HTTPServer:
             acl_cache = ACLCache(
                 tokens, runtime.clock, node=config.node_name, down_policy=config.down_policy
             )
-        self._audit = AuditReporter(server, runtime.clock)
+        self._audit = AuditReporter(server, runtime.clock, tokens)
         context = ServerContext(
             config=config,
             runtime=runtime,

@@ -19,6 +19,7 @@ from lictor.registry.model.operator import (
     ListProxies,
     ListRings,
     ReadTraffic,
+    ReportAudit,
 )
 from lictor.registry.model.questions import ReadRights, WithToken
 from lictor.registry.model.responses import Settled
@@ -39,7 +40,7 @@ from lictor.registry.server.replica import Replica
 
 from .check import PermissionCheck
 from .in_flight import InFlight
-from .permissions import CALLS, authorized_command, denied_steps
+from .permissions import CALLS, authorized_command, denied_steps, proven_audit
 
 
 def needs_leader(call: AuthenticatableCall) -> bool:
@@ -63,6 +64,8 @@ class Authorized(msgspec.Struct, frozen=True):
     """The authorizer that the result must be filtered by, if it must be."""
     denied: Settled | None = None
     """For a transaction with denied operations: its result. It must not be executed."""
+    accessor: str | None = ""
+    """The token whose share a report uses; ``None`` if each audited request uses its own."""
 
 
 class ACLEnforcer:
@@ -123,9 +126,15 @@ class ACLEnforcer:
             if isinstance(command, ApplyOperations):
                 return Authorized(write, granted.authorizer, denied_steps(check, command))
             return Authorized(write)
-        CALLS[type(call)](check, call)
+        try:
+            CALLS[type(call)](check, call)
+        except PermissionDenied:
+            order = call.order if isinstance(call, Operate) and not secret else None
+            if isinstance(order, ReportAudit) and (proven := proven_audit(answers.state, order)):
+                return Authorized(Operate(proven), accessor=None)
+            raise
         if isinstance(call, Operate) and isinstance(call.order, ListProxies | ReadTraffic):
             return Authorized(call, granted.authorizer)
         if isinstance(call, ConfigureAuthority | FinishRestore):
             return Authorized(replace(call, origin=replace(call.origin, accessor=granted.accessor)))
-        return Authorized(call)
+        return Authorized(call, accessor=granted.accessor)

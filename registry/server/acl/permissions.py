@@ -27,6 +27,7 @@ from lictor.registry.acl.permissions import (
 from lictor.registry.acl.proxy_settings import require_settings
 from lictor.registry.acl.txn import denied, require_key, visible_records
 from lictor.registry.limits.budget import metered
+from lictor.registry.model.acl import ANONYMOUS_ID, secret_digest
 from lictor.registry.model.commands import (
     AnyCommand,
     ApplyOperations,
@@ -62,6 +63,7 @@ from lictor.registry.model.commands import (
     UnlockKey,
 )
 from lictor.registry.model.operator import (
+    AuditedRequest,
     BootstrapToken,
     ChangeRings,
     ListPeers,
@@ -100,6 +102,7 @@ from lictor.registry.rpc.protocol import (
     Write,
     WriteChunk,
 )
+from lictor.registry.state.store import State
 
 from . import catalog_permissions as catalog
 from .check import PermissionCheck
@@ -277,6 +280,29 @@ def _report_proxy(acl: PermissionCheck, order: ReportProxy) -> None:
         acl.require("service", service)
 
 
+def _report_audit(acl: PermissionCheck, order: ReportAudit) -> None:
+    """Require write on the node of each agent that the report speaks for."""
+    require_any(acl.authorizer, "write", "node")
+    for node in {each.node for each in order.requests} - {""}:
+        acl.require_node(node)
+
+
+def proven_audit(state: State, order: ReportAudit) -> ReportAudit | None:
+    """The requests of an anonymous report that carry a token's secret; ``None`` without any.
+
+    Older agents, and those without an agent token, report anonymously. A secret shows that the
+    sender has seen that token, and the record is attributed to no other.
+    """
+
+    def is_proven(request: AuditedRequest) -> bool:
+        tokens = state.tokens.by("secret", secret_digest(request.secret))
+        return any(token.accessor_id != ANONYMOUS_ID for token in tokens)
+
+    proven = tuple(filter(is_proven, order.requests))
+    left_out = max(0, order.left_out) + len(order.requests) - len(proven)
+    return ReportAudit(proven, left_out) if proven else None
+
+
 def _filtered(acl: PermissionCheck, request: object) -> None:
     """No permission is needed: :func:`visible_results` filters the result."""
     del acl, request
@@ -381,7 +407,7 @@ ORDERS: Final[dict[type[OperatorRequest], Requirement]] = {
     ReportProxy: _report_proxy,
     ListProxies: _filtered,
     ReadTraffic: _filtered,
-    ReportAudit: _public,
+    ReportAudit: _report_audit,
     ReadReplication: _public,
     BootstrapToken: _public,
     LogIn: _public,

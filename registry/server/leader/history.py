@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Final
 
@@ -28,7 +29,12 @@ MAX_EVENTS: Final = 256
 """In one report."""
 
 DENIALS: Final = Limit("denied writes", 1.0, 100)
-"""The rate at which denials are recorded, so that they cannot flush the audit log."""
+CHANGES: Final = Limit("changes at an agent", 10.0, 1024)
+UNVERIFIED: Final = Limit("requests in anonymous reports", 1.0, 100)
+"""The rates at which one sender's requests are recorded, so that it cannot flush the audit log."""
+ALL_DENIALS: Final = Limit("denied writes of all senders", 10.0, 1000)
+"""Any caller can cause denials at every agent."""
+MAX_SENDERS: Final = 16_384
 SUMMARY_INTERVAL: Final = 10.0
 """Seconds between two records of how many events were left out."""
 
@@ -52,7 +58,8 @@ class HistoryRoutine:
         self._submit = submit
         self._retention = retention
         self._acls_enabled = acls_enabled
-        self._denials = TokenBucket(DENIALS, now=clock.now())
+        self._denials = TokenBucket(ALL_DENIALS, now=clock.now())
+        self._rations: OrderedDict[tuple[str, str, bool], TokenBucket] = OrderedDict()
         self._left_out = 0
         self._wake = asyncio.Event()
         self._routine = LeaderRoutine("history")
@@ -65,15 +72,18 @@ class HistoryRoutine:
         """Stop; see :meth:`LeaderRoutine.end`."""
         return self._routine.end()
 
-    async def report(self, requests: Sequence[AuditedRequest], *, left_out: int) -> None:
+    async def report(
+        self, requests: Sequence[AuditedRequest], *, left_out: int, sender: str | None
+    ) -> None:
         """Record ``requests``. ``left_out`` counts those that the agent could not queue.
+
+        ``sender`` is the accessor of the agent's token; ``None`` if the agent is not verified.
 
         Raises:
             RegistryError: they may not be recorded; the agent sends them again.
         """
         if not self._machine.state.retention.audit_max_bytes:
             return
-        now = self._clock.now()
         events = tuple(
             AuditEvent(
                 self._accessor(each.secret),
@@ -83,13 +93,28 @@ class HistoryRoutine:
                 each.denied,
             )
             for each in requests[:MAX_EVENTS]
-            if not each.denied or self._denials.take(now=now)
+            if self._admits(each, sender)
         )
         if events:
             await self._submit(RecordAudit(events))
         self._left_out += max(0, left_out) + len(requests) - len(events)
         if self._left_out:
             self._wake.set()
+
+    def _admits(self, request: AuditedRequest, sender: str | None) -> bool:
+        """Take one record from the ration of the sender, or else of the request's own token."""
+        if not (request.denied or self._acls_enabled):
+            return True
+        now, node = self._clock.now(), request.node.lower()
+        if sender is None:
+            key, limit = (self._accessor(request.secret), "", request.denied), UNVERIFIED
+        else:  # agents may share a token, but a name that is made up gets no ration of its own
+            key = (sender, node if node in self._machine.state.nodes.rows else "", request.denied)
+            limit = DENIALS if request.denied else CHANGES
+        ration = self._rations[key] = self._rations.pop(key, None) or TokenBucket(limit, now=now)
+        if len(self._rations) > MAX_SENDERS:
+            self._rations.popitem(last=False)
+        return ration.take(now=now) and (not request.denied or self._denials.take(now=now))
 
     def _accessor(self, secret: str) -> str:
         if not self._acls_enabled:

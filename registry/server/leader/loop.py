@@ -208,16 +208,21 @@ class LeaderLoop:
         return None
 
     async def operate(
-        self, order: TokenOrder | ReadReplication | MeshOrder | ReportAudit
+        self,
+        order: TokenOrder | ReadReplication | MeshOrder | ReportAudit,
+        accessor: str | None = "",
     ) -> object:
-        """Execute an authorized ACL, mesh or audit request; raises as :meth:`execute`."""
+        """Execute an authorized ACL, mesh or audit request; raises as :meth:`execute`.
+
+        ``accessor`` is that of its token; see :class:`~..acl.enforcer.Authorized`.
+        """
         if isinstance(order, ReportAudit):
             self.require_leadership()
-            await self._history.report(order.requests, left_out=order.left_out)
+            await self._history.report(order.requests, left_out=order.left_out, sender=accessor)
             return True
         if isinstance(order, MeshOrder):
             self.require_leadership()
-            return await self._proxies.execute(order)
+            return await self._proxies.execute(order, accessor or "")
         if isinstance(order, ReadReplication):
             self.require_leadership()
             return Replication() if self._primary is None else self._primary.status

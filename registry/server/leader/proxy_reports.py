@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 from lictor.connect.telemetry import (
     MAX_PROBLEM_LENGTH,
@@ -19,6 +19,7 @@ from lictor.connect.telemetry import (
     report_error,
 )
 from lictor.registry.errors import InvalidRequest, Overloaded
+from lictor.registry.limits.shares import Owner, Shares
 from lictor.registry.limits.workers import Workers
 from lictor.registry.model.operator import (
     ListProxies,
@@ -40,6 +41,9 @@ MAX_PROXIES: Final = 10_000
 REFRESH_INTERVAL: Final = 2.0
 """Seconds for which a summary of the traffic is reused."""
 
+ProxyKey: TypeAlias = tuple[str, str, str]
+"""Node, proxy ID and service. Only the service is authorized, so it must be part of the key."""
+
 
 class ProxyReports:
     """Stores reports, and answers with the running proxies and their traffic."""
@@ -53,7 +57,8 @@ class ProxyReports:
 
     def _clear(self) -> None:
         self._window = TrafficWindow()
-        self._proxies: dict[tuple[str, str], tuple[ProxyStatus, float]] = {}
+        self._proxies: dict[ProxyKey, tuple[ProxyStatus, float]] = {}
+        self._shares: Shares[ProxyKey] = Shares(MAX_PROXIES)
         self._edges: tuple[Edge, ...] = ()
         self._edges_index = self._proxies_index = self._next_index()
         self._next_summary = self._next_expiry = 0.0
@@ -66,17 +71,17 @@ class ProxyReports:
         """Free the reports."""
         self._clear()
 
-    async def execute(self, order: MeshOrder) -> object:
-        """Execute an authorized request.
+    async def execute(self, order: MeshOrder, accessor: str) -> object:
+        """Execute an authorized request of the token ``accessor``.
 
         Raises:
             InvalidRequest: the report is invalid.
-            Overloaded: there are too many proxies.
+            Overloaded: there are too many proxies, and the service has its share.
         """
         self._expire()
         match order:
             case ReportProxy():
-                self._add(order.report)
+                self._add(order.report, accessor)
                 return True
             case ReadTraffic():
                 return await self._traffic(order)
@@ -90,22 +95,32 @@ class ProxyReports:
         self._index = max(self._index + 1, int(self._clock.wall() * 1000))
         return self._index
 
-    def _add(self, report: ProxyReport) -> None:
+    def _add(self, report: ProxyReport, accessor: str) -> None:
         if error := report_error(report):
             raise InvalidRequest(error)
-        key, now = (report.node, report.proxy_id), self._clock.now()
+        key, now = (report.node, report.proxy_id, report.service), self._clock.now()
         known = self._proxies.get(key)
-        if known is None and len(self._proxies) >= MAX_PROXIES:
-            raise Overloaded(f"more than {MAX_PROXIES} proxies report")
-        if known is not None and known[0].service != report.service:
-            raise InvalidRequest(f"proxy {report.proxy_id!r} reports for another service")
-        self._window.add(report.edges, seconds=report.seconds, now=now)
+        if known is None:
+            self._admit(key, Owner(accessor, report.service))
+        self._window.add(report.edges, accessor=accessor, seconds=report.seconds, now=now)
         status = _status(report)
         self._proxies[key] = (status, now + PROXY_TTL)
         if report.stopped:
-            del self._proxies[key]
-        if report.stopped or known is None or known[0] != status:
+            self._remove(key)
+        elif known is None or known[0] != status:
             self._proxies_index = self._next_index()
+
+    def _admit(self, key: ProxyKey, owner: Owner) -> None:
+        if self._shares.is_full:
+            if (displaced := self._shares.displaced_by(owner)) is None:
+                raise Overloaded(f"more than {MAX_PROXIES} proxies report")
+            self._remove(displaced)
+        self._shares.add(key, owner)
+
+    def _remove(self, key: ProxyKey) -> None:
+        del self._proxies[key]
+        self._shares.remove(key)
+        self._proxies_index = self._next_index()
 
     def _expire(self) -> None:
         now = self._clock.now()
@@ -114,8 +129,7 @@ class ProxyReports:
         self._next_expiry = now + SLOT
         self._window.expire(now=now)
         for key in [key for key, (_, until) in self._proxies.items() if until <= now]:
-            del self._proxies[key]
-            self._proxies_index = self._next_index()
+            self._remove(key)
 
     async def _traffic(self, order: ReadTraffic) -> Traffic:
         async with self._summarizing:

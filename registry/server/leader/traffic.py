@@ -20,13 +20,14 @@ from lictor.connect.telemetry import (
     success_rate,
 )
 from lictor.registry.limits.budget import metered, ordered, spend
+from lictor.registry.limits.shares import Owner, Shares
 
 WINDOW: Final = 60.0
 SLOT: Final = 10.0
 """Seconds. Counts leave the window one slot at a time."""
 
 MAX_SERIES: Final = 20_000
-"""Each end of an edge is one series."""
+"""Each end of an edge is one series, in the share of the service at that end."""
 
 NO_LATENCIES: Final = (0,) * (len(LATENCY_BOUNDS) + 1)
 
@@ -56,16 +57,18 @@ class TrafficWindow:
 
     def __init__(self) -> None:
         self.series: dict[SeriesKey, Series] = {}
+        self._shares: Shares[SeriesKey] = Shares(MAX_SERIES)
         self.truncated_until = 0.0
         """Until when the window lacks counts that were dropped because of :data:`MAX_SERIES`."""
 
-    def add(self, counts: Iterable[EdgeCount], *, seconds: float, now: float) -> None:
-        """Add one report, which covers the ``seconds`` before ``now``."""
+    def add(
+        self, counts: Iterable[EdgeCount], *, accessor: str, seconds: float, now: float
+    ) -> None:
+        """Add one report of the token ``accessor``, which covers the ``seconds`` before ``now``."""
         for edge in counts:
             key = (edge.source, edge.destination, edge.protocol, edge.direction)
             old = self.series.get(key)
-            if old is None and len(self.series) >= MAX_SERIES:
-                self.truncated_until = now + WINDOW
+            if old is None and not self._admit(key, Owner(accessor, edge.reporter), now):
                 continue
             row = (edge.requests, edge.failures, edge.denied, *(edge.latencies or NO_LATENCIES))
             slots = _recent(old.slots, now) if old else ()
@@ -76,13 +79,24 @@ class TrafficWindow:
                 slots = (*slots, Slot(now, now - min(seconds, WINDOW), row))
             self.series[key] = Series(slots, edge.requests + (old.total if old else 0), now)
 
+    def _admit(self, key: SeriesKey, owner: Owner, now: float) -> bool:
+        if self._shares.is_full:
+            self.truncated_until = now + WINDOW
+            if (displaced := self._shares.displaced_by(owner)) is None:
+                return False
+            self._remove(displaced)
+        self._shares.add(key, owner)
+        return True
+
+    def _remove(self, key: SeriesKey) -> None:
+        del self.series[key]
+        self._shares.remove(key)
+
     def expire(self, *, now: float) -> None:
         """Forget the edges that had no traffic within the window."""
-        self.series = {
-            key: series
-            for key, series in self.series.items()
-            if now < series.slots[-1].opened + WINDOW
-        }
+        for key, series in list(self.series.items()):
+            if now >= series.slots[-1].opened + WINDOW:
+                self._remove(key)
 
 
 def _recent(slots: Sequence[Slot], now: float) -> tuple[Slot, ...]:
