@@ -32,7 +32,7 @@ from lictor.registry.model.records import (
 )
 
 from .check import PermissionCheck
-from .in_flight import DELETES
+from .in_flight import DELETES, id_holders
 
 log = structlog.get_logger("acl")
 
@@ -88,8 +88,9 @@ def register(acl: PermissionCheck, command: RegisterEntity) -> None:
 
 
 def _changes_node(acl: PermissionCheck, command: RegisterEntity) -> bool:
-    node, (known, *in_flight) = command.node, acl.nodes(command.node.name)
-    if known is None or None in in_flight:
+    node = command.node
+    known = acl.state.nodes.rows.get(node.name.lower())
+    if known is None or None in acl.in_flight.versions("node", node.name.lower()):
         return True
     return not command.skip_node_update and (
         (
@@ -108,9 +109,8 @@ def _write_node(acl: PermissionCheck, node: Node) -> None:
     """Require write on the node, and on the one that holds its ID and would be removed."""
     acl.require_node(node.name)
     if node.id:
-        holders = (*acl.state.nodes.by("id", node.id), *acl.in_flight.versions("node-id", node.id))
-        for holder in holders:
-            acl.require_stored("node", holder.name)
+        for holder in id_holders(acl.state, acl.in_flight, node.id):
+            acl.require_stored("node", holder)
 
 
 def _write_service(acl: PermissionCheck, node: str, service: NodeService) -> None:

@@ -14,7 +14,7 @@ from lictor.connect.intentions.match import DEFAULT_NS
 from lictor.registry.acl.authorizer import Access, Authorizer, Resource
 from lictor.registry.acl.permissions import require, require_stored
 from lictor.registry.errors import PermissionDenied
-from lictor.registry.model.records import Node, NodeService, destination_key
+from lictor.registry.model.records import NodeService, destination_key
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Table
 
@@ -36,10 +36,6 @@ class PermissionCheck:
     def versions(self, kind: str, table: Table[Any], key: Hashable) -> list[Any]:
         """The stored record, then those in flight. ``None`` stands for no record."""
         return [table.rows.get(key), *self.in_flight.versions(kind, key)]
-
-    def nodes(self, name: str) -> list[Node | None]:
-        """The versions of a node."""
-        return self.versions("node", self.state.nodes, name.lower())
 
     def instances(self, node: str, id_: str) -> list[NodeService | None]:
         """The versions of a service instance."""
@@ -78,8 +74,10 @@ class PermissionCheck:
     def require_node(self, name: str, resource: Resource = "node") -> None:
         """Require write on a node, or on its sessions."""
         self.require(resource, name)
-        for node in filter(None, self.nodes(name)):
-            self.require_stored(resource, node.name)
+        known = self.state.nodes.rows.get(name.lower())
+        for spelling in (known and known.name, *self.in_flight.versions("node", name.lower())):
+            if spelling and spelling != name:
+                self.require_stored(resource, spelling)
 
     def require_service(self, name: str, resource: Resource = "service") -> None:
         """Require write on a service, or on its intentions.

@@ -24,8 +24,9 @@ from lictor.registry.model.records import (
 )
 from lictor.registry.state.store import State
 
-Claim: TypeAlias = tuple[tuple[str, Hashable], Any]
-"""A kind of lookup with its key, and what it will find: ``None`` after a removal."""
+Key: TypeAlias = tuple[str, Hashable]
+Claim: TypeAlias = tuple[Key, Any]
+"""A kind of lookup with its key, and the name or record that it will find; ``None`` if removed."""
 
 SETS: Final = frozenset({"set", "cas"})
 DELETES: Final = frozenset({"delete", "delete-cas"})
@@ -35,12 +36,13 @@ class InFlight:
     """The claims of the commands that this server has proposed and not yet applied."""
 
     def __init__(self) -> None:
-        self._claims: dict[tuple[str, Hashable], dict[object, Any]] = {}
+        self._claims: dict[Key, dict[Hashable, list[Any]]] = {}
+        """Equal names share a list, so a lookup does not grow with the writes to one node."""
 
     def versions(self, kind: str, key: Hashable) -> list[Any]:
         """What the commands in flight put under ``key``; see :func:`claims` for the kinds."""
         found = self._claims.get((kind, key))
-        return list(found.values()) if found else []
+        return [same[0] for same in found.values()] if found else []
 
     def track(
         self, state: State, command: c.AnyCommand, applied: asyncio.Future[object]
@@ -51,20 +53,23 @@ class InFlight:
         """
         if type(command) not in CLAIMING:
             return applied
-        held = []
+        held: list[tuple[Key, Hashable]] = []
         for key, value in claims(state, self, command):
-            handle = object()
-            self._claims.setdefault(key, {})[handle] = value
+            handle = value if value is None or type(value) is str else object()
+            self._claims.setdefault(key, {}).setdefault(handle, []).append(value)
             held.append((key, handle))
         if not held:
             return applied
         applied.add_done_callback(partial(self._release, held))
         return asyncio.shield(applied)
 
-    def _release(self, held: list[tuple[tuple[str, Hashable], object]], _: object) -> None:
+    def _release(self, held: list[tuple[Key, Hashable]], _: object) -> None:
         for key, handle in held:
-            del self._claims[key][handle]
-            if not self._claims[key]:
+            found = self._claims[key]
+            found[handle].pop()
+            if not found[handle]:
+                del found[handle]
+            if not found:
                 del self._claims[key]
 
 
@@ -140,12 +145,17 @@ def _step(state: State, earlier: InFlight, step: c.Operation) -> Iterator[Claim]
 
 def _node(state: State, earlier: InFlight, node: Node) -> Iterator[Claim]:
     name = node.name.lower()
-    yield ("node", name), node
+    yield ("node", name), node.name
     if node.id:
-        yield ("node-id", node.id), node
-        for other in (*state.nodes.by("id", node.id), *earlier.versions("node-id", node.id)):
-            if other.name.lower() != name:
-                yield ("node", other.name.lower()), None
+        yield ("node-id", node.id), node.name
+        for holder in id_holders(state, earlier, node.id):
+            if holder.lower() != name:
+                yield ("node", holder.lower()), None
+
+
+def id_holders(state: State, in_flight: InFlight, id_: str) -> list[str]:
+    """The names of the nodes that have the ID, or will have it."""
+    return [*(node.name for node in state.nodes.by("id", id_)), *in_flight.versions("node-id", id_)]
 
 
 def _service(node: str, service: NodeService) -> Iterator[Claim]:
