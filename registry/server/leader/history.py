@@ -111,7 +111,8 @@ class HistoryRoutine:
         else:  # agents may share a token, but a name that is made up gets no ration of its own
             key = (sender, node if node in self._machine.state.nodes.rows else "", request.denied)
             limit = DENIALS if request.denied else CHANGES
-        ration = self._rations[key] = self._rations.pop(key, None) or TokenBucket(limit, now=now)
+        ration = self._rations.setdefault(key, TokenBucket(limit, now=now))
+        self._rations.move_to_end(key)
         if len(self._rations) > MAX_SENDERS:
             self._rations.popitem(last=False)
         return ration.take(now=now) and (not request.denied or self._denials.take(now=now))
