@@ -72,6 +72,13 @@ def _refusal(admission: Admission) -> web.Response:
     return web.Response(status=status, text=text)
 
 
+async def _close_if_ambiguous(request: web.Request, response: web.StreamResponse) -> None:
+    """Source: RFC 9112, 6.1. aiohttp itself refuses a length together with chunks."""
+    if request.version < aiohttp.HttpVersion11 and "Transfer-Encoding" in request.headers:
+        response.force_close()
+        response.headers["Connection"] = "close"
+
+
 async def serve_app(mesh: Mesh, app: web.Application, host: str, port: int) -> Listener:
     """Serve ``app`` in the mesh, authorizing each request; a denied request gets 403.
 
@@ -99,6 +106,7 @@ async def serve_app(mesh: Mesh, app: web.Application, host: str, port: int) -> L
         return response
 
     app.middlewares.insert(0, authorize)
+    app.on_response_prepare.append(_close_if_ambiguous)
     runner = web.AppRunner(app, access_log=None)
     await runner.setup()
     assert runner.server is not None

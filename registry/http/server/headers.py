@@ -2,7 +2,8 @@
 
 Go accepts some that httptools refuses, and those are rewritten first: bare LF line endings, folded
 lines, a ``Content-Length`` that is repeated or comes with chunked encoding, and ``Upgrade``, which
-is ignored. Source: observed on Consul 1.8.7.
+is ignored. Source: observed on Consul 1.8.7. If a proxy in front of the agent could frame such a
+request differently, it is the last one of its connection (RFC 9112, 6.1).
 """
 
 from __future__ import annotations
@@ -31,6 +32,10 @@ VARY: Final = (*READ_OPTIONS, "Accept-Encoding", "User-Agent")
 """The headers that can affect a cacheable read, besides those that carry the token."""
 
 _CHUNKED: Final = re.compile(rb"transfer-encoding:[ \t]*+chunked", re.IGNORECASE)
+_LENGTH: Final = re.compile(rb"^content-length:", re.IGNORECASE | re.MULTILINE)
+_FOLDED_FRAMING: Final = re.compile(
+    rb"^(?:content-length|transfer-encoding):[^\n]*+\n[ \t]", re.IGNORECASE | re.MULTILINE
+)
 
 
 class BadRequest(Exception):
@@ -105,18 +110,22 @@ def parse_headers(minor: bytes, lines: bytes) -> Head:
     if "Expect" in headers and headers["Expect"].lower() not in {"", "100-continue"}:
         raise BadRequest(417)
     length: int | None = 0
+    is_ambiguous = False
     if "Transfer-Encoding" in headers:
         length = None
+        is_ambiguous = is_http_1_0 or bool(_LENGTH.search(lines))
         if [each.lower() for each in headers.getall("Transfer-Encoding")] != ["chunked"]:
             raise BadRequest
     elif "Content-Length" in headers:
         length = int(headers["Content-Length"].lstrip("0") or "0")
+    if length is None or "Content-Length" in headers:
+        is_ambiguous = is_ambiguous or bool(_FOLDED_FRAMING.search(lines))
     varying = [headers.get(name, "") for name in VARY]
     return Head(
         CIMultiDictProxy(headers),
         length,
         is_http_1_0,
-        bool(fields.keep_alive),
+        bool(fields.keep_alive) and not is_ambiguous,
         token_of(headers),
         "Accept-Encoding" in headers and accepts_gzip(headers["Accept-Encoding"]),
         any(varying[: len(READ_OPTIONS)]),

@@ -265,3 +265,13 @@ async def test_a_jwt_is_required_and_its_payload_forwarded(authority):
                 assert response.status == status
         assert response.headers["X-User"] == token.split(".")[1]
         assert not response.headers["Authorization"]
+
+
+@pytest.mark.parametrize("path", ["/a", "/admin"])
+async def test_a_chunked_request_in_http_1_0_is_the_last_of_its_connection(authority, path):
+    async with api_and_web(authority, READS) as (scene, _):
+        reader, writer = await scene.web.dial("api")
+        head = f"GET {path} HTTP/1.0\r\nConnection: keep-alive\r\nTransfer-Encoding: chunked\r\n"
+        writer.write(f"{head}\r\n0\r\n\r\nGET /b HTTP/1.0\r\n\r\n".encode())
+        assert (await reader.read()).count(b"HTTP/1.") == 1
+        writer.close()

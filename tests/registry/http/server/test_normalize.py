@@ -37,13 +37,12 @@ async def client(agent):
         READ + b"Cookie: " + b"a" * 1_000_000 + b"\r\n\r\n",
         b"GET /v1/status/leader?" + b"a" * 1_000_000 + b" HTTP/1.1\r\nHost: x\r\n\r\n",
         WRITE + b"Content-Length: 2\r\nContent-Length: 2\r\n\r\n\n\n",
-        WRITE + CHUNKED + b"Content-Length: 2\r\n\r\n2\r\n\n\n\r\n0\r\n\r\n",
         WRITE + b"X-Long: a\r\n b\r\n\tc\r\nContent-Length: 2\r\n\r\n\n\n",
         WRITE + b"Connection: Upgrade\r\nUpgrade: h2c\r\nContent-Length: 2\r\n\r\n\n\n",
     ],
     ids=[
         "LF", "LF and a body", "both", "many", "long", "long target", "length twice",
-        "chunks and a length", "folded", "upgrade",
+        "folded", "upgrade",
     ],
 )  # fmt: skip
 async def test_heads_that_go_accepts_are_served_repeatedly(agent, client, request_):
@@ -52,6 +51,28 @@ async def test_heads_that_go_accepts_are_served_repeatedly(agent, client, reques
         assert (await client.receive()).status == 200
     if request_.startswith(b"PUT"):
         assert agent.server.machine.state.kv.rows["a"].value == b"\n\n"
+
+
+@pytest.mark.parametrize(
+    "head",
+    [
+        WRITE + CHUNKED + b"Content-Length: 2\r\n",
+        WRITE + b"content-length: 0\r\n" + CHUNKED,
+        WRITE.replace(b"1.1", b"1.0") + b"Connection: keep-alive\r\n" + CHUNKED,
+        WRITE + b"Transfer-Encoding:\r\n chunked\r\n",
+    ],
+    ids=["chunks and a length", "a length and chunks", "chunks in HTTP/1.0", "folded"],
+)
+async def test_a_request_with_ambiguous_framing_is_the_last_of_its_connection(agent, head):
+    reader, writer = await asyncio.open_connection(*agent.address)
+    following = WRITE.replace(b"kv/a", b"kv/b") + b"Content-Length: 0\r\n\r\n"
+    writer.write(head + b"\r\n2\r\nhi\r\n0\r\n\r\n" + following)
+    answered = await asyncio.wait_for(reader.read(), 10)
+    writer.close()
+    assert answered.count(b"HTTP/1.") == 1
+    assert b"Connection: close" in answered
+    rows = agent.server.machine.state.kv.rows
+    assert (list(rows), rows["a"].value) == (["a"], b"hi")
 
 
 async def test_a_path_may_have_unescaped_non_ascii_bytes(agent, client):
