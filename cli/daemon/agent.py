@@ -113,6 +113,7 @@ class RunningAgent:
         await self.host.apply_config(reloaded.config)
         self._dns.configure(dns_options(reloaded.config), others)
         self._http.admit(reloaded.config.limits.http_max_conns_per_client)
+        self._grpc.limit(reloaded.config.limits.grpc_max_conns_per_client)
         if isinstance(self.server, Server):
             self.server.leader.set_bootstrap_entries(founding)
         self._telemetry.names.rules = rules(reloaded.config)
@@ -246,7 +247,6 @@ class RunningAgent:
             self.host,
             self.server,
             tokens=self._tokens,
-            metrics=self.port.metrics,
             tls=self.port.security.grpc,
         )
         if self._sinks:

@@ -129,9 +129,13 @@ async def start_agent(
             network = port.descriptors.network(runtime.network, Priority.RAFT)
             rpc = await serve_calls(config.listeners.rpc, port, network)
         config = _with_rpc_port(config, rpc.address[1])
-    grpc = GRPCPorts(config, port.budgeted(runtime, Priority.CLIENT))
+    grpc = GRPCPorts(
+        config, port.budgeted(runtime, Priority.CLIENT), port.descriptors, port.metrics
+    )
     try:
-        grpc.bind(has_certificate=port.security.grpc() is not None or config.tls.grpc.use_auto_cert)
+        await grpc.bind(
+            has_certificate=port.security.grpc() is not None or config.tls.grpc.use_auto_cert
+        )
         config = grpc.served(config)
         server: Server | RemoteServers
         if log_storage is None:

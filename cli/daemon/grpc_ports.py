@@ -5,12 +5,13 @@ They are bound before the agent is assembled, so that it advertises only those t
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
-import socket
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from ssl import SSLContext
@@ -26,11 +27,13 @@ from lictor.registry.backend.interface import Backend
 from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.http.server.server import HTTPServer
 from lictor.registry.telemetry.collector import MetricNames
+from lictor.runtime.descriptors import DescriptorBudget
 from lictor.runtime.interfaces import Listener, Runtime
+from lictor.runtime.rejections import Rejections
 
+from .grpc_relay import HANDSHAKE_STEP, GRPCRelay
 from .listeners import listener_errors, with_ipv4
 from .options import http_config
-from .tls_relay import TLSRelay
 from .unix_socket import remove_stale_socket, set_permissions
 
 if TYPE_CHECKING:
@@ -39,20 +42,27 @@ if TYPE_CHECKING:
 log = structlog.get_logger("agent")
 
 DEV_PORT: Final = 8502
+MAX_DIRECTORY: Final = 90
+"""Bytes of the private directory's path: that of a Unix socket has at most 103."""
 GRPC_ENV: Final = {"GRPC_ENABLE_FORK_SUPPORT": "0", "GRPC_VERBOSITY": "NONE"}
 """Script checks fork only to exec, and gRPC's own log does not go through ours."""
 
 
 class GRPCPorts:
-    """The listeners of the xDS server.
+    """The listeners of the xDS server, which itself listens in a private directory."""
 
-    gRPC binds the plaintext port itself. It cannot follow ``tls.grpc`` (versions, cipher suites,
-    reloads), so the agent terminates TLS and relays to a socket in a private directory.
-    """
-
-    def __init__(self, config: AgentConfig, runtime: Runtime) -> None:
+    def __init__(
+        self,
+        config: AgentConfig,
+        runtime: Runtime,
+        descriptors: DescriptorBudget,
+        metrics: CollectorRegistry,
+    ) -> None:
         self._config = config
         self._runtime = runtime
+        self._descriptors = descriptors
+        self._metrics = metrics
+        self._relay: GRPCRelay | None = None
         self._off: set[str] = set()
         self._grpc: Any = None
         self._xds: XDSServer | None = None
@@ -60,7 +70,7 @@ class GRPCPorts:
         self._directory: tempfile.TemporaryDirectory[str] | None = None
         self._listeners: list[Listener] = []
 
-    def bind(self, *, has_certificate: bool) -> None:
+    async def bind(self, *, has_certificate: bool) -> None:
         """Bind the plaintext port, and turn off with a warning what cannot be served.
 
         Raises:
@@ -83,14 +93,23 @@ class GRPCPorts:
             self._grpc = grpc_server(
                 keepalive_interval=config.performance.grpc_keepalive_interval,
                 keepalive_timeout=config.performance.grpc_keepalive_timeout,
+                handshake_timeout=HANDSHAKE_STEP,
             )
+        relay = self._relay = self._make_relay()
+        self.limit(config.limits.grpc_max_conns_per_client)
         try:
-            for address in config.listeners.grpc:
-                self._bind(address)
+            await self._listen("gRPC", config.listeners.grpc, relay.plain)
         except OSError as error:
             if not by_default or error.errno != errno.EADDRINUSE:
                 raise
             self._turn_off(["grpc"], f"{error.strerror}; choose another with -grpc-port")
+            while self._listeners:
+                await self._listeners.pop().close()
+
+    def limit(self, per_client: int) -> None:
+        """Allow that many connections from one address, over both ports; 0 is any number."""
+        if self._relay is not None:
+            self._relay.tcp.per_source = per_client
 
     def served(self, config: AgentConfig) -> AgentConfig:
         """``config`` without the ports that are turned off."""
@@ -108,7 +127,6 @@ class GRPCPorts:
         backend: Backend,
         *,
         tokens: AgentTokens | None,
-        metrics: CollectorRegistry,
         tls: Callable[[], SSLContext | None],
     ) -> XDSServer | None:
         """Serve xDS on the ports that are on; ``None`` if none is.
@@ -117,7 +135,7 @@ class GRPCPorts:
             OSError: an address cannot be bound.
         """
         config = self.served(self._config)
-        if not (config.listeners.grpc or config.listeners.grpc_tls):
+        if self._relay is None or not (config.listeners.grpc or config.listeners.grpc_tls):
             return None
         from lictor.connect.xds.local_agent import AgentFacts, LocalAgent
         from lictor.connect.xds.server import XDSServer
@@ -149,17 +167,10 @@ class GRPCPorts:
             backend=backend,
             tokens=tokens,
         )
-        self._xds = XDSServer(agent, metrics)
+        self._xds = XDSServer(agent, self._metrics, on_worker_connection=self._relay.exempt)
         self._grpc.add_generic_rpc_handlers(self._xds.handlers())
-        if config.listeners.grpc_tls:
-            self._directory = tempfile.TemporaryDirectory(prefix="lictor-grpc-")
-            inner = Listen(f"{self._directory.name}/socket", 0)
-            self._add_port(inner)
-            relay = TLSRelay(self._runtime, tls, inner.host, config.limits.https_handshake_timeout)
-            for address in with_ipv4(config.listeners.grpc_tls):
-                with self._binding("gRPC TLS", address):
-                    listener = await self._runtime.network.serve_stream(relay, *address)
-                self._listeners.append(listener)
+        secure = partial(self._relay.secure, tls, config.limits.https_handshake_timeout)
+        await self._listen("gRPC TLS", config.listeners.grpc_tls, secure)
         await self._grpc.start()
         for address in (*config.listeners.grpc, *config.listeners.grpc_tls):
             log.info("grpc listener started", address=address.host, port=address.port)
@@ -169,6 +180,8 @@ class GRPCPorts:
         """Close the ports and every stream."""
         for listener in self._listeners:
             await listener.close()
+        if self._relay is not None:
+            await self._relay.close()
         if self._grpc is not None:
             await self._grpc.stop(grace=None)
         if self._xds is not None:
@@ -183,30 +196,47 @@ class GRPCPorts:
         ports = ",".join(f"ports.{name}" for name in names)
         (log.info if quiet else log.warning)("xDS is not served", ports=ports, reason=reason)
 
-    @contextmanager
-    def _binding(self, what: str, address: Listen) -> Iterator[None]:
-        with listener_errors(what, address):
-            if address.is_unix:
-                remove_stale_socket(Path(address.host))
-            yield
-            if address.is_unix:
-                set_permissions(Path(address.host), self._config.unix_sockets)
+    async def _listen(
+        self, what: str, addresses: Sequence[Listen], protocol: Callable[..., asyncio.Protocol]
+    ) -> None:
+        for address in with_ipv4(addresses):
+            with listener_errors(what, address):
+                if address.is_unix:
+                    remove_stale_socket(Path(address.host))
+                factory = partial(protocol, is_unix=address.is_unix)
+                self._listeners.append(await self._runtime.network.serve_stream(factory, *address))
+                if address.is_unix:
+                    set_permissions(Path(address.host), self._config.unix_sockets)
 
-    def _bind(self, address: Listen) -> None:
-        with self._binding("gRPC", address):
-            self._add_port(address)
-
-    def _add_port(self, address: Listen) -> None:
+    def _make_relay(self) -> GRPCRelay:
+        self._directory = _private_directory(self._config.data_dir)
+        path = Path(self._directory.name, "socket")
         try:
-            self._grpc.add_insecure_port(
-                f"unix:{address.host}" if address.is_unix else address.text
-            )
+            self._grpc.add_insecure_port(f"unix:{path}")
         except RuntimeError as error:
-            if not address.is_unix:  # gRPC does not say why; this raises the reason
-                family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
-                with socket.socket(family) as probe:
-                    probe.bind(address)
-            raise OSError(f"cannot bind {address.text}") from error
+            raise OSError(f"gRPC: cannot bind {path}") from error
+        clock = self._runtime.clock
+        rejections = Rejections(
+            clock,
+            self._metrics,
+            metric="lictor_xds_refused_connections_total",
+            event="grpc connection refused",
+        )
+        return GRPCRelay(clock, path, rejections, self._descriptors)
+
+
+def _private_directory(data_dir: str) -> tempfile.TemporaryDirectory[str]:
+    """A new directory for Unix sockets. A container may have no writable one but ``data_dir``."""
+    for parent in (None, "/tmp", os.path.abspath(data_dir)):  # noqa: PTH100, S108 - made with 0700
+        try:
+            directory = tempfile.TemporaryDirectory(prefix="lictor-grpc-", dir=parent)
+        except OSError as error:
+            log.debug("no directory for the grpc socket", error=str(error))
+            continue
+        if len(os.fsencode(directory.name)) <= MAX_DIRECTORY:
+            return directory
+        directory.cleanup()
+    raise OSError("gRPC needs a writable directory with a short path: set TMPDIR")
 
 
 @contextmanager

@@ -54,7 +54,9 @@ class AccessLogService:
         except ValueError as error:
             raise StreamError("INVALID_ARGUMENT", "the log name is not one of ours") from error
         inbound = traffic.direction == "inbound"
-        await authorize(self._agent, token, traffic.service if inbound else "")
+        authorizer = await authorize(self._agent, token, traffic.service if inbound else "")
+        if not authorizer.allows_any("service", "write"):
+            raise StreamError("PERMISSION_DENIED", "Permission denied: the token is no proxy's")
         ended = asyncio.Event()
         reporting = asyncio.create_task(self._report(traffic, token, ended))
         try:

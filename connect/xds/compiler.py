@@ -38,12 +38,17 @@ class Compiler:
         """The parts that change in steps, by key."""
         self._parts: dict[str, CompiledPart] = {}
 
+    def prepare(self, part: Part) -> None:
+        """Compile ``part`` ahead of the :meth:`update` that has it, which is then quick."""
+        self._parts[part.key] = self._compiled(part)
+
+    def _compiled(self, part: Part) -> CompiledPart:
+        known = self._parts.get(part.key)
+        return known if known and known.part == part else self.compile(part)
+
     def update(self, parts: Iterable[Part]) -> None:
         """Replace the configuration with ``parts``."""
-        compiled = {}
-        for part in parts:
-            known = self._parts.get(part.key)
-            compiled[part.key] = known if known and known.part == part else self.compile(part)
+        compiled = {part.key: self._compiled(part) for part in parts}
         resources: dict[str, dict[str, Resource]] = {type_url: {} for type_url in SERVICES}
         for each in compiled.values():
             for type_url, resource in each.resources:

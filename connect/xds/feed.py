@@ -19,13 +19,17 @@ from .client import Client, Source
 from .compiler import CompiledPart, Compiler
 from .kinds import KINDS, SourceFactory
 from .local_agent import LocalAgent
-from .proxyless import ProxylessSource
+from .proxyless import MAX_SERVICES, ProxylessSource
 from .resource import Part, Resources
+from .shares import PER_TOKEN, Budget, TokenShare
 
 log = structlog.get_logger("xds")
 
 RECHECK_INTERVAL: Final = 2.0
 """Seconds between checks of the token and the registration while nothing changes."""
+
+SLICE: Final = 0.01
+"""Seconds of compiling for a proxyless client in one turn."""
 
 
 class StreamError(Exception):
@@ -34,6 +38,12 @@ class StreamError(Exception):
     def __init__(self, code: str, message: str) -> None:
         super().__init__(message)
         self.code = code
+
+
+def take(share: TokenShare, budget: Budget, count: int = 1) -> None:
+    """Use ``count`` more of a token's ``budget``. Raises StreamError above its limit."""
+    if not share.take(budget, count):
+        raise StreamError("RESOURCE_EXHAUSTED", f"a token may have {PER_TOKEN[budget]} {budget}")
 
 
 async def authorize(agent: LocalAgent, token: str, service: str) -> Authorizer:
@@ -86,6 +96,9 @@ class Feed:
         self.listeners: set[Callable[[], None]] = set()
         """Called when ``resources`` or ``error`` changes."""
         self._agent = agent
+        self._share = agent.share(client.token)
+        self._services = 0
+        """How many a proxyless client has taken of its token's budget."""
         self._source: Source | None = None
         self._names: Set[str] = frozenset()
         self._parts: Iterable[Part] | None = None
@@ -93,10 +106,20 @@ class Feed:
         self.task = asyncio.get_running_loop().create_task(self._run())
 
     def subscribe(self, listeners: Set[str]) -> None:
-        """Pass on the names of the listeners that the client asks for."""
+        """Pass on the names of the listeners that the client asks for. Raises StreamError."""
+        if self.client.proxyless:
+            count = min(len(listeners), MAX_SERVICES)
+            take(self._share, "proxyless services", count - self._services)
+            self._services = count
         self._names = listeners
         if self._source is not None:
             self._source.subscribe(listeners)
+
+    def close(self) -> None:
+        """Stop watching, when the last stream has ended."""
+        self.task.cancel()
+        self._share.take("proxyless services", -self._services)
+        self._services = 0
 
     def errors(self) -> list[str]:
         """The watches that fail at present."""
@@ -108,7 +131,7 @@ class Feed:
 
     async def _run(self) -> None:
         try:
-            await self._agent.take_turn()
+            await self._share.take_turn()
             self._source = (await self._check())(self._agent, self.client, self._received)
             self._source.subscribe(self._names)
             async with asyncio.TaskGroup() as group:
@@ -125,7 +148,10 @@ class Feed:
         """Authorize the client for its current registration, and return its kind's source."""
         if self.client.proxyless:  # it needs no registration, and sees what its token may read
             self.service = self.client.identity
-            await authorize(self._agent, self.client.token, self.service)
+            authorizer = await authorize(self._agent, self.client.token, self.service)
+            if not authorizer.allows_any("service", "read"):
+                message = "Permission denied: the token needs service:read on some service"
+                raise StreamError("PERMISSION_DENIED", message)
             return ProxylessSource
         kind, service = await authorize_proxy(self._agent, self.client)
         if self.kind and (kind, service) != (self.kind, self.service):
@@ -141,9 +167,11 @@ class Feed:
         clock, compiler = self._agent.runtime.clock, Compiler()
         while True:
             if await clock.wait(self._changed, until=clock.now() + RECHECK_INTERVAL):
-                await self._agent.take_turn()
+                await self._share.take_turn()
             self._changed.clear()
             parts, self._parts = self._parts, None
+            if parts is not None and self.client.proxyless:
+                parts = await self._prepared(compiler, parts)
             await self._check()
             if parts is None:
                 continue
@@ -155,6 +183,18 @@ class Feed:
             self.resources, self._unsupported = compiler.resources, compiler.unsupported
             self.staged = compiler.staged
             self._notify()
+
+    async def _prepared(self, compiler: Compiler, parts: Iterable[Part]) -> list[Part]:
+        """``parts``, compiled over several turns: the client decides how many there are."""
+        clock, prepared = self._agent.runtime.clock, []
+        until = clock.now() + SLICE
+        for part in parts:
+            compiler.prepare(part)
+            prepared.append(part)
+            if clock.now() >= until:
+                await self._share.take_turn()
+                until = clock.now() + SLICE
+        return prepared
 
     def _notify(self) -> None:
         for listener in tuple(self.listeners):

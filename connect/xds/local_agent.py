@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote, urlencode
+from weakref import WeakValueDictionary
 
 import httptools
 from typing_extensions import override
@@ -23,6 +24,8 @@ from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.backend.interface import Backend
 from lictor.registry.model.records import NodeService
 from lictor.runtime.interfaces import Runtime
+
+from .shares import TokenShare
 
 
 class _Exchange(asyncio.Transport):
@@ -133,6 +136,7 @@ class LocalAgent:
         self._local = local
         self._backend = backend
         self._turns = asyncio.Lock()
+        self._shares: WeakValueDictionary[str, TokenShare] = WeakValueDictionary()
         self._tokens = tokens
         self._acls = None
         if tokens is not None:
@@ -141,13 +145,14 @@ class LocalAgent:
             )
         self._reads: dict[bytes, _Exchange] = {}
 
-    async def take_turn(self) -> None:
-        """Wait before some milliseconds of work; one caller proceeds per turn of the event loop.
-
-        After a restart all proxies connect at once, and must not hold up Raft and gossip.
-        """
-        async with self._turns:
-            await self.runtime.clock.sleep(0)
+    def share(self, token: str) -> TokenShare:
+        """The share of ``token``, which lasts while it is referred to; without ACLs, of all."""
+        key = self._secret(token) if self._acls is not None else ""
+        share = self._shares.get(key)
+        if share is None:
+            share = TokenShare(self.runtime.clock, self._turns, is_limited=self._acls is not None)
+            self._shares[key] = share
+        return share
 
     def service(self, service_id: str) -> NodeService | None:
         """A registration with this agent, whatever the token."""

@@ -29,6 +29,7 @@ from .resources import clusters, routes
 from .resources.base import ADS, extension, typed
 from .resources.endpoints import endpoints_resource
 from .resources.listeners import CONNECTION_MANAGER, ROUTER
+from .shares import PacedAPI
 
 MAX_SERVICES: Final = 256
 HOLD: Final = 10.0
@@ -44,6 +45,8 @@ class ProxylessSource:
         self._agent = agent
         self._client = client
         self._publish = publish
+        self._share = agent.share(client.token)
+        self._api = PacedAPI(agent.api(client.token), self._share)
         self._services: list[str] = []
         self._responses = AgentResponses()
         self._watches: dict[Question, asyncio.Task[None]] = {}
@@ -70,6 +73,7 @@ class ProxylessSource:
         clock, until = self._agent.runtime.clock, None
         async with asyncio.TaskGroup() as group:
             while True:
+                await self._share.take_turn()
                 self._changed.clear()
                 self._follow(group)
                 if self._answered < self._watches.keys():
@@ -134,8 +138,7 @@ class ProxylessSource:
             path = question.path.replace("/v1/health/connect/", "/v1/health/service/", 1)
             asked = replace(question, path=path)
         failed = partial(self._failing.__setitem__, question)
-        agent = self._agent.api(self._client.token)
-        await watch(agent, runtime.clock, runtime.rng, asked, received, failed)
+        await watch(self._api, runtime.clock, runtime.rng, asked, received, failed)
 
 
 def parts(upstream: Upstream, *, secure: bool) -> Iterator[Part]:

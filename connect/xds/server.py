@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
@@ -24,16 +24,21 @@ from .client import (
     TOKEN_KEY,
     Client,
 )
-from .feed import Feed, StreamError
+from .feed import Feed, StreamError, take
 from .local_agent import LocalAgent
 from .metrics import XDSMetrics
 from .reports import report_proxy
 from .session import Session
+from .shares import Budget
 from .status import TESTED_ENVOY_VERSIONS, StreamStatus
 
 log = structlog.get_logger("xds")
 
 MAX_STREAMS: Final = 4096
+MAX_PROXYLESS_STREAMS: Final = 2048
+"""They need no registration, so the other streams are reserved for proxies."""
+MAX_SILENT_STREAMS: Final = 4096
+"""Streams without a first message, and so without a token. The oldest makes room."""
 MAX_STREAMS_PER_CLIENT: Final = 16
 """For one node ID and token. A hot restart needs two, and a dead stream may linger."""
 MAX_REQUEST_BYTES: Final = 4 << 20
@@ -46,11 +51,13 @@ CLOSED_FOR: Final = 120.0
 """Seconds after which they are forgotten: a proxy that still runs retries much sooner."""
 
 
-def grpc_server(*, keepalive_interval: float, keepalive_timeout: float) -> Any:
+def grpc_server(
+    *, keepalive_interval: float, keepalive_timeout: float, handshake_timeout: float
+) -> Any:
     """A gRPC server without ports and handlers."""
     return grpc.aio.server(
         options=[
-            ("grpc.so_reuseport", 0),  # or two agents would share a port unnoticed
+            ("grpc.server_handshake_timeout_ms", int(handshake_timeout * 1000)),
             ("grpc.max_receive_message_length", MAX_REQUEST_BYTES),
             ("grpc.keepalive_time_ms", int(keepalive_interval * 1000)),
             ("grpc.keepalive_timeout_ms", int(keepalive_timeout * 1000)),
@@ -67,14 +74,27 @@ class XDSServer:
 
     envoy_versions = TESTED_ENVOY_VERSIONS
 
-    def __init__(self, agent: LocalAgent, registry: CollectorRegistry) -> None:
+    def __init__(
+        self,
+        agent: LocalAgent,
+        registry: CollectorRegistry,
+        *,
+        on_worker_connection: Callable[[str], None],
+    ) -> None:
+        """``on_worker_connection`` gets the peer of each access log stream of an authorized proxy.
+
+        Each worker thread of an Envoy has a connection of its own for those.
+        """
         self._agent = agent
+        self._on_worker_connection = on_worker_connection
+        self._silent: dict[asyncio.Event, None] = {}
         self._clock = agent.runtime.clock
         self._metrics = XDSMetrics(registry)
         self._access_logs = AccessLogService(agent, self._metrics)
         self._feeds: dict[object, Feed] = {}
         self._sessions: dict[Feed, list[Session]] = {}
         self._open = 0
+        self._proxyless = 0
         self._metrics.streams.set_function(lambda: self._open)
         self._closed: dict[str, tuple[float, StreamStatus]] = {}
         self._preloading: asyncio.Future[None] | None = None
@@ -144,20 +164,42 @@ class XDSServer:
     async def _first_message(self, context: Any) -> Any:
         reading, done = asyncio.ensure_future(context.read()), asyncio.Event()
         reading.add_done_callback(lambda _: done.set())
+        if len(self._silent) >= MAX_SILENT_STREAMS:
+            oldest = next(iter(self._silent))
+            del self._silent[oldest]
+            oldest.set()
+        self._silent[done] = None
         try:
-            if await self._clock.wait(done, until=self._clock.now() + FIRST_REQUEST_TIMEOUT):
+            await self._clock.wait(done, until=self._clock.now() + FIRST_REQUEST_TIMEOUT)
+            if reading.done():
                 return reading.result()
         finally:
+            self._silent.pop(done, None)
             reading.cancel()
+        if done.is_set():
+            raise StreamError("RESOURCE_EXHAUSTED", "too many streams have sent no request")
         raise StreamError("DEADLINE_EXCEEDED", f"no request within {FIRST_REQUEST_TIMEOUT:g} s")
 
     async def _receive_logs(self, first: bytes, token: str, context: Any) -> bytes:
         def feed_of(node: Any) -> Feed | None:
             feed = self._feeds.get(_client(node, token))
-            return feed if feed is not None and feed.resources is not None else None
+            if feed is None or feed.resources is None:
+                return None
+            self._on_worker_connection(context.peer())
+            return feed
 
-        await self._access_logs.receive(first, _checked_token(token), context, feed_of)
+        with self._counted(_checked_token(token), "access log streams"):
+            await self._access_logs.receive(first, token, context, feed_of)
         return b""
+
+    @contextmanager
+    def _counted(self, token: str, budget: Budget) -> Iterator[None]:
+        share = self._agent.share(token)
+        take(share, budget)
+        try:
+            yield
+        finally:
+            share.take(budget, -1)
 
     async def _discover(self, first: Any, token: str, context: Any, *, delta: bool) -> None:
         client = _client(first.node, token)
@@ -168,7 +210,7 @@ class XDSServer:
             )
         await asyncio.shield(self._preloading)
         try:
-            with self._attached(session) as feed:
+            with self._counted(client.token, "streams"), self._attached(session) as feed:
                 await session.run(feed, first, context)
         except StreamError as error:
             self._note_closed(session.status(f"{error.code}: {error}"))
@@ -180,6 +222,9 @@ class XDSServer:
         client = session.client
         if self._open >= MAX_STREAMS:
             raise StreamError("RESOURCE_EXHAUSTED", f"this agent has {MAX_STREAMS} streams")
+        if client.proxyless and self._proxyless >= MAX_PROXYLESS_STREAMS:
+            message = f"this agent has {MAX_PROXYLESS_STREAMS} proxyless streams"
+            raise StreamError("RESOURCE_EXHAUSTED", message)
         key = session if client.proxyless else client  # those choose their resources
         feed = self._feeds.get(key)
         if feed is None or feed.error is not None:
@@ -199,14 +244,16 @@ class XDSServer:
         feed.listeners.add(changed)
         self._sessions.setdefault(feed, []).append(session)
         self._open += 1
+        self._proxyless += client.proxyless
         try:
             yield feed
         finally:
             self._open -= 1
+            self._proxyless -= client.proxyless
             self._sessions[feed].remove(session)
             feed.listeners.discard(changed)
             if not feed.listeners:
-                feed.task.cancel()
+                feed.close()
                 del self._sessions[feed]
                 if self._feeds.get(key) is feed:
                     del self._feeds[key]

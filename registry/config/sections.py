@@ -166,7 +166,7 @@ class Limits(Section, frozen=True):
         Duration, ignored("Pings detect a server that has stopped answering.")
     ] = 60.0
     grpc_max_conns_per_client: Annotated[
-        int, ignored("gRPC connections are not counted per address.")
+        int, Key("gRPC connections per IP, over both ports; 0: any number.", reload=True)
     ] = 100
     rpc_rate: Annotated[
         float, Key("Client agents: reads and writes per second; -1 or 0: any number.", reload=True)

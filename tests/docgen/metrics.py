@@ -58,7 +58,11 @@ COMPONENTS = {
 """Section titles, by the second word of a metric's name."""
 
 AGENT_SOURCE = ("raft", "registry", "dns", "cli", "connect/xds", "src/lictor/runtime")
-REJECTIONS = ("lictor_http_refused_connections_total", "lictor_raft_refused_streams_total")
+REJECTIONS = (
+    "lictor_http_refused_connections_total",
+    "lictor_raft_refused_streams_total",
+    "lictor_xds_refused_connections_total",
+)
 """Counters whose name is an argument of ``Rejections``."""
 
 

@@ -13,13 +13,13 @@ METHOD = "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregated
 
 
 class DeltaClient:
-    def __init__(self, channel: grpc.aio.Channel, proxy_id: str, token: str = ""):
+    def __init__(self, channel: grpc.aio.Channel, proxy_id: str, token: str = "", **metadata):
         self.call = channel.stream_stream(
             METHOD,
             request_serializer=discovery_pb2.DeltaDiscoveryRequest.SerializeToString,
             response_deserializer=discovery_pb2.DeltaDiscoveryResponse.FromString,
         )(metadata=[("x-consul-token", token)])
-        self._node = {"id": proxy_id}
+        self._node = {"id": proxy_id, "metadata": metadata}
 
     async def send(self, type_url, **fields):
         request = discovery_pb2.DeltaDiscoveryRequest(type_url=type_url, node=self._node, **fields)

@@ -47,11 +47,15 @@ class AdmittedConnection:
             timeout, self.reject, Reason.SILENT, "handshake timed out"
         )
 
-    def settle(self) -> None:
-        """Stop waiting for the handshake."""
+    def cancel_timer(self) -> None:
+        """Undo :meth:`expect_handshake`; the handshake still counts as pending."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+
+    def settle(self) -> None:
+        """Stop waiting for the handshake."""
+        self.cancel_timer()
         self.arrivals.handshaking.pop(self, None)
 
     def welcome(self) -> None:

@@ -63,7 +63,9 @@ class Rejections:
         registry: CollectorRegistry | None = None,
         *,
         metric: str = "lictor_raft_refused_streams_total",
+        event: str = "stream refused",
     ) -> None:
+        self._event = event
         self.clock = clock
         self._logged: OrderedDict[str, _Logged] = OrderedDict()
         self._window = -PAUSE
@@ -82,7 +84,7 @@ class Rejections:
     def note(self, source: str, reason: Reason, detail: str) -> None:
         """Count a rejected stream from ``source``, and log it within the rate limit."""
         self._counter.labels(reason.value).inc()
-        self.report("stream refused", source, reason, detail)
+        self.report(self._event, source, reason, detail)
 
     def report(self, event: str, source: str, reason: Reason, detail: str) -> None:
         """Log ``event`` for ``source``, within the rate limit."""

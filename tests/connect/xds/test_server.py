@@ -2,7 +2,7 @@
 
 import asyncio
 import socket
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 
 import aiohttp
 import pytest
@@ -10,7 +10,7 @@ import trustme
 from acceptance.processes import free_port
 from support.polling import eventually
 
-from lictor.cli.daemon import grpc_ports
+from lictor.cli.daemon import grpc_ports, grpc_relay
 from lictor.connect.xds.resource import CLUSTER, ENDPOINTS, LISTENER, SECRET
 from lictor.testing import running_agent
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.acceptance
 
 from support.xds_client import DeltaClient  # noqa: E402
 
-from lictor.connect.xds import feed, server, session  # noqa: E402
+from lictor.connect.xds import feed, server, session, shares  # noqa: E402
 
 ROOT = "00000000-0000-0000-0000-000000000001"
 PROXY = "web-sidecar-proxy"
@@ -59,6 +59,17 @@ class Agent:
 
     def client(self, token=ROOT, proxy=PROXY):
         return DeltaClient(self.channel, proxy, token)
+
+    async def proxyless(self, token, *services):
+        client = DeltaClient(self.channel, "app", token, lictor_proxyless="1")
+        await client.send(LISTENER, resource_names_subscribe=services)
+        return client
+
+    async def reader(self, service):
+        policy = {"Name": service, "Rules": f'service "{service}" {{ policy = "read" }}'}
+        await self.ask("PUT", "/v1/acl/policy", policy)
+        token = await self.ask("PUT", "/v1/acl/token", {"Policies": [{"Name": service}]})
+        return token["SecretID"]
 
 
 @asynccontextmanager
@@ -180,6 +191,117 @@ async def test_streams_are_bounded_and_leave_nothing_behind(agent, monkeypatch):
 
     assert watching()
     await eventually(lambda: not watching(), interval=0.02, within=10)
+
+
+async def test_proxyless_streams_need_a_readable_service_and_leave_room(agent, monkeypatch):
+    async def refusal(token):
+        return (await (await agent.proxyless(token, "web")).ending())[0]
+
+    assert await refusal("") == "PERMISSION_DENIED"
+    token = await agent.reader("web")
+    clients = [await agent.proxyless(token, "web") for _ in range(2)]
+    for client in clients:
+        assert [each.name for each in (await client.accept()).resources] == ["web"]
+
+    for budget in ("streams", "proxyless services"):
+        with monkeypatch.context() as patch:
+            patch.setitem(shares.PER_TOKEN, budget, 2)
+            assert await refusal(token) == "RESOURCE_EXHAUSTED"
+            await clients[0].call.done_writing()
+            await clients.pop(0).ending()
+            clients.append(await agent.proxyless(token, "web"))
+            assert (await clients[-1].accept()).resources
+
+    monkeypatch.setitem(shares.PER_TOKEN, "streams", 2)
+    monkeypatch.setattr(server, "MAX_PROXYLESS_STREAMS", 2)
+    assert await refusal(ROOT) == "RESOURCE_EXHAUSTED"
+    await agent.client().warm_up()
+
+
+async def test_the_oldest_stream_without_a_request_makes_room(agent, monkeypatch):
+    monkeypatch.setattr(server, "MAX_SILENT_STREAMS", 1)
+    silent = [agent.client(), agent.client()]
+    endings = [asyncio.ensure_future(each.ending()) for each in silent]
+    (first,), _ = await asyncio.wait(endings, return_when=asyncio.FIRST_COMPLETED)
+    assert first.result()[0] == "RESOURCE_EXHAUSTED"
+    await agent.client().warm_up()
+    await asyncio.gather(*endings)
+
+
+def tls_settings(directory, port):
+    trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(
+        directory / "agent"
+    )
+    files = {f"tls.grpc.{name}": str(directory / "agent") for name in ("cert_file", "key_file")}
+    return {"ports.grpc_tls": port, **files}
+
+
+def count_open(connections):
+    def is_open(connection):
+        try:
+            while connection.recv(4096, socket.MSG_DONTWAIT):
+                pass
+        except BlockingIOError:
+            return True
+        except ConnectionError:
+            return False
+        return False
+
+    return sum(map(is_open, connections))
+
+
+async def test_an_address_has_a_limit_over_both_ports(tmp_path):
+    secure = free_port()
+    settings = {"limits.grpc_max_conns_per_client": 3, **tls_settings(tmp_path, secure)}
+    async with serving(**settings) as agent:
+        with ExitStack() as stack:
+
+            def connect(port, source="127.0.0.1"):
+                address = ("127.0.0.1", port)
+                return stack.enter_context(socket.create_connection(address, None, (source, 0)))
+
+            held = [connect(port) for port in (agent.port, secure) * 4]
+            other = connect(agent.port, "127.0.0.2")
+            await eventually(lambda: count_open(held) == 3, interval=0.02)
+            metrics = await agent.ask("GET", "/v1/agent/metrics?format=prometheus")
+            assert 'lictor_xds_refused_connections_total{reason="crowded"} 5' in metrics
+            assert count_open([other]) == 1
+        await agent.streams()  # the agent has seen them close
+        await agent.client().warm_up()
+
+
+async def test_a_handshake_that_stalls_is_ended(tmp_path, monkeypatch):
+    for module in (grpc_ports, grpc_relay):
+        monkeypatch.setattr(module, "HANDSHAKE_STEP", 0.2)
+    secure = free_port()
+    settings = {"limits.https_handshake_timeout": "200ms", **tls_settings(tmp_path, secure)}
+    async with serving(**settings) as agent:
+        with ExitStack() as stack:
+            held = []
+            for port, sent in ((agent.port, b""), (agent.port, b"PRI"), (secure, b"\x16")):
+                held.append(stack.enter_context(socket.create_connection(("127.0.0.1", port))))
+                held[-1].sendall(sent)
+            await eventually(lambda: count_open(held) == 0, interval=0.02, within=5)
+
+
+async def test_the_access_log_connections_of_a_proxy_are_not_counted():
+    from envoy.service.accesslog.v3.als_pb2 import StreamAccessLogsMessage
+
+    method = "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs"
+    identifier = {"node": {"id": PROXY}, "log_name": "outbound:tcp:db"}
+    message = StreamAccessLogsMessage(identifier=identifier).SerializeToString()
+    async with serving(**{"limits.grpc_max_conns_per_client": 2}) as agent:
+        proxy, workers = agent.client(), []
+        await proxy.warm_up()
+        for _ in range(3):
+            own = [("grpc.use_local_subchannel_pool", 1)]
+            workers.append(grpc.aio.insecure_channel(f"127.0.0.1:{agent.port}", own))
+            send = workers[-1].stream_unary(method)
+            assert await send(iter([message]), metadata=[("x-consul-token", ROOT)]) == b""
+        with pytest.raises(grpc.aio.AioRpcError, match="PERMISSION_DENIED"):
+            await send(iter([message]))
+        for worker in workers:
+            await worker.close()
 
 
 async def test_the_ports_are_advertised_as_nomad_reads_them(agent):
