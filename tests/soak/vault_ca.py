@@ -19,6 +19,14 @@ path "sys/mounts/mesh-*" { capabilities = ["create", "read", "update"] }
 path "mesh-*" { capabilities = ["create", "read", "update"] }
 path "mesh-root/root/sign-self-issued" { capabilities = ["update", "sudo"] }
 path "mesh-root2/root/sign-self-issued" { capabilities = ["update", "sudo"] }
+path "mesh-inter/issuers" { capabilities = ["list"] }
+path "mesh-inter/keys" { capabilities = ["list"] }
+path "mesh-inter/issuer/+" { capabilities = ["read", "delete"] }
+path "mesh-inter/key/+" { capabilities = ["delete"] }
+"""
+RENEWAL = """
+path "auth/token/lookup-self" { capabilities = ["read"] }
+path "auth/token/renew-self" { capabilities = ["update"] }
 """
 
 
@@ -73,10 +81,26 @@ class Story:
         assert self.root()["ID"] != old["ID"]
         self.verify(what, old, self.root())
 
+    def token(self, *policies):
+        body = {"policies": policies, "no_default_policy": True, "period": "20s"}
+        return self.vault("auth/token/create", body)["auth"]["client_token"]
+
+    def inventory(self):
+        names = (f"mesh-inter/{what}?list=true" for what in ("issuers", "keys"))
+        return {name for path in names for name in self.vault(path)["data"]["keys"]}
+
+    def removal(self):
+        ours = self.inventory()
+        body = {"common_name": "theirs", "key_type": "ec"}
+        made = self.vault("mesh-inter/issuers/generate/root/internal", body)["data"]
+        wait_for("removal", lambda: not ours & self.inventory(), seconds=120, interval=1.0)
+        assert {made["issuer_id"], made["key_id"]} <= self.inventory()
+        self.verify("after replaced issuers were removed", self.root())
+
     def play(self, vault):
         self.vault("sys/policies/acl/mesh", {"policy": POLICY})
-        made = self.vault("auth/token/create", {"policies": ["mesh"], "period": "20s"})
-        token = made["auth"]["client_token"]
+        self.vault("sys/policies/acl/renewal", {"policy": RENEWAL})
+        token = self.token("mesh", "renewal")
         began = time.monotonic()
         brief = {"skip_validate": True, "leaf_cert_ttl": "10s", "intermediate_cert_ttl": "50s"}
         config = {**self.settings, **brief, "token": token}
@@ -97,6 +121,13 @@ class Story:
         )
         time.sleep(max(0.0, began + 22 - time.monotonic()))
         self.verify("a renewed intermediate and token", first)
+        self.removal()
+        refused = self.configure("vault", {**config, "token": self.token("mesh")})
+        assert "auth/token/renew-self" in refused.text, refused.text
+        ending = {"root_pki_path": "mesh-ending", "root_cert_ttl": "2h", "token": token}
+        self.switch("a root with less time left than a leaf", "vault", self.settings | ending)
+        forced = self.configure("vault", config, force=True)
+        assert forced.status == 200, forced.text
 
         self.vault("sys/auth/approle", {"type": "approle"})
         role = "auth/approle/role/mesh"

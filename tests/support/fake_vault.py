@@ -16,6 +16,9 @@ class FakeVault:
         self.tokens = {}
         """Each token's expiry, its TTL on renewal, and its last possible expiry."""
         self.requests = []
+        self.denied = ()
+        """Parts of paths that the policy does not allow."""
+        self.clock_error = 0
         self.serials = itertools.count(1)
 
     def add_token(self, name, ttl, most=float("inf")):
@@ -30,7 +33,7 @@ class FakeVault:
         if "/login" in path:
             made = self.add_token(f"hvs.login{next(self.serials)}", 3600, most=4 * 3600)
             return self.ok(auth={"client_token": made, "lease_duration": 3600, "renewable": True})
-        if self.tokens.get(token, [0])[0] <= now:
+        if self.tokens.get(token, [0])[0] <= now or any(it in path for it in self.denied):
             return 403, json.dumps({"errors": [f"permission denied for {token}"]}).encode()
         lease = self.tokens[token]
         if path == "auth/token/lookup-self":
@@ -41,24 +44,61 @@ class FakeVault:
         if path.startswith("sys/mounts/"):
             self.mounts.setdefault(path.split("/")[2], {})
             return 204, b""
+        return self.engine(method, path, body, now)
+
+    def engine(self, method, path, body, now):
         name, _, action = path.partition("/")
         if name not in self.mounts:
             return 404, b'{"errors": ["no handler for route"]}'
         if action == "ca/pem":
             return 200, self.mounts[name].get("certificate", "").encode()
-        return self.ok(data=self.pki(self.mounts[name], action, body, int(now)))
+        mount, now = self.mounts[name], int(now + self.clock_error)
+        if method != "POST":
+            return self.ok(data=self.inventory(mount, method, action))
+        if action == "sign/leaf-cert" and now + int(body["ttl"][:-1]) > self.end(mount):
+            return 400, b'{"errors": ["the TTL is beyond the expiration of the CA certificate"]}'
+        return self.ok(data=self.pki(mount, action, body, now))
+
+    @staticmethod
+    def end(mount):
+        return certs.validity_of(certs.read_certificate(mount["certificate"])).not_after
+
+    @staticmethod
+    def inventory(mount, method, action):
+        keys, issuers = mount.setdefault("keys", {}), mount.setdefault("issuers", {})
+        kind, _, name = action.partition("/")
+        if method == "DELETE":
+            assert all(it["key_id"] != name for it in issuers.values())
+            return {"key": keys, "issuer": issuers}[kind].pop(name)
+        if kind == "issuer":
+            return issuers[name]
+        if kind == "keys?list=true":
+            return {"key_info": keys}
+        signing = mount["certificate"]
+        return {
+            "key_info": {
+                n: {"is_default": it["certificate"] == signing} for n, it in issuers.items()
+            }
+        }
 
     def pki(self, mount, action, body, now):
         options = {"serial": next(self.serials)}
         options["validity"] = certs.Validity(now, now + int(body.get("ttl", "604800s")[:-1]))
+        if action == "root/sign-intermediate":
+            end = min(options["validity"].not_after, self.end(mount))
+            options["validity"] = certs.Validity(now, end)
         if action.endswith("generate/internal"):
+            mount["next_id"] = f"key-{options['serial']}"
+            mount.setdefault("keys", {})[mount["next_id"]] = {"key_name": body.get("key_name", "")}
             key = mount["next"] = certs.read_key(certs.make_key(body["key_type"], body["key_bits"]))
             names = {"name": body["common_name"], "uri": body["uri_sans"]}
             if action.startswith("root"):
                 mount.update(key=key, certificate=certs.make_root(key, **names, **options))
-            return {"csr": certs.make_request(key, **names)}
+            return {"csr": certs.make_request(key, **names), "key_id": mount["next_id"]}
         if action == "intermediate/set-signed":
             mount.update(key=mount["next"], certificate=body["certificate"])
+            issuer = {"certificate": body["certificate"], "key_id": mount["next_id"]}
+            mount.setdefault("issuers", {})[f"issuer-{options['serial']}"] = issuer
         if action.startswith(("roles/", "intermediate/")):
             return {}
         issuer = certs.Issuer.of(certs.read_certificate(mount["certificate"]), mount["key"])

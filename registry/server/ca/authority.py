@@ -42,8 +42,8 @@ from .config import CONSUL, DEFAULTS, VAULT, ProviderConfig, read, spelled
 from .metrics import AuthorityMetrics
 from .rate_limit import SigningRateLimiter
 from .roots import cross_signed_of, expiry_of, instant, records_of, supersedes
-from .validation import check_credential_files, checked, settings_of
-from .vault import VaultCA, is_issued_by, renewal_time
+from .validation import check_credential_files, checked, root_identity, settings_of, state_for_tests
+from .vault import VaultCA, check_root, is_issued_by, renewal_time, time_left
 from .vault_client import HTTPTransport, Send, VaultClient, VaultError
 from .vault_config import VaultConfig, read_vault, unknown_keys
 
@@ -162,7 +162,9 @@ class CAManager:
                     )
                 else:
                     root, signer = self._require_active()
-                    leaf, issuer = await vault.sign(request_pem, request, identity)
+                    issuers = (root.root_cert, *(root.intermediate_certs or ())[-1:])
+                    left = time_left(*issuers, now=self._now())
+                    leaf, issuer = await vault.sign(request_pem, request, identity, left=left)
                     if not is_issued_by(issuer, root.root_cert):
                         self._recheck.set()
                         raise Refused("Vault's intermediate is not signed by the active root")
@@ -226,12 +228,14 @@ class CAManager:
                     "Bad request: Provider State is read-only. It must be omitted"
                     " or identical to the current value"
                 )
-            wanted = msgspec.structs.replace(wanted, state=_test_state(wanted) or current.state)
+            wanted = msgspec.structs.replace(wanted, state=state_for_tests(wanted) or current.state)
             given = checked(wanted.provider, wanted.config)
             expected, is_switch = current.modify_index, wanted.provider != current.provider
-            rekeys = _identity(given) != _identity(read(current.config))
+            rekeys = root_identity(given) != root_identity(read(current.config))
             if wanted.provider == VAULT:  # also if unchanged: Vault may have a new root
                 check_credential_files(wanted.config, self._config)
+                if is_switch or read_vault(wanted.config).token != read_vault(current.config).token:
+                    await self._vault_for(wanted).client.check_token()
                 command = await self._vault_change(wanted, expected, rekeys=rekeys)
             elif is_switch or rekeys:
                 command = await self._rotation(wanted, given, expected)
@@ -269,12 +273,16 @@ class CAManager:
         cluster_id = self._machine.state.ca_trust.rows[ONLY].cluster_id
         vault = self._vault_for(wanted)
         root = rules.Root(await vault.ensure_root(cluster_id, self._label()), "")
+        now = self._now()
+        check_root(root.certificate, now=now)
         # first, because a new intermediate replaces the one that may be signing now
         cross_signed = await self._cross_signed(root, wanted, cluster_id)
         await vault.prepare_intermediate()
         intermediate = await vault.intermediate()
-        if rekeys or self._clock.wall() >= renewal_time(intermediate, root.certificate):
-            intermediate = await vault.new_intermediate(cluster_id, self._label())
+        if rekeys or now >= renewal_time(intermediate, root.certificate, now=now):
+            intermediate = await vault.new_intermediate(
+                cluster_id, self._label(), root=root.certificate, current=intermediate, now=now
+            )
         records = records_of(root, cluster_id, cross_signed=cross_signed, intermediate=intermediate)
         return SetAuthority(wanted, expected, *records)
 
@@ -405,13 +413,16 @@ class CAManager:
                 return inf
             current = self._machine.state.ca_config.rows[ONLY]
             root, signer = self._require_active()
-            token_due = await vault.client.keep_token_valid()
+            token_due = await vault.keep_token_valid(now=self._clock.now())
             if await vault.root() != root.root_cert:
                 raise Refused("Vault has another root; write the CA configuration again to use it")
             cluster_id, intermediate = root.external_trust_domain, await vault.intermediate()
-            if self._clock.wall() >= renewal_time(intermediate, root.root_cert):
+            now = self._clock.wall()
+            if now >= renewal_time(intermediate, root.root_cert, now=now):
                 await vault.prepare_intermediate()
-                intermediate = await vault.new_intermediate(cluster_id, self._label())
+                intermediate = await vault.new_intermediate(
+                    cluster_id, self._label(), root=root.root_cert, current=intermediate, now=now
+                )
             if (intermediate,) != (root.intermediate_certs or ())[-1:]:
                 records = records_of(
                     rules.Root(root.root_cert, ""),
@@ -423,7 +434,8 @@ class CAManager:
                     SetAuthority(current, current.modify_index, *records), SERVER
                 ):
                     log.info("ca intermediate renewed", key=records[0].signing_key_id)
-            left = renewal_time(intermediate, root.root_cert) - self._clock.wall()
+            due = renewal_time(intermediate, root.root_cert, now=now)
+            left = min(due, await vault.remove_replaced(cluster_id, now=now)) - self._clock.wall()
             return min(token_due, self._clock.now() + min(left, ROOT_CHECK_INTERVAL))
 
     async def _check_roots(self) -> None:
@@ -492,21 +504,3 @@ class CAManager:
 
     def _label(self) -> str:
         return "".join(self._runtime.rng.choice(LABEL_DIGITS) for _ in range(8))
-
-
-def _identity(given: ProviderConfig) -> tuple[str, str, str, int]:
-    """The settings whose change requires a new root."""
-    if given.private_key:
-        return given.private_key, given.root_certificate, "", 0
-    return "", "", given.key_type, given.key_bits
-
-
-def _test_state(wanted: CAConfiguration) -> dict[str, str] | None:
-    """The provider state that the ``test_state`` setting gives.
-
-    Source: observed on Consul 1.8, whose own client is tested with it.
-    """
-    state_setting = (wanted.config or {}).get("test_state")
-    if not isinstance(state_setting, dict):
-        return None
-    return {name: value for name, value in state_setting.items() if isinstance(value, str)}

@@ -7,6 +7,7 @@ from typing import Any
 
 from lictor.connect.ca import authority as rules
 from lictor.registry.errors import Refused
+from lictor.registry.model.records import CAConfiguration
 
 from .config import CONSUL, UNSUPPORTED_PROVIDERS, VAULT, ProviderConfig, read
 from .vault_config import read_vault
@@ -69,3 +70,21 @@ def settings_of(given: ProviderConfig) -> rules.Settings:
         private_key=given.private_key,
         root_certificate=given.root_certificate,
     )
+
+
+def root_identity(given: ProviderConfig) -> tuple[str, str, str, int]:
+    """The settings whose change requires a new root."""
+    if given.private_key:
+        return given.private_key, given.root_certificate, "", 0
+    return "", "", given.key_type, given.key_bits
+
+
+def state_for_tests(wanted: CAConfiguration) -> dict[str, str] | None:
+    """The provider state that the ``test_state`` setting gives.
+
+    Source: observed on Consul 1.8, whose own client is tested with it.
+    """
+    state_setting = (wanted.config or {}).get("test_state")
+    if not isinstance(state_setting, dict):
+        return None
+    return {name: value for name, value in state_setting.items() if isinstance(value, str)}

@@ -20,13 +20,16 @@ from lictor.connect.ca import certificates
 from lictor.connect.ca.spiffe import AuthorityIdentity, trust_domain
 
 from .config import ProviderConfig
-from .vault_client import VaultClient, VaultError
+from .vault_client import TOKEN_POLICY, VaultClient, VaultError
 from .vault_config import Mount, VaultConfig
+from .vault_issuers import key_name, remove_replaced
 
 log = structlog.get_logger("connect")
 
 ROLE: Final = "leaf-cert"
 TEN_YEARS: Final = 87600 * 3600.0
+DENIED_RETRY: Final = 60.0
+"""Seconds until the next try to renew a token, after a denial."""
 
 _HOST_NAME: Final = re.compile(r"[A-Za-z0-9*._-]+")
 
@@ -38,6 +41,9 @@ class VaultCA:
         self.config = config
         self.client = client
         self._settings = settings
+        self._warned_at = 0.0
+        self._pending: tuple[dict[str, Any], dict[str, Any]] | None = None
+        """The subject and the CSR of an intermediate that is not signed yet; retries reuse them."""
 
     async def root(self) -> str:
         """The certificate of the root engine; empty if it has none."""
@@ -85,22 +91,67 @@ class VaultCA:
         }
         await self._post(mount, f"roles/{ROLE}", role)
 
-    async def new_intermediate(self, cluster_id: str, label: str) -> str:
-        """Generate an intermediate, have the root sign it, and make it the one that signs."""
-        mount, subject = self.config.intermediate, self._subject(cluster_id, label)
-        made = await self._post(mount, "intermediate/generate/internal", subject | self._key())
+    async def new_intermediate(
+        self, cluster_id: str, label: str, *, root: str, current: str, now: float
+    ) -> str:
+        """Generate an intermediate, have ``root`` sign it, and make it the one that signs.
+
+        If Vault's clock disagrees with ``now``, the new one would be due at once, or not valid yet.
+        It then replaces ``current`` only if that is of no use.
+        """
+        mount = self.config.intermediate
+        if self._pending is None:
+            subject = self._subject(cluster_id, label)
+            key = {**self._key(), "key_name": key_name(cluster_id, label)}
+            made = await self._post(mount, "intermediate/generate/internal", subject | key)
+            self._pending = subject, made
+        subject, made = self._pending
         ttl = _duration(self._settings.intermediate_ttl)
         body = {**subject, "csr": made.get("csr"), "ttl": ttl, "max_path_length": 0}
         signed = _pem(await self._post(self.config.root, "root/sign-intermediate", body))
+        is_unfit = renewal_time(signed, root, now=now) < now - rules.BACKDATING
+        if is_unfit and is_issued_by(current, root) and not _end(current) <= now < _end(signed):
+            raise VaultError(
+                "Vault's new intermediate is not valid yet or already due for renewal; compare"
+                " Vault's clock with this server's"
+            )
+        self._pending = None
         stored = await self._post(mount, "intermediate/set-signed", {"certificate": signed})
         # since Vault 1.11 an engine has several issuers, and the new one is not the default
         mapping = stored.get("mapping")
-        for issuer, key in mapping.items() if isinstance(mapping, dict) else ():
-            if key and key == made.get("key_id"):
+        for issuer, key_id in mapping.items() if isinstance(mapping, dict) else ():
+            if key_id and key_id == made.get("key_id"):
                 await self._post(mount, "config/issuers", {"default": issuer})
         if await self.intermediate() != signed:
             raise VaultError(f"Vault: {mount.path} does not use its new intermediate")
         return signed
+
+    async def keep_token_valid(self, *, now: float) -> float:
+        """Return the monotonic instant to call again. An unrenewed token may still sign."""
+        try:
+            return await self.client.keep_token_valid()
+        except VaultError as error:
+            if error.status not in (400, 403):
+                raise
+            log.error("vault token not renewed", error=str(error), fix=TOKEN_POLICY)  # noqa: TRY400
+            return now + DENIED_RETRY
+
+    async def remove_replaced(self, cluster_id: str, *, now: float) -> float:
+        """See :func:`.vault_issuers.remove_replaced`. A failure is logged daily, not raised."""
+        try:
+            return await remove_replaced(
+                self.client,
+                self.config.intermediate,
+                cluster_id,
+                now=now,
+                leaf_ttl=self._settings.leaf_ttl,
+                pending_key=self._pending[1].get("key_id") if self._pending else None,
+            )
+        except VaultError as error:
+            if abs(now - self._warned_at) >= 24 * 3600:
+                self._warned_at = now
+                log.warning("replaced vault issuers not removed", error=str(error))
+            return inf
 
     async def cross_sign(self, root: str) -> str:
         """The self-signed ``root``, signed by this CA's root."""
@@ -108,9 +159,17 @@ class VaultCA:
         return _pem(await self._post(self.config.root, "root/sign-self-issued", body))
 
     async def sign(
-        self, request_pem: str, request: certificates.Request, identity: rules.LeafIdentity
+        self,
+        request_pem: str,
+        request: certificates.Request,
+        identity: rules.LeafIdentity,
+        *,
+        left: float,
     ) -> tuple[rules.Leaf, str]:
-        """A leaf for the checked CSR, and the intermediate that signed it."""
+        """A leaf for the checked CSR, and the intermediate that signed it.
+
+        ``left``: seconds until the intermediate or the root expires.
+        """
         names = request.names
         hosts = [it.value for it in names if isinstance(it, x509.DNSName)]
         for host in hosts:  # Vault would split at a comma, and sign names that nobody checked
@@ -123,7 +182,7 @@ class VaultCA:
             "uri_sans": [request.uri],
             "alt_names": ",".join(hosts),
             "ip_sans": [str(it.value) for it in names if isinstance(it, x509.IPAddress)],
-            "ttl": _duration(self._settings.leaf_ttl),
+            "ttl": _duration(capped_ttl(self._settings.leaf_ttl, left)),
         }
         signed = await self._post(self.config.intermediate, f"sign/{ROLE}", body)
         pem = _pem(signed)
@@ -192,12 +251,36 @@ def is_issued_by(certificate: str, issuer: str) -> bool:
         return certificates.is_signed_by(*map(certificates.read_certificate, (certificate, issuer)))
 
 
-def renewal_time(intermediate: str, root: str) -> float:
+def check_root(root: str, *, now: float) -> None:
+    """Raise VaultError unless ``root`` is valid."""
+    if _end(root) <= now or rules.is_postdated(root, now=now):
+        raise VaultError("Vault's root has expired or is not valid yet, by this server's clock")
+
+
+def capped_ttl(ttl: float, left: float) -> float:
+    """The lifetime of a leaf whose issuer has ``left`` seconds: Vault refuses a longer one.
+
+    A margin allows for clock skew. If the issuer seems to have expired, Vault's clock decides.
+    """
+    return min(ttl, left - min(rules.BACKDATING, left / 10)) if left > 0 else ttl
+
+
+def time_left(*chain: str, now: float) -> float:
+    """Seconds until the first certificate of ``chain`` expires."""
+    return min(map(_end, chain)) - now
+
+
+def _end(certificate: str) -> int:
+    return certificates.validity_of(certificates.read_certificate(certificate)).not_after
+
+
+def renewal_time(intermediate: str, root: str, *, now: float) -> float:
     """When to replace ``intermediate``, in seconds since the Unix epoch: at half of its lifetime.
 
-    At once if ``root`` did not sign it, and never if it lives as long as ``root``.
+    At once if ``root`` did not sign it or it is not valid yet, and never if it lives as long as
+    ``root``.
     """
-    if not is_issued_by(intermediate, root):
+    if not is_issued_by(intermediate, root) or rules.is_postdated(intermediate, now=now):
         return 0.0
     own, above = (
         certificates.validity_of(certificates.read_certificate(pem)) for pem in (intermediate, root)

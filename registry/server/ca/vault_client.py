@@ -29,6 +29,11 @@ MAX_BYTES: Final = 1024 * 1024
 LOGIN_INTERVAL: Final = 5.0
 """Seconds after a login in which a denied request does not cause another."""
 
+TOKEN_POLICY: Final = (
+    "The token must be valid, and its policy must grant read on auth/token/lookup-self and update"  # noqa: S105
+    " on auth/token/renew-self"
+)
+
 Send: TypeAlias = Callable[[str, str, Mapping[str, str], Any], Awaitable[tuple[int, bytes]]]
 """Sends method, path, headers and JSON body; returns status and body. Raises OSError."""
 
@@ -160,20 +165,49 @@ class VaultClient:
         """
         if self._runtime.clock.now() < self._renew_at:
             return self._renew_at
-        namespace, login = self._config.namespace, self._config.login
-        own = await self.call("GET", "auth/token/lookup-self", namespace=namespace)
-        ttl = own["ttl"] if isinstance(own.get("ttl"), int) else 0
-        if ttl and own.get("renewable"):
-            body = await self.raw("POST", "auth/token/renew-self", {}, namespace=namespace)
-            ttl = (self._decode(body).auth or _Auth(lease_duration=ttl)).lease_duration
-        elif ttl and login is None:
-            log.warning("the vault token cannot be renewed", expires_in_seconds=ttl)
-        expires = bool(ttl or own.get("expire_time"))
+        login = self._config.login
+        try:
+            ttl, expires = await self._renew()
+        except VaultError as error:
+            if error.status != 403:
+                raise
+            if login is not None:  # the denial has just caused a login
+                self._renew_at = self._runtime.clock.now() + (self._lease / 2 or inf)
+                return self._renew_at
+            ttl, expires = await self._renew_self(), True  # only the lookup may be denied
         if login is not None and expires and ttl <= self._lease / 2:  # it nears its maximum TTL
             await self._log_in(login, replacing=self._token)
             ttl = self._lease
         self._renew_at = self._runtime.clock.now() + (max(ttl / 2, 1.0) if expires else inf)
         return self._renew_at
+
+    async def check_token(self) -> None:
+        """Try what keeps a configured token valid. One from a login is replaced instead.
+
+        Raises:
+            VaultError: it is denied, or Vault cannot be reached.
+        """
+        if self._config.login is None:
+            try:
+                await self._renew()
+            except VaultError as error:
+                if error.status == 403:
+                    raise VaultError(f"{error}. {TOKEN_POLICY}") from None
+                raise
+
+    async def _renew(self) -> tuple[int, bool]:
+        """Renew the token if it is renewable; return its TTL, and whether it expires."""
+        own = await self.call("GET", "auth/token/lookup-self", namespace=self._config.namespace)
+        ttl = own["ttl"] if isinstance(own.get("ttl"), int) else 0
+        if ttl and own.get("renewable"):
+            ttl = await self._renew_self(ttl)
+        elif ttl and self._config.login is None:
+            log.warning("the vault token cannot be renewed", expires_in_seconds=ttl)
+        return ttl, bool(ttl or own.get("expire_time"))
+
+    async def _renew_self(self, known_ttl: int = 0) -> int:
+        body = await self.raw("POST", "auth/token/renew-self", {}, namespace=self._config.namespace)
+        return (self._decode(body).auth or _Auth(lease_duration=known_ttl)).lease_duration
 
     async def _log_in(self, login: Login, *, replacing: str) -> None:
         async with self._logging_in:

@@ -174,6 +174,94 @@ def test_a_wrong_token_changes_nothing_and_is_not_repeated():
     play(story, "consul", {})
 
 
+SHORT = {**VAULT, "leaf_cert_ttl": "1h", "intermediate_cert_ttl": "4h"}
+
+
+@pytest.mark.parametrize("path", ["lookup-self", "renew-self"])
+def test_a_new_token_that_cannot_be_renewed_is_refused(path):
+    async def story(mesh):
+        mesh.vault.denied = (path,)
+        with pytest.raises(Refused, match=f"auth/token/{path}: 403"):
+            await mesh.configure("vault", VAULT)
+        assert not mesh.vault.mounts
+
+    play(story, "consul", {})
+
+
+@pytest.mark.parametrize(("path", "hours"), [("lookup-self", 1), ("auth/token", 10)])
+def test_a_stored_token_with_a_narrow_policy_keeps_working(path, hours):
+    def prepare(mesh):
+        mesh.vault.add_token(TOKEN, hours * HOUR)
+        mesh.vault.denied = (path, "list", "issuer/", "key/")
+
+    async def story(mesh):
+        first = mesh.root
+        await asyncio.sleep(3 * HOUR)
+        assert mesh.root.signing_key_id != first.signing_key_id
+        await mesh.configure("vault", {**SHORT, "csr_max_per_second": 10})
+        assert await mesh.trusted_by(first)
+
+    logs = play(story, config=SHORT, prepare=prepare)
+    assert any(each["log_level"] == "error" for each in logs) == (path == "auth/token")
+
+
+def test_leaves_end_with_a_root_that_is_near_its_end():
+    async def story(mesh):
+        for _ in range(4):
+            assert await mesh.trusted_by(mesh.root)
+            await asyncio.sleep(HOUR / 2 - 10)
+        await asyncio.sleep(60)
+        with pytest.raises(Refused, match="root has expired"):
+            await mesh.configure("vault", VAULT)
+
+    play(story, config={**VAULT, "root_cert_ttl": "2h"})
+
+
+def test_only_our_replaced_issuers_are_removed_once_their_leaves_have_expired():
+    async def story(mesh):
+        mount = mesh.vault.mounts["inter"]
+        (first,) = mount["issuers"]
+        mount["keys"] |= {"theirs": {"key_name": ""}, "unused": {"key_name": "lictor-other-a"}}
+        mount["issuers"]["theirs"] = {"certificate": mesh.root.root_cert, "key_id": "theirs"}
+        await asyncio.sleep(3 * HOUR - 60)
+        assert (first in mount["issuers"], len(mount["keys"])) == (True, 4)
+        await asyncio.sleep(180)
+        assert (first in mount["issuers"], len(mount["keys"])) == (False, 3)
+        await asyncio.sleep(10 * HOUR)
+        assert (len(mount["issuers"]), len(mount["keys"])) == (2, 3)
+        assert "theirs" in mount["issuers"]
+        assert await mesh.trusted_by(mesh.root)
+
+    play(story, config=SHORT)
+
+
+@pytest.mark.parametrize("error", [HOUR, -3 * HOUR])
+def test_an_intermediate_is_kept_while_the_clock_of_vault_is_wrong(error):
+    async def story(mesh):
+        first, mesh.vault.clock_error = mesh.root, error
+        await asyncio.sleep(2.5 * HOUR)
+        assert (mesh.root, len(mesh.vault.mounts["inter"]["keys"])) == (first, 2)
+        mesh.vault.clock_error = 0
+        await asyncio.sleep(62)
+        assert mesh.root.signing_key_id != first.signing_key_id
+        assert await mesh.trusted_by(first)
+
+    play(story, config=SHORT)
+
+
+def test_an_intermediate_from_clocks_that_were_ahead_is_replaced():
+    async def story(mesh):
+        clock, keys = mesh.runtime.clock, {mesh.root.signing_key_id}
+        for error in (24 * HOUR, 0):
+            clock.wall_error = error
+            await asyncio.sleep(3)
+            keys.add(mesh.root.signing_key_id)
+            assert await mesh.trusted_by(mesh.root)
+        assert len(keys) == 3
+
+    play(story, config=SHORT, prepare=lambda mesh: mesh.vault.add_token(TOKEN, 100 * HOUR))
+
+
 def test_an_auth_method_logs_in_again_and_namespaces_are_sent():
     method = {"type": "kubernetes", "mount_path": "k8s", "params": [{"token_path": "/jwt"}]}
     config = {**PATHS, "auth_method": [method], "namespace": "team", "root_pki_namespace": "top"}
