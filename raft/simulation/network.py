@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import errno
 from collections.abc import Callable, Iterable
 from random import Random
 from typing import Any, TypeVar, cast
@@ -185,6 +186,8 @@ class SimulatedNetwork:
         """Whether the host is paused."""
         self.buffered_bytes = 0
         """Bytes of datagrams buffered during the pause."""
+        self._backlog: list[tuple[SimulatedStream, Callable[[], asyncio.BaseProtocol]]] = []
+        self._has_descriptors = True
         self._next_port = 20_000
         self.streams: dict[SimulatedStream, None] = {}
         self.listeners: dict[int, tuple[str, Callable[[], asyncio.BaseProtocol]]] = {}
@@ -205,6 +208,26 @@ class SimulatedNetwork:
         self.buffered_bytes = 0
         for stream in list(self.streams):
             self.wire.loop.call_soon(stream.catch_up, context=self.context)
+
+    def exhaust_descriptors(self) -> None:
+        """Fail to open sockets; incoming connections wait in the backlog."""
+        self._has_descriptors = False
+
+    def release_descriptors(self) -> None:
+        """Open sockets again, and accept the backlog."""
+        self._has_descriptors = True
+        backlog, self._backlog = self._backlog, []
+        for stream, factory in backlog:
+            self.wire.loop.call_soon(self.accept, stream, factory, context=self.context)
+
+    def accept(self, stream: SimulatedStream, factory: Callable[[], asyncio.BaseProtocol]) -> None:
+        """Hand an incoming stream to the listening process, once that has a descriptor for it."""
+        if self._has_descriptors:
+            stream.resume_reading()
+            stream.accept(factory)
+        else:
+            stream.pause_reading()
+            self._backlog.append((stream, factory))
 
     def die(self) -> None:
         """Crash the host: close everything without calling its protocols."""
@@ -227,7 +250,7 @@ class SimulatedNetwork:
     ) -> Listener:
         """Accept streams on ``host:port``."""
         del backlog
-        self._check_alive()
+        self._check_socket()
         port = self._free_port(port, self.listeners)
         self.listeners[port] = (host, factory)
         return BoundListener((host, port), lambda: self._stop(port, factory))
@@ -240,7 +263,7 @@ class SimulatedNetwork:
         self, factory: Callable[[], ProtocolT], host: str, port: int, *, timeout: float
     ) -> tuple[asyncio.Transport, ProtocolT]:
         """Connect to ``host:port``."""
-        self._check_alive()
+        self._check_socket()
         wire = self.wire
         address = self.resolve(host)
         round_trip = wire.delay(self.address, address) + wire.delay(address, self.address)
@@ -266,7 +289,7 @@ class SimulatedNetwork:
         far.connect(near, wire)
         wire.note("connect", self.address, address, port)
         # the kernel has accepted it; the process sees it as soon as it runs
-        wire.loop.call_soon(far.accept, accept, context=target.context)
+        wire.loop.call_soon(target.accept, far, accept, context=target.context)
         near.begin()
         return near, protocol
 
@@ -291,7 +314,7 @@ class SimulatedNetwork:
         port: int,
         remote: tuple[str, int] | None,
     ) -> tuple[SimulatedDatagrams, ProtocolT]:
-        self._check_alive()
+        self._check_socket()
         port = self._free_port(port, self.datagrams)
         protocol = factory()
         transport = SimulatedDatagrams(self, protocol, (host, port), remote)
@@ -311,6 +334,11 @@ class SimulatedNetwork:
         if port in taken:
             raise OSError(98, f"port {port} is taken")
         return port
+
+    def _check_socket(self) -> None:
+        self._check_alive()
+        if not self._has_descriptors:
+            raise OSError(errno.EMFILE, "too many open files")
 
     def _check_alive(self) -> None:
         if not self._alive:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import errno
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager
@@ -20,10 +21,10 @@ from io import BytesIO
 from pathlib import Path
 from random import Random
 from types import TracebackType
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO, NamedTuple, TypeVar
 
 from lictor.raft.errors import StorageError
-from lictor.raft.storage.memory import PLENTY_BYTES, MemoryStorage
+from lictor.raft.storage.memory import PLENTY_BYTES, DiskImage, MemoryStorage
 from lictor.runtime.interfaces import Runtime
 
 from .event_loop import Stalled, VirtualLoop
@@ -132,6 +133,13 @@ class _Replacement:
         self._content.clear()
 
 
+class DiskBackup(NamedTuple):
+    """A copy of everything that is synced on a disk."""
+
+    files: dict[Path, bytes]
+    storages: dict[str, DiskImage]
+
+
 class SimulatedDisk:
     """A host's disk. It survives crashes, which lose what was not synced.
 
@@ -152,6 +160,8 @@ class SimulatedDisk:
 
         The next one succeeds: the kernel has dropped the pages.
         """
+        self.has_descriptors = True
+        """While false, no file can be opened. The Raft log is open already."""
         self._files: dict[Path, bytes] = {}
         self._storages: dict[str, MemoryStorage] = {}
         self._queue: deque[Callable[[], None]] = deque()
@@ -162,9 +172,22 @@ class SimulatedDisk:
         """The Raft storage called ``name`` on this disk."""
         if name not in self._storages:
             self._storages[name] = MemoryStorage(
-                autosync=False, inline=False, check_space=self._check
+                autosync=False, inline=False, check_space=self._check, check_open=self._check_open
             )
         return self._storages[name]
+
+    def backup(self) -> DiskBackup:
+        """A copy for :meth:`restore`."""
+        images = {name: storage.image() for name, storage in self._storages.items()}
+        return DiskBackup(dict(self._files), images)
+
+    def restore(self, backup: DiskBackup | None) -> None:
+        """Replace everything by ``backup``, or by nothing. No process may be using the disk."""
+        files, images = backup or DiskBackup({}, {})
+        self._files = dict(files)
+        self._storages = {}
+        for name, image in images.items():
+            self.storage(name).replace(image)
 
     def fill(self, *, free: int = 0) -> None:
         """Fill the disk until only ``free`` bytes are left."""
@@ -191,8 +214,13 @@ class SimulatedDisk:
             raise OSError(28, "no space left on the disk")
         return free - size
 
+    def _check_open(self) -> None:
+        if not self.has_descriptors:
+            raise OSError(errno.EMFILE, "too many open files")
+
     def read(self, path: Path) -> bytes:
         """The content of ``path``."""
+        self._check_open()
         if path not in self._files:
             raise FileNotFoundError(2, "no such file", str(path))
         return self._files[path]
@@ -200,21 +228,25 @@ class SimulatedDisk:
     def write_atomic(self, path: Path, content: bytes, *, mode: int = 0o600) -> None:
         """Replace ``path`` by ``content``."""
         del mode
+        self._check_open()
         self._check(max(1, len(content)))  # the old one stays until the new one is whole
         self._files[path] = bytes(content)
 
     def replacing(self, path: Path, *, mode: int = 0o600) -> _Replacement:
         """Begin to replace ``path``, piece by piece."""
         del mode
+        self._check_open()
         return _Replacement(self, path)
 
     def scratch(self, directory: Path | None) -> BinaryIO:
         """A new file without a name."""
         del directory
+        self._check_open()
         return BytesIO()
 
     def names(self, directory: Path) -> list[str]:
         """Names in ``directory``, ascending; empty when there is no such directory."""
+        self._check_open()
         depth = len(directory.parts)
         return sorted({path.parts[depth] for path in self._files if directory in path.parents})
 
@@ -286,6 +318,7 @@ class SimulatedDisk:
         self._incarnation += 1
         self._queue.clear()
         self._busy = False
+        self.has_descriptors = True
         for storage in self._storages.values():
             storage.crash(keep=self._rng.randint(0, storage.pending))
 
@@ -352,6 +385,18 @@ class Host:
         self._world.loop.release(self._owner)
         self.network.release()
 
+    def exhaust_descriptors(self) -> None:
+        """Fail to open files and sockets (EMFILE) until :meth:`release_descriptors` or a crash."""
+        self._world.note("no descriptors", self.name)
+        self.disk.has_descriptors = False
+        self.network.exhaust_descriptors()
+
+    def release_descriptors(self) -> None:
+        """Let files and sockets be opened again."""
+        self._world.note("descriptors", self.name)
+        self.disk.has_descriptors = True
+        self.network.release_descriptors()
+
     def crash(self) -> None:
         """Cut the power. The host restarts at once, idle and with its old disk."""
         world = self._world
@@ -412,6 +457,11 @@ class World:
     def now(self) -> float:
         """True time, in seconds since the world began."""
         return self.loop.time()
+
+    @property
+    def events(self) -> int:
+        """The number of events so far."""
+        return self._events
 
     @property
     def digest(self) -> str:

@@ -11,7 +11,7 @@ import errno
 from collections.abc import Callable, Iterator, Sequence
 
 from lictor.raft.core.watermark import Summary, Watermark, summary_of
-from lictor.raft.errors import CorruptStorage, DiskFull, StorageError
+from lictor.raft.errors import CorruptStorage, DiskFull, OutOfResources, StorageError
 from lictor.raft.membership import Configuration
 from lictor.raft.messages import Entry, HardState, SnapshotHeader, size_of
 
@@ -86,6 +86,7 @@ class MemoryStorage:
 
     With ``autosync`` every transaction is synced at once; with ``inline`` calls run on the event
     loop. ``check_space`` returns the free bytes after a write of the given size, or raises OSError.
+    ``check_open`` raises OSError if a snapshot's file could not be opened for lack of descriptors.
     """
 
     def __init__(
@@ -94,8 +95,10 @@ class MemoryStorage:
         autosync: bool = True,
         inline: bool = True,
         check_space: Callable[[int], int] | None = None,
+        check_open: Callable[[], None] = lambda: None,
     ) -> None:
         self.inline = inline
+        self._check_open = check_open
         self._check_space = check_space
         self.failure: OSError | None = None
         """Raised by every write while it is set, to simulate a failing disk."""
@@ -150,8 +153,12 @@ class MemoryStorage:
         """Replace the log of a closed storage by an older ``image``, or by nothing."""
         older = image.copy() if image is not None else DiskImage()
         older.summary = self._durable.summary
-        self._durable = older
-        self._live = older if self._autosync else older.copy()
+        self.replace(older)
+
+    def replace(self, image: DiskImage) -> None:
+        """Replace all of a closed storage by ``image``, including the watermark."""
+        self._durable = image.copy()
+        self._live = self._durable if self._autosync else image.copy()
 
     def open(self, *, new_node_id: int, accept_loss: bool = False) -> Recovered:
         """Open and check everything. See :meth:`Storage.open` for damage."""
@@ -220,6 +227,7 @@ class MemoryStorage:
         self, index: int, term: int, configuration: Configuration, encoder: Encoder
     ) -> SnapshotHeader:
         """Write a local snapshot; it takes effect with :meth:`keep_snapshot`."""
+        self._open_file()
         chunks: list[bytes] = []
         encoder(chunks.append)
         self._check(sum(map(len, chunks)))
@@ -228,6 +236,7 @@ class MemoryStorage:
 
     def receive_snapshot(self, header: SnapshotHeader) -> _Incoming:
         """Start receiving a snapshot; it takes effect with :meth:`install_snapshot`."""
+        self._open_file()
         self._check(header.size)
         return _Incoming(self._staged, header)
 
@@ -261,10 +270,12 @@ class MemoryStorage:
 
     def read_snapshot(self, header: SnapshotHeader) -> Iterator[bytes]:
         """The records of a snapshot."""
+        self._open_file()
         return iter(self._live.snapshots[header.index][1])
 
     def snapshot_piece(self, header: SnapshotHeader, offset: int, size: int) -> bytes:
         """Raw bytes of a snapshot for sending; fewer than ``size`` at its end."""
+        self._open_file()
         if header.index not in self._live.snapshots:
             raise StorageError(f"there is no snapshot at {header.index} any more")
         content = b"".join(self._live.snapshots[header.index][1])
@@ -292,6 +303,12 @@ class MemoryStorage:
         transaction(self._live)
         if not self._autosync:
             self._pending.append(transaction)
+
+    def _open_file(self) -> None:
+        try:
+            self._check_open()
+        except OSError as error:
+            raise OutOfResources(str(error)) from error
 
     def _check(self, size: int) -> None:
         """Check that ``size`` bytes can be written."""

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from pathlib import Path
 
 import pytest
 from support.state_machines import Ledger, entries, make_node
@@ -300,3 +301,41 @@ def test_snapshots_need_space_too():
         disk.fill(free=100)
         with pytest.raises(StorageError, match="no space"):
             storage.write_snapshot(5, 1, None, lambda write: write(b"x" * 200))
+
+
+def test_a_host_without_descriptors_opens_nothing_and_accepts_its_backlog_later():
+    async def story(world):
+        host, other = world.host("a"), world.host("b")
+        received = []
+
+        class Receiver(asyncio.Protocol):
+            def data_received(self, data):
+                received.append(data)
+
+        await host.network.serve_stream(Receiver, host.address, 80)
+        host.exhaust_descriptors()
+        with pytest.raises(OSError, match="too many open files"):
+            host.disk.write_atomic(Path("/a"), b"1")
+        with pytest.raises(OSError, match="too many open files"):
+            await host.network.connect_stream(Receiver, "b", 80, timeout=1.0)
+        stream, _ = await other.network.connect_stream(Receiver, "a", 80, timeout=1.0)
+        stream.write(b"early")
+        await asyncio.sleep(1.0)
+        assert received == []
+        host.release_descriptors()
+        await asyncio.sleep(0.1)
+        assert received == [b"early"]
+
+    with World() as world:
+        world.run(story(world))
+
+
+def test_a_restored_disk_has_the_files_of_its_backup():
+    with World() as world:
+        disk = world.host("a").disk
+        disk.write_atomic(Path("/a"), b"old")
+        backup = disk.backup()
+        disk.write_atomic(Path("/a"), b"new")
+        disk.write_atomic(Path("/b"), b"new")
+        disk.restore(backup)
+        assert (disk.names(Path("/")), disk.read(Path("/a"))) == (["a"], b"old")
