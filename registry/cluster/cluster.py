@@ -59,6 +59,9 @@ log = structlog.get_logger("cluster")
 RECONCILE_INTERVAL: Final = 60.0
 """Seconds between two full reconciliations of catalog and gossip. Source: Consul."""
 
+REJOIN_GRACE: Final = 60.0
+"""Seconds after a restart in which gossip may lack live members: two push-pull intervals."""
+
 AUTOPILOT_INTERVAL: Final = 1.0
 """Seconds between two autopilot rounds."""
 
@@ -144,6 +147,7 @@ class Cluster:
         self._tasks: list[asyncio.Task[None]] = []
         self._waiting_for = ""
         self._announced = False
+        self._started_at = self._clock.now()
 
     # -- lifecycle ---------------------------------------------------------------------------------
 
@@ -460,6 +464,8 @@ class Cluster:
 
     async def _deregister_unknown(self, server: Server) -> None:
         """Deregister nodes that have a ``serfHealth`` check and are no longer members."""
+        if self._pool.had_members and self._clock.now() < self._started_at + REJOIN_GRACE:
+            return  # Raft can elect this server before it has rejoined the pool
         state = server.machine.state
         present = self._present()
         for node in list(state.nodes.rows.values()):

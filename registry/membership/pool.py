@@ -166,6 +166,11 @@ class Pool:
         if self._before:
             driver.spawn(self._rejoin(self._before))
 
+    @property
+    def had_members(self) -> bool:
+        """Whether it was in a pool with others before this start, and so rejoins them."""
+        return bool(self._before)
+
     async def _rejoin(self, places: tuple[MemberAddress, ...]) -> None:
         """Rejoin through any member from the snapshot."""
         while self.size == 1:
