@@ -2,25 +2,35 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import TYPE_CHECKING, BinaryIO, Final
 
 from msgspec import to_builtins
 
-from lictor.cli.api.client import Client, Upload
+from lictor.cli.api.client import Client, Response, Upload
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
-from lictor.cli.console.errors import Failure, error_prefix, go_error, open_error
+from lictor.cli.console.errors import (
+    AgentError,
+    Failure,
+    Refused,
+    error_prefix,
+    go_error,
+    open_error,
+)
 from lictor.cli.console.files import saving
 from lictor.cli.console.flags import BOOL, DURATION, INT, TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.progress import progress
 from lictor.cli.console.terminal import echo, echo_block, echo_data
-from lictor.registry.snapshots.archive import Damaged, Meta, verify
+from lictor.registry.snapshots.archive import Damaged, Meta, is_consul_archive, verify
 
 from .base import Group, at_most
+
+if TYPE_CHECKING:
+    from lictor.registry.snapshots.losses import Loss
 
 TRANSFER_TIMEOUT: Final = 600.0
 """The read timeout, in seconds, while the agent saves or restores a snapshot."""
@@ -145,26 +155,72 @@ def _download(agent: Client, file: BinaryIO) -> None:
 @snapshot.command(
     "restore", usage="[options] FILE", http=Http.SERVER, summary="Restore a snapshot from a file"
 )
-def restore(agent: Client, args: tuple[str, ...]) -> None:
+@flag("-dry-run", BOOL, "Report what a restore would leave out or refuse, and change nothing.")
+@flag("-accept-loss", BOOL, "Import a Consul snapshot even if its losses could widen access.")
+def restore(agent: Client, args: tuple[str, ...], dry_run: bool, accept_loss: bool) -> None:
     """Replaces the cluster state with a snapshot. Writes made since it was saved are lost.
 
     $ lictor snapshot restore backup.snap
+
+    For a snapshot of Consul's, it lists the records that cannot be imported
+    whole. If that could widen access, it changes nothing and exits with 1.
+
+    $ lictor snapshot restore -dry-run consul.snap
+    $ lictor snapshot restore -accept-loss consul.snap
     """
+    from lictor.registry.snapshots import losses
+
     path = _only(args)
     try:
         # Sent whole: the agent verifies it before changing any state.
         content = Path(path).read_bytes()
     except OSError as error:
         raise Failure(f"Error opening snapshot file: {open_error(error, path)}") from error
-    with (
-        error_prefix("Error restoring snapshot"),
-        progress("Restoring", len(content), in_bytes=True) as advance,
-    ):
-        body = Upload(content, advance)
-        answer = agent.request("PUT", "/v1/snapshot", body=body, timeout=TRANSFER_TIMEOUT)
+    query = {losses.ACCEPT_LOSS: "true"} if accept_loss else {}
+    report = losses.Report()
+    with error_prefix("Error restoring snapshot"):
+        # Also before an import: an older agent would drop intentions without refusing.
+        if dry_run or is_consul_archive(content):
+            report = _dry_run(agent, content, query).decode(losses.Report)
+            _echo_losses(report.losses)
+        if report.refused:
+            raise AgentError(losses.refusal(report.losses))
+        if dry_run:
+            echo("Dry run: the snapshot can be restored. Nothing was changed.")
+            return
+        answer = _upload(agent, "/v1/snapshot", content, query, label="Restoring")
     echo("Restored snapshot")
-    if answer.left_out:
+    if answer.left_out and not report.losses:
         echo(f"Skipped unsupported data: {answer.left_out}", err=True)
+
+
+def _dry_run(agent: Client, content: bytes, query: dict[str, str]) -> Response:
+    """The report of a restore. It has its own route, as an older agent ignores a parameter."""
+    try:
+        return _upload(agent, "/v1/lictor/snapshot/dry-run", content, query, label="Checking")
+    except Refused as error:
+        if error.status not in {404, 413}:  # an unknown route has a body limit
+            raise
+        raise AgentError(
+            f"{error}. Nothing was changed: a dry run or an import from Consul needs an agent of"
+            " this release"
+        ) from error
+
+
+def _upload(
+    agent: Client, path: str, content: bytes, query: dict[str, str], *, label: str
+) -> Response:
+    with progress(label, len(content), in_bytes=True) as advance:
+        body = Upload(content, advance)
+        return agent.request("PUT", path, query, body=body, timeout=TRANSFER_TIMEOUT)
+
+
+def _echo_losses(found: Sequence[Loss]) -> None:
+    from lictor.registry.snapshots.losses import counted, line, listed
+
+    if found:
+        summary = f"Skipped unsupported data: {listed(counted(found))}"
+        echo(summary, *(f"  {line(loss)}" for loss in found), err=True)
 
 
 @snapshot.command("inspect", usage="[options] FILE", summary="Show a snapshot file's metadata")
@@ -211,16 +267,15 @@ def decode(args: tuple[str, ...]) -> None:
 
     $ lictor snapshot decode backup.snap | jq 'select(.Type == "KVS") | .Data.Key'
     """
-    from lictor.registry.snapshots.restore import listed
+    from lictor.registry.snapshots.losses import report_of
 
     from .snapshot_contents import json_lines, load
 
     with _reading(_only(args)) as file:
-        meta, state, left_out = load(file)
+        meta, state, losses = load(file)
     for line in json_lines(_facts(meta), state):
         echo_data(line)
-    if left_out:
-        echo(f"Skipped unsupported data: {listed(left_out)}", err=True)
+    _echo_losses(report_of(losses, accept_loss=True).losses)
 
 
 @contextmanager

@@ -8,8 +8,9 @@ from typing import IO, Any, Final
 import msgspec
 
 from lictor.registry.compat.encoding import encode_json
-from lictor.registry.snapshots.archive import Damaged, Meta, verify
-from lictor.registry.snapshots.consul import Reader, is_consul_state
+from lictor.registry.snapshots.archive import PROBE_BYTES, Damaged, Meta, is_consul_archive, verify
+from lictor.registry.snapshots.consul.reader import Reader
+from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.snapshots import Loader
 from lictor.registry.state.store import State
 
@@ -45,22 +46,23 @@ class KeyUsage(msgspec.Struct, rename="pascal"):
     count: int = 0
 
 
-def load(file: IO[bytes]) -> tuple[Meta, State, dict[str, int]]:
-    """The archive's metadata, its state, and the counts of Consul's records that were skipped.
+def load(file: IO[bytes]) -> tuple[Meta, State, list[Loss]]:
+    """The archive's metadata, its state, and what could not be kept of a snapshot of Consul's.
 
     Raises:
         Damaged: it is not a valid snapshot of ours or of Consul's.
     """
-    head = bytearray()
-    meta = verify(file, lambda piece: head.extend(b"" if head else piece[:1]))
-    reader = Reader(State()) if is_consul_state(bytes(head)) else Loader(State(), incremental=False)
+    meta = verify(file)
+    file.seek(0)
+    is_consul = is_consul_archive(file.read(PROBE_BYTES))
+    reader = Reader(State()) if is_consul else Loader(State(), incremental=False)
     file.seek(0)
     try:
         verify(file, reader.feed)
         state = reader.finish()
     except ValueError as error:
         raise Damaged(str(error)) from error
-    return meta, state, dict(reader.left_out) if isinstance(reader, Reader) else {}
+    return meta, state, reader.losses if isinstance(reader, Reader) else []
 
 
 def json_lines(header: dict[str, Any], state: State) -> Iterator[bytes]:

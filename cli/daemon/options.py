@@ -127,6 +127,7 @@ def http_config(config: AgentConfig, node_id: str, metrics: MetricNames) -> HTTP
         domain=config.domain,
         node_name=config.node_name,
         node_id=node_id,
+        data_dir="" if config.dev else config.data_dir,
         version=config.version,
         server=config.server,
         pretty=config.dev,

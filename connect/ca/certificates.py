@@ -100,9 +100,10 @@ def read_key(pem: str) -> PrivateKey:
     raise Unusable("the private key is neither RSA nor on a NIST curve")
 
 
-def key_kind(key: PrivateKey) -> tuple[str, int]:
+def key_kind(key: PrivateKey | PublicKey) -> tuple[str, int]:
     """``ec`` or ``rsa``, and the length in bits."""
-    return ("ec" if isinstance(key, ec.EllipticCurvePrivateKey) else "rsa"), key.key_size
+    is_ec = isinstance(key, ec.EllipticCurvePrivateKey | ec.EllipticCurvePublicKey)
+    return ("ec" if is_ec else "rsa"), key.key_size
 
 
 def read_certificate(pem: str) -> x509.Certificate:

@@ -15,7 +15,7 @@ from lictor.registry.model.records import CAConfiguration, NodeCoordinate, Sessi
 from lictor.registry.model.responses import IssuedLeaf
 from lictor.registry.queries.answer_cache import Answer
 from lictor.registry.rpc.protocol import Area
-from lictor.registry.snapshots.restore import LeftOut
+from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.snapshots.save import Pieces
 
 

@@ -11,7 +11,7 @@ from typing_extensions import override
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import AnyCommand, Origin
 from lictor.registry.rpc.protocol import AuthenticatedCall
-from lictor.registry.snapshots.restore import LeftOut
+from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.snapshots.save import Pieces
 
 from .interface import Backend

@@ -14,7 +14,7 @@ from lictor.registry.model.commands import AnyCommand, Origin
 from lictor.registry.model.questions import Mode, Question, WithToken
 from lictor.registry.queries.answer_cache import Answer
 from lictor.registry.rpc.protocol import Area, AuthenticatableCall, AuthenticatedCall, SignLeaf
-from lictor.registry.snapshots.restore import LeftOut
+from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.snapshots.save import Pieces
 
 from .interface import Backend

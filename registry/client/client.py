@@ -47,8 +47,8 @@ from lictor.registry.rpc.protocol import (
     Write,
     plain_call,
 )
+from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.snapshots.remote import open_remote, restore_remote
-from lictor.registry.snapshots.restore import LeftOut
 from lictor.registry.snapshots.save import Pieces
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Runtime

@@ -85,8 +85,8 @@ from lictor.registry.rpc.protocol import (
     Watch,
     Write,
 )
+from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.snapshots.remote import open_remote, restore_remote
-from lictor.registry.snapshots.restore import LeftOut
 from lictor.registry.snapshots.save import Pieces
 from lictor.registry.snapshots.service import Snapshots
 

@@ -39,6 +39,9 @@ GZIP_MAGIC: Final = b"\x1f\x8b\x08"
 GZIP_LEVEL: Final = 3
 """Gives most of the compression of higher levels in a third of the time."""
 
+PROBE_BYTES: Final = 64 * 1024
+"""Bytes of an archive within which its state begins."""
+
 STATE_LIMIT: Final = 8 << 30
 """The size limit of ``state.bin`` in bytes."""
 
@@ -306,3 +309,18 @@ def verify(file: IO[bytes], write: Callable[[bytes], Any] = len) -> Meta:
     while piece := file.read(PIECE_BYTES):
         unpacker.feed(piece)
     return unpacker.finish()
+
+
+def is_consul_state(start: bytes) -> bool:
+    """Whether ``start`` begins a Consul ``state.bin``, which starts with a map."""
+    return bool(start) and (start[0] & 0xF0 == 0x80 or start[0] in {0xDE, 0xDF})
+
+
+def is_consul_archive(archive: bytes) -> bool:
+    """Whether Consul saved ``archive``, of which :data:`PROBE_BYTES` are enough."""
+    start = bytearray()
+    with suppress(Damaged):  # whatever reads all of it reports that
+        Unpacker(lambda piece: start.extend(b"" if start else piece[:1])).feed(
+            archive[:PROBE_BYTES]
+        )
+    return is_consul_state(bytes(start))

@@ -26,7 +26,7 @@ from lictor.registry.rpc.protocol import (
 )
 
 from .archive import PIECE_BYTES
-from .restore import LeftOut
+from .losses import LeftOut
 
 CallAnyServer = Callable[[Call], Awaitable[tuple[str, Returned]]]
 """Sends a call to a suitable server; returns its address and the result."""
@@ -108,7 +108,7 @@ async def restore_remote(
     server = _Server(callers, address, secret)
     try:
         async for piece in pieces:
-            for start in range(0, len(piece), PIECE_BYTES):
+            for start in range(0, len(piece) or 1, PIECE_BYTES):  # an empty one is a keep-alive
                 await server.call(WriteChunk(number, piece[start : start + PIECE_BYTES]))
         left_out: LeftOut = await server.call(FinishRestore(number, origin), LeftOut)
     except BaseException:

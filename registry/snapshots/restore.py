@@ -6,25 +6,31 @@ has been decoded.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+import hashlib
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from struct import Struct
-from typing import BinaryIO, Final, TypeAlias, TypeVar
+from typing import BinaryIO, Final, TypeVar
+
+import structlog
+from msgspec.structs import replace
 
 from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.state.snapshots import Loader, StateCopy
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Disk, Runtime
 
-from .archive import PIECE_BYTES, STATE_LIMIT, Damaged, Meta, Unpacker
-from .consul import Reader, is_consul_state
+from .archive import PIECE_BYTES, STATE_LIMIT, Damaged, Meta, Unpacker, is_consul_state, packed
+from .losses import Loss, counted, line, listed
+
+log = structlog.get_logger("snapshot")
 
 T = TypeVar("T")
 
-LeftOut: TypeAlias = dict[str, int]
-"""Counts of the unsupported records in a Consul snapshot, by description."""
+MAX_LOGGED_LOSSES: Final = 100
+"""Losses that are logged by name; the response has all."""
 
 PART_BYTES: Final = 128 * 1024
 """The target size of one part in bytes; a part has at least one frame unless that is too long."""
@@ -50,9 +56,12 @@ class Upload:
         self._limit = limit
         self._file: BinaryIO | None = None
         self._unpacker: Unpacker | None = None
-        self.left_out: LeftOut = {}
+        self._meta = Meta()
+        self._converted = hashlib.sha256()
+        self.losses: Sequence[Loss] = ()
+        """What the conversion of a Consul snapshot could not keep."""
         self.has_history = False
-        """Set by :meth:`check`, like ``left_out``."""
+        """Set by :meth:`check`, like ``losses``."""
 
     async def feed(self, piece: bytes) -> None:
         """Consume the next bytes.
@@ -79,11 +88,16 @@ class Upload:
             Refused: the archive is incomplete, or this version cannot decode it.
             RegistryError: the disk failed.
         """
-        meta = await self._aside(self._finish)
+        async for _ in self.check_in_steps():
+            pass
+        return self._meta
+
+    async def check_in_steps(self) -> AsyncIterator[None]:
+        """:meth:`check`, which yields after each short step."""
+        self._meta = await self._aside(self._finish)
         steps = self._check_state()
         while await self._aside(lambda: next(steps, False)):
-            pass
-        return meta
+            yield
 
     def _finish(self) -> Meta:
         unpacker = self._begun()
@@ -113,6 +127,8 @@ class Upload:
             raise Damaged(_raft_error(str(error))) from error
 
     def _translate(self, chunks: Iterable[bytes]) -> Iterator[bool]:
+        from .consul.reader import Reader  # loads OpenSSL
+
         reader = Reader(State())
         for chunk in chunks:
             for start in range(0, len(chunk), PIECE_BYTES):
@@ -124,13 +140,22 @@ class Upload:
             theirs.close()
         for frame in copied.frames():
             self._file.write(frame)
+            self._converted.update(frame)
             yield True
-        self.left_out = dict(reader.left_out)
+        self._meta = replace(self._meta, size=self._file.tell())
+        self.losses = reader.losses
 
     def _chunks(self, size: int) -> Iterator[bytes]:
         assert self._file is not None
         self._file.seek(0)
         while piece := self._file.read(size):
+            yield piece
+
+    async def archive(self) -> AsyncIterator[bytes]:
+        """The Consul snapshot that :meth:`check` converted, as an archive in Lictor's format."""
+        digest = self._converted.hexdigest()
+        pieces = packed(self._meta, self._chunks(PIECE_BYTES), sha256=digest, wall=0)
+        while piece := await self._aside(lambda: next(pieces, b"")):
             yield piece
 
     async def parts(self) -> AsyncIterator[bytes]:
@@ -167,9 +192,14 @@ class Upload:
             raise RegistryError(message) from error
 
 
-def listed(left_out: LeftOut) -> str:
-    """``left_out`` formatted for a message."""
-    return ", ".join(f"{count} {what}" for what, count in sorted(left_out.items()))
+def log_losses(losses: Sequence[Loss]) -> None:
+    """Log what a restore has left out."""
+    if losses:
+        log.warning(
+            "snapshot restore skipped unsupported records", left_out=listed(counted(losses))
+        )
+    for loss in losses[:MAX_LOGGED_LOSSES]:
+        log.warning("snapshot record not imported whole", record=line(loss))
 
 
 def _whole_frames(buffer: bytearray) -> int:

@@ -40,7 +40,8 @@ from lictor.registry.state.snapshots import StateCopy
 from lictor.runtime.interfaces import Runtime, uuid4
 
 from .archive import Peer
-from .restore import LeftOut, Upload, listed
+from .losses import LeftOut, LossNotAccepted, counted, report_of
+from .restore import Upload, log_losses
 from .save import Cluster, Export
 
 log = structlog.get_logger("snapshot")
@@ -152,7 +153,7 @@ class Snapshots:
 
         Raises:
             NotLeader: this server is not the leader; nothing was changed.
-            RegistryError: the archive is invalid, or leadership was lost meanwhile.
+            RegistryError: the archive is invalid or could widen access, or leadership was lost.
         """
         if not self._node.is_leader:
             raise NotLeader(self._node.leader_id)
@@ -161,15 +162,16 @@ class Snapshots:
         self._is_restoring = True
         try:
             meta = await upload.check()
+            # only an agent of an older release sends a Consul snapshot as it is
+            report = report_of(upload.losses, accept_loss=False)
+            if report.refused:
+                raise LossNotAccepted(report.losses, advice="Use an upgraded agent.")
             await self._replicate(upload, origin)
         finally:
             self._is_restoring = False
-        if upload.left_out:
-            log.warning(
-                "snapshot restore skipped unsupported records", left_out=listed(upload.left_out)
-            )
+        log_losses(report.losses)
         log.info("restored a snapshot", snapshot=meta.id, index=meta.index, size_bytes=meta.size)
-        return upload.left_out
+        return counted(report.losses)
 
     async def _replicate(self, upload: Upload, origin: Origin) -> None:
         id_ = uuid4(self._runtime.rng)

@@ -130,7 +130,7 @@ def _check(tx: Transaction, key: tuple[str, str], entry: AnyConfigEntry) -> None
     view = View(tx.state)
     if kind not in ROUTED:
         if isinstance(entry, IngressGateway):
-            _check_gateway(view, tx.state.config_entries.rows.get(key))
+            check_gateway(view, tx.state.config_entries.rows.get(key))
         return
     table = tx.state.config_entries
     if isinstance(entry, ProxyDefaults):
@@ -147,7 +147,7 @@ def _check(tx: Transaction, key: tuple[str, str], entry: AnyConfigEntry) -> None
         if isinstance(row, IngressGateway)
     }
     for _, row in sorted(gateways.items()):
-        _check_gateway(view, row, service_changed=True)
+        check_gateway(view, row, service_changed=True)
 
 
 def _dependents(tx: Transaction, name: str) -> dict[str, str]:
@@ -165,7 +165,7 @@ def _dependents(tx: Transaction, name: str) -> dict[str, str]:
     return found
 
 
-def _check_gateway(
+def check_gateway(
     view: View, entry: AnyConfigEntry | None, *, service_changed: bool = False
 ) -> None:
     """Refuse a listener whose protocol differs from that of a service behind it.

@@ -26,7 +26,7 @@ from lictor.registry.queries.result_types import RESULTS
 from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.rpc import protocol as rpc_protocol
 from lictor.registry.snapshots.archive import Meta
-from lictor.registry.snapshots.restore import LeftOut
+from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.state import snapshots
 from lictor.registry.state.store import State
 

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Final
 
+from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply, Stream
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import index_headers
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.snapshots.restore import listed
+from lictor.registry.snapshots.losses import LossNotAccepted, Report, listed
+from lictor.registry.snapshots.migration import Restore
 
 LEFT_OUT: Final = "X-Lictor-Left-Out"
-"""The header that lists what a restore skipped in a Consul snapshot: counts and names."""
+"""The header that counts the losses of a Consul snapshot by kind. The body names them."""
+
+DRY_RUN: Final = "/v1/lictor/snapshot/dry-run"
 
 route = RouteTable("snapshot")
 
@@ -31,7 +36,38 @@ async def save(request: Request) -> Stream:
 @route("PUT", "/v1/snapshot", acl="acl:write", namespaced=False, streams_body=True)
 async def restore(request: Request) -> Reply:
     """Restore a snapshot archive, replacing the state on every server."""
+    if "dry-run" in request.query:  # an older agent would ignore it, and restore
+        raise bad_request(f"Nothing was restored: a dry run is PUT {DRY_RUN}")
+    try:
+        report, headers = await _restore(request, dry_run=False)
+    except LossNotAccepted as error:
+        raise StatusError(409, str(error)) from error
+    return Reply.of(report, headers=headers) if report.losses else Reply(200, headers=headers)
+
+
+@route("PUT", DRY_RUN, acl="acl:write", namespaced=False, streams_body=True, since="lictor")
+async def dry_run(request: Request) -> Reply:
+    """Verify a snapshot archive and report what a restore would leave out; change nothing."""
+    report, headers = await _restore(request, dry_run=True)
+    return Reply.of(report, headers=headers)
+
+
+async def _restore(request: Request, *, dry_run: bool) -> tuple[Report, dict[str, str]]:
     check_datacenter(request.query, request.config.datacenter)
+    accept_loss = "accept-loss" in request.query
+    if request.query.get("accept-loss"):
+        if (given := request.flag("accept-loss")) is None:
+            raise bad_request("Invalid value for ?accept-loss")
+        accept_loss = given
+    data_dir = request.config.data_dir
+    operation = Restore(
+        request.context.runtime,
+        directory=Path(data_dir) if data_dir else None,
+        accept_loss=accept_loss,
+        dry_run=dry_run,
+    )
     assert request.pieces is not None
-    left_out = await request.server.restore_snapshot(request.pieces, request.origin)
-    return Reply(200, headers={LEFT_OUT: listed(left_out)} if left_out else {})
+    left_out = await operation.run(
+        request.pieces, lambda pieces: request.server.restore_snapshot(pieces, request.origin)
+    )
+    return operation.report, {LEFT_OUT: listed(left_out)} if left_out else {}

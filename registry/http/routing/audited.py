@@ -21,6 +21,7 @@ NOT_MUTATING: Final = (
     "/v1/discovery-chain/",
     "/v1/internal/acl/authorize",
     "/v1/lictor/intentions/plan",
+    "/v1/lictor/snapshot/dry-run",
     # heartbeats and measurements
     "/v1/coordinate/update",
     "/v1/lictor/flows",

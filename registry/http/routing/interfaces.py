@@ -216,6 +216,8 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The DNS domain for service discovery."""
     node_name: str = ""
     node_id: str = ""
+    data_dir: str = ""
+    """Where scratch files go; empty for the system's temporary directory."""
     version: str = COMPATIBLE_VERSION
     """The Consul version reported to clients."""
     server: bool = True

@@ -4,6 +4,9 @@ import json
 import tarfile
 from pathlib import Path
 
+import pytest
+from support import consul_snapshots
+
 META = json.dumps({"Version": 1, "ID": "2-9-17", "Index": 9, "Term": 2, "Size": 5}).encode()
 STATE = b"state" * 1000
 
@@ -74,6 +77,47 @@ def test_restore_reports_skipped_data(lictor, agent, reply, tmp_path):
     done = lictor("snapshot", "restore", str(path))
     assert done.stdout == "Restored snapshot\n"
     assert done.stderr == "Skipped unsupported data: 2 CA roots\n"
+
+
+DRY_RUN = "PUT /v1/lictor/snapshot/dry-run"
+
+
+@pytest.fixture
+def from_consul(tmp_path):
+    (tmp_path / "consul.snap").write_bytes(consul_snapshots.archive())
+    return str(tmp_path / "consul.snap")
+
+
+def report(count, *, refused):
+    loss = {"Kind": "intention", "Reason": "left out\x1b[2J\n", "WidensAccess": True}
+    losses = [{**loss, "Name": f"web\n{number} => db"} for number in range(count)]
+    return json.dumps({"Refused": refused, "Losses": losses}).encode()
+
+
+@pytest.mark.parametrize("flags", [[], ["-dry-run"]])
+def test_a_refusal_lists_every_loss_and_names_the_flag(lictor, agent, from_consul, flags):
+    agent.answers[DRY_RUN] = report(3000, refused=True)
+    done = lictor("snapshot", "restore", *flags, from_consul)
+    lines = done.stderr.splitlines()
+    assert (done.code, done.stdout, len(lines), list(agent.bodies)) == (1, "", 3002, [DRY_RUN])
+    assert "-accept-loss" in lines[-1]
+    assert "\x1b" not in done.stderr
+
+
+def test_a_dry_run_gives_the_report_of_the_restore(lictor, agent, reply, from_consul):
+    agent.answers[DRY_RUN] = report(2, refused=False)
+    agent.answers["PUT /v1/snapshot"] = reply(200, b"", {"X-Lictor-Left-Out": "2 intentions"})
+    dry = lictor("snapshot", "restore", "-accept-loss", "-dry-run", from_consul)
+    assert (dry.code, list(agent.bodies)) == (0, [f"{DRY_RUN}?accept-loss=true"])
+    done = lictor("snapshot", "restore", "-accept-loss", from_consul)
+    assert (done.code, done.stdout, done.stderr) == (0, "Restored snapshot\n", dry.stderr)
+
+
+@pytest.mark.parametrize("flags", [[], ["-dry-run"]])
+def test_an_older_agent_is_never_asked_to_import(lictor, agent, reply, from_consul, flags):
+    agent.answers[DRY_RUN] = reply(404, b"Invalid URL path")
+    assert lictor("snapshot", "restore", *flags, from_consul).code == 1
+    assert "PUT /v1/snapshot" not in agent.bodies
 
 
 def test_the_snapshot_agent_saves_once_and_keeps_the_newest(lictor, agent, tmp_path):

@@ -1,123 +1,49 @@
-"""Snapshots of a real Consul, in the form in which 1.8.7 was seen to write them."""
+"""The stream of a Consul snapshot: its framing, its record types, and the records of 1.8.7."""
 
-from functools import partial
-
-import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from support.consul_snapshots import (
+    AUTH_METHOD,
+    AUTOPILOT,
+    BINDING_RULE,
+    CHECK,
+    DEFAULTS,
+    HEAD,
+    INTENTION,
+    KEY,
+    NODE,
+    PLACE,
+    POLICY,
+    QUERY,
+    RESOLVER,
+    ROLE,
+    SERVICE,
+    TOKEN,
+    archive,
+    entry,
+    named,
+    pack,
+    read,
+    record,
+)
 
 from lictor.registry.model.acl import secret_digest
-from lictor.registry.snapshots.consul import Reader, is_consul_state
+from lictor.registry.snapshots.archive import is_consul_archive, is_consul_state
+from lictor.registry.snapshots.consul.reader import Reader
 from lictor.registry.state.snapshots import StateCopy
 from lictor.registry.state.store import State
-
-pack = partial(msgpack.packb, use_bin_type=False)  # as old MessagePack has it
-
-HEAD = pack({"LastIndex": 90})
-NODE = {
-    "Address": "10.0.0.9",
-    "Check": None,
-    "Checks": None,
-    "CreateIndex": 80,
-    "Datacenter": "dc1",
-    "ID": "",
-    "ModifyIndex": 81,
-    "Node": "Ext",
-    "NodeMeta": {"rack": "1"},
-    "Service": None,
-    "SkipNodeUpdate": False,
-    "TaggedAddresses": None,
-    "Token": "",
-}
-SERVICE = {
-    "Address": "",
-    "Connect": {"Native": False, "SidecarService": None},
-    "CreateIndex": 82,
-    "EnableTagOverride": True,
-    "ID": "db1",
-    "Kind": "",
-    "LocallyRegisteredAsSidecar": False,
-    "Meta": None,
-    "ModifyIndex": 82,
-    "Port": 5432,
-    "Proxy": {
-        "Config": {"x": 1.0},
-        "Expose": {"Checks": False, "Paths": None},
-        "MeshGateway": {"Mode": ""},
-        "Upstreams": None,
-    },
-    "Service": "db",
-    "TaggedAddresses": None,
-    "Tags": ["a"],
-    "Weights": {"Passing": 2, "Warning": 1},
-}
-CHECK = {
-    "CheckID": "c1",
-    "CreateIndex": 83,
-    "Definition": {"HTTP": "http://x", "Interval": 10_000_000_000, "Header": None, "Timeout": 0},
-    "ModifyIndex": 84,
-    "Name": "n",
-    "Node": "Ext",
-    "Notes": "",
-    "Output": "",
-    "ServiceID": "db1",
-    "ServiceName": "db",
-    "ServiceTags": None,
-    "Status": "warning",
-    "Type": "http",
-}
-KEY = {
-    "CreateIndex": 9,
-    "Flags": 2**64 - 1,
-    "Key": b"b/c",
-    "LockIndex": 1,
-    "ModifyIndex": 10,
-    "Session": "",
-    "Value": b"\x00\xff",
-}
-INTENTION = {
-    "Action": "deny",
-    "CreateIndex": 85,
-    "CreatedAt": b"\x01"
-    + (62135596800 + 17).to_bytes(8, "big")
-    + (5).to_bytes(4, "big")
-    + b"\xff\xff",
-    "DestinationName": "db",
-    "Description": "",
-    "Hash": b"\xff",
-    "ID": "1",
-    "Meta": {},
-    "ModifyIndex": 86,
-    "SourceName": "web",
-    "SourceType": "consul",
-    "UpdatedAt": b"",
-}
-
-
-def record(kind, content):
-    return pack(kind) + pack(content)
-
-
-def read(*records, size=1000):
-    stream = b"".join([HEAD, *records])
-    reader = Reader(State())
-    for start in range(0, len(stream), size):
-        reader.feed(stream[start : start + size])
-    return reader, reader.finish()
 
 
 @pytest.mark.parametrize("size", [1, 7, 1000])
 def test_consul_records_are_imported(size):
-    reader, state = read(
+    losses, state = read(
         record(0, NODE),
         record(0, {**NODE, "Service": SERVICE}),
         record(0, {**NODE, "Check": CHECK}),
         record(2, KEY),
         record(12, {**INTENTION, "SourceName": "*", "ModifyIndex": 88}),
         record(12, INTENTION),
-        record(13, {"ID": "1"}),
-        record(13, {"ID": "2"}),
         record(16, {"Key": "kvs", "Value": 10}),
         size=size,
     )
@@ -138,16 +64,16 @@ def test_consul_records_are_imported(size):
     assert [rule.name for rule in rules.sources] == ["web", "*"]
     assert rules.sources[0].legacy_create_time == 17_000_000_005
     assert (rules.create_index, rules.modify_index) == (85, 88)
-    assert reader.left_out == {"CA roots": 2}
+    assert not losses
     assert (state.index, state.kv.index) == (90, 10)
     assert State.restored(StateCopy(state).frames()).kv.rows == state.kv.rows
 
 
 def test_colliding_keys_after_the_first_are_skipped_and_counted():
     keys = [record(2, KEY | {"Key": key}) for key in (b"a\xfe", b"a\xff", b"a")]
-    reader, state = read(*keys)
+    losses, state = read(*keys)
     assert list(state.kv.keys) == ["a", "a\N{REPLACEMENT CHARACTER}"]
-    assert reader.left_out == {"keys that collide when decoded as UTF-8": 1}
+    assert [loss.reason.partition(":")[0] for loss in losses] == ["imported in part", "left out"]
 
 
 def test_rules_of_one_destination_stay_together_in_whatever_letter_case():
@@ -170,75 +96,9 @@ def test_rules_keep_their_namespaces():
     assert found == {("*", "*"): [("eng", 3)], "db": [("default", 9)]}
 
 
-QUERY = {
-    "CreateIndex": 22,
-    "DNS": {"TTL": "10s"},
-    "ID": "dd54f6f0-607a-8745-6983-0934c6fcf92d",
-    "ModifyIndex": 23,
-    "Name": "Q1",
-    "Service": {
-        "Connect": False,
-        "Failover": {"Datacenters": ["dc2"], "NearestN": 2},
-        "IgnoreCheckIDs": None,
-        "Near": "_agent",
-        "NodeMeta": {"a": "b"},
-        "OnlyPassing": True,
-        "Service": "db",
-        "ServiceMeta": None,
-        "Tags": ["a", "!b"],
-    },
-    "Session": "",
-    "Template": {"Regexp": "", "RemoveEmptyTags": False, "Type": ""},
-    "Token": "secret",
-}
-AUTOPILOT = {
-    "CleanupDeadServers": False,
-    "CreateIndex": 4,
-    "DisableUpgradeMigration": False,
-    "LastContactThreshold": 300_000_000,
-    "MaxTrailingLogs": 251,
-    "MinQuorum": 3,
-    "ModifyIndex": 24,
-    "RedundancyZoneTag": "",
-    "ServerStabilizationTime": 11_000_000_000,
-    "UpgradeVersionTag": "",
-}
-PLACE = {
-    "Coord": {"Adjustment": 0.5, "Error": 1.0, "Height": 1e-05, "Vec": [0.1, *[0.0] * 7]},
-    "Node": "Ext",
-    "Segment": "",
-}
-RESOLVER = {
-    "ConnectTimeout": 3_000_000_000,
-    "CreateIndex": 17,
-    "DefaultSubset": "v1",
-    "Failover": None,
-    "Kind": "service-resolver",
-    "Meta": None,
-    "ModifyIndex": 18,
-    "Name": "web",
-    "Redirect": None,
-    "Subsets": {"v1": {"Filter": "Service.Meta.v == 1", "OnlyPassing": True}},
-    "NewerThanUs": {"Bogus": 1},
-}
-DEFAULTS = {
-    "Config": {"n": 1.0, "f": 0.5},
-    "CreateIndex": 13,
-    "Kind": "proxy-defaults",
-    "ModifyIndex": 13,
-    "Name": "global",
-}
-
-
-def entry(content):
-    packed = pack(content) if content["Kind"] == "proxy-defaults" else content
-    asked = {"Datacenter": "", "Entry": packed, "Op": "", "Token": ""}
-    return record(22, pack(content["Kind"]) + pack(asked))
-
-
 @pytest.mark.parametrize("size", [1, 1000])
 def test_cluster_configuration_is_imported(size):
-    reader, state = read(
+    losses, state = read(
         record(6, [PLACE, {**PLACE, "Segment": "s"}]),
         record(7, QUERY),
         record(9, AUTOPILOT),
@@ -258,80 +118,22 @@ def test_cluster_configuration_is_imported(size):
     assert (resolver.create_index, resolver.modify_index) == (17, 18)
     defaults = state.config_entries.rows["proxy-defaults", "global"]
     assert repr(defaults.config) == "{'n': 1, 'f': 0.5}"
-    assert reader.left_out == {"config entries of kind sameness-group": 1}
+    assert named(losses) == {"config entry sameness-group/x": False}
     assert state.config_entries.index == 18
     restored = State.restored(StateCopy(state).frames())
     for table, again in zip(state.tables, restored.tables, strict=True):
         assert table.rows == again.rows
 
 
-TOKEN = {
-    "AccessorID": "22222222-0000-0000-0000-000000000001",
-    "AuthMethod": "",
-    "CreateIndex": 13,
-    "CreateTime": INTENTION["CreatedAt"],
-    "Description": "t",
-    "ExpirationTTL": 0,
-    "ExpirationTime": None,
-    "Hash": b"\xd1\xf9",
-    "Local": False,
-    "ModifyIndex": 14,
-    "NodeIdentities": None,
-    "Policies": [{"ID": "915060cd-5e2f-777f-ca2d-4ffbfbd8609b", "Name": "p1"}],
-    "Roles": None,
-    "Rules": "",
-    "SecretID": "22222222-0000-0000-0000-000000000002",
-    "ServiceIdentities": [{"Datacenters": None, "ServiceName": "db"}],
-    "Type": "",
-}
-POLICY = {
-    "CreateIndex": 10,
-    "Datacenters": ["dc1"],
-    "Description": "d",
-    "Hash": b"j:\xc4",
-    "ID": "915060cd-5e2f-777f-ca2d-4ffbfbd8609b",
-    "ModifyIndex": 11,
-    "Name": "p1",
-    "Rules": 'operator = "read"',
-    "Syntax": 0,
-}
-ROLE = {
-    "CreateIndex": 12,
-    "Description": "",
-    "Hash": b"=\xf3",
-    "ID": "60467ff4-1586-2d99-8747-2684d033a079",
-    "ModifyIndex": 12,
-    "Name": "r1",
-    "NodeIdentities": [{"Datacenter": "dc1", "NodeName": "n"}],
-    "Policies": None,
-    "ServiceIdentities": None,
-}
-AUTH_METHOD = {
-    "Config": {"BoundIssuer": "me", "JWTValidationPubKeys": ["..."]},
-    "CreateIndex": 15,
-    "Description": "m",
-    "DisplayName": "",
-    "MaxTokenTTL": 300_000_000_000,
-    "ModifyIndex": 15,
-    "Name": "J",
-    "TokenLocality": "",
-    "Type": "jwt",
-}
-BINDING_RULE = {
-    "AuthMethod": "J",
-    "BindName": "x",
-    "BindType": "service",
-    "CreateIndex": 16,
-    "Description": "b",
-    "ID": "a14e6015-21c5-9627-da69-a9d3aa858eba",
-    "ModifyIndex": 16,
-    "Selector": "",
-}
-
-
 def test_acl_records_are_imported():
-    old = {**TOKEN, "AccessorID": "", "SecretID": "old", "Type": "client", "Rules": "x"}
-    reader, state = read(
+    old = {
+        **TOKEN,
+        "AccessorID": "",
+        "SecretID": "old",
+        "Type": "client",
+        "Rules": 'operator = "read"',
+    }
+    losses, state = read(
         record(16, {"Key": "acl-token-bootstrap", "Value": 5}),
         record(16, {"Key": "acl-tokens", "Value": 14}),
         record(17, TOKEN),
@@ -342,13 +144,13 @@ def test_acl_records_are_imported():
         record(25, BINDING_RULE),
         record(27, AUTH_METHOD),
     )
-    assert not reader.left_out
+    assert not losses
     token = state.tokens.rows[TOKEN["AccessorID"]]
     assert (token.created_at, token.expires_at) == (17_000_000_005, 0)
     assert token.service_identities[0].service_name == "db"
     assert token in state.tokens.by("policy", POLICY["ID"])
     (found,) = state.tokens.by("secret", secret_digest("older"))
-    assert (found.type, found.rules) == ("client", "x")
+    assert (found.type, found.rules) == ("client", 'operator = "read"')
     (policy,) = state.policies.by("name", "p1")
     assert (policy.rules, policy.datacenters) == ('operator = "read"', ("dc1",))
     (role,) = state.roles.by("name", "r1")
@@ -365,6 +167,8 @@ def test_consul_and_lictor_states_are_distinguished():
     assert is_consul_state(HEAD)
     assert not is_consul_state(next(State().snapshot().frames()))
     assert not is_consul_state(b"")
+    assert is_consul_archive(archive())
+    assert not is_consul_archive(b"anything")
 
 
 @pytest.mark.parametrize(
@@ -374,12 +178,13 @@ def test_consul_and_lictor_states_are_distinguished():
         (HEAD + pack(2), "ends early"),
         (HEAD + record(2, {"Key": b"a"}), "a record of kind 2 cannot be read"),
         (HEAD + record(0, {**NODE, "Address": 7}), "a record of kind 0 cannot be read"),
+        (HEAD + record(2, {**KEY, "Value": 7}), "a record of kind 2 cannot be read"),
+        (HEAD + entry({**RESOLVER, "ModifyIndex": "x"}), "cannot be read"),
         (HEAD + pack("x"), "a record has no kind"),
         (HEAD + record(3, 5), "a record of kind 3 cannot be read"),
         (HEAD + record(22, b"\xaemesh"), "a config entry ends early"),
         (HEAD + record(22, pack("mesh") + pack({"Entry": b""})), "a config entry ends early"),
         (HEAD + record(22, pack("mesh") + pack({})), "a record of kind 22 cannot be read"),
-        (HEAD + entry({**RESOLVER, "Subsets": 7}), "a config entry of kind service-resolver"),
         (HEAD + record(7, {"Name": "q"}), "a record of kind 7 cannot be read"),
         (pack({"Else": 1}), "cannot be read"),
         (b"\xc1", "invalid MessagePack"),
@@ -404,3 +209,61 @@ def test_noise_is_a_value_error_or_nothing(noise):
         reader.finish()
     except ValueError:
         pass
+
+
+@pytest.mark.parametrize("kind", [5, 21, 29, 30, 31, 33, 34, 41, 44])
+def test_bookkeeping_is_not_reported(kind):
+    assert read(record(kind, {"Key": "server-management-token", "Value": "secret"}))[0] == []
+
+
+@pytest.mark.parametrize("size", [1, 1000])
+def test_an_unknown_record_type_could_widen_access(size):
+    with_struct_keys = b"\x81" + pack({"Name": "web"}) + pack(1)
+    losses, state = read(
+        b"\x3c" + with_struct_keys, record(70, b"x"), record(70, {}), record(2, KEY), size=size
+    )
+    assert named(losses) == {"unknown record type 60": True, "unknown record type 70": True}
+    assert list(state.kv.rows) == ["b/c"]
+
+
+def message(**fields):
+    """A protobuf message with a number, and the fields ``f1``, ``f2``, ..."""
+    parts = (bytes([int(name[1:]) << 3 | 2, len(value)]) + value for name, value in fields.items())
+    return b"\x78\x96\x01" + b"".join(parts)
+
+
+def resource(group, kind):
+    return record(42, message(f1=message(f2=b"x", f3=message(f1=group, f3=kind))))
+
+
+def test_records_of_missing_features_are_named():
+    losses, _ = read(
+        record(65, message(f1=b"default", f2=b"built in", f3=b"")),
+        record(69, message(f1=b"default")),
+        record(65, message(f1=b"team")),
+        record(69, message(f1=b"west")),
+        record(35, message(f1=b"id", f2=b"east")),
+        record(35, {"ID": "id2", "Name": "north"}),
+        record(38, message(f1=b"domain", f2=b"east")),
+        record(40, message(f1=b"id", f3=message(f1=b"stream-secret"))),
+        record(4, {"ID": "token-secret", "Name": "ops"}),
+        resource(b"auth", b"TrafficPermissions"),
+        resource(b"hcp", b"Link"),
+    )
+    assert named(losses) == {
+        "namespace team": False,
+        "admin partition west": False,
+        "peering east": False,
+        "peering north": False,
+        "peering trust bundle east": False,
+        "peering secret id": False,
+        "legacy ACL token ops": True,
+        "generic resource auth.TrafficPermissions/x": True,
+        "generic resource hcp.Link/x": False,
+    }
+    assert "-secret" not in repr(losses)
+
+
+def test_default_policies_of_the_default_namespace_could_widen_access():
+    losses, _ = read(record(65, message(f1=b"default", f3=message(f1=message(f1=b"id")))))
+    assert named(losses) == {"namespace default": True}

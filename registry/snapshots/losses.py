@@ -1,0 +1,90 @@
+"""What the import of a Consul snapshot could not keep, and how that is reported. Pure.
+
+A loss never contains a secret: a token is named by its accessor ID, and a session or a prepared
+query, whose ID gives access to it, by its name.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from typing import Final, TypeAlias
+
+import msgspec
+
+from lictor.registry.compat.url import quoted
+from lictor.registry.errors import Refused
+
+LeftOut: TypeAlias = dict[str, int]
+"""The number of losses, by their kind in words."""
+
+ACCEPT_LOSS: Final = "accept-loss"
+"""The flag and query parameter that allow a restore whose losses could widen access."""
+
+
+class Loss(msgspec.Struct, frozen=True, rename="pascal"):
+    """A record that was left out, or imported without a part."""
+
+    kind: str
+    """A singular noun from a fixed set, in ASCII: it also goes into a header."""
+    name: str
+    reason: str
+    """What became of the record, and why."""
+    widens_access: bool = False
+    """Whether what is lost may have restricted access."""
+
+
+class Report(msgspec.Struct, frozen=True, rename="pascal"):
+    """The outcome of a restore or of a dry run."""
+
+    refused: bool = False
+    """Whether a loss could widen access and was not accepted."""
+    losses: tuple[Loss, ...] = ()
+    """Those that could widen access first, then by kind and name."""
+
+
+class LossNotAccepted(Refused):
+    """A restore could widen access. The operator changes the records or accepts the loss."""
+
+    def __init__(self, losses: Sequence[Loss], *, advice: str = "") -> None:
+        # the verdict is first, because clients cut a long error short
+        verdict = f"{refusal(losses)} {advice}".rstrip()
+        super().__init__("\n\t* ".join([verdict, *map(line, losses)]))
+
+
+def report_of(losses: Iterable[Loss], *, accept_loss: bool) -> Report:
+    """Decide on a restore with ``losses``."""
+    ordered = sorted(losses, key=lambda loss: (not loss.widens_access, loss.kind, loss.name))
+    refused = not accept_loss and any(loss.widens_access for loss in ordered)
+    return Report(refused, tuple(ordered))
+
+
+def refusal(losses: Iterable[Loss]) -> str:
+    """Why a restore is refused, and how to go on."""
+    count = sum(loss.widens_access for loss in losses)
+    return (
+        f"{count} of the losses could widen access, so nothing was changed. Change those records"
+        f" in Consul, or accept the loss with -{ACCEPT_LOSS} (?{ACCEPT_LOSS} over HTTP)."
+    )
+
+
+def line(loss: Loss) -> str:
+    """``loss`` as one line without control characters."""
+    reason = "".join(char if char.isprintable() else quoted(char)[1:-1] for char in loss.reason)
+    warning = "could widen access: " if loss.widens_access else ""
+    return f"{warning}{loss.kind} {quoted(loss.name)}: {reason}"
+
+
+def counted(losses: Iterable[Loss]) -> LeftOut:
+    """The number of losses of each kind."""
+    counts = Counter(loss.kind for loss in losses)
+    return {kind if count == 1 else _plural(kind): count for kind, count in counts.items()}
+
+
+def listed(left_out: LeftOut) -> str:
+    """``left_out`` formatted for a message."""
+    return ", ".join(f"{count} {what}" for what, count in sorted(left_out.items()))
+
+
+def _plural(noun: str) -> str:
+    return f"{noun[:-1]}ies" if noun.endswith(("ry", "cy")) else f"{noun}s"

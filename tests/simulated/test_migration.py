@@ -1,0 +1,201 @@
+"""Restoring a snapshot of Consul's into a cluster: refusals, dry runs, and the mesh's CA."""
+
+import json
+
+import pytest
+from cryptography import x509
+from support.consul_snapshots import INDEXES, INTENTION, KEY, archive, entry, intentions, record
+from support.operated_cluster import run_on_cluster
+from support.polling import eventually
+from support.simulated_snapshots import save
+
+from lictor.connect.ca import authority, certificates
+from lictor.registry.model.commands import SERVER
+from lictor.registry.snapshots.losses import LossNotAccepted
+
+DRY_RUN = "/v1/lictor/snapshot/dry-run"
+CHECK = "/v1/connect/intentions/check?source=x&destination=db"
+CLUSTER_ID = "11111111-2222-3333-4444-555555555555"
+
+
+def lossy(count):
+    redirect = {"Kind": "service-resolver", "Redirect": {"Peer": "east"}}
+    return archive(
+        record(2, KEY),
+        record(2, {**KEY, "Key": "a\x1b[2J\r\nX-Forged: é", "Namespace": "team"}),
+        intentions("*", "*:deny"),
+        *(entry({**redirect, "Name": f"r{number}"}) for number in range(count)),
+    )
+
+
+def test_a_loss_that_could_widen_access_needs_the_flag_at_every_agent():
+    async def scenario(cluster, world):
+        await cluster.start("c", server=False, bootstrap_expect=None)
+        leader = await cluster.leader()
+        state, snapshot = cluster.agents[leader].server.machine.state, lossy(3)
+        for name in (leader, await cluster.follower(), "c"):
+
+            async def written(name=name):
+                return await cluster.put(name, "ours") == (200, b"true")
+
+            await eventually(written)
+            restored_at, own = state.restored_at, await save(cluster.client(name))
+            status, text = await cluster.ask(name, "PUT", "/v1/snapshot", snapshot)
+            assert (status, text.count(b"\n"), b"accept-loss" in text) == (409, 4, True)
+            assert b"\x1b" not in text
+            for query, status in (("accept-loss=0", 409), ("accept-loss=x", 400), ("dry-run", 400)):
+                assert (await cluster.ask(name, "PUT", f"/v1/snapshot?{query}", snapshot))[
+                    0
+                ] == status
+            assert (await cluster.ask(name, "PUT", DRY_RUN, snapshot[:-9]))[0] == 500
+            refused, accepted, clean = [
+                json.loads((await cluster.ask(name, "PUT", DRY_RUN + query, body))[1])
+                for query, body in (("", snapshot), ("?accept-loss", snapshot), ("", own))
+            ]
+            assert refused == {**accepted, "Refused": True}
+            assert clean == {"Refused": False, "Losses": []}
+            assert (state.restored_at, list(state.kv.rows)[-1]) == (restored_at, "ours")
+
+            status, body = await cluster.ask(name, "PUT", "/v1/snapshot?accept-loss", snapshot)
+            assert (status, json.loads(body)) == (200, accepted)
+            assert await cluster.get(name, "/v1/kv/?keys") == ["b/c"]
+            assert await cluster.get(name, CHECK) == {"Allowed": False}
+
+    run_on_cluster(3, scenario)
+
+
+def test_the_leader_refuses_what_an_older_agent_forwards_unconverted():
+    async def scenario(cluster, world):
+        async def pieces(content):
+            yield content
+
+        server = cluster.agents["s0"].server
+        with pytest.raises(LossNotAccepted, match="r0"):
+            await server.restore_snapshot(pieces(lossy(1)), SERVER)
+        assert not server.machine.state.restored_at
+        assert await server.restore_snapshot(pieces(lossy(0)), SERVER) == {"key": 1}
+
+    run_on_cluster(1, scenario)
+
+
+def test_a_dry_run_needs_the_token_of_a_restore():
+    async def scenario(cluster, world):
+        async def is_allowed():
+            return (await cluster.ask("s0", "PUT", f"{DRY_RUN}?token=root", lossy(1)))[0] == 200
+
+        await eventually(is_allowed)
+        assert (await cluster.ask("s0", "PUT", DRY_RUN, lossy(1)))[0] == 403
+
+    run_on_cluster(1, scenario, **{"acl.enabled": True, "acl.tokens.initial_management": "root"})
+
+
+# -- the CA ----------------------------------------------------------------------------------------
+
+
+def new_root(now, **settings):
+    settings = authority.Settings(**settings)
+    return authority.new_root(settings, cluster_id=CLUSTER_ID, label=f"{now}", serial=7, now=now)
+
+
+def signed_by(root, other, now):
+    return authority.cross_sign(root, other.certificate, cluster_id=CLUSTER_ID, serial=8, now=now)
+
+
+def root_record(root, *chain, **more):
+    stored = {"ID": root.id, "Name": "Root", "RootCert": root.certificate, "Active": True}
+    more = {"IntermediateCerts": list(chain), "ExternalTrustDomain": CLUSTER_ID, **more}
+    return record(13, {**INDEXES, **stored, **more})
+
+
+def ca_archive(*roots, keys=(), provider="consul", **config):
+    config = {"Provider": provider, "ClusterID": CLUSTER_ID, "Config": config, "State": None}
+    return archive(
+        *roots,
+        *(record(14, {"PrivateKey": each.private_key, "IntermediateCert": ""}) for each in keys),
+        record(15, {**INDEXES, **config}),
+        record(16, {"Key": "connect-ca-builtin-serial", "Value": 5000}),
+    )
+
+
+async def migrated(cluster, snapshot):
+    """The kinds of the losses, the roots, and the chain of a new leaf."""
+    status, body = await cluster.ask("s0", "PUT", "/v1/snapshot", snapshot)
+    assert status == 200, body
+    assert b"PRIVATE" not in body
+    assert b"vault-secret" not in body
+
+    async def has_a_ca():
+        return (await cluster.get("s0", "/v1/connect/ca/roots"))["ActiveRootID"]
+
+    await eventually(has_a_ca)
+    roots = await cluster.get("s0", "/v1/connect/ca/roots")
+    leaf = await cluster.get("s0", "/v1/agent/connect/ca/leaf/web")
+    assert roots["TrustDomain"] == f"{CLUSTER_ID}.consul"
+    chain = x509.load_pem_x509_certificates(leaf["CertPEM"].encode())
+    assert chain[0].serial_number > 5000
+    return [loss["Kind"] for loss in json.loads(body)["Losses"]] if body else [], roots, chain
+
+
+def leads_to(chain, root):
+    """Whether a peer that trusts only ``root`` can verify the leaf."""
+    anchor = certificates.read_certificate(root.certificate)
+    for certificate, issuer in zip(chain, [*chain[1:], None], strict=True):
+        if certificates.is_signed_by(certificate, anchor):
+            return True
+        if issuer is None or not certificates.is_signed_by(certificate, issuer):
+            break
+    return False
+
+
+def with_ca(scenario):
+    async def timed(cluster, world):
+        await scenario(cluster, int(world.host("s0").runtime.clock.wall()))
+
+    run_on_cluster(1, timed, **{"connect.enabled": True})
+
+
+@pytest.mark.parametrize("key", [{}, {"key_type": "rsa", "key_bits": 2048}])
+def test_a_rotated_root_goes_on_signing_for_peers_of_both_roots(key):
+    async def scenario(cluster, now):
+        old, new, unused = new_root(now - 9), new_root(now, **key), new_root(now - 1)
+        rotated_out = b"\x01" + (62135596800 + now).to_bytes(8, "big") + INTENTION["CreatedAt"][9:]
+        snapshot = ca_archive(
+            root_record(old, Active=False, RotatedOutAt=rotated_out),
+            root_record(new, signed_by(old, new, now), signed_by(new, unused, now)),
+            keys=[old, unused, new],
+            LeafCertTTL="2h",
+        )
+        losses, roots, chain = await migrated(cluster, snapshot)
+        assert (losses, roots["ActiveRootID"], len(roots["Roots"])) == ([], new.id, 2)
+        assert (leads_to(chain, new), leads_to(chain, old), len(chain)) == (True, True, 2)
+        assert certificates.validity_of(chain[0]).length == 7200
+        signers = cluster.agents["s0"].server.machine.state.ca_signers.rows
+        assert (signers[old.id].private_key, signers[old.id].rotated_out_at // 10**9) == ("", now)
+
+    with_ca(scenario)
+
+
+def test_a_secondary_goes_on_signing_with_its_intermediate():
+    async def scenario(cluster, now):
+        primary, own = new_root(now - 9), new_root(now)
+        snapshot = ca_archive(root_record(primary, signed_by(primary, own, now)), keys=[own])
+        losses, roots, chain = await migrated(cluster, snapshot)
+        assert losses == ["CA root key"]
+        assert primary.id in [root["ID"] for root in roots["Roots"]]
+        assert leads_to(chain, primary)
+
+    with_ca(scenario)
+
+
+@pytest.mark.parametrize("provider", ["vault", "aws-pca", "consul"])
+def test_without_the_key_the_old_root_stays_trusted_beside_a_new_one(provider):
+    async def scenario(cluster, now):
+        theirs = new_root(now)
+        snapshot = ca_archive(root_record(theirs), provider=provider, Token="vault-secret")
+        losses, roots, chain = await migrated(cluster, snapshot)
+        by_activity = {root["Active"]: root["RootCert"] for root in roots["Roots"]}
+        assert (losses, by_activity[False]) == (["CA provider"], theirs.certificate)
+        assert leads_to(chain, authority.Root(by_activity[True], ""))
+        assert cluster.agents["s0"].server.machine.state.ca_signers.rows[theirs.id].rotated_out_at
+
+    with_ca(scenario)
