@@ -130,6 +130,9 @@ def test_a_proxy_that_its_agent_has_accepted_syncs_without_mesh_write():
         assert await synced() == proxy["config"]
         await cluster.agents["s0"].server.write(DeregisterEntity("c", "web-sidecar-proxy"))
         await restart()
+        assert await synced() == proxy["config"]
+        proxy["config"]["envoy_local_cluster_json"] = '{"name": "changed"}'
+        await restart()
         assert await synced() == {"protocol": "http"}
         local = await cluster.do(secret, "/v1/agent/service/web-sidecar-proxy", method="GET")
         assert local["Proxy"]["Config"] == proxy["config"]

@@ -40,36 +40,56 @@ NODE_CHECKS: Final = frozenset({SERF_HEALTH, NODE_MAINTENANCE})
 """Check IDs that belong to the node, also while it has no such check."""
 
 
-def narrowed(acl: PermissionCheck, command: RegisterEntity, origin: Origin) -> RegisterEntity:
-    """``command`` without the parts that the token may not write and the caller does not need.
+def authorized_registration(
+    acl: PermissionCheck, command: RegisterEntity, origin: Origin
+) -> RegisterEntity:
+    """The command to propose. One that only repeats a node that it may not write leaves it alone.
 
-    A registration that repeats its node's fields leaves the node alone. An agent's sync of a proxy
-    leaves out the settings that need ``mesh:write``: the agent has accepted them and its proxies
-    read them from it, so denying the sync would only take the instance out of the catalog.
+    Raises:
+        PermissionDenied: the token does not allow it.
     """
     service, node = command.service, command.node.name
     if not command.skip_node_update:
-        is_repeated = not (acl.may_write_node(node) or _changes_node(acl, command))
-        return replace(command, skip_node_update=True) if is_repeated else command
-    is_sync = not origin.address
-    if service is None or not is_sync or acl.authorizer.allows("mesh", "", "write"):
-        return command
-    if setting := added_setting(service, acl.instances(node, service.id)):
-        command = replace(command, service=without_settings(service))
-        register(acl, command)  # a denied sync is not logged as a partial one
-        log.warning(
-            "proxy settings left out of the catalog, the token lacks mesh:write",
-            node=node,
-            service=service.id,
-            setting=setting,
-        )
+        if not (acl.may_write_node(node) or _changes_node(acl, command)):
+            command = replace(command, skip_node_update=True)
+    elif service and not origin.address and not acl.authorizer.allows("mesh", "", "write"):
+        return _authorized_sync(acl, command, service)
+    register(acl, command)
     return command
+
+
+def _authorized_sync(
+    acl: PermissionCheck, command: RegisterEntity, service: NodeService
+) -> RegisterEntity:
+    """An agent's sync, without the settings that need ``mesh:write`` unless the catalog had them.
+
+    The agent has accepted them and its proxies read them from it, so a denial would only keep the
+    instance out of the catalog. The history tells what it had before its node left or was reaped.
+    """
+    state, node = acl.state, command.node.name
+    versions = acl.instances(node, service.id)
+    if not (setting := added_setting(service, versions)):
+        register(acl, command)
+        return command
+    plain = replace(command, service=without_settings(service))
+    register(acl, plain)
+    past = state.history.of(state.services.name, (node.lower(), service.id), through=state.index)
+    removed = past[-1].old if past and not any(versions) else None
+    if removed is not None and not added_setting(service, [removed.service]):
+        return command
+    log.warning(
+        "proxy settings left out of the catalog, the token lacks mesh:write",
+        node=node,
+        service=service.id,
+        setting=setting,
+    )
+    return plain
 
 
 def register(acl: PermissionCheck, command: RegisterEntity) -> None:
     """Require write on the node if it changes, on the service, and on each check's owner.
 
-    The command that is proposed must come from :func:`narrowed`.
+    Only :func:`authorized_registration` gives the command that is safe to propose.
 
     Raises:
         Refused: a check belongs to another node.

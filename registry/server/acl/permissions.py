@@ -445,8 +445,7 @@ def authorized_command(acl: PermissionCheck, write: Write) -> AnyCommand:
     Raises:
         PermissionDenied: the token does not allow it.
     """
-    command = write.command
-    if type(command) is RegisterEntity:
-        command = catalog.narrowed(acl, command, write.origin)
-    _write(acl, Write(command, write.origin))
-    return command
+    if type(write.command) is RegisterEntity:
+        return catalog.authorized_registration(acl, write.command, write.origin)
+    _write(acl, write)
+    return write.command

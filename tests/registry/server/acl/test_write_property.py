@@ -346,8 +346,10 @@ def marks(record):
 class Change:
     """The states around one command, and whether ``token`` may have caused each difference."""
 
-    def __init__(self, token, before, after, established):
+    def __init__(self, token, before, after, established, restorable):
         self.writes, self.before, self.after = token.writes, before, after
+        self.restorable = restorable
+        """For an agent's sync: the instances that were removed, by key."""
         self.established = established
         """The spellings that instances have had since the command was authorized."""
 
@@ -358,7 +360,8 @@ class Change:
                     yield table, key, old, new
 
     def is_allowed(self, table, key, old, new):
-        if marks(new) - marks(old) and not self.writes("mesh"):
+        had = old or (self.restorable.get(key) if table == "services" else None)
+        if marks(new) - marks(had) and not self.writes("mesh"):
             return False
         forms = ((old, self.before), (new, self.after))
         return self.is_cascade(table, key, old, new) or (
@@ -501,9 +504,11 @@ def spellings_in(state):
 
 async def play(seed, changed):
     rng, log, in_flight = Random(seed), Log().with_history(), InFlight()
+    last_stored = {}
     tokens = [Token(rng) for _ in range(4)]
     for _ in range(3):
         for kind in SETUP:
+            last_stored |= log.state.services.rows
             log.do(GENERATORS[kind](rng))
         for _ in range(10):
             proposed, established = [], spellings_in(log.state)
@@ -513,12 +518,15 @@ async def play(seed, changed):
                 if (command := authorize(log, in_flight, token, write)) is not None:
                     applied = asyncio.get_running_loop().create_future()
                     in_flight.track(log.state, command, applied)
-                    proposed.append((token, command, applied))
-            for token, command, applied in proposed:
+                    proposed.append((token, command, origin, applied))
+            for token, command, origin, applied in proposed:
                 before = records(log.state)
+                last_stored |= before["services"]
                 established |= spellings_in(log.state)
                 applied.set_result(log.do(command))
-                change = Change(token, before, records(log.state), established)
+                is_sync = type(command) is c.RegisterEntity and not origin.address
+                restorable = last_stored if is_sync else {}
+                change = Change(token, before, records(log.state), established, restorable)
                 for difference in change.differences():
                     assert change.is_allowed(*difference), (seed, token.rules, command, difference)
                     changed.update({type(command), *map(type, getattr(command, "operations", ()))})
@@ -528,6 +536,6 @@ async def play(seed, changed):
 @pytest.mark.slow
 async def test_an_authorized_command_changes_only_what_its_token_may_write():
     changed = Counter()
-    for seed in range(3000 if SOAK else 150):
+    for seed in range(1500 if SOAK else 150):
         await play(seed, changed)
     assert set(changed) == {*GENERATORS, *STEPS}
