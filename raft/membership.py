@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import IntEnum, StrEnum
+from hashlib import sha256
 
 import msgspec
 
@@ -29,6 +30,8 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True):
     """The known addresses as (id, address), sorted by id."""
     names: tuple[tuple[int, str], ...] = ()
     """The known names outside of Raft as (id, name), sorted by id."""
+    cluster_id: int = 0
+    """Identifies the history of the log, in 63 bits; 0 until the cluster is given one."""
 
     @property
     def is_joint(self) -> bool:
@@ -96,11 +99,28 @@ class ChangeSet(msgspec.Struct, frozen=True, array_like=True):
     transition: Transition = Transition.AUTO
     context: bytes = b""
     """Opaque data of the proposer, stored in the log."""
+    cluster_id: int = 0
+    """Becomes the cluster ID, unless there is one. Format versions before 4 ignore it."""
 
     @property
     def leaves_joint(self) -> bool:
         """Whether this change set leaves the joint configuration."""
         return not self.changes and self.transition is Transition.AUTO
+
+
+def assigning(cluster_id: int) -> ChangeSet:
+    """The change set that gives the cluster an ID, and changes no member."""
+    return ChangeSet((Change(ChangeKind.UPDATE, 0),), cluster_id=cluster_id)
+
+
+def identified(configuration: Configuration) -> Configuration:
+    """``configuration`` with a cluster ID that all of its members can derive without agreeing.
+
+    Member ids are random, so no other cluster has the same ones.
+    """
+    digest = sha256(repr(configuration.members).encode()).digest()
+    cluster_id = int.from_bytes(digest[:8], "big") >> 1 or 1
+    return msgspec.structs.replace(configuration, cluster_id=cluster_id)
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -109,8 +129,11 @@ _configuration_decoder = msgspec.msgpack.Decoder(Configuration)
 
 
 def encode(value: ChangeSet | Configuration) -> bytes:
-    """Encode ``value`` for the log or a snapshot."""
-    return _encoder.encode(value)
+    """Encode ``value`` for the log or a snapshot.
+
+    Without a cluster ID the bytes are those of format version 3, over which checksums are stored.
+    """
+    return _encoder.encode(value if value.cluster_id else msgspec.structs.astuple(value)[:-1])
 
 
 def decode_change_set(data: bytes) -> ChangeSet:
@@ -137,6 +160,8 @@ def apply_change_set(configuration: Configuration, changes: ChangeSet) -> Config
     Raises:
         InvalidChange: they are not valid for ``configuration``.
     """
+    if changes.cluster_id and not configuration.cluster_id:
+        configuration = msgspec.structs.replace(configuration, cluster_id=changes.cluster_id)
     if changes.leaves_joint:
         return leave_joint(configuration)
     if changes.transition is Transition.AUTO and len(changes.changes) <= 1:
@@ -189,6 +214,7 @@ def leave_joint(configuration: Configuration) -> Configuration:
     left = Configuration(
         voters=configuration.voters,
         learners=_ascending({*configuration.learners, *configuration.learners_next}),
+        cluster_id=configuration.cluster_id,
     )
     return _keep_known(left, dict(configuration.addresses), dict(configuration.names))
 
@@ -224,6 +250,7 @@ def _changed(configuration: Configuration, changes: Iterable[Change]) -> Configu
         learners=_ascending(learners),
         learners_next=_ascending(learners_next),
         auto_leave=configuration.auto_leave,
+        cluster_id=configuration.cluster_id,
     )
     return _keep_known(
         changed, dict(configuration.addresses) | addresses, dict(configuration.names) | names

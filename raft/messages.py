@@ -47,6 +47,15 @@ ENTRY_OVERHEAD = 32
 MAX_APPEND_ENTRIES = 65_536
 """Maximum entries in a received message. A leader sends at most 1 MiB, which is half as many."""
 
+TermStart: TypeAlias = tuple[int, int]
+"""A term, and the lowest index that is known to have it."""
+
+Checksum: TypeAlias = tuple[int, int]
+"""An index, and a CRC-32 of the commands from there up to the next higher checksum's index."""
+
+MAX_TERM_STARTS = 128
+"""Terms of the compacted log that a member remembers."""
+
 _ENTRY_HEADER = Struct(">QQB")
 _DATA = attrgetter("data")
 
@@ -129,6 +138,8 @@ class Append(Message, frozen=True, tag=5):
     prev_term: int
     commit: int
     entries: Annotated[tuple[Entry, ...], msgspec.Meta(max_length=MAX_APPEND_ENTRIES)] = ()
+    checksums: Annotated[tuple[Checksum, ...], msgspec.Meta(max_length=64)] = ()
+    """Of the log up to ``prev_index``; sent until the follower has first matched in this term."""
 
 
 class AppendReply(Message, frozen=True, tag=6):
@@ -159,6 +170,8 @@ class SnapshotOffer(Message, frozen=True, tag=9):
     """Asks a follower whose entries are compacted to fetch this snapshot on the bulk stream."""
 
     snapshot: SnapshotHeader
+    terms: Annotated[tuple[TermStart, ...], msgspec.Meta(max_length=MAX_TERM_STARTS)] = ()
+    """Where the latest terms begin in the compacted log, as far as the sender knows."""
 
 
 class TimeoutNow(Message, frozen=True, tag=10):

@@ -22,6 +22,7 @@ from lictor.registry.cluster.tags import agent_tags
 from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.config.reload import reload
 from lictor.registry.config_entries.bootstrap import founding_entries
+from lictor.registry.fsm.fsm import FSM
 from lictor.registry.http.server.server import HTTPServer
 from lictor.registry.membership.events import Event
 from lictor.registry.membership.metrics import MembershipMetrics
@@ -140,7 +141,7 @@ class RunningAgent:
                 Path(config.data_dir),
                 self._runtime,
                 storage=storage,
-                machine=self.server.machine,
+                machine=FSM(),
                 node_id=self.node_id,
                 address=Listen(config.advertise_lan, config.listeners.rpc.port).text,
             )
@@ -154,6 +155,9 @@ class RunningAgent:
             OSError: the gossip address cannot be bound.
         """
         server = self.server if isinstance(self.server, Server) else None
+        identity = self.port.identity
+        if server is not None:
+            identity.of_raft = lambda: server.raft.cluster_id
         raft_id = server.raft.node_id if server else None
         tags = agent_tags(self.config, node_id=self.node_id, raft_id=raft_id)
         metrics = MembershipMetrics(self.port.metrics)
@@ -164,7 +168,8 @@ class RunningAgent:
             self.config,
             self._gossip_runtime,
             keyring=self.port.keyring,
-            tags=tags,
+            boundary=identity,
+            tags=identity.tagged(tags),
             events=lambda event: cluster.receive(event),
             metrics=metrics,
         )
@@ -173,6 +178,7 @@ class RunningAgent:
             self._runtime,
             pool=pool,
             server=server,
+            identity=identity,
             node_id=self.node_id,
             wan=wan,
             on_event=self.host.handle_event,

@@ -29,6 +29,8 @@ from lictor.registry.agent.leaf_metrics import LeafMetrics
 from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.backend.token_scoped import TokenScopedBackend
 from lictor.registry.client.client import RemoteServers
+from lictor.registry.cluster.affiliation import AffiliationFile
+from lictor.registry.cluster.identity import ClusterIdentity
 from lictor.registry.cluster.pools import load_keyring
 from lictor.registry.config import AgentConfig, InvalidConfig, Listen
 from lictor.registry.config_entries.bootstrap import founding_entries
@@ -120,6 +122,7 @@ async def start_agent(
         runtime,
         keyring=load_keyring(config, runtime),
         metrics=CollectorRegistry(),
+        identity=_identity(config, runtime),
     )
     tokens = agent_tokens(config, runtime)
     log_storage = rpc = None
@@ -387,6 +390,7 @@ def _assemble_agent(
             await running.apply_config(read_config() if read_config else running.config)
 
     async def leave() -> None:
+        port.identity.forget()
         if not running.leaving:
             stop()  # the process completes the leave even if the caller disconnects
         await running.leave()
@@ -477,6 +481,12 @@ def _with_rpc_port(config: AgentConfig, port: int) -> AgentConfig:
     return msgspec.structs.replace(
         config, listeners=msgspec.structs.replace(config.listeners, rpc=rpc)
     )
+
+
+def _identity(config: AgentConfig, runtime: Runtime) -> ClusterIdentity:
+    directory = Path(config.data_dir) if config.data_dir and not config.dev else None
+    file = None if config.server else AffiliationFile(runtime.disk, directory)
+    return ClusterIdentity(runtime.clock, file)
 
 
 def _node_id(config: AgentConfig, runtime: Runtime) -> str:

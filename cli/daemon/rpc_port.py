@@ -10,6 +10,7 @@ from prometheus_client import CollectorRegistry
 
 from lictor.raft.transport.handshake import RAFT_VERSIONS, Handshake
 from lictor.raft.transport.tcp import PeerTransport
+from lictor.registry.cluster.identity import ClusterIdentity
 from lictor.registry.config import AgentConfig
 from lictor.registry.config.exposure import self_check
 from lictor.registry.limits.rate_limits import RateLimiter
@@ -48,8 +49,10 @@ class RPCPort:
         *,
         keyring: Keyring | None,
         metrics: CollectorRegistry,
+        identity: ClusterIdentity,
     ) -> None:
         self._config = config
+        self.identity = identity
         self.security = Security(
             config.tls,
             datacenter=config.datacenter,
@@ -92,7 +95,9 @@ class RPCPort:
         """A connection pool for RPC to the servers of ``datacenter``, by default our own."""
         greeter, clock = self._handshake(RPC, datacenter), self._runtime.clock
         network = SecuredNetwork(self._plain, clock, partial(self._outgoing, datacenter))
-        return ConnectionPool(network, clock, greeter, self._refusals)
+        return ConnectionPool(
+            network, clock, greeter, self._refusals, on_other_cluster=self.identity.doubt
+        )
 
     def _outgoing(self, datacenter: str) -> Outgoing | None:
         config = self._config
@@ -146,10 +151,11 @@ class RPCPort:
 
     def self_check(self) -> SelfCheck:
         """What the current configuration exposes, for ``lictor doctor``."""
-        return self_check(self._config, self._runtime.disk)
+        return self_check(self._config, self._runtime.disk, foreign=self.identity.foreign_agents())
 
     def _handshake(self, purpose: str, datacenter: str = "") -> Handshake:
         config = self._config
+        is_local_rpc = purpose == RPC and datacenter in ("", config.datacenter)
         return Handshake(
             purpose=purpose,
             cluster=datacenter or config.datacenter,
@@ -158,4 +164,5 @@ class RPCPort:
             ask=config.encrypt_verify_incoming,
             insist=config.encrypt_verify_outgoing,
             versions=VERSIONS if purpose == RPC else RAFT_VERSIONS,
+            cluster_id=lambda: self.identity.cluster_id if is_local_rpc else 0,
         )

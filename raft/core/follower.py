@@ -27,8 +27,14 @@ def on_append(core: Core, message: Append) -> None:
     """Append the entries, or reject them with a hint at where the logs may match."""
     _follow_leader(core, message.sender)
     log = core.log
+    if _conflicts(core, message):
+        return
+    if message.checksums:
+        core.matched = 0  # this leader has matched nothing yet, whatever another of its term had
     if message.prev_index < log.committed:
-        _acknowledge(core, message.sender, log.committed)
+        # C5: what is committed here is not taken to be the leader's before it was compared
+        compared = max(core.matched, message.prev_index + len(message.entries))
+        _acknowledge(core, message.sender, min(log.committed, compared))
         return
     proven = log.maybe_append(
         message.prev_index, message.prev_term, message.entries, message.commit
@@ -73,8 +79,30 @@ def on_heartbeat(core: Core, message: Heartbeat) -> None:
 def on_snapshot(core: Core, message: SnapshotOffer) -> None:
     """Accept a snapshot, which is already on this member's disk."""
     _follow_leader(core, message.sender)
+    for term, index in (*message.terms, (message.snapshot.term, message.snapshot.index)):
+        if core.detect_conflict(index, term):
+            return
     restored = _restore(core, message.snapshot)
     _acknowledge(core, message.sender, core.log.last_index if restored else core.log.committed)
+
+
+def _conflicts(core: Core, message: Append) -> bool:
+    """Compare ``message`` with the part of the log that it overlaps (C5)."""
+    log = core.log
+    if core.detect_conflict(message.prev_index, message.prev_term):
+        return True
+    # equal indexes and terms prove equal logs only if no member has ever lost its vote
+    if message.checksums and log.matches(message.prev_index, message.prev_term):
+        index = log.mismatch(message.prev_index, message.checksums)
+        if index is not None:
+            core.stop(f"other commands between entries {index} and {message.prev_index}")
+            return True
+    for entry in message.entries[: max(0, log.last_index - message.prev_index)]:
+        if log.differs(entry):
+            core.stop(f"another command in entry {entry.index}")
+        if core.conflict or core.detect_conflict(entry.index, entry.term):
+            return True
+    return False
 
 
 def _restore(core: Core, snapshot: SnapshotHeader) -> bool:

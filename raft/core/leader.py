@@ -197,7 +197,14 @@ class Leadership:
             return False
         core.send(
             Append(
-                core.id, member, core.term, previous, previous_term, log.committed, tuple(entries)
+                core.id,
+                member,
+                core.term,
+                previous,
+                previous_term,
+                log.committed,
+                tuple(entries),
+                () if progress.match else log.checksums(previous),
             )
         )
         progress.sent_entries(len(entries), size_of(entries))
@@ -212,7 +219,7 @@ class Leadership:
         if not progress.active or snapshot is None:
             return False
         progress.become_snapshot(snapshot.index)
-        core.send(SnapshotOffer(core.id, member, core.term, snapshot))
+        core.send(SnapshotOffer(core.id, member, core.term, snapshot, core.log.compacted_terms))
         return True
 
     def on_append_reply(self, message: AppendReply) -> None:
@@ -224,6 +231,8 @@ class Leadership:
         if message.reject:
             self._on_rejection(progress, message)
             return
+        if message.index > self._core.log.last_index:
+            return  # it has committed entries that this log lacks (C5)
         probing = progress.state is ProgressState.PROBE and progress.match == message.index
         if progress.maybe_update(message.index) or probing:
             self._on_match(progress, message)

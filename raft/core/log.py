@@ -13,9 +13,27 @@ Invariants
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Sequence
+from operator import attrgetter
+from struct import pack
+from zlib import crc32
 
-from lictor.raft.messages import ENTRY_OVERHEAD, Entry, SnapshotHeader, size_of
+from lictor.raft.messages import (
+    ENTRY_OVERHEAD,
+    MAX_TERM_STARTS,
+    Checksum,
+    Entry,
+    EntryKind,
+    SnapshotHeader,
+    TermStart,
+    size_of,
+)
+
+CHECKED_ENTRIES = 16_384
+"""The latest entries that a new leader compares with each follower's, by checksum."""
+
+_COMMAND = int(EntryKind.COMMAND)
 
 
 class Log:
@@ -27,6 +45,7 @@ class Log:
         "base_index",
         "base_term",
         "committed",
+        "compacted_terms",
         "pending_snapshot",
         "size_bytes",
         "stable",
@@ -40,10 +59,13 @@ class Log:
         base_term: int = 0,
         entries: Sequence[Entry] = (),
         applied: int | None = None,
+        compacted_terms: tuple[TermStart, ...] = (),
     ) -> None:
         self.base_index = base_index
         self.base_term = base_term
         self._entries = list(entries)
+        self.compacted_terms = compacted_terms
+        """Where the latest terms of the compacted entries begin, ascending."""
         self.applied = base_index if applied is None else applied
         self.committed = self.applied
         self.stable = base_index + len(self._entries)
@@ -81,6 +103,56 @@ class Log:
     def matches(self, index: int, term: int) -> bool:
         """Whether the entry at ``index`` has ``term``."""
         return self.term(index) == term
+
+    def checksums(self, last: int) -> tuple[Checksum, ...]:
+        """Checksums of ever longer runs of the entries up to ``last``, newest first.
+
+        A follower that has compacted more can still compare the shorter ones.
+        """
+        found: list[Checksum] = []
+        first, end = max(self.first_index, last + 1 - CHECKED_ENTRIES), last + 1
+        while end > first:
+            start = max(first, end - (1 << len(found)))
+            found.append((start, self._checksum(start, end)))
+            end = start
+        return tuple(found)
+
+    def mismatch(self, last: int, checksums: Sequence[Checksum]) -> int | None:
+        """The start of the oldest run that differs from another log's :meth:`checksums`."""
+        found, end = None, last + 1
+        for start, crc in checksums:
+            if not max(self.first_index, last + 1 - CHECKED_ENTRIES) <= start < end:
+                break
+            if self._checksum(start, end) != crc:
+                found = start
+            end = start
+        return found
+
+    def _checksum(self, start: int, end: int) -> int:
+        # a forced configuration empties the membership changes of one log, and not of another
+        run = self._entries[start - self.first_index : end - self.first_index]
+        crcs = [entry.crc for entry in run if entry.kind == _COMMAND]
+        return crc32(pack(f">{len(crcs)}I", *crcs))
+
+    def differs(self, entry: Entry) -> bool:
+        """Whether this log has another command at the index and term of ``entry``."""
+        if entry.index <= self.base_index or not self.matches(entry.index, entry.term):
+            return False
+        ours = self._entries[entry.index - self.first_index]
+        return _COMMAND in (ours.kind, entry.kind) and ours.crc != entry.crc
+
+    def contradicts(self, index: int, term: int) -> bool:
+        """Whether a log with this entry cannot contain what is committed here.
+
+        Raft rules that out, unless a majority has lost what it acknowledged. Terms never decrease
+        along a log, which decides for entries that are compacted or not committed here.
+        """
+        ours = self.term(index)
+        if ours == term:
+            return False
+        if index > self.committed:
+            return term < (self.term(self.committed) or 0)
+        return ours is not None or term > self.base_term
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
         """Whether a candidate with this last entry may have our vote.
@@ -225,10 +297,20 @@ class Log:
             return
         drop = index - self.base_index
         term = self._entries[drop - 1].term
+        self._remember_terms(drop)
         self.size_bytes -= size_of(self._entries[:drop])
         del self._entries[:drop]
         self.base_index = index
         self.base_term = term
+
+    def _remember_terms(self, count: int) -> None:
+        """Add the terms that begin in the first ``count`` entries to ``compacted_terms``."""
+        starts = list(self.compacted_terms)
+        latest = starts[-1][0] if starts else 0
+        while (at := bisect_right(self._entries, latest, hi=count, key=attrgetter("term"))) < count:
+            latest = self._entries[at].term
+            starts.append((latest, self._entries[at].index))
+        self.compacted_terms = tuple(starts[-MAX_TERM_STARTS:])
 
     def trailing(self, index: int, *, entries: int, size_bytes: int) -> int:
         """The index to compact to, so that the entries retained up to ``index`` fit both limits."""

@@ -10,6 +10,8 @@ Invariants
         acknowledged data.
     C4  A member that may have lost entries is *recovering*: it accepts entries like any follower,
         but neither votes nor campaigns until a leader has brought it up to date.
+    C5  A member whose committed entries conflict with a leader's log handles no further message.
+        It may hold the last copy of acknowledged writes, which its owner must set aside.
 
 The core is deterministic for given inputs and rng. Members are visited in ascending order.
 """
@@ -109,6 +111,8 @@ class Core:
         self.vote = hard.vote
         self.lost = lost
         """The log position that it had acknowledged, while it is recovering (C4)."""
+        self.conflict = ""
+        """How its log conflicts with a leader's (C5); empty while it does not."""
         self.matched = 0
         """The last index at which its log is known to match that of this term's leader."""
         self.role = Role.FOLLOWER
@@ -373,6 +377,22 @@ class Core:
         if len(waiting) < DEDUPLICATE_AFTER or waiting[-1] != message:
             waiting.append(message)
 
+    def detect_conflict(self, index: int, term: int) -> bool:
+        """Whether this entry of the leader's log contradicts the local one; if so, stop."""
+        if not self.log.contradicts(index, term):
+            return False
+        self.stop(f"an entry {index} of term {term}")
+        return True
+
+    def stop(self, leader_has: str) -> None:
+        """Handle no further message, because the leader's log conflicts with this one (C5)."""
+        committed = self.log.committed
+        self.conflict = (
+            f"the log is committed up to entry {committed} of term {self.log.term(committed)}, "
+            f"but the leader of term {self.term} has {leader_has}"
+        )
+        self.lost = Watermark(self.id, recovering=True, is_exact=False)
+
     def add_read(self, read: ReadState) -> None:
         """Queue a confirmed local read."""
         self._reads.append(read)
@@ -415,6 +435,8 @@ class Core:
 
     def step(self, message: AnyMessage) -> None:
         """Handle one message from a peer."""
+        if self.conflict:  # C5
+            return
         if message.term > self.term:
             if not self._on_newer_term(message):
                 return
@@ -459,7 +481,13 @@ class Core:
         self.election.campaign(Role.CANDIDATE, transfer=True)
 
     def _on_read_index_reply(self, message: ReadIndexReply) -> None:
-        self.add_read(ReadState(message.context, message.index))
+        # a read index is committed in the leader's own term
+        if not self.detect_conflict(message.index, message.term):
+            self.add_read(ReadState(message.context, message.index))
+
+    def _on_rival(self, message: Append | Heartbeat) -> None:
+        """End a term that has two leaders, because a voter's storage was rolled back."""
+        self.become_follower(message.term + 1, None)
 
     def _on_goodbye(self, message: Goodbye) -> None:
         self.election.is_dismissed = True
@@ -495,6 +523,8 @@ class Core:
         Role.PRE_CANDIDATE: _CANDIDATE_STEPS,
         Role.CANDIDATE: _CANDIDATE_STEPS,
         Role.LEADER: {
+            Append: _on_rival,
+            Heartbeat: _on_rival,
             AppendReply: _lead_append_reply,
             HeartbeatReply: _lead_heartbeat_reply,
             ReadIndex: _lead_read_index,

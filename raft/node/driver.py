@@ -86,8 +86,13 @@ class Driver:
         leader_state: LeadershipState,
         metrics: RaftMetrics,
         failed: asyncio.Future[BaseException],
+        on_conflict: Callable[[], None],
     ) -> None:
-        """``machine`` already holds the core's snapshot. A fatal error resolves ``failed``."""
+        """``machine`` already holds the core's snapshot. A fatal error resolves ``failed``.
+
+        After ``on_conflict``, the core's log conflicts with the leader's and the driver is closing.
+        """
+        self._on_conflict = on_conflict
         self._config = config
         self._clock = clock = runtime.clock
         self._rng = runtime.rng
@@ -134,9 +139,18 @@ class Driver:
             has_chores=self._has_chores,
             wake=self.wakeup.set,
         )
-        self.writer = LogWriter(storage, runtime.disk, clock, metrics, on_full=self._on_full_disk)
+        self.writer = LogWriter(
+            storage,
+            runtime.disk,
+            clock,
+            metrics,
+            on_full=self._on_full_disk,
+            log=lambda: self.core.log,
+        )
         self.space = DiskSpace(storage, thread, least=config.min_free_bytes)
-        self.freshness = Freshness(clock.now())
+        self.freshness = Freshness()
+        self.loaded_index = core.log.last_index
+        """Where the log ended at the start: at most that much was applied before."""
         self._inbox: deque[AnyMessage] = deque()
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._recovery_warning = 0.0
@@ -155,8 +169,8 @@ class Driver:
         self._main = loop.create_task(self._run(), name="raft")
         self._spawn(self._ticker.run())
 
-    async def close(self) -> None:
-        """Stop, and close the transport and the storage."""
+    async def stop(self) -> None:
+        """Stop the tasks, and fail what waits for them."""
         self.closing = True
         self.writer.end()
         self.wakeup.set()
@@ -164,14 +178,18 @@ class Driver:
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        self._abort(OutcomeUnknown("raft is already shutdown"))
+        self._leader_state.end(self.core.term)
+
+    async def close(self) -> None:
+        """Stop, and close the transport and the storage."""
+        await self.stop()
         if self._transport is not None:
             await self._transport.close()
         if (hard := self.writer.waiting) is not None and not self._failed.done():
             with suppress(DiskFull):  # only the commit index is lost
                 await self._thread.run(partial(self._storage.save, hard, []))
         await self._thread.run(self._storage.close)
-        self._abort(OutcomeUnknown("raft is already shutdown"))
-        self._leader_state.end(self.core.term)
 
     async def bootstrap(self, configuration: Configuration) -> None:
         """Store the first configuration, and replace the core by one that has it."""
@@ -217,6 +235,8 @@ class Driver:
             while not self.closing:
                 self.wakeup.clear()
                 self._take_inputs()
+                if self.core.conflict:
+                    break
                 if self.writer.is_done:
                     await self._finish_write()
                 if not self.writer.in_flight:
@@ -242,7 +262,7 @@ class Driver:
         """Process each Ready until a write is in flight or nothing is left."""
         core = self.core
         writer = self.writer
-        while not writer.in_flight:
+        while not writer.in_flight and not core.conflict:
             ready = core.ready()
             if ready is None:
                 return
@@ -284,10 +304,15 @@ class Driver:
         self._ticker.count_quiet(now)  # N5
         for _ in range(min(len(self._inbox), STEP_AT_ONCE)):  # N4
             message = self._inbox.popleft()
-            if isinstance(message, (Append, Heartbeat)) and message.term >= core.term:
-                commit = message.commit if isinstance(message, Append) else message.leader_commit
-                self.freshness.observe(commit, applied=self.applier.index, now=now)
             core.step(message)
+            if isinstance(message, (Append, Heartbeat)) and message.term == core.term:
+                commit = message.commit if isinstance(message, Append) else message.leader_commit
+                # until it commits in its own term, a leader may not know all that is committed
+                if core.log.term(commit) in (None, core.term):
+                    self.freshness.observe(commit, applied=self.applier.index, now=now)
+        if core.conflict and not self.closing:
+            self.closing = True
+            self._on_conflict()
         if self._inbox:
             self.wakeup.set()
         if self._thrifty.is_beating:

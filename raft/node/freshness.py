@@ -6,12 +6,21 @@ every heartbeat. Its state is as old as the last message whose commit index it h
 
 from __future__ import annotations
 
+from math import inf
+from typing import Final
+
+UNKNOWN_AGE: Final = 365 * 24 * 3600.0
+"""Seconds reported for a state that was loaded from disk, and that no leader has confirmed since.
+
+The wall clock cannot tell how long the member was down: it may have been set back.
+"""
+
 
 class Freshness:
     """The last time at which the member is known to have applied everything committed."""
 
-    def __init__(self, now: float) -> None:
-        self._current_at = now
+    def __init__(self) -> None:
+        self._current_at = -inf
         self._awaited: tuple[int, float] | None = None
         """A commit index that is not applied yet, and when it was received."""
 
@@ -23,11 +32,16 @@ class Freshness:
         elif self._awaited is None:
             self._awaited = (commit, now)
 
+    def confirm(self, at: float) -> None:
+        """Record that the member itself was the leader at ``at``."""
+        self._current_at = max(self._current_at, at)
+
     def age(self, *, applied: int, now: float) -> float:
         """Seconds by which the state at ``applied`` may be behind the leader's, at most."""
         self._settle(applied)
-        return max(0.0, now - self._current_at)
+        return min(max(0.0, now - self._current_at), UNKNOWN_AGE)
 
     def _settle(self, applied: int) -> None:
         if self._awaited is not None and self._awaited[0] <= applied:
-            self._current_at, self._awaited = self._awaited[1], None
+            self.confirm(self._awaited[1])
+            self._awaited = None

@@ -12,6 +12,7 @@ Source: Raft dissertation, section 6.4.1.
 from __future__ import annotations
 
 from collections import deque
+from math import inf
 
 from lictor.raft.core.read_index import ReadRounds
 
@@ -22,6 +23,8 @@ class Lease:
     def __init__(self, duration: float) -> None:
         self._duration = duration
         self._until = 0.0
+        self.confirmed_at = -inf
+        """When the last round that a quorum acknowledged was sent, in any term."""
         self._round = 0
         self._is_forfeit = False
         self._sent: deque[tuple[int, float]] = deque()
@@ -32,16 +35,13 @@ class Lease:
 
     def follow(self, rounds: ReadRounds, now: float) -> None:
         """Record rounds sent at ``now``, and extend the lease by the confirmed ones."""
-        if self._is_forfeit:
-            return
         if rounds.round > self._round:
             self._round = rounds.round
             self._sent.append((rounds.round, now))
-        sent: float | None = None
         while self._sent and self._sent[0][0] <= rounds.confirmed:
-            sent = self._sent.popleft()[1]
-        if sent is not None:
-            self._until = max(self._until, sent + self._duration)
+            self.confirmed_at = self._sent.popleft()[1]
+            if not self._is_forfeit:
+                self._until = max(self._until, self.confirmed_at + self._duration)
 
     def forfeit(self) -> None:
         """End the lease for the rest of the term."""

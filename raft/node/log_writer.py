@@ -7,10 +7,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from lictor.raft.core.log import Log
 from lictor.raft.core.raft import Ready
+from lictor.raft.core.watermark import Position
 from lictor.raft.errors import DiskFull
 from lictor.raft.messages import Entry, EntryKind, HardState
-from lictor.raft.storage.interfaces import Storage
+from lictor.raft.storage.interfaces import CommitNote, ConflictStorage, Storage
 from lictor.runtime.interfaces import Clock, Disk
 
 from .metrics import RaftMetrics
@@ -20,6 +22,9 @@ FULL_RETRY: Final = 0.5
 
 COMMIT_LAG: Final = 1_024
 """Entries by which the commit index on disk may lag behind."""
+
+NOTE_DELAY: Final = 0.002
+"""Seconds that a new commit index waits for a write to go with, before it is noted alone."""
 
 
 class LogWriter:
@@ -43,9 +48,17 @@ class LogWriter:
         metrics: RaftMetrics,
         *,
         on_full: Callable[[DiskFull], None],
+        log: Callable[[], Log] = Log,
     ) -> None:
-        """``on_full`` is called each time that a write finds no space."""
+        """``on_full`` is called each time that a write finds no space.
+
+        ``log`` gives the log whose commits are noted.
+        """
+        self._log = log
         self._storage = storage
+        self._notes = storage if isinstance(storage, ConflictStorage) else None
+        self._note_timer: asyncio.TimerHandle | None = None
+        self._noted = 0
         self._disk = disk
         self._clock = clock
         self._metrics = metrics
@@ -80,8 +93,34 @@ class LogWriter:
         return ready.must_sync or ready.snapshot is not None or _has_change(ready.committed)  # W3
 
     def defer(self, hard: HardState) -> None:
-        """Defer the commit index of ``hard`` to a later write."""
+        """Defer the commit index of ``hard`` to a later write, and note it without a flush."""
         self.waiting = hard
+        if self._note_timer is None and self._notes is not None and hard.commit > self._noted:
+            loop = asyncio.get_running_loop()
+            self._note_timer = loop.call_later(NOTE_DELAY, self._note_alone)
+
+    def _note_alone(self) -> None:
+        log = self._log()
+        if (note := self._note(min(log.committed, log.stable))) is None:
+            return
+        if self._notes is not None and self._notes.notes_inline:
+            note()
+        else:
+            self._disk.run(note)
+
+    def _note(self, index: int) -> Callable[[], None] | None:
+        """The storage call that notes ``index`` as committed; ``None`` if that is not news."""
+        self._cancel_note()
+        if self._notes is None or index <= self._noted:
+            return None
+        self._noted, log = index, self._log()
+        note = CommitNote(Position(log.term(index) or 0, index), log.compacted_terms)
+        return partial(self._notes.note_commit, note)
+
+    def _cancel_note(self) -> None:
+        if self._note_timer is not None:
+            self._note_timer.cancel()
+            self._note_timer = None
 
     def begin(self, ready: Ready, hard: HardState, done: Callable[[], None]) -> None:
         """Start writing ``ready``, and ``hard`` if it is due; ``done`` is called at the end."""
@@ -94,6 +133,7 @@ class LogWriter:
         if is_due:
             self._stored = hard
         self.waiting = None if is_due else hard
+        note = self._note(hard.commit)
 
         def write() -> None:
             if snapshot is not None:
@@ -103,6 +143,8 @@ class LogWriter:
                 storage.save(hard if is_due else None, entries)
             if recovering is not None:
                 storage.set_recovering(recovering=recovering)
+            if note is not None:
+                note()
 
         self._ready = ready
         self._began = self._clock.now()
@@ -142,6 +184,7 @@ class LogWriter:
     def end(self) -> None:
         """Stop waiting for space: the next attempt is the last."""
         self._ends.set()
+        self._cancel_note()
 
     def _is_due(self, hard: HardState, ready: Ready) -> bool:
         stored = self._stored

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from functools import cached_property
 from typing import NoReturn
 
+import structlog
 from prometheus_client import CollectorRegistry
 
 from lictor.raft.config import RaftConfig
@@ -16,24 +17,28 @@ from lictor.raft.errors import (
     EntryTooLarge,
     FarBehind,
     HandingOver,
+    InvalidChange,
     NoSpace,
     NotLeader,
     StorageError,
 )
 from lictor.raft.machine import StateMachine
 from lictor.raft.membership import ChangeSet, Configuration
-from lictor.raft.messages import AnyMessage, SnapshotHeader
-from lictor.raft.storage.interfaces import Storage
+from lictor.raft.messages import AnyMessage, HardState, SnapshotHeader
+from lictor.raft.storage.interfaces import ConflictStorage, Recovered, Storage
 from lictor.raft.storage.thread import StorageThread
 from lictor.raft.transport.interfaces import Transport
 from lictor.runtime.interfaces import Runtime
 
 from .driver import NO_SPACE, Driver
+from .freshness import UNKNOWN_AGE
 from .futures import Reads
 from .leadership import LeadershipState
 from .lease import Lease
 from .metrics import RaftMetrics
 from .recovery import core_of, load_snapshot, recover
+
+log = structlog.get_logger("raft")
 
 HAND_OVER_STEP = 0.002
 """Seconds between two checks that the proposals from before a transfer are applied."""
@@ -72,6 +77,14 @@ class Node:
         self._is_handing_over = False
         self._is_closed = False
         self._started: Driver | None = None
+        self._thread = StorageThread(storage, runtime.disk)
+        self._restart: asyncio.Task[None] | None = None
+        """Replaces the driver after a conflict with the leader's log."""
+        self._initial_state: list[bytes] = []
+        """A snapshot of the state machine before the first entry."""
+        self._expected_cluster = 0
+        """The cluster ID of the first leader that reached this member while it had no state."""
+        self._leader_state.listen(self._confirm_freshness)
 
     @property
     def _driver(self) -> Driver:
@@ -92,7 +105,9 @@ class Node:
         Raises:
             StorageError: the stored state cannot be used; the message says why.
         """
-        self._started = driver = await self._recover()
+        self._machine.snapshot()(self._initial_state.append)
+        recovered = await recover(self._config, self._storage, self._thread, self._runtime.rng)
+        self._started = driver = await self._drive(recovered)
         self._export_gauges()
         if self._transport is not None:
             self._transport.attach(self)
@@ -111,15 +126,13 @@ class Node:
         if self.failed.done():
             self._raise_failure()
 
-    async def _recover(self) -> Driver:
-        config, storage, rng = self._config, self._storage, self._runtime.rng
-        thread = StorageThread(storage, self._runtime.disk)
+    async def _drive(self, recovered: Recovered) -> Driver:
+        config, storage, rng, thread = self._config, self._storage, self._runtime.rng, self._thread
         reads = Reads(asyncio.get_running_loop(), first=rng.getrandbits(62))
-        recovered = await recover(config, storage, thread, rng)
         disk_bytes = await thread.run(storage.disk_bytes)
         if recovered.snapshot is not None:
             await load_snapshot(storage, thread, self._machine, recovered.snapshot)
-        if self._is_closed:
+        if self._is_closed and self._started is None:
             await thread.run(storage.close)
             raise RuntimeError("the raft node was closed before it had started")
         return Driver(
@@ -134,7 +147,45 @@ class Node:
             leader_state=self._leader_state,
             metrics=self._metrics,
             failed=self.failed,
+            on_conflict=self._on_conflict,
         )
+
+    def _on_conflict(self) -> None:
+        self._expected_cluster = self.cluster_id
+        self._restart = asyncio.get_running_loop().create_task(self._start_over())
+
+    async def _start_over(self) -> None:
+        """Set aside a log that conflicts with the leader's, and catch up from an empty state."""
+        driver, storage = self._driver, self._storage
+        reason = driver.core.conflict
+        log.error(
+            "committed entries conflict with the leader's log; acknowledged writes may be lost",
+            reason=reason,
+            cause="a data directory was rolled back, or peers.json left out the newest server",
+        )
+        await driver.stop()
+        if self.failed.done():
+            return
+        if not isinstance(storage, ConflictStorage):
+            self.failed.set_result(StorageError(reason))
+            return
+        try:
+            await self._thread.aside(lambda: None)  # waits for a snapshot that is being written
+            swap = await self._thread.aside(lambda: self._machine.rebuild(self._initial_state))
+            # the leader's term may not be stored yet
+            hard = HardState(driver.core.term, driver.core.vote, driver.core.log.applied)
+            await self._thread.run(lambda: storage.save(hard, []))
+            place, recovered = await self._thread.run(lambda: storage.set_aside(reason))
+            self._started = await self._drive(recovered)
+        except StorageError as error:
+            self.failed.set_result(StorageError(f"{reason}; its files were not set aside: {error}"))
+            return
+        swap()
+        log.error("raft files set aside; catching up with the leader", files_moved_to=place)
+
+    def _confirm_freshness(self, leads: bool) -> None:  # noqa: FBT001 - the listener signature
+        if leads:
+            self._driver.freshness.confirm(self._clock.now())
 
     def _export_gauges(self) -> None:
         metrics = self._metrics
@@ -150,17 +201,26 @@ class Node:
         error = self.failed.result()
         if isinstance(error, StorageError):
             raise error
+        if isinstance(error, InvalidChange):
+            raise StorageError(
+                f"the log has a membership change that cannot be applied ({error}), as after a "
+                "join with another cluster; list this cluster's servers in raft/peers.json"
+            ) from error
         raise StorageError(f"the log cannot be applied: {error}") from error
 
     async def close(self) -> None:
         """Stop, after :meth:`hand_over`. Unapplied proposals fail with OutcomeUnknown."""
         self._is_closed = True
+        if self._restart is not None:
+            await self._restart
         if self._started is not None:
             await self.hand_over()
             await self._started.close()
 
     async def bootstrap(self, configuration: Configuration) -> None:
         """Bootstrap a cluster. Every voter must be given the same ``configuration``.
+
+        :func:`~lictor.raft.membership.identified` gives it a cluster ID.
 
         Raises:
             StorageError: this member has state already.
@@ -317,6 +377,24 @@ class Node:
         """Receive messages from peers, in order."""
         self._driver.step(messages)
 
+    def refusal(self, member: int, cluster_id: int) -> str:
+        """Why messages of ``member``, which claims ``cluster_id``, are refused; empty if not.
+
+        A member has no ID while it has no state or lags, or if it is of an older format version.
+        """
+        ours = self.cluster_id
+        if not ours:
+            if not self.configuration.members:
+                self._expected_cluster = cluster_id
+            return ""
+        if cluster_id == ours:
+            return ""
+        if cluster_id:
+            return f"it belongs to cluster {cluster_id:016x}, this server to {ours:016x}"
+        members = self.configuration.members
+        is_known = member in members or not members
+        return "" if is_known else f"it is not a member of cluster {ours:016x}"
+
     def unreachable(self, member: int) -> None:
         """Report that the last messages to ``member`` may be lost."""
         self._driver.unreachable(member)
@@ -349,6 +427,11 @@ class Node:
     def node_id(self) -> int:
         """This member's id, created with its data directory."""
         return self._driver.core.id
+
+    @property
+    def cluster_id(self) -> int:
+        """The ID of this member's cluster; 0 while it is not known."""
+        return self.configuration.cluster_id or self._expected_cluster
 
     @property
     def term(self) -> int:
@@ -422,6 +505,14 @@ class Node:
         return self._driver.core.lost is not None
 
     @property
+    def is_replayed(self) -> bool:
+        """Whether the state is at least as new as any that this member served before its start."""
+        driver = self._started
+        if driver is None or driver.core.lost is not None:
+            return False
+        return driver.applier.index >= driver.loaded_index or self.last_contact() < UNKNOWN_AGE
+
+    @property
     def storage_fault(self) -> str:
         """Why this member cannot be relied on to store entries; empty while it can."""
         if self.lacks_space or self._driver.space.is_short:
@@ -429,11 +520,16 @@ class Node:
         return "it is recovering from damaged storage" if self.is_recovering else ""
 
     def last_contact(self) -> float:
-        """Seconds since this member last had all that the leader had committed; 0.0 on a leader."""
-        if self._leader_state.is_held:
+        """Seconds since this member last had all that was committed; a year if that is unknown.
+
+        It is 0.0 on a leader, unless a quorum has been silent for long enough to elect another.
+        """
+        driver, is_held = self._driver, self._leader_state.is_held
+        if is_held and driver.core.is_sole_voter:
             return 0.0
-        driver = self._driver
-        return driver.freshness.age(applied=driver.applier.index, now=self._clock.now())
+        driver.freshness.confirm(self._leader_state.lease.confirmed_at)
+        age = driver.freshness.age(applied=driver.applier.index, now=self._clock.now())
+        return 0.0 if is_held and age < self._config.election_timeout else age
 
     def progress(self) -> dict[int, tuple[int, bool]]:
         """Each follower's match index and whether it is active; empty on a follower."""

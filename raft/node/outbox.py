@@ -80,4 +80,5 @@ class Outbox:
             first.prev_term,
             max(first.commit, then.commit),
             entries,
+            first.checksums,
         )

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from itertools import dropwhile
 from random import Random
+
+from msgspec.structs import replace
 
 from lictor.raft.config import RaftConfig
 from lictor.raft.core.log import Log
 from lictor.raft.core.raft import Core
+from lictor.raft.core.watermark import changed
 from lictor.raft.errors import CorruptStorage, StorageError
 from lictor.raft.machine import StateMachine
-from lictor.raft.membership import Configuration, apply_change_set, decode_change_set
+from lictor.raft.membership import Configuration, decode_change_set, identified
 from lictor.raft.messages import Entry, EntryKind, HardState, SnapshotHeader, make_entry
 from lictor.raft.storage.interfaces import Recovered, Storage
 from lictor.raft.storage.thread import StorageThread
@@ -30,6 +34,7 @@ async def recover(
         return recovered
     me = recovered.node_id
     configuration = Configuration(
+        cluster_id=rng.getrandbits(63) or 1,
         voters=(me,),
         addresses=((me, config.address),) if config.address else (),
         names=((me, config.name),) if config.name else (),
@@ -82,11 +87,18 @@ def _log_of(recovered: Recovered) -> Log:
     snapshot = recovered.snapshot
     entries = recovered.entries
     index, term = (snapshot.index, snapshot.term) if snapshot is not None else (0, 0)
+    terms = recovered.compacted_terms
     if entries and entries[0].index <= index:
         # the term before the first trailing entry is no longer stored: begin after that entry
         first = entries[0]
-        return Log(base_index=first.index, base_term=first.term, entries=entries[1:], applied=index)
-    return Log(base_index=index, base_term=term, entries=entries)
+        return Log(
+            base_index=first.index,
+            base_term=first.term,
+            entries=entries[1:],
+            applied=index,
+            compacted_terms=terms,
+        )
+    return Log(base_index=index, base_term=term, entries=entries, compacted_terms=terms)
 
 
 async def reconfigure(
@@ -98,10 +110,11 @@ async def reconfigure(
 ) -> Configuration:
     """Force a configuration on a stopped member, after a majority was lost permanently.
 
-    The configuration is written with a snapshot at the last index known to be committed. Later
-    entries stay in the log, except membership changes; the next leader commits its own as usual.
-    ``decide`` receives this member's id and the last configuration in the log. It must be forced on
-    every remaining member, or there may be two clusters.
+    The configuration is written with a snapshot at the last index known to be committed. The log
+    stays, except its membership changes; the next leader commits the rest as usual. ``decide``
+    receives this member's id, and the last configuration in the log with the addresses and names of
+    all earlier ones. Its result must be forced on every remaining member. It gets a cluster ID of
+    its own, so that the members which were left out are another cluster if they return.
 
     A damaged storage continues with what is intact. A sole voter gives up the rest; any other
     member is recovering until a leader has repaired it.
@@ -116,34 +129,53 @@ async def reconfigure(
             raise StorageError("refused to recover a cluster where there is no state")
         snapshot = recovered.snapshot
         log = _log_of(recovered)
-        configuration = snapshot.configuration if snapshot is not None else Configuration()
-        if snapshot is not None and snapshot.size:
-            swap = await thread.aside(lambda: machine.rebuild(storage.read_snapshot(snapshot)))
-            swap()
+        forced = identified(decide(recovered.node_id, _all_known(recovered)))
+        if snapshot is not None:
+            await load_snapshot(storage, thread, machine, snapshot)
         index = max(log.applied, min(recovered.hard.commit, log.last_index))
         term = log.term(index)
         assert term is not None
-        tail = []
         for entry in recovered.entries:
-            if entry.index <= log.applied:
-                continue
-            if entry.kind == EntryKind.CHANGE:
-                configuration = apply_change_set(configuration, decode_change_set(entry.data))
-            elif entry.kind == EntryKind.COMMAND and entry.index <= index:
+            if entry.kind == EntryKind.COMMAND and log.applied < entry.index <= index:
                 machine.apply([(entry.index, entry.data)])
-            if entry.index > index:
-                tail.append(_without_change(entry))
-        forced = decide(recovered.node_id, configuration)
         encoder = machine.snapshot()
         header = await thread.run(lambda: storage.write_snapshot(index, term, forced, encoder))
-        if any(entry.kind == EntryKind.CHANGE for entry in recovered.entries):
-            await thread.run(lambda: storage.save(None, tail))
-        await thread.run(lambda: storage.keep_snapshot(header, compact_to=index))
+        await thread.run(lambda: storage.keep_snapshot(header, compact_to=0))
+        # also the changes before the snapshot, which a leader sends to a follower that lags
+        rest = dropwhile(lambda entry: entry.kind != EntryKind.CHANGE, recovered.entries)
+        rewritten = [_without_change(entry) for entry in rest]
+        await thread.run(lambda: storage.save(None, rewritten))
         if forced.is_alone(recovered.node_id):
             await thread.run(lambda: storage.set_recovering(recovering=False))
     finally:
         await thread.run(storage.close)
     return forced
+
+
+def _all_known(recovered: Recovered) -> Configuration:
+    """The last configuration of the log, with every address and name that the log has.
+
+    A log that was spliced with another cluster's has invalid changes, or removes its own members.
+    """
+    snapshot = recovered.snapshot
+    last = snapshot.configuration if snapshot is not None else Configuration()
+    addresses, names = dict(last.addresses), dict(last.names)
+    for entry in recovered.entries:
+        if entry.kind != EntryKind.CHANGE:
+            continue
+        if snapshot is None or entry.index > snapshot.index:
+            last = changed(last, entry)
+        for change in decode_change_set(entry.data).changes:
+            for known, value in ((addresses, change.address), (names, change.name)):
+                if value:
+                    known.pop(change.member, None)
+                    known[change.member] = value
+    # those of the last configuration come last: an address or a name may have had two members
+    former = [
+        [each for each in known.items() if each[0] not in last.members]
+        for known in (addresses, names)
+    ]
+    return replace(last, addresses=(*former[0], *last.addresses), names=(*former[1], *last.names))
 
 
 def _without_change(entry: Entry) -> Entry:

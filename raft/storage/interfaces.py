@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final, Protocol
+from typing import Final, Protocol, runtime_checkable
 
 import msgspec
 from msgspec.structs import replace
@@ -11,11 +11,21 @@ from msgspec.structs import replace
 from lictor.raft.core.watermark import Position, Watermark
 from lictor.raft.errors import CorruptStorage
 from lictor.raft.membership import Configuration
-from lictor.raft.messages import Entry, HardState, SnapshotHeader, is_intact
+from lictor.raft.messages import Entry, HardState, SnapshotHeader, TermStart, is_intact
 
 from .snapshot_files import Encoder
 
 SNAPSHOTS_KEPT: Final = 2
+
+DIVERGED: Final = "diverged-"
+"""Begins the name of a directory with files that conflicted with the leader's log."""
+
+
+class CommitNote(msgspec.Struct, frozen=True, array_like=True):
+    """What a member knows to be committed. It is stored without a flush, and so may be behind."""
+
+    position: Position = Position()
+    compacted_terms: tuple[TermStart, ...] = ()
 
 
 class Recovered(msgspec.Struct, frozen=True):
@@ -29,6 +39,7 @@ class Recovered(msgspec.Struct, frozen=True):
     """Ascending without gap; the first is at or before the one after the snapshot."""
     lost: Watermark | None = None
     """What the member had acknowledged, if it may have lost some of that; it is then recovering."""
+    compacted_terms: tuple[TermStart, ...] = ()
 
     @property
     def is_new(self) -> bool:
@@ -120,6 +131,48 @@ class Storage(Protocol):
 
     def close(self) -> None:
         """Close; further calls are errors."""
+
+
+@runtime_checkable
+class ConflictStorage(Protocol):
+    """Optional methods of a :class:`Storage`, for logs that conflict after a rollback.
+
+    Without them, a restart forgets the latest commits, and a conflict stops the member.
+    """
+
+    @property
+    def notes_inline(self) -> bool:
+        """Whether :meth:`note_commit` never blocks, so that it may run on the event loop."""
+
+    def note_commit(self, note: CommitNote) -> None:
+        """Store ``note`` for :meth:`Storage.open`, cheaply. A power failure may lose it."""
+
+    def set_aside(self, reason: str) -> tuple[str, Recovered]:
+        """Move the log and the snapshots to a safe place; return its name, and what is left.
+
+        That is an empty, recovering member with the same id, term and vote.
+        """
+
+
+def with_note(recovered: Recovered, note: CommitNote) -> Recovered:
+    """``recovered`` with the commit index of ``note``, if its log has that entry."""
+    if recovered.lost is not None:
+        return recovered
+    term, index = note.position
+    entries = recovered.entries
+    at = index - entries[0].index if entries else -1
+    commit = recovered.hard.commit
+    if 0 <= at < len(entries) and entries[at].term == term:
+        commit = max(commit, index)
+    terms = tuple(each for each in note.compacted_terms if each[1] <= commit)
+    return replace(recovered, hard=replace(recovered.hard, commit=commit), compacted_terms=terms)
+
+
+def emptied(mark: Watermark) -> Recovered:
+    """The state of a member with the watermark ``mark`` whose log was set aside."""
+    others = max(1, mark.other_voters)
+    lost = Watermark(mark.node_id, mark.term, mark.vote, Position(), others, is_exact=False)
+    return salvage(lost, HardState(), None, ())
 
 
 def check_recovered(

@@ -15,7 +15,16 @@ from lictor.raft.errors import CorruptStorage, DiskFull, OutOfResources, Storage
 from lictor.raft.membership import Configuration
 from lictor.raft.messages import Entry, HardState, SnapshotHeader, size_of
 
-from .interfaces import SNAPSHOTS_KEPT, Recovered, check_recovered, position_of, salvage
+from .interfaces import (
+    SNAPSHOTS_KEPT,
+    CommitNote,
+    Recovered,
+    check_recovered,
+    emptied,
+    position_of,
+    salvage,
+    with_note,
+)
 from .snapshot_files import Encoder
 
 PLENTY_BYTES = 2**40
@@ -27,6 +36,7 @@ class DiskImage:
     def __init__(self) -> None:
         self.summary = Summary(Watermark(0))
         self.hard = HardState()
+        self.note = CommitNote()
         self.log: dict[int, Entry] = {}
         self.last = 0
         self.snapshots: dict[int, tuple[SnapshotHeader, tuple[bytes, ...]]] = {}
@@ -35,6 +45,7 @@ class DiskImage:
         """An independent copy."""
         copied = DiskImage()
         copied.summary, copied.hard, copied.last = self.summary, self.hard, self.last
+        copied.note = self.note
         copied.log = dict(self.log)
         copied.snapshots = dict(self.snapshots)
         return copied
@@ -89,6 +100,8 @@ class MemoryStorage:
     ``check_open`` raises OSError if a snapshot's file could not be opened for lack of descriptors.
     """
 
+    notes_inline = True
+
     def __init__(
         self,
         *,
@@ -108,6 +121,8 @@ class MemoryStorage:
         self._pending: list[Transaction] = []
         self._staged: dict[tuple[int, int], tuple[bytes, ...]] = {}
         self._is_open = False
+        self.diverged: list[DiskImage] = []
+        """What :meth:`set_aside` has moved away."""
 
     @property
     def pending(self) -> int:
@@ -182,7 +197,26 @@ class MemoryStorage:
         self._is_open = True
         if summary.mark != stored or recovered.lost is not None:
             self._transact(write)
-        return recovered
+        return with_note(recovered, state.note)
+
+    def note_commit(self, note: CommitNote) -> None:
+        """Store ``note``. Without ``autosync``, a crash loses it."""
+        self._live.note = note
+
+    def set_aside(self, reason: str) -> tuple[str, Recovered]:
+        """See :class:`~.interfaces.ConflictStorage`."""
+        del reason
+        recovered = emptied(self._live.summary.mark)
+        assert recovered.lost is not None
+        summary = Summary(recovered.lost)
+        self.diverged.append(self._live.copy())
+
+        def write(state: DiskImage) -> None:
+            vars(state).update(vars(DiskImage()), summary=summary, hard=recovered.hard)
+
+        self._transact(write)
+        self._staged.clear()
+        return "memory", recovered
 
     def set_recovering(self, *, recovering: bool) -> None:
         """Record that the member may have lost entries, or that it is up to date again."""

@@ -299,7 +299,7 @@ def _parse(stream: BinaryIO, name: str, header: SnapshotHeader) -> Iterator[byte
         raise CorruptStorage(f"snapshot {name} is not a snapshot of this version")
     head = take(length)
     digest.update(lead + head)
-    if _decode_header(head, name) != (header.index, header.term, header.configuration):
+    if not _describes(header, *_decode_header(head, name)):
         raise CorruptStorage(f"snapshot {name} is not the one at index {header.index}")
     count = 0
     while length := _LENGTH.unpack(mark := take(_LENGTH.size))[0]:
@@ -318,6 +318,12 @@ def _parse(stream: BinaryIO, name: str, header: SnapshotHeader) -> Iterator[byte
         raise CorruptStorage(f"snapshot {name} does not have the digest it was written with")
     if stream.tell() != header.size or stream.read(1):
         raise CorruptStorage(f"snapshot {name} does not have the size it was written with")
+
+
+def _describes(header: SnapshotHeader, index: int, term: int, stored: Configuration) -> bool:
+    if not header.configuration.cluster_id:  # an older server has registered a newer one's file
+        stored = msgspec.structs.replace(stored, cluster_id=0)
+    return (index, term, stored) == (header.index, header.term, header.configuration)
 
 
 def _decode_header(head: bytes, name: str) -> tuple[int, int, Configuration]:

@@ -19,6 +19,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import shutil
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -34,9 +35,18 @@ from lictor.raft.membership import Configuration
 from lictor.raft.messages import Entry, HardState, SnapshotHeader
 from lictor.runtime.directories import sync_directory, sync_file
 
-from . import schema
+from . import commit_file, schema, watermark_files
 from .check import Findings, examine
-from .interfaces import SNAPSHOTS_KEPT, IncomingSnapshot, Recovered
+from .commit_file import CommitFile
+from .interfaces import (
+    DIVERGED,
+    SNAPSHOTS_KEPT,
+    CommitNote,
+    IncomingSnapshot,
+    Recovered,
+    emptied,
+    with_note,
+)
 from .schema import DATABASE, PAGE_BYTES, ROWS_AT_ONCE, WAL
 from .snapshot_files import Encoder, SnapshotFiles
 from .watermark_files import WatermarkFiles
@@ -77,14 +87,15 @@ def _transaction(action: Callable[[sqlite3.Connection], T]) -> Callable[[sqlite3
 
 
 class SqliteStorage:
-    """Storage in ``directory``: ``raft.db``, ``watermark.*`` and ``snapshots/``, owner only."""
+    """Storage in ``directory``: ``raft.db``, its side files and ``snapshots/``, owner only."""
 
-    inline = False
+    inline = notes_inline = False
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._files = SnapshotFiles(directory / "snapshots")
         self._marks = WatermarkFiles(directory)
+        self._commit = CommitFile(directory)
         self._lock: int | None = None
         self._connection: sqlite3.Connection | None = None
         self._failed = False
@@ -108,6 +119,7 @@ class SqliteStorage:
                 advice = RECOVERY_ADVICE.format(directory=self._directory)
                 raise CorruptStorage(f"{found.damage}. {advice}")
             self._open(found)
+            note = self._commit.open()
         except (sqlite3.Error, OSError) as error:
             self.close()
             if isinstance(error, BlockingIOError) or schema.is_locked(error):
@@ -116,7 +128,7 @@ class SqliteStorage:
         except StorageError:
             self.close()
             raise
-        return found.recovered
+        return with_note(found.recovered, note)
 
     def _open(self, found: Findings) -> None:
         """Bring the files in line with what was ``found``; a crash meanwhile loses nothing more."""
@@ -144,10 +156,7 @@ class SqliteStorage:
 
     def _quarantine(self, usable: SnapshotHeader | None) -> Path:
         """Move the database, and every snapshot file but ``usable``, into a new directory."""
-        target = next(
-            path for n in count(1) if not (path := self._directory / f"damaged-{n}").exists()
-        )
-        target.mkdir(mode=0o700)
+        target = self._new_directory("damaged-")
         kept = self._files.path(usable) if usable is not None else None
         database = [self._directory / WAL, self._directory / DATABASE]
         for path in [*database, *self._files.paths()]:
@@ -156,6 +165,44 @@ class SqliteStorage:
         sync_directory(target)
         sync_directory(self._directory)
         return target
+
+    def _new_directory(self, prefix: str) -> Path:
+        target = next(
+            path for n in count(1) if not (path := self._directory / f"{prefix}{n}").exists()
+        )
+        target.mkdir(mode=0o700)
+        return target
+
+    def set_aside(self, reason: str) -> tuple[str, Recovered]:
+        """See :class:`ConflictStorage`. The new directory is a complete Raft directory itself.
+
+        After a crash meanwhile, :meth:`open` treats what is left as damaged, and deletes nothing.
+        """
+        recovered = emptied(self._summary.mark)
+        assert recovered.lost is not None
+        self._close_files()
+        try:
+            target = self._new_directory(DIVERGED)
+            (target / "reason").write_text(reason + "\n")
+            for name in watermark_files.NAMES:
+                shutil.copy(self._directory / name, target)
+            for name in (DATABASE, WAL, commit_file.NAME, "snapshots"):
+                with suppress(FileNotFoundError):
+                    (self._directory / name).replace(target / name)
+            sync_directory(target)
+            self._files.prepare()
+            self._open(Findings(recovered, recovered.lost))
+            self._commit.open()
+        except (sqlite3.Error, OSError) as error:
+            self._failed = True
+            raise StorageError(f"{self._directory}: {error}") from error
+        return str(target), recovered
+
+    def note_commit(self, note: CommitNote) -> None:
+        """Store ``note`` without a flush. After a failure, the previous note or none is used."""
+        if self._connection is not None and not self._failed:
+            with suppress(OSError):  # the next write of the log reports a failing disk
+                self._commit.write(note)
 
     def set_recovering(self, *, recovering: bool) -> None:
         """Record that the member may have lost entries, or that it is up to date again."""
@@ -289,13 +336,17 @@ class SqliteStorage:
 
     def close(self) -> None:
         """Close the connection. Must be called by the thread that opened it."""
+        self._close_files()
+        lock, self._lock = self._lock, None
+        if lock is not None:
+            os.close(lock)
+
+    def _close_files(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.close()
         self._marks.close()
-        lock, self._lock = self._lock, None
-        if lock is not None:
-            os.close(lock)
+        self._commit.close()
 
     def _guarded(self, action: Callable[[sqlite3.Connection], T]) -> T:
         if self._connection is None or self._failed:

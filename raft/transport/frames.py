@@ -8,7 +8,7 @@ Frames are typed and limited in size. Bad input raises only :class:`MalformedMes
 from __future__ import annotations
 
 from struct import Struct
-from typing import Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
@@ -88,7 +88,13 @@ class Piece(msgspec.Struct, frozen=True, array_like=True, tag=5):
     content: bytes
 
 
-Control: TypeAlias = Hello | Welcome | Refused | Fetch | Piece | Challenge | Proof
+class Identity(msgspec.Struct, frozen=True, array_like=True, tag=8):
+    """The cluster of the member that opened the stream. It follows the handshake of version 2."""
+
+    cluster_id: Annotated[int, msgspec.Meta(ge=0)]
+
+
+Control: TypeAlias = Hello | Welcome | Refused | Fetch | Piece | Challenge | Proof | Identity
 
 _decoder: msgspec.msgpack.Decoder[Control] = msgspec.msgpack.Decoder(Control)
 _encoder = msgspec.msgpack.Encoder()

@@ -21,7 +21,7 @@ Invariants
 from __future__ import annotations
 
 import hmac
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final, NamedTuple, Protocol
 
@@ -39,6 +39,9 @@ NAME_LIMIT: Final = 256
 
 OPENS: Final = "opens"
 ACCEPTS: Final = "accepts"
+
+OTHER_CLUSTER_ID: Final = "the cluster IDs differ"
+"""The reason of a refusal, by which the peer recognizes it."""
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -69,7 +72,7 @@ class Versions(NamedTuple):
         return f"versions {self.oldest} to {self.newest}"
 
 
-RAFT_VERSIONS: Final = Versions(1, 1)
+RAFT_VERSIONS: Final = Versions(1, 2)
 """The versions of this release. A new one is supported one release before it may be required."""
 
 
@@ -86,6 +89,9 @@ class Handshake:
 
     ``ask`` requires inbound peers to prove the key, and ``insist`` outbound ones, like Consul's
     ``encrypt_verify_incoming`` and ``encrypt_verify_outgoing``. Without keys both have no effect.
+
+    ``cluster_id`` is for streams whose ends have no member id. It is sent in its place, and a peer
+    that sends another one is refused; 0 stands for an ID that is not known.
     """
 
     def __init__(
@@ -98,7 +104,9 @@ class Handshake:
         ask: bool = True,
         insist: bool = True,
         versions: Versions = RAFT_VERSIONS,
+        cluster_id: Callable[[], int] = int,
     ) -> None:
+        self.cluster_id = cluster_id
         self.purpose = purpose
         self.cluster = cluster
         self.keys = keys
@@ -109,6 +117,7 @@ class Handshake:
 
     def open(self, *, sender: int = 0, to: int = 0, address: str = "") -> OutboundHandshake:
         """Start an outbound handshake with the member ``to``."""
+        sender = sender or self.cluster_id()
         return OutboundHandshake(
             self, Hello(self.cluster, sender, to, address, *self.versions, self.nonce())
         )
@@ -163,7 +172,8 @@ class OutboundHandshake:
         """
         handshake = self._handshake
         if isinstance(control, Refused):
-            raise Rejected(Reason.NOT_READY, f"refused: {control.reason[:NAME_LIMIT]}")
+            reason = Reason.CLUSTER if control.reason == OTHER_CLUSTER_ID else Reason.NOT_READY
+            raise Rejected(reason, f"refused: {control.reason[:NAME_LIMIT]}")
         if isinstance(control, Challenge) and not self._verified:
             if handshake.keys is None:
                 raise Rejected(Reason.KEY, "the peer requires a gossip key")
@@ -241,6 +251,9 @@ class InboundHandshake:
             raise Rejected(Reason.VERSION, f"it speaks {theirs}, this side speaks {ours}")
         if hello.to != self._member:
             raise Rejected(Reason.MEMBER, "this address belongs to another member")
+        cluster_id = self._handshake.cluster_id()
+        if cluster_id and hello.sender not in (0, cluster_id):
+            raise Rejected(Reason.CLUSTER, OTHER_CLUSTER_ID)
         self.version = version
         return Welcome(version)
 

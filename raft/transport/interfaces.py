@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from lictor.raft.messages import AnyMessage, SnapshotHeader
 
@@ -35,6 +35,18 @@ class Receiver(Protocol):
         Raises:
             RaftError: the snapshot no longer exists.
         """
+
+
+@runtime_checkable
+class ClusterMember(Protocol):
+    """Optional members of a :class:`Receiver` that refuses the members of other clusters."""
+
+    @property
+    def cluster_id(self) -> int:
+        """The ID of its cluster; 0 while it is not known."""
+
+    def refusal(self, member: int, cluster_id: int) -> str:
+        """Why messages of ``member``, which claims ``cluster_id``, are refused; empty if not."""
 
 
 class Transport(Protocol):

@@ -49,6 +49,8 @@ class Stream(asyncio.Protocol):
         """The handshake state of an accepted stream."""
         self.peer = 0
         """The peer's claimed member id; known after the handshake."""
+        self.cluster_id = 0
+        """The cluster that the peer of an accepted stream claims; 0 if it has named none."""
         self.error: Exception | None = None
         """The error that ended the stream."""
         self.fetching = False

@@ -7,6 +7,8 @@ Invariants
     T1  A newer stream of a peer replaces the older one, which is closed before the first message
         of the newer is stepped.
     T2  Messages that cannot be sent are dropped, except votes and the newest append and heartbeat.
+    T3  A peer's cluster ID is checked with every batch of messages, not once: the receiver may
+        have had none when the stream began.
 """
 
 from __future__ import annotations
@@ -26,9 +28,18 @@ from lictor.runtime.interfaces import Listener, Runtime
 from lictor.runtime.rejections import Reason, Rejections
 from lictor.runtime.tls import describe_tls_error
 
-from .frames import MESSAGE, Control, Fetch, Welcome, control_frame, decode_control, message_frame
+from .frames import (
+    MESSAGE,
+    Control,
+    Fetch,
+    Identity,
+    Welcome,
+    control_frame,
+    decode_control,
+    message_frame,
+)
 from .handshake import Handshake, OutboundHandshake, Rejected
-from .interfaces import Receiver
+from .interfaces import ClusterMember, Receiver
 from .send_queue import SendQueue
 from .snapshot_fetch import PIECE_BYTES, SnapshotFetch, piece_frame
 from .stream import Frames, Stream
@@ -81,6 +92,7 @@ class PeerTransport:
             AdmissionControl(Rejections(runtime.clock)) if arrivals is None else arrivals
         )
         self._receiver: Receiver | None = None
+        self._member: ClusterMember | None = None
         self._links: dict[int, SendQueue] = {}
         self._incoming: dict[int, Stream] = {}
         """The stream on which each peer last sent messages."""
@@ -96,6 +108,7 @@ class PeerTransport:
     def attach(self, receiver: Receiver) -> None:
         """Deliver to ``receiver`` from now on."""
         self._receiver = receiver
+        self._member = receiver if isinstance(receiver, ClusterMember) else None
 
     def accept(self, arrival: AdmittedConnection | None = None) -> asyncio.Protocol:
         """The protocol for an accepted stream; it must also be given the first byte."""
@@ -172,24 +185,31 @@ class PeerTransport:
                 link.wanted.clear()  # until there is something new to send, and an address
                 link.waiting.clear()
                 continue
-            lost = asyncio.Event()
-            stream = await self._open(link.peer, lost)
-            if stream is None:
-                link.nudge.clear()
-                pause = delay * self._rng.uniform(0.5, 1.0)
-                await self._clock.wait(link.nudge, until=self._clock.now() + pause)
-                delay = min(delay * 2, RETRY_DELAYS[1])
+            if await self._stay_connected(link):
+                delay = RETRY_DELAYS[0]
                 continue
-            delay = RETRY_DELAYS[0]
-            link.stream = stream
-            for message in link.waiting:
-                stream.send(message_frame(message))
-            link.waiting.clear()
-            link.wanted.clear()
-            await lost.wait()
-            link.stream = None
-            if self._receiver is not None:
-                self._receiver.unreachable(link.peer)
+            link.nudge.clear()
+            pause = delay * self._rng.uniform(0.5, 1.0)
+            await self._clock.wait(link.nudge, until=self._clock.now() + pause)
+            delay = min(delay * 2, RETRY_DELAYS[1])
+
+    async def _stay_connected(self, link: SendQueue) -> bool:
+        """Use one stream until it breaks; return whether the peer had accepted it."""
+        lost, refused = asyncio.Event(), asyncio.Event()
+        # the only frame that comes back is a refusal
+        stream = await self._open(link.peer, lost, lambda *_: refused.set())
+        if stream is None:
+            return False
+        link.stream = stream
+        for message in link.waiting:
+            stream.send(message_frame(message))
+        link.waiting.clear()
+        link.wanted.clear()
+        await lost.wait()
+        link.stream = None
+        if self._receiver is not None:
+            self._receiver.unreachable(link.peer)
+        return not refused.is_set()
 
     async def _open(
         self,
@@ -261,6 +281,8 @@ class PeerTransport:
             return False
         self._arrivals.refusals.forget(where)
         stream.establish(stream.peer)
+        if opening.version > 1 and self._member is not None:
+            stream.send(control_frame(Identity(self._member.cluster_id)))
         return True
 
     # -- receiving -----------------------------------------------------------------------------
@@ -278,11 +300,18 @@ class PeerTransport:
                 else:
                     self._on_control(stream, decode_control(kind, payload))
             if messages and self._receiver is not None:
+                self._check_cluster(stream.peer, stream.cluster_id)
                 self._receiver.step(messages)
         except MalformedMessage as error:
             stream.refuse(Rejected(Reason.MALFORMED, str(error)))
         except Rejected as error:
             stream.refuse(error)
+
+    def _check_cluster(self, peer: int, cluster_id: int) -> None:
+        """Reject ``peer`` if it is of another cluster (T3)."""
+        member = self._member
+        if member is not None and (refusal := member.refusal(peer, cluster_id)):
+            raise Rejected(Reason.CLUSTER, refusal)
 
     def _on_handshake(self, stream: Stream, control: Control) -> None:
         receiver = self._receiver
@@ -294,6 +323,8 @@ class PeerTransport:
         if isinstance(answer, Welcome):
             hello = stream.accepting.hello
             assert hello is not None
+            if answer.version == 1:  # it will name no cluster, and backs off only if refused now
+                self._check_cluster(hello.sender, 0)
             self._admit(hello.sender, stream)
             stream.establish(hello.sender)
             receiver.introduce(hello.sender, hello.address)
@@ -334,8 +365,12 @@ class PeerTransport:
     # -- snapshots -----------------------------------------------------------------------------
 
     def _on_control(self, stream: Stream, control: Control) -> None:
+        if isinstance(control, Identity):
+            stream.cluster_id = control.cluster_id
+            return
         if not isinstance(control, Fetch):
             raise MalformedMessage(f"unexpected {type(control).__name__}")
+        self._check_cluster(stream.peer, stream.cluster_id)
         if stream.fetching or stream.queued_bytes > QUEUE_LIMIT:
             raise Rejected(Reason.CROWDED, "the previous piece is still being sent")
         stream.fetching = True

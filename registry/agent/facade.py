@@ -324,7 +324,8 @@ class AgentFacade(Agent):
 
     def self_check(self) -> SelfCheck:
         """What the configuration exposes, for ``lictor doctor``."""
-        return self_check(self._config, self._runtime.disk)
+        foreign = self.cluster.identity.foreign_agents() if self.cluster is not None else {}
+        return self_check(self._config, self._runtime.disk, foreign=foreign)
 
     def debug_config(self) -> Mapping[str, Any]:
         """``DebugConfig`` of ``/v1/agent/self``: settings, secrets hidden."""

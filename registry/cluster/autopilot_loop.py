@@ -11,12 +11,13 @@ from typing import Final
 
 import structlog
 
-from lictor.raft.membership import Change, ChangeKind, ChangeSet
+from lictor.raft.membership import Change, ChangeKind, ChangeSet, assigning
 from lictor.registry.config import AgentConfig
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.model.commands import SetAutopilot
 from lictor.registry.model.records import AutopilotSettings
 from lictor.registry.model.server_tags import ServerInfo
+from lictor.registry.rpc.protocol import ServerStatus
 from lictor.registry.server.server import Server
 from lictor.runtime.interfaces import Runtime
 
@@ -32,7 +33,7 @@ from .autopilot import (
     settings_of,
     unseen,
 )
-from .bootstrap import joining, leaving, replaced
+from .bootstrap import IDENTITY_SINCE, foreign_reason, joining, leaving, replaced
 from .metrics import AutopilotMetrics
 
 log = structlog.get_logger("autopilot")
@@ -63,8 +64,14 @@ class AutopilotLoop:
         *,
         server: Server,
         force_leave: Callable[[str], Awaitable[None]],
+        on_foreign: Callable[[str, str, str], None],
         metrics: AutopilotMetrics,
     ) -> None:
+        """``on_foreign`` gets the name, the address and the reason of a server that is refused."""
+        self._on_foreign = on_foreign
+        self._rng = runtime.rng
+        self._identified: set[int] = set()
+        """The members that this leader has sent the cluster ID."""
         self._config = config
         self._clock = runtime.clock
         self._server = server
@@ -82,6 +89,7 @@ class AutopilotLoop:
         self.health.clear()
         self._dismissed.clear()
         self._missing.clear()
+        self._identified.clear()
         self._next_cleanup = None
         self._last_reason = ""
         self._metrics.unknown()
@@ -102,6 +110,9 @@ class AutopilotLoop:
         """
         settings = await self.settings()
         await self._examine(seen, settings)
+        if await self._identify(alive, seen):
+            return True
+        alive = await self._without_foreign(alive)
         now = self._clock.now()
         expect = max((each.expect for each in alive), default=0)
         change = self._membership_change(alive, gone, settings, now, expect)
@@ -140,7 +151,11 @@ class AutopilotLoop:
             for member in raft.configuration.members
             if member != raft.node_id
         }
-        stats = await self._stats_of({each: at for each, at in addresses.items() if at})
+        statuses = await self._statuses({each: at for each, at in addresses.items() if at})
+        stats = {
+            member: Stats(each.last_contact, each.last_term, each.last_index, each.storage_fault)
+            for member, each in statuses.items()
+        }
         stats[raft.node_id] = Stats(0.0, raft.last_term, raft.last_index, raft.storage_fault)
         self.health = assess(
             self.health,
@@ -157,21 +172,16 @@ class AutopilotLoop:
             tolerance=failure_tolerance(self.health.values()),
         )
 
-    async def _stats_of(self, addresses: dict[int, str]) -> dict[int, Stats]:
-        """The stats of the servers at ``addresses`` that answer in time."""
-        found: dict[int, Stats] = {}
+    async def _statuses(self, addresses: dict[int, str]) -> dict[int, ServerStatus]:
+        """The status of the servers at ``addresses`` that answer in time."""
+        found: dict[int, ServerStatus] = {}
         done = asyncio.Event()
         waiting = set(addresses)
 
         async def ask(member: int, address: str) -> None:
             status = await self._server.status_of(address)
             if status is not None and status.raft_id == member:
-                found[member] = Stats(
-                    status.last_contact,
-                    status.last_term,
-                    status.last_index,
-                    status.storage_fault,
-                )
+                found[member] = status
             waiting.discard(member)
             if not waiting:
                 done.set()
@@ -187,6 +197,45 @@ class AutopilotLoop:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
         return found
+
+    # -- the cluster ID ----------------------------------------------------------------------------
+
+    async def _identify(self, alive: Sequence[ServerInfo], seen: Sequence[ServerMember]) -> bool:
+        """Commit the cluster ID if a voter lacks it, once all can store it; whether it did."""
+        raft = self._server.raft
+        configuration = raft.configuration
+        voters = [each for each in alive if each.raft_id in configuration.all_voters]
+        lacking = {each.raft_id for each in voters if not each.cluster_id} - self._identified
+        if configuration.cluster_id and not lacking:
+            return False
+        able = {each.raft_id for each in seen if each.format_version >= IDENTITY_SINCE}
+        if not able.issuperset(configuration.members):
+            return False
+        advertised = next(filter(None, (each.cluster_id for each in voters)), 0)
+        cluster_id = raft.cluster_id or advertised or self._rng.getrandbits(63) or 1
+        await raft.propose_change(assigning(cluster_id))
+        self._identified.update(configuration.members)
+        return True
+
+    async def _without_foreign(self, alive: Sequence[ServerInfo]) -> list[ServerInfo]:
+        """The servers that are members, have the cluster ID, or have shown that they may join."""
+        configuration = self._server.raft.configuration
+        unproven = [
+            each
+            for each in alive
+            if each.raft_id not in configuration.members
+            and not 0 != each.cluster_id == configuration.cluster_id
+        ]
+        statuses = await self._statuses({each.raft_id: each.rpc_address for each in unproven})
+        accepted = [each for each in alive if each not in unproven]
+        for server in unproven:
+            if (status := statuses.get(server.raft_id)) is None:
+                continue
+            if reason := foreign_reason(configuration, status):
+                self._on_foreign(server.name, server.address, reason)
+            else:
+                accepted.append(server)
+        return accepted
 
     # -- changes -----------------------------------------------------------------------------------
 

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 import msgspec
 
-from lictor.raft.membership import Change, ChangeKind, ChangeSet, Configuration
+from lictor.raft.membership import Change, ChangeKind, ChangeSet, Configuration, identified
 from lictor.registry.model.server_tags import ServerInfo
+from lictor.registry.rpc.protocol import ServerStatus
+
+IDENTITY_SINCE: Final = 4
+"""The first format version whose servers store a cluster ID."""
 
 
 class Founders(msgspec.Struct, frozen=True):
@@ -19,11 +24,13 @@ class Founders(msgspec.Struct, frozen=True):
     @property
     def configuration(self) -> Configuration:
         """The initial Raft configuration, the same on every one of them."""
-        return Configuration(
+        configuration = Configuration(
             voters=tuple(server.raft_id for server in self.servers),
             addresses=tuple((server.raft_id, server.rpc_address) for server in self.servers),
             names=tuple((each.raft_id, each.node_id) for each in self.servers if each.node_id),
         )
+        can_identify = all(each.format_version >= IDENTITY_SINCE for each in self.servers)
+        return identified(configuration) if can_identify else configuration
 
     @property
     def ids(self) -> list[int]:
@@ -55,6 +62,22 @@ def founders(me: ServerInfo, alive: Iterable[ServerInfo]) -> Founders | str:
     if me not in chosen:
         return "other servers bootstrap the cluster"
     return Founders(tuple(chosen))
+
+
+def foreign_reason(configuration: Configuration, status: ServerStatus) -> str:
+    """Why a server without this cluster's ID may not be added; empty if it may.
+
+    It may be new, or have been removed before it learned the ID. Then the members that it knows
+    are mostly ours, and it follows no other leader. To know some is no proof: a leader of an older
+    version adds whatever server it meets.
+    """
+    if not status.members:
+        return ""
+    ours = set(status.members).intersection(configuration.members)
+    if not ours or len(ours) < min(len(status.members) // 2 + 1, len(status.members) - 1):
+        return "it has the data of another cluster"
+    addresses = {"", *(address for _, address in configuration.addresses)}
+    return "" if status.leader in addresses else f"it follows another leader, at {status.leader}"
 
 
 def joining(

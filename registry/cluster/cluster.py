@@ -1,22 +1,21 @@
 """An agent's cluster membership: join and leave, and on servers bootstrap and reconciliation.
 
-It drives ``bootstrap.py``, autopilot and ``registry/server/reconcile.py`` in one task, which wakes
+It drives ``bootstrap.py``, autopilot and ``reconciler.py`` in one task, which wakes
 on every member event, on leadership changes and periodically.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
-import msgspec
 import structlog
 from prometheus_client import CollectorRegistry
 
 from lictor.raft.errors import RaftError
 from lictor.registry.config import AgentConfig
-from lictor.registry.errors import InvalidRequest, Refused, RegistryError
+from lictor.registry.errors import RegistryError
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import (
     Event,
@@ -27,19 +26,9 @@ from lictor.registry.membership.events import (
 )
 from lictor.registry.membership.events import Member as PoolMember
 from lictor.registry.membership.pool import Pool
-from lictor.registry.model.commands import DeregisterEntity
 from lictor.registry.model.operator import AnyOperatorRequest
-from lictor.registry.model.records import CRITICAL
-from lictor.registry.model.server_tags import ServerInfo, server_info
+from lictor.registry.model.server_tags import CLUSTER_ID, ServerInfo, server_info
 from lictor.registry.rpc.protocol import Area
-from lictor.registry.server.reconcile import (
-    GRPC_PORTS,
-    Member,
-    health_of,
-    is_registered,
-    registration,
-    registrations,
-)
 from lictor.registry.server.server import Server
 from lictor.runtime.interfaces import Runtime
 
@@ -47,10 +36,12 @@ from .autopilot import LEFT, ServerMember
 from .autopilot_loop import AutopilotLoop
 from .bootstrap import Founders, founders
 from .cloud_join import join_addresses
+from .identity import ClusterIdentity
 from .keyring import KeyringPool
 from .metrics import AutopilotMetrics
 from .operator import Operator
-from .reconnect import reconnect_to_servers
+from .reconciler import ALIVE, Reconciler
+from .server_search import ServerSearch
 from .upgrade import older_servers
 from .wan import WANPool
 
@@ -58,9 +49,6 @@ log = structlog.get_logger("cluster")
 
 RECONCILE_INTERVAL: Final = 60.0
 """Seconds between two full reconciliations of catalog and gossip. Source: Consul."""
-
-REJOIN_GRACE: Final = 60.0
-"""Seconds after a restart in which gossip may lack live members: two push-pull intervals."""
 
 AUTOPILOT_INTERVAL: Final = 1.0
 """Seconds between two autopilot rounds."""
@@ -80,9 +68,6 @@ LEAVE_TIMEOUT: Final = 5.0
 LEAVE_POLL_INTERVAL: Final = 0.05
 """Seconds between two checks for that removal."""
 
-ALIVE: Final = frozenset({MemberStatus.ALIVE, MemberStatus.LEAVING})
-GONE: Final = frozenset({MemberChange.LEAVE, MemberChange.REAP})
-
 
 class Cluster:
     """An agent's gossip pools and its reactions to their events; a server's ``Gossip``."""
@@ -94,6 +79,7 @@ class Cluster:
         *,
         pool: Pool,
         server: Server | None,
+        identity: ClusterIdentity,
         node_id: str,
         wan: Pool | None = None,
         on_event: Callable[[UserEvent], None] = lambda _: None,
@@ -109,11 +95,13 @@ class Cluster:
         self._resized = resized
         self._met_server = met_server
         self._config = config
-        self._runtime = runtime
         self._clock = runtime.clock
         self._offload = runtime.offload
         self._pool = pool
         self._server = server
+        self.identity = identity
+        identity.on_change = self._on_adoption
+        self._search = ServerSearch(config, runtime, pool, identity) if server is None else None
         self.federation = (
             WANPool(config, runtime.clock, wan, neighbours=pool.members, offload=runtime.offload)
             if wan
@@ -128,18 +116,17 @@ class Cluster:
         self._changed = asyncio.Event()
         self._servers: list[ServerInfo] | None = None
         """Cache of the live servers; ``None`` after a member event."""
-        self._gone: dict[str, PoolMember] = {}
-        """Members that left or were reaped, until they are deregistered."""
-        self._touched: set[str] = set()
-        """Members that changed and are not reconciled yet; used by the leader."""
+        self._reconciler: Reconciler | None = None
         self._autopilot: AutopilotLoop | None = None
         self._operator: Operator | None = None
         if server is not None:
+            self._reconciler = Reconciler(config, runtime.clock, pool, server, identity.excludes)
             self._autopilot = AutopilotLoop(
                 config,
                 runtime,
                 server=server,
                 force_leave=pool.force_leave,
+                on_foreign=identity.report,
                 metrics=AutopilotMetrics(metrics or CollectorRegistry()),
             )
             ring = KeyringPool(pool, config.datacenter, wan=False)
@@ -147,7 +134,7 @@ class Cluster:
         self._tasks: list[asyncio.Task[None]] = []
         self._waiting_for = ""
         self._announced = False
-        self._started_at = self._clock.now()
+        self._is_closed = False
 
     # -- lifecycle ---------------------------------------------------------------------------------
 
@@ -158,26 +145,17 @@ class Cluster:
             return
         if isinstance(event, MemberEvent):
             member = event.member
+            self.identity.observe(event)
             self._servers = None
             self._older = (None, {})
-            if self._server is not None:
-                self._note(event)
+            if self._reconciler is not None:
+                self._reconciler.note(event)
             self._resized(self._pool.size)
             if event.change is MemberChange.JOIN and self._info(member) is not None:
                 self._met_server()
             if self.federation is not None:
                 self.federation.look()
         self._changed.set()
-
-    def _note(self, event: MemberEvent) -> None:
-        """Queue a member for reconciliation."""
-        member = event.member
-        if event.change in GONE:
-            self._gone[member.name] = member
-            self._touched.discard(member.name)
-        else:
-            self._gone.pop(member.name, None)
-            self._touched.add(member.name)
 
     async def start(self, *, give_up: Callable[[], None]) -> None:
         """Start gossip, join, and start the background tasks.
@@ -190,7 +168,9 @@ class Cluster:
         """
         await self._pool.start()
         if self._config.start_join:
-            await self._pool.join(self._config.start_join)
+            await self._start_join()
+        if self._search is not None:
+            self._begin(self._search.run())
         if self.federation is not None:
             if self._config.start_join_wan:
                 await self.federation.pool.join(self._config.start_join_wan)
@@ -207,11 +187,31 @@ class Cluster:
                 )
             self._server.raft.on_leadership(lambda _: self._changed.set())
             self._begin(self._run())
-        else:
-            self._begin(reconnect_to_servers(self._pool, self.servers, self._runtime))
+
+    async def _start_join(self) -> None:
+        try:
+            await self._pool.join(self._config.start_join)
+        except MembershipError:
+            search = self._search if self.identity.doubted.is_set() else None
+            if search is None or not await search.search():  # the servers may have been rebuilt
+                raise
+
+    def _on_adoption(self) -> None:
+        """Switch a client agent to the servers of the cluster whose ID it has just taken."""
+        self._servers = None
+        self._met_server()
+        self._advertise()
+
+    def _advertise(self) -> None:
+        """Put the cluster ID into the gossip tags, if it is new."""
+        tags = self.identity.tagged(self._pool.tags)
+        if tags != self._pool.tags and not self._is_closed:
+            log.info("cluster identified", cluster_id=tags[CLUSTER_ID])
+            self._pool.set_tags(tags)
 
     async def close(self, *, leave: bool = False) -> None:
         """Stop; with ``leave``, announce a graceful leave first."""
+        self._is_closed = True
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -298,8 +298,7 @@ class Cluster:
     def servers(self) -> list[ServerInfo]:
         """The live servers, including this agent if it is one. Cached: every RPC needs it."""
         if self._servers is None:
-            found = [self._info(each) for each in self._pool.members() if each.status in ALIVE]
-            self._servers = [server for server in found if server is not None]
+            self._servers = self.identity.servers()
         return list(self._servers)
 
     def areas(self) -> list[Area]:
@@ -319,9 +318,10 @@ class Cluster:
         assert self._operator is not None
         return await self._operator.execute(order)
 
-    @staticmethod
-    def _info(member: PoolMember) -> ServerInfo | None:
-        return server_info(member.name, member.address, member.tags)
+    def _info(self, member: PoolMember) -> ServerInfo | None:
+        """``member`` as a server of this cluster; ``None`` if it is none."""
+        info = server_info(member.name, member.address, member.tags)
+        return None if info is None or self.identity.excludes(member) else info
 
     def _seen(self) -> list[ServerMember]:
         """Every server that gossip knows, even if failed or left, once per Raft id."""
@@ -351,10 +351,10 @@ class Cluster:
             self._older = (configuration, older_servers(configuration, self._seen(), state))
         return self._older[1]
 
-    def _departed(self) -> set[int]:
+    def _departed(self, gone_members: Iterable[PoolMember]) -> set[int]:
         """Raft ids of the servers that left. One that failed and was reaped is only dead."""
         left = {each.raft_id for each in self._seen() if each.status == LEFT}
-        for gone in self._gone.values():
+        for gone in gone_members:
             info = server_info(gone.name, gone.address, gone.tags)
             if info is not None and gone.status is not MemberStatus.FAILED:
                 left.add(info.raft_id)
@@ -363,7 +363,8 @@ class Cluster:
     # -- server maintenance ------------------------------------------------------------------------
 
     async def _run(self) -> None:
-        server, autopilot = self._server, self._autopilot
+        server, autopilot, reconciler = self._server, self._autopilot, self._reconciler
+        assert reconciler is not None
         assert server is not None
         assert autopilot is not None
         next_look, restored_at = 0.0, 0
@@ -371,6 +372,7 @@ class Cluster:
             self._changed.clear()
             now = self._clock.now()
             wait = AUTOPILOT_INTERVAL
+            self._advertise()
             self._introduce(server)
             self._announce(leads=server.raft.is_leader)
             try:
@@ -378,19 +380,18 @@ class Cluster:
                     wait = BOOTSTRAP_INTERVAL
                     await self._maybe_bootstrap(server)
                 elif server.raft.is_leader:
-                    if await autopilot.run_round(self.servers(), self._seen(), self._departed()):
+                    departed = self._departed(reconciler.gone.values())
+                    if await autopilot.run_round(self.servers(), self._seen(), departed):
                         self._changed.set()  # there may be more
                     if restored_at != server.machine.state.restored_at:  # with outdated members
                         next_look, restored_at = 0.0, server.machine.state.restored_at
-                    await self._reconcile(server, full=now >= next_look)
+                    await reconciler.reconcile(full=now >= next_look)
                     if now >= next_look:
                         next_look = now + RECONCILE_INTERVAL
                 else:
                     next_look = 0.0
                     autopilot.reset()
-                    # a new leader starts with a full reconciliation
-                    self._gone.clear()
-                    self._touched.clear()
+                    reconciler.reset()
             except (RaftError, RegistryError) as error:
                 log.warning("cluster maintenance failed", error=str(error))
             await self._clock.wait(self._changed, until=self._clock.now() + wait)
@@ -420,96 +421,25 @@ class Cluster:
         found = founders(me, everybody)
         if not isinstance(found, Founders):
             self.founders = ()
-            if found != self._waiting_for:
-                log.info("waiting for servers", reason=found)
-            self._waiting_for = found
+            self._wait_for(found)
             return
         self.founders = tuple(found.ids)
-        for other in found.servers:
+        for other in everybody:
             if other.raft_id == me.raft_id:
                 continue
             status = await server.status_of(other.rpc_address)
             if status is None or status.raft_id != other.raft_id:
                 return
-            agreed = status.members or status.founders
-            if agreed != tuple(found.ids):
-                return  # it is in another cluster, or does not see all servers yet
+            if status.members not in ((), self.founders):
+                self._wait_for(f"{other.name} belongs to a cluster already")
+                return
+            if other in found.servers and (status.members or status.founders) != self.founders:
+                return  # it does not see all servers yet
         log.info("bootstrapping cluster", servers=",".join(each.name for each in found.servers))
         await server.raft.bootstrap(found.configuration)
+        self._changed.set()
 
-    async def _reconcile(self, server: Server, *, full: bool) -> None:
-        """Update the catalog from gossip, for the changed members or with ``full`` for all."""
-        if not (full or self._touched or self._gone):
-            return
-        # members come and go during the writes, so look each one up again
-        names = [member.name for member in self._pool.members()] if full else sorted(self._touched)
-        for name in names:
-            self._touched.discard(name)  # first, because it may change again meanwhile
-            member = self._pool.member(name)
-            if member is None:
-                continue
-            try:
-                await self._reconcile_member(server, member)
-            except (Refused, InvalidRequest) as error:  # retried at the next full round
-                log.warning("member not reconciled", member=name, error=str(error))
-            except (RaftError, RegistryError):
-                self._touched.add(name)
-                raise
-        for name in list(self._gone):
-            if name in self._gone:
-                await self._deregister(server, name)
-                self._gone.pop(name, None)
-        if full:
-            await self._deregister_unknown(server)
-
-    async def _deregister_unknown(self, server: Server) -> None:
-        """Deregister nodes that have a ``serfHealth`` check and are no longer members."""
-        if self._pool.had_members and self._clock.now() < self._started_at + REJOIN_GRACE:
-            return  # Raft can elect this server before it has rejoined the pool
-        state = server.machine.state
-        present = self._present()
-        for node in list(state.nodes.rows.values()):
-            name = node.name.lower()
-            if name in present or health_of(node.name, state) is None:
-                continue
-            if name not in self._present():
-                await self._deregister(server, node.name)
-
-    def _present(self) -> set[str]:
-        """The names of all members, in lower case."""
-        return {member.name.lower() for member in self._pool.members()}
-
-    async def _reconcile_member(self, server: Server, member: PoolMember) -> None:
-        state = server.machine.state
-        if member.status in ALIVE:
-            wanted = self._as_member(member)
-            if not is_registered(wanted, state):
-                for command in registrations(wanted, state):
-                    await server.write(command)
-        elif member.status is MemberStatus.FAILED:
-            check = health_of(member.name, state)
-            if check is not None and check.status != CRITICAL:
-                dead = msgspec.structs.replace(self._as_member(member), alive=False)
-                await server.write(registration(dead, state))
-        elif member.status is MemberStatus.LEFT:
-            await self._deregister(server, member.name)
-
-    async def _deregister(self, server: Server, name: str) -> None:
-        if name.lower() == self._config.node_name.lower():
-            return  # a leader never deregisters itself
-        if name.lower() in server.machine.state.nodes.rows:
-            log.info("member deregistered", member=name)
-            await server.write(DeregisterEntity(name))
-
-    def _as_member(self, member: PoolMember) -> Member:
-        info = server_info(member.name, member.address, member.tags)
-        return Member(
-            node_id=member.tags.get("id", ""),
-            name=member.name,
-            address=member.address,
-            datacenter=self._config.datacenter,
-            server_port=info.port if info else 0,
-            version=member.tags.get("build", "").partition(":")[0],
-            read_replica=info is not None and info.read_replica,
-            grpc_ports={name: member.tags[name] for name in GRPC_PORTS if name in member.tags},
-        )
+    def _wait_for(self, reason: str) -> None:
+        if reason != self._waiting_for:
+            log.info("waiting for servers", reason=reason)
+        self._waiting_for = reason

@@ -18,6 +18,7 @@ from lictor.registry.membership.events import Event, Member
 from lictor.registry.membership.keyring import Keyring, decode_key
 from lictor.registry.membership.metrics import MembershipMetrics
 from lictor.registry.membership.pool import DEFAULT_PORT, Pool
+from lictor.registry.membership.serf import Boundary
 from lictor.runtime.interfaces import Runtime
 
 LAN_KEYS: Final = "local.keyring"
@@ -33,6 +34,7 @@ def lan_pool(
     runtime: Runtime,
     *,
     keyring: Keyring | None,
+    boundary: Boundary,
     tags: dict[str, str],
     events: Callable[[Event], None],
     metrics: MembershipMetrics,
@@ -53,6 +55,7 @@ def lan_pool(
         snapshot_path=_gossip_file(config, "local.members"),
         rejoin_after_leave=config.rejoin_after_leave,
         admit=lambda member: _lan_refusal(member, config, tags["id"]),
+        boundary=boundary,
         metrics=metrics,
     )
 

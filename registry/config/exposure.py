@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from lictor.raft.storage.interfaces import DIVERGED
 from lictor.registry.model.operator import SelfCheck
 from lictor.runtime.interfaces import Disk
 
@@ -16,8 +17,11 @@ from .agent import AgentConfig
 LAN_KEYRING: Final = Path("serf/local.keyring")
 
 
-def self_check(config: AgentConfig, disk: Disk) -> SelfCheck:
-    """The exposure of an agent with this configuration, and the expiry of its certificates."""
+def self_check(config: AgentConfig, disk: Disk, *, foreign: dict[str, str]) -> SelfCheck:
+    """The exposure of an agent with this configuration, and what its files show.
+
+    ``foreign`` has the agents of other clusters that it has refused.
+    """
     is_anonymous = not config.acl.enabled or config.acl.default_policy == "allow"
     listeners = config.listeners.http
     if not config.tls.https.verify_incoming:
@@ -34,7 +38,20 @@ def self_check(config: AgentConfig, disk: Disk) -> SelfCheck:
         anonymous_scripts=config.enable_script_checks and is_open,
         connect_enabled=config.connect.enabled,
         certificates={path: _expiry(Path(path), disk) for path in sorted(files) if path},
+        foreign_agents=foreign,
+        diverged=_diverged(config, disk),
     )
+
+
+def _diverged(config: AgentConfig, disk: Disk) -> tuple[str, ...]:
+    if not config.server or config.dev or not config.data_dir:
+        return ()
+    directory = Path(config.data_dir) / "raft"
+    try:
+        names = disk.names(directory)
+    except OSError:
+        return ()  # such a disk is reported as a storage fault
+    return tuple(str(directory / name) for name in names if name.startswith(DIVERGED))
 
 
 def open_port_reason(config: AgentConfig, names: Callable[[Path], Sequence[str]]) -> str:

@@ -21,9 +21,11 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
         "server-unreachable": cluster.unreachable_servers,
         "server-lagging": cluster.lagging_servers,
         "server-storage-fault": cluster.storage_faults,
+        "server-log-diverged": cluster.diverged_logs,
     },
     "agents": {
         "member-failed": cluster.failed_members,
+        "foreign-cluster": cluster.foreign_agents,
         "version-skew": cluster.version_skew,
     },
     "security": {

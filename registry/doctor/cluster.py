@@ -92,6 +92,31 @@ def storage_faults(facts: Facts) -> Iterator[Finding]:
             )
 
 
+def diverged_logs(facts: Facts) -> Iterator[Finding]:
+    """No server had committed entries that the leader lacks."""
+    for node, check in _self_checks(facts).items():
+        for directory in check.diverged:
+            yield error(
+                node,
+                "its committed log conflicted with the leader's, so acknowledged writes may be "
+                "lost: a data directory was rolled back, or peers.json left out the newest server",
+                f"Its former state is in {directory}. Copy out what you need (docs/storage.md), "
+                "then delete that directory.",
+            )
+
+
+def foreign_agents(facts: Facts) -> Iterator[Finding]:
+    """No agent of another cluster has tried to join."""
+    for node, check in _self_checks(facts).items():
+        for agent, reason in check.foreign_agents.items():
+            yield warning(
+                node,
+                f"it refused {agent}, an agent of another cluster: {reason}",
+                "Correct the join addresses. To move a server to this cluster, start it with an "
+                "empty data directory; to move a client agent, run `lictor leave` on it first.",
+            )
+
+
 def failed_members(facts: Facts) -> Iterator[Finding]:
     """No client agent has failed."""
     for member in known(facts.members):

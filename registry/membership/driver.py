@@ -16,11 +16,12 @@ from lictor.runtime.work_queue import Steps, WorkQueue
 from .addresses import Address
 from .effects import Dropped, ExchangeStates, PingByStream, SendPacket
 from .errors import MalformedMessage, MembershipError, RefusedByPeer
-from .events import Event
+from .events import Event, Member, MemberStatus
 from .messages import Ack, ErrorReply, Ping, PushPull
 from .metrics import MembershipMetrics
 from .packets import PacketCodec
 from .serf import Serf
+from .serf_members import describe
 from .stream_connection import StreamConnection
 from .streams import (
     StreamMessage,
@@ -30,6 +31,7 @@ from .streams import (
     seal_stream,
     stream_prefix,
 )
+from .swim import live_peers
 
 log = structlog.get_logger("membership")
 
@@ -288,12 +290,27 @@ class Driver:
             MembershipError: it refused, or its response is malformed.
         """
         view = await self._work.result(to[0], self._sealed_view(join=join))
+        await self._work.result(to[0], self._merge(await self._push_pull(to, view)))
+
+    async def pull(self, to: Address) -> list[Member]:
+        """The live members that ``to`` knows. Neither side merges; raises as :meth:`exchange`."""
+        answer = await self._push_pull(to, seal_stream(self._codec, PushPull()))
+        return await self._work.result(to[0], self._described(answer))
+
+    def _described(self, view: PushPull) -> Steps[list[Member]]:
+        members = []
+        for peer in live_peers(view.states, self._runtime.clock.now()):
+            yield
+            members.append(describe(peer, MemberStatus.ALIVE))
+        return members
+
+    async def _push_pull(self, to: Address, view: bytes) -> PushPull:
         answer = await self._round_trip(to, view, timeout=self._timeout)
         if isinstance(answer, ErrorReply):
             raise RefusedByPeer(f"remote error: {answer.error}")
         if not isinstance(answer, PushPull):
             raise MalformedMessage("wrong answer", "to a push-pull")
-        await self._work.result(to[0], self._merge(answer))
+        return answer
 
     def _sealed_view(self, *, join: bool) -> Steps[bytes]:
         view = self._serf.local_view(join=join, now=self._runtime.clock.now())

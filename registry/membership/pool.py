@@ -29,7 +29,7 @@ from .keyring_queries import INSTALL, LIST, REMOVE, USE, KeyringReport, report, 
 from .metrics import MembershipMetrics
 from .packets import PacketCodec
 from .queries import INTERNAL
-from .serf import Admit, PersistKeys, Serf
+from .serf import Admit, Boundary, PersistKeys, Serf
 from .snapshot import GossipSnapshot, MemberAddress, SnapshotFile, members_to_persist
 
 log = structlog.get_logger("membership")
@@ -67,6 +67,7 @@ class Pool:
         events: Callable[[Event], None],
         advertise: tuple[str, int | None] | None = None,
         admit: Admit | None = None,
+        boundary: Boundary | None = None,
         keyring_path: Path | None = None,
         snapshot_path: Path | None = None,
         rejoin_after_leave: bool = False,
@@ -96,6 +97,7 @@ class Pool:
         self._bind = (address, port)
         self._advertise = advertise
         self._admit = admit
+        self._boundary = boundary
         self._default_port = default_port
         self._pool = pool
         self._metrics = metrics or MembershipMetrics(CollectorRegistry())
@@ -148,6 +150,7 @@ class Pool:
                 tags=self._tags,
                 keyring=self._keyring,
                 admit=self._admit,
+                boundary=self._boundary,
                 persist_keys=self._persist_keys,
             )
         except MembershipError:
@@ -234,6 +237,15 @@ class Pool:
             driver.flush()
         return joined
 
+    async def members_at(self, address: str) -> list[Member]:
+        """The live members of the pool at a join address, without joining it.
+
+        Raises:
+            OSError: it is unreachable.
+            MembershipError: the address or the response is invalid.
+        """
+        return await self._running.pull(parse_address(address, self._default_port))
+
     async def leave(self) -> None:
         """Leave gracefully: broadcast the intent, wait for it to propagate, close. Idempotent."""
         if self._left:
@@ -289,9 +301,15 @@ class Pool:
         """The number of members, including failed and left ones."""
         return len(self._serf.roster.by_name)
 
+    @property
+    def tags(self) -> Mapping[str, str]:
+        """The local member's tags."""
+        return self._tags
+
     def set_tags(self, tags: Mapping[str, str]) -> None:
         """Replace and broadcast the local tags; raises MembershipError if they are too long."""
         self._serf.describe(tags, now=self._now())
+        self._tags = dict(tags)
         self._running.flush()
 
     async def force_leave(self, name: str, *, prune: bool = False) -> None:

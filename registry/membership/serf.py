@@ -11,9 +11,9 @@ Invariants
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
-from typing import Final
+from typing import Final, Protocol
 
 from lictor.runtime.work_queue import Steps, finish
 
@@ -69,6 +69,17 @@ SHARED_EVENTS: Final = 2048
 Admit = Callable[[Member], str | None]
 """Why a member may not be in this pool; ``None`` when it may."""
 
+
+class Boundary(Protocol):
+    """Keeps two pools apart that pass :data:`Admit`, and whose members have met by mistake."""
+
+    def screen(self, members: Sequence[Member]) -> str | None:
+        """Why the pool with these live ``members`` is not merged; ``None`` if it is."""
+
+    def excludes(self, member: Member) -> bool:
+        """Whether the unknown ``member`` is ignored. This does not cancel a merge."""
+
+
 PersistKeys = Callable[[QueryReceived, bytes], None]
 """Persists the changed keyring, and then answers the query that changed it."""
 
@@ -87,7 +98,9 @@ class Serf:
         keyring: Keyring | None = None,
         admit: Admit | None = None,
         persist_keys: PersistKeys | None = None,
+        boundary: Boundary | None = None,
     ) -> None:
+        self._boundary = boundary
         self._admit = admit
         self._persist_keys = persist_keys
         self._config = config
@@ -284,9 +297,22 @@ class Serf:
 
     def refusal(self, peer: Peer) -> str | None:
         """Why ``peer`` may not be in this pool; ``None`` when it may."""
-        if self._admit is None:
-            return None
-        return self._admit(describe(peer, MemberStatus.ALIVE))
+        member = describe(peer, MemberStatus.ALIVE)
+        if self._boundary is not None and self._boundary.excludes(member):
+            return f"Member '{member.name}' is part of another cluster"
+        return self._admit(member) if self._admit is not None else None
+
+    def merge_refusal(self, peers: Iterable[Peer]) -> Steps[str | None]:
+        """Why the pool with the live members ``peers`` may not be merged; ``None`` when it may."""
+        others = []
+        for peer in peers:
+            yield
+            member = describe(peer, MemberStatus.ALIVE)
+            if self._admit is not None and (reason := self._admit(member)) is not None:
+                return reason
+            if member.name != self.name:
+                others.append(member)
+        return self._boundary.screen(others) if self._boundary is not None else None
 
     def joined(self, peer: Peer, *, now: float) -> None:
         """SWIM reports that ``peer`` is alive."""

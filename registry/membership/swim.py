@@ -15,7 +15,7 @@ Source: SWIM (Das, Gupta, Motivala 2002), sections 3 and 4.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from math import ceil, log2
 from random import Random
 from typing import Final, Protocol
@@ -61,6 +61,9 @@ PUSH_PULL_THRESHOLD: Final = 32
 
 class Delegate(MemberListener, Protocol):
     """The layer above."""
+
+    def merge_refusal(self, peers: Iterable[Peer]) -> Steps[str | None]:
+        """Why the pool with the live members ``peers`` may not be merged; ``None`` when it may."""
 
     def receive_user(self, content: bytes, *, now: float) -> None:
         """Handle a user message."""
@@ -260,7 +263,11 @@ class Swim:
         """
         if remote.join:
             check_protocols(remote.states)
-            yield from self._check_admission(remote.states, now())
+        # a peer that does not know us may have taken over a member's address
+        if remote.join or all(state.name != self.own.name for state in remote.states):
+            reason = yield from self._delegate.merge_refusal(live_peers(remote.states, now()))
+            if reason is not None:
+                raise MergeRefused(f"Merge canceled: {reason}")
         for state in remote.states:
             yield
             self._now = now()
@@ -273,17 +280,6 @@ class Swim:
                 yield from self._delegate.merge_state(remote.user_state, join=remote.join, now=now)
             except MalformedMessage as error:
                 self.outbox.effects.append(Dropped(error.reason))
-
-    def _check_admission(self, states: Iterable[MemberState], now: float) -> Steps[None]:
-        for state in states:
-            if state.state != State.ALIVE or len(state.meta) > MAX_META:  # refused when merged
-                continue
-            yield
-            address = (addresses.to_text(state.addr), state.port)
-            peer = Peer(state.name, address, state.meta, state.vsn, 0, State.ALIVE, now)
-            reason = self._delegate.refusal(peer)
-            if reason is not None:
-                raise MergeRefused(f"Merge canceled: {reason}")
 
     def _merge_one(self, state: MemberState, now: float) -> None:
         if state.state == State.ALIVE:
@@ -355,6 +351,14 @@ class Swim:
     def has_others(self) -> bool:
         """Whether another member is alive."""
         return any(not peer.gone and peer is not self.own for peer in self.peers)
+
+
+def live_peers(states: Iterable[MemberState], now: float) -> Iterator[Peer]:
+    """The live members among ``states``, except invalid ones, which a merge drops."""
+    for state in states:
+        if state.state == State.ALIVE and len(state.meta) <= MAX_META:
+            address = (addresses.to_text(state.addr), state.port)
+            yield Peer(state.name, address, state.meta, state.vsn, 0, State.ALIVE, now)
 
 
 def check_protocols(states: Iterable[MemberState]) -> None:

@@ -303,6 +303,10 @@ class SelfCheck(Record, frozen=True, kw_only=True):
     connect_enabled: bool = False
     certificates: dict[str, int] = msgspec.field(default_factory=dict)
     """By file, when its TLS certificate expires, in seconds since the Unix epoch."""
+    foreign_agents: dict[str, str] = msgspec.field(default_factory=dict)
+    """By name and address, why it has recently refused an agent of another cluster."""
+    diverged: tuple[str, ...] = ()
+    """The directories in which it has set aside a log that conflicted with the leader's."""
 
 
 class ServerReport(Record, frozen=True, kw_only=True):

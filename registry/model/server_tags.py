@@ -17,7 +17,8 @@ COMPATIBLE_VERSION: Final = "1.22.0"
 
 RAFT_ID: Final = "raft_id"
 FORMAT: Final = "lictor_format"
-OWN_TAGS: Final = frozenset({RAFT_ID, FORMAT})
+CLUSTER_ID: Final = "lictor_cluster"
+OWN_TAGS: Final = frozenset({RAFT_ID, FORMAT, CLUSTER_ID})
 """Lictor's own tags; hidden from clients."""
 
 
@@ -36,6 +37,7 @@ class ServerInfo(msgspec.Struct, frozen=True, kw_only=True):
     bootstrap: bool
     version: str
     format_version: int = FORMAT_VERSION
+    cluster_id: int = 0
     read_replica: bool = False
     """Whether it is a permanent non-voter."""
 
@@ -44,6 +46,15 @@ class ServerInfo(msgspec.Struct, frozen=True, kw_only=True):
         """``host:port`` for RPC and Raft."""
         host = f"[{self.address}]" if ":" in self.address else self.address
         return f"{host}:{self.port}"
+
+
+def cluster_id_of(tags: Mapping[str, str]) -> int:
+    """The cluster ID that an agent advertises, in hexadecimal; 0 if it has none."""
+    try:
+        cluster_id = int(tags.get(CLUSTER_ID, "0"), 16)
+    except ValueError:
+        return 0
+    return cluster_id if 0 < cluster_id < 1 << 63 else 0
 
 
 def server_info(name: str, address: str, tags: Mapping[str, str]) -> ServerInfo | None:
@@ -68,5 +79,6 @@ def server_info(name: str, address: str, tags: Mapping[str, str]) -> ServerInfo 
         bootstrap=tags.get("bootstrap") == "1",
         version=tags.get("build", "").partition(":")[0],
         format_version=format_version,
+        cluster_id=cluster_id_of(tags),
         read_replica="read_replica" in tags or "nonvoter" in tags,
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
@@ -38,7 +39,11 @@ class ConnectionPool:
         handshake: Handshake,
         refusals: Rejections,
         preface: bytes = PREFACE,
+        *,
+        on_other_cluster: Callable[[], None] = lambda: None,
     ) -> None:
+        """``on_other_cluster`` is called when an address turns out to belong to another cluster."""
+        self._on_other_cluster = on_other_cluster
         self._preface = preface
         self._network = network
         self._clock = clock
@@ -129,6 +134,8 @@ class ConnectionPool:
                 else (refusal.reason, str(refusal))
             )
             self._refusals.report("rpc handshake failed", address, reason, detail)
+            if reason is Reason.CLUSTER:
+                self._on_other_cluster()
             raise ConnectionRefusedError(detail)
         self._refusals.forget(address)
         self._callers[address] = caller

@@ -149,8 +149,8 @@ class Replica:
         return self.node.has_lease()
 
     def may_be_stale(self) -> bool:
-        """See :class:`~.interface.Backend`; not while a damaged log is being repaired."""
-        return not self.node.is_recovering
+        """See :class:`~.interface.Backend`; not while the state may be older than it was."""
+        return self.node.is_replayed
 
     async def read(self, question: Question, mode: Mode, index: int, wait: float) -> Answer:
         """Read from the local state, possibly blocking. Call :meth:`confirm` first."""
@@ -171,7 +171,7 @@ class Replica:
             NoLeader: no leader can confirm it.
             FarBehind: catching up would take long, and the caller is not ``patient``.
         """
-        if mode == "stale" and self.node.is_recovering:
+        if mode == "stale" and not self.node.is_replayed:
             # its state may be older than what it served before
             if self.node.leader_id is None:
                 raise NoLeader("No cluster leader")

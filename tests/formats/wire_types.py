@@ -18,6 +18,7 @@ from lictor.raft import membership, messages
 from lictor.raft.transport import frames
 from lictor.raft.transport.handshake import Handshake
 from lictor.registry.agent.persistence import CheckFile, ServiceFile, StateFile
+from lictor.registry.cluster.affiliation import Affiliation
 from lictor.registry.model import commands, operator
 from lictor.registry.model.records import Session
 from lictor.registry.model.responses import IssuedLeaf, Settled
@@ -126,6 +127,7 @@ FORMATS: dict[str, Format] = {
     "file/service": json_file(ServiceFile),
     "file/check": json_file(CheckFile),
     "file/check-state": json_file(StateFile),
+    "file/cluster": json_file(Affiliation, msgspec.json.encode),
     "file/archive-meta": json_file(Meta, msgspec.json.encode),
 }
 

@@ -236,6 +236,29 @@ def test_a_leaf_from_a_leader_whose_clock_is_ahead():
     run_on_cluster(1, story, **SAFE)
 
 
+def test_a_log_that_was_set_aside_is_reported_until_it_is_deleted():
+    async def story(cluster, world):
+        disk, path = world.host("s2").disk, Path("/data/raft/diverged-1")
+        disk.write_atomic(path, b"")
+        assert (await finds(cluster, "server-log-diverged"))[0]["Subject"] == "s2"
+        disk.remove(path)
+        await finds(cluster)
+
+    run_on_cluster(3, story, **SAFE)
+
+
+def test_an_agent_of_another_cluster_is_reported_for_a_while():
+    async def story(cluster, world):
+        await cluster.start("other", bootstrap_expect=1, retry_join=None)
+        await cluster.ask("other", "PUT", f"/v1/agent/join/{world.host('s0').address}")
+        assert "other" in (await finds(cluster, "foreign-cluster"))[0]["Cause"]
+        cluster.crash("other")
+        await asyncio.sleep(15 * 60)
+        await finds(cluster)
+
+    run_on_cluster(1, story, **SAFE)
+
+
 def test_every_code_has_a_planted_fault():
     source = Path(__file__).read_text()
     assert [code for group in CHECKS.values() for code in group if f'"{code}"' not in source] == []

@@ -31,15 +31,15 @@ async def is_written(cluster, name):
 
 
 def test_a_watch_that_reaches_a_starting_server_is_answered(monkeypatch):
-    recover = Node._recover
+    recover = Node._drive
 
-    async def recover_slowly(node):
+    async def recover_slowly(node, recovered):
         await asyncio.sleep(1.0)
-        return await recover(node)
+        return await recover(node, recovered)
 
     async def scenario(cluster, world):
         await start_client(cluster)
-        monkeypatch.setattr(Node, "_recover", recover_slowly)
+        monkeypatch.setattr(Node, "_drive", recover_slowly)
         cluster.crash("s0")
         reading = asyncio.ensure_future(cluster.ask("c", "GET", "/v1/kv/k?raw&index=1"))
         began = world.now

@@ -420,8 +420,8 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     fault(
         "a lease starts at the reply instead of the heartbeat",
-        "sent = self._sent.popleft()[1]",
-        "sent = (self._sent.popleft(), now)[1]",
+        "self.confirmed_at = self._sent.popleft()[1]",
+        "self.confirmed_at = (self._sent.popleft(), now)[1]",
         "core/test_faults.py::test_a_lease_counts_from_when_its_round_was_sent",
         quick=True,
     ),
@@ -446,8 +446,8 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     fault(
         "a lease is renewed after an aborted transfer",
-        "        if self._is_forfeit:\n            return\n",
-        "",
+        "if not self._is_forfeit:",
+        "if True:",
         "core/test_faults.py::test_a_lease_that_was_forfeited_comes_back_with_the_next_term",
         "test_cluster.py::test_an_aborted_transfer_may_still_complete",
     ),

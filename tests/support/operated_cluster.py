@@ -82,11 +82,12 @@ class Operated:
     async def leader(self):
         """The name of the one that leads among those that live."""
 
-        async def there_is_one():
-            return any(agent.server.raft.is_leader for agent in self.agents.values())
+        def leaders():
+            servers = ((n, agent.server) for n, agent in self.agents.items() if agent.config.server)
+            return [name for name, server in servers if server.raft.is_leader]
 
-        await eventually(there_is_one)
-        return next(n for n, agent in self.agents.items() if agent.server.raft.is_leader)
+        await eventually(leaders)
+        return leaders()[0]
 
     async def follower(self):
         leader = await self.leader()

@@ -9,7 +9,7 @@ from support.raft_cluster import PORT, Cluster
 from support.state_machines import Ledger, entries, make_node
 
 from lictor.raft.errors import StorageError
-from lictor.raft.membership import Change, ChangeKind, ChangeSet, Configuration, encode
+from lictor.raft.membership import Change, ChangeKind, ChangeSet, Configuration, encode, identified
 from lictor.raft.messages import EntryKind, HardState, make_entry
 from lictor.raft.node.recovery import reconfigure
 from lictor.raft.simulation.world import World
@@ -63,7 +63,7 @@ async def led_alone(storage):
 async def test_all_of_the_log_counts_and_one_voter_is_enough(storages):
     log = entries(2, [1, 1, 2], data=b"kept")
     left_behind(storages(), log, hard=HardState(4, 5, 2))  # one is committed, two are not
-    assert await force(storages()) == Configuration(voters=(ME,))
+    assert await force(storages()) == identified(Configuration(voters=(ME,)))
     assert await led_alone(storages()) == [b"kept", b"kept", b"kept", b"new"]
 
 
@@ -151,3 +151,33 @@ def test_those_that_are_left_agree_whatever_each_of_them_had_alone(longer):
 
     with World(seed=1) as world:
         world.run(story(world, Cluster(world)))
+
+
+async def test_a_log_with_the_membership_changes_of_another_cluster_is_recovered(storages):
+    named = ChangeSet((Change(ChangeKind.UPDATE, 5, "a:1", "n5"),))
+    removals = [ChangeSet((Change(ChangeKind.REMOVE, member),)) for member in THREE.voters]
+    changes = enumerate((named, *removals), 3)
+    log = [
+        *entries(2, [1], data=b"kept"),
+        *(make_entry(index, 1, EntryKind.CHANGE, encode(each)) for index, each in changes),
+    ]
+    left_behind(storages(), log, hard=HardState(1, 0, 6))
+    node = make_node(storages())
+    with pytest.raises(StorageError, match=r"peers\.json"):
+        await node.start()
+    await node.close()
+    seen = []
+    await force(storages(), seen=seen)
+    assert seen[0][1].name(5) == "n5"
+    assert await led_alone(storages()) == [b"kept", b"new"]
+
+
+async def test_no_former_membership_change_is_left_for_a_follower_that_lags(storages):
+    added = ChangeSet((Change(ChangeKind.ADD_VOTER, 8),))
+    log = [*entries(2, [1]), make_entry(3, 1, EntryKind.CHANGE, encode(added)), *entries(4, [1])]
+    left_behind(storages(), log, hard=HardState(1, 0, 4))
+    await force(storages())
+    storage = storages()
+    kinds = [entry.kind for entry in storage.open(new_node_id=1).entries]
+    storage.close()
+    assert kinds == [EntryKind.COMMAND, EntryKind.EMPTY, EntryKind.COMMAND]

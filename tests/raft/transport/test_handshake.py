@@ -20,6 +20,7 @@ class Ring:
 
 def greeter(*keys, seed=1, cluster="dc1", purpose="raft", **settings):
     ring = Ring(*keys) if keys else None
+    settings.setdefault("versions", Versions(1, 1))
     return Handshake(purpose=purpose, cluster=cluster, rng=Random(seed), keys=ring, **settings)
 
 

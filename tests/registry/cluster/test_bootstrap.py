@@ -6,8 +6,16 @@ import msgspec
 import pytest
 
 from lictor.raft.membership import Change, ChangeKind, ChangeSet, Configuration
-from lictor.registry.cluster.bootstrap import Founders, founders, joining, leaving, replaced
+from lictor.registry.cluster.bootstrap import (
+    Founders,
+    foreign_reason,
+    founders,
+    joining,
+    leaving,
+    replaced,
+)
 from lictor.registry.model.server_tags import ServerInfo, server_info
+from lictor.registry.rpc.protocol import ServerStatus
 
 
 def server(raft_id, **changes):
@@ -23,7 +31,9 @@ def test_all_expected_servers_bootstrap_the_same_configuration():
     found = [founders(me, everybody) for me in everybody]
     assert len({str(each) for each in found}) == 1
     assert isinstance(found[0], Founders)
+    assert found[0].configuration.cluster_id
     assert found[0].configuration == Configuration(
+        cluster_id=found[0].configuration.cluster_id,
         voters=(1, 2, 3),
         addresses=((1, "10.0.0.1:8300"), (2, "10.0.0.2:8300"), (3, "10.0.0.3:8300")),
     )
@@ -122,3 +132,24 @@ def test_the_last_voter_never_leaves():
 )
 def test_invalid_tags_are_not_a_server(tags):
     assert server_info("a", "10.0.0.1", tags) is None
+
+
+@pytest.mark.parametrize(
+    ("knows", "leader", "is_foreign"),
+    [
+        ((), "", False),
+        ((1, 2, 9), "", False),
+        ((1, 9), "a:1", False),
+        ((1, 2, 3, 8, 9), "", False),
+        ((9,), "", True),
+        ((7, 8, 9), "", True),
+        ((1, 2, 3, 7, 8, 9), "", True),
+        ((1, 2, 3, 9), "b:1", True),
+    ],
+)
+def test_a_server_without_a_cluster_id_joins_only_if_it_is_new_or_was_ours(
+    knows, leader, is_foreign
+):
+    ours = Configuration(voters=(1, 2, 3), addresses=((1, "a:1"),), cluster_id=5)
+    status = ServerStatus(9, knows, (), leader, ())
+    assert bool(foreign_reason(ours, status)) is is_foreign

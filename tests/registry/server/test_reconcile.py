@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from lictor.raft.simulation.world import World
-from lictor.registry.cluster.cluster import Cluster
+from lictor.registry.cluster.reconciler import Reconciler
 from lictor.registry.errors import Refused
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.membership.events import Member, MemberChange, MemberEvent, MemberStatus
@@ -41,11 +41,7 @@ class Members:
     def __init__(self, *names):
         self.by_name = {name: member(name) for name in names}
         self.member = self.by_name.get
-        self.force_leave = None
-
-    @property
-    def size(self):
-        return len(self.by_name)
+        self.had_members = False
 
     def members(self):
         return [self.by_name[name] for name in sorted(self.by_name)]
@@ -56,29 +52,29 @@ def member(name, status=MemberStatus.ALIVE):
 
 
 def play(story, *names):
-    """Run ``story(cluster, leader, pool)`` where all of ``names`` are members and registered."""
+    """Run ``story(reconciler, leader, pool)`` where all of ``names`` are members and registered."""
 
-    async def whole(runtime):
+    async def whole():
         leader, pool = Leader(), Members(*names)
-        cluster = Cluster(config(), runtime, pool=pool, server=leader, node_id="")
+        reconciler = Reconciler(config(), world.host("s1").clock, pool, leader, lambda _: False)
         leader.turn.set()
-        await cluster._reconcile(leader, full=True)
+        await reconciler.reconcile(full=True)
         leader.turn.clear()
         leader.written.clear()
-        await story(cluster, leader, pool)
+        await story(reconciler, leader, pool)
 
     with World(seed=1) as world:
-        world.run(whole(world.host("s1").runtime))
+        world.run(whole())
 
 
 def test_a_member_that_came_back_while_others_are_taken_out_stays():
-    async def story(cluster, leader, pool):
+    async def story(reconciler, leader, pool):
         for name in "ab":
-            cluster.receive(MemberEvent(MemberChange.LEAVE, pool.by_name.pop(name)))
-        reconciling = asyncio.ensure_future(cluster._reconcile(leader, full=False))
+            reconciler.note(MemberEvent(MemberChange.LEAVE, pool.by_name.pop(name)))
+        reconciling = asyncio.ensure_future(reconciler.reconcile(full=False))
         await asyncio.sleep(0)
         pool.by_name["b"] = member("b")
-        cluster.receive(MemberEvent(MemberChange.JOIN, member("b")))
+        reconciler.note(MemberEvent(MemberChange.JOIN, member("b")))
         leader.turn.set()
         await reconciling
         assert leader.written == [(DeregisterEntity, "a")]
@@ -87,32 +83,32 @@ def test_a_member_that_came_back_while_others_are_taken_out_stays():
 
 
 def test_a_member_that_fails_during_reconciliation_is_not_forgotten():
-    async def story(cluster, leader, pool):
+    async def story(reconciler, leader, pool):
         def fail(name):
             pool.by_name[name] = member(name, MemberStatus.FAILED)
-            cluster.receive(MemberEvent(MemberChange.FAILED, pool.by_name[name]))
+            reconciler.note(MemberEvent(MemberChange.FAILED, pool.by_name[name]))
 
         fail("a")
-        reconciling = asyncio.ensure_future(cluster._reconcile(leader, full=False))
+        reconciling = asyncio.ensure_future(reconciler.reconcile(full=False))
         await asyncio.sleep(0)
         fail("b")
         leader.turn.set()
         await reconciling
-        await cluster._reconcile(leader, full=False)
+        await reconciler.reconcile(full=False)
         assert leader.written == [(RegisterEntity, "a"), (RegisterEntity, "b")]
 
     play(story, "a", "b")
 
 
 def test_a_refused_member_does_not_block_the_others():
-    async def story(cluster, leader, pool):
+    async def story(reconciler, leader, pool):
         leader.turn.set()
         leader.refuses = "a"
         for name in "abc":
             pool.by_name[name] = member(name, MemberStatus.FAILED)
-            cluster.receive(MemberEvent(MemberChange.FAILED, pool.by_name[name]))
-        cluster.receive(MemberEvent(MemberChange.LEAVE, pool.by_name.pop("c")))
-        await cluster._reconcile(leader, full=False)
+            reconciler.note(MemberEvent(MemberChange.FAILED, pool.by_name[name]))
+        reconciler.note(MemberEvent(MemberChange.LEAVE, pool.by_name.pop("c")))
+        await reconciler.reconcile(full=False)
         assert leader.written == [(RegisterEntity, "b"), (DeregisterEntity, "c")]
 
     play(story, "a", "b", "c")

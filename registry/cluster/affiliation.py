@@ -1,0 +1,136 @@
+"""The cluster that a client agent belongs to, and when another one counts as its successor.
+
+Servers that are rebuilt from empty data directories, or recovered with ``peers.json``, have a new
+cluster ID. Their client agents must follow them, but never any other cluster that they meet.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+import structlog
+
+from lictor.registry.config import Listen
+from lictor.registry.membership.events import Member
+from lictor.registry.model.server_tags import cluster_id_of, server_info
+from lictor.runtime.interfaces import Disk
+
+log = structlog.get_logger("cluster")
+
+FILE_NAME: Final = "cluster.json"
+
+MAX_SERVERS: Final = 9
+"""Servers that are remembered; the one that was met first is dropped first."""
+
+
+class KnownServer(msgspec.Struct, frozen=True):
+    """A server of the agent's cluster."""
+
+    name: str
+    address: str
+    """``host:port`` for gossip."""
+    node_id: str
+    raft_id: int
+
+
+class Affiliation(msgspec.Struct, frozen=True):
+    """A client agent's cluster, and the servers that it has known in it."""
+
+    cluster_id: int = 0
+    servers: tuple[KnownServer, ...] = ()
+
+    def with_servers(self, members: Iterable[Member]) -> Affiliation:
+        """This affiliation, with the servers of its cluster that are among ``members``."""
+        servers = {each.name: each for each in self.servers}
+        for member in members:
+            info = server_info(member.name, member.address, member.tags)
+            if info is not None and info.cluster_id == self.cluster_id:
+                known = KnownServer(info.name, gossip_address(member), info.node_id, info.raft_id)
+                servers[info.name] = known
+        return Affiliation(self.cluster_id, tuple(servers.values())[-MAX_SERVERS:])
+
+
+def is_server(member: Member) -> bool:
+    """Whether ``member`` is a server."""
+    return server_info(member.name, member.address, member.tags) is not None
+
+
+def gossip_address(member: Member) -> str:
+    """``host:port`` at which ``member`` is joined."""
+    return Listen(member.address, member.port).text
+
+
+def replacement(affiliation: Affiliation, servers: Iterable[Member]) -> int:
+    """The ID of a cluster that has taken over a known server; 0 if none has.
+
+    Such a server has the same node ID, or the same name and address.
+    """
+    node_ids = {each.node_id for each in affiliation.servers if each.node_id}
+    places = {(each.name, each.address) for each in affiliation.servers}
+    for server in servers:
+        cluster_id = cluster_id_of(server.tags)
+        is_known = (
+            server.tags.get("id") in node_ids or (server.name, gossip_address(server)) in places
+        )
+        if is_known and cluster_id not in (0, affiliation.cluster_id):
+            return cluster_id
+    return 0
+
+
+def destination(
+    affiliation: Affiliation, found: Mapping[str, Sequence[Member]], configured: Collection[str]
+) -> int:
+    """The ID of the cluster that an agent without servers belongs to.
+
+    ``found`` has the live servers that are known at each address that has answered. The agent stays
+    unless none is of its cluster, and another cluster has replaced one of its servers or is at
+    every ``configured`` join address.
+    """
+    ids = {at: {cluster_id_of(each.tags) for each in found[at]} - {0} for at in found}
+    if any(affiliation.cluster_id in each for each in ids.values()):
+        return affiliation.cluster_id
+    if successor := replacement(affiliation, (each for at in found for each in found[at])):
+        return successor
+    named = {each for address in configured for each in ids.get(address) or (0,)}
+    return (len(named) == 1 and named.pop()) or affiliation.cluster_id
+
+
+class AffiliationFile:
+    """The affiliation in ``directory``, or only in memory without one."""
+
+    def __init__(self, disk: Disk, directory: Path | None) -> None:
+        self._disk = disk
+        self._path = directory / FILE_NAME if directory is not None else None
+        self._stored = Affiliation()
+
+    def read(self) -> Affiliation:
+        """The stored affiliation; an empty one if there is none, or it cannot be used."""
+        if self._path is not None:
+            try:
+                self._stored = msgspec.json.decode(self._disk.read(self._path), type=Affiliation)
+            except FileNotFoundError:
+                pass  # it has not met a cluster yet
+            except (OSError, ValueError) as error:
+                log.warning("cluster ID not loaded", path=str(self._path), error=str(error))
+        return self._stored
+
+    def write(self, affiliation: Affiliation) -> None:
+        """Store ``affiliation``. After a failure, the next call tries again."""
+        if self._path is not None and affiliation != self._stored:
+            try:
+                self._disk.write_atomic(self._path, msgspec.json.encode(affiliation))
+                self._stored = affiliation
+            except OSError as error:
+                log.warning("cluster ID not stored", path=str(self._path), error=str(error))
+
+    def remove(self) -> None:
+        """Delete the file, and write no other."""
+        path, self._path = self._path, None
+        if path is not None:
+            try:
+                self._disk.remove(path)
+            except OSError as error:
+                log.warning("cluster ID not deleted", path=str(path), error=str(error))

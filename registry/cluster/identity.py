@@ -1,0 +1,182 @@
+"""Which cluster an agent belongs to, and which agents are therefore foreign.
+
+A server's cluster ID is in its Raft configuration. A client agent takes that of the first servers
+it meets, and stores it (``affiliation.py``). Both advertise it in gossip and in the RPC handshake.
+An agent without an ID is new, or of a cluster that is not upgraded yet, and is foreign to none.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+import structlog
+
+from lictor.registry.membership.events import Member, MemberChange, MemberEvent, MemberStatus
+from lictor.registry.model.server_tags import CLUSTER_ID, ServerInfo, cluster_id_of, server_info
+from lictor.runtime.interfaces import Clock
+
+from .affiliation import Affiliation, AffiliationFile, is_server, replacement
+
+log = structlog.get_logger("cluster")
+
+MAX_FOREIGN: Final = 16
+"""Foreign agents that are remembered for the doctor."""
+
+FOREIGN_AGE: Final = 15 * 60.0
+"""Seconds for which one is remembered, and not logged again."""
+
+
+class ClusterIdentity:
+    """The cluster of one agent; the :class:`~.membership.serf.Boundary` of its LAN pool."""
+
+    def __init__(self, clock: Clock, file: AffiliationFile | None) -> None:
+        """``file`` holds the affiliation of a client agent; a server has none."""
+        self._clock = clock
+        self._file = file
+        self.affiliation = file.read() if file is not None else Affiliation()
+        self.of_raft: Callable[[], int] = int
+        """Gives a server's cluster ID, once Raft has started."""
+        self.on_change: Callable[[], None] = lambda: None
+        """Called when a client agent has adopted an ID."""
+        self.doubted = asyncio.Event()
+        """Set when there is a sign that a client agent's servers may be gone."""
+        self._servers: dict[str, Member] = {}
+        """The live servers in the pool."""
+        self._foreign: dict[str, tuple[float, str]] = {}
+
+    @property
+    def cluster_id(self) -> int:
+        """The ID of this agent's cluster; 0 while it has none."""
+        return self.affiliation.cluster_id or self.of_raft()
+
+    def tagged(self, tags: Mapping[str, str]) -> dict[str, str]:
+        """``tags`` with the cluster ID."""
+        return {**tags, CLUSTER_ID: f"{self.cluster_id:016x}"} if self.cluster_id else dict(tags)
+
+    @property
+    def _boundary_id(self) -> int:
+        """The ID, or for a new server that of the servers it has met: it must not bridge two."""
+        if self.cluster_id or self._file is not None:
+            return self.cluster_id
+        return next(filter(None, (cluster_id_of(each.tags) for each in self._servers.values())), 0)
+
+    # -- foreign agents ----------------------------------------------------------------------------
+
+    def excludes(self, member: Member) -> bool:
+        """Whether ``member`` belongs to another cluster."""
+        theirs = cluster_id_of(member.tags)
+        return theirs != 0 and self._boundary_id not in (0, theirs)
+
+    def screen(self, members: Sequence[Member]) -> str | None:
+        """Why the pool of ``members`` is not merged: it has foreign agents, and none of ours."""
+        if not self._servers:
+            self._adopt_first(members)
+        ours = self._boundary_id
+        foreign = [each for each in members if cluster_id_of(each.tags) not in (0, ours)]
+        if not ours or not foreign or any(cluster_id_of(each.tags) == ours for each in members):
+            return None
+        member = max(foreign, key=is_server)
+        reason = f"is part of cluster {cluster_id_of(member.tags):016x}, not of {ours:016x}"
+        self.report(member.name, member.address, f"it {reason}")
+        self.doubt()
+        return f"Member '{member.name}' {reason}"
+
+    def report(self, name: str, address: str, reason: str) -> None:
+        """Log that an agent of another cluster was refused, and remember it for the doctor."""
+        subject = f"{name} ({address})"
+        if subject not in self.foreign_agents():
+            log.warning("agent of another cluster refused", member=subject, reason=reason)
+        self._foreign.pop(subject, None)
+        self._foreign[subject] = (self._clock.now(), reason)
+        if len(self._foreign) > MAX_FOREIGN:
+            del self._foreign[next(iter(self._foreign))]
+
+    def foreign_agents(self) -> dict[str, str]:
+        """Why each agent that was refused recently is foreign; none that has joined since."""
+        since = self._clock.now() - FOREIGN_AGE
+        return {subject: reason for subject, (at, reason) in self._foreign.items() if at > since}
+
+    # -- the servers -------------------------------------------------------------------------------
+
+    def observe(self, event: MemberEvent) -> None:
+        """Follow a change of the pool."""
+        member = event.member
+        if self.cluster_id and cluster_id_of(member.tags) == self.cluster_id:
+            self._foreign.pop(f"{member.name} ({member.address})", None)
+        was_live = self._servers.pop(member.name, None) is not None
+        is_live = member.status in (MemberStatus.ALIVE, MemberStatus.LEAVING)
+        if is_server(member) and is_live and event.change is not MemberChange.REAP:
+            if was_live or not self._servers:
+                self._adopt_first([member])
+            self._servers[member.name] = member
+        elif not was_live:
+            return
+        if self._file is None:
+            return
+        servers = list(self._servers.values())
+        if self.has_own_server:
+            if self.cluster_id:
+                self._store(self.affiliation.with_servers(servers))
+        elif successor := replacement(self.affiliation, servers):
+            self.move(successor)
+        else:
+            self.doubt()
+
+    @property
+    def has_own_server(self) -> bool:
+        """Whether the pool has a live server with this agent's cluster ID, if it has one."""
+        ours = self.cluster_id
+        return any(ours in (0, cluster_id_of(each.tags)) for each in self._servers.values())
+
+    def servers(self) -> list[ServerInfo]:
+        """The live servers that this agent works with, by name.
+
+        A client agent uses one without an ID only if it has no other, and has known it before.
+        """
+        members = [each for _, each in sorted(self._servers.items()) if not self.excludes(each)]
+        found = [server_info(each.name, each.address, each.tags) for each in members]
+        servers = [each for each in found if each is not None]
+        if not self.affiliation.cluster_id:
+            return servers
+        known = {each.raft_id for each in self.affiliation.servers}
+        own = [each for each in servers if each.cluster_id]
+        return own or [each for each in servers if each.raft_id in known]
+
+    # -- a client agent's affiliation --------------------------------------------------------------
+
+    def doubt(self) -> None:
+        """Have a client agent check whether its cluster still exists."""
+        self.doubted.set()
+
+    def _adopt_first(self, members: Sequence[Member]) -> None:
+        if self._file is None or self.cluster_id:
+            return
+        ids = (cluster_id_of(each.tags) for each in members if is_server(each))
+        if cluster_id := next(filter(None, ids), 0):
+            self._adopt(cluster_id, members)
+
+    def move(self, cluster_id: int) -> None:
+        """Follow the cluster that has replaced this client agent's."""
+        log.warning(
+            "the servers were rebuilt or recovered; following the new cluster",
+            previous=f"{self.cluster_id:016x}",
+            cluster_id=f"{cluster_id:016x}",
+        )
+        self._foreign.clear()
+        self._adopt(cluster_id, list(self._servers.values()))
+
+    def _adopt(self, cluster_id: int, members: Sequence[Member]) -> None:
+        self._store(Affiliation(cluster_id).with_servers(members))
+        self.on_change()
+
+    def _store(self, affiliation: Affiliation) -> None:
+        self.affiliation = affiliation
+        if self._file is not None:
+            self._file.write(affiliation)
+
+    def forget(self) -> None:
+        """Let a client agent that leaves for good join any cluster at its next start."""
+        if self._file is not None:
+            self._file.remove()

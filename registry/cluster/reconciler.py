@@ -1,0 +1,154 @@
+"""The leader's reconciliation of the catalog with gossip; ``server/reconcile.py`` decides."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+import structlog
+
+from lictor.raft.errors import RaftError
+from lictor.registry.config import AgentConfig
+from lictor.registry.errors import InvalidRequest, Refused, RegistryError
+from lictor.registry.membership.events import Member as PoolMember
+from lictor.registry.membership.events import MemberChange, MemberEvent, MemberStatus
+from lictor.registry.membership.pool import Pool
+from lictor.registry.model.commands import DeregisterEntity
+from lictor.registry.model.records import CRITICAL
+from lictor.registry.model.server_tags import server_info
+from lictor.registry.server.reconcile import (
+    GRPC_PORTS,
+    Member,
+    health_of,
+    is_registered,
+    registration,
+    registrations,
+)
+from lictor.registry.server.server import Server
+from lictor.runtime.interfaces import Clock
+
+log = structlog.get_logger("cluster")
+
+REJOIN_GRACE: Final = 60.0
+"""Seconds after a restart in which gossip may lack live members: two push-pull intervals."""
+
+ALIVE: Final = frozenset({MemberStatus.ALIVE, MemberStatus.LEAVING})
+GONE: Final = frozenset({MemberChange.LEAVE, MemberChange.REAP})
+
+
+class Reconciler:
+    """Registers the members of ``pool`` with their health, except those that it ``excludes``."""
+
+    def __init__(
+        self,
+        config: AgentConfig,
+        clock: Clock,
+        pool: Pool,
+        server: Server,
+        excludes: Callable[[PoolMember], bool],
+    ) -> None:
+        self._config = config
+        self._clock = clock
+        self._started_at = clock.now()
+        self._pool = pool
+        self._server = server
+        self._excludes = excludes
+        self.gone: dict[str, PoolMember] = {}
+        """Members that left or were reaped, until they are deregistered."""
+        self._touched: set[str] = set()
+        """Members that changed and are not reconciled yet."""
+
+    def note(self, event: MemberEvent) -> None:
+        """Queue a member for reconciliation."""
+        member = event.member
+        if event.change in GONE:
+            self.gone[member.name] = member
+            self._touched.discard(member.name)
+        else:
+            self.gone.pop(member.name, None)
+            self._touched.add(member.name)
+
+    def reset(self) -> None:
+        """Forget the queued members: a new leader starts with a full reconciliation."""
+        self.gone.clear()
+        self._touched.clear()
+
+    async def reconcile(self, *, full: bool) -> None:
+        """Update the catalog from gossip, for the changed members or with ``full`` for all."""
+        if not (full or self._touched or self.gone):
+            return
+        # members come and go during the writes, so look each one up again
+        names = [member.name for member in self._pool.members()] if full else sorted(self._touched)
+        for name in names:
+            self._touched.discard(name)  # first, because it may change again meanwhile
+            member = self._pool.member(name)
+            if member is None:
+                continue
+            try:
+                await self._reconcile_member(member)
+            except (Refused, InvalidRequest) as error:  # retried at the next full round
+                log.warning("member not reconciled", member=name, error=str(error))
+            except (RaftError, RegistryError):
+                self._touched.add(name)
+                raise
+        for name in list(self.gone):
+            if name in self.gone:
+                await self._deregister(name)
+                self.gone.pop(name, None)
+        if full:
+            await self._deregister_unknown()
+
+    async def _deregister_unknown(self) -> None:
+        """Deregister nodes that have a ``serfHealth`` check and are no longer members."""
+        if self._pool.had_members and self._clock.now() < self._started_at + REJOIN_GRACE:
+            return  # Raft can elect this server before it has rejoined the pool
+        state = self._server.machine.state
+        present = self._present()
+        for node in list(state.nodes.rows.values()):
+            name = node.name.lower()
+            if name in present or health_of(node.name, state) is None:
+                continue
+            if name not in self._present():
+                await self._deregister(node.name)
+
+    def _present(self) -> set[str]:
+        """The names of all members, in lower case."""
+        return {member.name.lower() for member in self._pool.members()}
+
+    async def _reconcile_member(self, member: PoolMember) -> None:
+        state = self._server.machine.state
+        if self._excludes(member):
+            return  # it was new when it joined the pool, and has chosen another cluster since
+        if member.status in ALIVE:
+            wanted = self._as_member(member)
+            if not is_registered(wanted, state):
+                for command in registrations(wanted, state):
+                    await self._server.write(command)
+        elif member.status is MemberStatus.FAILED:
+            check = health_of(member.name, state)
+            if check is not None and check.status != CRITICAL:
+                dead = msgspec.structs.replace(self._as_member(member), alive=False)
+                await self._server.write(registration(dead, state))
+        elif member.status is MemberStatus.LEFT:
+            await self._deregister(member.name)
+
+    async def _deregister(self, name: str) -> None:
+        if name.lower() == self._config.node_name.lower():
+            return  # a leader never deregisters itself
+        if name.lower() in self._server.machine.state.nodes.rows:
+            log.info("member deregistered", member=name)
+            await self._server.write(DeregisterEntity(name))
+
+    def _as_member(self, member: PoolMember) -> Member:
+        info = server_info(member.name, member.address, member.tags)
+        return Member(
+            node_id=member.tags.get("id", ""),
+            name=member.name,
+            address=member.address,
+            datacenter=self._config.datacenter,
+            server_port=info.port if info else 0,
+            version=member.tags.get("build", "").partition(":")[0],
+            read_replica=info is not None and info.read_replica,
+            grpc_ports={name: member.tags[name] for name in GRPC_PORTS if name in member.tags},
+        )

@@ -1,0 +1,288 @@
+"""Clusters that meet stay apart, and client agents follow only their own cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from pathlib import Path
+
+import pytest
+from support.operated_cluster import Operated, run_on_cluster
+from support.polling import eventually
+
+from lictor.registry.cluster import tags
+
+pytestmark = pytest.mark.slow
+
+CLIENT = {"server": None, "bootstrap_expect": None}
+
+
+async def other_cluster(world, size=3, prefix="b"):
+    other = Operated(world, size)
+    other.names = [f"{prefix}{number}" for number in range(size)]
+    await other.form()
+    return other
+
+
+async def fill(cluster, prefix, count):
+    for number in range(count):
+        assert await cluster.put(cluster.names[0], f"{prefix}/{number}") == (200, b"true")
+
+
+async def keys(cluster, name):
+    status, body = await cluster.ask(name, "GET", "/v1/kv/?keys&consistent")
+    return {key.partition("/")[0] for key in json.loads(body)} if status == 200 else status
+
+
+async def until_keys(cluster, name, expected, *, within=20.0):
+    async def has_them():
+        return await keys(cluster, name) == expected
+
+    await eventually(has_them, within=within)
+
+
+async def names_in(cluster, name, path, field):
+    return sorted(each[field] for each in await cluster.get(name, path))
+
+
+async def assert_apart(cluster, prefix, *clients):
+    assert await cluster.peers() == [(name, True) for name in cluster.names]
+    expected = sorted([*cluster.names, *clients])
+    for name in expected:
+        assert await keys(cluster, name) == {prefix}
+        assert await names_in(cluster, name, "/v1/agent/members", "Name") == expected
+    assert await names_in(cluster, expected[0], "/v1/catalog/nodes", "Node") == expected
+
+
+async def findings(cluster, name, code):
+    report = await cluster.get(name, "/v1/lictor/doctor")
+    return next(each["Findings"] for each in report["Checks"] if each["Code"] == code)
+
+
+def cluster_id(cluster, name):
+    return cluster.agents[name].cluster.identity.cluster_id
+
+
+def wipe(cluster, name):
+    if name in cluster.agents:
+        cluster.crash(name)
+    disk = cluster.world.host(name).disk
+    disk._files.clear()
+    disk._storages.clear()
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_join_between_two_clusters_is_refused_and_both_keep_their_data(size):
+    async def scenario(a, world):
+        b = await other_cluster(world, size)
+        await fill(a, "a", 20)
+        await fill(b, "b", 40)
+        status, _ = await a.ask("s0", "PUT", f"/v1/agent/join/{world.host('b0').address}")
+        assert status == 500
+        await asyncio.sleep(70)
+        await assert_apart(a, "a")
+        await assert_apart(b, "b")
+        assert await findings(a, "s1", "foreign-cluster")
+        assert await findings(b, "b0", "foreign-cluster")
+        await b.close()
+
+    run_on_cluster(3, scenario)
+
+
+def test_a_client_that_names_two_clusters_stays_with_the_first_also_while_it_is_down():
+    async def scenario(a, world):
+        b = await other_cluster(world)
+        await fill(a, "a", 1)
+        await fill(b, "b", 1)
+        await a.start("c", **CLIENT, retry_join=["s0", "b0"])
+        await asyncio.sleep(40)
+        await assert_apart(a, "a", "c")
+        for name in (*a.names, "c"):
+            a.crash(name)
+        await a.start("c", **CLIENT, retry_join=["b0", "s0"])
+        await asyncio.sleep(40)
+        assert await keys(a, "c") == 500
+        for name in a.names:
+            await a.start(name)
+        await until_keys(a, "c", {"a"})
+        await assert_apart(b, "b")
+        await b.close()
+
+    run_on_cluster(3, scenario)
+
+
+def test_a_client_changes_its_cluster_only_after_a_leave():
+    async def scenario(a, world):
+        b = await other_cluster(world, 1)
+        await fill(a, "a", 1)
+        await fill(b, "b", 1)
+        await a.start("c", **CLIENT)
+        await until_keys(a, "c", {"a"})
+        await a.agents["c"].leave()  # as on SIGTERM
+        a.crash("c")
+        await a.start("c", **CLIENT, retry_join=["b0"])
+        await until_keys(a, "c", {"a"})
+        await assert_apart(b, "b")
+        assert (await a.ask("c", "PUT", "/v1/agent/leave"))[0] == 200
+        a.crash("c")
+        await a.start("c", **CLIENT, retry_join=["b0"])
+        await until_keys(a, "c", {"b"})
+        await b.close()
+
+    run_on_cluster(1, scenario)
+
+
+def test_a_new_server_that_names_two_clusters_joins_one():
+    async def scenario(a, world):
+        b = await other_cluster(world)
+        await fill(a, "a", 1)
+        await fill(b, "b", 1)
+        await a.start("s3", retry_join=["s0", "b0"])
+        await asyncio.sleep(70)
+        a.names.append("s3")
+        await assert_apart(a, "a")
+        assert await b.peers() == [(name, True) for name in b.names]
+        assert await keys(b, "b0") == {"b"}
+        await b.close()
+
+    run_on_cluster(3, scenario)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_new_servers_do_not_bootstrap_beside_a_cluster_without_a_leader(seed):
+    async def scenario(a, world):
+        a.crash("s1")
+        a.crash("s2")
+        for name in ("n0", "n1", "n2", "n3"):
+            await a.start(name)
+        await asyncio.sleep(60)
+        assert not any(agent.server.raft.is_leader for agent in a.agents.values())
+
+    run_on_cluster(3, scenario, seed=seed)
+
+
+@pytest.mark.parametrize("version", [3, 4])
+def test_an_old_server_is_kept_out_of_a_rebuilt_cluster(version, monkeypatch):
+    async def scenario(old, world):
+        monkeypatch.undo()
+        await fill(old, "old", 20)
+        for name in old.names:
+            old.crash(name)
+        new = await other_cluster(world)
+        await fill(new, "new", 40)
+        await old.start("s0", retry_join=["b0"])
+        await asyncio.sleep(40)
+        assert await new.peers() == [(name, True) for name in new.names]
+        assert await keys(old, "s0") == 500
+        assert await findings(new, "b0", "foreign-cluster")
+        await new.start("c", **CLIENT, retry_join=["b0"])
+        await until_keys(new, "c", {"new"})
+        assert {each.name for each in new.agents["c"].servers()} == set(new.names)
+        await new.close()
+
+    monkeypatch.setattr(tags, "FORMAT_VERSION", version)
+    run_on_cluster(3, scenario)
+
+
+@pytest.mark.parametrize("outage", [0, 60])
+@pytest.mark.parametrize("size", [1, 3])
+def test_clients_follow_servers_that_were_rebuilt_in_place(size, outage):
+    async def scenario(cluster, world):
+        await fill(cluster, "old", 1)
+        await cluster.start("c0", **CLIENT)
+        await cluster.start("c1", **CLIENT, retry_join=None)
+        await cluster.ask("c1", "PUT", f"/v1/agent/join/{world.host('c0').address}")
+        await cluster.ask("c1", "PUT", "/v1/agent/service/register", b'{"Name": "web"}')
+        await asyncio.sleep(3)
+        before = cluster_id(cluster, "c0")
+        for name in cluster.names:
+            wipe(cluster, name)
+        await asyncio.sleep(outage)
+        await cluster.form()
+        await fill(cluster, "new", 1)
+        for name in ("c0", "c1"):
+            await until_keys(cluster, name, {"new"})
+            assert before != cluster_id(cluster, name) == cluster_id(cluster, "s0")
+
+        async def is_registered():
+            return await cluster.get("s0", "/v1/catalog/service/web")
+
+        await eventually(is_registered, within=20)
+
+    run_on_cluster(size, scenario)
+
+
+@pytest.mark.parametrize("setting", ["retry_join", "start_join"])
+def test_a_client_follows_its_join_addresses_once_its_servers_are_gone(setting):
+    async def scenario(old, world):
+        await old.start("c", **CLIENT)
+        await asyncio.sleep(3)
+        for name in (*old.names, "c"):
+            old.crash(name)
+        new = await other_cluster(world)
+        await fill(new, "new", 1)
+        await new.start("c", **CLIENT, **{"retry_join": None, setting: ["b0", "b1"]})
+        await until_keys(new, "c", {"new"})
+        await new.close()
+
+    run_on_cluster(3, scenario)
+
+
+def test_clients_follow_a_recovery_and_the_servers_left_out_stay_out():
+    async def scenario(cluster, world):
+        await fill(cluster, "kept", 1)
+        await cluster.start("c", **CLIENT)
+        await asyncio.sleep(3)
+        for name in cluster.names:
+            cluster.crash(name)
+        peers = json.dumps([f"{world.host('s0').address}:8300"]).encode()
+        world.host("s0").disk.write_atomic(Path("/data/raft/peers.json"), peers)
+        await cluster.start("s0")
+        await fill(cluster, "recovered", 1)
+        await until_keys(cluster, "c", {"kept", "recovered"})
+        await cluster.start("s1")
+        await cluster.start("s2")
+        await asyncio.sleep(70)
+        assert await cluster.peers("s0") == [("s0", True)]
+        assert await keys(cluster, "s0") == await keys(cluster, "c") == {"kept", "recovered"}
+        assert await keys(cluster, "s1") == {"kept"}
+
+    run_on_cluster(3, scenario)
+
+
+def test_a_cluster_gets_its_id_when_the_last_server_is_upgraded(monkeypatch):
+    async def scenario(cluster, world):
+        monkeypatch.undo()
+        await cluster.start("c", **CLIENT)
+        for name in cluster.names:
+            assert {cluster_id(cluster, each) for each in cluster.agents} == {0}
+            cluster.crash(name)
+            await cluster.start(name)
+            await asyncio.sleep(10)
+        [found] = {cluster_id(cluster, each) for each in cluster.agents}
+        assert found
+        await fill(cluster, "a", 1)
+        await assert_apart(cluster, "a", "c")
+
+    monkeypatch.setattr(tags, "FORMAT_VERSION", 3)
+    run_on_cluster(3, scenario)
+
+
+def test_a_server_that_was_removed_before_the_cluster_had_an_id_may_return(monkeypatch):
+    async def scenario(cluster, world):
+        monkeypatch.undo()
+        cluster.crash("s2")
+        await asyncio.sleep(10)
+        await cluster.ask("s0", "PUT", "/v1/agent/force-leave/s2")
+        await cluster.until_voters(2)
+        for name in ("s0", "s1"):
+            cluster.crash(name)
+            await cluster.start(name)
+            await asyncio.sleep(10)
+        assert cluster_id(cluster, "s0")
+        await cluster.start("s2")
+        await cluster.until_voters(3)
+        assert cluster_id(cluster, "s2") == cluster_id(cluster, "s0")
+
+    monkeypatch.setattr(tags, "FORMAT_VERSION", 3)
+    run_on_cluster(3, scenario)
