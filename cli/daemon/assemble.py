@@ -298,6 +298,7 @@ def _assemble_server(
             submit,
             datacenter=config.datacenter,
             web=RealHTTPClient(),
+            log_time=replica.next_log_time,
             management="" if replicates_tokens(config) else config.acl.tokens.initial_management,
             directory=directory,
             is_primary=not replicates_tokens(config),

@@ -109,12 +109,17 @@ class Replica:
 
         Otherwise a fast clock that is corrected would delay everything that waits for log time.
         """
-        clock = self._clock
-        now = clock.now()
-        passed = int((now - self._time_taken_at) * 1e9)
-        self._time_taken_at = now
-        self._time = max(int(clock.wall() * 1e9), self._time + passed, self.machine.state.time)
+        now = self._clock.now()
+        self._time, self._time_taken_at = self._log_time_at(now), now
         return self._time
+
+    def next_log_time(self) -> int:
+        """The timestamp that an entry would get now, in nanoseconds since the Unix epoch."""
+        return self._log_time_at(self._clock.now())
+
+    def _log_time_at(self, now: float) -> int:
+        passed = int((now - self._time_taken_at) * 1e9)
+        return max(int(self._clock.wall() * 1e9), self._time + passed, self.machine.state.time)
 
     def outcome(self, proposed: asyncio.Future[object]) -> object:
         """See :class:`~.interface.Backend`."""

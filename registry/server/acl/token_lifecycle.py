@@ -72,13 +72,17 @@ class TokenLifecycle:
         directory: Path | None = None,
         is_primary: bool = True,
         primary_datacenter: str = "",
+        log_time: Callable[[], int] | None = None,
     ) -> None:
         """``management``: the secret of the configured initial management token.
 
         ``is_primary``: whether global tokens are created in this datacenter.
         ``primary_datacenter``: the only one that may be bootstrapped; empty for this one.
         ``directory``: where an operator puts the bootstrap reset file.
+        ``log_time``: the clock of expiration times, which stays ahead after the wall clock is set
+        back; by default the wall clock.
         """
+        self._log_time = log_time or (lambda: int(runtime.clock.wall() * NANOSECONDS))
         self._machine = machine
         self._runtime = runtime
         self._clock = runtime.clock
@@ -138,7 +142,7 @@ class TokenLifecycle:
         """Seconds until the next token expires; infinite if none does."""
         tokens = self._machine.state.tokens.by("expiring", ONLY)
         end = min((token.expires_at for token in tokens), default=inf)
-        return end / NANOSECONDS - self._clock.wall()
+        return (end - self._log_time()) / NANOSECONDS
 
     # -- requests ----------------------------------------------------------------------------------
 
