@@ -76,6 +76,8 @@ class ProxyReport(Record, frozen=True, kw_only=True):
     seconds: float = REPORT_INTERVAL
     """The period that ``edges`` cover."""
     edges: tuple[EdgeCount, ...] = ()
+    certificate_postdated_to: int = 0
+    """Set by the agent: when the leaf begins, if it is not valid yet."""
 
 
 class ProxyStatus(Record, frozen=True, kw_only=True):
@@ -89,6 +91,7 @@ class ProxyStatus(Record, frozen=True, kw_only=True):
     unsupported: tuple[str, ...]
     rejected: tuple[str, ...]
     certificate_expiry: int
+    certificate_postdated_to: int = 0
 
 
 class Edge(Record, frozen=True, kw_only=True):

@@ -130,11 +130,15 @@ def proxy(
 
 def _envoy_checks(admin: EnvoyAdmin) -> Iterator[tuple[bool, str, str]]:
     """Each check: whether it passed, what was found, and what to do if it failed."""
-    ends = list(values_of(admin.get("/certs"), "expiration_time"))
+    certificates = admin.get("/certs")
+    ends = list(values_of(certificates, "expiration_time"))
     expired = sum(datetime.fromisoformat(end) <= datetime.now(UTC) for end in ends)
     finding = f"{expired} certificates have expired" if expired else "Certificates are valid"
+    starts = values_of(certificates, "valid_from")
+    if early := sum(datetime.fromisoformat(start) > datetime.now(UTC) for start in starts):
+        finding = f"{early} certificates are not valid yet: compare the hosts' clocks"
     yield (
-        bool(ends) and not expired,
+        bool(ends) and not expired and not early,
         finding if ends else "Envoy has no certificates",
         "Check the agent's log, and that the proxy's token has service:write",
     )

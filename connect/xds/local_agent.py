@@ -128,9 +128,12 @@ class LocalAgent:
         local: LocalState,
         backend: Backend,
         tokens: AgentTokens | None,
+        leaf_postdated_to: Callable[[str], int],
     ) -> None:
         """``connect`` makes the server side of an HTTP connection."""
         self.facts = facts
+        self.leaf_postdated_to = leaf_postdated_to
+        """When a service's leaf begins, if that is in the future; otherwise 0."""
         self.runtime = runtime
         self._connect = connect
         self._local = local

@@ -50,6 +50,7 @@ async def report_proxy(
             unsupported=_shortened(last.unsupported),
             rejected=_shortened(rejected),
             certificate_expiry=feed.certificate_expiry,
+            certificate_postdated_to=agent.leaf_postdated_to(feed.service),
             stopped=stopped,
             seconds=max(clock.now() - since, 0.001),
             edges=feed.edges.drain(),

@@ -322,6 +322,10 @@ class AgentFacade(Agent):
         """See :meth:`.leaf_certs.LeafCerts.postdated`."""
         return self.leaves.postdated()
 
+    def leaf_postdated_to(self, service: str) -> int:
+        """See :meth:`.leaf_certs.LeafCerts.postdated_to`."""
+        return self.leaves.postdated_to(service)
+
     def self_check(self) -> SelfCheck:
         """What the configuration exposes, for ``lictor doctor``."""
         foreign = self.cluster.identity.foreign_agents() if self.cluster is not None else {}

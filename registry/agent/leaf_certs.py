@@ -125,6 +125,12 @@ class LeafCerts:
             if (leaf := entry.renewal.successor or entry.renewal.current) and wall < leaf.not_before
         }
 
+    def postdated_to(self, service: str) -> int:
+        """When the leaf that ``service`` gets begins, if that is in the future; otherwise 0."""
+        entry = self._entries.get((service, ()))
+        held = entry.renewal.current if entry is not None else None
+        return int(held.not_before) if held and self._clock.wall() < held.not_before else 0
+
     async def get(
         self,
         service: str,

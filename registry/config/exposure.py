@@ -32,14 +32,16 @@ def self_check(config: AgentConfig, disk: Disk, *, foreign: dict[str, str]) -> S
     files = {
         each.cert_file for each in (config.tls.internal_rpc, config.tls.https, config.tls.grpc)
     }
+    periods = {path: _validity(Path(path), disk) for path in sorted(files) if path}
     return SelfCheck(
         open_server_port=why and f"its server port {config.listeners.rpc.text} is open: {why}",
         open_api=remote[0] if remote and is_open else "",
         anonymous_scripts=config.enable_script_checks and is_open,
         connect_enabled=config.connect.enabled,
-        certificates={path: _expiry(Path(path), disk) for path in sorted(files) if path},
         foreign_agents=foreign,
         diverged=_diverged(config, disk),
+        certificates={path: end for path, (_, end) in periods.items()},
+        certificate_starts={path: start for path, (start, _) in periods.items()},
     )
 
 
@@ -87,12 +89,13 @@ def _has_keyring(config: AgentConfig, names: Callable[[Path], Sequence[str]]) ->
     return False
 
 
-def _expiry(path: Path, disk: Disk) -> int:
-    """When the first certificate in ``path`` expires; 0 if it cannot be read."""
+def _validity(path: Path, disk: Disk) -> tuple[int, int]:
+    """From and until when all certificates in ``path`` are valid; zeros if it cannot be read."""
     from cryptography import x509  # an agent without a mesh does not load it otherwise
 
     try:
         chain = x509.load_pem_x509_certificates(disk.read(path) or b"")
     except (OSError, ValueError):
-        return 0
-    return int(min(each.not_valid_after_utc for each in chain).timestamp())
+        return 0, 0
+    start = max(each.not_valid_before_utc for each in chain)
+    return int(start.timestamp()), int(min(each.not_valid_after_utc for each in chain).timestamp())

@@ -202,6 +202,13 @@ def agent_certificates(facts: Facts) -> Iterator[Finding]:
                 yield error(subject, "the file is unreadable, so the agent cannot restart", fix)
 
 
+def certificate_file_starts(facts: Facts) -> Iterator[tuple[str, int]]:
+    """Each agent certificate as a subject, and when it begins."""
+    for node, check in _self_checks(facts).items():
+        for path, start in check.certificate_starts.items():
+            yield f"{node}: {path}", start
+
+
 def expiring(
     subject: str, expiry: float, now: float, fix: str, *, within: float = EXPIRY_WARNING
 ) -> Iterator[Finding]:

@@ -11,7 +11,7 @@ from lictor.connect.intentions.match import WILDCARD, Rule, decide
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.records import CRITICAL, CheckServiceNode
 
-from .cluster import expiring
+from .cluster import certificate_file_starts, expiring
 from .facts import Facts, Finding, Skipped, Unknown, error, known, warning
 
 LEAF_WARNING: Final = 300.0
@@ -139,8 +139,11 @@ def proxy_certificates(facts: Facts) -> Iterator[Finding]:
 
 
 def postdated_certificates(facts: Facts) -> Iterator[Finding]:
-    """No certificate of the mesh begins in the future."""
-    fix = "Compare the clocks of this agent, the leader and Vault, if used; correct the wrong one."
+    """No certificate begins in the future."""
+    fix = (
+        "Compare the clocks of this agent, the leader and the signer, and correct the wrong one. "
+        "Replace a file that was made under a wrong clock."
+    )
     for subject, start, is_in_use in _certificate_starts(facts):
         if start > facts.now + MAX_SKEW:
             moment = f"{datetime.fromtimestamp(start, UTC):%Y-%m-%dT%H:%M:%SZ}"
@@ -154,9 +157,13 @@ def _certificate_starts(facts: Facts) -> Iterator[tuple[str, float, bool]]:
     """Each certificate's subject and start, and whether it is in use."""
     for service, (start, has_other) in sorted(facts.postdated_leaves.items()):
         yield f"{facts.node}: leaf of {service}", start, not has_other
-    if isinstance(facts.roots, Unknown) and facts.postdated_leaves:
-        return
-    for root in known(facts.roots).roots:
+    for proxy in () if isinstance(facts.proxies, Unknown) else facts.proxies:
+        yield f"{proxy.node}/{proxy.proxy_id}", proxy.certificate_postdated_to, True
+    if isinstance(facts.servers, Unknown) and isinstance(facts.agent, Unknown):
+        known(facts.roots)  # with nothing to check, the check is skipped
+    else:
+        yield from ((subject, start, True) for subject, start in certificate_file_starts(facts))
+    for root in () if isinstance(facts.roots, Unknown) else facts.roots.roots:
         if root.active:
             yield root.name, datetime.fromisoformat(root.not_before).timestamp(), True
             for pem in root.intermediate_certs or ():

@@ -307,6 +307,8 @@ class SelfCheck(Record, frozen=True, kw_only=True):
     """By name and address, why it has recently refused an agent of another cluster."""
     diverged: tuple[str, ...] = ()
     """The directories in which it has set aside a log that conflicted with the leader's."""
+    certificate_starts: dict[str, int] = msgspec.field(default_factory=dict)
+    """By file, when its TLS certificate begins."""
 
 
 class ServerReport(Record, frozen=True, kw_only=True):

@@ -1,5 +1,6 @@
-"""A real server and two sidecars under libfaketime, whose wall clock jumps ahead and back."""
+"""Real agents and sidecars under libfaketime, whose wall clock jumps ahead and back."""
 
+import subprocess
 from contextlib import ExitStack
 from datetime import datetime
 from pathlib import Path
@@ -16,21 +17,29 @@ pytestmark = [
     pytest.mark.soak,
     pytest.mark.skipif(LIBRARY is None, reason="libfaketime is not installed"),
 ]
+MESH = "-hcl=connect { enabled = true }"
+
+
+def faked(directory, first):
+    """The command of a Lictor with a wrong clock, and a function that sets its offset."""
+
+    def set_clock(offset):
+        (directory / "next").write_text(offset)
+        (directory / "next").replace(directory / "offset")
+
+    set_clock(first)
+    command = [
+        "env", f"LD_PRELOAD={LIBRARY}", f"FAKETIME_TIMESTAMP_FILE={directory / 'offset'}",
+        "FAKETIME_NO_CACHE=1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "FAKETIME_FORCE_MONOTONIC_FIX=0",
+        *processes.lictor_command(),
+    ]  # fmt: skip
+    return command, set_clock
 
 
 @pytest.mark.parametrize("first", ["+0", "+4d"], ids=["leaves", "root"])
 def test_the_mesh_works_within_seconds_of_each_jump(tmp_path, first):
-    def set_clock(offset):
-        (tmp_path / "next").write_text(offset)
-        (tmp_path / "next").replace(tmp_path / "offset")
-
-    set_clock(first)
-    command = [
-        "env", f"LD_PRELOAD={LIBRARY}", f"FAKETIME_TIMESTAMP_FILE={tmp_path / 'offset'}",
-        "FAKETIME_NO_CACHE=1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "FAKETIME_FORCE_MONOTONIC_FIX=0",
-        *processes.lictor_command(),
-    ]  # fmt: skip
-    agent = processes.Agent("s", command, tmp_path, ["-hcl=connect { enabled = true }"])
+    command, set_clock = faked(tmp_path, first)
+    agent = processes.Agent("s", command, tmp_path, [MESH])
     with ExitStack() as stack:
         stack.callback(agent.kill)
         agent.start()
@@ -62,3 +71,35 @@ def test_the_mesh_works_within_seconds_of_each_jump(tmp_path, first):
             )
             wait_for("a connection", lambda: sidecars.outcome(local) == b"ping", seconds=10)
         assert "not valid yet" in agent.log()
+
+
+class ClientAgent(processes.Agent):
+    def command_line(self):
+        return [it for it in super().command_line() if it not in {"-server", "-bootstrap-expect=1"}]
+
+
+def test_a_client_agent_replaces_a_leaf_from_a_server_that_was_ahead(tmp_path):
+    command, set_clock = faked(tmp_path, "+0")
+    server = processes.Agent("s", command, tmp_path / "s", [MESH])
+    with ExitStack() as stack:
+        stack.callback(server.kill)
+        server.start()
+        join = f"-retry-join=127.0.0.1:{server.ports.serf_lan}"
+        client = ClientAgent("c", processes.lictor_command(), tmp_path / "c", [MESH, join])
+        stack.callback(client.kill)
+        client.start()
+
+        def leaf():
+            return client.get("/v1/agent/connect/ca/leaf/web")["ValidAfter"]
+
+        def doctor():
+            words = [*processes.lictor_command(), "doctor", f"-http-addr={client.address}"]
+            return subprocess.run(words, capture_output=True, text=True, timeout=30, check=False)
+
+        set_clock("+1h")
+        postdated, report = leaf(), doctor()
+        assert report.returncode
+        assert "leaf of web" in report.stdout
+        set_clock("+0")
+        wait_for("a valid leaf", lambda: leaf() < postdated, seconds=10)
+        assert "leaf of web" not in doctor().stdout

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -198,18 +198,25 @@ def test_a_servers_configuration_is_diagnosed_through_a_client_agent(flags, code
     run_on_cluster(1, story, **SAFE | flags)
 
 
-@pytest.mark.parametrize(("days", "severity"), [(5, "warning"), (-1, "error")])
-def test_an_agent_certificate_near_its_end(tmp_path, days, severity):
+@pytest.mark.parametrize(
+    ("days", "code", "severity"),
+    [
+        (5, "agent-certificate-expiring", "warning"),
+        (-1, "agent-certificate-expiring", "error"),
+        (101, "certificate-not-yet-valid", "error"),
+    ],
+)
+def test_an_agent_certificate_at_either_end_of_its_validity(tmp_path, days, code, severity):
     async def story(cluster, world):
         host = world.host("c")
         end = datetime.fromtimestamp(host.runtime.clock.wall() + days * DAY, UTC)
-        issued = trustme.CA().issue_cert("c", not_after=end)
+        issued = trustme.CA().issue_cert("c", not_before=end - timedelta(days=100), not_after=end)
         files = {"cert_file": issued.cert_chain_pems[0], "key_file": issued.private_key_pem}
         for name, pem in files.items():
             pem.write_to_path(tmp_path / name)
             host.disk.write_atomic(Path(tmp_path / name), pem.bytes())
         await cluster.start("c", **CLIENT, **{f"tls.https.{n}": str(tmp_path / n) for n in files})
-        (found,) = await finds(cluster, "agent-certificate-expiring", at="c")
+        (found,) = await finds(cluster, code, at="c")
         assert found["Severity"] == severity
 
     run_on_cluster(1, story, **SAFE)
@@ -223,8 +230,14 @@ def test_a_leaf_from_a_leader_whose_clock_is_ahead():
         await cluster.get("c", "/v1/agent/connect/ca/leaf/web")
         (found,) = await finds(cluster, "certificate-not-yet-valid", at="c")
         assert (found["Subject"], found["Severity"]) == ("c: leaf of web", "error")
+        proxy = {"ProxyID": "web-proxy", "Service": "web", "DataPlane": "builtin"}
+        await cluster.start("other", **CLIENT)
+        await cluster.ask("c", "PUT", "/v1/lictor/proxies", json.dumps(proxy).encode())
+        (found,) = await finds(cluster, "certificate-not-yet-valid", at="other")
+        assert found["Subject"] == "c/web-proxy"
         world.host("s0").clock.wall_error = 0
         await asyncio.sleep(6)
+        await cluster.ask("c", "PUT", "/v1/lictor/proxies", json.dumps(proxy).encode())
         assert not await findings(cluster, "c")
 
         world.host("c").clock.wall_error = -DAY

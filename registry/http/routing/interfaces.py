@@ -151,6 +151,9 @@ class AgentAccess(Protocol):
     def postdated_leaves(self) -> Mapping[str, tuple[float, bool]]:
         """By service, when its newest leaf begins, if in the future, and whether another works."""
 
+    def leaf_postdated_to(self, service: str) -> int:
+        """When the leaf that ``service`` gets begins, if that is in the future; otherwise 0."""
+
     def self_check(self) -> SelfCheck:
         """What the configuration exposes, for ``lictor doctor``."""
 

@@ -156,6 +156,7 @@ def _status(report: ProxyReport) -> ProxyStatus:
         unsupported=_shortened(report.unsupported),
         rejected=_shortened(report.rejected),
         certificate_expiry=report.certificate_expiry,
+        certificate_postdated_to=report.certificate_postdated_to,
     )
 
 
