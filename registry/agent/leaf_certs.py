@@ -101,6 +101,8 @@ class LeafCerts:
         self._rescheduled = asyncio.Event()
         self._paused_until = -inf
         """See I3."""
+        self._wake_at = inf
+        """When the renewal task next looks at every entry."""
         self._tasks: list[asyncio.Task[None]] = []
 
     async def close(self) -> None:
@@ -221,6 +223,7 @@ class LeafCerts:
                 modify_index=issued.modify_index,
             )
             now = self._clock.now()
+            was_paused = now < self._paused_until
             if entry.renewal.accept(leaf, issued, now=now, wall=self._clock.wall()):
                 self._paused_until = -inf
             else:
@@ -233,7 +236,8 @@ class LeafCerts:
                 )
             entry.failures = 0
             self._publish(entry)
-            self._rescheduled.set()
+            if was_paused or now + self._until_change(entry) < self._wake_at:
+                self._rescheduled.set()
 
     def _publish(self, entry: _Entry) -> None:
         """Wake the entry's watchers if another leaf is in use."""
@@ -278,7 +282,8 @@ class LeafCerts:
                 for entry in sorted(self._with_leaf(), key=lambda each: each.tried_at):
                     await self._maintain(entry)
                 nearest = min(map(self._until_change, self._with_leaf()), default=inf)
-                await clock.wait(self._rescheduled, until=clock.now() + min(nearest, RECHECK))
+                self._wake_at = clock.now() + min(nearest, RECHECK)
+                await clock.wait(self._rescheduled, until=self._wake_at)
 
     def _with_leaf(self) -> list[_Entry]:
         return [entry for entry in self._entries.values() if entry.leaf]
