@@ -4,7 +4,7 @@ Three servers and two client agents start on the release, with ACLs, a gossip ke
 client is upgraded first, then the servers one at a time, then the other client. While the servers
 are mixed, each version leads in turn, a follower of the other version is killed and catches up by
 a snapshot, and every agent must serve every kind of request. At the end each server must have
-every acknowledged write, and all must have the same state.
+every acknowledged write, all must have the same state, and the cluster must have an ID.
 
     PYTHONPATH=tests python -m soak.upgrade
 """
@@ -17,6 +17,7 @@ import http.client
 import io
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -35,8 +36,8 @@ from lictor.dns.names import from_text
 from lictor.dns.records import A
 from lictor.dns.wire import build_query, parse_reply
 
-RELEASE = "35f9886"
-"""The commit of format version 1."""
+RELEASES = ("35f9886", "3605bc4c")
+"""The first commit of format version 1, and the last of version 3."""
 
 SECONDS = 60.0
 MAX_WRITES = 200_000
@@ -57,6 +58,7 @@ SETTINGS = {
     "raft_snapshot_threshold": SNAPSHOT_THRESHOLD,
     "raft_trailing_logs": 16,
     "retry_interval": "200ms",
+    "telemetry": {"prometheus_retention_time": "60s"},
 }
 REPLICATED = [
     "/v1/kv/?recurse",
@@ -232,9 +234,11 @@ class Cluster:
 
     def catch_up_by_snapshot(self, follower: Agent, writers: Writers) -> None:
         follower.kill()
-        writers.wait_for_more(2 * SNAPSHOT_THRESHOLD)
+        writers.wait_for_more(4 * SNAPSHOT_THRESHOLD)
         follower.launch()
         self.wait_until_healthy()
+        metrics = send(follower, "GET", "/v1/agent/metrics?format=prometheus").text
+        assert re.search(r'raft_snapshots_total\{.*"installed".*\} [1-9]', metrics), follower.name
 
     def exercise(self, writers: Writers) -> None:
         """Use every agent, under a leader of each version that there is."""
@@ -277,21 +281,20 @@ def roll(cluster: Cluster) -> None:
         lost = [key for key in writers.acknowledged if found.get(key) != key]
         assert not lost, f"{agent.name} lacks {len(lost)} acknowledged writes, such as {lost[0]}"
         assert "Traceback" not in agent.log_path.read_text(), agent.name
+        assert not list(agent.data_dir.glob("raft/diverged-*")), agent.name
+    files = [client.data_dir / "cluster.json" for client in cluster.clients]
+    assert len({json.loads(path.read_text())["cluster_id"] for path in files} - {0}) == 1
     print(
         f"{len(writers.acknowledged)} acknowledged writes, none lost; "
         f"{writers.failed} not acknowledged while agents restarted"
     )
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--commit", default=RELEASE, help="the release to start from")
-    parser.add_argument("--installed", help="the lictor script of that release, if it is installed")
-    options = parser.parse_args()
+def upgrade_from(commit: str, installed: str | None) -> None:
+    print(f"from {commit}")
     with tempfile.TemporaryDirectory(prefix="lictor-upgrade-") as scratch:
         directory = Path(scratch)
-        release = [options.installed] if options.installed else install(options.commit, directory)
-        cluster = Cluster(directory, release)
+        cluster = Cluster(directory, [installed] if installed else install(commit, directory))
         try:
             roll(cluster)
         except BaseException:
@@ -300,6 +303,17 @@ def main() -> None:
         finally:
             for agent in cluster.agents:
                 agent.kill()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--commit", help="the only release to start from")
+    parser.add_argument("--installed", help="the lictor script of that release, if it is installed")
+    options = parser.parse_args()
+    if options.installed and not options.commit:
+        parser.error("--installed needs --commit")
+    for commit in [options.commit] if options.commit else RELEASES:
+        upgrade_from(commit, options.installed)
 
 
 if __name__ == "__main__":
