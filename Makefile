@@ -6,6 +6,7 @@ BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed
 SEED ?= 0
 SECONDS ?= 600
+COUNT ?= 1000
 
 # The folders `dns` and `cli` must not shadow the libraries with the same names.
 export PYTHONSAFEPATH := 1
@@ -13,7 +14,7 @@ unexport PYTHONPATH
 # With this set, every agent that a test starts would recompile all modules, doubling its startup time.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo site test quick compose-test lint docs bench bench-proxy beside soak lock clean
+.PHONY: help demo site test quick compose-test lint docs bench bench-proxy beside soak incidents lock clean
 .DEFAULT_GOAL := help
 
 help:  ## Show this list
@@ -57,6 +58,7 @@ bench-proxy: $(STAMP)  ## Benchmark sidecar pairs: Lictor, Consul, Envoy and no 
 
 soak: $(STAMP)  ## Run long randomized tests: fault injection, fuzzing and crashes (SEED=n SECONDS=n)
 	PYTHONPATH=tests $(BIN)/python -m soak --seed $(SEED) --seconds $(SECONDS)
+	PYTHONPATH=tests $(BIN)/python -m soak --seed $(SEED) --incidents $(COUNT)
 	PYTHONPATH=tests $(BIN)/python -m soak.upgrade
 	PYTHONPATH=tests $(BIN)/python -m soak.lowest
 	PYTHONPATH=tests $(BIN)/python -m soak.vault_ca
@@ -78,6 +80,9 @@ soak: $(STAMP)  ## Run long randomized tests: fault injection, fuzzing and crash
 	PYTHONPATH=tests $(BIN)/python -m acceptance.nemesis --seed $(SEED) --lives 5 --thorough
 	PYTHONPATH=tests $(BIN)/python -m acceptance.nemesis --seed $(SEED) --lives 5 --servers 5 --thorough
 	PYTHONPATH=tests $(BIN)/python -m bench.gossip --seed $(SEED)
+
+incidents: $(STAMP)  ## Simulate operational faults on the reference site (SEED=n COUNT=n ARGS="--jobs 2")
+	PYTHONPATH=tests $(BIN)/python -m soak --seed $(SEED) --incidents $(COUNT) $(ARGS)
 
 beside: $(STAMP)  ## Compare Lictor with a real Consul on generated API requests (SEED=n ARGS=--dev)
 	@tests/acceptance/get_peers.sh || true

@@ -3,6 +3,8 @@
 PYTHONPATH=tests python -m soak --seconds 600          # every core, seeds from --seed on
 PYTHONPATH=tests python -m soak --storm 1731           # one storm again
 PYTHONPATH=tests python -m soak --fleet 1731           # one fleet again
+PYTHONPATH=tests python -m soak --incidents 1000       # so many incidents, seeds from --seed on
+PYTHONPATH=tests python -m soak --incident 1731        # one incident again, with the agents' logs
 """
 
 from __future__ import annotations
@@ -15,16 +17,20 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Iterator
-from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
+from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
+from itertools import islice
 
 import msgspec
 import structlog
 
 from soak.agents import run_life
 from soak.fleet import Fleet
+from soak.incidents.run import run_incident
 from soak.storm import Story, run_storm
 
 KINDS = ("storm", "agents", "fleet")
+"""What a run of a given duration alternates between."""
+INCIDENT = "incident"
 FLEET_EVENTS = 8_000
 SHOW_EVERY = 10.0
 """Seconds between two lines of progress."""
@@ -49,13 +55,15 @@ def be_quiet() -> None:
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL))
 
 
-def play(kind: str, seed: int) -> Run:
+def play(kind: str, seed: int, *, verbose: bool = False) -> Run:
     """Run one seed. A failure is reported, not raised."""
     try:
         if kind == "storm":
             return Run(kind, seed, story=run_storm(seed))
         if kind == "agents":
             return Run(kind, seed, story=run_life(seed))
+        if kind == INCIDENT:
+            return Run(kind, seed, story=run_incident(seed, show=print if verbose else None))
         fleet = Fleet(seed, size=3 + 2 * (seed % 2), rates={"change": seed % 30})
         fleet.run(FLEET_EVENTS)
         fleet.settle()
@@ -64,10 +72,10 @@ def play(kind: str, seed: int) -> Run:
     return Run(kind, seed)
 
 
-def seeds(first: int) -> Iterator[tuple[str, int]]:
-    """What to run, without end: as many of each kind."""
-    seed = first
-    while True:
+def seeds(first: int, seconds: float) -> Iterator[tuple[str, int]]:
+    """What to run until ``seconds`` have passed: as many of each kind."""
+    seed, until = first, time.monotonic() + seconds
+    while time.monotonic() < until:
         for kind in KINDS:
             yield kind, seed
         seed += 1
@@ -98,8 +106,9 @@ class Progress:
     def show(self) -> None:
         self.shown = time.monotonic()
         seconds = self.shown - self.began
-        rate = sum(self.done[kind] for kind in KINDS) / max(seconds, 0.001)
-        counts = ", ".join(f"{self.done[kind]} {kind}" for kind in KINDS)
+        kinds = [kind for kind in (*KINDS, INCIDENT) if self.done[kind]]
+        rate = sum(self.done[kind] for kind in kinds) / max(seconds, 0.001)
+        counts = ", ".join(f"{self.done[kind]} {kind}" for kind in kinds)
         print(
             f"{seconds:6.0f} s  {counts}  {rate:.2f} seeds/s  "
             f"{sum(self.faults.values())} faults, {self.operations} operations, "
@@ -108,17 +117,14 @@ class Progress:
         )
 
 
-def soak(first: int, *, seconds: float, jobs: int) -> list[Run]:
-    """Run seeds from ``first`` on for ``seconds``, on ``jobs`` processes; what failed."""
+def soak(todo: Iterator[tuple[str, int]], *, jobs: int) -> list[Run]:
+    """Run each kind and seed of ``todo`` on ``jobs`` processes; return what failed."""
     progress = Progress()
-    todo = seeds(first)
-    until = progress.began + seconds
     with ProcessPoolExecutor(jobs, initializer=be_quiet) as pool:
-        running: set[Future[Run]] = set()
-        while time.monotonic() < until or running:
-            while len(running) < jobs and time.monotonic() < until:
-                running.add(pool.submit(play, *next(todo)))
+        running = {pool.submit(play, *each) for each in islice(todo, jobs)}
+        while running:
             done, running = wait(running, return_when=FIRST_COMPLETED)
+            running |= {pool.submit(play, *each) for each in islice(todo, len(done))}
             for each in done:
                 progress.add(each.result())
     progress.show()
@@ -137,14 +143,19 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--storm", type=int, metavar="SEED", help="only this storm")
     parser.add_argument("--agents", type=int, metavar="SEED", help="only this life of agents")
     parser.add_argument("--fleet", type=int, metavar="SEED", help="only this fleet")
+    parser.add_argument("--incident", type=int, metavar="SEED", help="only this incident")
+    parser.add_argument("--incidents", type=int, metavar="COUNT", help="only so many incidents")
     options = parser.parse_args(arguments)
-    for kind in KINDS:
+    for kind in (*KINDS, INCIDENT):
         if (seed := getattr(options, kind)) is not None:
             be_quiet()
-            run = play(kind, seed)
+            run = play(kind, seed, verbose=True)
             print(run.failure or f"{kind} {seed} holds: {run.story or ''}")
             return 1 if run.failure else 0
-    return 1 if soak(options.seed, seconds=options.seconds, jobs=options.jobs) else 0
+    todo = seeds(options.seed, options.seconds)
+    if options.incidents is not None:
+        todo = ((INCIDENT, options.seed + number) for number in range(options.incidents))
+    return 1 if soak(todo, jobs=options.jobs) else 0
 
 
 if __name__ == "__main__":

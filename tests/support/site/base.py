@@ -218,9 +218,10 @@ class Site(ABC):
             await self.launch(name)
         for name in self.names:
             await self.until(functools.partial(self._is_serving, name))
-        await self.until(self._all_vote)
+        await self.until(self.all_vote)
 
-    async def _all_vote(self):
+    async def all_vote(self):
+        """Whether every server is a voter."""
         api = self.api(self.servers[0], "management")
         found = await api.get("/v1/operator/raft/configuration")
         return sum(each["Voter"] for each in found["Servers"]) == len(self.servers)
@@ -234,8 +235,13 @@ class Site(ABC):
             token = await api.put("/v1/acl/token", {"Description": holder, **grants})
             self.tokens[holder] = token["SecretID"]
         for name in self.names:
-            for kind, holder in (("agent", name), ("dns", f"{name}-dns")):
-                await self.api(name).put(f"/v1/agent/token/{kind}", {"Token": self.tokens[holder]})
+            await self.set_agent_tokens(name)
+
+    async def set_agent_tokens(self, name):
+        """Give an agent its tokens, which it stores in its data directory."""
+        for kind, holder in (("agent", name), ("dns", f"{name}-dns")):
+            body = {"Token": self.tokens[holder]}
+            await self.api(name).put(f"/v1/agent/token/{kind}", body)
 
     async def share(self):
         """Write the teams' config entries, and register each service with its own token."""
@@ -259,7 +265,7 @@ class Site(ABC):
         await self.rotate_root()
         for name in self.names:
             await self.restart(name)
-        await self.until(self._all_vote)
+        await self.until(self.all_vote)
 
 
 def write_private(path, content):
