@@ -237,8 +237,12 @@ class Cluster:
         writers.wait_for_more(4 * SNAPSHOT_THRESHOLD)
         follower.launch()
         self.wait_until_healthy()
-        metrics = send(follower, "GET", "/v1/agent/metrics?format=prometheus").text
-        assert re.search(r'raft_snapshots_total\{.*"installed".*\} [1-9]', metrics), follower.name
+
+        def has_installed() -> bool:
+            metrics = send(follower, "GET", "/v1/agent/metrics?format=prometheus").text
+            return bool(re.search(r'raft_snapshots_total\{.*"installed".*\} [1-9]', metrics))
+
+        wait_for(f"a snapshot at {follower.name}", has_installed, seconds=SECONDS)
 
     def exercise(self, writers: Writers) -> None:
         """Use every agent, under a leader of each version that there is."""
