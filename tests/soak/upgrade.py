@@ -139,10 +139,6 @@ class Writers(Crowd):
                 self.failed += 1
             time.sleep(0.01 if done else 0.1)
 
-    def wait_for_more(self, count: int) -> None:
-        wanted = len(self.acknowledged) + count
-        wait_for(f"{count} more writes", lambda: len(self.acknowledged) >= wanted, seconds=SECONDS)
-
 
 def exercise(agent: Agent, name: str) -> None:
     """Requests of every kind through ``agent``, on objects called ``name``."""
@@ -232,9 +228,13 @@ class Cluster:
 
         wait_for(f"{server.name} as the leader", leads, seconds=SECONDS)
 
-    def catch_up_by_snapshot(self, follower: Agent, writers: Writers) -> None:
+    def catch_up_by_snapshot(self, follower: Agent, leader: Agent) -> None:
+        def index(name: str) -> int:
+            return int(call(leader, "GET", "/v1/agent/self")["Stats"]["raft"][name])
+
         follower.kill()
-        writers.wait_for_more(4 * SNAPSHOT_THRESHOLD)
+        beyond = index("last_log_index") + SNAPSHOT_THRESHOLD
+        wait_for("a compaction", lambda: index("last_snapshot_index") > beyond, seconds=5 * SECONDS)
         follower.launch()
         self.wait_until_healthy()
 
@@ -244,13 +244,13 @@ class Cluster:
 
         wait_for(f"a snapshot at {follower.name}", has_installed, seconds=SECONDS)
 
-    def exercise(self, writers: Writers) -> None:
+    def exercise(self) -> None:
         """Use every agent, under a leader of each version that there is."""
         versions = {self.is_released(server): server for server in self.servers}
         for is_released, leader in versions.items():
             self.make_leader(leader)
             if len(versions) > 1:
-                self.catch_up_by_snapshot(versions[not is_released], writers)
+                self.catch_up_by_snapshot(versions[not is_released], leader)
             self._rounds += 1
             for agent in self.agents:
                 exercise(agent, f"round{self._rounds}-{agent.name}")
@@ -273,10 +273,10 @@ def roll(cluster: Cluster) -> None:
     cluster.wait_until_healthy()
     first_client, last_client = cluster.clients
     with Writers(cluster.agents) as writers:
-        cluster.exercise(writers)
+        cluster.exercise()
         for agent in (first_client, *cluster.servers, last_client):
             cluster.upgrade(agent)
-            cluster.exercise(writers)
+            cluster.exercise()
     cluster.assert_same_state(REPLICATED)
     for agent in cluster.agents:
         mode = "stale" if agent in cluster.servers else "consistent"
