@@ -39,6 +39,7 @@ Query: TypeAlias = Mapping[str, str | Sequence[str] | None]
 
 INDEX: Final = "x-consul-index"
 HASH: Final = "x-consul-contenthash"
+KNOWN_LEADER: Final = "x-consul-knownleader"
 LEFT_OUT: Final = "x-lictor-left-out"
 MAX_ANSWER_BYTES: Final = 256 << 20
 UPLOAD_CHUNK_BYTES: Final = 1 << 20

@@ -9,13 +9,14 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 
 from msgspec import to_builtins
 
-from lictor.cli.api.client import Client, Response, Upload
+from lictor.cli.api.client import KNOWN_LEADER, Client, Response, Upload
 from lictor.cli.api.settings import Http
 from lictor.cli.console.columns import columns
 from lictor.cli.console.errors import (
     AgentError,
     Failure,
     Refused,
+    Unreachable,
     error_prefix,
     go_error,
     open_error,
@@ -144,6 +145,8 @@ def _download(agent: Client, file: BinaryIO) -> None:
         progress("Saving", None, in_bytes=True) as advance,
         agent.open("GET", "/v1/snapshot", timeout=TRANSFER_TIMEOUT) as answer,
     ):
+        if answer.headers.get(KNOWN_LEADER) == "false":
+            echo("Warning: the server has no leader, and may lack the latest writes", err=True)
         while piece := answer.read(CHUNK_BYTES):
             advance(len(piece))
             try:
@@ -180,7 +183,7 @@ def restore(agent: Client, args: tuple[str, ...], dry_run: bool, accept_loss: bo
     report = losses.Report()
     with error_prefix("Error restoring snapshot"):
         # Also before an import: an older agent would drop intentions without refusing.
-        if dry_run or is_consul_archive(content):
+        if dry_run or (is_consul_archive(content) and _is_lictor(agent)):
             report = _dry_run(agent, content, query).decode(losses.Report)
             _echo_losses(report.losses)
         if report.refused:
@@ -192,6 +195,17 @@ def restore(agent: Client, args: tuple[str, ...], dry_run: bool, accept_loss: bo
     echo("Restored snapshot")
     if answer.left_out and not report.losses:
         echo(f"Skipped unsupported data: {answer.left_out}", err=True)
+
+
+def _is_lictor(agent: Client) -> bool:
+    """Whether the agent is known to be Lictor's, and not Consul's, which needs no import."""
+    try:
+        agent.get("/v1/lictor/version")
+    except Unreachable:
+        return False  # the upload reports it
+    except Refused as error:
+        return error.status != 404
+    return True
 
 
 def _dry_run(agent: Client, content: bytes, query: dict[str, str]) -> Response:

@@ -41,6 +41,13 @@ def test_save_verifies_and_keeps_the_file_private(lictor, agent, tmp_path):
     assert [one.name for one in tmp_path.iterdir()] == ["x.snap"]
 
 
+@pytest.mark.parametrize(("known", "warns"), [("true", False), ("false", True)])
+def test_save_warns_if_the_server_has_no_leader(lictor, agent, reply, tmp_path, known, warns):
+    agent.answers["GET /v1/snapshot"] = reply(200, archive(), {"X-Consul-KnownLeader": known})
+    saved = lictor("snapshot", "save", "-stale", str(tmp_path / "x.snap"))
+    assert (saved.code, bool(saved.stderr)) == (0, warns)
+
+
 def test_a_bad_download_leaves_the_old_file_alone(lictor, agent, tmp_path):
     path = tmp_path / "x.snap"
     path.write_bytes(b"old")
@@ -83,7 +90,8 @@ DRY_RUN = "PUT /v1/lictor/snapshot/dry-run"
 
 
 @pytest.fixture
-def from_consul(tmp_path):
+def from_consul(tmp_path, agent):
+    agent.answers["GET /v1/lictor/version"] = {}
     (tmp_path / "consul.snap").write_bytes(consul_snapshots.archive())
     return str(tmp_path / "consul.snap")
 
@@ -99,7 +107,7 @@ def test_a_refusal_lists_every_loss_and_names_the_flag(lictor, agent, from_consu
     agent.answers[DRY_RUN] = report(3000, refused=True)
     done = lictor("snapshot", "restore", *flags, from_consul)
     lines = done.stderr.splitlines()
-    assert (done.code, done.stdout, len(lines), list(agent.bodies)) == (1, "", 3002, [DRY_RUN])
+    assert (done.code, done.stdout, len(lines), agent.requests[-1]) == (1, "", 3002, DRY_RUN)
     assert "-accept-loss" in lines[-1]
     assert "\x1b" not in done.stderr
 
@@ -118,6 +126,12 @@ def test_an_older_agent_is_never_asked_to_import(lictor, agent, reply, from_cons
     agent.answers[DRY_RUN] = reply(404, b"Invalid URL path")
     assert lictor("snapshot", "restore", *flags, from_consul).code == 1
     assert "PUT /v1/snapshot" not in agent.bodies
+
+
+def test_an_agent_of_consul_gets_its_own_snapshot_without_a_dry_run(lictor, agent, from_consul):
+    agent.answers = {"PUT /v1/snapshot": b""}
+    assert lictor("snapshot", "restore", from_consul).code == 0
+    assert DRY_RUN not in agent.bodies
 
 
 def test_the_snapshot_agent_saves_once_and_keeps_the_newest(lictor, agent, tmp_path):
