@@ -349,6 +349,8 @@ class AntiEntropy:
                 f"{_describe(command)} blocked by ACLs", error=str(error), **_log_fields(command)
             )
             allowed = False
+            if not self._is_read:  # the node may be gone, and only the agent token can register it
+                self._full_at = min(self._full_at, self._clock.now() + RETRY_INTERVAL)
         except PERMANENT_ERRORS as error:
             if may_be_absent:
                 log.debug("nothing to deregister", error=str(error), **_log_fields(command))

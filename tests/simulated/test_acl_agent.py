@@ -112,6 +112,17 @@ def test_full_syncs_in_quick_succession_leave_no_watch_for_the_server_to_answer_
     with_acls(story)
 
 
+def test_a_registration_that_finds_its_node_deregistered_does_not_wait_for_the_periodic_sync():
+    async def story(cluster):
+        await set_agent_token(cluster, "node")
+        job = await cluster.token(WRITES_WEB)
+        await cluster.do(ROOT, "/v1/catalog/deregister", {"Node": "c"}, at="s0")
+        await cluster.do(job, REGISTER, WEB)
+        await cluster.until(lambda: cluster.read("/v1/catalog/service/web"), within=20.0)
+
+    with_acls(story)
+
+
 def test_a_status_that_was_denied_is_written_when_a_caller_reports_the_same():
     async def story(cluster):
         job = await cluster.token(WRITES_WEB)
