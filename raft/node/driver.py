@@ -19,6 +19,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
+from math import inf
 
 import structlog
 
@@ -149,8 +150,8 @@ class Driver:
         )
         self.space = DiskSpace(storage, thread, least=config.min_free_bytes)
         self.freshness = Freshness()
-        self.loaded_index = core.log.last_index
-        """Where the log ended at the start: at most that much was applied before."""
+        self.loaded_index = core.log.last_index if core.lost is None else inf
+        """The most that was applied before the start: the end of the log, unless it lost some."""
         self._inbox: deque[AnyMessage] = deque()
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._recovery_warning = 0.0
