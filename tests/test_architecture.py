@@ -45,6 +45,7 @@ ENTRY_POINTS = re.compile(r"cli/.*|registry/run\.py")
 """What starts a process may touch the machine to do so; decisions live below."""
 
 STORAGE = {
+    "raft/storage/commit_file.py",
     "raft/storage/schema.py",
     "raft/storage/snapshot_files.py",
     "raft/storage/sqlite.py",

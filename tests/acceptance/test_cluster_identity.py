@@ -9,13 +9,10 @@ import time
 import pytest
 from support.polling import wait_for
 from support.process_cluster import formed, put, voters
-from support.soak import SOAK
 
 from acceptance import processes
 
-pytestmark = pytest.mark.acceptance
-
-long_run = pytest.mark.skipif(not SOAK, reason="in `make soak`; the gate has it in virtual time")
+pytestmark = pytest.mark.soak
 
 
 @pytest.fixture
@@ -54,7 +51,6 @@ def findings(server, code):
     return next(each["Findings"] for each in checks if each["Code"] == code)
 
 
-@long_run
 @pytest.mark.parametrize("size", [1, 3])
 def test_two_clusters_stay_apart(form, tmp_path, size):
     a = form(3)
@@ -79,7 +75,7 @@ def test_two_clusters_stay_apart(form, tmp_path, size):
         b.kill()
 
 
-@pytest.mark.parametrize("how", ["kill", pytest.param("pause", marks=long_run)])
+@pytest.mark.parametrize("how", ["kill", "pause"])
 def test_writes_that_a_rollback_loses_are_reported_and_can_be_read_again(form, tmp_path, how):
     cluster = form(3)
     leader = cluster.leader()
@@ -118,7 +114,6 @@ def test_writes_that_a_rollback_loses_are_reported_and_can_be_read_again(form, t
     assert findings(down, "server-log-diverged") == []
 
 
-@long_run
 def test_a_server_that_restarts_alone_serves_what_it_had_with_an_honest_age(form):
     cluster = form(3, "-hcl=raft_snapshot_threshold = 50")
     leader = cluster.leader()

@@ -8,13 +8,13 @@ from contextlib import ExitStack, suppress
 import pytest
 from support.polling import wait_for
 from support.process_cluster import put
-from support.soak import SOAK
 
 from acceptance import processes
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(not SOAK or not hasattr(resource, "prlimit"), reason="a long run on Linux"),
+    pytest.mark.soak,
+    pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="needs Linux"),
 ]
 
 BLOCKING_QUERY = b"GET /v1/kv/never?index=99999&wait=1m HTTP/1.1\r\nHost: x\r\n\r\n"

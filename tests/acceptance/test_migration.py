@@ -9,7 +9,6 @@ import pytest
 from dnslib import DNSRecord
 from support.consul_snapshots import INDEXES, NODE, SERVICE, archive, entry, intentions, record
 from support.polling import wait_for
-from support.soak import SOAK
 
 from acceptance import processes
 from lictor.connect.ca.certificates import make_key
@@ -17,7 +16,7 @@ from lictor.connect.ca.certificates import make_key
 pytestmark = [
     pytest.mark.acceptance,
     pytest.mark.slow,
-    pytest.mark.skipif(not SOAK, reason="starts several agents; see make soak"),
+    pytest.mark.soak,
 ]
 
 MESH = "-hcl=connect { enabled = true }"

@@ -5,9 +5,8 @@ import time
 import pytest
 from support.polling import wait_for
 from support.process_cluster import formed, named, put, voters
-from support.soak import SOAK
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(not SOAK, reason="a long run")]
+pytestmark = [pytest.mark.slow, pytest.mark.soak]
 
 
 @pytest.fixture

@@ -6,11 +6,10 @@ import subprocess
 import pytest
 from support.polling import attempts
 from support.process_cluster import Cluster
-from support.soak import SOAK
 
 from acceptance import processes
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(not SOAK, reason="runs in make soak")]
+pytestmark = [pytest.mark.slow, pytest.mark.soak]
 
 ROOT = "aaaaaaaa-0000-0000-0000-000000000001"
 ACLS = '-hcl=acl { enabled = true, default_policy = "deny" }'

@@ -244,12 +244,18 @@ def zeros(size: int) -> bytes:
     return gzip.compress(bytes(size), 1)
 
 
-@case("HTTP: gzip of zeros as a body and as a snapshot", 256 * limits.MIB, "PUT /v1/snapshot")
+@case(
+    "HTTP: gzip of zeros as a body and as a snapshot",
+    256 * limits.MIB,
+    "PUT /v1/snapshot",
+    "PUT /v1/lictor/snapshot/dry-run",
+)
 def compressed(trial: Trial, size: int) -> None:
     ask(
         trial, "POST /v1/acl/login", zeros(size), headers=[("Content-Encoding", "gzip")], expect=400
     )
     ask(trial, "PUT /v1/snapshot", zeros(size), expect=500)
+    ask(trial, "PUT /v1/lictor/snapshot/dry-run", zeros(size), expect=500)
 
 
 # -- JSON that is slow to refuse ------------------------------------------------------------------

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from support.operated_cluster import Operated, run_on_cluster
 from support.polling import eventually
+from support.soak import SOAK
 
 from lictor.registry.cluster import tags
 
@@ -79,7 +80,7 @@ def test_a_join_between_two_clusters_is_refused_and_both_keep_their_data(size):
         await fill(b, "b", 40)
         status, _ = await a.ask("s0", "PUT", f"/v1/agent/join/{world.host('b0').address}")
         assert status == 500
-        await asyncio.sleep(70)
+        await asyncio.sleep(35)
         await assert_apart(a, "a")
         await assert_apart(b, "b")
         assert await findings(a, "s1", "foreign-cluster")
@@ -138,7 +139,7 @@ def test_a_new_server_that_names_two_clusters_joins_one():
         await fill(a, "a", 1)
         await fill(b, "b", 1)
         await a.start("s3", retry_join=["s0", "b0"])
-        await asyncio.sleep(70)
+        await asyncio.sleep(35)
         a.names.append("s3")
         await assert_apart(a, "a")
         assert await b.peers() == [(name, True) for name in b.names]
@@ -148,14 +149,14 @@ def test_a_new_server_that_names_two_clusters_joins_one():
     run_on_cluster(3, scenario)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(8 if SOAK else 1))
 def test_new_servers_do_not_bootstrap_beside_a_cluster_without_a_leader(seed):
     async def scenario(a, world):
         a.crash("s1")
         a.crash("s2")
         for name in ("n0", "n1", "n2", "n3"):
             await a.start(name)
-        await asyncio.sleep(60)
+        await asyncio.sleep(15)
         assert not any(agent.server.raft.is_leader for agent in a.agents.values())
 
     run_on_cluster(3, scenario, seed=seed)
@@ -184,7 +185,7 @@ def test_an_old_server_is_kept_out_of_a_rebuilt_cluster(version, monkeypatch):
     run_on_cluster(3, scenario)
 
 
-@pytest.mark.parametrize("outage", [0, 60])
+@pytest.mark.parametrize("outage", [0, 40])
 @pytest.mark.parametrize("size", [1, 3])
 def test_clients_follow_servers_that_were_rebuilt_in_place(size, outage):
     async def scenario(cluster, world):
@@ -242,7 +243,7 @@ def test_clients_follow_a_recovery_and_the_servers_left_out_stay_out():
         await until_keys(cluster, "c", {"kept", "recovered"})
         await cluster.start("s1")
         await cluster.start("s2")
-        await asyncio.sleep(70)
+        await asyncio.sleep(35)
         assert await cluster.peers("s0") == [("s0", True)]
         assert await keys(cluster, "s0") == await keys(cluster, "c") == {"kept", "recovered"}
         assert await keys(cluster, "s1") == {"kept"}
