@@ -40,8 +40,16 @@ _STATS_SINK: Final = re.compile(r"envoy(dog)?statsdurl")
 _SINK_WITHOUT_PATH: Final = re.compile(r"udp://.*|\$\w+")
 """A UDP address, or a variable of the environment that the operator gives the proxy."""
 
-_READS_HOST: Final = re.compile(r"ENVIRONMENT\(|FILE_CONTENT\(|SECRET\(|\\u00[2-7]")
-"""Envoy's format operators that read the host, and the JSON escapes that could spell them."""
+_OPERATOR: Final = re.compile(r"%([A-Z][A-Z0-9_]{2,})\(|\\u00[2-7]")
+"""One of Envoy's format operators with an argument, or a JSON escape that could spell one."""
+
+_TRAFFIC_OPERATORS: Final = re.compile(
+    r"REQ|RESP|TRAILER|REQ_WITHOUT_QUERY|(REQUEST|RESPONSE)_(HEADER|TRAILER)|PATH|QUERY_PARAMS?"
+    r"|START_TIME(_LOCAL)?|EMIT_TIME(_LOCAL)?|COMMON_DURATION|GRPC_STATUS|RESPONSE_CODE_DETAILS"
+    r"|CUSTOM_FLAGS|(\w+_)?METADATA|(UPSTREAM_)?FILTER_STATE|PER_REQUEST_STATE"
+    r"|(UP|DOWN)STREAM_\w*(CERT_V_START|CERT_V_END|ADDRESS_WITHOUT_PORT)"
+)
+"""Those that only describe the traffic. Any other may read the host, or call one that does."""
 
 
 class Setting(NamedTuple):
@@ -149,8 +157,8 @@ def _of_headers(targets: Iterable[RouteDestination | Split | None]) -> Iterator[
     for target in targets:
         for headers in (target.request_headers, target.response_headers) if target else ():
             for header in (*headers.add.items(), *headers.set.items()) if headers else ():
-                if _READS_HOST.search(header[1]):
-                    yield Setting("a header value that reads the proxy's host", header)
+                if _may_read_host(header[1]):
+                    yield Setting("a header value that can read the proxy's host", header)
 
 
 def _of_extensions(extensions: Iterable[EnvoyExtension]) -> Iterator[Setting]:
@@ -182,4 +190,8 @@ def _is_privileged(key: str, value: object) -> bool:
 def _uses_host(logs: AccessLogs | None) -> bool:
     if logs is None:
         return False
-    return bool(logs.path or _READS_HOST.search(logs.json_format + logs.text_format))
+    return bool(logs.path) or _may_read_host(logs.json_format) or _may_read_host(logs.text_format)
+
+
+def _may_read_host(text: str) -> bool:
+    return not all(map(_TRAFFIC_OPERATORS.fullmatch, _OPERATOR.findall(text)))

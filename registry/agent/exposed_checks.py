@@ -33,8 +33,11 @@ class ExposedChecks:
         self._local = local
         self._ports = ports if ports.start > 0 else range(0)
         self._now = now
-        self._proxies: dict[str, tuple[str, float]] = {}
-        """By service ID: the ID of the proxy that exposes its checks, and until when."""
+        self._proxies: dict[tuple[str, str], tuple[str, float]] = {}
+        """By service ID and name: the ID of the proxy that exposes its checks, and until when.
+
+        A proxy's token is authorized for the name only, so the ID alone must select nothing.
+        """
         self._assigned: dict[str, int] = {}
         """By check ID."""
 
@@ -47,14 +50,16 @@ class ExposedChecks:
         proxy = found.record.proxy
         if proxy.destination_service_id and (proxy.expose.checks or central):
             until = inf if proxy.expose.checks else self._now() + CENTRAL_LEASE
-            self._proxies[proxy.destination_service_id] = (proxy_id, until)
+            destination = (proxy.destination_service_id, proxy.destination_service_name.lower())
+            self._proxies[destination] = (proxy_id, until)
 
     def paths(self, proxy_id: str) -> list[ExposePath]:
         """The listeners that the proxy must have."""
-        services = [name for name, (by, _) in self._proxies.items() if by == proxy_id]
+        services = [key for key, (by, _) in self._proxies.items() if by == proxy_id]
         return [
             replace(path, listener_port=port)
-            for service_id in services
+            for service_id, name in services
+            if self._destination(service_id) == (service_id, name)
             for check in self._local.checks_of(service_id)
             if (path := _path(check.rules)) and (port := self.port(check.record.check_id))
         ]
@@ -84,9 +89,13 @@ class ExposedChecks:
         _, slash, service = rules.grpc.partition("/")
         return replace(rules, grpc=authority + slash + service)
 
+    def _destination(self, service_id: str) -> tuple[str, str]:
+        found = self._local.services.get(service_id)
+        return service_id, found.record.name.lower() if found else ""
+
     def _proxy(self, check_id: str) -> NodeService | None:
         check = self._local.checks.get(check_id)
-        by = self._proxies.get(check.record.service_id) if check else None
+        by = self._proxies.get(self._destination(check.record.service_id)) if check else None
         if check is None or by is None or by[1] < self._now() or _path(check.rules) is None:
             return None
         proxy = self._local.services.get(by[0])

@@ -25,13 +25,14 @@ PRIVILEGED = [
     {"Config": {"envoy_dogstatsd_url": "${HOST_IP}unix:///run/a"}},
     {"AccessLogs": {"Enabled": True, "Type": "file", "Path": "/var/a"}},
     {"AccessLogs": {"Enabled": True, "JSONFormat": '{"a": "%\\u0045NVIRONMENT(A)%"}'}},
+    {"AccessLogs": {"Enabled": True, "TextFormat": '%COALESCE({"operators": []})%'}},
     {"LocalServiceSocketPath": "/run/a"},
     {"Upstreams": [UPSTREAM | {"Config": {"envoy_listener_json": "{}"}}]},
     {"Upstreams": [{"DestinationName": "db", "LocalBindSocketPath": "/run/a"}]},
 ]
 ORDINARY = {
     "Config": {"protocol": "http", "envoy_statsd_url": "udp://127.0.0.1:8125"},
-    "AccessLogs": {"Enabled": True},
+    "AccessLogs": {"Enabled": True, "TextFormat": "%START_TIME(%s)% %REQ(:PATH)% %PROTOCOL%"},
     "Upstreams": [UPSTREAM | {"Config": {"connect_timeout_ms": 5}}],
     "EnvoyExtensions": [{"Name": "builtin/ext-authz"}],
 }
@@ -204,5 +205,40 @@ def test_another_letter_case_does_not_get_around_a_rule():
         for path, body in writes:
             assert await is_denied(cluster, upper, path, body), path
         await cluster.do(denied, CATALOG, instance | {"Service": {"Service": "Billing"}})
+
+    with_acls(story)
+
+
+def test_a_proxy_exposes_only_the_checks_of_the_service_that_it_is_authorized_for():
+    check = {"CheckID": "ping", "HTTP": "http://127.0.0.1:1/", "Interval": "1h"}
+
+    def proxy(name):
+        destination = {"DestinationServiceName": name, "DestinationServiceID": "db"}
+        settings = destination | {"Expose": {"Checks": True}}
+        return {"Name": f"{name}-proxy", "Kind": "connect-proxy", "Port": 81, "Proxy": settings}
+
+    async def story(cluster):
+        async def exposed():
+            found = await cluster.do(ROOT, "/v1/agent/checks", method="GET")
+            return bool(found["ping"].get("ExposedPort"))
+
+        other = await cluster.token(WEB)
+        await cluster.do(other, AGENT, proxy("web"))
+        await cluster.do(ROOT, AGENT, {"Name": "db", "Port": 80, "Check": check})
+        assert not await exposed()
+        await cluster.do(ROOT, AGENT, proxy("db"))
+        await cluster.do(other, AGENT, proxy("web"))
+        await cluster.do(other, "/v1/agent/service/deregister/web-proxy")
+        assert await exposed()
+
+    with_acls(story)
+
+
+def test_a_node_id_cannot_be_taken_in_upper_case():
+    async def story(cluster):
+        token = await cluster.token('node "mine" { policy = "write" }')
+        taken = (await cluster.read("/v1/catalog/node/c"))["Node"]["ID"].upper()
+        body = {"Node": "mine", "Address": "10.9.0.1", "ID": taken}
+        assert await is_denied(cluster, token, CATALOG, body)
 
     with_acls(story)

@@ -128,8 +128,8 @@ def _changes_node(acl: PermissionCheck, command: RegisterEntity) -> bool:
 def _write_node(acl: PermissionCheck, node: Node) -> None:
     """Require write on the node, and on the one that holds its ID and would be removed."""
     acl.require_node(node.name)
-    if node.id:
-        for holder in id_holders(acl.state, acl.in_flight, node.id):
+    for id_ in dict.fromkeys((node.id, node.id.lower(), node.id.upper())) if node.id else ():
+        for holder in id_holders(acl.state, acl.in_flight, id_):
             acl.require_stored("node", holder)
 
 

@@ -13,6 +13,7 @@ from typing import Any
 from lictor.connect.intentions.match import DEFAULT_NS
 from lictor.registry.acl.authorizer import Access, Authorizer, Resource
 from lictor.registry.acl.permissions import require, require_stored
+from lictor.registry.compat.url import quoted
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.model.records import NodeService, destination_key
 from lictor.registry.state.store import State
@@ -92,7 +93,11 @@ class PermissionCheck:
                 return
             others[spelling] = None
         for spelling in (*others, *self.in_flight.versions("service-name", name.lower())):
-            self.require_stored(resource, spelling)
+            try:
+                self.require_stored(resource, spelling)
+            except PermissionDenied as error:
+                message = f"{error}: {quoted(name)} is registered in another letter case"
+                raise PermissionDenied(message) from error
 
     def require_intentions(self, destination: str, namespace: str = DEFAULT_NS) -> None:
         """Require write on the intentions of ``destination``."""
