@@ -94,7 +94,7 @@ class ACLImporter:
             roles=tuple(Link(id=link.id) for link in token.roles),
         )
         if elsewhere := scope_problems(stored):
-            self._losses.append(Loss("ACL token", token.accessor_id, left_out(elsewhere)))
+            self._lose_token(token, left_out(elsewhere))
             return
         if token.type == "management" and not token.policies:
             token = replace(token, policies=(Link(id=MANAGEMENT_ID),))
@@ -204,7 +204,7 @@ class ACLImporter:
             policies.extend([replace(DENY_ALL, create_index=at, modify_index=at)])
         reason = f"imported with {DENY_ALL.name} as its only policy: {'; '.join(problems)}"
         if isinstance(holder, ACLToken):
-            self._losses.append(Loss("ACL token", holder.accessor_id, reason, widens_access=True))
+            self._lose_token(holder, reason, widens=True)
             holder = replace(holder, roles=(), rules="", type="")
         else:
             self._losses.append(Loss("ACL role", holder.name, reason, widens_access=True))
@@ -246,6 +246,11 @@ class ACLImporter:
             )
             if kind == rule.bind_type and matches:
                 yield f"it may bind the {kind} {quoted(name)}, which is not imported whole"
+
+    def _lose_token(self, token: ACLToken, reason: str, *, widens: bool = False) -> None:
+        if token.description:
+            reason = f"{reason} (its description is {quoted(token.description)})"
+        self._losses.append(Loss("ACL token", token.accessor_id, reason, widens))
 
     def _lose_rule(self, rule: BindingRule, problems: list[str], *, widens: bool = False) -> None:
         name = f"{rule.auth_method}/{rule.id}"

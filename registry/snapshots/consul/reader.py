@@ -19,6 +19,7 @@ from typing import Any, Final
 import msgpack
 import msgspec
 
+from lictor.registry.compat.url import quoted
 from lictor.registry.model.acl import Bootstrap
 from lictor.registry.model.records import AutopilotSettings
 from lictor.registry.snapshots.losses import Loss
@@ -28,7 +29,7 @@ from .acl import ACLImporter
 from .ca import CAImporter
 from .catalog import CatalogImporter
 from .config_entries import ConfigEntryImporter
-from .fields import Raw, fit, incomplete, left_out, texts
+from .fields import Raw, fit, incomplete, left_out, text, texts
 from .intentions import IntentionImporter
 from .kv import KVImporter
 from .not_built import NOT_BUILT
@@ -55,6 +56,8 @@ class Reader:
         )
         self._has_head = False
         self._kind: int | None = None
+        self._record: object = None
+        """The one that is being imported."""
         self._unknown: Counter[int] = Counter()
         losses = self.losses
         acl, catalog = ACLImporter(state, losses), CatalogImporter(state, losses)
@@ -129,7 +132,15 @@ class Reader:
             raise ValueError("invalid MessagePack") from error
         except (msgspec.ValidationError, KeyError, TypeError, AttributeError) as error:
             record = "a record" if self._kind is None else f"a record of kind {self._kind}"
-            raise ValueError(f"{record} cannot be read: {error}") from error
+            problem = f"it lacks the field {error}" if isinstance(error, KeyError) else error
+            raise ValueError(f"{record} cannot be read{self._record_name}: {problem}") from error
+
+    @property
+    def _record_name(self) -> str:
+        """The name of the record that is being imported, in parentheses; never an ID."""
+        record = self._record if isinstance(self._record, dict) else {}
+        names = (record.get(field) for field in (b"Node", b"Key", b"Name"))
+        return next((f" ({quoted(text(it))})" for it in names if it and type(it) is bytes), "")
 
     def _take(self) -> None:
         """Consume the next value; raises ``OutOfData`` if it is incomplete."""
@@ -144,7 +155,9 @@ class Reader:
             self._kind = number % 256  # a single byte, not a MessagePack integer
         else:
             if kind in self._importers:
-                self._importers[kind](unpacker.unpack())
+                self._record = unpacker.unpack()
+                self._importers[kind](self._record)
+                self._record = None
             else:
                 unpacker.skip()  # it may have maps that Python cannot build
                 if kind not in _BOOKKEEPING:
