@@ -201,6 +201,7 @@ class InboundHandshake:
     def __init__(self, handshake: Handshake, member: int) -> None:
         self._handshake = handshake
         self._member = member
+        self._is_compared = False
         self._nonce = b""
         self.hello: Hello | None = None
         """The peer's claimed identity; authenticated after the handshake if a key is required."""
@@ -222,6 +223,17 @@ class InboundHandshake:
         if self.hello is None:
             raise Rejected(Reason.MALFORMED, "a stream must begin with a handshake")
         raise Rejected(Reason.MALFORMED, f"unexpected {type(control).__name__}")
+
+    def check_cluster(self) -> None:
+        """Compare the cluster IDs, as soon as this side has one. Call it again with each message.
+
+        Raises:
+            Rejected: they differ.
+        """
+        if not self._is_compared and self.hello and (cluster_id := self._handshake.cluster_id()):
+            if self.hello.sender not in (0, cluster_id):
+                raise Rejected(Reason.CLUSTER, OTHER_CLUSTER_ID)
+            self._is_compared = True
 
     def _on_hello(self, hello: Hello) -> Challenge | Welcome:
         handshake = self._handshake
@@ -251,9 +263,7 @@ class InboundHandshake:
             raise Rejected(Reason.VERSION, f"it speaks {theirs}, this side speaks {ours}")
         if hello.to != self._member:
             raise Rejected(Reason.MEMBER, "this address belongs to another member")
-        cluster_id = self._handshake.cluster_id()
-        if cluster_id and hello.sender not in (0, cluster_id):
-            raise Rejected(Reason.CLUSTER, OTHER_CLUSTER_ID)
+        self.check_cluster()
         self.version = version
         return Welcome(version)
 

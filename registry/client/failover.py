@@ -135,7 +135,8 @@ class ServerFailover:
     async def _ask_each(self, addresses: list[str], call: Call) -> tuple[str, Returned] | None:
         """Try ``call`` on each server once; ``None`` if none can execute it now.
 
-        If one is unreachable, it may be the leader, so another is asked to relay the call.
+        If one is unreachable, it may be the leader, so another is asked to relay the call. So is
+        one that names a leader which is not among ``addresses``.
 
         Raises:
             NoLeader: no server was reached.
@@ -157,6 +158,7 @@ class ServerFailover:
                 is_cut_off = True
             elif outcome.leader:
                 relay = address
+                is_cut_off |= outcome.leader not in addresses  # gossip has not told of it yet
             if is_cut_off and relay and (relayed := await self._relay(relay, call)):
                 return relay, relayed
         if not is_reached:

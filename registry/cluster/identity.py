@@ -116,12 +116,13 @@ class ClusterIdentity:
         if self._file is None:
             return
         servers = list(self._servers.values())
-        if self.has_own_server:
-            if self.cluster_id:
-                self._store(self.affiliation.with_servers(servers))
-        elif successor := replacement(self.affiliation, servers):
+        successor, has_own = replacement(self.affiliation, servers), self.has_own_server
+        if successor and not has_own:
             self.move(successor)
-        else:
+            return
+        if has_own and self.cluster_id:
+            self._store(self.affiliation.with_servers(servers))
+        if successor or not has_own:  # what gossip has said of the other servers may be outdated
             self.doubt()
 
     @property

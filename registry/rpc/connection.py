@@ -349,6 +349,7 @@ class Callee(_Framed):
                 self._arrival.welcome()
             transport.write(handshake_frame(answer))
             return
+        self._accepting.check_cluster()  # this server may have been new at the handshake
         call = decode_call(payload)
         check_call(call, len(payload))
         if isinstance(call, Watch | Unwatch):

@@ -251,6 +251,17 @@ def test_clients_follow_a_recovery_and_the_servers_left_out_stay_out():
     run_on_cluster(3, scenario)
 
 
+def test_a_client_that_missed_the_leaders_id_in_gossip_reaches_it_through_a_follower():
+    async def scenario(cluster, world):
+        client = await cluster.start("c", **CLIENT)
+        await asyncio.sleep(3)
+        leader, known = await cluster.leader(), client.cluster.servers()
+        client.cluster.servers = lambda: [each for each in known if each.name != leader]
+        assert await cluster.put("c", "k") == (200, b"true")
+
+    run_on_cluster(3, scenario)
+
+
 def test_a_cluster_gets_its_id_when_the_last_server_is_upgraded(monkeypatch):
     async def scenario(cluster, world):
         monkeypatch.undo()

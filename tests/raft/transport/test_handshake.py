@@ -1,5 +1,6 @@
 """Who may speak: the key is proved by both sides, and both know what is spoken afterwards."""
 
+from contextlib import nullcontext
 from random import Random
 
 import pytest
@@ -185,3 +186,14 @@ def test_arbitrary_input_never_completes_the_handshake(words):
             assert not isinstance(accepting.answer(word), Welcome)
         except Rejected:
             return
+
+
+@pytest.mark.parametrize(("ours", "is_refused"), [(0, False), (5, False), (6, True)])
+def test_cluster_ids_are_compared_once_both_are_known(ours, is_refused):
+    known = [0]
+    opening = greeter(cluster_id=lambda: 5).open()
+    accepting = greeter(seed=2, cluster_id=lambda: known[0]).accept()
+    assert opening.answer(accepting.answer(opening.hello)) is None
+    known[0] = ours
+    with pytest.raises(Rejected) if is_refused else nullcontext():
+        accepting.check_cluster()
