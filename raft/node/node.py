@@ -42,6 +42,8 @@ log = structlog.get_logger("raft")
 
 HAND_OVER_STEP = 0.002
 """Seconds between two checks that the proposals from before a transfer are applied."""
+DEPOSED_CHECK = 0.1
+"""Seconds between two checks that a starting sole voter can still become the leader."""
 INTRODUCED_LIMIT = 256
 """Addresses remembered besides those of the configuration; the oldest is evicted first."""
 
@@ -115,14 +117,16 @@ class Node:
             try:  # apply what is committed before campaigning: it may change the voters
                 await driver.applier.reach(driver.core.log.committed)
             except NotLeader:
-                if not self.failed.done():
+                if not self.failed.done() and self._restart is None:
                     raise
-                self._raise_failure()
-            if driver.core.is_sole_voter and not self.is_recovering:
-                driver.core.campaign()
+            core = driver.core
+            if core.is_sole_voter and not self.is_recovering and not self.failed.done():
+                core.campaign()
                 driver.wakeup.set()
                 self.failed.add_done_callback(lambda _: leads.set())
-                await leads.wait()
+                # on a rolled-back directory, a leader that it does not know may depose it first
+                while not leads.is_set() and not core.conflict and core.leader in (None, core.id):
+                    await self._clock.wait(leads, until=self._clock.now() + DEPOSED_CHECK)
         if self.failed.done():
             self._raise_failure()
 

@@ -130,6 +130,8 @@ async def reconfigure(
         snapshot = recovered.snapshot
         log = _log_of(recovered)
         forced = identified(decide(recovered.node_id, _all_known(recovered)))
+        if len(forced.members) == 1:  # none has to agree, and it may be recovered more than once
+            forced = replace(forced, cluster_id=rng.getrandbits(63) or 1)
         if snapshot is not None:
             await load_snapshot(storage, thread, machine, snapshot)
         index = max(log.applied, min(recovered.hard.commit, log.last_index))

@@ -52,6 +52,15 @@ class Affiliation(msgspec.Struct, frozen=True):
                 servers[info.name] = known
         return Affiliation(self.cluster_id, tuple(servers.values())[-MAX_SERVERS:])
 
+    def without(self, name: str) -> Affiliation:
+        """This affiliation without a server that has left, unless it was the last one."""
+        servers = tuple(each for each in self.servers if each.name != name)
+        return Affiliation(self.cluster_id, servers or self.servers)
+
+    def needs(self, servers: Collection[KnownServer]) -> bool:
+        """Whether the other known servers are no majority without ``servers``."""
+        return 2 * len(servers) >= len(self.servers)
+
 
 def is_server(member: Member) -> bool:
     """Whether ``member`` is a server."""
@@ -64,20 +73,23 @@ def gossip_address(member: Member) -> str:
 
 
 def replacement(affiliation: Affiliation, servers: Iterable[Member]) -> int:
-    """The ID of a cluster that has taken over a known server; 0 if none has.
+    """The ID of a cluster that has taken over from the known servers; 0 if none has.
 
-    Such a server has the same node ID, or the same name and address.
+    It has the data of one of them, or has replaced so many that the rest have no quorum. A
+    replacement has the same node ID, or the same name and address.
     """
-    node_ids = {each.node_id for each in affiliation.servers if each.node_id}
-    places = {(each.name, each.address) for each in affiliation.servers}
+    replaced: dict[int, set[KnownServer]] = {}
     for server in servers:
-        cluster_id = cluster_id_of(server.tags)
-        is_known = (
-            server.tags.get("id") in node_ids or (server.name, gossip_address(server)) in places
-        )
-        if is_known and cluster_id not in (0, affiliation.cluster_id):
-            return cluster_id
-    return 0
+        info = server_info(server.name, server.address, server.tags)
+        if info is None or info.cluster_id in (0, affiliation.cluster_id):
+            continue
+        for known in affiliation.servers:
+            if known.raft_id == info.raft_id:
+                return info.cluster_id
+            is_in_place = (known.name, known.address) == (info.name, gossip_address(server))
+            if is_in_place or "" != known.node_id == info.node_id:
+                replaced.setdefault(info.cluster_id, set()).add(known)
+    return next((each for each in replaced if affiliation.needs(replaced[each])), 0)
 
 
 def destination(
@@ -86,14 +98,19 @@ def destination(
     """The ID of the cluster that an agent without servers belongs to.
 
     ``found`` has the live servers that are known at each address that has answered. The agent stays
-    unless none is of its cluster, and another cluster has replaced one of its servers or is at
-    every ``configured`` join address.
+    unless none is of its cluster, and another cluster has replaced its servers or is at every
+    ``configured`` join address. One that has the addresses of a minority of them does not count.
     """
     ids = {at: {cluster_id_of(each.tags) for each in found[at]} - {0} for at in found}
     if any(affiliation.cluster_id in each for each in ids.values()):
         return affiliation.cluster_id
-    if successor := replacement(affiliation, (each for at in found for each in found[at])):
+    servers = [each for at in found for each in found[at]]
+    if successor := replacement(affiliation, servers):
         return successor
+    addresses = {gossip_address(each) for each in servers}
+    taken = [each for each in affiliation.servers if each.address in addresses]
+    if taken and not affiliation.needs(taken):
+        return affiliation.cluster_id
     named = {each for address in configured for each in ids.get(address) or (0,)}
     return (len(named) == 1 and named.pop()) or affiliation.cluster_id
 

@@ -33,7 +33,7 @@ from .autopilot import (
     settings_of,
     unseen,
 )
-from .bootstrap import IDENTITY_SINCE, foreign_reason, joining, leaving, replaced
+from .bootstrap import IDENTITY_SINCE, foreign_reason, joining, leaving, replaced, rollback_reason
 from .metrics import AutopilotMetrics
 
 log = structlog.get_logger("autopilot")
@@ -218,20 +218,21 @@ class AutopilotLoop:
         return True
 
     async def _without_foreign(self, alive: Sequence[ServerInfo]) -> list[ServerInfo]:
-        """The servers that are members, have the cluster ID, or have shown that they may join."""
-        configuration = self._server.raft.configuration
-        unproven = [
-            each
-            for each in alive
-            if each.raft_id not in configuration.members
-            and not 0 != each.cluster_id == configuration.cluster_id
-        ]
+        """The servers that are members, or have shown that they may join."""
+        raft = self._server.raft
+        configuration, ids = raft.configuration, {each.raft_id for each in alive}
+        unproven = [each for each in alive if each.raft_id not in configuration.members]
         statuses = await self._statuses({each.raft_id: each.rpc_address for each in unproven})
         accepted = [each for each in alive if each not in unproven]
         for server in unproven:
             if (status := statuses.get(server.raft_id)) is None:
                 continue
-            if reason := foreign_reason(configuration, status):
+            if 0 != server.cluster_id == configuration.cluster_id:
+                last_index = raft.last_index
+                reason = rollback_reason(configuration, status, alive=ids, last_index=last_index)
+            else:
+                reason = foreign_reason(configuration, status)
+            if reason:
                 self._on_foreign(server.name, server.address, reason)
             else:
                 accepted.append(server)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 import msgspec
@@ -78,6 +78,22 @@ def foreign_reason(configuration: Configuration, status: ServerStatus) -> str:
         return "it has the data of another cluster"
     addresses = {"", *(address for _, address in configuration.addresses)}
     return "" if status.leader in addresses else f"it follows another leader, at {status.leader}"
+
+
+def rollback_reason(
+    configuration: Configuration, status: ServerStatus, *, alive: Collection[int], last_index: int
+) -> str:
+    """Why a server with this cluster's ID may not be added; empty if it may.
+
+    It was removed, or else this leader runs on a copy of its data directory from before that server
+    joined. To add it then would replace the cluster's log with the copy.
+    """
+    if status.commit_index > last_index:
+        return "it has committed more than this leader, whose data directory was rolled back"
+    outside = set(status.voters).intersection(alive).difference(configuration.members)
+    if 2 * len(outside) > len(status.voters):
+        return "it has a quorum among servers that this leader does not know"
+    return ""
 
 
 def joining(

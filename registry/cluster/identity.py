@@ -105,6 +105,9 @@ class ClusterIdentity:
         member = event.member
         if self.cluster_id and cluster_id_of(member.tags) == self.cluster_id:
             self._foreign.pop(f"{member.name} ({member.address})", None)
+        is_gone = member.status is MemberStatus.LEFT or event.change is MemberChange.REAP
+        if is_gone and is_server(member) and self.affiliation.servers:
+            self._store(self.affiliation.without(member.name))
         was_live = self._servers.pop(member.name, None) is not None
         is_live = member.status in (MemberStatus.ALIVE, MemberStatus.LEAVING)
         if is_server(member) and is_live and event.change is not MemberChange.REAP:

@@ -113,7 +113,9 @@ def foreign_agents(facts: Facts) -> Iterator[Finding]:
                 node,
                 f"it refused {agent}, an agent of another cluster: {reason}",
                 "Correct the join addresses. To move a server to this cluster, start it with an "
-                "empty data directory; to move a client agent, run `lictor leave` on it first.",
+                "empty data directory; to move a client agent, run `lictor leave` on it first. "
+                "If a wiped server has formed its own cluster, remove its `-bootstrap`. If only "
+                "some servers were given `peers.json`, give it to all or wipe the others.",
             )
 
 

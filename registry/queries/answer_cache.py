@@ -93,6 +93,12 @@ class Answer:
         self._listeners: dict[Callable[[], None], None] | None = None
 
     @property
+    def is_rewound(self) -> bool:
+        """Whether the state is now older than when it was evaluated: its log was set aside."""
+        state = self._owner.state
+        return state.index - state.offset < self.evaluated_at
+
+    @property
     def is_large(self) -> bool:
         """Whether traversing its value may take too long for the event loop."""
         return self.weight > LOOP_BUDGET

@@ -41,6 +41,8 @@ class Status(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """Request a server's identity and Raft status; the result is a :class:`ServerStatus`."""
 
     self_check: bool = False
+    knows_cluster_id: bool = False
+    """Set by a server that keeps clusters apart. Since format version 4."""
 
 
 class ServerStatus(msgspec.Struct, frozen=True, array_like=True):
@@ -70,6 +72,10 @@ class ServerStatus(msgspec.Struct, frozen=True, array_like=True):
     """Only if it was asked for. Since format version 3."""
     restored_at: int = 0
     """The index of the last snapshot restore; 0 if there was none. Since format version 4."""
+    voters: tuple[int, ...] = ()
+    """Raft ids of the voters among ``members``. Since format version 4."""
+    commit_index: int = 0
+    """Since format version 4."""
 
 
 AnyQuestion: Any = Union[tuple(RESULTS)]  # noqa: UP007 - known only when the table is

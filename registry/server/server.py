@@ -442,15 +442,29 @@ class Server(WriteAPI):
             self.last_contact,
             node.last_term,
             node.last_index,
-            node.storage_fault,
+            node.storage_fault or self._refusal(call),
             self.self_check() if isinstance(call, Status) and call.self_check else None,
             restored_at=self.machine.state.restored_at,
+            voters=tuple(sorted(node.configuration.all_voters)),
+            commit_index=node.commit_index,
         )
+
+    def _refusal(self, call: Status | Watch | Unwatch) -> str:
+        """Why this server would store no entries of the caller; empty if it may.
+
+        An older leader of another cluster adds any server that it meets. If it took this one for
+        healthy it would promote it, and lose its quorum.
+        """
+        if not isinstance(call, Status) or call.knows_cluster_id or call.self_check:
+            return ""
+        gossip = self._gossip()
+        is_upgraded = self.raft.cluster_id and not (gossip and gossip.older_servers)
+        return "it follows no leader without its cluster ID" if is_upgraded else ""
 
     async def status_of(self, address: str, *, self_check: bool = False) -> ServerStatus | None:
         """The status of the server at ``address``; ``None`` if it does not answer."""
         try:
-            outcome = await self._pool.call(address, Status(self_check))
+            outcome = await self._pool.call(address, Status(self_check, knows_cluster_id=True))
         except (OSError, RegistryError):
             return None
         return result_of(outcome, ServerStatus) if isinstance(outcome, Returned) else None

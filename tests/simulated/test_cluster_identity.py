@@ -12,6 +12,8 @@ from support.polling import eventually
 from support.soak import SOAK
 
 from lictor.registry.cluster import tags
+from lictor.registry.rpc.codec import result_of
+from lictor.registry.rpc.protocol import ServerStatus, Status
 
 pytestmark = pytest.mark.slow
 
@@ -247,6 +249,88 @@ def test_clients_follow_a_recovery_and_the_servers_left_out_stay_out():
         assert await cluster.peers("s0") == [("s0", True)]
         assert await keys(cluster, "s0") == await keys(cluster, "c") == {"kept", "recovered"}
         assert await keys(cluster, "s1") == {"kept"}
+
+    run_on_cluster(3, scenario)
+
+
+@pytest.mark.parametrize("join", [["s0"], ["s0", "s1", "s2"]])
+def test_a_client_does_not_follow_one_wiped_server_while_the_others_restart(join):
+    async def scenario(cluster, world):
+        await fill(cluster, "a", 1)
+        await cluster.start("c", **CLIENT, retry_join=join)
+        await asyncio.sleep(3)
+        wipe(cluster, "s0")
+        await cluster.start("s0", bootstrap_expect=1, retry_join=None)
+        for name in ("s1", "s2"):
+            cluster.crash(name)
+        await asyncio.sleep(20)
+        assert await keys(cluster, "c") == 500
+        for name in ("s1", "s2"):
+            await cluster.start(name)
+        await until_keys(cluster, "c", {"a"})
+
+    run_on_cluster(3, scenario)
+
+
+@pytest.mark.parametrize("seed", range(8 if SOAK else 1))
+@pytest.mark.parametrize("others", ["running", "down"])
+def test_a_server_rolled_back_to_when_it_was_alone_yields_to_the_others(others, seed):
+    async def scenario(cluster, world):
+        await fill(cluster, "a", 3)
+        disk = world.host("s0").disk.storage()
+        image = disk.image()
+        for name in ("s1", "s2"):
+            await cluster.start(name, bootstrap_expect=None, retry_join=["s0", "s1", "s2"])
+        await cluster.until_voters(3)
+        await fill(cluster, "b", 20)
+        await asyncio.sleep(2)
+        for name in ("s0",) if others == "running" else ("s0", "s1", "s2"):
+            cluster.crash(name)
+        await asyncio.sleep(3)
+        disk.roll_back(image)
+        disk._durable.summary = disk._live.summary = image.summary
+        for name in ("s0",) if others == "running" else ("s0", "s1", "s2"):
+            await cluster.start(name, bootstrap_expect=None, retry_join=["s0", "s1", "s2"])
+            await asyncio.sleep(8)
+        for name in ("s0", "s1", "s2"):
+            await until_keys(cluster, name, {"a", "b"})
+
+    run_on_cluster(1, scenario, seed=seed)
+
+
+def test_a_blocking_query_ends_when_its_server_sets_its_log_aside():
+    async def scenario(cluster, world):
+        first = await cluster.leader()
+        rolled, lagging = (name for name in cluster.names if name != first)
+        await asyncio.sleep(1)
+        disk = world.host(rolled).disk.storage()
+        image = disk.image()
+        cluster.crash(lagging)
+        for number in range(100):
+            await cluster.put(first, f"lost/{number}")
+        index = (await cluster.get(first, "/v1/kv/lost/99"))[0]["ModifyIndex"]
+        path = f"/v1/kv/lost/99?index={index}&wait=5m"
+        watch = asyncio.ensure_future(cluster.ask(first, "GET", path))
+        await asyncio.sleep(0.1)
+        world.pause(first)
+        cluster.crash(rolled)
+        disk.roll_back(image)
+        disk._durable.summary = disk._live.summary = image.summary
+        for name in (rolled, lagging):
+            await cluster.start(name)
+        await asyncio.sleep(5)
+        world.resume(first)
+        assert (await asyncio.wait_for(watch, 15))[0] == 404
+
+    run_on_cluster(3, scenario)
+
+
+def test_an_older_leader_of_another_cluster_is_not_told_that_a_server_is_healthy():
+    async def scenario(cluster, world):
+        await asyncio.sleep(3)
+        asking, address = cluster.agents["s0"].server, f"{world.host('s1').address}:8300"
+        assert not (await asking.status_of(address)).storage_fault
+        assert result_of(await asking._pool.call(address, Status()), ServerStatus).storage_fault
 
     run_on_cluster(3, scenario)
 

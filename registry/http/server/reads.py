@@ -143,11 +143,12 @@ class Reads:
         """Resume a blocking query whose answer was invalidated or whose deadline has passed."""
         if query.timed_out(wait):
             return self._present(exchange, ask, read, query.answer)
-        question = query.answer.question
+        question, is_rewound = query.answer.question, query.answer.is_rewound
         current = _at_once(exchange.request.context.server, question)
         if current is None:
             left = max(query.until - self._context.runtime.clock.now(), MIN_WAIT)
-            return self._read(exchange, ask, structs.replace(read, wait=left), question)
+            again = structs.replace(read, wait=left, index=0 if is_rewound else read.index)
+            return self._read(exchange, ask, again, question)
         if query.update(current):
             return self._present(exchange, ask, read, current)
         return self._responder.after(exchange, query.wait(), self._woken, ask, read, query)

@@ -9,7 +9,7 @@ from support.raft_cluster import PORT, Cluster
 from support.state_machines import Ledger, entries, make_node
 
 from lictor.raft.errors import StorageError
-from lictor.raft.membership import Change, ChangeKind, ChangeSet, Configuration, encode, identified
+from lictor.raft.membership import Change, ChangeKind, ChangeSet, Configuration, encode
 from lictor.raft.messages import EntryKind, HardState, make_entry
 from lictor.raft.node.recovery import reconfigure
 from lictor.raft.simulation.world import World
@@ -37,7 +37,7 @@ def left_behind(storage, log, *, hard):
     storage.close()
 
 
-async def force(storage, *, seen=None):
+async def force(storage, *, seen=None, seed=1):
     machine = Ledger()
     thread = StorageThread(storage, system_runtime().disk)
 
@@ -46,7 +46,7 @@ async def force(storage, *, seen=None):
             seen.append((member, known))
         return Configuration(voters=(member,))
 
-    return await reconfigure(storage, thread, Random(1), machine, decide)
+    return await reconfigure(storage, thread, Random(seed), machine, decide)
 
 
 async def led_alone(storage):
@@ -63,8 +63,14 @@ async def led_alone(storage):
 async def test_all_of_the_log_counts_and_one_voter_is_enough(storages):
     log = entries(2, [1, 1, 2], data=b"kept")
     left_behind(storages(), log, hard=HardState(4, 5, 2))  # one is committed, two are not
-    assert await force(storages()) == identified(Configuration(voters=(ME,)))
+    assert (await force(storages())).members == (ME,)
     assert await led_alone(storages()) == [b"kept", b"kept", b"kept", b"new"]
+
+
+async def test_a_member_that_is_recovered_alone_twice_leaves_its_first_cluster(storages):
+    left_behind(storages(), entries(2, [1]), hard=HardState(4, 5, 2))
+    first, second = [(await force(storages(), seed=seed)).cluster_id for seed in (1, 2)]
+    assert 0 != first != second != 0
 
 
 async def test_what_was_promised_in_a_term_stays_promised(storages):

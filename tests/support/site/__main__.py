@@ -3,6 +3,7 @@
 import argparse
 import asyncio
 import shlex
+import shutil
 import signal
 import sys
 import tempfile
@@ -36,6 +37,8 @@ async def control(site, words):
     agent = site.agents[name]
     if command and verb not in {"start", "restart"}:
         return "only start and restart take an executable"
+    if command and shutil.which(command[0]) is None:
+        return f"{command[0]} is not an executable"
     agent.command = command or agent.command
     try:
         if verb == "kill":
