@@ -5,6 +5,7 @@ import asyncio
 import pytest
 from support.raft_cluster import story
 
+from lictor.raft.core.raft import Core
 from lictor.raft.errors import RaftError
 from lictor.raft.messages import make_entry
 from lictor.raft.node.freshness import UNKNOWN_AGE
@@ -122,6 +123,22 @@ def test_logs_that_were_spliced_and_end_alike_are_told_apart():
         assert len(disk.diverged) == 1
 
     story(1, scenario)
+
+
+def test_a_sole_voter_starts_although_a_leader_deposes_it_at_once(monkeypatch):
+    campaign = Core.campaign
+
+    def campaign_and_lose(core):
+        campaign(core)
+        core.become_follower(core.term + 1, 99)
+
+    async def scenario(cluster, world):
+        crash(cluster, "n1")
+        monkeypatch.setattr(Core, "campaign", campaign_and_lose)
+        node = await asyncio.wait_for(cluster.start("n1"), 0.4)
+        assert node.leader_id == 99
+
+    story(1, scenario, members=1)
 
 
 def test_the_age_of_a_restarted_member_is_unknown_until_a_leader_confirms_it():
