@@ -183,14 +183,15 @@ async def test_a_new_leader_ends_the_backoff_after_a_long_outage():
         assert set(w.registry.services()) == {"web"}
 
 
-async def test_a_denied_service_waits_for_the_next_full_sync():
+async def test_a_denied_service_is_retried_once_early_and_then_with_each_full_sync():
     async with World() as w:
         w.registry.refuse["web"] = PermissionDenied("Permission denied")
         await w.agent.register_service(service(Name="web"))
+        await w.clock.advance(20)  # the early one is denied too
         del w.registry.refuse["web"]
-        await w.clock.advance(20)
+        await w.clock.advance(40)
         assert w.registry.services() == {}
-        await w.clock.advance(100)
+        await w.clock.advance(80)
         assert set(w.registry.services()) == {"web"}
 
 
