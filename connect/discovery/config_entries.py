@@ -476,10 +476,9 @@ def links(entry: AnyEntry) -> tuple[str, ...]:
         named = [own, *(split.service for split in entry.splits or ())]
     elif isinstance(entry, ServiceResolver):
         failovers = entry.failover.values()
-        named = [own, *(over.service for over in failovers)]
+        named = [own, entry.redirect.service if entry.redirect else ""]
+        named += [over.service for over in failovers]
         named += [target.service for over in failovers for target in over.targets]
-        if entry.redirect:
-            named.append(entry.redirect.service)
     elif isinstance(entry, IngressGateway):
         listeners = entry.listeners or ()
         named = [service.name for listener in listeners for service in listener.services or ()]

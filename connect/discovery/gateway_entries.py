@@ -19,8 +19,6 @@ HTTP_ROUTE: Final = "http-route"
 TCP_ROUTE: Final = "tcp-route"
 INLINE_CERTIFICATE: Final = "inline-certificate"
 FILE_CERTIFICATE: Final = "file-system-certificate"
-MESH_READ_KINDS: Final = frozenset({HTTP_ROUTE, TCP_ROUTE, INLINE_CERTIFICATE, FILE_CERTIFICATE})
-"""The kinds that need ``mesh:read``: their names are not those of services."""
 
 
 class ResourceReference(Record, frozen=True, kw_only=True):

@@ -14,12 +14,11 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from lictor.connect.discovery.config_entries import WILDCARD, ExportedServices, Mesh, ProxyDefaults
-from lictor.connect.discovery.gateway_entries import MESH_READ_KINDS
-from lictor.connect.intentions.jwt_config import JWTProvider
+from lictor.connect.discovery.config_entries import WILDCARD
 from lictor.registry.acl.authorizer import Access, Authorizer, Resource
 from lictor.registry.acl.permissions import denial, require, require_any
 from lictor.registry.acl.txn import denied, require_reading, visible_records
+from lictor.registry.config_entries.kinds import may_read_entry, require_entry_read
 from lictor.registry.limits.budget import metered
 from lictor.registry.model import questions as q
 from lictor.registry.model.acl import ANONYMOUS_ID, ACLToken
@@ -395,42 +394,10 @@ def _matching_intentions(
     return value
 
 
-def _may_see_entry(caller: Caller, entry: AnyConfigEntry) -> bool:
-    if isinstance(entry, ProxyDefaults | Mesh):
-        return True
-    if isinstance(entry, ServiceIntentions):
-        return caller.authorizer.allows("intentions", entry.name, "read")
-    if entry.__struct_config__.tag in MESH_READ_KINDS:
-        return caller.authorizer.allows("mesh", "", "read")
-    if isinstance(entry, JWTProvider):
-        return _may_see_providers(caller)
-    if isinstance(entry, ExportedServices) and caller.authorizer.allows("mesh", "", "read"):
-        return True
-    return caller.authorizer.allows("service", entry.name, "read")
-
-
-def _may_see_providers(caller: Caller) -> bool:
-    """Any proxy may need a JWT provider, and a proxy's token can write its service."""
-    authorizer = caller.authorizer
-    return authorizer.allows("mesh", "", "read") or authorizer.allows_any("service", "write")
-
-
 def _entry(
     caller: Caller, question: q.ReadConfigEntry, value: AnyConfigEntry | None
 ) -> AnyConfigEntry | None:
-    caller.granted  # noqa: B018 - as in _rows
-    if question.kind == "service-intentions":
-        caller.require("intentions", question.name, "read")
-    elif question.kind in MESH_READ_KINDS:
-        caller.require("mesh", "", "read")
-    elif question.kind == "jwt-provider":
-        if not _may_see_providers(caller):
-            raise denial(caller.authorizer, "read", "mesh")
-    elif question.kind == "exported-services":
-        if not caller.authorizer.allows("service", question.name, "read"):
-            caller.require("mesh", "", "read")
-    elif question.kind not in {"proxy-defaults", "mesh"}:
-        caller.require("service", question.name, "read")
+    require_entry_read(caller.authorizer, question.kind, question.name)
     return value
 
 
@@ -488,7 +455,7 @@ def _revisions(caller: Caller, question: q.ListRevisions, value: object) -> obje
     if question.kind == "kv":
         caller.require("key", question.name, "read")
     else:
-        _entry(caller, q.ReadConfigEntry(question.kind, question.name), None)
+        require_entry_read(caller.authorizer, question.kind, question.name)
     return value
 
 
@@ -571,7 +538,7 @@ ACL_FILTERS: Final[dict[type[q.Question], ACLFilter]] = {
     q.ReadAutopilot: _given("operator", _unnamed),
     q.MatchIntentions: _matching_intentions,
     q.ReadConfigEntry: _entry,
-    q.ListConfigEntries: _rows(_may_see_entry),
+    q.ListConfigEntries: _rows(lambda caller, entry: may_read_entry(caller.authorizer, entry)),
     q.CompileChain: _given("service", lambda question: question.service),
     q.ListGatewayServices: _linked,
     q.DumpGateway: _dump_gateway,

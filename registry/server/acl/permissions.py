@@ -10,21 +10,18 @@ Source: observed of Consul 1.8.7.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from os.path import commonprefix
 from typing import Any, Final, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
 
-from lictor.connect.discovery.config_entries import KIND_OF, AnyEntry, ServiceDefaults
-from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceRouter, ServiceSplitter
 from lictor.registry.acl.authorizer import Access, Authorizer, Resource
 from lictor.registry.acl.permissions import (
     require_all,
     require_any,
 )
-from lictor.registry.acl.proxy_settings import require_settings
 from lictor.registry.acl.txn import denied, require_key, visible_records
 from lictor.registry.limits.budget import metered
 from lictor.registry.model.acl import ANONYMOUS_ID, secret_digest
@@ -106,6 +103,7 @@ from lictor.registry.state.store import State
 
 from . import catalog_permissions as catalog
 from .check import PermissionCheck
+from .entry_permissions import require_entry_write
 
 EVENT_PREFIX: Final = "consul:event:"
 """Prefix of a user event's name in gossip."""
@@ -190,64 +188,6 @@ def _replace_intention(acl: PermissionCheck, command: ReplaceIntention) -> None:
 
 def _set_intentions(acl: PermissionCheck, command: SetServiceIntentions) -> None:
     acl.require_intentions(command.entry.name, command.entry.ns)
-
-
-def _set_entry(acl: PermissionCheck, command: SetConfigEntry) -> None:
-    entry = command.entry
-    if isinstance(entry, ServiceDefaults | ServiceResolver | ServiceRouter | ServiceSplitter):
-        replaced = _write_service_entry(acl, KIND_OF[type(entry)], entry.name)
-        for name in _referred(entry):
-            acl.require("service", name, "read")
-        require_settings(acl.authorizer, entry, replaced)
-    else:
-        acl.require("mesh", "")
-
-
-def _write_service_entry(acl: PermissionCheck, kind: str, name: str) -> list[AnyEntry | None]:
-    """Require write on a service's entry; return the versions that it has."""
-    acl.require_service(name)
-    versions = acl.versions("entry", acl.state.config_entries, (kind, name.lower()))
-    for entry in filter(None, versions):
-        acl.require_stored("service", entry.name)
-    return versions
-
-
-def _referred(
-    entry: ServiceDefaults | ServiceResolver | ServiceRouter | ServiceSplitter,
-) -> Iterator[str]:
-    """The other services that the entry can route traffic to."""
-    if isinstance(entry, ServiceRouter):
-        destinations = [route.destination for route in entry.routes or () if route.destination]
-        found: Iterable[str] = (
-            *(each.service for each in destinations),
-            *(each.mirror.service for each in destinations if each.mirror),
-        )
-    elif isinstance(entry, ServiceSplitter):
-        found = (split.service for split in entry.splits or ())
-    elif isinstance(entry, ServiceResolver):
-        found = (
-            *((entry.redirect.service,) if entry.redirect else ()),
-            *(each.service for each in entry.failover.values()),
-            *(target.service for each in entry.failover.values() for target in each.targets),
-        )
-    else:
-        found = ()
-    yield from (name for name in dict.fromkeys(found) if name and name != entry.name)
-
-
-SERVICE_KINDS: Final = frozenset(
-    {"service-defaults", "service-resolver", "service-router", "service-splitter"}
-)
-"""Config entry kinds that ``service`` rules protect."""
-
-
-def _delete_entry(acl: PermissionCheck, command: DeleteConfigEntry) -> None:
-    if command.kind == "service-intentions":
-        acl.require_intentions(command.name)
-    elif command.kind in SERVICE_KINDS:
-        _write_service_entry(acl, command.kind, command.name)
-    else:
-        acl.require("mesh", "")
 
 
 def _sign(acl: PermissionCheck, call: SignLeaf) -> None:
@@ -389,8 +329,8 @@ COMMANDS: Final[dict[type[Command], Requirement]] = {
     DeleteQuery: lambda acl, command: _delete_query(acl, command.id),
     SetAutopilot: _requires("operator", _unnamed),
     SetManualVirtualIPs: _requires("mesh", _unnamed),
-    SetConfigEntry: _set_entry,
-    DeleteConfigEntry: _delete_entry,
+    SetConfigEntry: require_entry_write,
+    DeleteConfigEntry: require_entry_write,
     SetServiceIntentions: _set_intentions,
 }
 """Commands that clients send. All others are internal or change ACLs, and need ``acl:write``."""
