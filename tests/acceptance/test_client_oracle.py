@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from dnsworld.world import question
+from support.dns.responder import question
 from support.dns_client import exchange, fits_alike
 from support.dns_comparison import NAMES_ASKED, TYPES, is_a_choice, normal, populate
 from support.dns_deviations import is_intended

@@ -14,8 +14,8 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from meshworld.authority import uri
-from meshworld.world import another_root, client_context
+from support.mesh.authority import uri
+from support.mesh.worker import another_root, client_context
 from support.polling import attempts, wait_for, wait_for_more
 from support.process_mesh import EACH_WORKER, MESH, Mesh, ends, wait_for_echo
 

@@ -9,8 +9,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
-from dnsworld.fixture import row, svc
-from dnsworld.world import question
+from support.dns.fixture import row, svc
+from support.dns.responder import question
 from support.dns_client import exchange, seen
 from support.dns_deviations import is_intended
 from support.polling import wait_for

@@ -18,9 +18,9 @@ from random import Random
 import pytest
 from dnslib import RCODE, RR, DNSRecord
 from dnslib.server import BaseResolver, DNSLogger, DNSServer
-from dnsworld import wild
-from dnsworld.world import question
 from soak.dns import advertised
+from support.dns import random_queries
+from support.dns.responder import question
 from support.dns_client import counts, exchange, fits_alike, seen
 from support.dns_comparison import (
     NAMES_ASKED,
@@ -178,18 +178,18 @@ RANDOM_QUERIES = 20_000 if SOAK else 500
 
 def random_differences(agents: list[Agent], rng: Random) -> list[object]:
     """The seeded random queries that the two agents answer differently."""
-    for body in wild.CATALOG:
+    for body in random_queries.CATALOG:
         for agent in agents:
             agent.put("/v1/catalog/register", body)
     found = []
     for _ in range(RANDOM_QUERIES):
-        packet, tcp = wild.random_packet(rng), rng.random() < 0.2
+        packet, tcp = random_queries.random_packet(rng), rng.random() < 0.2
         asked = packet.lower()
         if b"\2dc" in asked or b"\6consul\7service" in asked:
             continue  # a form of later versions, and the ports that each has drawn
         wires = [exchange(agent.ports.dns, packet, tcp=tcp) for agent in agents]
         if not tcp and len(wires[0]) > advertised(packet):  # theirs forgets its OPT record
             continue
-        if not wild.alike(packet, *wires) and not is_intended(packet, *wires):
-            found.append((packet, tcp, *map(wild.summarize, wires)))
+        if not random_queries.alike(packet, *wires) and not is_intended(packet, *wires):
+            found.append((packet, tcp, *map(random_queries.summarize, wires)))
     return found

@@ -12,8 +12,8 @@ import struct
 from collections import Counter
 
 import pytest
-from dnsworld.fixture import FIXTURE, row, svc
-from dnsworld.world import FixtureRegistry, World, question
+from support.dns.fixture import FIXTURE, row, svc
+from support.dns.responder import FixtureRegistry, ResponderHarness, question
 from support.dns_client import EXTRA, NAMES, counts, exchange, fits_alike, seen
 from support.dns_deviations import is_intended
 from support.polling import attempts
@@ -153,7 +153,7 @@ def differences(agent, world, names, types, ways):
 
 
 def test_every_name_and_type_is_answered_alike(oracle):
-    world = World(registry=our_registry(oracle))
+    world = ResponderHarness(registry=our_registry(oracle))
     assert differences(oracle, world, NAMES, TYPES, ASKED) == []
 
 
@@ -182,7 +182,7 @@ SIZES = [
 @pytest.mark.parametrize("qtype", ["A", "SRV", "ANY"])
 @pytest.mark.parametrize("name", ["many.service.consul", "many.service.dc1.consul"])
 def test_as_much_fits_as_there(oracle, name, qtype):
-    world = World(registry=our_registry(oracle))
+    world = ResponderHarness(registry=our_registry(oracle))
     found = []
     for edns in [None, *SIZES]:
         for options in (b"", b"\0\x08\0\x07\0\1\x18\0\1\2\3") if edns is not None else (b"",):
@@ -244,7 +244,7 @@ ODD_PACKETS = [
 
 
 def test_odd_packets_are_answered_alike(oracle):
-    world = World(registry=our_registry(oracle))
+    world = ResponderHarness(registry=our_registry(oracle))
 
     def without_serial(wire):
         at = wire.find(b"\nhostmaster\xc0")
@@ -295,7 +295,7 @@ def test_other_settings_are_answered_alike(tmp_path):
         f"-hcl={OTHER_SETTINGS}",
     )
     try:
-        world = World(
+        world = ResponderHarness(
             registry=our_registry(agent),
             options=OTHER_OPTIONS,
             domain="corp.example",

@@ -14,8 +14,8 @@ from urllib.parse import urlencode
 
 import msgspec
 import pytest
-from meshworld.policies import NAMES, Call, a_call, a_policy
 from support.envoy import Envoy, Reflect, needs_envoy, xds_agent
+from support.mesh.policies import NAMES, Call, a_call, a_policy
 from support.polling import wait_for
 
 from acceptance.sidecars import BANNER, Application, greet, register

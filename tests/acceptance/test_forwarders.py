@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 from dnslib import RCODE, DNSRecord
-from dnsworld.world import question, short
+from support.dns.responder import question, short
 from support.dns_client import exchange
 from support.markdown import ROOT, blocks
 from support.polling import attempts, wait_for

@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator
 
 import pytest
-from dnsworld.world import question
+from support.dns.responder import question
 from support.dns_client import exchange, seen
 from support.dns_deviations import is_intended
 

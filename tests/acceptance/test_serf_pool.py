@@ -6,7 +6,7 @@ import socket
 
 import pytest
 from support.polling import eventually
-from support.serf_cluster import KEY, PATIENCE, SERF, Cluster, all_acknowledge
+from support.serf_cluster import KEY, PATIENCE, SERF, MixedSerfPool, all_acknowledge
 
 from lictor.registry.membership.events import UserEvent
 from lictor.registry.membership.messages import Suspect, encode
@@ -22,7 +22,7 @@ pytestmark = [
 
 async def in_new_cluster(scenario, directory, key):
     directory.mkdir()
-    cluster = Cluster(directory, key)
+    cluster = MixedSerfPool(directory, key)
     try:
         await cluster.form()
         await scenario(cluster)

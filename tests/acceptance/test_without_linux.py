@@ -5,7 +5,7 @@ import sys
 
 import pytest
 from dnslib import DNSRecord
-from dnsworld.world import question, short
+from support.dns.responder import question, short
 from support.dns_client import exchange
 from support.polling import wait_for
 

@@ -15,7 +15,7 @@ import msgspec
 from acceptance import processes
 from acceptance.processes import Agent, ProcessFailed
 
-from bench import ceiling, crowds, data, load, report, tools
+from bench import ceiling, data, load, report, scale, tools
 from bench.load import Measured
 from bench.rows import ROWS, Row
 from bench.turns import alone
@@ -201,7 +201,7 @@ def main(arguments: list[str]) -> int:
         external_tools=external,
     )
     rows = [row for row in ROWS if options.only.lower() in row.name.lower()]
-    if not rows and not crowds.wanted(options.only):
+    if not rows and not scale.wanted(options.only):
         print(f"bench: no row's name contains {options.only!r}", file=sys.stderr)
         return 1
     # in the repository, so that fsync meets a disk also where /tmp is memory
@@ -224,7 +224,7 @@ def main(arguments: list[str]) -> int:
         finally:
             for agent in agents.values():
                 agent.kill()
-    more, unfinished = crowds.run(only=options.only, quick=options.quick)
+    more, unfinished = scale.run(only=options.only, quick=options.quick)
     lines += more
     print(report.as_text(lines))
     print()

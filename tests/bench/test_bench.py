@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 from acceptance.processes import ProcessFailed
 
-from bench import crowds, dns, failover, load, proxy, report, rows, tools, turns
+from bench import dns, failover, load, proxy, report, rows, scale, tools, turns
 from bench.load import Measured
 from bench.report import Line
 from bench.rows import Row
@@ -98,11 +98,13 @@ CHECKS = {"slow": 0.015, "cpu": 0.33}
 FLEET = {"idle_cpu": 0.0014, "bytes_per_agent": 400_000.0, "all_seen": 15.3}
 
 
-def test_crowds_are_rows_of_the_table():
+def test_scale_benchmarks_are_rows_of_the_table():
     lines = [
         each
-        for crowd, outcome in zip(crowds.CROWDS, (WATCHERS, CATALOG, CHECKS, FLEET), strict=True)
-        for each in crowds.lines_of(crowd, outcome)
+        for benchmark, outcome in zip(
+            scale.BENCHMARKS, (WATCHERS, CATALOG, CHECKS, FLEET), strict=True
+        )
+        for each in scale.lines_of(benchmark, outcome)
     ]
     cells = {row[0]: row for row in report.table(lines)}
     assert cells["memory of a blocking query"][1:8:6] == ["4.9 kB", "-"]
@@ -116,10 +118,10 @@ def test_crowds_are_rows_of_the_table():
     assert cells["health among many instances"][7:10] == ["0.50x", ">= 1x", "short"]
 
 
-def test_crowds_are_chosen_by_the_names_of_their_rows():
-    assert [crowd.module for crowd in crowds.wanted("Registrations")] == ["bench.catalog"]
-    assert crowds.wanted("KV GET") == []
-    assert len(crowds.wanted("")) == len(crowds.CROWDS)
+def test_scale_benchmarks_are_chosen_by_the_names_of_their_rows():
+    assert [benchmark.module for benchmark in scale.wanted("Registrations")] == ["bench.catalog"]
+    assert scale.wanted("KV GET") == []
+    assert len(scale.wanted("")) == len(scale.BENCHMARKS)
 
 
 def test_the_ceiling_is_reported_and_changes_no_verdict():

@@ -24,8 +24,8 @@ from typing import NamedTuple
 import msgpack
 from acceptance.background_clients import Crowd
 from acceptance.processes import Agent, free_port, lictor_command
-from dnsworld.fixture import command, row, svc
 from msgspec.structs import replace
+from support.dns.fixture import command, row, svc
 from support.polling import attempts
 
 from bench.clusters import Agents

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 from dnslib import DNSRecord
-from dnsworld.fixture import row, svc
-from dnsworld.world import FixtureRegistry, World, question, short
+from support.dns.fixture import row, svc
+from support.dns.responder import FixtureRegistry, ResponderHarness, question, short
 
 from lictor.dns.backend import DNSBackend
 from lictor.dns.options import DNSOptions
@@ -26,7 +26,7 @@ NOERROR, SERVFAIL, NXDOMAIN = 0, 2, 3
     ],
 )
 async def test_the_cache_is_used_where_it_may_be_and_is_young_enough(options, age, hits):
-    world = World(registry=FixtureRegistry())
+    world = ResponderHarness(registry=FixtureRegistry())
     cached = world.registry.answers.get(ListNodes())
 
     async def cache(_):
@@ -40,7 +40,7 @@ async def test_the_cache_is_used_where_it_may_be_and_is_young_enough(options, ag
 
 
 async def test_an_agent_that_knows_no_server_does_not_wait_for_one():
-    world = World(registry=FixtureRegistry())
+    world = ResponderHarness(registry=FixtureRegistry())
     world.registry.stale_error = NoServers("No known Consul servers")
     source = DNSBackend(world.registry, world.runtime, DNSOptions())
     with pytest.raises(NoServers):
@@ -48,7 +48,7 @@ async def test_an_agent_that_knows_no_server_does_not_wait_for_one():
 
 
 async def test_answers_without_a_leader_are_counted():
-    world = World(registry=FixtureRegistry())
+    world = ResponderHarness(registry=FixtureRegistry())
     source = DNSBackend(world.registry, world.runtime, DNSOptions())
     for world.registry.last_contact in (0.0, 4.9, 5.1, 600.0):
         await source.read(ReadNode("foo"), until=0.0)
@@ -91,7 +91,7 @@ async def ask(world, name, qtype="A"):
 
 
 def with_neighbour(there, **options):
-    world = World(registry=FixtureRegistry(), options=DNSOptions(**options))
+    world = ResponderHarness(registry=FixtureRegistry(), options=DNSOptions(**options))
     world.registry.distant["dc2"] = there
     return world
 
@@ -158,7 +158,7 @@ async def test_wan_addresses_are_answered_for_others_where_that_is_wanted(there)
     [(Refused("No path to datacenter"), NXDOMAIN), (NoLeader("No cluster leader"), SERVFAIL)],
 )
 async def test_an_unreachable_datacenter(error, rcode):
-    world = World(registry=FixtureRegistry())
+    world = ResponderHarness(registry=FixtureRegistry())
     world.registry.distant["dc2"] = Unreachable(error)
     reply = await ask(world, "web.service.dc2.consul")
     assert reply.header.rcode == rcode
@@ -198,7 +198,7 @@ CLIENT = b"\0\x08\0\x08\0\1\x20\0\x0a\x06\0\x03"
     ],
 )
 def test_nearest_instances_come_first(near, ask, order):
-    world = World(registry=FixtureRegistry())
+    world = ResponderHarness(registry=FixtureRegistry())
     for number in (1, 2, 3):
         world.registry.register(row(f"n{number}", f"10.6.0.{number}", svc("near", 80)))
     world.registry.place(n1=0.0, n2=0.4, n3=1.0)

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 from dnslib import QTYPE, RCODE, DNSRecord
-from dnsworld.fixture import row, svc
-from dnsworld.world import FixtureRegistry, World, question
+from support.dns.fixture import row, svc
+from support.dns.responder import FixtureRegistry, ResponderHarness, question
 from support.dns_cases import ROWS
 
 from lictor.dns.names import from_text
@@ -33,7 +33,7 @@ def world(*more, recursors=(), **options):
         registry.register(instance(each, tags, status))
     for body in more:
         registry.register(body)
-    return World(registry=registry, options=DNSOptions(**options), recursors=recursors)
+    return ResponderHarness(registry=registry, options=DNSOptions(**options), recursors=recursors)
 
 
 async def explained(world, name, qtype="A", *, tcp=False, edns=None):
@@ -141,7 +141,7 @@ async def test_how_a_name_is_read_and_why_there_is_nothing(name, kind, lookup, r
 
 @pytest.mark.parametrize("edns", [None, 1232])
 async def test_explanations_match_replies(edns):
-    one = World()
+    one = ResponderHarness()
     for name, qtype in {case[:2] for case in ROWS}:
         for tcp in (False, True):
             found = await explained(one, name, qtype, tcp=tcp, edns=edns)
@@ -239,7 +239,7 @@ def test_types_have_names_or_numbers():
     ["web.service.consul", "foo.node.consul", "consul", "v6.node.consul", "1.0.0.10.in-addr.arpa"],
 )
 async def test_records_read_as_dig_prints_them(name, qtype):
-    one = World()
+    one = ResponderHarness()
     found = await explained(one, name, qtype)
     reply = DNSRecord.parse(one.send(question(name, qtype)))
     theirs = [f"{r.rname} {r.ttl} IN {type_name(r.rtype)} {r.rdata}" for r in reply.rr]

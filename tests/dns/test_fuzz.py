@@ -5,11 +5,11 @@ from random import Random
 
 import pytest
 import structlog
-from dnsworld.mutation import real
-from dnsworld.world import question
 from hypothesis import given
 from hypothesis import strategies as st
 from soak.dns import Broken, Fuzz, advertised, check_whole, soak
+from support.dns.mutation import real
+from support.dns.responder import question
 
 
 @pytest.fixture(autouse=True)

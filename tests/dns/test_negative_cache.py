@@ -1,8 +1,8 @@
 """Many missing names are denied from a listing, exactly as the resolver would deny them."""
 
 import pytest
-from dnsworld.fixture import row, svc
-from dnsworld.world import FixtureRegistry, World, question
+from support.dns.fixture import row, svc
+from support.dns.responder import FixtureRegistry, ResponderHarness, question
 
 from lictor.dns.negative_cache import MIN_MISSES
 
@@ -13,7 +13,7 @@ LABELS = [
 
 
 def flooded(suffix, **options):
-    world = World(registry=FixtureRegistry(), alt_domain="test.example")
+    world = ResponderHarness(registry=FixtureRegistry(), alt_domain="test.example")
     for number in range(MIN_MISSES + 5):
         world.send(question(f"{'x' * (1 + number % 5)}.{suffix}", **options))
     world.responder.udp._entries.clear()
@@ -31,7 +31,7 @@ def packet_for(label, suffix, **options):
     "suffix", ["service.consul", "SERVICE.dc1.Consul", "node.consul", "node.test.example"]
 )
 def test_a_denial_from_the_listing_is_the_resolvers_reply(suffix, edns):
-    world, plain = flooded(suffix, edns=edns), World(alt_domain="test.example")
+    world, plain = flooded(suffix, edns=edns), ResponderHarness(alt_domain="test.example")
     evaluations, denied = world.registry.answers.evaluations, set()
     for label in LABELS:
         packet = packet_for(label, suffix, edns=edns)

@@ -7,9 +7,9 @@ import struct
 import dnslib
 import pytest
 from dnslib import QTYPE, RCODE, RR, DNSRecord
-from dnsworld.fixture import row, svc
-from dnsworld.loopback import HandClock
-from dnsworld.world import FixtureRegistry, World, flags, question, short
+from support.dns.fixture import row, svc
+from support.dns.loopback import HandClock
+from support.dns.responder import FixtureRegistry, ResponderHarness, flags, question, short
 from support.dns_server import frame, read_frame, serving, tcp_client, udp_client
 
 from lictor.dns.names import from_text
@@ -189,7 +189,7 @@ async def test_ds_queries_of_the_apex_are_forwarded():
         for name in ("consul", "9.0.9.10.in-addr.arpa"):
             packet = question(name, "DS")
             assert await client.ask(packet) == one.answer(packet)
-    assert World().ask("web.service.consul", "DS").header.rcode == RCODE.NOERROR
+    assert ResponderHarness().ask("web.service.consul", "DS").header.rcode == RCODE.NOERROR
 
 
 async def test_in_zone_names_are_never_forwarded():
@@ -304,7 +304,7 @@ def test_other_recursors_are_refused(text):
 
 
 def test_the_order_of_recursors():
-    from dnsworld.loopback import loopback_runtime
+    from support.dns.loopback import loopback_runtime
 
     texts = [f"10.0.0.{n}" for n in range(1, 6)] + ["10.0.0.1:53"]
     runtime = loopback_runtime()

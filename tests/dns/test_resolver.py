@@ -2,8 +2,8 @@
 
 import pytest
 from dnslib import DNSRecord
-from dnsworld.fixture import row, svc
-from dnsworld.world import FixtureRegistry, World, question, short
+from support.dns.fixture import row, svc
+from support.dns.responder import FixtureRegistry, ResponderHarness, question, short
 
 from lictor.dns import zone as zones
 from lictor.dns.options import DNSOptions
@@ -73,7 +73,7 @@ def world_of(*bodies, **settings):
     registry = FixtureRegistry()
     for body in bodies:
         registry.register(body)
-    return World(registry=registry, **settings)
+    return ResponderHarness(registry=registry, **settings)
 
 
 def test_a_node_name_that_is_no_domain_name_is_reached_by_address():
@@ -184,7 +184,7 @@ def test_plain_udp_is_not_filled_to_the_last_byte(length, count):
 
 
 def test_a_service_without_a_name_does_not_exist():
-    reply = World().ask("_._tcp.service.consul")
+    reply = ResponderHarness().ask("_._tcp.service.consul")
     assert (reply.header.rcode, reply.header.aa, len(reply.auth)) == (3, 1, 1)
 
 
@@ -201,7 +201,7 @@ def test_a_server_whose_name_is_no_host_name_is_no_name_server():
     registry = FixtureRegistry()
     registry.deregister("n1")
     registry.register(row("bad_node", "127.0.0.3", svc("consul", 8300)))
-    world = World(registry=registry)
+    world = ResponderHarness(registry=registry)
     assert (world.ask("consul", "NS").header.rcode, world.ask("consul", "NS").rr) == (0, [])
     soa = world.ask("consul", "SOA")
     assert (len(soa.rr), soa.auth) == (1, [])
@@ -210,12 +210,12 @@ def test_a_server_whose_name_is_no_host_name_is_no_name_server():
 def test_a_notification_has_no_flags_of_a_question():
     packet = bytearray(question("web.service.consul"))
     packet[2:4] = b"\x21\x10"  # NOTIFY, RD, CD
-    assert World().send(bytes(packet))[2:4] == b"\xa4\0"
+    assert ResponderHarness().send(bytes(packet))[2:4] == b"\xa4\0"
 
 
 def test_names_that_are_not_text_are_just_unknown():
     packet = question("x.service.consul").replace(b"\1x", b"\1\xff")
-    reply = World().send(packet)
+    reply = ResponderHarness().send(packet)
     assert reply[3] & 0xF == 3
     assert packet[12:20] == reply[12:20]
 
@@ -240,7 +240,7 @@ def test_at_most_three_servers_are_named_and_not_always_the_same():
 
 
 def test_truncation_keeps_one_answer_at_least():
-    world = World(options=DNSOptions(udp_answer_limit=0))
+    world = ResponderHarness(options=DNSOptions(udp_answer_limit=0))
     assert len(world.ask("many.service.consul").rr) == 1
     name = ".".join(["l" * 60] * 3)
     world = world_of(*(row(f"{name}.n{n}", f"10.6.2.{n}", svc("wide", n)) for n in range(9)))

@@ -6,11 +6,11 @@ from random import Random
 
 import pytest
 from dnslib import DNSRecord
-from dnsworld.fixture import row, svc
-from dnsworld.world import FixtureRegistry, World, question, short
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+from support.dns.fixture import row, svc
+from support.dns.responder import FixtureRegistry, ResponderHarness, question, short
 
 from lictor.dns.options import DNSOptions
 from lictor.dns.response_cache import ResponseCache
@@ -113,7 +113,7 @@ def perf_world(instances, **settings):
     registry = FixtureRegistry()
     for n in range(instances):
         registry.register(row(f"p{n}", f"10.5.0.{n}", svc("perf", n)))
-    return World(registry=registry, **settings)
+    return ResponderHarness(registry=registry, **settings)
 
 
 def served(world, packet, *, tcp=False):
@@ -186,7 +186,7 @@ def world_of_web(instances):
     registry.deregister("bar", "web")
     for n in range(instances):
         registry.register(row(f"p{n}", f"10.5.0.{n}", svc("web", n)))
-    return World(registry=registry)
+    return ResponderHarness(registry=registry)
 
 
 @pytest.mark.parametrize("instances", [1, 3, 7])
@@ -218,7 +218,7 @@ def test_names_of_any_case_share_a_reply_that_keeps_each_ones_case(instances, ki
 @given(seeds=st.lists(st.integers(0, 2**32), min_size=2, max_size=4))
 @settings(derandomize=True, max_examples=8)
 def test_a_shared_reply_differs_in_no_case_from_one_of_its_own(name, kind, seeds):
-    shared, alone = World(), World()
+    shared, alone = ResponderHarness(), ResponderHarness()
     for seed in seeds:
         rng = Random(seed)
         mixed = "".join(rng.choice((letter, letter.upper())) for letter in name)
@@ -253,7 +253,7 @@ def test_a_service_of_a_thousand_shares_its_questions_evenly():
     registry = FixtureRegistry()
     for n in range(1000):
         registry.register(row(f"p{n}", f"10.5.{n // 250}.{n % 250}", svc("big", n)))
-    world = World(registry=registry)
+    world = ResponderHarness(registry=registry)
     packet = question("big.service.consul")
     firsts = Counter()
     for _ in range(20_000):
@@ -269,7 +269,7 @@ def test_addresses_that_two_instances_share_make_no_ring():
     registry = FixtureRegistry()
     for n in range(5):
         registry.register(row(f"p{n}", f"10.5.0.{max(n, 1)}", svc("dup5", n)))
-    world = World(registry=registry)
+    world = ResponderHarness(registry=registry)
     packet = question("dup5.service.consul")
     firsts = Counter()
     for _ in range(5000):

@@ -6,8 +6,8 @@ import struct
 
 import pytest
 from dnslib import QTYPE, RCODE, RR, DNSRecord
-from dnsworld.fixture import row, svc
-from dnsworld.world import FixtureRegistry, World, number, question, short
+from support.dns.fixture import row, svc
+from support.dns.responder import FixtureRegistry, ResponderHarness, number, question, short
 from support.dns_server import frame, read_frame
 
 from lictor.dns.options import DNSOptions
@@ -32,7 +32,7 @@ def world():
     registry.register(row("s1", "10.5.0.2", svc("shop", 80, Ports=ports)))
     registry.register(row("s2", "10.5.0.3", svc("shop", 80, Ports=ports[:1])))
     registry.save_query("q.dotted", "web")
-    return World(registry=registry, alt_domain=ALT)
+    return ResponderHarness(registry=registry, alt_domain=ALT)
 
 
 def names_in(record):
@@ -76,7 +76,7 @@ def test_a_missing_name_is_missing_for_every_type(world, name):
 
 
 def test_a_parent_appears_and_goes_with_its_node():
-    world = World(registry=FixtureRegistry())
+    world = ResponderHarness(registry=FixtureRegistry())
     assert world.ask("net.node.consul").header.rcode == RCODE.NXDOMAIN
     world.registry.register(row("a.NET", "10.5.0.1"))
     assert world.ask("net.node.consul").header.rcode == RCODE.NOERROR
@@ -97,7 +97,7 @@ def test_the_networks_above_an_address_exist(world, name):
 
 
 def test_a_domain_may_be_below_arpa():
-    assert len(World(domain="mesh.home.arpa").ask("web.service.mesh.home.arpa").rr) == 2
+    assert len(ResponderHarness(domain="mesh.home.arpa").ask("web.service.mesh.home.arpa").rr) == 2
 
 
 def test_another_class_is_refused(world):
@@ -135,7 +135,7 @@ def test_a_chain_in_the_zone_reaches_its_address():
     for n in range(6):
         target = f"hop{n + 1}.service.consul" if n < 5 else "tasvc.service.consul"
         registry.register(row("hops", "10.5.0.9", svc(f"hop{n}", Address=target)))
-    world = World(registry=registry, options=DNSOptions(udp_answer_limit=1))
+    world = ResponderHarness(registry=registry, options=DNSOptions(udp_answer_limit=1))
     for qtype, last in (("A", "10.8.8.8"), ("AAAA", "2001:db8::88")):
         reply = world.ask("hop0.service.consul", qtype)
         assert (len(reply.rr), str(reply.rr[-1].rdata), reply.header.tc) == (7, last, 0)
@@ -145,7 +145,7 @@ def test_a_chain_in_the_zone_reaches_its_address():
 def test_an_alias_of_a_large_service_lists_a_few_of_its_instances(edns):
     registry = FixtureRegistry()
     registry.register(row("tomany", "10.5.0.9", svc("tomany", Address="many.service.consul")))
-    reply = World(registry=registry).ask("tomany.service.consul", edns=edns)
+    reply = ResponderHarness(registry=registry).ask("tomany.service.consul", edns=edns)
     assert [record.rtype for record in reply.rr] == [QTYPE.CNAME, *[QTYPE.A] * 3]
 
 
@@ -211,7 +211,7 @@ async def aliased(target):
         registry.register(row("host", f"{target}.example.test", svc("db2", 5432)))
         registry.register(row("via", "10.5.0.4", svc("via", Address="db2.service.consul")))
         registry.save_query("db2", "db2")
-        world = World(registry=registry, recursors=addresses)
+        world = ResponderHarness(registry=registry, recursors=addresses)
 
         async def ask(name, qtype="A", *, tcp=False, edns=None):
             reply = world.send(question(name, qtype, edns=edns), tcp=tcp)

@@ -6,8 +6,8 @@ import errno
 
 import pytest
 from dnslib import DNSRecord
-from dnsworld.loopback import HandClock, LoopbackNetwork
-from dnsworld.world import FixtureRegistry, flags, question, short
+from support.dns.loopback import HandClock, LoopbackNetwork
+from support.dns.responder import FixtureRegistry, flags, question, short
 from support.dns_server import frame, read_frame, serving, tcp_client, udp_client
 from support.polling import until
 

@@ -3,8 +3,8 @@
 import asyncio
 
 from dnslib import RCODE, DNSRecord
-from dnsworld.world import question, shared_registry
 from prometheus_client import CollectorRegistry
+from support.dns.responder import question, shared_registry
 
 from lictor.dns.metrics import DNSMetrics
 from lictor.dns.options import DNSOptions

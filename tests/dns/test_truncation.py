@@ -2,8 +2,8 @@
 
 import struct
 
-from dnsworld.fixture import row, svc
-from dnsworld.world import FixtureRegistry, World, question
+from support.dns.fixture import row, svc
+from support.dns.responder import FixtureRegistry, ResponderHarness, question
 
 from lictor.dns import service_records
 from lictor.dns.aliases import MAX_LISTED_ALIASES
@@ -13,7 +13,7 @@ from lictor.dns.wire import FORMERR, MAX_OPTIONS, NOERROR, whole
 def test_too_many_edns_options_are_a_format_error():
     def rcode(count):
         packet = question("consul.service.consul", edns=1232, options=b"\0\x0c\0\0" * count)
-        return World().send(packet)[3] & 0xF
+        return ResponderHarness().send(packet)[3] & 0xF
 
     assert (rcode(MAX_OPTIONS), rcode(MAX_OPTIONS + 1)) == (NOERROR, FORMERR)
 
@@ -34,7 +34,7 @@ def test_one_reply_follows_few_aliases_to_other_services():
         registry.register(
             row(f"a{n}", "10.9.1.1", svc("alias", Address=f"target{n}.service.consul"))
         )
-    reply = World(registry=registry).ask("alias.service.consul", "SRV", tcp=True)
+    reply = ResponderHarness(registry=registry).ask("alias.service.consul", "SRV", tcp=True)
     assert (len(reply.rr), len(reply.ar)) == (count, MAX_LISTED_ALIASES // 2)  # A and AAAA
 
 
@@ -47,5 +47,5 @@ def test_no_more_node_metadata_is_made_than_fits_into_a_message(monkeypatch):
     monkeypatch.setattr(
         service_records, "texts_of_meta", lambda *of: made.append(of) or texts_of_meta(*of)
     )
-    reply = World(registry=registry).ask("described.service.consul", "SRV", tcp=True)
+    reply = ResponderHarness(registry=registry).ask("described.service.consul", "SRV", tcp=True)
     assert (len(reply.rr), len(reply.ar), len(made)) == (40, 40, 3)

@@ -5,9 +5,9 @@ import struct
 
 import pytest
 from dnslib import DNSRecord
-from dnsworld.world import World, question, shared_registry
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from support.dns.responder import ResponderHarness, question, shared_registry
 
 from lictor.dns.errors import BadName, MalformedMessage
 from lictor.dns.names import ROOT, from_labels, from_text, labels, texts
@@ -338,7 +338,7 @@ def allowed(data, *, tcp):
 @example(SEEDS[0][:-1], False)
 @settings(derandomize=True, max_examples=600)
 def test_no_packet_is_answered_too_long_or_breaks_anything(data, tcp):
-    world = World(registry=shared_registry())
+    world = ResponderHarness(registry=shared_registry())
     answer = world.send(data, tcp=tcp)
     if answer is None:
         return

@@ -159,7 +159,7 @@ class Member:
         return bool(self.forwarded) or self.core.has_ready()
 
 
-class World:
+class TraceRunner:
     """The members of one trace and the messages between them."""
 
     def __init__(self):

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from support.raft_cluster import PORT, Cluster, story
+from support.raft_cluster import PORT, RaftGroup, story
 
 from lictor.raft.errors import (
     ChangeRefused,
@@ -460,7 +460,7 @@ def test_a_leader_that_is_stopped_hands_over_first():
 
 def test_servers_that_know_each_other_begin_a_cluster_together():
     with World(seed=12) as world:
-        cluster = Cluster(world, bootstrap=False)
+        cluster = RaftGroup(world, bootstrap=False)
 
         async def play():
             names = ("n1", "n2", "n3")
@@ -510,7 +510,7 @@ def test_a_leader_that_removes_itself_steps_down():
     story(9, scenario)
 
 
-async def storm(cluster, world):
+async def random_faults(cluster, world):
     """Writers all the time; crashes, partitions and returns as chance wills."""
     names = list(cluster.nodes)
     rng = world.rng
@@ -557,9 +557,9 @@ async def storm(cluster, world):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
-def test_nothing_acknowledged_is_lost_in_a_storm(seed):
+def test_nothing_acknowledged_is_lost_under_random_faults(seed):
     members = 3 + 2 * (seed % 2)
-    story(seed, storm, members=members, drift=0.04, snapshot_threshold=40, trailing_logs=10)
+    story(seed, random_faults, members=members, drift=0.04, snapshot_threshold=40, trailing_logs=10)
 
 
 def test_a_member_whose_disk_fails_ends_and_the_others_go_on():
@@ -592,5 +592,5 @@ def test_a_slow_disk_delays_writes_but_not_heartbeats():
 
 
 @pytest.mark.slow
-def test_one_seed_gives_one_storm():
-    assert story(11, storm) == story(11, storm)
+def test_a_seed_determines_the_run():
+    assert story(11, random_faults) == story(11, random_faults)

@@ -27,7 +27,7 @@ from lictor.registry.rpc import subscriber
 from lictor.registry.state import kv, table, weights
 from lictor.runtime.system import system_runtime
 
-from .farm import Farm
+from .fake_cluster import FakeCluster
 
 DENY = ACLSettings(default="deny")
 TREE = c.KeyOperation("get-tree", "big/")
@@ -310,16 +310,16 @@ def test_a_client_agent_never_reads_an_outdated_copy_of_a_long_answer(seconds, m
         return action(lambda: None)
 
     async def story(world):
-        farm = Farm(world, "s1")
-        server = farm.servers["s1"]
+        cluster = FakeCluster(world, "s1")
+        server = cluster.servers["s1"]
         server.evaluator = Evaluator(server.answers, replace(server.host.runtime, offload=slowly))
-        client = await farm.client()
+        client = await cluster.client()
         try:
             for number in range(200):
-                farm.put(f"big/{number}", b"")
+                cluster.put(f"big/{number}", b"")
             for number in range(200, 204):
                 assert len((await client.read(q.ListKeys("big/"))).value) == number
-                farm.put(f"big/{number}", b"")
+                cluster.put(f"big/{number}", b"")
                 began = world.now
                 await client.confirm()
                 assert world.now - began < 2 * subscriber.FENCE_TIMEOUT

@@ -9,7 +9,7 @@ import trustme
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
-from meshworld.worker_io import MemoryIO
+from support.mesh.worker_io import MemoryIO
 
 from lictor.cli.api import tls as cli_tls
 from lictor.cli.api.settings import Settings

@@ -1,8 +1,8 @@
-"""Run storms, agents and fleets of many seeds for a given time, and report which ones fail.
+"""Run the node, agent and core simulations for a given time, and report the seeds that fail.
 
 PYTHONPATH=tests python -m soak --seconds 600          # every core, seeds from --seed on
-PYTHONPATH=tests python -m soak --storm 1731           # one storm again
-PYTHONPATH=tests python -m soak --fleet 1731           # one fleet again
+PYTHONPATH=tests python -m soak --nodes 1731           # one node simulation
+PYTHONPATH=tests python -m soak --cores 1731           # one core simulation
 PYTHONPATH=tests python -m soak --incidents 1000       # so many incidents, seeds from --seed on
 PYTHONPATH=tests python -m soak --incident 1731        # one incident again, with the agents' logs
 """
@@ -24,14 +24,14 @@ import msgspec
 import structlog
 
 from soak.agents import run_life
-from soak.fleet import Fleet
+from soak.core_simulation import CoreSimulation
 from soak.incidents.run import run_incident
-from soak.storm import Story, run_storm
+from soak.node_simulation import Story, simulate_nodes
 
-KINDS = ("storm", "agents", "fleet")
+KINDS = ("nodes", "agents", "cores")
 """What a run of a given duration alternates between."""
 INCIDENT = "incident"
-FLEET_EVENTS = 8_000
+CORE_EVENTS = 8_000
 SHOW_EVERY = 10.0
 """Seconds between two lines of progress."""
 
@@ -58,15 +58,15 @@ def be_quiet() -> None:
 def play(kind: str, seed: int, *, verbose: bool = False) -> Run:
     """Run one seed. A failure is reported, not raised."""
     try:
-        if kind == "storm":
-            return Run(kind, seed, story=run_storm(seed))
+        if kind == "nodes":
+            return Run(kind, seed, story=simulate_nodes(seed))
         if kind == "agents":
             return Run(kind, seed, story=run_life(seed))
         if kind == INCIDENT:
             return Run(kind, seed, story=run_incident(seed, show=print if verbose else None))
-        fleet = Fleet(seed, size=3 + 2 * (seed % 2), rates={"change": seed % 30})
-        fleet.run(FLEET_EVENTS)
-        fleet.settle()
+        cores = CoreSimulation(seed, size=3 + 2 * (seed % 2), rates={"change": seed % 30})
+        cores.run(CORE_EVENTS)
+        cores.settle()
     except Exception:  # noqa: BLE001 - whatever it is, it is what the soak looks for
         return Run(kind, seed, failure=traceback.format_exc(limit=-4))
     return Run(kind, seed)
@@ -140,9 +140,9 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--seconds", type=float, default=600.0)
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--seed", type=int, default=0, help="the first one")
-    parser.add_argument("--storm", type=int, metavar="SEED", help="only this storm")
+    parser.add_argument("--nodes", type=int, metavar="SEED", help="only this node simulation")
     parser.add_argument("--agents", type=int, metavar="SEED", help="only this life of agents")
-    parser.add_argument("--fleet", type=int, metavar="SEED", help="only this fleet")
+    parser.add_argument("--cores", type=int, metavar="SEED", help="only this core simulation")
     parser.add_argument("--incident", type=int, metavar="SEED", help="only this incident")
     parser.add_argument("--incidents", type=int, metavar="COUNT", help="only so many incidents")
     options = parser.parse_args(arguments)

@@ -18,8 +18,8 @@ from lictor.raft.simulation.linearizability import Act, Operation, Undecided, fi
 from lictor.raft.simulation.world import World
 from lictor.raft.storage.memory import PLENTY_BYTES
 from lictor.registry.config import load
-from soak.storm import CALM, Story, forget
-from soak.witness import Broken, hold
+from soak.invariants import Broken, hold
+from soak.node_simulation import CALM, Story, forget
 
 SERVERS = ("s0", "s1", "s2")
 CLIENTS_PER_SERVER = 2

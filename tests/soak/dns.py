@@ -21,10 +21,10 @@ from pathlib import Path
 from random import Random
 
 import structlog
-from dnsworld.loopback import HandClock, Listening
-from dnsworld.mutation import mutated, real
-from dnsworld.world import question, shared_registry
 from prometheus_client import CollectorRegistry
+from support.dns.loopback import HandClock, Listening
+from support.dns.mutation import mutated, real
+from support.dns.responder import question, shared_registry
 
 from lictor.dns.metrics import DNSMetrics
 from lictor.dns.options import DNSOptions

@@ -23,7 +23,7 @@ import atheris
 import structlog
 
 with atheris.instrument_imports(include=["lictor.dns"], enable_loader_override=False):
-    from dnsworld.mutation import real
+    from support.dns.mutation import real
 
     from soak.dns import Broken, Fuzz
 

@@ -20,8 +20,8 @@ from random import Random
 from acceptance import processes
 from acceptance.processes import Agent
 from bench import data
-from dnsworld.mutation import mutated, real
-from dnsworld.world import question
+from support.dns.mutation import mutated, real
+from support.dns.responder import question
 
 from lictor.dns.wire import MAX_MESSAGE
 from soak.dns import FREQUENT, GROWTH_BYTES, Broken, advertised, check_whole

@@ -17,7 +17,7 @@ from pathlib import Path
 from acceptance import processes
 from acceptance.processes import free_port
 from dnslib import DNSRecord
-from dnsworld.world import question
+from support.dns.responder import question
 from support.dns_client import exchange
 from support.envoy import Reflect
 from support.polling import wait_for

@@ -59,7 +59,7 @@ DIRECTED = [
     "core/test_faults.py",
 ]
 FIND_SEEDS = range(30)
-SEEDS = re.compile(r"(storm|fleet) (\d+)-(\d+)")
+SEEDS = re.compile(r"(nodes|cores) (\d+)-(\d+)")
 NO_ANSWER = "the soak itself failed:"
 
 
@@ -154,7 +154,7 @@ def run_tests(tests: Iterable[str], *, first: bool) -> str:
 
 
 def run_seed(kind: str, seed: int) -> str:
-    """Why the storm or fleet of ``seed`` failed; "whole" if it did not."""
+    """Why the simulation of ``seed`` failed; "whole" if it did not."""
     from soak.__main__ import be_quiet, play
 
     be_quiet()
@@ -182,12 +182,12 @@ def check(name: str, at_most: int) -> list[str]:
 
 
 def find(mutant: Mutant) -> list[str]:
-    """Everybody who notices ``mutant``: tests, and the first fleet and storm."""
+    """Everybody who notices ``mutant``: tests, and the first seed of each simulation."""
     sources = broken_sources(mutant)
     found = []
     tests = in_a_fork(sources, lambda: run_tests(DIRECTED, first=False), patience=10 * PATIENCE)
     found += [] if tests == "whole" else tests.split("\n")
-    for kind in ("fleet", "storm"):
+    for kind in ("cores", "nodes"):
         for seed in FIND_SEEDS:
             output = notice(sources, f"{kind} {seed}-{seed}")
             if output != "whole":
@@ -208,7 +208,7 @@ def table() -> str:
 def shown(who: str) -> str:
     """``who``, for people."""
     if (seeds := SEEDS.fullmatch(who)) is not None:
-        return f"{seeds[1]}s {seeds[2]} to {seeds[3]}"
+        return f"{seeds[1][:-1]} simulation {seeds[2]} to {seeds[3]}"
     file, _, test = who.partition("::")
     if file == "core/test_interaction.py":
         return f"etcd's traces ({test.partition('[')[2].rstrip(']')})" if test else "etcd's traces"

@@ -16,7 +16,7 @@ class Mutant(msgspec.Struct, frozen=True, kw_only=True):
     edits: tuple[tuple[str, str], ...]
     """Pairs of old and new text."""
     noticed_by: tuple[str, ...] = ()
-    """``fleet FIRST-LAST`` or ``storm FIRST-LAST`` (seeds, of which one is enough), or a test in
+    """``cores FIRST-LAST`` or ``nodes FIRST-LAST`` (seeds, of which one is enough), or a test in
     ``tests/raft``: ``file.py::name``."""
     quick: bool = False
     """Tried in every ``make test``; the rest in a soak."""
@@ -35,8 +35,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "            message.last_index, message.last_term\n        )",
         "core.vote == message.sender or free or later",
         "core/test_raft.py::test_conditions_for_granting_a_vote",
-        "fleet 0-19",
-        "storm 0-19",
+        "cores 0-19",
+        "nodes 0-19",
         quick=True,
     ),
     fault(
@@ -51,22 +51,22 @@ MUTANTS: tuple[Mutant, ...] = (
         "free = core.vote == 0 and core.leader is None",
         "free = True",
         "core/test_raft.py::test_conditions_for_granting_a_vote",
-        "fleet 0-19",
-        "storm 0-19",
+        "cores 0-19",
+        "nodes 0-19",
     ),
     fault(
         "the vote is lost at a restart",
         "self.vote = hard.vote",
         "self.vote = 0",
         "core/test_raft.py::test_conditions_for_granting_a_vote",
-        "fleet 0-19",
+        "cores 0-19",
     ),
     fault(
         "term and vote are not written",
         " or self._is_due(hard, ready)",
         "",
         "simulation/test_world_faults.py::test_a_disk_that_fails_ends_the_node_and_nothing_acknowledged_is_lost",
-        "storm 0-19",
+        "nodes 0-19",
         quick=True,
     ),
     fault(
@@ -80,7 +80,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "core.send_after_persist(reply(core.id, message.sender, message.term))",
         "core.send(reply(core.id, message.sender, message.term))",
         "core/test_raft.py::test_a_vote_and_its_term_are_on_disk_before_it_leaves",
-        "storm 0-19",
+        "nodes 0-19",
     ),
     fault(
         "a candidate requests votes before its own is on disk",
@@ -97,8 +97,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "needed = len(voters) // 2 + 1",
         "needed = (len(voters) + 1) // 2",
         "core/test_quorum.py::test_agrees_with_the_given_case",
-        "fleet 0-19",
-        "storm 0-19",
+        "cores 0-19",
+        "nodes 0-19",
     ),
     fault(
         "an election is won in one half of a joint configuration",

@@ -1,4 +1,4 @@
-"""The state machine of the storms: registers that are set and swapped."""
+"""The state machine of the node simulation: registers that are set and swapped."""
 
 from __future__ import annotations
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import socket
 
 from dnslib import QTYPE, DNSRecord
-from dnsworld.fixture import row, svc
+
+from support.dns.fixture import row, svc
 
 EXTRA = [
     row("meta2", "10.0.0.50", svc("twice", 1, ID="t1"), NodeMeta={"a": "1"}),

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 
 from acceptance.processes import Agent
-from dnsworld.fixture import FIXTURE, row, svc
 
+from support.dns.fixture import FIXTURE, row, svc
 from support.dns_client import EXTRA, NAMES, seen
 from support.polling import wait_for
 

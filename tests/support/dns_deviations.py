@@ -6,10 +6,9 @@ Each rule names the questions that it covers and what our reply must then be.
 import re
 from struct import unpack_from
 
-from dnsworld.wild import summarize
-
 from lictor.dns.names import from_text, texts
 from lictor.dns.wire import read_name
+from support.dns.random_queries import summarize
 
 A, NS, CNAME, SOA, TXT, AAAA, SRV, OPT, DS, IXFR, ANY = 1, 2, 5, 6, 16, 28, 33, 41, 43, 251, 255
 NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED = range(6)

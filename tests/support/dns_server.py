@@ -3,13 +3,13 @@
 import asyncio
 import contextlib
 
-from dnsworld.loopback import loopback_runtime
-from dnsworld.world import shared_registry
 from prometheus_client import CollectorRegistry
 
 from lictor.dns.metrics import DNSMetrics
 from lictor.dns.options import DNSOptions
 from lictor.dns.server import DNSServer
+from support.dns.loopback import loopback_runtime
+from support.dns.responder import shared_registry
 
 
 class Client(asyncio.DatagramProtocol):

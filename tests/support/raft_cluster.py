@@ -14,7 +14,7 @@ from support.state_machines import Ledger
 PORT = 8300
 
 
-class Cluster:
+class RaftGroup:
     """Servers on hosts ``n1``, ``n2``, ...; the first one bootstraps, the others are added."""
 
     def __init__(self, world, **config):
@@ -143,7 +143,7 @@ def story(seed, scenario, *, members=3, drift=0.0, **config):
         for number in range(1, members + 1):  # clocks that run fast and slow, from anywhere
             rate = 1.0 + drift * (number % 3 - 1)
             world.host(f"n{number}", skew=100.0 * number, rate=rate)
-        cluster = Cluster(world, **config)
+        cluster = RaftGroup(world, **config)
 
         async def play():
             await cluster.form(members)

@@ -72,7 +72,7 @@ class SerfAgent:
             self.process.wait(timeout=20)
 
 
-class Cluster:
+class MixedSerfPool:
     def __init__(self, directory, key):
         self.serfs = [SerfAgent(f"s{number}", directory, key=key) for number in range(3)]
         self.events = {f"l{number}": [] for number in range(3)}

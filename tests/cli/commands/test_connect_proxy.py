@@ -2,8 +2,8 @@ import asyncio
 from contextlib import closing
 
 import pytest
-from meshworld.agent import LoopClock, in_virtual_time
 from structlog.testing import capture_logs
+from support.mesh.agent import LoopClock, in_virtual_time
 
 from lictor.cli.daemon import proxy, proxy_launch
 from lictor.cli.daemon.proxy_access_log import AccessLogger

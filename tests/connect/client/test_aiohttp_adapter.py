@@ -9,9 +9,9 @@ from typing import NamedTuple
 import aiohttp
 import pytest
 from aiohttp import web as http
-from meshworld.agent import ScriptedAgent
-from meshworld.town import MATCH, Authority, agent_of, health_path, instance, rule
 from support.jwt_issuer import Issuer
+from support.mesh.agent import ScriptedAgent
+from support.mesh.native_services import MATCH, Authority, agent_of, health_path, instance, rule
 
 from lictor.connect.client import Mesh, MeshConnector, serve_app
 from lictor.runtime.system import system_runtime

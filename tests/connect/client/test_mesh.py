@@ -7,7 +7,7 @@ import json
 from contextlib import asynccontextmanager
 
 import pytest
-from meshworld.town import (
+from support.mesh.native_services import (
     MATCH,
     ROOTS,
     Authority,
@@ -32,7 +32,7 @@ def authority():
     return Authority()
 
 
-class Town:
+class Services:
     """``db`` serves, ``web`` calls; each on a host of its own."""
 
     def __init__(self, world, authority, **fields):
@@ -79,13 +79,13 @@ class Town:
 
 
 def play(authority, story, **fields):
-    """Run ``story`` with a town."""
+    """Run ``story`` with a services."""
     with World(seed=1) as world:
-        town = Town(world, authority, **fields)
-        world.run(story(town))
-        for writer in town.writers:
+        services = Services(world, authority, **fields)
+        world.run(story(services))
+        for writer in services.writers:
             writer.close()
-        return town
+        return services
 
 
 async def echoed(reader, writer, content=b"hello"):
@@ -103,9 +103,9 @@ async def refused(reader, writer):
 
 
 def test_bytes_go_both_ways_and_each_side_knows_the_other(authority):
-    async def story(town):
-        async with town.open() as (db, web):
-            reader, writer = await town.dial(web)
+    async def story(services):
+        async with services.open() as (db, web):
+            reader, writer = await services.dial(web)
             assert await echoed(reader, writer) == b"hello"
             assert web.peer_of(writer).service == "db"
             assert web.identity.endswith("/svc/web")
@@ -117,17 +117,17 @@ def test_bytes_go_both_ways_and_each_side_knows_the_other(authority):
 
 
 def test_a_denied_caller_reaches_no_handler(authority):
-    async def story(town):
-        async with town.open() as (_, web):
-            assert await refused(*await town.dial(web))
+    async def story(services):
+        async with services.open() as (_, web):
+            assert await refused(*await services.dial(web))
 
     assert play(authority, story, rules=[rule("web", "db", "deny")]).callers == []
 
 
 def test_http_permissions_deny_a_bare_connection(authority):
-    async def story(town):
-        async with town.open() as (_, web):
-            assert await refused(*await town.dial(web))
+    async def story(services):
+        async with services.open() as (_, web):
+            assert await refused(*await services.dial(web))
 
     permissions = [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}]
     rules = [rule("web", "db", permissions=permissions)]
@@ -135,39 +135,39 @@ def test_http_permissions_deny_a_bare_connection(authority):
 
 
 def test_a_new_rule_ends_what_it_denies_and_nothing_else(authority):
-    async def story(town):
-        town.api_agent = agent_of("api", authority, others=["db"])
-        town.api_agent.set(*town_health(town))
-        async with town.open() as (_, web), town.mesh("api", town.api_agent) as api:
-            denied, allowed = await town.dial(web), await town.dial(api)
+    async def story(services):
+        services.api_agent = agent_of("api", authority, others=["db"])
+        services.api_agent.set(*town_health(services))
+        async with services.open() as (_, web), services.mesh("api", services.api_agent) as api:
+            denied, allowed = await services.dial(web), await services.dial(api)
             assert await echoed(*denied) == b"hello"
             assert await echoed(*allowed) == b"hello"
-            town.db_agent.set(MATCH, {"db": [rule("web", "db", "deny")]})
+            services.db_agent.set(MATCH, {"db": [rule("web", "db", "deny")]})
             await asyncio.sleep(1)
             assert await refused(*denied)
             assert await echoed(*allowed) == b"hello"
-            assert town.ended == ["web => db (deny, precedence 9)"]
-            town.db_agent.set(MATCH, {"db": []})
+            assert services.ended == ["web => db (deny, precedence 9)"]
+            services.db_agent.set(MATCH, {"db": []})
             await asyncio.sleep(1)
-            assert await echoed(*await town.dial(web)) == b"hello"
+            assert await echoed(*await services.dial(web)) == b"hello"
 
-    def town_health(town):
-        return health_path("db"), [instance("db", town.world.host("db").address, PORT)]
+    def town_health(services):
+        return health_path("db"), [instance("db", services.world.host("db").address, PORT)]
 
     play(authority, story)
 
 
 def test_stale_rules_deny_new_connections_and_revoke_none(authority):
-    async def story(town):
-        async with town.open(fail_closed_after=60.0) as (_, web):
-            before = await town.dial(web)
-            town.db_agent.leave()
+    async def story(services):
+        async with services.open(fail_closed_after=60.0) as (_, web):
+            before = await services.dial(web)
+            services.db_agent.leave()
             await asyncio.sleep(100)
-            assert await refused(*await town.dial(web))
+            assert await refused(*await services.dial(web))
             assert await echoed(*before) == b"hello"
-            town.db_agent.come_back()
+            services.db_agent.come_back()
             await asyncio.sleep(30)
-            assert await echoed(*await town.dial(web)) == b"hello"
+            assert await echoed(*await services.dial(web)) == b"hello"
 
     play(authority, story)
 
@@ -178,13 +178,13 @@ def test_an_endpoint_with_the_wrong_identity_gets_no_data(authority):
     async def takes(reader, _writer, _peer):
         got.append(await reader.read(1000))
 
-    async def story(town):
+    async def story(services):
         other = agent_of("cache", authority)
-        async with town.mesh("cache", other, host="db") as cache:
-            await cache.serve(takes, town.world.host("db").address, PORT)
-            async with town.mesh("web", town.web_agent) as web:
+        async with services.mesh("cache", other, host="db") as cache:
+            await cache.serve(takes, services.world.host("db").address, PORT)
+            async with services.mesh("web", services.web_agent) as web:
                 with pytest.raises(NotReached, match="/svc/cache and not"):
-                    await town.dial(web)
+                    await services.dial(web)
             await asyncio.sleep(1)
 
     play(authority, story)
@@ -192,23 +192,23 @@ def test_an_endpoint_with_the_wrong_identity_gets_no_data(authority):
 
 
 def test_peers_of_another_trust_domain_are_rejected(authority):
-    async def story(town):
-        async with town.open() as (_, _web):
+    async def story(services):
+        async with services.open() as (_, _web):
             bad_peer = agent_of("web", Authority("99999999-2222-3333-4444-555555555555"))
             for path in ("/v1/discovery-chain/db", health_path("db")):
-                bad_peer.answers[path] = town.web_agent.answers[path]
-            async with town.mesh("web", bad_peer, host="far") as far:
+                bad_peer.answers[path] = services.web_agent.answers[path]
+            async with services.mesh("web", bad_peer, host="far") as far:
                 with pytest.raises(NotReached):
-                    await town.dial(far)
+                    await services.dial(far)
 
     assert play(authority, story).callers == []
 
 
 def test_an_expired_leaf_is_no_identity(authority):
-    async def story(town):
-        town.web_agent.set(leaf_path("web"), authority.leaf("web", ttl=3600.0))
-        async with town.open() as (_, web):
-            assert await refused(*await town.dial(web))
+    async def story(services):
+        services.web_agent.set(leaf_path("web"), authority.leaf("web", ttl=3600.0))
+        async with services.open() as (_, web):
+            assert await refused(*await services.dial(web))
 
     assert play(authority, story).callers == []
 
@@ -216,19 +216,19 @@ def test_an_expired_leaf_is_no_identity(authority):
 def test_new_leaves_and_roots_count_for_new_connections_and_drop_none():
     authority = Authority()
 
-    async def story(town):
-        async with town.open() as (_, web):
-            before = await town.dial(web)
+    async def story(services):
+        async with services.open() as (_, web):
+            before = await services.dial(web)
             authority.rotate()
-            for agent, service in ((town.db_agent, "db"), (town.web_agent, "web")):
+            for agent, service in ((services.db_agent, "db"), (services.web_agent, "web")):
                 agent.set(ROOTS, authority.trusted())
                 agent.set(leaf_path(service), authority.leaf(service))
             await asyncio.sleep(1)
-            between = await town.dial(web)
-            for agent in (town.db_agent, town.web_agent):
+            between = await services.dial(web)
+            for agent in (services.db_agent, services.web_agent):
                 agent.set(ROOTS, authority.trusted([authority.roots[-1]]))
             await asyncio.sleep(1)
-            after = await town.dial(web)
+            after = await services.dial(web)
             serials = [serial_of(writer) for _, writer in (before, between, after)]
             assert serials[0] < serials[1] == serials[2]
             for streams in (before, between, after):
@@ -241,11 +241,11 @@ def test_new_leaves_and_roots_count_for_new_connections_and_drop_none():
 
 
 def test_another_endpoint_is_tried_where_one_is_not_there(authority):
-    async def story(town):
-        town.place("gone", "db", "away")
-        async with town.open() as (_, web):
+    async def story(services):
+        services.place("gone", "db", "away")
+        async with services.open() as (_, web):
             for _ in range(8):
-                reader, writer = await town.dial(web)
+                reader, writer = await services.dial(web)
                 assert await echoed(reader, writer) == b"hello"
                 writer.close()
 
@@ -253,45 +253,45 @@ def test_another_endpoint_is_tried_where_one_is_not_there(authority):
 
 
 def test_no_endpoint_fails_fast_after_the_first_dial(authority):
-    async def story(town):
-        town.place()
-        async with town.mesh("web", town.web_agent) as web:
-            clock = town.world.host("web").clock
+    async def story(services):
+        services.place()
+        async with services.mesh("web", services.web_agent) as web:
+            clock = services.world.host("web").clock
             waited = []
             for _ in range(2):
                 began = clock.now()
                 with pytest.raises(NoEndpoint, match="db has no healthy instance"):
-                    await town.dial(web)
+                    await services.dial(web)
                 waited.append(round(clock.now() - began))
             assert waited == [3, 0]
-            town.place("db")
+            services.place("db")
             await asyncio.sleep(1)
             with pytest.raises(NotReached, match="db was not reached"):
-                await town.dial(web)
+                await services.dial(web)
 
     play(authority, story)
 
 
 def test_a_dial_respects_its_timeout(authority):
-    async def story(town):
-        town.world.host("db")
-        async with town.mesh("web", town.web_agent) as web:
-            town.world.cut("web", "db")
-            began = town.world.host("web").clock.now()
+    async def story(services):
+        services.world.host("db")
+        async with services.mesh("web", services.web_agent) as web:
+            services.world.cut("web", "db")
+            began = services.world.host("web").clock.now()
             with pytest.raises(NotReached):
-                await town.dial(web, timeout=2.0)
-            assert town.world.host("web").clock.now() - began < 2.5
+                await services.dial(web, timeout=2.0)
+            assert services.world.host("web").clock.now() - began < 2.5
 
     play(authority, story)
 
 
 def test_splits_are_drawn_by_weight(authority):
-    async def story(town):
+    async def story(services):
         hosts = {"db-a": "a", "db-b": "b"}
         for service, host in hosts.items():
-            found = [instance(service, town.world.host(host).address, PORT)]
-            town.web_agent.set(health_path(service), found)
-        town.web_agent.set(
+            found = [instance(service, services.world.host(host).address, PORT)]
+            services.web_agent.set(health_path(service), found)
+        services.web_agent.set(
             "/v1/discovery-chain/db", chain("db", splits=[("db-a", 90), ("db-b", 10)])
         )
         met = []
@@ -299,13 +299,13 @@ def test_splits_are_drawn_by_weight(authority):
         async def serve(reader, writer, _peer):
             await reader.read()
 
-        async with town.mesh("web", town.web_agent) as web:
+        async with services.mesh("web", services.web_agent) as web:
             for service, host in hosts.items():
-                mesh = town.mesh(service, agent_of(service, authority), host=host)
+                mesh = services.mesh(service, agent_of(service, authority), host=host)
                 await mesh.__aenter__()
-                await mesh.serve(serve, town.world.host(host).address, PORT)
+                await mesh.serve(serve, services.world.host(host).address, PORT)
             for _ in range(100):
-                _, writer = await town.dial(web)
+                _, writer = await services.dial(web)
                 met.append(web.peer_of(writer).service)
                 writer.close()
         assert 80 <= met.count("db-a") < 100
@@ -314,32 +314,32 @@ def test_splits_are_drawn_by_weight(authority):
 
 
 def test_without_an_agent_nobody_is_ready(authority):
-    async def story(town):
-        town.web_agent.set(leaf_path("web"), AgentRefusal(403, "Permission denied"))
+    async def story(services):
+        services.web_agent.set(leaf_path("web"), AgentRefusal(403, "Permission denied"))
         with pytest.raises(NotReady, match="Permission denied"):
-            async with town.mesh("web", town.web_agent):
+            async with services.mesh("web", services.web_agent):
                 pass
 
     play(authority, story)
 
 
 def test_silent_and_surplus_handshakes_are_given_up(authority):
-    async def story(town):
+    async def story(services):
         bounds = Bounds(handshake_timeout=5.0, max_handshakes=3)
-        async with town.open(bounds=bounds) as (_, web):
-            network = town.world.host("far").runtime.network
+        async with services.open(bounds=bounds) as (_, web):
+            network = services.world.host("far").runtime.network
             lost = []
 
             class Silent(asyncio.Protocol):
                 def connection_lost(self, exc):
                     lost.append(self)
 
-            address = town.world.host("db").address
+            address = services.world.host("db").address
             for _ in range(5):
                 await network.connect_stream(Silent, address, PORT, timeout=1.0)
             await asyncio.sleep(1)
             assert len(lost) == 2
-            assert await echoed(*await town.dial(web)) == b"hello"
+            assert await echoed(*await services.dial(web)) == b"hello"
             await asyncio.sleep(6)
             assert len(lost) == 5
 
@@ -347,22 +347,22 @@ def test_silent_and_surplus_handshakes_are_given_up(authority):
 
 
 def test_a_failed_watcher_denies_new_connections(authority):
-    async def story(town):
-        async with town.open() as (_, web):
-            before = await town.dial(web)
+    async def story(services):
+        async with services.open() as (_, web):
+            before = await services.dial(web)
             assert await echoed(*before) == b"hello"
 
-            whole = town.db_agent.request
+            whole = services.db_agent.request
 
             async def breaks(method, path, query, **more):
                 if path == MATCH:
                     raise RuntimeError("a fault of ours")
                 return await whole(method, path, query, **more)
 
-            town.db_agent.request = breaks
-            town.db_agent.set(MATCH, {"db": []})  # an answer that is waited for
+            services.db_agent.request = breaks
+            services.db_agent.set(MATCH, {"db": []})  # an answer that is waited for
             await asyncio.sleep(100)
-            assert await refused(*await town.dial(web))
+            assert await refused(*await services.dial(web))
             assert await echoed(*before) == b"hello"
 
     play(authority, story)
@@ -371,60 +371,62 @@ def test_a_failed_watcher_denies_new_connections(authority):
 def test_watched_upstreams_are_bounded(authority, monkeypatch):
     monkeypatch.setattr("lictor.connect.client.state.MAX_WATCHED", 1)
 
-    async def story(town):
+    async def story(services):
         for path in ("/v1/discovery-chain/", "/v1/health/connect/"):
-            town.web_agent.answers[f"{path}other"] = town.web_agent.answers[f"{path}db"]
-        async with town.open() as (_, web):
-            assert await echoed(*await town.dial(web)) == b"hello"
-            waiting = town.web_agent.waiting
+            services.web_agent.answers[f"{path}other"] = services.web_agent.answers[f"{path}db"]
+        async with services.open() as (_, web):
+            assert await echoed(*await services.dial(web)) == b"hello"
+            waiting = services.web_agent.waiting
             _, writer = await web.dial("other")  # another name for db
             writer.close()
             await asyncio.sleep(1)
-            assert town.web_agent.waiting == waiting
-            assert await echoed(*await town.dial(web)) == b"hello"
+            assert services.web_agent.waiting == waiting
+            assert await echoed(*await services.dial(web)) == b"hello"
 
     play(authority, story)
 
 
 def test_connections_are_bounded(authority):
-    async def story(town):
-        async with town.open(bounds=Bounds(max_connections=2)) as (_, web):
-            first, second = await town.dial(web), await town.dial(web)
+    async def story(services):
+        async with services.open(bounds=Bounds(max_connections=2)) as (_, web):
+            first, second = await services.dial(web), await services.dial(web)
             with pytest.raises(NotReached):
-                await town.dial(web)
+                await services.dial(web)
             first[1].close()
             await asyncio.sleep(1)
-            assert await echoed(*await town.dial(web)) == b"hello"
+            assert await echoed(*await services.dial(web)) == b"hello"
             assert await echoed(*second) == b"hello"
 
     play(authority, story)
 
 
 def test_leaving_the_mesh_closes_listeners_and_connections(authority):
-    async def story(town):
-        async with town.mesh("web", town.web_agent) as web:
-            async with town.mesh("db", town.db_agent) as db:
-                await db.serve(town.echo, town.world.host("db").address, PORT)
-                streams = await town.dial(web)
+    async def story(services):
+        async with services.mesh("web", services.web_agent) as web:
+            async with services.mesh("db", services.db_agent) as db:
+                await db.serve(services.echo, services.world.host("db").address, PORT)
+                streams = await services.dial(web)
                 assert await echoed(*streams) == b"hello"
             assert await refused(*streams)
-            assert town.ended == ["db has left the mesh"]
+            assert services.ended == ["db has left the mesh"]
             with pytest.raises(NotReached):
-                await town.dial(web)
+                await services.dial(web)
 
     play(authority, story)
 
 
 def test_callers_are_counted_and_reported(authority):
-    async def story(town):
-        async with town.open() as (_, web):
+    async def story(services):
+        async with services.open() as (_, web):
             for _ in range(2):
-                assert await echoed(*await town.dial(web)) == b"hello"
-            town.db_agent.set(MATCH, {"db": [rule("web", "db", "deny")]})
+                assert await echoed(*await services.dial(web)) == b"hello"
+            services.db_agent.set(MATCH, {"db": [rule("web", "db", "deny")]})
             await asyncio.sleep(1)
-            assert await refused(*await town.dial(web))
+            assert await refused(*await services.dial(web))
             await asyncio.sleep(10)
-        (report,) = [body for path, body in town.db_agent.writes if path == "PUT /v1/lictor/flows"]
+        (report,) = [
+            body for path, body in services.db_agent.writes if path == "PUT /v1/lictor/flows"
+        ]
         flows = {one["Allowed"]: one for one in json.loads(report)}
         assert (flows[True]["Source"], flows[True]["Destination"]) == ("web", "db")
         assert (flows[True]["Count"], flows[False]["Count"]) == (2, 1)
@@ -434,8 +436,8 @@ def test_callers_are_counted_and_reported(authority):
 
 
 def test_non_mesh_streams_are_rejected(authority):
-    async def story(town):
-        async with town.mesh("web", town.web_agent) as web:
+    async def story(services):
+        async with services.mesh("web", services.web_agent) as web:
             with pytest.raises(Unwelcome):
                 web.permit(None, "GET", "/", {})
 

@@ -17,10 +17,10 @@ from urllib.parse import urlencode
 import msgspec
 import pytest
 from acceptance.memory_server import MemoryAgent
-from meshworld.authority import authority, uri
-from meshworld.policies import a_call, a_policy, by_hand
-from meshworld.world import APP, PUBLIC, Peer, World, client_context, snapshot
 from msgspec.structs import replace
+from support.mesh.authority import authority, uri
+from support.mesh.policies import a_call, a_policy, by_hand
+from support.mesh.worker import APP, PUBLIC, Peer, WorkerHarness, client_context, snapshot
 from support.soak import SOAK
 
 from lictor.connect.discovery.config_entries import MeshSettings
@@ -46,8 +46,8 @@ class Sidecars:
     def __init__(self):
         leaf = authority().leaf(uri("db"))
         public = Public(bind=PUBLIC, app=APP, protocol="http")
-        self.tcp = World(snapshot(leaf, access_log=True))
-        self.http = World(snapshot(leaf, access_log=True, public=public))
+        self.tcp = WorkerHarness(snapshot(leaf, access_log=True))
+        self.http = WorkerHarness(snapshot(leaf, access_log=True, public=public))
         self.callers = {}
         """Kept from one policy to the next, as long as the worker keeps them."""
 

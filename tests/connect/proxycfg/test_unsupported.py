@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
-from meshworld.agent import in_virtual_time
-from meshworld.watching import Following, agent_of_web, chain, instance, registration
 from structlog.testing import capture_logs
+from support.mesh.agent import in_virtual_time
+from support.mesh.watching import Following, agent_of_web, chain, instance, registration
 
 from lictor.connect.proxycfg.agent_api import AgentRefusal
 from lictor.connect.proxycfg.chain_updates import BAD_FILTER, WARMING_TIMEOUT

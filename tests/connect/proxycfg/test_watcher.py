@@ -3,8 +3,9 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from meshworld.agent import LoopClock, in_virtual_time
-from meshworld.watching import (
+from structlog.testing import capture_logs
+from support.mesh.agent import LoopClock, in_virtual_time
+from support.mesh.watching import (
     DOMAIN,
     MATCH,
     SELF,
@@ -15,7 +16,6 @@ from meshworld.watching import (
     leaf,
     registration,
 )
-from structlog.testing import capture_logs
 
 from lictor.connect.proxy.ipc import Configure, decode_to_worker, frame
 from lictor.connect.proxycfg.agent_api import AgentFailure, AgentRefusal, Reply

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from ..datadriven import TESTDATA, read_cases
-from ..interaction import World, comparable
+from ..interaction import TraceRunner, comparable
 
 FILES = sorted(Path(TESTDATA / "interaction").glob("*.txt"))
 ASYNC = {"async_storage_writes", "async_storage_writes_append_aba_race"}
@@ -20,7 +20,7 @@ def test_all_given_traces_are_here():
 
 @pytest.mark.parametrize("path", REPLAYED, ids=[path.stem for path in REPLAYED])
 def test_replays_the_given_trace(path):
-    world = World()
+    world = TraceRunner()
     for case in read_cases(path):
         output = world.run(case)
         if output is not None:

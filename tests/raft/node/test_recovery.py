@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-from support.raft_cluster import PORT, Cluster
+from support.raft_cluster import PORT, RaftGroup
 from support.state_machines import Ledger, entries, make_node
 
 from lictor.raft.errors import StorageError
@@ -156,7 +156,7 @@ def test_those_that_are_left_agree_whatever_each_of_them_had_alone(longer):
         assert [data for _, data in one][:3] == [b"common", b"common", b"committed"]
 
     with World(seed=1) as world:
-        world.run(story(world, Cluster(world)))
+        world.run(story(world, RaftGroup(world)))
 
 
 async def test_a_log_with_the_membership_changes_of_another_cluster_is_recovered(storages):

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
-from support.raft_cluster import PORT, Cluster
+from support.raft_cluster import PORT, RaftGroup
 
 from lictor.raft.config import MIB, RaftConfig
 from lictor.raft.errors import OutOfResources
@@ -40,7 +40,7 @@ def test_a_follower_without_descriptors_installs_the_snapshot_later(step, monkey
         return works(*arguments)
 
     async def scenario(world):
-        cluster = Cluster(world, snapshot_threshold=10, trailing_logs=2)
+        cluster = RaftGroup(world, snapshot_threshold=10, trailing_logs=2)
         await cluster.form(1)
         for number in range(40):
             await cluster.write(b"%d" % number)

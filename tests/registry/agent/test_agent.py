@@ -12,11 +12,11 @@ from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
 from lictor.registry.queries.answer_cache import encode_json
 
 from .builders import SECOND, check, service, ttl
-from .world import World, settle
+from .harness import AgentHarness, settle
 
 
 async def test_a_service_and_its_checks_reach_the_catalog_in_one_command():
-    async with World() as w:
+    async with AgentHarness() as w:
         before = len(w.registry.commands)
         await w.agent.register_service(service(Name="web", Port=80, Checks=[ttl(9), ttl(9)]))
         (command,) = w.registry.commands[before:]
@@ -27,14 +27,14 @@ async def test_a_service_and_its_checks_reach_the_catalog_in_one_command():
 
 
 async def test_the_node_is_registered_at_the_start():
-    async with World(meta={"rack": "4"}) as w:
+    async with AgentHarness(meta={"rack": "4"}) as w:
         (command,) = w.registry.commands
         assert command.node.meta == {"consul-network-segment": "", "rack": "4"}
         assert command.node.tagged_addresses == {"lan": "10.0.0.1"}
 
 
 async def test_registering_succeeds_without_servers_and_syncs_when_they_are_back():
-    async with World() as w:
+    async with AgentHarness() as w:
         w.registry.leader = False
         task = asyncio.ensure_future(w.agent.register_service(service(Name="web")))
         await w.clock.advance(1)
@@ -46,7 +46,7 @@ async def test_registering_succeeds_without_servers_and_syncs_when_they_are_back
 
 
 async def test_a_full_sync_removes_foreign_catalog_entries():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_service(service(Name="web"))
         record = msgspec.structs.replace(w.registry.services()["web"], id="ghost", name="ghost")
         await w.registry.write(RegisterEntity(w.identity.node, record))
@@ -55,7 +55,7 @@ async def test_a_full_sync_removes_foreign_catalog_entries():
 
 
 async def test_external_catalog_changes_are_reverted():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_service(service(Name="web", Port=1, Check=ttl(900)))
         await w.agent.register_service(service(Name="api", Port=2))
         record = msgspec.structs.replace(w.registry.services()["web"], port=99)
@@ -71,7 +71,7 @@ async def test_external_catalog_changes_are_reverted():
 
 
 async def test_registering_again_restores_the_catalog_entry_at_once():
-    async with World() as w:
+    async with AgentHarness() as w:
         definition = service(Name="web", Port=1, Checks=[ttl(900), ttl(900)])
         await w.agent.register_service(definition)
         await w.registry.write(DeregisterEntity("n1", service_id="web"))
@@ -87,7 +87,7 @@ async def test_registering_again_restores_the_catalog_entry_at_once():
 
 @pytest.mark.parametrize("gone", [{"service_id": "web"}, {}], ids=["service", "node"])
 async def test_a_ttl_update_restores_an_externally_removed_instance(gone):
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_service(service(Name="web", Checks=[ttl(900), ttl(900)]))
         await w.registry.write(DeregisterEntity("n1", **gone))
         await w.agent.update_ttl("service:web:1", "passing", "fine")
@@ -100,7 +100,7 @@ async def test_a_ttl_update_restores_an_externally_removed_instance(gone):
 
 
 async def test_with_tag_override_the_catalogs_tags_win_and_the_rest_is_put_back():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_service(
             service(Name="web", Port=1, Tags=["a"], EnableTagOverride=True)
         )
@@ -112,14 +112,14 @@ async def test_with_tag_override_the_catalogs_tags_win_and_the_rest_is_put_back(
 
 
 async def test_with_tag_override_tags_registered_anew_are_pushed():
-    async with World() as w:
+    async with AgentHarness() as w:
         for tags in (["a"], ["c"]):
             await w.agent.register_service(service(Name="web", Tags=tags, EnableTagOverride=True))
         assert w.registry.services()["web"].tags == ("c",)
 
 
 async def test_with_tag_override_tags_registered_during_an_outage_are_pushed():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_service(service(Name="web", Tags=["a"], EnableTagOverride=True))
         w.registry.leader = False
         definition = service(Name="web", Tags=["c"], EnableTagOverride=True)
@@ -132,7 +132,7 @@ async def test_with_tag_override_tags_registered_during_an_outage_are_pushed():
 
 
 async def test_after_a_failure_the_catalog_is_read_anew():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_service(service(Name="web"))
         record = msgspec.structs.replace(w.registry.services()["web"], id="ghost", name="ghost")
         await w.registry.write(RegisterEntity(w.identity.node, record))
@@ -148,7 +148,7 @@ async def test_after_a_failure_the_catalog_is_read_anew():
 
 
 async def test_a_quiet_agent_writes_nothing_at_a_full_sync():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_service(service(Name="web", Tags=["a"], Meta={}, Checks=[ttl(9999)]))
         before = len(w.registry.commands)
         await w.clock.advance(600)
@@ -157,7 +157,7 @@ async def test_a_quiet_agent_writes_nothing_at_a_full_sync():
 
 @pytest.mark.parametrize("error", [Refused("no"), TooLarge("an entry of 2 MB")])
 async def test_a_rejected_service_does_not_block_the_others(error):
-    async with World() as w:
+    async with AgentHarness() as w:
         w.registry.refuse["bad"] = error
         registered = [
             asyncio.ensure_future(w.agent.register_service(service(Name=name)))
@@ -172,7 +172,7 @@ async def test_a_rejected_service_does_not_block_the_others(error):
 
 
 async def test_a_new_leader_ends_the_backoff_after_a_long_outage():
-    async with World() as w:
+    async with AgentHarness() as w:
         w.registry.leader = False
         task = asyncio.ensure_future(w.agent.register_service(service(Name="web")))
         await w.clock.advance(300)
@@ -184,7 +184,7 @@ async def test_a_new_leader_ends_the_backoff_after_a_long_outage():
 
 
 async def test_a_denied_service_is_retried_once_early_and_then_with_each_full_sync():
-    async with World() as w:
+    async with AgentHarness() as w:
         w.registry.refuse["web"] = PermissionDenied("Permission denied")
         await w.agent.register_service(service(Name="web"))
         await w.clock.advance(20)  # the early one is denied too
@@ -196,7 +196,7 @@ async def test_a_denied_service_is_retried_once_early_and_then_with_each_full_sy
 
 
 async def test_a_sidecar_comes_and_goes_with_its_service():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_service(service(Name="web", Port=80, Connect={"SidecarService": {}}))
         assert w.registry.services()["web-sidecar-proxy"].port == 21000
         assert w.agent.checks()["service:web-sidecar-proxy:2"].output == "No checks found."
@@ -205,7 +205,7 @@ async def test_a_sidecar_comes_and_goes_with_its_service():
 
 
 async def test_replacing_checks_removes_those_not_named():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_service(service(Name="web", Checks=[ttl(9), ttl(9)]))
         await w.agent.service_maintenance("web", enable=True)
         await w.agent.register_service(service(Name="web", Check=ttl(9)))
@@ -236,21 +236,21 @@ async def test_replacing_checks_removes_those_not_named():
     ],
 )
 async def test_unknown_ids_get_consuls_error_texts(call, error, text):
-    async with World() as w:
+    async with AgentHarness() as w:
         with pytest.raises(error) as caught:
             await call(w.agent)
         assert str(caught.value) == text
 
 
 async def test_deregistering_an_unknown_id_succeeds():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.deregister_service("nope")
         await w.agent.deregister_check("nope")
         await w.agent.node_maintenance(enable=False)
 
 
 async def test_maintenance_beats_critical_beats_warning():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_service(service(Name="web", Checks=[ttl(99), ttl(99)]))
         seen = []
         for step in (
@@ -273,7 +273,7 @@ async def test_maintenance_beats_critical_beats_warning():
 
 
 async def test_services_look_as_consul_prints_them():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_service(
             service(Name="p2", Port=5, Kind="connect-proxy", Proxy={"DestinationServiceName": "z"})
         )
@@ -296,7 +296,7 @@ async def test_services_look_as_consul_prints_them():
 
 
 async def test_one_service_carries_a_hash_to_wait_by():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_service(service(Name="web", Port=1))
         first = await w.agent.service("web")
         assert await w.agent.service("web", hash_="other") == first
@@ -311,7 +311,7 @@ async def test_one_service_carries_a_hash_to_wait_by():
 
 
 async def test_waiting_for_a_hash_ends_with_the_time_or_the_service():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_service(service(Name="web"))
         first = await w.agent.service("web")
         waiting = asyncio.ensure_future(w.agent.service("web", hash_=first.content_hash, wait=10))
@@ -325,7 +325,7 @@ async def test_waiting_for_a_hash_ends_with_the_time_or_the_service():
 
 
 async def test_agent_stats_count_services_and_checks():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_service(service(Name="web", Checks=[ttl(9), ttl(9)]))
         await w.agent.register_check(check(Name="c", HTTP="http://web/", Interval=SECOND))
         await w.agent.node_maintenance(enable=True)
@@ -338,7 +338,7 @@ async def test_agent_stats_count_services_and_checks():
 
 
 async def test_closing_twice_leaves_no_task_behind():
-    w = World()
+    w = AgentHarness()
     async with w:
         await w.agent.register_check(check(Name="c", HTTP="http://web/", Interval=SECOND))
         await w.agent.close()

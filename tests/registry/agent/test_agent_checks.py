@@ -16,11 +16,11 @@ from lictor.registry.errors import InvalidRequest, Refused
 from lictor.registry.model.commands import RegisterEntity
 
 from .builders import SECOND, answer, check, service, ttl
-from .world import World
+from .harness import AgentHarness
 
 
 async def test_a_ttl_check_lives_as_long_as_it_is_renewed():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_service(service(Name="web", Check=ttl(10)))
         await w.agent.update_ttl("service:web", "passing", "fine")
         assert w.registry.checks()["service:web"].status == "passing"
@@ -35,21 +35,21 @@ async def test_a_ttl_check_lives_as_long_as_it_is_renewed():
 
 
 async def test_a_ttl_check_without_updates_expires_with_short_output():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_check(check(Name="c", **ttl(10)))
         await w.clock.advance(11)
         assert w.agent.checks()["c"].output == "TTL expired"
 
 
 async def test_long_output_is_cut():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_check(check(Name="c", OutputMaxSize=5, **ttl(10)))
         await w.agent.update_ttl("c", "passing", "1234567890")
         assert w.agent.checks()["c"].output == "12345 ... (captured 5 of 10 bytes)"
 
 
 async def test_output_alone_is_published_late_and_a_status_at_once():
-    async with World(check_update_interval=30.0) as w:
+    async with AgentHarness(check_update_interval=30.0) as w:
         await w.agent.register_check(check(Name="c", **ttl(900)))
         await w.agent.update_ttl("c", "passing", "one")
         await w.agent.update_ttl("c", "passing", "two")
@@ -75,7 +75,7 @@ async def test_output_alone_is_published_late_and_a_status_at_once():
     ],
 )
 async def test_an_invalid_ttl_update_is_rejected(check_id, status, error, text):
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_check(check(Name="c", **ttl(9)))
         await w.agent.register_check(check(Name="tcp", TCP="x:1", Interval=100 * SECOND))
         await w.agent.node_maintenance(enable=True)
@@ -85,7 +85,7 @@ async def test_an_invalid_ttl_update_is_rejected(check_id, status, error, text):
 
 
 async def test_an_http_check_runs_at_its_interval_without_drift():
-    async with World() as w:
+    async with AgentHarness() as w:
         w.http.answers["http://web/"] = answer()
         await w.agent.register_check(check(Name="c", HTTP="http://web/", Interval=10 * SECOND))
         await w.clock.advance(100)
@@ -98,7 +98,7 @@ async def test_an_http_check_runs_at_its_interval_without_drift():
 
 
 async def test_a_slow_check_keeps_its_rhythm_and_does_not_pile_up():
-    async with World() as w:
+    async with AgentHarness() as w:
 
         async def slow(request: Any) -> HTTPResponse:
             await w.clock.sleep(15)
@@ -112,7 +112,7 @@ async def test_a_slow_check_keeps_its_rhythm_and_does_not_pile_up():
 
 
 async def test_registering_the_same_check_again_neither_restarts_nor_resets_it():
-    async with World() as w:
+    async with AgentHarness() as w:
         w.http.answers["http://web/"] = answer()
         definition = check(Name="c", HTTP="http://web/", Interval=10 * SECOND)
         for _ in range(12):
@@ -124,7 +124,7 @@ async def test_registering_the_same_check_again_neither_restarts_nor_resets_it()
 
 
 async def test_a_prober_exception_makes_the_check_critical_and_it_runs_again():
-    async with World() as w:
+    async with AgentHarness() as w:
 
         async def broken(request: Any) -> HTTPResponse:
             raise KeyError("oops")
@@ -137,7 +137,7 @@ async def test_a_prober_exception_makes_the_check_critical_and_it_runs_again():
 
 
 async def test_a_deregistered_check_runs_no_more():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_check(check(Name="c", HTTP="http://web/", Interval=10 * SECOND))
         await w.agent.deregister_check("c")
         await w.clock.advance(30)
@@ -146,7 +146,7 @@ async def test_a_deregistered_check_runs_no_more():
 
 
 async def test_docker_and_os_service_checks_are_run():
-    async with World(enable_script_checks=True) as w:
+    async with AgentHarness(enable_script_checks=True) as w:
         w.containers.answers["web"] = CommandResult(exit_code=1, output=b"hm", total=2)
         asked = ("systemctl", "show", "--property=LoadState,ActiveState,SubState", "--", "web")
         w.commands.answers[asked] = CommandResult(
@@ -166,14 +166,14 @@ async def test_docker_and_os_service_checks_are_run():
 
 
 async def test_scripts_are_refused_unless_allowed():
-    async with World() as w:
+    async with AgentHarness() as w:
         with pytest.raises(Refused, match="from remote calls"):
             await w.agent.register_check(check(Name="c", Args=["true"], Interval=SECOND))
         assert w.agent.checks() == {}
 
 
 async def test_concurrent_commands_are_limited():
-    async with World(enable_script_checks=True) as w:
+    async with AgentHarness(enable_script_checks=True) as w:
         running, most = 0, 0
 
         async def busy() -> CommandResult:
@@ -193,7 +193,7 @@ async def test_concurrent_commands_are_limited():
 
 
 async def test_hung_commands_do_not_block_others():
-    async with World(enable_script_checks=True) as w:
+    async with AgentHarness(enable_script_checks=True) as w:
 
         async def run(command, **limits) -> CommandResult:
             if command == ("hang",):
@@ -211,7 +211,7 @@ async def test_hung_commands_do_not_block_others():
 
 
 async def test_a_service_critical_for_too_long_goes_with_its_checks():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_service(
             service(
                 Name="web",
@@ -228,7 +228,7 @@ async def test_a_service_critical_for_too_long_goes_with_its_checks():
 
 
 async def test_a_service_that_recovers_in_time_stays():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_service(
             service(Name="web", Check=ttl(50, DeregisterCriticalServiceAfter=60 * SECOND))
         )
@@ -239,7 +239,7 @@ async def test_a_service_that_recovers_in_time_stays():
 
 
 async def test_an_alias_of_another_nodes_service_follows_it():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.registry.write(
             RegisterEntity(msgspec.structs.replace(w.identity.node, id="", name="n2"))
         )
@@ -260,7 +260,7 @@ async def test_an_alias_of_another_nodes_service_follows_it():
 
 
 async def test_invalid_utf8_output_reaches_the_catalog_as_text():
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.agent.register_check(check(Name="said", **ttl(60)))
         await w.agent.register_check(check(Name="asked", HTTP="http://web/", Interval=SECOND))
         w.http.answers["http://web/"] = answer(reason="O\udcff")  # as a status line of any bytes is

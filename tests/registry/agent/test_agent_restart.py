@@ -12,14 +12,14 @@ from lictor.registry.errors import InvalidRequest, Refused, RegistryError
 from lictor.registry.model.commands import RegisterEntity
 
 from .builders import SECOND, answer, check, service, ttl
-from .world import World, settle
+from .harness import AgentHarness, settle
 
 DATA = Path("/data")
 
 
 @pytest.mark.parametrize(("status", "expected"), [(200, set()), (500, {"critical"})])
 async def test_a_restart_takes_only_dead_instances_out_of_the_mesh(status, expected):
-    w = World(data_dir=DATA)
+    w = AgentHarness(data_dir=DATA)
     async with w:
         w.http.answers["http://web/"] = answer()
         probe = {"HTTP": "http://web/", "Interval": 60 * SECOND}
@@ -37,7 +37,7 @@ async def test_a_restart_takes_only_dead_instances_out_of_the_mesh(status, expec
 
 
 async def test_registrations_survive_a_restart():
-    w = World(data_dir=DATA)
+    w = AgentHarness(data_dir=DATA)
     async with w:
         await w.agent.register_service(
             service(
@@ -66,7 +66,7 @@ async def test_registrations_survive_a_restart():
 
 
 async def test_a_restored_ttl_still_ends_when_it_would_have():
-    w = World(data_dir=DATA)
+    w = AgentHarness(data_dir=DATA)
     async with w:
         await w.agent.register_check(check(Name="c", **ttl(60)))
         await w.agent.update_ttl("c", "passing", "fine")
@@ -78,7 +78,7 @@ async def test_a_restored_ttl_still_ends_when_it_would_have():
 
 
 async def test_a_ttl_that_ended_meanwhile_is_not_restored():
-    w = World(data_dir=DATA)
+    w = AgentHarness(data_dir=DATA)
     async with w:
         await w.agent.register_check(check(Name="c", **ttl(60)))
         await w.agent.update_ttl("c", "passing", "fine")
@@ -89,7 +89,7 @@ async def test_a_ttl_that_ended_meanwhile_is_not_restored():
 
 
 async def test_a_corrupt_file_is_renamed_and_the_rest_is_restored():
-    w = World(data_dir=DATA)
+    w = AgentHarness(data_dir=DATA)
     async with w:
         await w.agent.register_service(service(Name="web"))
         broken = DATA / "services" / ("0" * 32)
@@ -101,7 +101,7 @@ async def test_a_corrupt_file_is_renamed_and_the_rest_is_restored():
 
 
 async def test_files_have_consuls_names_and_owner_only_permissions():
-    w = World(data_dir=DATA)
+    w = AgentHarness(data_dir=DATA)
     async with w:
         await w.agent.register_service(service(Name="w", Check=ttl(9)))
         await w.agent.update_ttl("service:w", "passing", "")
@@ -136,7 +136,7 @@ CONSULS_CHECK = (
 
 
 async def test_a_command_that_is_no_longer_allowed_does_not_survive_a_restart():
-    w = World(data_dir=DATA, enable_script_checks=True)
+    w = AgentHarness(data_dir=DATA, enable_script_checks=True)
     w.commands.answers[("/bin/x",)] = CommandResult(exit_code=0, output=b"", total=0)
     async with w:
         await w.agent.register_check(check(Name="c", Args=["/bin/x"], Interval=SECOND))
@@ -150,7 +150,7 @@ async def test_a_command_that_is_no_longer_allowed_does_not_survive_a_restart():
 
 
 async def test_files_that_consul_wrote_are_taken_over():
-    w = World(data_dir=DATA)
+    w = AgentHarness(data_dir=DATA)
     w.disk.files[DATA / "services" / "4c96737c7bc89d3bb85aa37b770af823"] = CONSULS_SERVICE
     w.disk.files[DATA / "checks" / "37b51d194a7513e45b56f6524f2d51f2"] = CONSULS_CHECK
     async with w:
@@ -162,7 +162,7 @@ async def test_files_that_consul_wrote_are_taken_over():
 
 
 async def test_an_invalid_utf8_token_is_stored_as_text():
-    w = World(data_dir=DATA)
+    w = AgentHarness(data_dir=DATA)
     async with w:
         await w.agent.register_service(service(Name="web", Check=ttl(60)), token="\udcff")
         await w.agent.register_check(check(Name="c", **ttl(60)), token="\udcff")
@@ -172,7 +172,7 @@ async def test_an_invalid_utf8_token_is_stored_as_text():
 
 
 async def test_a_registration_fails_and_rolls_back_on_a_full_disk():
-    w = World(data_dir=DATA)
+    w = AgentHarness(data_dir=DATA)
     async with w:
         await w.agent.register_service(service(Name="old", Check=ttl(60)))
         await w.agent.register_check(check(Name="kept", **ttl(60)))
@@ -190,7 +190,7 @@ async def test_a_registration_fails_and_rolls_back_on_a_full_disk():
 
 
 async def test_a_file_that_could_not_be_written_is_written_later():
-    w = World(data_dir=DATA)
+    w = AgentHarness(data_dir=DATA)
     async with w:
         await w.agent.register_check(check(Name="c", **ttl(600)))
         w.disk.full = True
@@ -206,7 +206,7 @@ async def test_a_file_that_could_not_be_written_is_written_later():
 
 
 async def test_definitions_from_the_configuration_are_not_persisted_and_follow_a_reload():
-    w = World(data_dir=DATA)
+    w = AgentHarness(data_dir=DATA)
     async with w:
         await w.restart(
             [service(Name="web", Check=ttl(60)), service(Name="old")], [check(Name="c", **ttl(60))]
@@ -224,7 +224,7 @@ async def test_definitions_from_the_configuration_are_not_persisted_and_follow_a
 
 
 async def test_a_reload_takes_away_the_checks_and_the_sidecar_that_are_no_longer_configured():
-    async with World() as w:
+    async with AgentHarness() as w:
         meshed = {"SidecarService": {"Port": 9, "Check": ttl(60)}}
         before = [
             service(Name="web", Check=ttl(60), Connect=meshed),
@@ -256,7 +256,7 @@ async def test_a_reload_takes_away_the_checks_and_the_sidecar_that_are_no_longer
     ],
 )
 async def test_a_reload_that_is_refused_changes_nothing(wrong):
-    async with World() as w:
+    async with AgentHarness() as w:
         await w.restart([service(Name="web"), service(Name="old")], [check(Name="c", **ttl(60))])
         with pytest.raises((InvalidRequest, Refused)):
             await w.agent.reload([service(Name="web", Port=2), service(**wrong)], [])

@@ -12,7 +12,7 @@ from lictor.registry.agent.definitions import ServiceDefinition
 from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
 from lictor.registry.model.records import CRITICAL
 
-from .world import World
+from .harness import AgentHarness
 
 SECOND = 1_000_000_000
 HOUR = 3600.0
@@ -24,7 +24,7 @@ def service(**fields: Any) -> ServiceDefinition:
     return msgspec.convert(fields, ServiceDefinition)
 
 
-async def running(w: World) -> None:
+async def running(w: AgentHarness) -> None:
     for name, port in (("web", 80), ("db", 5432)):
         await w.agent.register_service(
             service(Name=name, Port=port, Tags=["a"], Check={"TTL": 10 * 3600 * SECOND})
@@ -32,7 +32,7 @@ async def running(w: World) -> None:
         await w.agent.update_ttl(f"service:{name}", "passing", "fine")
 
 
-async def tamper(w: World, how: str) -> None:
+async def tamper(w: AgentHarness, how: str) -> None:
     """Change the catalog entries of the agent's node."""
     known = w.registry.services()["web"]
     checks = w.registry.checks()
@@ -60,7 +60,7 @@ async def tamper(w: World, how: str) -> None:
         await w.registry.write(DeregisterEntity(node="n1"))
 
 
-def seen(w: World) -> object:
+def seen(w: AgentHarness) -> object:
     """The catalog's entries, without indexes."""
     services = {
         name: (each.name, each.port, each.tags) for name, each in w.registry.services().items()
@@ -80,7 +80,7 @@ WAYS = [
 
 @pytest.mark.parametrize("how", WAYS)
 async def test_what_others_changed_is_repaired_by_the_next_full_sync(how):
-    async with World() as w:
+    async with AgentHarness() as w:
         await running(w)
         expected = seen(w)
         written = len(w.registry.commands)
@@ -97,7 +97,7 @@ async def test_what_others_changed_is_repaired_by_the_next_full_sync(how):
 @pytest.mark.parametrize("seed", range(3))
 async def test_an_agent_cut_off_through_an_hour_of_changes_converges(seed):
     rng = Random(seed)
-    async with World(seed=seed) as w:
+    async with AgentHarness(seed=seed) as w:
         await running(w)
         w.registry.leader = False
         alive = {"web": 80, "db": 5432}

@@ -21,7 +21,7 @@ from lictor.registry.model.commands import CreateSession, DestroySession, LockKe
 from lictor.registry.model.questions import ListKeys
 from lictor.registry.model.records import Node, Session
 
-from .world import FakeClock, FakeRegistry, settle
+from .harness import FakeClock, FakeRegistry, settle
 
 SESSION = "11111111-2222-3333-4444-555555555555"
 PAYLOAD = json.dumps({"Prefix": "_rexec", "Session": SESSION}).encode()
@@ -68,7 +68,7 @@ class Scripted:
         return output
 
 
-class World:
+class ExecHarness:
     def __init__(self) -> None:
         self.clock = FakeClock()
         self.registry = FakeRegistry(self.clock)
@@ -98,7 +98,7 @@ class World:
 
 
 async def test_a_job_reports_ack_output_and_exit_code():
-    world = World()
+    world = ExecHarness()
     await world.ask({"Command": "uptime", "Wait": 2_000_000_000})
     assert world.commands.jobs == [Job(command="uptime")]
     assert await world.stored() == {"ack": b""}
@@ -118,7 +118,7 @@ async def test_a_job_reports_ack_output_and_exit_code():
 
 
 async def test_a_command_continues_after_the_requester_has_gone():
-    world = World()
+    world = ExecHarness()
     await world.ask({"Args": ["make", "all"]})
     await world.registry.write(DestroySession(SESSION))
     for _ in range(4):
@@ -133,7 +133,7 @@ async def test_a_command_continues_after_the_requester_has_gone():
 
 
 async def test_a_fast_command_waits_for_slow_servers():
-    world = World()
+    world = ExecHarness()
     await world.ask({"Script": "ZWNobw=="})
     assert world.commands.jobs == [Job(script=b"echo")]
     written = asyncio.Event()
@@ -167,7 +167,7 @@ async def test_a_fast_command_waits_for_slow_servers():
     ],
 )
 async def test_a_malformed_job_is_not_run(payload):
-    world = World()
+    world = ExecHarness()
     world.exec.handle_event(payload)
     await settle()
     assert not world.commands.jobs
@@ -176,7 +176,7 @@ async def test_a_malformed_job_is_not_run(payload):
 
 
 async def test_concurrent_jobs_are_limited():
-    world = World()
+    world = ExecHarness()
     await world.ask({"Command": "sleep"})
     for _ in range(MAX_JOBS + 5):
         world.exec.handle_event(PAYLOAD)

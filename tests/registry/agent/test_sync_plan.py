@@ -70,7 +70,7 @@ def local_of(received):
     return local
 
 
-class World:
+class CatalogHarness:
     """A real catalog."""
 
     def __init__(self):
@@ -108,7 +108,7 @@ class World:
 @settings(max_examples=150, derandomize=True, deadline=None)
 @given(ours=content, theirs=content)
 def test_one_plan_fixes_the_catalog_and_the_next_is_empty(ours, theirs):
-    local, world = local_of(ours), World()
+    local, world = local_of(ours), CatalogHarness()
     world.fill(theirs)
     image = world.catalog()
     kept = {name for name in ("consul",) if name in image.services}
@@ -137,7 +137,7 @@ def test_the_agents_node_record_wins_over_the_catalog():
 
 
 def test_a_services_checks_go_with_it():
-    world = World()
+    world = CatalogHarness()
     world.fill(([{"name": "a"}], [{"id": "x", "service": "a", "status": "passing"}]))
     assert plan(NODE, LocalState("N1"), world.catalog()) == [DeregisterEntity("N1", service_id="a")]
 

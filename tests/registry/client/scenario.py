@@ -4,19 +4,19 @@ from lictor.raft.simulation.world import World
 from lictor.registry.model.questions import ReadKey
 from lictor.registry.rpc.versions import VERSIONS
 
-from ..farm import Farm
+from ..fake_cluster import FakeCluster
 
 
 def play(story, *names, seed=1, versions=VERSIONS):
-    """Run ``story(farm, client)`` in a world with servers called ``names``."""
+    """Run ``story(cluster, client)`` in a world with servers called ``names``."""
 
     async def whole(world):
-        farm = Farm(world, *(names or ("s1",)))
-        for server in farm.servers.values():
+        cluster = FakeCluster(world, *(names or ("s1",)))
+        for server in cluster.servers.values():
             server.versions = versions
-        client = await farm.client()
+        client = await cluster.client()
         try:
-            return await story(farm, client)
+            return await story(cluster, client)
         finally:
             await client.close()
 

@@ -20,26 +20,26 @@ SECRET = "11111111-1111-1111-1111-111111111111"
 
 
 def test_a_read_sees_every_change_that_was_made_before_it_began():
-    async def story(farm, client):
-        farm.put("a", b"0")
+    async def story(cluster, client):
+        cluster.put("a", b"0")
         await warm(client)
         for number in range(1, 200):
-            farm.put("a", b"%d" % number)
+            cluster.put("a", b"%d" % number)
             assert await value(client) == b"%d" % number
 
     play(story)
 
 
 def test_a_read_sees_every_change_before_it_while_others_are_on_their_way():
-    async def story(farm, client):
-        pause = lambda: asyncio.sleep(farm.world.rng.uniform(0.0, 0.003))  # noqa: E731
+    async def story(cluster, client):
+        pause = lambda: asyncio.sleep(cluster.world.rng.uniform(0.0, 0.003))  # noqa: E731
         newest = 0
 
         async def change():
             nonlocal newest
             while True:
                 newest += 1
-                farm.put("a", b"%d" % newest)
+                cluster.put("a", b"%d" % newest)
                 await pause()
 
         changing = asyncio.ensure_future(change())
@@ -54,9 +54,9 @@ def test_a_read_sees_every_change_before_it_while_others_are_on_their_way():
 
 
 def test_a_cached_answer_is_current_once_confirmed():
-    async def story(farm, client):
-        pause = lambda: asyncio.sleep(farm.world.rng.uniform(0.0, 0.003))  # noqa: E731
-        farm.put("a", b"0")
+    async def story(cluster, client):
+        pause = lambda: asyncio.sleep(cluster.world.rng.uniform(0.0, 0.003))  # noqa: E731
+        cluster.put("a", b"0")
         await warm(client)
         held = None
         newest = 0
@@ -67,7 +67,7 @@ def test_a_cached_answer_is_current_once_confirmed():
             while True:
                 await pause()
                 newest += 1
-                farm.put("a", b"%d" % newest)
+                cluster.put("a", b"%d" % newest)
 
         async def hold():
             nonlocal held
@@ -91,11 +91,11 @@ def test_a_cached_answer_is_current_once_confirmed():
 
 
 def test_a_fence_waits_for_a_lagging_follower_and_its_watches():
-    async def story(farm, client):
-        farm.put("a", b"1")
+    async def story(cluster, client):
+        cluster.put("a", b"1")
         await warm(client)
-        farm.servers["s1"].lags = True
-        farm.put("a", b"2")
+        cluster.servers["s1"].lags = True
+        cluster.put("a", b"2")
         assert await value(client, mode="stale") == b"1"
         assert await value(client) == b"2"
 
@@ -103,8 +103,8 @@ def test_a_fence_waits_for_a_lagging_follower_and_its_watches():
 
 
 def test_readers_at_the_same_time_share_a_fence():
-    async def story(farm, client):
-        farm.put("a", b"1")
+    async def story(cluster, client):
+        cluster.put("a", b"1")
         await warm(client)
         before = client.uplink.fences
         await asyncio.gather(*(value(client) for _ in range(500)))
@@ -114,8 +114,8 @@ def test_readers_at_the_same_time_share_a_fence():
 
 
 def test_a_reader_does_not_share_a_fence_that_was_sent_before_it_came():
-    async def story(farm, client):
-        farm.put("a", b"1")
+    async def story(cluster, client):
+        cluster.put("a", b"1")
         await warm(client)
         before = client.uplink.fences
         readers = []
@@ -129,10 +129,10 @@ def test_a_reader_does_not_share_a_fence_that_was_sent_before_it_came():
 
 
 def test_how_stale_a_copy_is_is_known_and_bounded():
-    async def story(farm, client):
-        farm.put("a", b"1")
+    async def story(cluster, client):
+        cluster.put("a", b"1")
         await warm(client)
-        server = farm.servers["s1"]
+        server = cluster.servers["s1"]
         seen = []
         for _ in range(10):
             await asyncio.sleep(0.7)
@@ -145,7 +145,7 @@ def test_how_stale_a_copy_is_is_known_and_bounded():
         assert await value(client, mode="stale") == b"1"
         assert not client.known_leader
         assert 1.5 <= client.last_contact < 1.5 + server_connection.PING_INTERVAL + 0.1
-        farm.world.crash(server.host)
+        cluster.world.crash(server.host)
         await asyncio.sleep(server_connection.MAX_UNCONFIRMED + 2 * server_connection.PING_INTERVAL)
         assert not client.may_be_stale()
         with pytest.raises(NoLeader):
@@ -156,24 +156,24 @@ def test_how_stale_a_copy_is_is_known_and_bounded():
 
 
 def test_the_cache_outlives_the_servers_and_knows_how_old_it_is():
-    async def story(farm, client):
-        cache = Cache(client, farm.world.host("client").runtime)
-        farm.put("a", b"1")
+    async def story(cluster, client):
+        cache = Cache(client, cluster.world.host("client").runtime)
+        cluster.put("a", b"1")
         assert not (await cache.get(ReadKey("a"))).hit
         await asyncio.sleep(0.1)
-        assert farm.watches == 1
+        assert cluster.watches == 1
         await asyncio.sleep(2 * subscriptions.IDLE_TIMEOUT)
         found = await cache.get(ReadKey("a"))
-        assert (found.hit, found.age, farm.watches) == (True, 0.0, 1)
-        server = farm.servers["s1"]
-        farm.world.crash(server.host)
-        began = farm.world.now
+        assert (found.hit, found.age, cluster.watches) == (True, 0.0, 1)
+        server = cluster.servers["s1"]
+        cluster.world.crash(server.host)
+        began = cluster.world.now
         for _ in range(5):
             await asyncio.sleep(4.0)
             found = await cache.get(ReadKey("a"))
             assert found.answer.value.value == b"1"
-            assert 0.0 <= found.age - (farm.world.now - began) <= 1.1  # since the last ping
-        farm.put("a", b"2")
+            assert 0.0 <= found.age - (cluster.world.now - began) <= 1.1  # since the last ping
+        cluster.put("a", b"2")
         await server.serve()
         await asyncio.sleep(20.0)
         found = await cache.get(ReadKey("a"))
@@ -184,19 +184,19 @@ def test_the_cache_outlives_the_servers_and_knows_how_old_it_is():
 
 
 def test_the_cache_has_nothing_for_a_token_that_was_deleted():
-    async def story(farm, client):
-        [server] = farm.servers.values()
+    async def story(cluster, client):
+        [server] = cluster.servers.values()
         server.asked = lambda call: WithToken(question_of(call), call.secret)
         token = ACLToken(
             accessor_id=SECRET.replace("1", "2"), secret_id=SECRET, description="", local=False,
             create_index=0, modify_index=0,
         )  # fmt: skip
-        farm.apply(SetToken(token))
-        farm.put("a", b"1")
-        cache = Cache(client, farm.world.host("client").runtime)
+        cluster.apply(SetToken(token))
+        cluster.put("a", b"1")
+        cache = Cache(client, cluster.world.host("client").runtime)
         for _ in range(2):
             assert (await cache.get(WithToken(ReadKey("a"), SECRET))).answer.value.value == b"1"
-        farm.apply(DeleteToken(token.accessor_id))
+        cluster.apply(DeleteToken(token.accessor_id))
         await asyncio.sleep(0.1)
         with pytest.raises(NoToken):
             await cache.get(WithToken(ReadKey("a"), SECRET))
@@ -206,10 +206,10 @@ def test_the_cache_has_nothing_for_a_token_that_was_deleted():
 
 
 def test_a_server_without_a_leader_confirms_nothing():
-    async def story(farm, client):
-        farm.put("a", b"1")
+    async def story(cluster, client):
+        cluster.put("a", b"1")
         await warm(client)
-        farm.servers["s1"].leader = False
+        cluster.servers["s1"].leader = False
         with pytest.raises(NoLeader, match="rpc error making call: No cluster leader"):
             await value(client)
 
@@ -217,14 +217,14 @@ def test_a_server_without_a_leader_confirms_nothing():
 
 
 def test_a_fence_on_an_abandoned_connection_confirms_nothing():
-    async def story(farm, client):
-        farm.put("a", b"old")
+    async def story(cluster, client):
+        cluster.put("a", b"old")
         await warm(client)
-        attached = next(s for s in farm.servers.values() if s.all_watches)
-        other = next(s for s in farm.servers.values() if s is not attached)
+        attached = next(s for s in cluster.servers.values() if s.all_watches)
+        other = next(s for s in cluster.servers.values() if s is not attached)
         other.lags, attached.pace = True, 1.0
         attached.callees[0].pause_writing()  # so that it does not report the change by itself
-        farm.put("a", b"new")
+        cluster.put("a", b"new")
         reading = asyncio.ensure_future(value(client))
         await asyncio.sleep(0.1)
         while not other.all_watches:
@@ -238,16 +238,16 @@ def test_a_fence_on_an_abandoned_connection_confirms_nothing():
 class Trouble:
     """Servers that lag, crash and are left, and a client that follows one key through it."""
 
-    def __init__(self, farm, client):
-        self.farm, self.client = farm, client
-        self.rng = farm.world.rng
+    def __init__(self, cluster, client):
+        self.cluster, self.client = cluster, client
+        self.rng = cluster.world.rng
         self.crashed = set()
         self.indexes = []
         self.newest = None
 
     @property
     def alive(self):
-        return [each for name, each in self.farm.servers.items() if name not in self.crashed]
+        return [each for name, each in self.cluster.servers.items() if name not in self.crashed]
 
     async def follow_along(self):
         index = 0
@@ -261,8 +261,8 @@ class Trouble:
             self.indexes.append(index)
 
     async def put(self):
-        self.newest = b"%d" % len(self.farm.log)
-        self.farm.put("a", self.newest)
+        self.newest = b"%d" % len(self.cluster.log)
+        self.cluster.put("a", self.newest)
 
     async def read(self):
         assert await value(self.client) == self.newest
@@ -282,7 +282,7 @@ class Trouble:
         if len(self.alive) > 1:
             server = self.rng.choice(self.alive)
             self.crashed.add(server.host.name)
-            self.farm.world.crash(server.host)
+            self.cluster.world.crash(server.host)
 
     async def rest(self):
         await asyncio.sleep(self.rng.uniform(0.0, 2.0))
@@ -296,8 +296,8 @@ STEPS = ["put", "put", "read", "read", "lag", "catch_up", "move", "crash", "rest
 def test_whatever_happens_a_default_read_is_the_newest_and_a_watchers_index_never_falls(
     steps, seed
 ):
-    async def story(farm, client):
-        trouble = Trouble(farm, client)
+    async def story(cluster, client):
+        trouble = Trouble(cluster, client)
         follower = asyncio.ensure_future(trouble.follow_along())
         for step in steps:
             await getattr(trouble, step)()
@@ -310,10 +310,10 @@ def test_whatever_happens_a_default_read_is_the_newest_and_a_watchers_index_neve
 def test_a_stale_read_after_an_agent_stall_goes_to_a_server():
     """Neither from a copy of unknown age, nor by a loop that starves its update."""
 
-    async def story(farm, client):
-        farm.put("a", b"1")
+    async def story(cluster, client):
+        cluster.put("a", b"1")
         await warm(client)
-        farm.world.host("client").clock.skew += server_connection.MAX_UNCONFIRMED + 1.0
+        cluster.world.host("client").clock.skew += server_connection.MAX_UNCONFIRMED + 1.0
         assert not client.may_be_stale()
         assert await value(client, mode="stale") == b"1"
         assert client.may_be_stale()
@@ -324,34 +324,34 @@ def test_a_stale_read_after_an_agent_stall_goes_to_a_server():
 def test_what_changes_all_the_time_can_be_read_where_the_leader_is_far():
     """Its copy is given up again and again while the fence is under way."""
 
-    async def story(farm, client):
-        farm.servers["s1"].pace = 0.05
+    async def story(cluster, client):
+        cluster.servers["s1"].pace = 0.05
 
         async def change():
             while True:
-                farm.put("a", b"%d" % len(farm.log))
+                cluster.put("a", b"%d" % len(cluster.log))
                 await asyncio.sleep(0.001)
 
         changing = asyncio.ensure_future(change())
         await value(client)
         for _ in range(10):
-            began, before = farm.world.now, len(farm.log)
+            began, before = cluster.world.now, len(cluster.log)
             assert int(await value(client)) >= before - 1
-            assert farm.world.now - began < 0.5
+            assert cluster.world.now - began < 0.5
         changing.cancel()
 
     play(story)
 
 
 def test_a_fence_times_out_without_subscriptions():
-    async def story(farm, client):
+    async def story(cluster, client):
         await client.confirm()
-        attached = next(s for s in farm.servers.values() if s.address == client.uplink.address)
+        attached = next(s for s in cluster.servers.values() if s.address == client.uplink.address)
         attached.silent = True
-        began = farm.world.now
+        began = cluster.world.now
         await client.confirm()
         assert (
-            farm.world.now - began
+            cluster.world.now - began
             <= server_connection.PING_INTERVAL + server_connection.PING_TIMEOUT + 0.5
         )
 
@@ -359,10 +359,10 @@ def test_a_fence_times_out_without_subscriptions():
 
 
 def test_staleness_comes_from_the_subscribed_server():
-    async def story(farm, client):
-        farm.put("a", b"1")
+    async def story(cluster, client):
+        cluster.put("a", b"1")
         await warm(client)
-        attached = next(s for s in farm.servers.values() if s.all_watches)
+        attached = next(s for s in cluster.servers.values() if s.all_watches)
         attached.leader = False
         await asyncio.sleep(2 * server_connection.PING_INTERVAL)
         with pytest.raises(NoLeader):

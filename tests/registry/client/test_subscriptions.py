@@ -15,36 +15,36 @@ from .scenario import play, value, warm
 
 
 def test_only_a_repeated_read_is_subscribed():
-    async def story(farm, client):
-        farm.put("a", b"1")
+    async def story(cluster, client):
+        cluster.put("a", b"1")
         assert await value(client) == b"1"
-        assert farm.watches == 0
+        assert cluster.watches == 0
         for _ in range(5):
             assert await value(client) == b"1"
-        assert farm.watches == 1
-        assert len(farm.servers["s1"].calls) == 1  # the rest were fences
+        assert cluster.watches == 1
+        assert len(cluster.servers["s1"].calls) == 1  # the rest were fences
 
     play(story)
 
 
 def test_a_very_long_question_is_not_cached():
-    async def story(farm, client):
+    async def story(cluster, client):
         key = "a" * 10_000
-        farm.put(key, b"1")
+        cluster.put(key, b"1")
         for _ in range(3):
             assert await value(client, key) == b"1"
-        assert (farm.watches, len(client.copies), len(client._recent)) == (0, 0, 0)
+        assert (cluster.watches, len(client.copies), len(client._recent)) == (0, 0, 0)
 
     play(story)
 
 
 def test_an_impossible_name_is_answered_empty_without_an_rpc():
-    async def story(farm, client):
-        farm.put("a", b"1")
+    async def story(cluster, client):
+        cluster.put("a", b"1")
         for key in ("a\udcff", "a\udcff"):
             assert await value(client, key) is None
         waited = await client.read(ReadKey("\udcff"), index=7, wait=1.0)
-        assert (waited.value, farm.servers["s1"].calls) == (None, [])
+        assert (waited.value, cluster.servers["s1"].calls) == (None, [])
         assert (await client.for_datacenter("dc2").read(ReadKey("\udcff"))).value is None
         assert await value(client) == b"1"
 
@@ -52,19 +52,19 @@ def test_an_impossible_name_is_answered_empty_without_an_rpc():
 
 
 def test_ten_thousand_watchers_cost_the_server_one_watch_one_evaluation_and_one_encoding():
-    async def story(farm, client):
-        farm.put("a", b"1")
+    async def story(cluster, client):
+        cluster.put("a", b"1")
         index = (await client.read(ReadKey("a"))).index
         watchers = [
             asyncio.ensure_future(client.read(ReadKey("a"), index=index, wait=60.0))
             for _ in range(10_000)
         ]
         await asyncio.sleep(1.0)
-        server = farm.servers["s1"]
-        assert (farm.watches, len(server.calls)) == (1, 1)
+        server = cluster.servers["s1"]
+        assert (cluster.watches, len(server.calls)) == (1, 1)
         evaluations, encodings = server.answers.evaluations, server.answers.encodings
         fences = client.uplink.fences
-        farm.put("a", b"2")
+        cluster.put("a", b"2")
         answers = await asyncio.gather(*watchers)
         assert {id(answer) for answer in answers} == {id(answers[0])}
         assert answers[0].value.value == b"2"
@@ -76,54 +76,54 @@ def test_ten_thousand_watchers_cost_the_server_one_watch_one_evaluation_and_one_
 
 
 def test_an_idle_copy_is_dropped():
-    async def story(farm, client):
+    async def story(cluster, client):
         await warm(client)
         await asyncio.sleep(subscriptions.IDLE_TIMEOUT - server_connection.SWEEP_INTERVAL)
-        assert farm.watches == 1
+        assert cluster.watches == 1
         await asyncio.sleep(3 * server_connection.SWEEP_INTERVAL)
-        assert (farm.watches, len(client.copies)) == (0, 0)
+        assert (cluster.watches, len(client.copies)) == (0, 0)
 
     play(story)
 
 
 def test_an_unread_copy_is_dropped_at_its_second_change():
-    async def story(farm, client):
+    async def story(cluster, client):
         await warm(client)
         for number in (1, 2):
-            farm.put("a", b"%d" % number)
+            cluster.put("a", b"%d" % number)
             await asyncio.sleep(0.1)
-        assert (farm.watches, len(client.copies)) == (0, 0)
+        assert (cluster.watches, len(client.copies)) == (0, 0)
         assert await value(client) == b"2"
 
     play(story)
 
 
 def test_eviction_bounds_the_copies_and_spares_those_with_waiters(monkeypatch):
-    async def story(farm, client):
+    async def story(cluster, client):
         client.copies._max_copies = 10
         waiting = asyncio.ensure_future(client.read(ReadKey("a"), index=1, wait=300.0))
         await asyncio.sleep(0.1)
         for number in range(30):
             await warm(client, f"k{number}")
         await asyncio.sleep(0.1)
-        assert len(client.copies) == farm.watches == 10
+        assert len(client.copies) == cluster.watches == 10
         assert ReadKey("a") in client.copies
-        farm.put("a", b"x")
-        farm.put("a", b"y")
+        cluster.put("a", b"x")
+        cluster.put("a", b"y")
         assert (await waiting).value.value in {b"x", b"y"}
 
     play(story)
 
 
 def test_when_every_copy_is_waited_for_another_watcher_asks_the_server_itself():
-    async def story(farm, client):
+    async def story(cluster, client):
         client.copies._max_copies = 1
         waiting = asyncio.ensure_future(client.read(ReadKey("a"), index=1, wait=300.0))
         await asyncio.sleep(0.1)
-        farm.put("b", b"x")
+        cluster.put("b", b"x")
         assert (await client.read(ReadKey("b"), index=0)).value.value == b"x"
         assert (await client.read(ReadKey("b"), index=0)).value.value == b"x"
-        assert farm.watches == 1
+        assert cluster.watches == 1
         waiting.cancel()
 
     play(story)
@@ -132,26 +132,26 @@ def test_when_every_copy_is_waited_for_another_watcher_asks_the_server_itself():
 def test_a_refused_watch_falls_back_to_a_plain_read(monkeypatch):
     monkeypatch.setattr(subscriber, "MAX_WATCHES", 2)
 
-    async def story(farm, client):
+    async def story(cluster, client):
         for number in range(5):
-            farm.put(f"k{number}", b"%d" % number)
+            cluster.put(f"k{number}", b"%d" % number)
             await value(client, f"k{number}")
             assert await value(client, f"k{number}") == b"%d" % number
-        assert farm.watches == 2
+        assert cluster.watches == 2
 
     play(story)
 
 
 def test_a_full_cache_does_not_evict_a_watched_entry():
-    async def story(farm, client):
-        cache = Cache(client, farm.world.host("client").runtime, max_entries=2)
-        farm.put("a", b"1")
+    async def story(cluster, client):
+        cache = Cache(client, cluster.world.host("client").runtime, max_entries=2)
+        cluster.put("a", b"1")
         index = (await cache.get(ReadKey("a"))).answer.index
         waiting = asyncio.ensure_future(cache.get(ReadKey("a"), index=index, wait=60.0))
         for key in "bcdefg":
             await cache.get(ReadKey(key))
         assert len(cache) == 2
-        farm.put("a", b"2")
+        cluster.put("a", b"2")
         async with asyncio.timeout(5.0):
             assert (await waiting).answer.value.value == b"2"
         await cache.close()
@@ -160,14 +160,14 @@ def test_a_full_cache_does_not_evict_a_watched_entry():
 
 
 def test_a_slow_client_is_sent_the_newest_answer_and_not_all_of_them():
-    async def story(farm, client):
-        farm.put("a", b"0")
+    async def story(cluster, client):
+        cluster.put("a", b"0")
         await warm(client)
-        server = farm.servers["s1"]
+        server = cluster.servers["s1"]
         [callee] = server.callees
         callee.pause_writing()
         for number in range(1, 100):
-            farm.put("a", b"%d" % number)
+            cluster.put("a", b"%d" % number)
             await asyncio.sleep(0.01)
         before = client.copies.changes
         callee.resume_writing()
@@ -179,8 +179,8 @@ def test_a_slow_client_is_sent_the_newest_answer_and_not_all_of_them():
 
 
 def test_an_answer_that_is_no_text_is_an_error_and_not_waited_for(monkeypatch):
-    async def story(farm, client):
-        farm.put("a", b"1")
+    async def story(cluster, client):
+        cluster.put("a", b"1")
         await value(client)
         with monkeypatch.context() as patched:
             patched.setattr(

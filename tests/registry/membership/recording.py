@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 
 from support.polling import eventually
-from support.serf_cluster import KEY, PATIENCE, Cluster, all_acknowledge
+from support.serf_cluster import KEY, PATIENCE, MixedSerfPool, all_acknowledge
 
 from lictor.registry.membership.driver import Driver
 from lictor.registry.membership.streams import StreamReader
@@ -53,7 +53,7 @@ class Recorder:
 
 async def record(key: bytes | None) -> dict[str, list[str]]:
     with tempfile.TemporaryDirectory() as directory, Recorder() as recorder:
-        cluster = Cluster(Path(directory), key)
+        cluster = MixedSerfPool(Path(directory), key)
         try:
             await cluster.form()
             s0, s1, s2 = cluster.serfs

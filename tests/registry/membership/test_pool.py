@@ -21,7 +21,7 @@ KEY = b"k" * 32
 FILE = Path("serf/local.keyring")
 
 
-class Cluster:
+class GossipPools:
     def __init__(self, world, size, *, key=None):
         self.world = world
         self.events = {}
@@ -65,7 +65,7 @@ class Cluster:
 
 @asynccontextmanager
 async def formed(world, size, **options):
-    cluster = Cluster(world, size, **options)
+    cluster = GossipPools(world, size, **options)
     await cluster.form()
     yield cluster
     for name, pool in cluster.pools.items():
@@ -111,7 +111,7 @@ def test_a_host_that_crashes_has_failed_and_is_back_when_it_starts_again():
 
 def test_a_member_reports_a_failed_keyring_write():
     async def story():
-        cluster = Cluster(world, 0)
+        cluster = GossipPools(world, 0)
         for name in ("n0", "n1"):
             cluster.make(name, KEY, keyring_path=FILE)
         await cluster.form()

@@ -9,7 +9,7 @@ from lictor.registry.model.commands import SetKey
 from lictor.registry.model.questions import ReadKey
 from lictor.registry.queries.wait_wheel import SLOTS_PER_SECOND, WaitWheel
 
-from ..agent.world import FakeClock
+from ..agent.harness import FakeClock
 
 
 class Waiting(Log):

@@ -2,9 +2,9 @@
 
 import msgpack
 import pytest
-from dnsworld import fixture
 from hypothesis import given
 from hypothesis import strategies as st
+from support.dns import fixture
 
 from lictor.raft.simulation.world import World
 from lictor.registry.errors import TooLarge

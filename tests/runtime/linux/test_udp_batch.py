@@ -6,7 +6,7 @@ import errno
 import socket
 
 import pytest
-from dnsworld.loopback import LoopbackNetwork
+from support.dns.loopback import LoopbackNetwork
 
 from lictor.runtime.linux.mmsg import BATCH, HEADER_SIZE, MMSG, PACKET_SIZE
 from lictor.runtime.linux.udp_batch import BatchedNetwork, BatchedTransport

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from support.site.simulated import SimulatedSite
 
-from soak.witness import hold
+from soak.invariants import hold
 
 from .incident import LEAF_PATH
 

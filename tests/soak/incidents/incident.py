@@ -7,7 +7,7 @@ from random import Random
 from support.site import layout
 from support.site.simulated import SimulatedSite
 
-from soak.witness import hold
+from soak.invariants import hold
 
 from .clients import Watch, Writer
 

@@ -8,7 +8,7 @@ from support.site import layout
 from support.site.base import RequestFailed
 
 from lictor.connect.ca import certificates
-from soak.witness import Broken, hold
+from soak.invariants import Broken, hold
 
 from .clients import WRITES
 from .incident import CHECK_PATH, KEY_PATH, LEAF_PATH, MARKER_SERVICE, SERVICE_PATH

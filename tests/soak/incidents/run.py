@@ -8,8 +8,8 @@ from typing import NamedTuple
 import structlog
 
 from lictor.raft.simulation.world import World
-from soak.storm import Story
-from soak.witness import hold
+from soak.invariants import hold
+from soak.node_simulation import Story
 
 from .faults import EXCLUSIVE, FAULTS, ORDINARY
 from .incident import Incident

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
-from meshworld.worker_io import MemoryIO
+from support.mesh.worker_io import MemoryIO
 
 from lictor.connect.proxy.http.channel import Channel
 from lictor.connect.proxy.tcp.streams import RECORD_BYTES, PlainStream

@@ -1,7 +1,7 @@
 """What a sidecar of an HTTP service notes of who asked for what."""
 
-from meshworld.authority import authority, uri
-from meshworld.world import APP, PUBLIC, World, snapshot
+from support.mesh.authority import authority, uri
+from support.mesh.worker import APP, PUBLIC, WorkerHarness, snapshot
 
 from lictor.connect.intentions.permissions import HTTPPermission, Permission
 from lictor.connect.proxy.ipc import HEARTBEAT_INTERVAL
@@ -12,7 +12,7 @@ READS = (Permission(action="allow", http=HTTPPermission(path_prefix="/users", me
 
 def test_each_request_is_noted_with_the_pattern_of_its_path():
     rule = Rule(source="web", destination="db", permissions=READS)
-    world = World(
+    world = WorkerHarness(
         snapshot(
             authority().leaf(uri("db")),
             public=Public(bind=PUBLIC, app=APP, protocol="http"),

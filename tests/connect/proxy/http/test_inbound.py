@@ -8,8 +8,9 @@ from itertools import pairwise
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
-from meshworld.authority import authority, uri
-from meshworld.http_callee import (
+from msgspec.structs import replace
+from support.mesh.authority import authority, uri
+from support.mesh.http_callee import (
     ADMIN,
     ALL,
     FINE,
@@ -21,8 +22,7 @@ from meshworld.http_callee import (
     heard,
     serving,
 )
-from meshworld.world import APP
-from msgspec.structs import replace
+from support.mesh.worker import APP
 
 from lictor.connect.intentions.permissions import HeaderPermission, HTTPPermission, Permission
 from lictor.connect.proxy.http.interfaces import REQUEST_TIMEOUT

@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from meshworld.http_callee import FINE, answered, asked, get, heard, serving
+from support.mesh.http_callee import FINE, answered, asked, get, heard, serving
 
 from lictor.connect.intentions.match import decide
 from lictor.connect.intentions.paths import read

@@ -1,9 +1,9 @@
 """What the service's own settings and the mesh entry do to inbound requests."""
 
 import pytest
-from meshworld.http_callee import ALL, FINE, WEB, answered, asked, get, heard, serving
 from msgspec import convert
 from msgspec.structs import replace
+from support.mesh.http_callee import ALL, FINE, WEB, answered, asked, get, heard, serving
 
 from lictor.connect.discovery.config_entries import InstanceRateLimits, MeshSettings
 from lictor.connect.intentions.permissions import HeaderPermission, HTTPPermission, Permission

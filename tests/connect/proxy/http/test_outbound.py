@@ -3,8 +3,8 @@
 from collections import Counter
 
 import pytest
-from meshworld.authority import authority, uri
-from meshworld.http_caller import CLUSTERS, FINE, ONE, THREE, TWO, Calling, chain, get
+from support.mesh.authority import authority, uri
+from support.mesh.http_caller import CLUSTERS, FINE, ONE, THREE, TWO, Calling, chain, get
 
 from lictor.connect.discovery.chain import ChainRoute, ChainSplit, Node
 from lictor.connect.discovery.traffic_entries import HTTPMatch, QueryMatch, Route, RouteMatch

@@ -4,8 +4,8 @@ The usual cases are rows of ``tests/acceptance/conformance``.
 """
 
 import pytest
-from meshworld.http_caller import CLUSTERS, FINE, ONE, TWO, Calling, chain, get
 from msgspec import convert
+from support.mesh.http_caller import CLUSTERS, FINE, ONE, TWO, Calling, chain, get
 
 from lictor.connect.discovery.chain import ChainRoute, Node
 from lictor.connect.discovery.traffic_entries import Route

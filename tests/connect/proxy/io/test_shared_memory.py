@@ -4,8 +4,8 @@ import os
 
 import pytest
 from acceptance.processes import free_port
-from meshworld.authority import authority, uri
-from meshworld.world import APP, LOCAL, PUBLIC, World, endpoint, snapshot, upstream
+from support.mesh.authority import authority, uri
+from support.mesh.worker import APP, LOCAL, PUBLIC, WorkerHarness, endpoint, snapshot, upstream
 
 from lictor.connect.proxy.io import shared_memory as io_shared_memory
 from lictor.connect.proxy.io.epoll import EpollIO, map_shared_memory, shared_memory
@@ -30,7 +30,7 @@ class Pair:
         memory = memoryview(bytearray(size_of(2)))
         self.parent = SharedMemory(memory, 0, 2)
         news = snapshot(authority().leaf(uri("db")), **changes)
-        self.worlds = [World(news, together=SharedMemory(memory, own, 2)) for own in (0, 1)]
+        self.worlds = [WorkerHarness(news, together=SharedMemory(memory, own, 2)) for own in (0, 1)]
 
 
 def test_the_inbound_limit_spans_workers():
@@ -88,12 +88,12 @@ def test_a_limit_stays_with_its_upstream_when_that_moves_to_another_port():
     """A worker that is started later never knew the port that it had."""
     memory = memoryview(bytearray(size_of(2)))
     before = upstream(CACHE, max_connections=1, bind=Address(host="127.0.0.1", port=1))
-    old = World(
+    old = WorkerHarness(
         snapshot(authority().leaf(uri("db")), upstreams=(before,)),
         together=SharedMemory(memory, 0, 2),
     )
     old.change(upstreams=(upstream(CACHE, max_connections=1),))
-    new = World(old.snapshot, together=SharedMemory(memory, 1, 2))
+    new = WorkerHarness(old.snapshot, together=SharedMemory(memory, 1, 2))
     for each in (old, new):
         each.sidecar(CACHE, authority().leaf(uri("cache")))
     assert not is_refused(old)

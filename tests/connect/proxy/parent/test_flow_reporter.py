@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 
-from meshworld.agent import LoopClock, ScriptedAgent, in_virtual_time
+from support.mesh.agent import LoopClock, ScriptedAgent, in_virtual_time
 
 from lictor.connect.intentions.flows import Flows
 from lictor.connect.proxy.parent.flow_reporter import BATCH, PATH, report_flows, report_once

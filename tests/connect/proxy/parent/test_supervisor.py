@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from meshworld.agent import LoopClock, in_virtual_time
-from meshworld.authority import authority, uri
-from meshworld.world import PUBLIC, endpoint, snapshot, upstream
 from msgspec.structs import replace
 from structlog.testing import capture_logs
+from support.mesh.agent import LoopClock, in_virtual_time
+from support.mesh.authority import authority, uri
+from support.mesh.worker import PUBLIC, endpoint, snapshot, upstream
 
 from lictor.connect.proxy.access_log import Access
 from lictor.connect.proxy.ipc import (

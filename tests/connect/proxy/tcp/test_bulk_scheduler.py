@@ -6,8 +6,8 @@ from itertools import groupby, pairwise
 from random import Random
 
 import pytest
-from meshworld.worker_io import MemoryIO
-from meshworld.world import World
+from support.mesh.worker import WorkerHarness
+from support.mesh.worker_io import MemoryIO
 
 from lictor.connect.proxy.tcp.bulk_scheduler import (
     MAX_BLOCKED,
@@ -122,7 +122,7 @@ def test_blocked_transfers_are_bounded(relief):
 
 def test_bulk_data_and_eof_arrive_in_both_directions():
     size = (TURN_READS + 1) * BULK_BYTES + 7
-    world = World(capacity=2 * size)
+    world = WorkerHarness(capacity=2 * size)
     peers = [world.web() for _ in range(3)]
     contents = [Random(seed).randbytes(size) for seed in range(3)]
     for peer, app, content in zip(peers, world.applications, contents, strict=True):
@@ -142,7 +142,7 @@ def test_bulk_data_and_eof_arrive_in_both_directions():
 def test_bulk_data_survives_any_record_and_packet_boundaries(seed):
     rng = Random(seed)
     content = rng.randbytes(4 * BULK_BYTES)
-    world = World(capacity=2 * len(content))
+    world = WorkerHarness(capacity=2 * len(content))
     peer = world.web()
     (app,) = world.applications
     at = 0
@@ -162,7 +162,7 @@ def test_bulk_data_survives_any_record_and_packet_boundaries(seed):
 
 def test_bulk_data_reaches_a_slow_reader():
     content = Random(0).randbytes(4 * BULK_BYTES)
-    world = World(capacity=len(content))
+    world = WorkerHarness(capacity=len(content))
     peer = world.web()
     (app,) = world.applications
     peer.end.other.capacity = BULK_BYTES // 2 + 1
@@ -176,7 +176,7 @@ def test_bulk_data_reaches_a_slow_reader():
 @pytest.mark.parametrize("towards", ["peer", "application"])
 def test_the_rest_of_a_bulk_read_is_freed_once_sent(towards):
     content = bytes(BULK_BYTES + BUFFER_BYTES)
-    world = World(capacity=2 * len(content))
+    world = WorkerHarness(capacity=2 * len(content))
     peer = world.web()
     (app,) = world.applications
     peer.end.other.capacity = app.other.capacity = 2 * BUFFER_BYTES

@@ -13,8 +13,8 @@ from random import Random
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from meshworld.authority import authority, uri
-from meshworld.world import World
+from support.mesh.authority import authority, uri
+from support.mesh.worker import WorkerHarness
 
 from lictor.connect.proxy.tcp.batch_relay import MAX_BATCH
 from lictor.connect.proxy.tcp.streams import BUFFER_BYTES, OFFSET, make_buffer
@@ -64,7 +64,7 @@ def pump(world, peer, app, *, upward=b"", downward=b"", chooser):
 @settings(max_examples=12, deadline=None, derandomize=True)
 @given(capacity=st.integers(6_000, 200_000), seed=st.integers(0, 2**16))
 def test_everything_arrives_in_order_whatever_fits(capacity, seed):
-    world = World(capacity=capacity)
+    world = WorkerHarness(capacity=capacity)
     peer = world.web()
     (app,) = world.applications
     chooser = Random(seed)
@@ -82,7 +82,7 @@ def speak_at_once(world, peers):
 
 @pytest.mark.slow
 def test_batched_messages_reach_the_right_peers():
-    world = World()
+    world = WorkerHarness()
     peers = [world.web() for _ in range(MAX_BATCH // 2 + 3)]
     speak_at_once(world, peers)
     world.settle()
@@ -96,7 +96,7 @@ def test_a_failure_in_a_batch_affects_one_relay(step, error):
     def fail(*_):
         raise error
 
-    world = World()
+    world = WorkerHarness()
     world.io.contains = True
     peers = [world.web()]
     (failing,) = world.worker.state.inbound
@@ -110,7 +110,7 @@ def test_a_failure_in_a_batch_affects_one_relay(step, error):
 
 
 def test_a_relay_reset_in_the_same_iteration_is_skipped():
-    world = World()
+    world = WorkerHarness()
     speak_at_once(world, [world.web()])
     (connection,) = world.worker.state.inbound
     world.io.last(lambda: connection.abort("a new rule", "denied"))
@@ -120,7 +120,7 @@ def test_a_relay_reset_in_the_same_iteration_is_skipped():
 
 
 def test_backpressure_pauses_reading():
-    world = World(capacity=50_000)
+    world = WorkerHarness(capacity=50_000)
     peer = world.web()
     (app,) = world.applications
     taken = 0
@@ -139,7 +139,7 @@ def test_backpressure_pauses_reading():
 
 
 def test_the_end_of_one_direction_leaves_the_other_open():
-    world = World()
+    world = WorkerHarness()
     peer = world.web()
     (app,) = world.applications
     peer.say(b"all I have").goodbye()
@@ -153,7 +153,7 @@ def test_the_end_of_one_direction_leaves_the_other_open():
 
 
 def test_the_application_may_end_first():
-    world = World()
+    world = WorkerHarness()
     peer = world.web()
     (app,) = world.applications
     app.send(b"all I have")
@@ -169,7 +169,7 @@ def test_the_application_may_end_first():
 
 def test_eof_follows_the_buffered_data():
     """Goodbye must not be said while records that have come are unread: OpenSSL breaks then."""
-    world = World(capacity=3000)
+    world = WorkerHarness(capacity=3000)
     peer = world.web()
     (app,) = world.applications
     for _ in range(6):  # more than fits on the way to the application
@@ -190,7 +190,7 @@ def test_eof_follows_the_buffered_data():
 
 
 def test_a_stream_that_is_cut_off_cuts_off_the_other():
-    world = World()
+    world = WorkerHarness()
     peer = world.web().say(b"half of")
     (app,) = world.applications
     peer.end.close()  # without goodbye
@@ -200,7 +200,7 @@ def test_a_stream_that_is_cut_off_cuts_off_the_other():
 
 
 def test_an_application_that_crashes_is_no_end_but_a_break():
-    world = World()
+    world = WorkerHarness()
     peer = world.web().say(b"x")
     world.applications[0].reset()
     world.settle()
@@ -211,7 +211,7 @@ def test_an_application_that_crashes_is_no_end_but_a_break():
 @pytest.mark.parametrize("cut_off", [False, True])
 def test_openssl_memory_is_freed_on_close(cut_off):
     """And not when the collector comes by, which does not know how much that is."""
-    world = World()
+    world = WorkerHarness()
     peer = world.web().say(b"x")
     (inbound,) = world.worker.state.inbound
     gone = []
@@ -233,7 +233,7 @@ def test_openssl_memory_is_freed_on_close(cut_off):
 
 
 def test_noise_amid_records_breaks_the_connection():
-    world = World()
+    world = WorkerHarness()
     peer = world.web()
     peer.end.send(b"\x17\x03\x03\x00\x20" + b"\0" * 32)
     world.settle()
@@ -260,7 +260,7 @@ def test_buffers_are_not_shared_after_fork():
 
 @pytest.mark.parametrize("size", [1, 16384, 16385, 131072, 131073, 400_000])
 def test_records_of_any_size_arrive(size):
-    world = World(capacity=1 << 20)
+    world = WorkerHarness(capacity=1 << 20)
     peer = world.peer(authority().leaf(uri("web")))
     (app,) = world.applications
     peer.say(CONTENT[:size])
@@ -270,7 +270,7 @@ def test_records_of_any_size_arrive(size):
 
 
 def test_bytes_are_counted_as_the_application_sees_them():
-    world = World()
+    world = WorkerHarness()
     peer = world.web().say(b"12345")
     (app,) = world.applications
     app.send(b"123")

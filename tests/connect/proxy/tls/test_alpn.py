@@ -7,8 +7,8 @@ import ssl
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from meshworld.authority import authority, uri
-from meshworld.world import APP, PUBLIC, World, client_context, server_context
+from support.mesh.authority import authority, uri
+from support.mesh.worker import APP, PUBLIC, WorkerHarness, client_context, server_context
 
 from lictor.connect.client.tls import authorizing_context
 from lictor.connect.proxy.tls.alpn import preferred
@@ -81,7 +81,7 @@ def test_unsupported_alpn_is_rejected_first(version):
         context.maximum_version = version
         context.set_alpn_protocols(["istio", "acme-tls/1"])
 
-    world = World()
+    world = WorkerHarness()
     peer = world.peer(authority().leaf(uri("web")), adjust=adjust)
     assert not peer.handshake_done
     assert "alert no application protocol" in str(peer.error)
@@ -102,7 +102,7 @@ def test_unsupported_alpn_is_rejected_first(version):
     ],
 )
 def test_alpn_follows_the_service_protocol(protocol, offers, agreed):
-    world = World()
+    world = WorkerHarness()
     world.change(public=Public(bind=PUBLIC, app=APP, protocol=protocol))
     adjust = (lambda context: context.set_alpn_protocols(offers)) if offers else (lambda _: None)
     peer = world.peer(authority().leaf(uri("web")), adjust=adjust)

@@ -4,14 +4,14 @@ import _ssl
 import ssl
 
 import pytest
-from meshworld.world import World
+from support.mesh.worker import WorkerHarness
 
 from lictor.connect.proxy.tls.ciphers import FIRST, prefer_aes_128
 
 
 @pytest.mark.skipif(not hasattr(_ssl, "__file__"), reason="OpenSSL is hidden in this Python")
 def test_a_sidecar_agrees_on_aes_128():
-    assert World().web().tls.cipher()[0] == FIRST
+    assert WorkerHarness().web().tls.cipher()[0] == FIRST
 
 
 def test_the_allowed_suites_do_not_change():

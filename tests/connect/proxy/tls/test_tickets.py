@@ -4,9 +4,9 @@ import _ssl
 from secrets import token_bytes
 
 import pytest
-from meshworld.authority import authority, uri
-from meshworld.world import PUBLIC, Peer, World, client_context, snapshot
 from msgspec.structs import replace
+from support.mesh.authority import authority, uri
+from support.mesh.worker import PUBLIC, Peer, WorkerHarness, client_context, snapshot
 
 from lictor.connect.proxy.tls.openssl import KNOWN
 from lictor.connect.proxy.tls.tickets import TicketKeys
@@ -23,7 +23,7 @@ in_reach = pytest.mark.skipif(
 
 def call_both(giving, taking):
     """Get a ticket from a worker configured with ``giving``; present it to one with ``taking``."""
-    one, other = World(giving), World(taking)
+    one, other = WorkerHarness(giving), WorkerHarness(taking)
     context = client_context(authority().leaf(uri("web")))
     first = Peer(one, one.io.call(PUBLIC), context).go_on()
     one.applications[0].send(b"with the ticket")

@@ -7,14 +7,14 @@ import ssl
 from datetime import timedelta
 
 import pytest
-from meshworld.authority import DAY, OTHER_DOMAIN, authority, uri
-from meshworld.worker_io import End
-from meshworld.world import (
+from msgspec.structs import replace
+from support.mesh.authority import DAY, OTHER_DOMAIN, authority, uri
+from support.mesh.worker import (
     ALLOW_WEB,
     APP,
     PUBLIC,
     Peer,
-    World,
+    WorkerHarness,
     another_root,
     bounds,
     client_context,
@@ -22,7 +22,7 @@ from meshworld.world import (
     snapshot,
     upstream,
 )
-from msgspec.structs import replace
+from support.mesh.worker_io import End
 
 from lictor.connect.intentions.permissions import HTTPPermission, Permission
 from lictor.connect.proxy.ipc import HEARTBEAT_INTERVAL, Drain
@@ -39,7 +39,7 @@ def outcome(world):
 
 
 def test_an_allowed_connection_is_relayed_in_both_directions():
-    world = World()
+    world = WorkerHarness()
     peer = world.web().say(b"question")
     (app,) = world.applications
     assert app.read() == b"question"
@@ -48,7 +48,7 @@ def test_an_allowed_connection_is_relayed_in_both_directions():
 
 
 def test_nothing_is_dialled_before_the_verdict():
-    world = World()
+    world = WorkerHarness()
     peer = world.peer(authority().leaf(uri("api")))
     assert (peer.handshake_done, peer.cut_off, peer.received) == (True, True, b"")
     assert world.applications == []
@@ -57,7 +57,7 @@ def test_nothing_is_dialled_before_the_verdict():
 
 
 def test_a_rule_that_denies_is_named():
-    world = World()
+    world = WorkerHarness()
     world.change(policy=Policy(rules=(DENY_WEB,), default_allow=True))
     world.web()
     assert world.applications == []
@@ -68,7 +68,7 @@ def test_a_rule_that_denies_is_named():
 def test_a_rule_with_http_permissions_denies_a_bare_connection():
     permission = Permission(action="allow", http=HTTPPermission(path_prefix="/"))
     rule = Rule(source="web", destination="db", permissions=(permission,))
-    world = World()
+    world = WorkerHarness()
     world.change(policy=Policy(rules=(rule,), default_allow=True))
     world.web()
     assert world.applications == []
@@ -78,7 +78,7 @@ def test_a_rule_with_http_permissions_denies_a_bare_connection():
 def test_l7_rules_for_grpc_deny_with_a_reason():
     permission = Permission(action="allow", http=HTTPPermission(path_prefix="/"))
     rule = Rule(source="web", destination="db", permissions=(permission,))
-    world = World()
+    world = WorkerHarness()
     world.change(
         policy=Policy(rules=(rule,), default_allow=True),
         public=Public(bind=PUBLIC, app=APP, protocol="grpc"),
@@ -90,13 +90,13 @@ def test_l7_rules_for_grpc_deny_with_a_reason():
 
 
 def test_certificate_expiry_is_exported():
-    world = World()
+    world = WorkerHarness()
     (seconds,) = world.counts("lictor_proxy_certificate_expiry_timestamp_seconds").values()
     assert seconds > world.io.wall()
 
 
 def test_flows_are_reported_periodically():
-    world = World()
+    world = WorkerHarness()
     for _ in range(2):
         world.web()
     world.peer(authority().leaf(uri("api")))
@@ -112,7 +112,7 @@ def test_flows_are_reported_periodically():
 
 
 def test_draining_reports_pending_flows():
-    world = World()
+    world = WorkerHarness()
     world.web()
     world.send(Drain())
     assert [flow.source for flow in world.noted[0].flows] == ["web"]
@@ -142,7 +142,7 @@ UNTRUSTED = {
 @pytest.mark.parametrize("who", UNTRUSTED)
 def test_unverified_peers_are_refused(who):
     make, kind = UNTRUSTED[who]
-    world = World()
+    world = WorkerHarness()
     peer = world.peer(make())
     assert world.applications == []
     assert peer.received == b""
@@ -154,7 +154,7 @@ def test_unverified_peers_are_refused(who):
 @pytest.mark.parametrize("later", [60, 2 * DAY.total_seconds()])
 def test_a_resumed_session_is_verified_like_a_new_one(later):
     """OpenSSL does not look at the certificate again: whether it is valid still, we do."""
-    world = World()
+    world = WorkerHarness()
     context = client_context(authority().leaf(uri("web")))
     first = Peer(world, world.io.call(PUBLIC), context).go_on()
     world.applications[0].send(b"with the ticket")
@@ -171,7 +171,7 @@ def test_a_resumed_session_is_verified_like_a_new_one(later):
 
 def test_tickets_are_issued_while_a_client_lacks_one(monkeypatch):
     monkeypatch.setattr("lictor.connect.proxy.tls.contexts.RESUMED", 2)
-    world = World()
+    world = WorkerHarness()
     context = client_context(authority().leaf(uri("web")))
 
     def call(session=None):
@@ -187,7 +187,7 @@ def test_tickets_are_issued_while_a_client_lacks_one(monkeypatch):
 
 
 def test_a_resumed_session_is_authorized_by_the_latest_policy():
-    world = World()
+    world = WorkerHarness()
     context = client_context(authority().leaf(uri("web")))
     first = Peer(world, world.io.call(PUBLIC), context).go_on()
     world.applications[0].send(b"with the ticket")
@@ -200,7 +200,7 @@ def test_a_resumed_session_is_authorized_by_the_latest_policy():
 
 
 def test_plain_text_is_refused():
-    world = World()
+    world = WorkerHarness()
     end = world.io.call(PUBLIC)
     end.send(b"GET / HTTP/1.1\r\nHost: db\r\n\r\n")
     world.settle()
@@ -215,7 +215,7 @@ def test_an_old_version_of_tls_is_refused():
         context.minimum_version = ssl.TLSVersion.TLSv1_1
         context.maximum_version = ssl.TLSVersion.TLSv1_1
 
-    world = World()
+    world = WorkerHarness()
     with pytest.warns(DeprecationWarning, match="TLSVersion"):
         peer = world.peer(authority().leaf(uri("web")), adjust=adjust)
     assert not peer.handshake_done
@@ -226,14 +226,14 @@ def test_tls_1_2_will_do():
     def adjust(context):
         context.maximum_version = ssl.TLSVersion.TLSv1_2
 
-    world = World()
+    world = WorkerHarness()
     peer = world.peer(authority().leaf(uri("web")), adjust=adjust).say(b"x")
     assert peer.tls.version() == "TLSv1.2"
     assert world.applications[0].read() == b"x"
 
 
 def test_a_health_check_is_not_logged():
-    world = World()
+    world = WorkerHarness()
     world.io.call(PUBLIC).close()
     world.settle()
     assert world.access_entries == []
@@ -241,7 +241,7 @@ def test_a_health_check_is_not_logged():
 
 
 def test_a_slow_handshake_times_out():
-    world = World()
+    world = WorkerHarness()
     end = world.io.call(PUBLIC)
     end.send(b"\x16\x03\x01")  # the first bytes of a record, and then nothing
     world.settle()
@@ -253,7 +253,7 @@ def test_a_slow_handshake_times_out():
 
 
 def test_a_change_of_policy_ends_what_is_denied_now_and_nothing_else():
-    world = World()
+    world = WorkerHarness()
     both = (ALLOW_WEB, Rule(source="api", destination="db", action="allow"))
     world.change(policy=Policy(rules=both))
     web, api = world.web(), world.peer(authority().leaf(uri("api")))
@@ -267,7 +267,7 @@ def test_a_change_of_policy_ends_what_is_denied_now_and_nothing_else():
 
 
 def test_a_handshake_in_progress_is_authorized_by_the_latest_policy():
-    world = World()
+    world = WorkerHarness()
     end = world.io.call(PUBLIC)
     world.settle()
     world.change(policy=Policy(rules=(DENY_WEB,)))
@@ -276,7 +276,7 @@ def test_a_handshake_in_progress_is_authorized_by_the_latest_policy():
 
 
 def test_a_stale_policy_denies_new_and_open_connections():
-    world = World()
+    world = WorkerHarness()
     peer = world.web()
     world.change(policy=Policy(rules=(ALLOW_WEB,), default_allow=True, closed="too old"))
     assert peer.go_on().cut_off
@@ -286,7 +286,7 @@ def test_a_stale_policy_denies_new_and_open_connections():
 
 
 def test_a_downstream_that_leaves_early_sends_the_application_nothing():
-    world = World()
+    world = WorkerHarness()
     world.io.silent.add(APP)
     peer = world.web()
     peer.end.close()
@@ -295,7 +295,7 @@ def test_a_downstream_that_leaves_early_sends_the_application_nothing():
 
 
 def test_a_downstream_that_sends_and_leaves_early_is_authorized_once():
-    world = World()
+    world = WorkerHarness()
     watched = len(world.io.watched)
     world.io.silent.add(APP)
     peer = world.web()
@@ -309,14 +309,14 @@ def test_a_downstream_that_sends_and_leaves_early_is_authorized_once():
 
 
 def test_an_application_that_is_not_there_is_the_callers_loss():
-    world = World()
+    world = WorkerHarness()
     del world.io.outside[APP]
     assert world.web().cut_off
     assert outcome(world) == ("no_endpoint", "the application: Connection refused")
 
 
 def test_an_application_that_does_not_answer_is_given_up():
-    world = World()
+    world = WorkerHarness()
     world.io.silent.add(APP)
     peer = world.web()
     world.pass_time(5.1)
@@ -325,7 +325,7 @@ def test_an_application_that_does_not_answer_is_given_up():
 
 
 def test_more_connections_than_the_service_wants_are_turned_away():
-    world = World()
+    world = WorkerHarness()
     world.change(public=Public(bind=PUBLIC, app=APP, max_connections=2))
     kept = [world.web(), world.web()]
     assert world.web().cut_off
@@ -337,7 +337,7 @@ def test_more_connections_than_the_service_wants_are_turned_away():
 
 
 def test_excess_connections_wait_in_the_accept_queue():
-    world = World()
+    world = WorkerHarness()
     world.change(bounds=bounds(max_connections=1))
     first = world.web()
     second = world.web()
@@ -350,7 +350,7 @@ def test_excess_connections_wait_in_the_accept_queue():
 
 
 def test_a_handshake_counts_until_authorization():
-    world = World()
+    world = WorkerHarness()
     world.change(bounds=bounds(max_handshakes=1))
     slow = world.io.call(PUBLIC)
     world.settle()
@@ -370,7 +370,7 @@ def take_up_room(world, count):
 
 
 def test_idle_handshakes_yield_to_waiting_ones():
-    world = World()
+    world = WorkerHarness()
     world.change(bounds=bounds(max_handshakes=3))
     idle = take_up_room(world, 20)
     peer = world.web()
@@ -385,7 +385,7 @@ def test_idle_handshakes_yield_to_waiting_ones():
 
 
 def test_a_parked_connection_resumes_on_its_client_hello():
-    world = World()
+    world = WorkerHarness()
     world.change(bounds=bounds(max_handshakes=1))
     late = world.io.call(PUBLIC)
     peer = world.web()
@@ -397,7 +397,7 @@ def test_a_parked_connection_resumes_on_its_client_hello():
 
 
 def test_parked_connections_are_closed_at_the_limit():
-    world = World()
+    world = WorkerHarness()
     world.change(bounds=bounds(max_handshakes=1, max_connections=4))
     idle = take_up_room(world, 6)
     peer = world.web()
@@ -412,7 +412,7 @@ def test_parked_connections_are_closed_at_the_limit():
 
 def test_parked_connections_leave_descriptors_for_the_application():
     """Who has no certificate must not keep the service from what it calls."""
-    world = World()
+    world = WorkerHarness()
     there = endpoint(1)
     callers = world.sidecar(there, authority().leaf(uri("cache")))
     world.change(bounds=bounds(max_handshakes=1, max_connections=4), upstreams=(upstream(there),))
@@ -428,7 +428,7 @@ def test_parked_connections_leave_descriptors_for_the_application():
 
 
 def test_descriptor_exhaustion_loses_no_connection():
-    world = World()
+    world = WorkerHarness()
     world.io.exhausted = True
     peer = world.web()
     world.pass_time(1)
@@ -441,7 +441,7 @@ def test_descriptor_exhaustion_loses_no_connection():
 
 def test_unauthenticated_peers_leave_descriptors_for_authorized_ones():
     """A caller takes two: with the last one it would be let in, and reach no application."""
-    world = World()
+    world = WorkerHarness()
     world.io.files = 80
     take_up_room(world, world.io.files - 1)
     peer = world.web()
@@ -453,7 +453,7 @@ def test_unauthenticated_peers_leave_descriptors_for_authorized_ones():
 
 
 def test_another_public_address_is_served_and_the_old_one_left():
-    world = World()
+    world = WorkerHarness()
     other = Address(host="10.0.0.1", port=21999)
     peer = world.web()
     world.change(public=Public(bind=other, app=APP))
@@ -464,7 +464,7 @@ def test_another_public_address_is_served_and_the_old_one_left():
 
 
 def test_a_failed_bind_is_reported_and_retried():
-    world = World()
+    world = WorkerHarness()
     taken = world.io.listen(Address(host="10.0.0.1", port=1), shared=False)
     world.change(public=Public(bind=taken.address, app=APP))
     assert world.heard[-1].failing == {"public": "listen 10.0.0.1:1: Address already in use"}
@@ -475,7 +475,7 @@ def test_a_failed_bind_is_reported_and_retried():
 
 
 def test_a_late_bind_does_not_hide_other_failures():
-    world = World()
+    world = WorkerHarness()
     first, second = (
         world.io.listen(Address(host="10.0.0.1", port=port), shared=False) for port in (1, 2)
     )
@@ -491,7 +491,7 @@ def test_a_late_bind_does_not_hide_other_failures():
 
 
 def test_upstreams_of_one_name_and_one_called_public_are_all_served():
-    world, there = World(), endpoint(1)
+    world, there = WorkerHarness(), endpoint(1)
     binds = [Address(host="127.0.0.1", port=port) for port in (1, 2, 3)]
     names = ("public", "cache", "cache")
     world.change(
@@ -506,14 +506,14 @@ def test_upstreams_of_one_name_and_one_called_public_are_all_served():
 
 
 def test_credentials_that_cannot_be_used_leave_the_old_ones_in_force():
-    world = World()
+    world = WorkerHarness()
     world.change(leaf=replace(world.snapshot.leaf, cert_pem="nonsense", serial="77"))
     assert world.heard[-1].failing["leaf"].startswith("leaf 77 cannot be used: ")
     assert not world.web().cut_off
 
 
 def test_a_leaf_that_came_while_no_file_could_be_opened_is_tried_again(monkeypatch):
-    world, expiry = World(), "lictor_proxy_certificate_expiry_timestamp_seconds"
+    world, expiry = WorkerHarness(), "lictor_proxy_certificate_expiry_timestamp_seconds"
     before = world.counts(expiry)
 
     def full(_):
@@ -529,7 +529,7 @@ def test_a_leaf_that_came_while_no_file_could_be_opened_is_tried_again(monkeypat
 
 
 def test_draining_stops_accepting_and_lets_connections_finish():
-    world = World()
+    world = WorkerHarness()
     peer = world.web()
     world.send(Drain())
     assert world.io.places[PUBLIC].closed
@@ -544,7 +544,7 @@ def test_draining_stops_accepting_and_lets_connections_finish():
 
 
 def test_the_drain_timeout_resets_connections():
-    world = World()
+    world = WorkerHarness()
     peer = world.web()
     world.send(Drain())
     world.pass_time(10.1)
@@ -553,20 +553,20 @@ def test_the_drain_timeout_resets_connections():
 
 
 def test_a_worker_without_a_parent_ends():
-    world = World()
+    world = WorkerHarness()
     world.orphan()
     assert world.worker.done
 
 
 def test_an_unconfigured_worker_exits_too():
-    world = World(snapshot(authority().leaf(uri("db")), public=None))
+    world = WorkerHarness(snapshot(authority().leaf(uri("db")), public=None))
     assert world.heard[-1].listening == {}
     world.orphan()
     assert world.worker.done
 
 
 def test_nothing_is_watched_any_more_once_all_have_gone():
-    world = World()
+    world = WorkerHarness()
     watched = len(world.io.watched)
     for _ in range(3):
         peer = world.web()
@@ -579,7 +579,7 @@ def test_nothing_is_watched_any_more_once_all_have_gone():
 
 def test_memory_is_released_after_a_peak(monkeypatch):
     monkeypatch.setattr("lictor.connect.proxy.worker.main.TRIM_THRESHOLD", 8)
-    world = World()
+    world = WorkerHarness()
     connection_count = take_up_room(world, 10)
     world.settle()
     world.pass_time(HEARTBEAT_INTERVAL)

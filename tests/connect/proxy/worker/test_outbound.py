@@ -6,8 +6,16 @@ from collections import Counter
 from datetime import timedelta
 
 import pytest
-from meshworld.authority import OTHER_DOMAIN, authority, uri
-from meshworld.world import LOCAL, World, another_root, bounds, endpoint, snapshot, upstream
+from support.mesh.authority import OTHER_DOMAIN, authority, uri
+from support.mesh.worker import (
+    LOCAL,
+    WorkerHarness,
+    another_root,
+    bounds,
+    endpoint,
+    snapshot,
+    upstream,
+)
 
 from lictor.connect.proxycfg.snapshot import Address, Cluster, Ejection
 
@@ -16,7 +24,7 @@ CACHE = endpoint(1)
 
 def world_of(*upstreams, **options):
     news = snapshot(authority().leaf(uri("web")), service="web", public=None, upstreams=upstreams)
-    return World(news, **options)
+    return WorkerHarness(news, **options)
 
 
 def cache(world, where=CACHE, **options):

@@ -22,7 +22,7 @@ from lictor.registry.queries.prepared.execute import (
 HERE = Caller(datacenter="dc1", node="n2", address="10.0.0.3")
 
 
-class Cluster(Log):
+class Datacenter(Log):
     """A datacenter, with canned answers from the others."""
 
     def __init__(self, *queries):
@@ -64,7 +64,7 @@ def four():
     """Instances on n1 to n4; n4 has no coordinate, and the others lie on a line."""
 
     def made(**wanted):
-        cluster = Cluster(query(1, "q", **wanted))
+        cluster = Datacenter(query(1, "q", **wanted))
         for number in (1, 2, 3, 4):
             cluster.do(
                 RegisterEntity(
@@ -81,7 +81,7 @@ def four():
 
 
 def test_an_unknown_query_returns_none():
-    assert Cluster().run() is None
+    assert Datacenter().run() is None
 
 
 def test_execution_without_near_takes_one_read(four):
@@ -145,7 +145,7 @@ def test_failover_tries_nearest_then_named_datacenters_once_each(failover, order
 
 
 def test_failover_stops_at_the_first_result():
-    cluster = Cluster(query(1, "q", "db", failover=far(2), tags=("a",), node_meta={"b": "c"}))
+    cluster = Datacenter(query(1, "q", "db", failover=far(2), tags=("a",), node_meta={"b": "c"}))
     cluster.elsewhere = {"dc3": (), "dc2": ("there",)}
     found = cluster.run(connect=True)
     sought = FindInstances(service="db", connect=True, tags=("a",), node_meta=(("b", "c"),))
@@ -158,7 +158,7 @@ def test_failover_stops_at_the_first_result():
 
 
 def test_exhausted_failover_reports_the_last_datacenter():
-    cluster = Cluster(query(1, "q", "db", failover=far(2)))
+    cluster = Datacenter(query(1, "q", "db", failover=far(2)))
     found = cluster.run()
     assert (found.nodes, found.datacenter, found.failovers) == ((), "dc2", 2)
 
@@ -170,7 +170,7 @@ def test_local_results_prevent_failover(four):
 
 
 def test_no_targets_means_no_failover():
-    cluster = Cluster(query(1, "q", "db", failover=far(0, "dc9")))
+    cluster = Datacenter(query(1, "q", "db", failover=far(0, "dc9")))
     found = cluster.run()
     assert (found.datacenter, found.failovers) == ("dc1", 0)
 

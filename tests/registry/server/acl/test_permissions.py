@@ -45,7 +45,7 @@ POLICY = "22222222-2222-2222-2222-222222222222"
 DENY = ACLSettings(datacenter="dc1", default="deny")
 
 
-class World(Log):
+class StateWithToken(Log):
     """A state, and one token whose rules can be changed."""
 
     def allow(self, rules, *, datacenters=()):
@@ -64,7 +64,7 @@ class World(Log):
 
 @pytest.fixture
 def world():
-    made = World()
+    made = StateWithToken()
     made.do(RegisterEntity(node("n1"), service=service("web")))
     made.do(RegisterEntity(node("n2"), service=service("db")))
     made.do(SetKey("a/x", b"1"))

@@ -1,6 +1,6 @@
 """What must hold at every moment of a cluster's life, whatever happens to it.
 
-The witness sees every message as it leaves, every command as it is applied, and looks at every
+The checker sees every message as it leaves, every command as it is applied, and looks at every
 member a hundred times a second. It remembers over restarts what members may not forget.
 
 Source of the five: Raft paper, figure 3.
@@ -33,7 +33,7 @@ def hold(condition: bool, what: str, *details: object) -> None:
         raise Broken(f"{what}: {details}")
 
 
-class Witness:
+class InvariantChecker:
     """What is known to be true for ever."""
 
     def __init__(self) -> None:
@@ -137,7 +137,7 @@ class Witness:
         hold(len(holders) <= 1, "two members hold a lease at one instant", holders)
 
     def guarded(self, check: Callable[[], None]) -> None:
-        """Run ``check``; the first failure is kept until the storm hears of it."""
+        """Run ``check``; the first failure is kept until the simulation raises it."""
         try:
             check()
         except AssertionError as error:
@@ -146,12 +146,12 @@ class Witness:
 
 
 class WatchedTransport(PeerTransport):
-    """The shipped transport, with each message shown to the witness."""
+    """The shipped transport, with each message shown to the checker."""
 
-    witness: Witness
+    checker: InvariantChecker
     node: Node
     storage: MemoryStorage
 
     def send(self, messages: Sequence[AnyMessage]) -> None:
-        self.witness.guarded(lambda: self.witness.sent(self.node, self.storage, messages))
+        self.checker.guarded(lambda: self.checker.sent(self.node, self.storage, messages))
         super().send(messages)

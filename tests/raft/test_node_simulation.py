@@ -1,8 +1,8 @@
-"""A few storms of the soak: whole clusters of shipped members, every fault, in virtual time."""
+"""A few seeds of the node simulation: whole clusters, every fault, in virtual time."""
 
 import pytest
 from soak.__main__ import play
-from soak.storm import run_storm
+from soak.node_simulation import simulate_nodes
 
 from lictor.raft.node.thrifty import ThriftyReplication
 
@@ -15,15 +15,15 @@ FOUND = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [*FOUND, 0, 1, 2, 3])
-def test_a_storm_breaks_no_promise(seed):
-    run = play("storm", seed)
+def test_random_faults_break_no_invariant(seed):
+    run = play("nodes", seed)
     assert not run.failure, f"{run.failure}\nagain: {run.command}"
     assert run.story.acknowledged > 50
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1])
-def test_a_storm_with_thrifty_replication_breaks_no_invariant(seed, monkeypatch):
+def test_random_faults_with_thrifty_replication_break_no_invariant(seed, monkeypatch):
     for name, value in {"driver.LOAD": 1, "driver.BEAT": 0.1, "thrifty.BUSY": 0.0}.items():
         monkeypatch.setattr(f"lictor.raft.node.{name}", value)
     sift, held = ThriftyReplication.sift, []
@@ -33,21 +33,21 @@ def test_a_storm_with_thrifty_replication_breaks_no_invariant(seed, monkeypatch)
         return sift(thrift, messages)
 
     monkeypatch.setattr(ThriftyReplication, "sift", watched)
-    run = play("storm", seed)
+    run = play("nodes", seed)
     assert not run.failure
     assert held
 
 
 @pytest.mark.slow
-def test_one_seed_is_one_storm():
-    assert run_storm(14, seconds=5.0) == run_storm(14, seconds=5.0)
+def test_a_seed_determines_the_run():
+    assert simulate_nodes(14, seconds=5.0) == simulate_nodes(14, seconds=5.0)
 
 
 def test_a_failure_prints_how_to_reproduce_it(monkeypatch):
     def broken(seed):
         raise AssertionError("two leaders")
 
-    monkeypatch.setattr("soak.__main__.run_storm", broken)
-    run = play("storm", 17)
+    monkeypatch.setattr("soak.__main__.simulate_nodes", broken)
+    run = play("nodes", 17)
     assert "two leaders" in run.failure
-    assert run.command.endswith("python -m soak --storm 17")
+    assert run.command.endswith("python -m soak --nodes 17")

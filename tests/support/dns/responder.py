@@ -4,7 +4,6 @@ import functools
 
 from dnslib import QTYPE, DNSRecord
 from prometheus_client import CollectorRegistry
-from support.prepared_queries import query
 
 from lictor.dns.metrics import DNSMetrics
 from lictor.dns.options import DNSOptions
@@ -14,6 +13,7 @@ from lictor.dns.zone import Zone
 from lictor.registry.errors import NoLeader
 from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.rpc.protocol import Area
+from support.prepared_queries import query
 
 from .fixture import deregister, loaded_state, place, register, save_query
 from .loopback import loopback_runtime
@@ -81,7 +81,7 @@ def shared_registry():
     return FixtureRegistry()
 
 
-class World:
+class ResponderHarness:
     def __init__(
         self, *, registry=None, options=None, domain="consul", alt_domain="", recursors=(), seed=7
     ):

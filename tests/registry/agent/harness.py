@@ -202,7 +202,7 @@ class ScriptedContainers:
         return self.answers[container]
 
 
-class World:
+class AgentHarness:
     """One agent with everything around it."""
 
     def __init__(self, *, seed: int = 1, data_dir: Path | None = None, **identity: Any) -> None:
@@ -247,7 +247,7 @@ class World:
         await self.agent.start(*args)
         await settle()
 
-    async def __aenter__(self) -> World:
+    async def __aenter__(self) -> AgentHarness:
         await self.agent.start()
         await settle()
         return self

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from dnsworld.world import question
+from support.dns.responder import question
 
 NAMES = (
     "web.service.consul", "v1.web.service.consul", "_web._tcp.service.consul",

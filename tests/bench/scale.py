@@ -1,4 +1,4 @@
-"""Crowds of watchers, instances, checks and agents: their figures as rows of the table.
+"""Benchmarks with many watchers, instances, checks and agents: their figures as rows of the table.
 
 Each is a benchmark of its own, which prints more when it is run by itself (``python -m
 bench.watchers``); here it runs in a process of its own, and its outcome becomes lines.
@@ -39,7 +39,7 @@ class Figure(msgspec.Struct, frozen=True):
     read: Callable[[Any], Sides]
 
 
-class Crowd(msgspec.Struct, frozen=True, kw_only=True):
+class Benchmark(msgspec.Struct, frozen=True, kw_only=True):
     """A benchmark and what of it belongs into the table."""
 
     module: str
@@ -67,8 +67,8 @@ def reads(path: str, which: int = RATE) -> Callable[[Any], Sides]:
     return lambda outcome: {side: result["reads"][path][which] for side, result in outcome.items()}
 
 
-CROWDS = (
-    Crowd(
+BENCHMARKS = (
+    Benchmark(
         module="bench.watchers",
         quick=("--watchers", "500", "--others", "500"),
         figures=(
@@ -81,7 +81,7 @@ CROWDS = (
             figure("a change reaches all watchers", "s", ours("last"), at_most=watchers.WITHIN),
         ),
     ),
-    Crowd(
+    Benchmark(
         module="bench.catalog",
         quick=("--instances", "1000", "--services", "100", "--nodes", "100", "--seconds", "1"),
         figures=(
@@ -103,7 +103,7 @@ CROWDS = (
             ),
         ),
     ),
-    Crowd(
+    Benchmark(
         module="bench.checks",
         quick=("--checks", "500", "--seconds", "5"),
         figures=(
@@ -111,7 +111,7 @@ CROWDS = (
             figure("processor time of the checks", "share", ours("cpu")),
         ),
     ),
-    Crowd(
+    Benchmark(
         module="bench.fleet",
         quick=("--agents", "10", "--ended", "2", "--idle", "5"),
         figures=(
@@ -128,13 +128,13 @@ CROWDS = (
 )
 
 
-def outcome_of(crowd: Crowd, *, quick: bool) -> Mapping[str, Any] | None:
+def outcome_of(benchmark: Benchmark, *, quick: bool) -> Mapping[str, Any] | None:
     """The benchmark's result; ``None`` if it failed, which it reported on stderr."""
     with tempfile.TemporaryDirectory() as directory:
         outcome_file = Path(directory) / "outcome.json"
-        words = [sys.executable, "-m", crowd.module, "--json", str(outcome_file)]
+        words = [sys.executable, "-m", benchmark.module, "--json", str(outcome_file)]
         subprocess.run(
-            [*words, *(crowd.quick if quick else ())],
+            [*words, *(benchmark.quick if quick else ())],
             check=False,  # a missed target ends it with 1, and shows in the table
             timeout=LIMIT,
             stdout=subprocess.DEVNULL,
@@ -145,36 +145,38 @@ def outcome_of(crowd: Crowd, *, quick: bool) -> Mapping[str, Any] | None:
         return found
 
 
-def lines_of(crowd: Crowd, outcome: Mapping[str, Any]) -> list[Line]:
+def lines_of(benchmark: Benchmark, outcome: Mapping[str, Any]) -> list[Line]:
     """``outcome`` as lines of the table."""
     return [
         Line(
             each.row,
             {side: Measured(number, 0.0, 0.0) for side, number in each.read(outcome).items()},
         )
-        for each in crowd.figures
+        for each in benchmark.figures
     ]
 
 
-def wanted(only: str) -> list[Crowd]:
-    """The crowds of which a row's name contains ``only``."""
-    names = ((crowd, [each.row.name for each in crowd.figures]) for crowd in CROWDS)
-    return [crowd for crowd, rows in names if any(only.lower() in name.lower() for name in rows)]
+def wanted(only: str) -> list[Benchmark]:
+    """The benchmarks of which a row's name contains ``only``."""
+    names = ((benchmark, [each.row.name for each in benchmark.figures]) for benchmark in BENCHMARKS)
+    return [
+        benchmark for benchmark, rows in names if any(only.lower() in name.lower() for name in rows)
+    ]
 
 
 def run(*, only: str, quick: bool) -> tuple[list[Line], list[str]]:
-    """The lines of every crowd that is wanted, and the modules that gave no result."""
+    """The lines of every benchmark that is wanted, and the modules that gave no result."""
     lines, unfinished = [], []
-    for crowd in wanted(only):
-        print(f"  {crowd.module} ...", file=sys.stderr, flush=True)
+    for benchmark in wanted(only):
+        print(f"  {benchmark.module} ...", file=sys.stderr, flush=True)
         try:
-            outcome = outcome_of(crowd, quick=quick)
+            outcome = outcome_of(benchmark, quick=quick)
         except subprocess.TimeoutExpired as error:
-            print(f"  {crowd.module}: {error}", file=sys.stderr)
+            print(f"  {benchmark.module}: {error}", file=sys.stderr)
             outcome = None
         if outcome is None:
-            print(f"  {crowd.module}: no result", file=sys.stderr)
-            unfinished.append(crowd.module)
+            print(f"  {benchmark.module}: no result", file=sys.stderr)
+            unfinished.append(benchmark.module)
         else:
-            lines += lines_of(crowd, outcome)
+            lines += lines_of(benchmark, outcome)
     return lines, unfinished

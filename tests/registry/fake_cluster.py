@@ -21,12 +21,12 @@ from lictor.runtime.rejections import Rejections
 from .calls import PORT, Raft, calling, greeter
 
 
-class FarmServer:
-    """One server: it follows the farm's log, by itself or on request."""
+class FakeServer:
+    """One server: it follows the cluster's log, by itself or on request."""
 
-    def __init__(self, farm, name):
-        self.farm = farm
-        self.host = farm.world.host(name)
+    def __init__(self, cluster, name):
+        self.cluster = cluster
+        self.host = cluster.world.host(name)
         self.begin_anew()
         self.all_watches = 0
         self.lags = False
@@ -62,9 +62,9 @@ class FarmServer:
 
     def follow(self):
         """Apply what is in the log and not here."""
-        new = self.farm.log[self.applied_index :]
+        new = self.cluster.log[self.applied_index :]
         first = self.applied_index + 1
-        self.applied_index = len(self.farm.log)
+        self.applied_index = len(self.cluster.log)
         self.machine.apply([(first + at, entry) for at, entry in enumerate(new)])
 
     def asked(self, call):
@@ -91,7 +91,7 @@ class FarmServer:
             value = encoded(answer.value)
             return returned(Reading(answer.index, self.leader, self.last_contact, value))
         assert not isinstance(call, Fence)
-        return returned(self.farm.apply(call.command))
+        return returned(self.cluster.apply(call.command))
 
     def callee(self, arrival):
         ours = greeter(self.host.runtime, versions=self.versions)
@@ -105,13 +105,13 @@ class FarmServer:
         await self.host.runtime.network.serve_stream(gate, self.host.address, PORT)
 
 
-class Farm:
+class FakeCluster:
     """Some servers with one log."""
 
     def __init__(self, world, *names):
         self.world = world
         self.log = []
-        self.servers = {name: FarmServer(self, name) for name in names}
+        self.servers = {name: FakeServer(self, name) for name in names}
 
     def apply(self, command):
         entry = Entry(int(self.world.now * 1e9), SERVER, command)

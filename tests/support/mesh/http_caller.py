@@ -4,7 +4,7 @@ from lictor.connect.discovery.chain import Chain, ChainResolver, Node
 from lictor.connect.proxycfg.snapshot import Cluster
 
 from .authority import authority, uri
-from .world import LOCAL, World, endpoint, snapshot, upstream
+from .worker import LOCAL, WorkerHarness, endpoint, snapshot, upstream
 
 ONE, TWO, THREE = (endpoint(port) for port in (1, 2, 3))
 FINE = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -22,7 +22,7 @@ class Calling:
         news = upstream(*endpoints, protocol="http", **changes)
         leaf = authority().leaf(uri("web"))
         changed = snapshot(leaf, service="web", public=None, upstreams=(news,))
-        self.world = World(changed, together=together)
+        self.world = WorkerHarness(changed, together=together)
         for one in endpoints if present is None else present:
             self.callers[one] = self.world.sidecar(one, authority().leaf(uri("cache")))
 

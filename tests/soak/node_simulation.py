@@ -1,4 +1,4 @@
-"""One storm: a cluster of shipped members in a world where everything goes wrong, from one seed.
+"""Node simulation: a cluster of shipped members under random faults, from one seed.
 
 Clients read and write all the time, through whatever member they like. When the weather clears
 there must be a leader soon, everybody must hold the same, and what the clients saw must have been
@@ -23,8 +23,8 @@ from lictor.raft.simulation.linearizability import Act, Operation, Undecided, fi
 from lictor.raft.simulation.world import Host, World
 from lictor.raft.storage.memory import PLENTY_BYTES
 from lictor.raft.transport.handshake import Handshake
+from soak.invariants import Broken, InvariantChecker, WatchedTransport, hold
 from soak.registers import Command, Registers
-from soak.witness import Broken, WatchedTransport, Witness, hold
 
 PORT = 8300
 CLIENTS = 8
@@ -32,7 +32,7 @@ KEYS = 5
 KEYS_CHANGE_EVERY = 4.0
 """Seconds after which clients go over to fresh keys: the checker's work grows with a key's age."""
 SECONDS = 20.0
-"""How long a storm lasts, in virtual time."""
+"""How long faults are injected, in virtual time."""
 PATIENCE = 2.0
 """A client waits so long for an answer."""
 CALM = (0.0002, 0.002)
@@ -41,7 +41,7 @@ BIG_ENOUGH = 64 * 1024 * 1024 + 100_000
 
 
 class Story(msgspec.Struct):
-    """What happened in a storm."""
+    """What happened in a run."""
 
     seed: int
     members: int
@@ -54,15 +54,15 @@ class Story(msgspec.Struct):
     undecided: bool = False
 
 
-class Storm:
-    """Everything in one storm."""
+class NodeSimulation:
+    """The members, clients and faults of one run."""
 
     def __init__(self, world: World, seed: int, seconds: float) -> None:
         self.world = world
         self.seconds = seconds
-        self.rng = Random(f"storm {seed}")
+        self.rng = Random(f"storm {seed}")  # recorded seeds depend on this label
         self.size = self.rng.choice((3, 3, 4, 5))
-        self.witness = Witness()
+        self.checker = InvariantChecker()
         self.story = Story(seed, self.size)
         self.names = [f"n{number}" for number in range(1, self.size + 3)]
         self.founders = self.names[: self.size]
@@ -105,9 +105,9 @@ class Storm:
         host = self.host(name)
         greeter = Handshake(purpose="raft", cluster="storm", rng=host.runtime.rng)
         transport = WatchedTransport(host.runtime, greeter=greeter, address=self.address(name))
-        machine = Registers(lambda *what: self.witness.guarded(lambda: self.witness.applied(*what)))
+        machine = Registers(lambda *what: self.checker.guarded(lambda: self.checker.applied(*what)))
         transport.storage = host.disk.storage()
-        transport.witness = self.witness
+        transport.checker = self.checker
         node = transport.node = Node(
             config=msgspec.structs.replace(self.config, address=self.address(name)),
             runtime=host.runtime,
@@ -151,9 +151,9 @@ class Storm:
     async def watch(self) -> None:
         while True:
             await asyncio.sleep(0.01)
-            self.witness.guarded(lambda: self.witness.look(self.nodes))
-            if self.witness.broken is not None:
-                raise self.witness.broken
+            self.checker.guarded(lambda: self.checker.look(self.nodes))
+            if self.checker.broken is not None:
+                raise self.checker.broken
 
     async def care(self) -> None:
         """Start again who has ended; only a disk that fails is a reason to end."""
@@ -298,7 +298,7 @@ class Storm:
             return self.rng.choice(leaders)
         return self.rng.choice(sorted(self.nodes)) if self.nodes else None
 
-    async def storm(self) -> None:
+    async def inject_faults(self) -> None:
         """One fault after the other, some of them at once."""
         until = self.world.now + self.seconds
         running: set[asyncio.Task[None]] = set()
@@ -516,7 +516,7 @@ class Storm:
     def verify(self) -> None:
         story = self.story
         story.operations = len(self.history)
-        story.elections = len(self.witness.leaders)
+        story.elections = len(self.checker.leaders)
         try:
             violation = find_violation(self.history)
         except Undecided:
@@ -547,24 +547,24 @@ class Storm:
         self.verify()
 
     async def _weather(self) -> None:
-        await self.storm()
+        await self.inject_faults()
         await self.clear_up()
 
 
-FAULTS: dict[str, Callable[[Storm], Awaitable[None]]] = {
-    "crash": Storm.pull_the_plug,
-    "black out": Storm.black_out,
-    "pause": Storm.pause,
-    "partition": Storm.partition,
-    "one-way partition": Storm.one_way,
-    "slow network": Storm.slow_network,
-    "slow disk": Storm.slow_disk,
-    "failing disk": Storm.failing_disk,
-    "damaged disk": Storm.damaged_disk,
-    "drifting clock": Storm.drift,
-    "transfer": Storm.transfer,
-    "membership change": Storm.change_members,
-    "clean stop": Storm.stop,
+FAULTS: dict[str, Callable[[NodeSimulation], Awaitable[None]]] = {
+    "crash": NodeSimulation.pull_the_plug,
+    "black out": NodeSimulation.black_out,
+    "pause": NodeSimulation.pause,
+    "partition": NodeSimulation.partition,
+    "one-way partition": NodeSimulation.one_way,
+    "slow network": NodeSimulation.slow_network,
+    "slow disk": NodeSimulation.slow_disk,
+    "failing disk": NodeSimulation.failing_disk,
+    "damaged disk": NodeSimulation.damaged_disk,
+    "drifting clock": NodeSimulation.drift,
+    "transfer": NodeSimulation.transfer,
+    "membership change": NodeSimulation.change_members,
+    "clean stop": NodeSimulation.stop,
 }
 
 
@@ -573,14 +573,14 @@ def forget(task: asyncio.Task[Any]) -> None:
         task.exception()
 
 
-def run_storm(seed: int, *, seconds: float = SECONDS) -> Story:
-    """Play the storm of ``seed``.
+def simulate_nodes(seed: int, *, seconds: float = SECONDS) -> Story:
+    """Run the simulation of ``seed``.
 
     Raises:
         Broken: something does not hold that must.
     """
     with World(seed=seed) as world:
-        storm = Storm(world, seed, seconds)
-        world.run(storm.play())
-        storm.story.digest = world.digest
-        return storm.story
+        simulation = NodeSimulation(world, seed, seconds)
+        world.run(simulation.play())
+        simulation.story.digest = world.digest
+        return simulation.story

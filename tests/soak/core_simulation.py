@@ -105,7 +105,7 @@ class Peer:
         self.led = (0, 0)
 
 
-class Fleet:
+class CoreSimulation:
     """All of them, the messages between them, and what is known to be true for ever."""
 
     def __init__(self, seed, *, size=3, spare=2, rates=None):

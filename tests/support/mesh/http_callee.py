@@ -7,8 +7,8 @@ from lictor.connect.intentions.permissions import (
 from lictor.connect.proxycfg.snapshot import Policy, Public, Rule
 
 from .authority import authority, uri
+from .worker import APP, PUBLIC, WorkerHarness, snapshot
 from .worker_io import CAPACITY
-from .world import APP, PUBLIC, World, snapshot
 
 ADMIN = Permission(action="deny", http=HTTPPermission(path_prefix="/admin"))
 READING = Permission(action="allow", http=HTTPPermission(path_prefix="/", methods=("GET", "HEAD")))
@@ -18,7 +18,7 @@ FINE = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 
 def serving(*rules, capacity=CAPACITY, **changes):
-    return World(
+    return WorkerHarness(
         snapshot(
             authority().leaf(uri("db")),
             policy=Policy(rules=rules or (ALL,)),

@@ -76,7 +76,7 @@ def upstream(*endpoints: Endpoint, **changes: Any) -> Upstream:
     return msgspec.structs.replace(usual, **changes)
 
 
-class World:
+class WorkerHarness:
     """The worker and everybody around it."""
 
     def __init__(
@@ -180,7 +180,7 @@ class Peer:
 
     def __init__(
         self,
-        world: World,
+        world: WorkerHarness,
         end: End,
         context: ssl.SSLContext,
         *,

@@ -15,11 +15,11 @@ OF_SEVERAL = "/tcp/batch_relay.py"
 """The worker's own; but what it calls elsewhere, it calls for one connection."""
 
 
-class Planted(Exception):
-    """What was planted."""
+class InjectedFault(Exception):
+    """The exception that is injected."""
 
 
-class Planting:
+class FaultInjector:
     """Within the block, the call of number ``nth`` that is made for a connection fails."""
 
     def __init__(self, nth: int) -> None:
@@ -42,13 +42,13 @@ class Planting:
         self.calls += 1
         if self.calls == self.nth:
             self.where = f"{frame.f_code.co_filename.split(PROXY)[1]}:{frame.f_code.co_qualname}"
-            raise Planted(self.where)
+            raise InjectedFault(self.where)
 
 
 def _is_for_one(frame: FrameType) -> bool:
     """Whether a connection's own code is running, and nothing that a test does by itself."""
     up: FrameType | None = frame
-    while up is not None and "meshworld" not in up.f_code.co_filename:
+    while up is not None and "/support/mesh/" not in up.f_code.co_filename:
         if up.f_code.co_filename.endswith(OF_A_CONNECTION) and up.f_code.co_name != "__init__":
             return True
         if up.f_code.co_filename.endswith(OF_SEVERAL) and up.f_globals is not frame.f_globals:
