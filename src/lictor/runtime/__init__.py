@@ -1,1 +1,1 @@
-"""Clock, disk, network, randomness and TLS: the interfaces and their real implementations."""
+"""Clock, disk, network, randomness and TLS, and the primitives that every package shares."""
