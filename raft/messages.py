@@ -2,6 +2,9 @@
 
 Messages are frozen types with an integer tag. Tags are never reused, and new fields go last with a
 default. Bad input raises only :class:`MalformedMessage`. The caller limits a frame's length.
+
+Source of the names: the Raft paper, figures 2 and 13; the dissertation for PreVote, TimeoutNow and
+ReadIndex.
 """
 
 from __future__ import annotations
@@ -111,8 +114,8 @@ class PreVote(Message, frozen=True, tag=1):
     last_term: int
 
 
-class Vote(Message, frozen=True, tag=2):
-    """RequestVote. ``transfer`` is set if the old leader asked the sender to campaign."""
+class RequestVote(Message, frozen=True, tag=2):
+    """A candidate's request. ``transfer`` is set if the old leader asked it to campaign."""
 
     last_index: int
     last_term: int
@@ -125,13 +128,13 @@ class PreVoteReply(Message, frozen=True, tag=3):
     reject: bool = False
 
 
-class VoteReply(Message, frozen=True, tag=4):
-    """The answer to Vote."""
+class RequestVoteReply(Message, frozen=True, tag=4):
+    """The answer to RequestVote."""
 
     reject: bool = False
 
 
-class Append(Message, frozen=True, tag=5):
+class AppendEntries(Message, frozen=True, tag=5):
     """A leader replicates ``entries``, which follow (``prev_index``, ``prev_term``)."""
 
     prev_index: int
@@ -142,7 +145,7 @@ class Append(Message, frozen=True, tag=5):
     """Of the log up to ``prev_index``; sent until the follower has first matched in this term."""
 
 
-class AppendReply(Message, frozen=True, tag=6):
+class AppendEntriesReply(Message, frozen=True, tag=6):
     """``index`` is the last matching index, or in a rejection the ``prev_index`` that failed."""
 
     index: int
@@ -166,8 +169,12 @@ class HeartbeatReply(Message, frozen=True, tag=8):
     round: int = 0
 
 
-class SnapshotOffer(Message, frozen=True, tag=9):
-    """Asks a follower whose entries are compacted to fetch this snapshot on the bulk stream."""
+class InstallSnapshot(Message, frozen=True, tag=9):
+    """Offers a snapshot to a follower whose entries are compacted.
+
+    Unlike in the paper it carries no data: the follower fetches that on the bulk stream, and
+    answers with AppendEntriesReply.
+    """
 
     snapshot: SnapshotHeader
     terms: Annotated[tuple[TermStart, ...], msgspec.Meta(max_length=MAX_TERM_STARTS)] = ()
@@ -199,14 +206,14 @@ class Goodbye(Message, frozen=True, tag=13):
 
 AnyMessage: TypeAlias = (
     PreVote
-    | Vote
+    | RequestVote
     | PreVoteReply
-    | VoteReply
-    | Append
-    | AppendReply
+    | RequestVoteReply
+    | AppendEntries
+    | AppendEntriesReply
     | Heartbeat
     | HeartbeatReply
-    | SnapshotOffer
+    | InstallSnapshot
     | TimeoutNow
     | ReadIndex
     | ReadIndexReply
@@ -237,7 +244,7 @@ def decode(frame: bytes | memoryview) -> AnyMessage:
         raise MalformedMessage(str(error)) from error
     if not 0 <= message.term < 2**63:
         raise MalformedMessage(f"a message of term {message.term}")
-    if isinstance(message, Append):
+    if isinstance(message, AppendEntries):
         check_sequence(message.prev_index, message.entries)
     return message
 

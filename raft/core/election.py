@@ -17,7 +17,14 @@ from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from lictor.raft.config import OnRemoval
-from lictor.raft.messages import EntryKind, Goodbye, PreVote, PreVoteReply, Vote, VoteReply
+from lictor.raft.messages import (
+    EntryKind,
+    Goodbye,
+    PreVote,
+    PreVoteReply,
+    RequestVote,
+    RequestVoteReply,
+)
 
 from .quorum import VoteResult, vote_result
 
@@ -109,7 +116,7 @@ class Election:
         last_index, last_term = core.log.last_index, core.log.last_term
         for member in core.configuration.all_voters:
             if member == core.id:
-                reply = PreVoteReply if role is Role.PRE_CANDIDATE else VoteReply
+                reply = PreVoteReply if role is Role.PRE_CANDIDATE else RequestVoteReply
                 core.send_after_persist(reply(core.id, core.id, term))
             elif role is Role.PRE_CANDIDATE:
                 core.send(PreVote(core.id, member, term, last_index, last_term))
@@ -117,7 +124,7 @@ class Election:
                 # V1: otherwise a candidate that crashed with unwritten entries could receive votes
                 # that were granted to its longer log
                 core.send_after_persist(
-                    Vote(core.id, member, term, last_index, last_term, transfer)
+                    RequestVote(core.id, member, term, last_index, last_term, transfer)
                 )
 
     def _change_is_unapplied(self) -> bool:
@@ -127,7 +134,7 @@ class Election:
         waiting = log.slice(log.applied + 1, log.committed + 1, max_bytes=2**62, max_entries=2**62)
         return any(entry.kind == EntryKind.CHANGE for entry in waiting)
 
-    def count(self, message: PreVoteReply | VoteReply) -> None:
+    def count(self, message: PreVoteReply | RequestVoteReply) -> None:
         """Count a reply, which may decide the election."""
         core = self._core
         is_pre = isinstance(message, PreVoteReply)
@@ -158,14 +165,14 @@ class Election:
             return True  # the leader from before the restart is unknown, but may hold a lease
         return core.leader is not None and core.election_elapsed < core.config.election_ticks
 
-    def dismiss(self, message: Vote | PreVote) -> None:
+    def dismiss(self, message: RequestVote | PreVote) -> None:
         """On the leader, reply with Goodbye to a candidate that is not a member."""
         core = self._core
         leadership = core.leadership
         if leadership is not None and message.sender not in leadership.progress:
             core.send(Goodbye(core.id, message.sender, core.term, "no member of this cluster"))
 
-    def consider(self, message: Vote | PreVote) -> None:
+    def consider(self, message: RequestVote | PreVote) -> None:
         """Grant or refuse a vote. Learners vote too: they may have been promoted unknowingly."""
         core = self._core
         free = core.vote == 0 and core.leader is None
@@ -173,16 +180,16 @@ class Election:
         granted = (core.vote == message.sender or free or later) and core.log.is_up_to_date(
             message.last_index, message.last_term
         )
-        reply = PreVoteReply if isinstance(message, PreVote) else VoteReply
+        reply = PreVoteReply if isinstance(message, PreVote) else RequestVoteReply
         if not granted or self._abstains(message):
             core.send_after_persist(reply(core.id, message.sender, core.term, reject=True))
             return
         core.send_after_persist(reply(core.id, message.sender, message.term))
-        if isinstance(message, Vote):
+        if isinstance(message, RequestVote):
             core.election_elapsed = 0  # not for a pre-vote, which could stall all elections
             core.vote = message.sender
 
-    def _abstains(self, message: Vote | PreVote) -> bool:
+    def _abstains(self, message: RequestVote | PreVote) -> bool:
         """Whether this member withholds its vote because it is recovering (C4).
 
         With two voters there would then never be a leader to repair it. So in that case it votes

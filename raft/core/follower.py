@@ -8,12 +8,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from lictor.raft.messages import (
-    Append,
-    AppendReply,
+    AppendEntries,
+    AppendEntriesReply,
     Heartbeat,
     HeartbeatReply,
+    InstallSnapshot,
     SnapshotHeader,
-    SnapshotOffer,
 )
 
 from .election import Role
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from .raft import Core
 
 
-def on_append(core: Core, message: Append) -> None:
+def on_append(core: Core, message: AppendEntries) -> None:
     """Append the entries, or reject them with a hint at where the logs may match."""
     _follow_leader(core, message.sender)
     log = core.log
@@ -47,7 +47,7 @@ def on_append(core: Core, message: Append) -> None:
         min(message.prev_index, log.last_index), message.prev_term
     )
     core.send_after_persist(
-        AppendReply(
+        AppendEntriesReply(
             core.id,
             message.sender,
             core.term,
@@ -76,7 +76,7 @@ def on_heartbeat(core: Core, message: Heartbeat) -> None:
     core.send(HeartbeatReply(core.id, message.sender, core.term, message.round))
 
 
-def on_snapshot(core: Core, message: SnapshotOffer) -> None:
+def on_snapshot(core: Core, message: InstallSnapshot) -> None:
     """Accept a snapshot, which is already on this member's disk."""
     _follow_leader(core, message.sender)
     for term, index in (*message.terms, (message.snapshot.term, message.snapshot.index)):
@@ -86,7 +86,7 @@ def on_snapshot(core: Core, message: SnapshotOffer) -> None:
     _acknowledge(core, message.sender, core.log.last_index if restored else core.log.committed)
 
 
-def _conflicts(core: Core, message: Append) -> bool:
+def _conflicts(core: Core, message: AppendEntries) -> bool:
     """Compare ``message`` with the part of the log that it overlaps (C5)."""
     log = core.log
     if core.detect_conflict(message.prev_index, message.prev_term):
@@ -136,7 +136,7 @@ def _maybe_recovered(core: Core, leader_commit: int) -> None:
 
 def _acknowledge(core: Core, leader: int, index: int) -> None:
     core.matched = max(core.matched, index)
-    core.send_after_persist(AppendReply(core.id, leader, core.term, index))
+    core.send_after_persist(AppendEntriesReply(core.id, leader, core.term, index))
 
 
 def _follow_leader(core: Core, leader: int) -> None:

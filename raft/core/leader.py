@@ -17,14 +17,14 @@ from lictor.raft.config import OnRemoval
 from lictor.raft.errors import Busy, ChangeRefused, HandingOver, InvalidChange, NotLeader
 from lictor.raft.membership import ChangeSet, apply_change_set, encode
 from lictor.raft.messages import (
-    Append,
-    AppendReply,
+    AppendEntries,
+    AppendEntriesReply,
     EntryKind,
     Heartbeat,
     HeartbeatReply,
+    InstallSnapshot,
     ReadIndex,
     ReadIndexReply,
-    SnapshotOffer,
     TimeoutNow,
     make_entry,
     size_of,
@@ -130,7 +130,7 @@ class Leadership:
         last = core.log.append(
             [make_entry(index, term, number, data) for index, data in enumerate(batch, first)]
         )
-        core.send_after_persist(AppendReply(core.id, core.id, term, last))
+        core.send_after_persist(AppendEntriesReply(core.id, core.id, term, last))
 
     def propose_change(self, changes: ChangeSet) -> tuple[int, int]:
         """Propose a membership change; return (term, index).
@@ -196,7 +196,7 @@ class Leadership:
         if not entries and not even_empty:
             return False
         core.send(
-            Append(
+            AppendEntries(
                 core.id,
                 member,
                 core.term,
@@ -219,10 +219,10 @@ class Leadership:
         if not progress.active or snapshot is None:
             return False
         progress.become_snapshot(snapshot.index)
-        core.send(SnapshotOffer(core.id, member, core.term, snapshot, core.log.compacted_terms))
+        core.send(InstallSnapshot(core.id, member, core.term, snapshot, core.log.compacted_terms))
         return True
 
-    def on_append_reply(self, message: AppendReply) -> None:
+    def on_append_reply(self, message: AppendEntriesReply) -> None:
         """Handle an acknowledgement or rejection from a follower, or from the local disk."""
         progress = self.progress.get(message.sender)
         if progress is None:
@@ -237,7 +237,7 @@ class Leadership:
         if progress.maybe_update(message.index) or probing:
             self._on_match(progress, message)
 
-    def _on_rejection(self, progress: Progress, message: AppendReply) -> None:
+    def _on_rejection(self, progress: Progress, message: AppendEntriesReply) -> None:
         hint = message.hint_index
         if message.hint_term > 0:
             hint, _ = self._core.log.find_conflict_by_term(hint, message.hint_term)
@@ -250,7 +250,7 @@ class Leadership:
                 progress.become_probe()
             self.send_append(message.sender)
 
-    def _on_match(self, progress: Progress, message: AppendReply) -> None:
+    def _on_match(self, progress: Progress, message: AppendEntriesReply) -> None:
         core = self._core
         member = message.sender
         if progress.state is ProgressState.PROBE:

@@ -29,23 +29,23 @@ from lictor.raft.errors import NotLeader
 from lictor.raft.membership import ChangeSet, Configuration, apply_change_set, decode_change_set
 from lictor.raft.messages import (
     AnyMessage,
-    Append,
-    AppendReply,
+    AppendEntries,
+    AppendEntriesReply,
     Entry,
     EntryKind,
     Goodbye,
     HardState,
     Heartbeat,
     HeartbeatReply,
+    InstallSnapshot,
     PreVote,
     PreVoteReply,
     ReadIndex,
     ReadIndexReply,
+    RequestVote,
+    RequestVoteReply,
     SnapshotHeader,
-    SnapshotOffer,
     TimeoutNow,
-    Vote,
-    VoteReply,
 )
 
 from .election import Election, Role
@@ -443,7 +443,7 @@ class Core:
         elif message.term < self.term:
             self._on_older_term(message)
             return
-        if isinstance(message, (Vote, PreVote)):
+        if isinstance(message, (RequestVote, PreVote)):
             self.election.consider(message)
             return
         handler = self.STEPS[self.role].get(type(message))
@@ -452,8 +452,8 @@ class Core:
 
     def _on_newer_term(self, message: AnyMessage) -> bool:
         """Adopt the term, except for a pre-vote; return whether to handle the message."""
-        if isinstance(message, Vote | PreVote):
-            forced = isinstance(message, Vote) and message.transfer
+        if isinstance(message, RequestVote | PreVote):
+            forced = isinstance(message, RequestVote) and message.transfer
             if not forced and self.election.keeps_a_lease():
                 self.election.dismiss(message)
                 return False
@@ -461,19 +461,19 @@ class Core:
             return True
         if isinstance(message, PreVoteReply) and not message.reject:
             return True
-        leads = isinstance(message, Append | Heartbeat | SnapshotOffer)
+        leads = isinstance(message, AppendEntries | Heartbeat | InstallSnapshot)
         self.become_follower(message.term, message.sender if leads else None)
         return True
 
     def _on_older_term(self, message: AnyMessage) -> None:
-        if isinstance(message, Heartbeat | Append):
+        if isinstance(message, Heartbeat | AppendEntries):
             if self.config.check_quorum or self.config.pre_vote:
                 # frees a member whose term ran ahead: the leader learns of it and steps down
-                self.send_after_persist(AppendReply(self.id, message.sender, self.term, 0))
+                self.send_after_persist(AppendEntriesReply(self.id, message.sender, self.term, 0))
         elif isinstance(message, PreVote):
             self.send_after_persist(PreVoteReply(self.id, message.sender, self.term, reject=True))
 
-    def _on_vote_reply(self, message: PreVoteReply | VoteReply) -> None:
+    def _on_vote_reply(self, message: PreVoteReply | RequestVoteReply) -> None:
         self.election.count(message)
 
     def _on_timeout_now(self, message: TimeoutNow) -> None:
@@ -485,7 +485,7 @@ class Core:
         if not self.detect_conflict(message.index, message.term):
             self.add_read(ReadState(message.context, message.index))
 
-    def _on_rival(self, message: Append | Heartbeat) -> None:
+    def _on_rival(self, message: AppendEntries | Heartbeat) -> None:
         """End a term that has two leaders, because a voter's storage was rolled back."""
         self.become_follower(message.term + 1, None)
 
@@ -493,7 +493,7 @@ class Core:
         self.election.is_dismissed = True
         self.become_follower(message.term, None)
 
-    def _lead_append_reply(self, message: AppendReply) -> None:
+    def _lead_append_reply(self, message: AppendEntriesReply) -> None:
         self._require_leadership().on_append_reply(message)
 
     def _lead_heartbeat_reply(self, message: HeartbeatReply) -> None:
@@ -503,14 +503,14 @@ class Core:
         self._require_leadership().on_read_index(message)
 
     _FROM_LEADER: ClassVar[dict[type, Handler]] = {
-        Append: on_append,
+        AppendEntries: on_append,
         Heartbeat: on_heartbeat,
-        SnapshotOffer: on_snapshot,
+        InstallSnapshot: on_snapshot,
     }
     _CANDIDATE_STEPS: ClassVar[dict[type, Handler]] = {
         **_FROM_LEADER,
         PreVoteReply: _on_vote_reply,
-        VoteReply: _on_vote_reply,
+        RequestVoteReply: _on_vote_reply,
         Goodbye: _on_goodbye,
     }
     STEPS: ClassVar[dict[Role, dict[type, Handler]]] = {
@@ -523,9 +523,9 @@ class Core:
         Role.PRE_CANDIDATE: _CANDIDATE_STEPS,
         Role.CANDIDATE: _CANDIDATE_STEPS,
         Role.LEADER: {
-            Append: _on_rival,
+            AppendEntries: _on_rival,
             Heartbeat: _on_rival,
-            AppendReply: _lead_append_reply,
+            AppendEntriesReply: _lead_append_reply,
             HeartbeatReply: _lead_heartbeat_reply,
             ReadIndex: _lead_read_index,
         },

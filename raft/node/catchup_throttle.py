@@ -16,7 +16,7 @@ from math import inf
 from typing import Final
 
 from lictor.raft.config import RaftConfig
-from lictor.raft.messages import AnyMessage, Append, Heartbeat
+from lictor.raft.messages import AnyMessage, AppendEntries, Heartbeat
 from lictor.runtime.interfaces import Clock
 
 PAUSE_RATIO: Final = 6.0
@@ -45,7 +45,7 @@ class CatchupThrottle:
 
     def observe(self, message: AnyMessage, *, last_index: int) -> None:
         """Record the commit index in ``message``; the local log ends at ``last_index``."""
-        if type(message) is Append:
+        if type(message) is AppendEntries:
             committed = message.commit
         elif type(message) is Heartbeat:
             committed = message.leader_commit

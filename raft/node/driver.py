@@ -28,7 +28,14 @@ from lictor.raft.core.raft import Core
 from lictor.raft.errors import DiskFull, OutcomeUnknown, OutOfResources, RaftError
 from lictor.raft.machine import StateMachine
 from lictor.raft.membership import Configuration
-from lictor.raft.messages import AnyMessage, Append, Entry, Heartbeat, SnapshotHeader, SnapshotOffer
+from lictor.raft.messages import (
+    AnyMessage,
+    AppendEntries,
+    Entry,
+    Heartbeat,
+    InstallSnapshot,
+    SnapshotHeader,
+)
 from lictor.raft.storage.interfaces import Storage
 from lictor.raft.storage.thread import StorageThread
 from lictor.raft.transport.interfaces import Transport
@@ -163,7 +170,7 @@ class Driver:
         self._outbox = outbox()
         self._thrifty = ThriftyReplication(outbox())
         self._commit_notice: asyncio.TimerHandle | None = None
-        self._offer: SnapshotOffer | None = None
+        self._offer: InstallSnapshot | None = None
         """The snapshot that was offered last."""
         self._has_led = False
         """Whether there may be a leadership or a lease to end."""
@@ -210,7 +217,7 @@ class Driver:
             return
         for message in messages:
             self.throttle.observe(message, last_index=self.core.log.last_index)
-            if isinstance(message, SnapshotOffer):
+            if isinstance(message, InstallSnapshot):
                 self._consider_offer(message)
             elif len(self._inbox) < INBOX_LIMIT:
                 self._inbox.append(message)
@@ -306,8 +313,10 @@ class Driver:
         for _ in range(min(len(self._inbox), STEP_AT_ONCE)):  # N4
             message = self._inbox.popleft()
             core.step(message)
-            if isinstance(message, (Append, Heartbeat)) and message.term == core.term:
-                commit = message.commit if isinstance(message, Append) else message.leader_commit
+            if isinstance(message, (AppendEntries, Heartbeat)) and message.term == core.term:
+                commit = (
+                    message.commit if isinstance(message, AppendEntries) else message.leader_commit
+                )
                 # until it commits in its own term, a leader may not know all that is committed
                 if core.log.term(commit) in (None, core.term):
                     self.freshness.observe(commit, applied=self.applier.index, now=now)
@@ -474,7 +483,7 @@ class Driver:
             self.snapshots.is_postponed = False
             self.wakeup.set()
 
-    def _consider_offer(self, offer: SnapshotOffer) -> None:
+    def _consider_offer(self, offer: InstallSnapshot) -> None:
         if self._transport is None:
             return
         if not self.snapshots.is_fetching:
@@ -484,7 +493,7 @@ class Driver:
             self._offer = offer  # the core would reject the older offer
             self.snapshots.cancel_fetch()
 
-    async def _fetch(self, transport: Transport, offer: SnapshotOffer) -> None:
+    async def _fetch(self, transport: Transport, offer: InstallSnapshot) -> None:
         """Fetch the snapshot, retrying on a full disk: the next offer would take long to come."""
         snapshots = self.snapshots
         has_warned = False

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from lictor.raft.messages import AnyMessage, Append, AppendReply, size_of
+from lictor.raft.messages import AnyMessage, AppendEntries, AppendEntriesReply, size_of
 
 
 class Outbox:
@@ -33,7 +33,7 @@ class Outbox:
         """Queue ``messages``."""
         queue = self._queue
         for message in messages:
-            if type(message) is not Append or message.entries:
+            if type(message) is not AppendEntries or message.entries:
                 self._is_urgent = True
             at = self._last.get(message.to)
             if at is not None:
@@ -57,14 +57,14 @@ class Outbox:
         """One message that is equivalent to both, if there is one."""
         if first.term != then.term:
             return None
-        if type(first) is Append and type(then) is Append:
+        if type(first) is AppendEntries and type(then) is AppendEntries:
             return self._merged_append(first, then)
-        if type(first) is AppendReply and type(then) is AppendReply:
+        if type(first) is AppendEntriesReply and type(then) is AppendEntriesReply:
             is_newer = not (first.reject or then.reject) and first.index <= then.index
             return then if is_newer else None
         return None
 
-    def _merged_append(self, first: Append, then: Append) -> Append | None:
+    def _merged_append(self, first: AppendEntries, then: AppendEntries) -> AppendEntries | None:
         if first.prev_index + len(first.entries) != then.prev_index:
             return None
         entries = first.entries + then.entries
@@ -72,7 +72,7 @@ class Outbox:
             len(entries) > self._max_entries or size_of(entries) > self._max_bytes
         ):
             return None
-        return Append(
+        return AppendEntries(
             first.sender,
             first.to,
             first.term,

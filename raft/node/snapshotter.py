@@ -21,7 +21,7 @@ from lictor.raft.core.raft import Core
 from lictor.raft.errors import CorruptStorage, DiskFull, StorageError
 from lictor.raft.machine import StateMachine
 from lictor.raft.membership import Configuration
-from lictor.raft.messages import SnapshotHeader, SnapshotOffer
+from lictor.raft.messages import InstallSnapshot, SnapshotHeader
 from lictor.raft.storage.interfaces import Storage
 from lictor.raft.storage.snapshot_files import Encoder
 from lictor.raft.storage.thread import StorageThread
@@ -203,7 +203,7 @@ class Snapshotter:
         throttled = partial(self._throttle.through, index=header.index)
         await load_snapshot(self._storage, self._thread, self._machine, header, throttled)
 
-    async def fetch(self, transport: Transport, offer: SnapshotOffer, committed: int) -> bool:
+    async def fetch(self, transport: Transport, offer: InstallSnapshot, committed: int) -> bool:
         """Download the offered snapshot; return whether the offer may be passed to the core.
 
         Raises:

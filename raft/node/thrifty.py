@@ -20,7 +20,7 @@ from collections import Counter
 from typing import Final
 
 from lictor.raft.core.raft import Core
-from lictor.raft.messages import AnyMessage, Append
+from lictor.raft.messages import AnyMessage, AppendEntries
 
 from .outbox import Outbox
 
@@ -73,7 +73,7 @@ class ThriftyReplication:
                 leaving.append(message)
                 continue
             self._held.add((message,))
-            if type(message) is not Append:
+            if type(message) is not AppendEntries:
                 leaving += self._held.take(flush=True)  # H2
         return leaving
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from lictor.raft.messages import AnyMessage, Append, Heartbeat
+from lictor.raft.messages import AnyMessage, AppendEntries, Heartbeat
 
 from .stream import Stream
 
@@ -39,7 +39,7 @@ class SendQueue:
 
     def keep(self, message: AnyMessage) -> None:
         """Queue ``message`` until there is a stream."""
-        if isinstance(message, Append | Heartbeat):
+        if isinstance(message, AppendEntries | Heartbeat):
             kind = type(message)
             self.waiting = [each for each in self.waiting if type(each) is not kind]
         self.waiting.append(message)

@@ -22,7 +22,7 @@ from typing import Any
 import structlog
 
 from lictor.raft.errors import MalformedMessage, RaftError
-from lictor.raft.messages import AnyMessage, Append, SnapshotHeader, decode
+from lictor.raft.messages import AnyMessage, AppendEntries, SnapshotHeader, decode
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection
 from lictor.runtime.interfaces import Listener, Runtime
 from lictor.runtime.rejections import Reason, Rejections
@@ -61,7 +61,7 @@ RETRY_DELAYS = (0.05, 2.0)
 
 def stuck(stream: Stream, message: AnyMessage) -> bool:
     """Whether ``message`` is dropped on a full stream. A stream that stays full is closed."""
-    if isinstance(message, Append):
+    if isinstance(message, AppendEntries):
         return True
     if stream.queued_bytes <= 2 * QUEUE_LIMIT or stream.transport is None:
         return False

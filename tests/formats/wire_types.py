@@ -134,7 +134,7 @@ FORMATS: dict[str, Format] = {
 
 def valid(value):
     """``value`` with what a decoder checks beyond types: the sequence and CRC of Raft entries."""
-    if not isinstance(value, messages.Append):
+    if not isinstance(value, messages.AppendEntries):
         return value
     entries = tuple(
         messages.make_entry(index, entry.term, messages.EntryKind.CHANGE.value, entry.data)

@@ -20,19 +20,19 @@ from lictor.raft.membership import (
     encode,
 )
 from lictor.raft.messages import (
-    Append,
-    AppendReply,
+    AppendEntries,
+    AppendEntriesReply,
     EntryKind,
     HardState,
     Heartbeat,
     HeartbeatReply,
+    InstallSnapshot,
     PreVote,
     PreVoteReply,
+    RequestVote,
+    RequestVoteReply,
     SnapshotHeader,
-    SnapshotOffer,
     TimeoutNow,
-    Vote,
-    VoteReply,
 )
 
 KINDS = {
@@ -51,17 +51,17 @@ ROLES = {
 NAMES = {
     PreVote: "MsgPreVote",
     PreVoteReply: "MsgPreVoteResp",
-    Vote: "MsgVote",
-    VoteReply: "MsgVoteResp",
-    Append: "MsgApp",
-    AppendReply: "MsgAppResp",
+    RequestVote: "MsgVote",
+    RequestVoteReply: "MsgVoteResp",
+    AppendEntries: "MsgApp",
+    AppendEntriesReply: "MsgAppResp",
     Heartbeat: "MsgHeartbeat",
     HeartbeatReply: "MsgHeartbeatResp",
-    SnapshotOffer: "MsgSnap",
+    InstallSnapshot: "MsgSnap",
     TimeoutNow: "MsgTimeoutNow",
 }
 
-REPLIES = (PreVoteReply, VoteReply, AppendReply, HeartbeatReply)
+REPLIES = (PreVoteReply, RequestVoteReply, AppendEntriesReply, HeartbeatReply)
 
 
 def parse_changes(text):
@@ -129,18 +129,18 @@ def describe_message(message):
         return [f"{head}MsgProp Term:0 Log:0/0 Entries:[0/0 {entry}]"]
     term, index = 0, 0
     match message:
-        case Vote() | PreVote():
+        case RequestVote() | PreVote():
             term, index = message.last_term, message.last_index
-        case Append():
+        case AppendEntries():
             term, index = message.prev_term, message.prev_index
-        case AppendReply():
+        case AppendEntriesReply():
             term, index = message.hint_term, message.index
     text = f"{head}{NAMES[type(message)]} Term:{message.term} Log:{term}/{index}"
     if getattr(message, "reject", False):
         text += f" Rejected (Hint: {getattr(message, 'hint_index', 0)})"
     if getattr(message, "commit", 0):
         text += f" Commit:{message.commit}"
-    if isinstance(message, SnapshotOffer):
+    if isinstance(message, InstallSnapshot):
         return [text, f"  Snapshot: {describe_snapshot(message.snapshot)}"]
     entries = getattr(message, "entries", ())
     if len(entries) == 1:
@@ -424,7 +424,7 @@ class TraceRunner:
 
     def do_send_snapshot(self, case):
         core = self.core(case)
-        offer = SnapshotOffer(core.id, int(case.positional[1]), core.term, core.latest_snapshot)
+        offer = InstallSnapshot(core.id, int(case.positional[1]), core.term, core.latest_snapshot)
         self.messages.append(offer)
         return describe_message(offer)
 

@@ -10,12 +10,12 @@ from lictor.raft.errors import MalformedMessage
 from lictor.raft.membership import Configuration
 from lictor.raft.messages import (
     AnyMessage,
-    Append,
+    AppendEntries,
     EntryKind,
     Heartbeat,
+    InstallSnapshot,
+    RequestVote,
     SnapshotHeader,
-    SnapshotOffer,
-    Vote,
     decode,
     encode,
     make_entry,
@@ -23,10 +23,10 @@ from lictor.raft.messages import (
 from lictor.raft.transport.frames import CONTROL, Welcome, decode_control, encode_control
 
 SAMPLES = [
-    Vote(1, 2, 3, 9, 2, True),
-    Append(1, 2, 3, 8, 2, 7, tuple(entries(9, [2, 3]))),
+    RequestVote(1, 2, 3, 9, 2, True),
+    AppendEntries(1, 2, 3, 8, 2, 7, tuple(entries(9, [2, 3]))),
     Heartbeat(1, 2, 3, 7, 41),
-    SnapshotOffer(1, 2, 3, SnapshotHeader(9, 2, Configuration((1, 2)), 100, b"x" * 32)),
+    InstallSnapshot(1, 2, 3, SnapshotHeader(9, 2, Configuration((1, 2)), 100, b"x" * 32)),
 ]
 
 
@@ -42,17 +42,17 @@ def test_every_message_has_its_own_tag():
 
 def test_a_damaged_entry_is_refused():
     entry = make_entry(9, 3, EntryKind.COMMAND, b"payload")
-    frame = encode(Append(1, 2, 3, 8, 2, 7, (entry,)))
+    frame = encode(AppendEntries(1, 2, 3, 8, 2, 7, (entry,)))
     with pytest.raises(MalformedMessage, match="entry 9 is damaged"):
         decode(frame.replace(b"payload", b"pAyload"))
 
 
 def test_entries_out_of_order_are_refused():
     with pytest.raises(MalformedMessage, match="stands where 9 belongs"):
-        decode(encode(Append(1, 2, 3, 8, 2, 7, tuple(entries(10, [3])))))
+        decode(encode(AppendEntries(1, 2, 3, 8, 2, 7, tuple(entries(10, [3])))))
 
 
-@pytest.mark.parametrize("message", [Vote(1, 2, 2**63, 9, 2), Heartbeat(1, 2, -1, 7)])
+@pytest.mark.parametrize("message", [RequestVote(1, 2, 2**63, 9, 2), Heartbeat(1, 2, -1, 7)])
 def test_a_term_that_no_disk_can_hold_is_refused(message):
     with pytest.raises(MalformedMessage, match="term"):
         decode(encode(message))

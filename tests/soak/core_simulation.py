@@ -13,12 +13,12 @@ from lictor.raft.core.raft import Core
 from lictor.raft.errors import RaftError
 from lictor.raft.membership import Change, ChangeKind, ChangeSet, Configuration
 from lictor.raft.messages import (
-    AppendReply,
+    AppendEntriesReply,
     EntryKind,
     HardState,
+    InstallSnapshot,
+    RequestVoteReply,
     SnapshotHeader,
-    SnapshotOffer,
-    VoteReply,
     decode,
     encode,
 )
@@ -369,20 +369,20 @@ class CoreSimulation:
     def check_promises(self, peer, messages):
         disk = peer.disk
         for message in messages:
-            if isinstance(message, AppendReply) and not message.reject:
+            if isinstance(message, AppendEntriesReply) and not message.reject:
                 # what a newer leader has replaced before it was written promises nothing any more
                 on_disk = disk.last_index >= message.index or disk.hard.term > message.term
                 assert on_disk, "acknowledged before it was on disk"
                 assert disk.hard.term >= message.term
                 if message.term == peer.core.term:
                     peer.acknowledged = max(peer.acknowledged, (message.term, message.index))
-            elif isinstance(message, VoteReply) and not message.reject:
+            elif isinstance(message, RequestVoteReply) and not message.reject:
                 assert (disk.hard.term, disk.hard.vote) >= (message.term, 0)
                 if disk.hard.term == message.term:
                     assert disk.hard.vote == message.to, "a vote left before it was on disk"
                 key = (peer.me, message.term)
                 assert self.votes.setdefault(key, message.to) == message.to, "voted twice"
-            elif isinstance(message, SnapshotOffer):
+            elif isinstance(message, InstallSnapshot):
                 raise AssertionError("an offer has no need to wait")
 
     def settle(self, rounds=400):

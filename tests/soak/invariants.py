@@ -12,12 +12,12 @@ from collections.abc import Callable, Mapping, Sequence
 
 from lictor.raft.messages import (
     AnyMessage,
-    Append,
-    AppendReply,
+    AppendEntries,
+    AppendEntriesReply,
     Entry,
     Heartbeat,
-    SnapshotOffer,
-    VoteReply,
+    InstallSnapshot,
+    RequestVoteReply,
 )
 from lictor.raft.node.node import Node
 from lictor.raft.storage.memory import MemoryStorage
@@ -53,18 +53,18 @@ class InvariantChecker:
     def sent(self, node: Node, storage: MemoryStorage, messages: Sequence[AnyMessage]) -> None:
         """``node`` lets ``messages`` leave."""
         for message in messages:
-            if isinstance(message, Append | Heartbeat | SnapshotOffer):
+            if isinstance(message, AppendEntries | Heartbeat | InstallSnapshot):
                 self._leads(node, message.term)
-            if isinstance(message, Append):
+            if isinstance(message, AppendEntries):
                 self._matches(message.prev_term, message.entries)
                 self._appends_only(message)
-            elif isinstance(message, AppendReply) and not message.reject:
+            elif isinstance(message, AppendEntriesReply) and not message.reject:
                 hard, last = storage.durable
                 # what a newer leader has replaced before it was written promises nothing any more
                 on_disk = last >= message.index or hard.term > message.term
                 hold(on_disk, "acknowledged before it was on disk", message, last)
                 hold(hard.term >= message.term, "a term left before it was on disk", message)
-            elif isinstance(message, VoteReply) and not message.reject:
+            elif isinstance(message, RequestVoteReply) and not message.reject:
                 hard, _ = storage.durable
                 on_disk = hard.term > message.term or (hard.term, hard.vote) == (
                     message.term,
@@ -97,7 +97,7 @@ class InvariantChecker:
             hold(known == (before, entry.crc), "log matching: two logs differ", entry, known)
             before = entry.term
 
-    def _appends_only(self, message: Append) -> None:
+    def _appends_only(self, message: AppendEntries) -> None:
         for entry in message.entries:
             what = (entry.term, entry.crc)
             known = self.led.setdefault((message.term, entry.index), what)

@@ -85,10 +85,10 @@ MUTANTS: tuple[Mutant, ...] = (
     fault(
         "a candidate requests votes before its own is on disk",
         "core.send_after_persist(\n"
-        "                    Vote(core.id, member, term, last_index, last_term, transfer)\n"
+        "                    RequestVote(core.id, member, term, last_index, last_term, transfer)\n"
         "                )",
         "core.send(\n"
-        "                    Vote(core.id, member, term, last_index, last_term, transfer)\n"
+        "                    RequestVote(core.id, member, term, last_index, last_term, transfer)\n"
         "                )",
         "core/test_raft.py::test_a_candidate_asks_for_votes_only_after_its_own_is_on_disk",
     ),
@@ -122,7 +122,7 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     fault(
         "a granted pre-vote is recorded as a vote",
-        "if isinstance(message, Vote):\n            core.election_elapsed = 0",
+        "if isinstance(message, RequestVote):\n            core.election_elapsed = 0",
         "if True:\n            core.election_elapsed = 0",
         "core/test_raft.py::test_a_pre_vote_changes_no_term_or_timer",
         "core/test_interaction.py::test_replays_the_given_trace[prevote]",
@@ -210,8 +210,8 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     fault(
         "entries are acknowledged before they are on disk",
-        "core.send_after_persist(AppendReply(core.id, leader, core.term, index))",
-        "core.send(AppendReply(core.id, leader, core.term, index))",
+        "core.send_after_persist(AppendEntriesReply(core.id, leader, core.term, index))",
+        "core.send(AppendEntriesReply(core.id, leader, core.term, index))",
         "core/test_faults.py::test_entries_are_acknowledged_after_they_are_on_disk",
         quick=True,
     ),
@@ -262,7 +262,7 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     fault(
         "a leader counts its own entries before they are on disk",
-        "        core.send_after_persist(AppendReply(core.id, core.id, term, last))",
+        "        core.send_after_persist(AppendEntriesReply(core.id, core.id, term, last))",
         "        self.progress[core.id].maybe_update(last)",
         "core/test_interaction.py::test_replays_the_given_trace[single_node]",
         "core/test_raft.py::test_a_sole_voter_leads_on_its_own",
@@ -270,7 +270,7 @@ MUTANTS: tuple[Mutant, ...] = (
     fault(
         "an acknowledgement of an older term counts",
         "elif message.term < self.term:",
-        "elif message.term < self.term and not isinstance(message, AppendReply):",
+        "elif message.term < self.term and not isinstance(message, AppendEntriesReply):",
         "core/test_faults.py::test_an_acknowledgement_of_an_older_term_commits_nothing",
     ),
     fault(

@@ -7,7 +7,7 @@ from lictor.raft.core.election import Role
 from lictor.raft.core.log import Log
 from lictor.raft.core.raft import Core
 from lictor.raft.membership import Configuration
-from lictor.raft.messages import EntryKind, HardState, VoteReply
+from lictor.raft.messages import EntryKind, HardState, RequestVoteReply
 
 THREE = Configuration(voters=(1, 2, 3))
 
@@ -40,7 +40,7 @@ def elect(core):
     turn(core)
     for voter in core.configuration.all_voters:
         if voter != core.id:
-            core.step(VoteReply(voter, core.id, core.term))
+            core.step(RequestVoteReply(voter, core.id, core.term))
     sent = turn(core)
     assert core.role is Role.LEADER
     return sent

@@ -14,14 +14,14 @@ from lictor.raft.core.read_index import ReadRounds, ReadState
 from lictor.raft.errors import NotLeader
 from lictor.raft.membership import Change, ChangeKind, ChangeSet, Configuration
 from lictor.raft.messages import (
-    Append,
-    AppendReply,
+    AppendEntries,
+    AppendEntriesReply,
     HardState,
     Heartbeat,
     HeartbeatReply,
+    InstallSnapshot,
     ReadIndex,
     SnapshotHeader,
-    SnapshotOffer,
     make_entry,
 )
 from lictor.raft.node.futures import Proposals, Reads
@@ -30,16 +30,16 @@ from lictor.raft.node.lease import Lease
 
 def test_entries_are_acknowledged_after_they_are_on_disk():
     core = make_core(2, hard=HardState(1))
-    core.step(Append(1, 2, 1, 0, 0, 0, tuple(entries(1, [1, 1]))))
-    assert pick(core.take_messages(), AppendReply) == []
-    assert [reply.index for reply in pick(core.ready().after_persist, AppendReply)] == [2]
+    core.step(AppendEntries(1, 2, 1, 0, 0, 0, tuple(entries(1, [1, 1]))))
+    assert pick(core.take_messages(), AppendEntriesReply) == []
+    assert [reply.index for reply in pick(core.ready().after_persist, AppendEntriesReply)] == [2]
 
 
 def test_a_snapshot_from_before_the_log_begins_is_not_taken():
     log = Log(base_index=5, base_term=1, entries=entries(6, [1, 1, 1]))
     core = make_core(2, log=log, hard=HardState(1, 0, 8))
     turn(core)
-    core.step(SnapshotOffer(1, 2, 1, SnapshotHeader(3, 1, THREE)))
+    core.step(InstallSnapshot(1, 2, 1, SnapshotHeader(3, 1, THREE)))
     assert (core.log.last_index, core.log.pending_snapshot) == (8, None)
 
 
@@ -87,20 +87,20 @@ def test_an_acknowledgement_of_an_older_term_commits_nothing():
     """What it acknowledged may have been replaced since."""
     core = make_core(log=Log(entries=entries(1, [1])), hard=HardState(3))
     elect(core)
-    core.step(AppendReply(2, 1, core.term - 1, core.log.last_index))
+    core.step(AppendEntriesReply(2, 1, core.term - 1, core.log.last_index))
     assert core.log.committed == 0
-    core.step(AppendReply(2, 1, core.term, core.log.last_index))
+    core.step(AppendEntriesReply(2, 1, core.term, core.log.last_index))
     assert core.log.committed == core.log.last_index
 
 
 def test_a_leader_that_became_a_learner_proposes_nothing_any_more():
     core = make_core(configuration=Configuration(voters=(1, 2)))
     elect(core)
-    core.step(AppendReply(2, 1, core.term, 1))
+    core.step(AppendEntriesReply(2, 1, core.term, 1))
     turn(core)
     core.propose_change(ChangeSet((Change(ChangeKind.ADD_LEARNER, 1),)))
     turn(core)
-    core.step(AppendReply(2, 1, core.term, 2))
+    core.step(AppendEntriesReply(2, 1, core.term, 2))
     turn(core)
     assert (core.role, core.configuration.learners) == (Role.LEADER, (1,))
     with pytest.raises(NotLeader):
@@ -153,16 +153,16 @@ def test_an_outdated_installed_snapshot_is_followed_by_a_newer_one():
     core = make_core(log=Log(base_index=5, base_term=1), hard=HardState(1, 0, 5))
     core.latest_snapshot = SnapshotHeader(5, 1, THREE)
     elect(core)
-    core.step(AppendReply(3, 1, core.term, 5, reject=True, hint_index=0, hint_term=0))
-    assert pick(core.take_messages(), SnapshotOffer, to=3)
-    core.step(AppendReply(2, 1, core.term, 6))
+    core.step(AppendEntriesReply(3, 1, core.term, 5, reject=True, hint_index=0, hint_term=0))
+    assert pick(core.take_messages(), InstallSnapshot, to=3)
+    core.step(AppendEntriesReply(2, 1, core.term, 6))
     turn(core)
     core.propose([b"x", b"y"])
     turn(core)
-    core.step(AppendReply(2, 1, core.term, 8))
+    core.step(AppendEntriesReply(2, 1, core.term, 8))
     turn(core)
     core.latest_snapshot = SnapshotHeader(8, core.term, THREE)
     core.log.compact(8)
-    core.step(AppendReply(3, 1, core.term, 5))
-    (offer,) = pick(core.take_messages(), SnapshotOffer, to=3)
+    core.step(AppendEntriesReply(3, 1, core.term, 5))
+    (offer,) = pick(core.take_messages(), InstallSnapshot, to=3)
     assert offer.snapshot.index == 8

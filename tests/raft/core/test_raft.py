@@ -11,22 +11,22 @@ from lictor.raft.core.raft import DEDUPLICATE_AFTER
 from lictor.raft.errors import Busy, ChangeRefused, NotLeader
 from lictor.raft.membership import Change, ChangeKind, ChangeSet, Configuration, encode
 from lictor.raft.messages import (
-    Append,
-    AppendReply,
+    AppendEntries,
+    AppendEntriesReply,
     EntryKind,
     Goodbye,
     HardState,
     Heartbeat,
     HeartbeatReply,
+    InstallSnapshot,
     PreVote,
     PreVoteReply,
     ReadIndex,
     ReadIndexReply,
+    RequestVote,
+    RequestVoteReply,
     SnapshotHeader,
-    SnapshotOffer,
     TimeoutNow,
-    Vote,
-    VoteReply,
     make_entry,
 )
 
@@ -35,15 +35,15 @@ def test_figure_8_an_old_entry_on_a_majority_is_not_yet_committed():
     """Raft paper, section 5.4.2 and figure 8."""
     core = make_core(log=Log(entries=entries(1, [1, 2])), hard=HardState(3, 0, 1))
     elect(core)
-    core.step(AppendReply(2, 1, core.term, 2))  # the entry of term 2 is on a majority now
+    core.step(AppendEntriesReply(2, 1, core.term, 2))  # the entry of term 2 is on a majority now
     assert core.log.committed == 1
-    core.step(AppendReply(2, 1, core.term, 3))
+    core.step(AppendEntriesReply(2, 1, core.term, 3))
     assert core.log.committed == 3
 
 
 def test_a_follower_commits_no_further_than_the_matched_prefix():
     core = make_core(2, log=Log(entries=entries(1, [1, 1, 1, 1])), hard=HardState(1))
-    core.step(Append(1, 2, 2, 1, 1, 4, ()))  # entries 2 to 4 may be others on the leader
+    core.step(AppendEntries(1, 2, 2, 1, 1, 4, ()))  # entries 2 to 4 may be others on the leader
     assert core.log.committed == 1
 
 
@@ -61,36 +61,36 @@ def test_a_follower_commits_no_further_than_the_matched_prefix():
 def test_conditions_for_granting_a_vote(vote, candidate, last, granted):
     """Raft paper, sections 5.2 and 5.4.1."""
     core = make_core(log=Log(entries=entries(1, [1, 2, 2])), hard=HardState(4, vote, 0))
-    core.step(Vote(candidate, 1, 4, *last))
-    (reply,) = pick(turn(core), VoteReply)
+    core.step(RequestVote(candidate, 1, 4, *last))
+    (reply,) = pick(turn(core), RequestVoteReply)
     assert reply.reject is not granted
     assert core.vote == (candidate if granted else vote)
 
 
 def test_a_vote_and_its_term_are_on_disk_before_it_leaves():
     core = make_core()
-    core.step(Vote(2, 1, 5, 0, 0))
+    core.step(RequestVote(2, 1, 5, 0, 0))
     assert core.take_messages() == []
     ready = core.ready()
     assert (ready.hard, ready.must_sync) == (HardState(5, 2, 0), True)
-    assert pick(ready.after_persist, VoteReply)
+    assert pick(ready.after_persist, RequestVoteReply)
 
 
 def test_what_waits_for_a_long_write_does_not_grow_for_ever():
     core = make_core(2)
-    core.step(Append(1, 2, 1, 0, 0, 0, tuple(entries(1, [1]))))
+    core.step(AppendEntries(1, 2, 1, 0, 0, 0, tuple(entries(1, [1]))))
     written = core.ready()
     for _ in range(10 * DEDUPLICATE_AFTER):
-        core.step(Append(1, 2, 1, 1, 1, 0))
+        core.step(AppendEntries(1, 2, 1, 1, 1, 0))
     core.advance(written)
-    assert core.ready().after_persist == [AppendReply(2, 1, 1, 1)] * DEDUPLICATE_AFTER
+    assert core.ready().after_persist == [AppendEntriesReply(2, 1, 1, 1)] * DEDUPLICATE_AFTER
 
 
 def test_a_candidate_asks_for_votes_only_after_its_own_is_on_disk():
     core = make_core()
     core.campaign()
     ready = core.ready()
-    assert (ready.messages, len(pick(ready.after_persist, Vote))) == ([], 2)
+    assert (ready.messages, len(pick(ready.after_persist, RequestVote))) == ([], 2)
 
 
 def test_a_pre_vote_changes_no_term_or_timer():
@@ -119,9 +119,9 @@ def test_votes_are_counted_by_sender_and_the_first_answer_stands():
     core.campaign()
     turn(core)
     for reject in (False, False, False):
-        core.step(VoteReply(2, 1, core.term, reject))
+        core.step(RequestVoteReply(2, 1, core.term, reject))
     assert core.role is Role.CANDIDATE
-    core.step(VoteReply(3, 1, core.term))
+    core.step(RequestVoteReply(3, 1, core.term))
     assert core.role is Role.LEADER
 
 
@@ -129,20 +129,20 @@ def test_a_follower_with_a_leader_votes_only_in_a_transfer():
     core = make_core(check_quorum=True)
     core.step(Heartbeat(2, 1, 1, 0))
     turn(core)
-    core.step(Vote(3, 1, 2, 9, 9))
-    assert (core.term, pick(turn(core), VoteReply)) == (1, [])
-    core.step(Vote(3, 1, 2, 9, 9, transfer=True))
-    assert (core.term, len(pick(turn(core), VoteReply))) == (2, 1)
+    core.step(RequestVote(3, 1, 2, 9, 9))
+    assert (core.term, pick(turn(core), RequestVoteReply)) == (1, [])
+    core.step(RequestVote(3, 1, 2, 9, 9, transfer=True))
+    assert (core.term, len(pick(turn(core), RequestVoteReply))) == (2, 1)
 
 
 def test_a_restarted_voter_grants_nothing_for_one_election_timeout():
     core = make_core(check_quorum=True, boot_ticks=10)
-    core.step(Vote(3, 1, 2, 9, 9))
-    assert pick(turn(core), VoteReply) == []
+    core.step(RequestVote(3, 1, 2, 9, 9))
+    assert pick(turn(core), RequestVoteReply) == []
     for _ in range(10):
         core.tick()
-    core.step(Vote(3, 1, 2, 9, 9))
-    assert [reply.reject for reply in pick(turn(core), VoteReply)] == [False]
+    core.step(RequestVote(3, 1, 2, 9, 9))
+    assert [reply.reject for reply in pick(turn(core), RequestVoteReply)] == [False]
 
 
 def test_a_leader_without_a_quorum_steps_down():
@@ -189,7 +189,7 @@ def test_a_member_whose_term_ran_ahead_is_freed():
     """A message of an older term is answered, so that the leader learns of the newer one."""
     core = make_core(hard=HardState(9), check_quorum=True)
     core.step(Heartbeat(2, 1, 3, 0))
-    (reply,) = pick(turn(core), AppendReply)
+    (reply,) = pick(turn(core), AppendEntriesReply)
     assert (reply.to, reply.term) == (2, 9)
     leader = make_core(2, hard=HardState(3))
     leader.step(reply)
@@ -199,15 +199,15 @@ def test_a_member_whose_term_ran_ahead_is_freed():
 def test_a_replayed_snapshot_changes_nothing():
     core = make_core(2, log=Log(entries=entries(1, [1] * 5)), hard=HardState(1, 0, 5))
     turn(core)
-    core.step(SnapshotOffer(1, 2, 1, SnapshotHeader(3, 1, THREE)))
+    core.step(InstallSnapshot(1, 2, 1, SnapshotHeader(3, 1, THREE)))
     assert (core.log.last_index, core.log.pending_snapshot) == (5, None)
-    assert [reply.index for reply in pick(turn(core), AppendReply)] == [5]
+    assert [reply.index for reply in pick(turn(core), AppendEntriesReply)] == [5]
 
 
 def test_a_snapshot_that_the_log_holds_only_commits():
     core = make_core(2, log=Log(entries=entries(1, [1] * 5)), hard=HardState(1, 0, 1))
     turn(core)
-    core.step(SnapshotOffer(1, 2, 1, SnapshotHeader(4, 1, THREE)))
+    core.step(InstallSnapshot(1, 2, 1, SnapshotHeader(4, 1, THREE)))
     assert (core.log.last_index, core.log.committed) == (5, 4)
 
 
@@ -215,10 +215,10 @@ def test_a_snapshots_configuration_waits_for_its_installation():
     """A write in flight may still hand out changes that the snapshot covers."""
     add = encode(ChangeSet((Change(ChangeKind.ADD_LEARNER, 4),)))
     core = make_core(2, hard=HardState(1))
-    core.step(Append(1, 2, 1, 0, 0, 1, (make_entry(1, 1, EntryKind.CHANGE, add),)))
+    core.step(AppendEntries(1, 2, 1, 0, 0, 1, (make_entry(1, 1, EntryKind.CHANGE, add),)))
     ready = core.ready()
     later = Configuration(voters=(1, 2))
-    core.step(SnapshotOffer(1, 2, 1, SnapshotHeader(9, 1, later)))
+    core.step(InstallSnapshot(1, 2, 1, SnapshotHeader(9, 1, later)))
     assert core.configuration == THREE
     assert core.apply_change(ready.committed[0]).learners == (4,)
     core.advance(ready)
@@ -229,7 +229,7 @@ def test_a_snapshots_configuration_waits_for_its_installation():
 def test_only_one_change_may_be_pending():
     core = make_core()
     elect(core)
-    core.step(AppendReply(2, 1, core.term, 1))
+    core.step(AppendEntriesReply(2, 1, core.term, 1))
     turn(core)
     core.propose_change(ChangeSet((Change(ChangeKind.ADD_LEARNER, 4),)))
     with pytest.raises(ChangeRefused, match="pending at index 2"):
@@ -256,16 +256,16 @@ def test_in_a_joint_configuration_both_halves_must_hold_an_entry():
     core = make_core(configuration=joint)
     elect(core)
     for member in (2, 3):
-        core.step(AppendReply(member, 1, core.term, 1))
+        core.step(AppendEntriesReply(member, 1, core.term, 1))
     assert core.log.committed == 0
-    core.step(AppendReply(4, 1, core.term, 1))
+    core.step(AppendEntriesReply(4, 1, core.term, 1))
     assert core.log.committed == 1
 
 
 def test_nothing_is_proposed_during_a_transfer_and_it_ends_by_itself():
     core = make_core()
     elect(core)
-    core.step(AppendReply(2, 1, core.term, 1))
+    core.step(AppendEntriesReply(2, 1, core.term, 1))
     core.transfer(2)
     assert pick(core.take_messages(), TimeoutNow, to=2)
     with pytest.raises(Busy):
@@ -280,7 +280,7 @@ def test_a_transfer_waits_until_the_other_has_everything():
     elect(core)
     core.transfer(2)
     assert not pick(core.take_messages(), TimeoutNow)
-    core.step(AppendReply(2, 1, core.term, 1))
+    core.step(AppendEntriesReply(2, 1, core.term, 1))
     assert pick(core.take_messages(), TimeoutNow, to=2)
     with pytest.raises(ChangeRefused, match="not a voter"):
         core.transfer(9)
@@ -294,7 +294,7 @@ def test_a_read_needs_a_commit_of_this_term_and_a_round_that_began_after_it():
     core.tick()  # round 1 leaves before the read is asked
     core.read_index(7)
     core.step(HeartbeatReply(2, 1, core.term, 1))
-    core.step(AppendReply(2, 1, core.term, 1))  # the first commit of the term starts round 2
+    core.step(AppendEntriesReply(2, 1, core.term, 1))  # the first commit of the term starts round 2
     assert core.take_reads() == []
     (heartbeat,) = [
         each for each in core.take_messages() if each == Heartbeat(1, 2, core.term, 1, 2, 1)
@@ -308,7 +308,7 @@ def test_a_read_needs_a_commit_of_this_term_and_a_round_that_began_after_it():
 def test_reads_that_come_during_a_round_share_the_next():
     core = make_core()
     elect(core)
-    core.step(AppendReply(2, 1, core.term, 1))
+    core.step(AppendEntriesReply(2, 1, core.term, 1))
     turn(core)
     for context in (1, 2, 3):
         core.read_index(context)
@@ -343,11 +343,11 @@ def test_a_non_member_that_campaigns_gets_goodbye():
 def test_a_leader_that_is_no_voter_any_more_hands_over():
     core = make_core(configuration=Configuration(voters=(1, 2)))
     elect(core)
-    core.step(AppendReply(2, 1, core.term, 1))
+    core.step(AppendEntriesReply(2, 1, core.term, 1))
     turn(core)
     core.propose_change(ChangeSet((Change(ChangeKind.REMOVE, 1),)))
     turn(core)
-    core.step(AppendReply(2, 1, core.term, 2))
+    core.step(AppendEntriesReply(2, 1, core.term, 2))
     turn(core)
     assert (core.configuration.voters, core.role) == ((2,), Role.LEADER)
     with pytest.raises(NotLeader):
@@ -369,7 +369,7 @@ def test_a_removed_member_with_the_longest_log_campaigns_to_transfer():
         core.tick()
     assert core.role is Role.CANDIDATE
     turn(core)
-    core.step(VoteReply(2, 1, core.term))
+    core.step(RequestVoteReply(2, 1, core.term))
     assert core.role is Role.LEADER
 
 
@@ -382,9 +382,9 @@ def test_a_follower_that_is_catching_up_has_a_small_window(is_committed, window)
         max_inflight=10,
     )
     elect(core)
-    core.step(AppendReply(3, 1, core.term, 100, reject=True, hint_index=0))
+    core.step(AppendEntriesReply(3, 1, core.term, 100, reject=True, hint_index=0))
     turn(core)
-    core.step(AppendReply(3, 1, core.term, 4))
-    assert len([each for each in pick(turn(core), Append, to=3) if each.entries]) == window
-    core.step(AppendReply(3, 1, core.term, 8))
-    assert len([each for each in pick(turn(core), Append, to=3) if each.entries]) == 1
+    core.step(AppendEntriesReply(3, 1, core.term, 4))
+    assert len([each for each in pick(turn(core), AppendEntries, to=3) if each.entries]) == window
+    core.step(AppendEntriesReply(3, 1, core.term, 8))
+    assert len([each for each in pick(turn(core), AppendEntries, to=3) if each.entries]) == 1

@@ -8,7 +8,7 @@ from support.raft_cluster import story
 
 from lictor.raft.config import RaftConfig
 from lictor.raft.errors import FarBehind
-from lictor.raft.messages import Append, Heartbeat
+from lictor.raft.messages import AppendEntries, Heartbeat
 from lictor.raft.node.catchup_throttle import (
     MAX_PAUSE,
     MAX_THROTTLE,
@@ -51,7 +51,7 @@ def test_pauses_are_proportional_to_the_work_and_bounded(behind):
 
 
 def test_only_what_it_missed_is_paced(behind):
-    behind.throttle.observe(Append(1, 2, 1, 0, 0, 2_000), last_index=0)
+    behind.throttle.observe(AppendEntries(1, 2, 1, 0, 0, 2_000), last_index=0)
     assert behind.throttle.pause(WORK, index=2_000)
     assert not behind.throttle.pause(WORK, index=2_001)
 

@@ -10,12 +10,12 @@ from support.state_machines import entries, make_node
 from lictor.raft.core.raft import Ready
 from lictor.raft.membership import Configuration
 from lictor.raft.messages import (
-    Append,
+    AppendEntries,
     EntryKind,
     HardState,
     Heartbeat,
+    InstallSnapshot,
     SnapshotHeader,
-    SnapshotOffer,
     make_entry,
 )
 from lictor.raft.node.log_writer import COMMIT_LAG, LogWriter
@@ -112,7 +112,7 @@ async def test_what_is_committed_is_not_noted_where_its_entries_found_no_space()
     await node.start()
     node.step([Heartbeat(2, 1, term=2, commit=1, round=1)])
     await until(lambda: storage.durable[0].term == 2)
-    node.step([Append(2, 1, 2, 1, 1, 2, tuple(entries(2, [2], data=bytes(100))))])
+    node.step([AppendEntries(2, 1, 2, 1, 1, 2, tuple(entries(2, [2], data=bytes(100))))])
     await until(lambda: node.lacks_space)
     await node.close()
     recovered = storage.open(new_node_id=1)
@@ -151,9 +151,9 @@ async def test_no_snapshot_is_taken_of_what_another_replaces_meanwhile():
     await node.start()
     node.step([Heartbeat(2, 1, term=2, commit=1, round=1)])
     await until(lambda: storage.durable[0].term == 2)
-    node.step([Append(2, 1, 2, 1, 1, 6, tuple(entries(2, [2] * 5)))])
+    node.step([AppendEntries(2, 1, 2, 1, 1, 6, tuple(entries(2, [2] * 5)))])
     await until(begun.is_set)
-    node.step([SnapshotOffer(2, 1, 2, SnapshotHeader(500, 2, configuration))])
+    node.step([InstallSnapshot(2, 1, 2, SnapshotHeader(500, 2, configuration))])
     await until(lambda: node.commit_index == 500)
     gate.set()
     await until(lambda: node.applied_index == 500 or node.failed.done())

@@ -13,7 +13,7 @@ from support.state_machines import Ledger, make_node, outcomes
 from lictor.raft.config import RaftConfig
 from lictor.raft.errors import Busy, EntryTooLarge, NotLeader, OutcomeUnknown, StorageError
 from lictor.raft.membership import Configuration
-from lictor.raft.messages import Vote, VoteReply
+from lictor.raft.messages import RequestVote, RequestVoteReply
 from lictor.raft.node.node import Node
 from lictor.raft.storage.memory import MemoryStorage
 from lictor.raft.storage.sqlite import SqliteStorage
@@ -194,7 +194,7 @@ class Ballot:
         pass
 
     def send(self, messages):
-        self.votes += [each for each in messages if isinstance(each, VoteReply)]
+        self.votes += [each for each in messages if isinstance(each, RequestVoteReply)]
 
     async def close(self):
         pass
@@ -223,14 +223,14 @@ async def test_a_vote_that_is_given_while_the_cluster_begins_is_given_once(monke
     me = node.node_id
     beginning = asyncio.ensure_future(node.bootstrap(Configuration(voters=(2, 3, me))))
     await until(begun.is_set)
-    node.step([Vote(2, me, 2, last_index=1, last_term=1)])
+    node.step([RequestVote(2, me, 2, last_index=1, last_term=1)])
     await until(lambda: node.term == 2)
     gate.set()
     await beginning
     await until(lambda: ballot.votes)
-    node.step([Vote(3, me, 2, last_index=1, last_term=1)])
+    node.step([RequestVote(3, me, 2, last_index=1, last_term=1)])
     await until(lambda: len(ballot.votes) == 2)
-    assert ballot.votes == [VoteReply(me, 2, 2), VoteReply(me, 3, 2, reject=True)]
+    assert ballot.votes == [RequestVoteReply(me, 2, 2), RequestVoteReply(me, 3, 2, reject=True)]
     await node.close()
 
 

@@ -12,8 +12,8 @@ from lictor.raft.core.log import Log
 from lictor.raft.core.raft import Core
 from lictor.raft.membership import Configuration
 from lictor.raft.messages import (
-    Append,
-    AppendReply,
+    AppendEntries,
+    AppendEntriesReply,
     EntryKind,
     HardState,
     HeartbeatReply,
@@ -26,7 +26,7 @@ ENTRIES = [make_entry(index, 1, EntryKind.COMMAND, b"x") for index in range(1, 2
 
 def append(after, count, commit=0, *, to=2, term=1):
     entries = tuple(ENTRIES[after : after + count])
-    return Append(1, to, term, after, 1 if after else 0, commit, entries)
+    return AppendEntries(1, to, term, after, 1 if after else 0, commit, entries)
 
 
 def box(*messages, max_entries=100, max_bytes=1_000_000):
@@ -62,8 +62,8 @@ def test_a_commit_index_update_waits_for_other_messages():
 
 
 def test_only_the_last_acknowledgement_is_sent():
-    first, last = AppendReply(1, 2, 1, 3), AppendReply(1, 2, 1, 5)
-    rejection = AppendReply(1, 2, 1, 4, reject=True)
+    first, last = AppendEntriesReply(1, 2, 1, 3), AppendEntriesReply(1, 2, 1, 5)
+    rejection = AppendEntriesReply(1, 2, 1, 4, reject=True)
     assert box(first, last).take() == [last]
     assert box(last, first).take() == [last, first]
     assert box(first, rejection, last).take() == [first, rejection, last]

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from support.state_machines import ONE, entries
 
 from lictor.raft.errors import StorageError
-from lictor.raft.messages import Append, Heartbeat, HeartbeatReply, SnapshotHeader
+from lictor.raft.messages import AppendEntries, Heartbeat, HeartbeatReply, SnapshotHeader
 from lictor.raft.simulation.world import World
 from lictor.raft.transport.frames import (
     CONTROL,
@@ -100,7 +100,9 @@ def test_unsent_messages_are_reported_and_only_the_newest_are_queued():
             world.host("n1")
             address = f"{world.host('n2').address}:{PORT}"
             one, first = await member(world, 1, {2: address})
-            older, newer = (Append(1, 2, 3, 0, 0, 0, tuple(entries(1, [3] * n))) for n in (1, 2))
+            older, newer = (
+                AppendEntries(1, 2, 3, 0, 0, 0, tuple(entries(1, [3] * n))) for n in (1, 2)
+            )
             first.send([older, Heartbeat(1, 2, 3, 0, 1), newer, Heartbeat(1, 2, 3, 0, 2)])
             assert one.lost == [2]
             two, _ = await member(world, 2, {})
@@ -251,7 +253,7 @@ def test_a_newer_stream_of_a_peer_replaces_the_older():
 @given(st.binary(max_size=200), st.integers(0, 80), st.booleans())
 def test_no_bytes_break_a_member(junk, at, established):
     async def story(world, me):
-        frame = message_frame(Append(2, 1, 3, 0, 0, 0, tuple(entries(1, [3]))))
+        frame = message_frame(AppendEntries(2, 1, 3, 0, 0, 0, tuple(entries(1, [3]))))
         broken = frame[:at] + junk + frame[at + len(junk) :]
         await raw_peer(world, *([control_frame(HELLO)] if established else []), broken)
         there = await raw_peer(world, control_frame(HELLO))
