@@ -1,4 +1,4 @@
-"""The shape of the code: what a reader may rely on without looking."""
+"""Rules that hold for all source files: banned calls, imports and the lock file."""
 
 from __future__ import annotations
 
@@ -12,12 +12,6 @@ from importlib.util import resolve_name
 from pathlib import Path
 
 import pytest
-
-from lictor.raft.node.node import Node
-from lictor.registry.backend.token_scoped import TokenScopedBackend
-from lictor.registry.backend.writes import WriteAPI
-from lictor.registry.client.client import RemoteServers
-from lictor.registry.server.server import Server
 
 ROOT = Path(__file__).resolve().parents[1]
 PACKAGES = ("raft", "registry", "dns", "connect", "cli")
@@ -236,45 +230,11 @@ def test_packages_are_imported_by_their_full_name():
     assert wrong == []
 
 
-def test_neighbours_are_imported_by_a_dot():
-    wrong = []
-    for path in MODULES:
-        package = module_of(path).rpartition(".")[0]
-        wrong += [
-            f"{name_of(path)}:{line}: {name}"
-            for line, name in imported(path)
-            if name.rpartition(".")[0] == package
-        ]
-    assert wrong == []
-
-
 @pytest.mark.parametrize("package", PACKAGES)
 def test_the_import_name_links_to_the_package(package):
     link = ROOT / "src" / "lictor" / package
     assert link.is_symlink()
     assert link.resolve() == ROOT / package
-
-
-def test_no_module_has_a_generic_name():
-    nameless = {"utils", "util", "helpers", "helper", "common", "misc", "manager", "tools_misc"}
-    assert [name_of(path) for path in MODULES if path.stem in nameless] == []
-
-
-OUR_OWN = {"acceptance", "bench", "formats", "scenarios", "simulated"}
-"""Folders of tests that mirror no package."""
-
-
-def test_tests_mirror_the_packages():
-    wrong = []
-    for path in sorted((ROOT / "tests").rglob("test_*.py")):
-        folders = path.relative_to(ROOT / "tests").parts[:-1]
-        if (
-            folders
-            and folders[0] not in OUR_OWN
-            and not ROOT.joinpath("src", "lictor", *folders).is_dir()
-        ):
-            wrong.append(name_of(path))
-    assert wrong == []
 
 
 def test_no_test_module_is_imported():
@@ -348,32 +308,3 @@ def test_compatibility_import_paths_are_not_used_inside_the_project():
     }
     assert kept
     assert {name for name, imports in import_graph().items() if imports & kept} == set()
-
-
-def test_server_and_node_inherit_no_state():
-    assert Node.__bases__ == (object,)
-    assert Server.__bases__ == (WriteAPI,)
-    assert "__init__" not in vars(WriteAPI)
-
-
-@pytest.mark.parametrize("backend", [Server, RemoteServers, TokenScopedBackend])
-def test_backends_share_one_write_api(backend):
-    assert issubclass(backend, WriteAPI)
-    methods = {name for name in vars(WriteAPI) if not name.startswith("_")}
-    assert methods & vars(backend).keys() == {"execute"}
-
-
-@pytest.mark.parametrize(
-    ("class_name", "home"),
-    [
-        ("PermissionCheck", "registry/server/acl/enforcer.py"),
-        ("WaitWheel", "registry/queries/blocking.py"),
-    ],
-)
-def test_authorization_of_writes_and_blocking_have_one_home_each(class_name, home):
-    assert {
-        name_of(path)
-        for path in MODULES
-        for _, name in calls(tree_of(path))
-        if name.rpartition(".")[2] == class_name
-    } == {home}

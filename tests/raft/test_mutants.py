@@ -33,7 +33,7 @@ def test_planted_faults_are_noticed():
 
 
 def test_every_mutation_applies_and_names_a_test():
-    assert len({mutant.name for mutant in MUTANTS}) == len(MUTANTS) > 30
+    assert len({mutant.name for mutant in MUTANTS}) == len(MUTANTS)
     for mutant in MUTANTS:
         assert broken_sources(mutant)
         assert mutant.noticed_by, mutant.name

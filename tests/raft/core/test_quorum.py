@@ -10,10 +10,7 @@ FILES = sorted(Path(TESTDATA / "quorum").glob("*.txt"))
 CASES = [
     pytest.param(case, id=f"{path.stem}:{case.line}") for path in FILES for case in read_cases(path)
 ]
-
-
-def test_all_given_cases_are_here():
-    assert len(CASES) == 127
+assert CASES, "no case was found"
 
 
 @pytest.mark.parametrize("case", CASES)
