@@ -18,6 +18,7 @@ import msgspec
 import structlog
 
 from lictor.registry.errors import InvalidRequest, NotFound, Refused, RegistryError
+from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
 from lictor.registry.model.records import (
     CRITICAL,
     NODE_MAINTENANCE,
@@ -36,11 +37,7 @@ from .checks.probers import real_probers
 from .checks.result import CheckResult, cut, readable
 from .checks.runner import Probers, Runner
 from .content_hash import fingerprint
-from .definitions import (
-    CheckDefinition,
-    ServiceDefinition,
-    service_checks,
-)
+from .definitions import service_checks
 from .effects import Effects
 from .events import Event
 from .exposed_checks import ExposedChecks

@@ -14,9 +14,9 @@ from urllib.parse import urlsplit
 import structlog
 from msgspec.structs import replace
 
+from lictor.registry.model.definitions import CONNECT_PROXY, CheckRules
 from lictor.registry.model.records import ExposePath, NodeService
 
-from .definitions import CONNECT_PROXY, CheckRules
 from .local_state import LocalState
 
 GRPC_HEALTH: Final = "/grpc.health.v1.Health/Check"

@@ -5,9 +5,10 @@ from __future__ import annotations
 import msgspec
 
 from lictor.registry.config.agent import AgentConfig
+from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
 from lictor.registry.model.records import Locality, Node
 
-from .definitions import CheckDefinition, ServiceDefinition, from_file
+from .definitions import from_file
 from .sidecar import FIRST_PORT, LAST_PORT
 
 

@@ -21,6 +21,7 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from lictor.registry.compat.durations import NANOSECONDS
+from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import (
     CRITICAL,
     NO_DEFINITION,
@@ -33,7 +34,6 @@ from lictor.registry.model.records import (
 )
 
 from .checks import alias
-from .definitions import CheckRules
 from .events import (
     CheckDeregistered,
     CheckRegistered,

@@ -24,11 +24,11 @@ from typing import TypeVar
 import msgspec
 import structlog
 
+from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import HealthCheck, NodeService, Record
 from lictor.registry.queries.answer_cache import encode_json
 from lictor.runtime.interfaces import Disk
 
-from .definitions import CheckRules
 from .local_state import LocalCheck, LocalService, Source
 from .removals import Entity, Removal
 

@@ -8,17 +8,11 @@ import msgspec
 import structlog
 
 from lictor.registry.errors import Refused
+from lictor.registry.model.definitions import CheckDefinition, CheckRules, ServiceDefinition
 from lictor.registry.model.records import CRITICAL, NodeService
 from lictor.runtime.interfaces import Clock
 
-from .definitions import (
-    CheckDefinition,
-    CheckRules,
-    ServiceDefinition,
-    health_check,
-    node_service,
-    service_checks,
-)
+from .definitions import health_check, node_service, service_checks
 from .effects import Effects
 from .events import Event
 from .identity import AgentIdentity

@@ -10,6 +10,7 @@ from typing import Any, Final
 import msgspec
 from typing_extensions import override
 
+from lictor.registry.model.definitions import PROXY_KINDS
 from lictor.registry.model.records import (
     AccessLogs,
     Connect,
@@ -26,8 +27,6 @@ from lictor.registry.model.records import (
     Upstream,
     Weights,
 )
-
-from .definitions import PROXY_KINDS
 
 
 class AgentUpstream(Record, frozen=True, kw_only=True):

@@ -12,14 +12,14 @@ import msgspec
 
 from lictor.registry.compat.durations import Duration
 from lictor.registry.errors import Refused
-
-from .definitions import (
+from lictor.registry.model.definitions import (
     CONNECT_PROXY,
     ConnectDefinition,
     ProxyDefinition,
     ServiceCheckDefinition,
     ServiceDefinition,
 )
+
 from .validation import BAD_STATUS, STATUSES, check_problem, meta_problem
 
 FIRST_PORT: Final = 21000

@@ -15,9 +15,7 @@ from typing import Final
 from lictor.registry.compat.error_text import multierror
 from lictor.registry.config_entries.validation_1_9 import MAX_PORT, MODES, log_problems
 from lictor.registry.errors import InvalidRequest, Refused
-from lictor.registry.model.records import CRITICAL, PASSING, WARNING, Expose
-
-from .definitions import (
+from lictor.registry.model.definitions import (
     CONNECT_PROXY,
     GATEWAYS,
     CheckDefinition,
@@ -27,6 +25,7 @@ from .definitions import (
     ServiceDefinition,
     UpstreamDefinition,
 )
+from lictor.registry.model.records import CRITICAL, PASSING, WARNING, Expose
 
 MAX_META_PAIRS: Final = 64
 MAX_META_KEY: Final = 128

@@ -20,7 +20,7 @@ import structlog
 import uvloop
 
 from lictor.cli.daemon.assemble import start_agent
-from lictor.registry.agent.definitions import CheckDefinition
+from lictor.registry.model.definitions import CheckDefinition
 from lictor.runtime.system import system_runtime
 from lictor.testing import dev_config
 

@@ -24,8 +24,8 @@ from acceptance.processes import Agent
 
 from lictor.cli.daemon.agent import RunningAgent
 from lictor.cli.daemon.assemble import start_agent
-from lictor.registry.agent.definitions import ServiceDefinition
 from lictor.registry.config import Listen, load
+from lictor.registry.model.definitions import ServiceDefinition
 from lictor.runtime.system import system_runtime
 
 MAX_IDLE_CPU = 0.005

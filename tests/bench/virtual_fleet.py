@@ -21,8 +21,8 @@ from soak.agents import Exchange
 
 from lictor.cli.daemon.assemble import RunningAgent, start_agent
 from lictor.raft.simulation.world import World
-from lictor.registry.agent.definitions import ServiceDefinition
 from lictor.registry.config import load
+from lictor.registry.model.definitions import ServiceDefinition
 
 SERVER, OUTSIDE = "server", "outside"
 PATIENCE = 120.0

@@ -7,9 +7,9 @@ import ssl
 from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol, TypeVar
 
-from lictor.registry.agent.definitions import CheckRules
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.compat.error_text import LOCAL, dial_failed, host_port
+from lictor.registry.model.definitions import CheckRules
 from lictor.runtime.interfaces import Network
 from lictor.runtime.tls_context import client_context
 

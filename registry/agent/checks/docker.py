@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from lictor.registry.agent.definitions import CheckRules
+from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import CRITICAL
 
 from .result import CheckResult, ProbeFailed

@@ -9,7 +9,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from lictor.registry.agent.definitions import CheckRules
+from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import CRITICAL, PASSING, WARNING
 
 from .dial import timeout_of

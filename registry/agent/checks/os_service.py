@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from lictor.registry.agent.definitions import CheckRules
+from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import CRITICAL, PASSING, WARNING
 
 from .dial import timeout_of

@@ -7,9 +7,9 @@ from typing import Final
 
 import structlog
 
-from lictor.registry.agent.definitions import CheckRules
 from lictor.registry.agent.registry import Registry
 from lictor.registry.errors import RegistryError
+from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.questions import NodeChecks, NodeServices
 from lictor.registry.model.records import CRITICAL
 from lictor.runtime.interfaces import Clock

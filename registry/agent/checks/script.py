@@ -9,9 +9,9 @@ from typing import Final, Protocol
 
 import msgspec
 
-from lictor.registry.agent.definitions import CheckRules
 from lictor.registry.compat import durations
 from lictor.registry.compat.durations import NANOSECONDS
+from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import CRITICAL, PASSING, WARNING
 
 from .result import CheckResult, ProbeFailed

@@ -6,8 +6,8 @@ import asyncio
 
 from typing_extensions import override
 
-from lictor.registry.agent.definitions import CheckRules
 from lictor.registry.compat.error_text import LOCAL, dial_failed, host_port, reason
+from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import CRITICAL, PASSING
 from lictor.runtime.interfaces import Clock, Network
 

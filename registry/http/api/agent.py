@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from lictor.registry.agent.definitions import CheckDefinition, ServiceDefinition
 from lictor.registry.agent.sidecar import with_sidecar
 from lictor.registry.compat.url import quoted
 from lictor.registry.errors import Refused
@@ -15,6 +14,7 @@ from lictor.registry.http.routing.outcomes import Render, Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
+from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
 from lictor.registry.model.records import CRITICAL, PASSING, WARNING
 
 from . import agent_acl

@@ -12,18 +12,14 @@ from typing import Any
 from lictor.registry.acl.authorizer import MANAGEMENT, Access, Authorizer, Resource
 from lictor.registry.acl.permissions import require_any, require_stored
 from lictor.registry.acl.proxy_settings import require_settings
-from lictor.registry.agent.definitions import (
-    CheckDefinition,
-    ServiceDefinition,
-    node_service,
-    service_checks,
-)
+from lictor.registry.agent.definitions import node_service, service_checks
 from lictor.registry.agent.responses import ShownMember
 from lictor.registry.agent.sidecar import with_sidecar
 from lictor.registry.compat.url import quoted
 from lictor.registry.errors import Refused
 from lictor.registry.http.routing.request import Request
 from lictor.registry.model.acl import ANONYMOUS_ID
+from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
 
 
 def _require_write(request: Request, resource: Resource, name: str) -> None:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from lictor.registry.agent.definitions import (
+from lictor.registry.compat.json_decode import Shape, declare
+from lictor.registry.model import records
+from lictor.registry.model.definitions import (
     CheckDefinition,
     ConnectDefinition,
     ProxyDefinition,
@@ -12,8 +14,6 @@ from lictor.registry.agent.definitions import (
     ServiceDefinition,
     UpstreamDefinition,
 )
-from lictor.registry.compat.json_decode import Shape, declare
-from lictor.registry.model import records
 from lictor.registry.model.records import Record
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
-from lictor.registry.agent.definitions import ProxyDefinition
 from lictor.registry.compat.durations import Duration
 from lictor.registry.compat.json_decode import Shape, Uint, declare
 from lictor.registry.compat.json_fast import enable_fast_path
 from lictor.registry.model import records
+from lictor.registry.model.definitions import ProxyDefinition
 from lictor.registry.model.records import Record
 
 

@@ -11,12 +11,7 @@ from typing import Final
 
 import msgspec
 
-from lictor.registry.agent.definitions import (
-    ConnectDefinition,
-    ProxyDefinition,
-    ServiceDefinition,
-    proxy_record,
-)
+from lictor.registry.agent.definitions import proxy_record
 from lictor.registry.agent.validation import MAX_WEIGHT, kind_problems, meta_problem
 from lictor.registry.compat import durations
 from lictor.registry.compat.error_text import multierror
@@ -24,6 +19,7 @@ from lictor.registry.errors import Refused
 from lictor.registry.http.routing.options import UnknownDatacenter
 from lictor.registry.limits import input_limits
 from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
+from lictor.registry.model.definitions import ConnectDefinition, ProxyDefinition, ServiceDefinition
 from lictor.registry.model.records import (
     CRITICAL,
     DEFAULT_WEIGHTS,

@@ -15,7 +15,6 @@ from typing import Any, Final
 import msgspec
 
 from lictor.connect.intentions.flows import Flow
-from lictor.registry.agent.definitions import CheckDefinition, ServiceDefinition
 from lictor.registry.compat.durations import Duration
 from lictor.registry.compat.json_decode import LockDelay, ReadableDuration, Uint
 from lictor.registry.config_entries.bodies import IntentionsBody
@@ -45,6 +44,7 @@ from lictor.registry.http.api.query import QueryBody
 from lictor.registry.http.api.session import SessionBody
 from lictor.registry.http.routing.past import has_history
 from lictor.registry.http.routing.routes import Route
+from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
 
 VERSION: Final = "3.1.0"
 

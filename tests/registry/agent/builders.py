@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from lictor.registry.agent.checks.http import HTTPResponse
-from lictor.registry.agent.definitions import CheckDefinition, ServiceDefinition
+from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
 
 SECOND = 1_000_000_000
 

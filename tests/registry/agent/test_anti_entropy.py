@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from lictor.registry.agent.definitions import ServiceDefinition
 from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
+from lictor.registry.model.definitions import ServiceDefinition
 from lictor.registry.model.records import CRITICAL
 
 from .harness import AgentHarness

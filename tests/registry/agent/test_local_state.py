@@ -8,15 +8,11 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from lictor.registry.agent.definitions import (
-    CheckRules,
-    ServiceDefinition,
-    health_check,
-    node_service,
-)
+from lictor.registry.agent.definitions import health_check, node_service
 from lictor.registry.agent.events import CheckUpdated, ServiceCriticalTimeout
 from lictor.registry.agent.local_state import LocalService, LocalState, aggregate
 from lictor.registry.agent.validation import check_type
+from lictor.registry.model.definitions import CheckRules, ServiceDefinition
 
 SECOND = 1_000_000_000
 IDS = ("a", "b", "c")

@@ -8,16 +8,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from lictor.registry.agent.anti_entropy import scale
-from lictor.registry.agent.definitions import (
-    CheckRules,
-    ServiceDefinition,
-    health_check,
-    node_service,
-)
+from lictor.registry.agent.definitions import health_check, node_service
 from lictor.registry.agent.local_state import LocalService, LocalState
 from lictor.registry.agent.sync_plan import CHECKS_PER_COMMAND, Catalog, Changes, note, plan
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands import SERVER, DeregisterEntity, Entry, RegisterEntity, encode
+from lictor.registry.model.definitions import CheckRules, ServiceDefinition
 from lictor.registry.model.questions import NodeChecks, NodeServices
 from lictor.registry.model.records import Node
 

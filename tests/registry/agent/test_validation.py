@@ -7,7 +7,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from lictor.registry.agent.definitions import CheckDefinition, CheckRules, ServiceDefinition
 from lictor.registry.agent.validation import (
     CHECK_TYPES,
     check_type,
@@ -16,6 +15,7 @@ from lictor.registry.agent.validation import (
     validate_service,
 )
 from lictor.registry.errors import InvalidRequest, Refused
+from lictor.registry.model.definitions import CheckDefinition, CheckRules, ServiceDefinition
 
 PROXY: dict[str, Any] = {"Name": "x", "Kind": "connect-proxy", "Port": 1}
 

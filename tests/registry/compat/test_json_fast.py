@@ -9,12 +9,12 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from lictor.registry.agent.definitions import ServiceDefinition
 from lictor.registry.compat import json_decode, json_fast
 from lictor.registry.compat.durations import InvalidDuration
 from lictor.registry.compat.json_syntax import InvalidJson
 from lictor.registry.http.api.catalog_bodies import DeregisterBody, RegisterBody
 from lictor.registry.http.api.txn import StepBody
+from lictor.registry.model.definitions import ServiceDefinition
 
 TYPES = (RegisterBody, DeregisterBody, list[StepBody])
 

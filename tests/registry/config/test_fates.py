@@ -6,10 +6,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from lictor.registry.agent.definitions import CheckDefinition, ServiceDefinition, from_file
+from lictor.registry.agent.definitions import from_file
 from lictor.registry.config import InvalidConfig, definitions
 from lictor.registry.config.schema import ListOf, MapOf, Shape
 from lictor.registry.config.sources import FILE
+from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
 
 from ..config_builders import config, refusal, warned
 

@@ -7,7 +7,7 @@ import ssl
 
 import msgspec
 
-from lictor.registry.agent.definitions import CheckRules
+from lictor.registry.model.definitions import CheckRules
 
 MS = 1_000_000
 UNUSED = 1

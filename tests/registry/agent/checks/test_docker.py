@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from lictor.registry.agent.checks.docker import StreamDemuxer, probe
 from lictor.registry.agent.checks.docker_client import RealContainers
 from lictor.registry.agent.checks.result import ProbeFailed
-from lictor.registry.agent.definitions import CheckRules
+from lictor.registry.model.definitions import CheckRules
 
 MS = 1_000_000
 

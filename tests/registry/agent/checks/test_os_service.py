@@ -8,7 +8,7 @@ import pytest
 from lictor.registry.agent.checks.os_service import evaluate, probe
 from lictor.registry.agent.checks.probers import RealScripts
 from lictor.registry.agent.checks.script import CommandResult
-from lictor.registry.agent.definitions import CheckRules
+from lictor.registry.model.definitions import CheckRules
 from lictor.runtime.system import SystemClock
 
 RULES = msgspec.convert({"OSService": "nginx.service"}, CheckRules)

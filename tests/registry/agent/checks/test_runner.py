@@ -10,8 +10,8 @@ import msgspec
 from lictor.raft.simulation.world import World
 from lictor.registry.agent.checks.http import HTTPResponse
 from lictor.registry.agent.checks.runner import Probers, Runner
-from lictor.registry.agent.definitions import CheckRules
 from lictor.registry.compat.durations import NANOSECONDS
+from lictor.registry.model.definitions import CheckRules
 
 
 class Slow:
