@@ -6,6 +6,8 @@ Invariants
     D1  Only entries of the leader's own term are committed by counting replicas.
     D2  At most one membership change is unapplied; a new leader treats its whole log as one.
     D3  Nothing is proposed during a leadership transfer.
+    D4  A leader that has started a transfer, or is retiring, has no lease for the rest of its term:
+        TimeoutNow overrides the voters' lease however late it arrives.
 """
 
 from __future__ import annotations
@@ -58,6 +60,8 @@ class Leadership:
         self.transferee: int | None = None
         self.is_retiring = core.id not in core.configuration.all_voters
         """Whether this leader is no longer a voter, and looks for a successor."""
+        self.is_lease_forfeit = self.is_retiring
+        """Whether it may have asked another voter to campaign (D4)."""
         self.heartbeat_elapsed = 0
         self.reads = ReadRounds()
         self._early_reads: list[tuple[int, int]] = []
@@ -295,6 +299,7 @@ class Leadership:
                     next_index=max(core.log.last_index, 1), active=True
                 )
         self.is_retiring = core.id not in core.configuration.all_voters
+        self.is_lease_forfeit |= self.is_retiring  # D4
         if self.is_retiring and core.config.on_removal is OnRemoval.STEP_DOWN:
             core.become_follower(core.term, None)
         if self.is_retiring and core.config.on_removal is not OnRemoval.HAND_OVER:
@@ -457,6 +462,7 @@ class Leadership:
         core = self._core
         if to not in core.configuration.all_voters:
             raise ChangeRefused(f"{to:x} is not a voter")
+        self.is_lease_forfeit = True  # D4
         if to in (core.id, self.transferee):
             return
         core.election_elapsed = 0

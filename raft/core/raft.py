@@ -145,6 +145,25 @@ class Core:
         stored = self._stored_hard
         return self.vote != 0 and (self.term, self.vote) != (stored.term, stored.vote)
 
+    @property
+    def successor(self) -> int | None:
+        """On a leader, the best target for a leadership transfer, if there is one."""
+        return self.leadership.successor if self.leadership is not None else None
+
+    def reported_commit(self, message: AnyMessage) -> int | None:
+        """The cluster's commit index, if ``message``, just stepped, is from a leader that knows it.
+
+        Until it commits in its own term, a leader may not know all that is committed.
+        """
+        if isinstance(message, AppendEntries):
+            commit = message.commit
+        elif isinstance(message, Heartbeat):
+            commit = message.leader_commit
+        else:
+            return None
+        is_current = message.term == self.term and self.log.term(commit) in (None, self.term)
+        return commit if is_current else None
+
     # -- inputs --------------------------------------------------------------------------------
 
     def tick(self) -> None:
@@ -232,6 +251,23 @@ class Core:
             ChangeRefused: ``to`` is not a voter.
         """
         self._require_leadership().transfer(to)
+
+    def transfer_to_successor(self) -> bool:
+        """Transfer leadership to the :attr:`successor`; return whether that started a transfer."""
+        leadership, successor = self.leadership, self.successor
+        if leadership is None or successor is None or successor == leadership.transferee:
+            return False
+        leadership.transfer(successor)
+        return True
+
+    def inherit_vote(self, before: HardState) -> None:
+        """Keep the term and vote of the core that this one replaces at bootstrap (C1).
+
+        Another member may have bootstrapped first, and won this member's vote already.
+        """
+        if before.term > self.term:
+            self.enter_term(before.term)
+            self.vote = before.vote
 
     def read_index(self, context: int) -> None:
         """Request the read index for the reads of ``context``.

@@ -30,9 +30,7 @@ from lictor.raft.machine import StateMachine
 from lictor.raft.membership import Configuration
 from lictor.raft.messages import (
     AnyMessage,
-    AppendEntries,
     Entry,
-    Heartbeat,
     InstallSnapshot,
     SnapshotHeader,
 )
@@ -204,11 +202,9 @@ class Driver:
         header = await self._thread.run(lambda: self._storage.bootstrap(configuration))
         self.snapshots.adopt(header)
         self.applier.jump(header.index)
-        promised = self.core.hard
+        before = self.core.hard
         self.core = core_of(self._config, bootstrapped(self.core.id, header), self._rng)
-        if promised.term > header.term:  # another member was faster, and may have our vote
-            self.core.enter_term(promised.term)
-            self.core.vote = promised.vote
+        self.core.inherit_vote(before)
         self.wakeup.set()
 
     def step(self, messages: Iterable[AnyMessage]) -> None:
@@ -228,12 +224,6 @@ class Driver:
         self.core.report_unreachable(member)
         if not self.snapshots.is_asked_by(member):
             self.core.report_snapshot(member, installed=False)  # the offer may be lost, too
-        self.wakeup.set()
-
-    def transfer(self, to: int) -> None:
-        """Start a leadership transfer. The lease is forfeited even if the transfer fails."""
-        self.core.transfer(to)
-        self._leader_state.lease.forfeit()
         self.wakeup.set()
 
     # -- the loop --------------------------------------------------------------------------------
@@ -313,13 +303,8 @@ class Driver:
         for _ in range(min(len(self._inbox), STEP_AT_ONCE)):  # N4
             message = self._inbox.popleft()
             core.step(message)
-            if isinstance(message, (AppendEntries, Heartbeat)) and message.term == core.term:
-                commit = (
-                    message.commit if isinstance(message, AppendEntries) else message.leader_commit
-                )
-                # until it commits in its own term, a leader may not know all that is committed
-                if core.log.term(commit) in (None, core.term):
-                    self.freshness.observe(commit, applied=self.applier.index, now=now)
+            if (commit := core.reported_commit(message)) is not None:
+                self.freshness.observe(commit, applied=self.applier.index, now=now)
         if core.conflict and not self.closing:
             self.closing = True
             self._on_conflict()
@@ -360,8 +345,6 @@ class Driver:
     def _follow_lease(self, now: float) -> None:
         leadership = self.core.leadership
         if leadership is not None:
-            if leadership.is_retiring:
-                self._leader_state.lease.forfeit()  # it asks other voters to campaign
             self._leader_state.lease.follow(leadership.reads, now)
 
     def _follow_leadership(self) -> None:
@@ -417,17 +400,9 @@ class Driver:
             self._transfer_away()
 
     def _transfer_away(self) -> None:
-        """Transfer leadership, if this member is the leader and has a successor."""
-        leadership, successor = self.core.leadership, self.successor()
-        if leadership is None or successor is None or successor == leadership.transferee:
-            return
-        log.warning("transferring leadership", reason="the disk is full or stalled")
-        self.transfer(successor)
-
-    def successor(self) -> int | None:
-        """The best target for a leadership transfer; ``None`` if there is none."""
-        leadership = self.core.leadership
-        return leadership.successor if leadership is not None else None
+        if self.core.transfer_to_successor():
+            log.warning("transferring leadership", reason="the disk is full or stalled")
+            self.wakeup.set()
 
     # -- applying and snapshots ------------------------------------------------------------------
 

@@ -3,8 +3,7 @@
 A heartbeat round that a quorum acknowledged grants a fraction of the minimum election timeout,
 counted from when it was *sent*: until then those voters elect no other leader.
 
-The exception is a leadership transfer. TimeoutNow overrides the voters' lease however late it
-arrives, so a leader that has started a transfer has no lease for the rest of its term.
+The exception is a leadership transfer, after which the core forbids its use (D4 in ``leader.py``).
 
 Source: Raft dissertation, section 6.4.1.
 """
@@ -26,7 +25,6 @@ class Lease:
         self.confirmed_at = -inf
         """When the last round that a quorum acknowledged was sent, in any term."""
         self._round = 0
-        self._is_forfeit = False
         self._sent: deque[tuple[int, float]] = deque()
 
     def holds(self, now: float) -> bool:
@@ -40,17 +38,10 @@ class Lease:
             self._sent.append((rounds.round, now))
         while self._sent and self._sent[0][0] <= rounds.confirmed:
             self.confirmed_at = self._sent.popleft()[1]
-            if not self._is_forfeit:
-                self._until = max(self._until, self.confirmed_at + self._duration)
-
-    def forfeit(self) -> None:
-        """End the lease for the rest of the term."""
-        self._until = 0.0
-        self._is_forfeit = True
+            self._until = max(self._until, self.confirmed_at + self._duration)
 
     def end(self) -> None:
         """Reset for the next term, whose rounds are numbered from the start."""
         self._until = 0.0
         self._round = 0
-        self._is_forfeit = False
         self._sent.clear()

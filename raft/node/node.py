@@ -251,7 +251,7 @@ class Node:
         driver = self._driver
         if to is not None and to not in driver.core.configuration.all_voters:
             raise ChangeRefused(f"{to:x} is not a voter")
-        if driver.successor() is None:
+        if driver.core.successor is None:
             return False
         until = self._clock.now() + self._config.election_timeout
         self._is_handing_over = True
@@ -259,7 +259,7 @@ class Node:
             with self._leader_state.awaiting(held=False) as left:
                 while driver.proposals and not left.is_set() and self._clock.now() < until:
                     await self._clock.sleep(HAND_OVER_STEP)
-                successor = driver.successor() if to is None else to
+                successor = driver.core.successor if to is None else to
                 if successor is not None and not left.is_set():
                     self.transfer(successor)
                     until = self._clock.now() + self._config.election_timeout
@@ -275,7 +275,8 @@ class Node:
             NotLeader: this member is not the leader.
             ChangeRefused: ``to`` is not a voter.
         """
-        self._driver.transfer(to)
+        self._driver.core.transfer(to)
+        self._driver.wakeup.set()
 
     # -- proposals and reads ---------------------------------------------------------------------
 
@@ -371,7 +372,7 @@ class Node:
         leadership = driver.core.leadership
         return (
             leadership is not None
-            and not leadership.is_retiring
+            and not leadership.is_lease_forfeit
             and self._leader_state.lease.holds(self._clock.now())
         )
 

@@ -446,24 +446,16 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     fault(
         "a lease is renewed after an aborted transfer",
-        "if not self._is_forfeit:",
-        "if True:",
+        "self.is_lease_forfeit = True",
+        "pass",
         "core/test_faults.py::test_a_lease_that_was_forfeited_comes_back_with_the_next_term",
         "test_cluster.py::test_an_aborted_transfer_may_still_complete",
     ),
-    Mutant(
-        name="a removed leader keeps its lease",
-        edits=(
-            ("            and not leadership.is_retiring\n", ""),
-            (
-                "            if leadership.is_retiring:\n"
-                "                self._leader_state.lease.forfeit()",
-                "            if False:\n                self._leader_state.lease.forfeit()",
-            ),
-        ),
-        noticed_by=(
-            "test_cluster.py::test_a_leader_that_removes_itself_has_no_lease_when_it_hands_over",
-        ),
+    fault(
+        "a removed leader keeps its lease",
+        "self.is_lease_forfeit |= self.is_retiring",
+        "pass",
+        "test_cluster.py::test_a_leader_that_removes_itself_has_no_lease_when_it_hands_over",
     ),
     fault(
         "a leader serves lease reads with unapplied commits",

@@ -55,21 +55,16 @@ def test_a_lease_counts_from_when_its_round_was_sent():
 
 
 def test_a_lease_that_was_forfeited_comes_back_with_the_next_term():
-    lease = Lease(1.0)
+    core = make_core()
     for _ in range(2):
-        rounds = ReadRounds()  # those of one term
-        number = rounds.start()
-        lease.follow(rounds, 10.0)
-        rounds.acknowledge(2, number, me=1, voters=(1, 2, 3), outgoing=())
-        lease.follow(rounds, 10.1)
-        assert lease.holds(10.2)
-        lease.forfeit()
-        rounds.start()
-        lease.follow(rounds, 10.3)
-        rounds.acknowledge(2, 2, me=1, voters=(1, 2, 3), outgoing=())
-        lease.follow(rounds, 10.4)
-        assert not lease.holds(10.5)
-        lease.end()
+        elect(core)
+        assert not core.leadership.is_lease_forfeit
+        core.transfer(2)
+        for _ in range(10):
+            core.tick()
+        assert core.leadership.transferee is None
+        assert core.leadership.is_lease_forfeit
+        core.become_follower(core.term, None)
 
 
 def test_check_quorum_needs_both_halves_of_a_joint_configuration():

@@ -286,6 +286,42 @@ def test_a_transfer_waits_until_the_other_has_everything():
         core.transfer(9)
 
 
+def test_a_transfer_to_the_successor_starts_once_and_only_on_a_leader_that_has_one():
+    core = make_core()
+    assert not core.transfer_to_successor()
+    elect(core)
+    assert not core.transfer_to_successor()  # no follower has replied yet
+    core.step(AppendEntriesReply(3, 1, core.term, 1))
+    assert core.transfer_to_successor()
+    assert pick(core.take_messages(), TimeoutNow, to=3)
+    assert not core.transfer_to_successor()
+
+
+def test_a_vote_from_before_the_bootstrap_is_not_given_again():
+    core = make_core(hard=HardState(1))
+    core.inherit_vote(HardState(2, 3))
+    core.step(RequestVote(2, 1, 2, 9, 1))
+    assert pick(turn(core), RequestVoteReply)[0].reject
+    core.inherit_vote(HardState())
+    assert (core.term, core.vote) == (2, 3)
+
+
+@pytest.mark.parametrize(
+    ("message", "reported"),
+    [
+        (Heartbeat(1, 2, 2, 0, 1, 2), 2),
+        (AppendEntries(1, 2, 2, 2, 2, 9), 9),  # beyond the local log
+        (Heartbeat(1, 2, 2, 0, 1, 1), None),  # it has committed nothing of its own term
+        (Heartbeat(3, 2, 1, 0, 1, 9), None),  # a deposed leader
+        (ReadIndexReply(1, 2, 2, 7, 2), None),
+    ],
+)
+def test_only_a_leader_that_committed_in_its_term_reports_the_commit_index(message, reported):
+    core = make_core(2, log=Log(entries=entries(1, [1, 2])), hard=HardState(2))
+    core.step(message)
+    assert core.reported_commit(message) == reported
+
+
 def test_a_read_needs_a_commit_of_this_term_and_a_round_that_began_after_it():
     core = make_core()
     elect(core)
