@@ -26,6 +26,7 @@ from lictor.registry.model.responses import CARoots, IssuedLeaf
 from lictor.registry.rpc.protocol import AuthenticatedCall, Call, Outcome, SignLeaf
 from lictor.registry.rpc.tls import AutoCertificate, Security
 from lictor.registry.state.store import State
+from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Runtime
 
 log = structlog.get_logger("agent")
@@ -125,7 +126,7 @@ class AutoEncrypt:
                 await self._follow_roots()
 
     async def _renew_when_due(self) -> None:
-        pause = FIRST_RETRY
+        backoff = Backoff(FIRST_RETRY, MAX_RETRY)
         while True:
             self._rescheduled.clear()
             now, wall = self._clock.now(), self._clock.wall()
@@ -141,10 +142,9 @@ class AutoEncrypt:
                 await self._clock.sleep(FIRST_RETRY)
             except RegistryError as error:
                 log.warning("auto_encrypt: no certificate issued", error=str(error))
-                await self._clock.sleep(pause * (0.5 + self._rng.random() / 2))
-                pause = min(2 * pause, MAX_RETRY)
+                await self._clock.sleep(backoff.next() * self._rng.uniform(0.5, 1.0))
             else:
-                pause = FIRST_RETRY
+                backoff.reset()
 
     async def _fetch(self) -> None:
         config = self._config

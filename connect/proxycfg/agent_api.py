@@ -11,6 +11,7 @@ from typing import Final, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
+from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Clock
 
 T = TypeVar("T")
@@ -108,7 +109,7 @@ async def watch(
 
     ``on_reply`` may raise AgentFailure for an invalid response.
     """
-    since, pause = "", 0.0
+    since, backoff = "", Backoff(MIN_BACKOFF, MAX_BACKOFF)
     while True:
         try:
             reply = await _ask(agent, question, since)
@@ -116,10 +117,9 @@ async def watch(
         except AgentFailure as failure:
             failed(failure)
             since = ""
-            pause = min(max(pause * 2, MIN_BACKOFF), MAX_BACKOFF)
-            await clock.sleep(pause * (0.5 + rng.random()))
+            await clock.sleep(backoff.next() * (0.5 + rng.random()))
             continue
-        pause = 0.0
+        backoff.reset()
         before, since = since, _where(question, reply)
         if not since or question.every:
             await clock.sleep(question.every or POLL_INTERVAL)

@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 
 from lictor.connect.intentions.jwt_config import JWTProvider, KeySetSource, RetryBackOff
 from lictor.registry.errors import Refused
+from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Clock
 
 from .settings import seconds
@@ -60,17 +61,18 @@ class KeySets:
         remote = provider.json_web_key_set.remote if provider.json_web_key_set else None
         interval = seconds(remote.cache_duration, CACHE_DURATION) if remote else LOCAL_INTERVAL
         retry = remote.retry_policy if remote else None
-        backoff = (retry.retry_policy_back_off if retry else None) or RetryBackOff()
-        base = seconds(backoff.base_interval, BASE_BACKOFF)
-        pause = 0.0
+        bounds = (retry.retry_policy_back_off if retry else None) or RetryBackOff()
+        base = seconds(bounds.base_interval, BASE_BACKOFF)
+        backoff = Backoff(base, seconds(bounds.max_interval, base * 10))
         while True:
             try:
                 self.keys[name] = await self._load(provider)
             except Refused as error:
                 self.failing[name] = str(error)
-                pause = min(max(pause * 2, base), seconds(backoff.max_interval, base * 10))
+                pause = backoff.next()
             else:
                 self.failing.pop(name, None)
+                backoff.reset()
                 pause = 0.0
             self.pending.discard(name)
             self._changed()

@@ -34,6 +34,7 @@ from lictor.registry.model.commands import (
 )
 from lictor.registry.model.questions import NodeChecks, NodeServices
 from lictor.registry.model.records import SERF_HEALTH, HealthCheck, Node
+from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.interfaces import Clock
 
 from .local_state import LocalState
@@ -230,11 +231,11 @@ class AntiEntropy:
         usual = self._jittered(FULL_INTERVAL)
         if not self._denied_reads:
             return usual
-        return min(usual, FIRST_RETRY * 2.0 ** min(self._denied_reads - 1, 10))
+        return backoff_delay(self._denied_reads - 1, FIRST_RETRY, usual)
 
     def _backoff(self) -> float:
         """Seconds to the next retry: short at first, since most failures are leader elections."""
-        quick = FIRST_RETRY * 2.0 ** min(self.failures, 10)
+        quick = backoff_delay(self.failures, FIRST_RETRY, RETRY_INTERVAL)
         if quick < RETRY_INTERVAL:
             return quick * self._rng.uniform(0.75, 1.25)
         return self._jittered(RETRY_INTERVAL)

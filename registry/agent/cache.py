@@ -23,6 +23,7 @@ from lictor.registry.model.records import PASSING
 from lictor.registry.queries.answer_cache import Answer, AnswerCache
 from lictor.registry.queries.blocking import DEFAULT_WAIT, MAX_WAIT
 from lictor.registry.state.store import State
+from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Runtime
 
 log = structlog.get_logger("cache")
@@ -248,7 +249,7 @@ class Cache:
 
     async def _refresh(self, key: tuple[Question, str], entry: _Entry) -> None:
         """Refresh one entry until it has been unused for ``TTL``."""
-        index, retry = WATCH_INDEX, FIRST_RETRY
+        index, backoff = WATCH_INDEX, Backoff(FIRST_RETRY, MAX_RETRY)
         clock, servers = self._clock, self._servers
         while True:
             try:
@@ -269,11 +270,10 @@ class Cache:
                     entry.failing_since = clock.now() - watch_age(servers)
                     log.warning("cache refresh failed", error=str(error))
                 entry.notify()
-                await self._back_off(entry, retry)
-                retry = min(2 * retry, MAX_RETRY)
+                await self._back_off(entry, backoff.next())
                 index = WATCH_INDEX
                 continue
-            retry = FIRST_RETRY
+            backoff.reset()
             entry.error = entry.failing_since = None
             if answer is not entry.answer:
                 entry.answer, entry.passing = answer, None

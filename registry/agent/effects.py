@@ -9,6 +9,7 @@ from typing import Final
 import structlog
 
 from lictor.registry.errors import RegistryError
+from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Clock
 
 from .anti_entropy import AntiEntropy
@@ -142,12 +143,13 @@ class Effects:
         while True:
             await clock.wait(self._write_failed, until=None)
             self._write_failed.clear()
-            delay = FIRST_RETRY
+            backoff = Backoff(FIRST_RETRY, MAX_RETRY)
             while self._persistence is not None and self._persistence.has_failed:
-                await clock.sleep(delay)
-                delay = min(2 * delay, MAX_RETRY)
+                await clock.sleep(backoff.next())
                 if (error := await self._persistence.retry()) is not None:
-                    log.warning("registration not persisted", error=str(error), retry_in=delay)
+                    log.warning(
+                        "registration not persisted", error=str(error), retry_in=backoff.delay
+                    )
 
     async def flush_or_log(self) -> None:
         """Like :meth:`flush`, but log a failure: for background work without a caller."""

@@ -30,6 +30,7 @@ from lictor.registry.model.operator import AnyOperatorRequest
 from lictor.registry.model.server_tags import CLUSTER_ID, ServerInfo, server_info
 from lictor.registry.rpc.protocol import Area
 from lictor.registry.server.server import Server
+from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.interfaces import Runtime
 
 from .autopilot import LEFT, ServerMember
@@ -281,7 +282,7 @@ class Cluster:
         """
         if self._config.retry_max:
             return self._config.retry_interval
-        return min(self._config.retry_interval, FIRST_JOIN_INTERVAL * 2.0 ** min(attempts - 1, 16))
+        return backoff_delay(attempts - 1, FIRST_JOIN_INTERVAL, self._config.retry_interval)
 
     @property
     def _needs_bootstrap(self) -> bool:

@@ -16,6 +16,7 @@ from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import Member, MemberStatus
 from lictor.registry.membership.pool import Pool
 from lictor.registry.model.server_tags import cluster_id_of
+from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Runtime
 
 from .affiliation import destination, gossip_address, is_server
@@ -49,13 +50,13 @@ class ServerSearch:
     async def run(self) -> None:
         """Search whenever the agent may have lost its servers, until cancelled."""
         identity, clock, rng = self._identity, self._runtime.clock, self._runtime.rng
-        is_searching, pause = False, FIRST_PAUSE
+        is_searching, backoff = False, Backoff(FIRST_PAUSE, MAX_PAUSE)
         while True:
             if identity.has_own_server or not is_searching:
-                pause = FIRST_PAUSE
+                backoff.reset()
                 await identity.doubted.wait()
-            elif not await clock.wait(identity.doubted, until=clock.now() + pause):
-                pause = min(2 * pause, MAX_PAUSE)
+            elif not await clock.wait(identity.doubted, until=clock.now() + backoff.delay):
+                backoff.next()
             await clock.sleep(FIRST_PAUSE + rng.uniform(0, PAUSE_PER_MEMBER * self._pool.size))
             identity.doubted.clear()
             is_searching = True

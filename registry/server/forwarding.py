@@ -9,6 +9,7 @@ from lictor.registry.errors import NoLeader, Unavailable
 from lictor.registry.rpc.codec import raised
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.protocol import Call, Failed, Outcome, Redirect, Returned, is_repeatable
+from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.interfaces import Clock
 
 from .replica import Replica
@@ -46,16 +47,14 @@ class Forwarder:
         """
         clock = self._clock
         began = clock.now()
-        refused, retry_at, step = "", began, MIN_RETRY_INTERVAL
+        refused, retry_at, retries = "", began, 0
         while True:
             outcome: Outcome = Redirect("")
             leader = self._replica.leader_address
             if self._replica.node.is_leader:
                 outcome = await local(call)
             elif leader and (leader != refused or clock.now() >= retry_at):
-                step = (
-                    min(step * 2, MAX_RETRY_INTERVAL) if leader == refused else MIN_RETRY_INTERVAL
-                )
+                retries = retries + 1 if leader == refused else 0
                 try:
                     outcome = await self.pool.call(leader, call)
                 except OSError:
@@ -63,7 +62,8 @@ class Forwarder:
                 except Unavailable:
                     if not is_repeatable(call):
                         raise  # it may have been executed
-                refused, retry_at = leader, clock.now() + step
+                delay = backoff_delay(retries, MIN_RETRY_INTERVAL, MAX_RETRY_INTERVAL)
+                refused, retry_at = leader, clock.now() + delay
             if isinstance(outcome, Returned):
                 return leader, outcome
             if isinstance(outcome, Failed):

@@ -36,6 +36,7 @@ from lictor.registry.model.responses import IssuedLeaf
 from lictor.registry.server.leader.routine import LeaderRoutine
 from lictor.registry.state.store import ONLY
 from lictor.registry.state.table import Topic
+from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Runtime, uuid4
 
 from .config import CONSUL, DEFAULTS, VAULT, ProviderConfig, read, spelled
@@ -337,7 +338,7 @@ class CAManager:
             await self._maintain()
 
     async def _maintain(self) -> None:
-        pause = RETRY
+        backoff = Backoff(RETRY, MAX_RETRY)
         while True:
             self._recheck.clear()
             try:
@@ -351,14 +352,14 @@ class CAManager:
             except RegistryError as error:
                 log.warning("connect ca not ready", error=str(error))
                 await self._clock.sleep(RETRY)
-                await self._clock.wait(self._recheck, until=self._clock.now() + pause - RETRY)
-                pause = min(2 * pause, MAX_RETRY)
+                until = self._clock.now() + backoff.next() - RETRY
+                await self._clock.wait(self._recheck, until=until)
             else:
                 if due < inf:
                     await self._clock.sleep(RETRY)  # bounds the requests to Vault
                 until = min(due, self._clock.now() + ROOT_CHECK_INTERVAL)
                 await self._clock.wait(self._recheck, until=until)
-                pause = RETRY
+                backoff.reset()
 
     async def _initialize(self) -> None:
         """Initialize the CA if there is none."""
