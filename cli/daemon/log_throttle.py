@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Hashable
 from typing import Final
 
+from lictor.runtime.lru import LRUMap
+
 PERIOD: Final = 1.0
 """Seconds between two log lines for the same message."""
 MAX_KEYS: Final = 1_024
@@ -15,7 +17,7 @@ class LogThrottle:
     """Decides whether a repeated message is logged or suppressed."""
 
     def __init__(self) -> None:
-        self._logged: dict[Hashable, tuple[float, int]] = {}
+        self._logged: LRUMap[Hashable, tuple[float, int]] = LRUMap(MAX_KEYS)
         """For each message: when it was last logged, and how often it was suppressed since."""
 
     def due(self, key: Hashable, now: float) -> int:
@@ -24,8 +26,5 @@ class LogThrottle:
         if now - at < PERIOD:
             self._logged[key] = (at, suppressed + 1)
             return 0
-        self._logged.pop(key, None)
-        if len(self._logged) >= MAX_KEYS:
-            del self._logged[next(iter(self._logged))]
-        self._logged[key] = (now, 0)
+        self._logged.put(key, (now, 0))
         return suppressed + 1

@@ -12,6 +12,8 @@ from urllib.parse import unquote
 
 import msgspec
 
+from lictor.runtime.lru import LRUMap
+
 from .jwt_config import (
     DEFAULT_CLOCK_SKEW,
     DEFAULT_LOCATIONS,
@@ -67,9 +69,9 @@ class _Verifier:
             from .jose import KeySet  # loads cryptography
 
             self._keys = KeySet(listed_keys(jwks))
-        self._cache: dict[str, Mapping[str, Any]] = {}
+        size = (provider.cache_config and provider.cache_config.size) or DEFAULT_CACHE_SIZE
+        self._cache: LRUMap[str, Mapping[str, Any]] = LRUMap(size)
         """The claims of tokens with a valid signature, oldest first."""
-        self._size = (provider.cache_config and provider.cache_config.size) or DEFAULT_CACHE_SIZE
 
     def verify(self, query: str, headers: Headers, now: float) -> _Verified:
         """The first valid token in the provider's locations. Raises InvalidToken."""
@@ -102,8 +104,6 @@ class _Verifier:
             claims = token.claims()
         except Malformed as error:
             raise InvalidToken("the token is malformed") from error
-        if len(self._cache) >= self._size:
-            del self._cache[next(iter(self._cache))]
         self._cache[text] = claims
         return claims
 

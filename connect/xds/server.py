@@ -13,6 +13,8 @@ import structlog
 from envoy.service.discovery.v3 import discovery_pb2
 from prometheus_client import CollectorRegistry
 
+from lictor.runtime.lru import LRUMap
+
 from . import protos
 from .access_log_service import AccessLogService
 from .client import (
@@ -96,7 +98,7 @@ class XDSServer:
         self._open = 0
         self._proxyless = 0
         self._metrics.streams.set_function(lambda: self._open)
-        self._closed: dict[str, tuple[float, StreamStatus]] = {}
+        self._closed: LRUMap[str, tuple[float, StreamStatus]] = LRUMap(MAX_CLOSED)
         self._preloading: asyncio.Future[None] | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
 
@@ -263,12 +265,10 @@ class XDSServer:
         return newest.status() if newest is not None else None
 
     def _note_closed(self, closed: StreamStatus) -> None:
-        before = self._closed.pop(closed.proxy_id, None)
+        before = self._closed.get(closed.proxy_id)
         if before is None or before[1].errors != closed.errors:  # its client retries
             log.warning("stream closed", proxy=closed.proxy_id, reason=closed.errors[0])
-        self._closed[closed.proxy_id] = (self._clock.now(), closed)
-        if len(self._closed) > MAX_CLOSED:
-            del self._closed[next(iter(self._closed))]
+        self._closed.put(closed.proxy_id, (self._clock.now(), closed))
 
 
 def _client(node: Any, token: str) -> Client:

@@ -6,7 +6,6 @@ The servers resolve tokens and push changes. While no server is reachable, ``dow
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
 import structlog
@@ -17,6 +16,7 @@ from lictor.registry.errors import NoLeader, NoToken, PermissionDenied, Registry
 from lictor.registry.model.questions import ReadRights
 from lictor.registry.queries.token_resolver import NOT_FOUND
 from lictor.runtime.interfaces import Clock
+from lictor.runtime.lru import LRUMap
 
 if TYPE_CHECKING:
     from lictor.registry.backend.interface import Backend
@@ -53,7 +53,7 @@ class ACLCache:
             ),
             "deny",
         )
-        self._known: OrderedDict[tuple[str, str], Authorizer] = OrderedDict()
+        self._known: LRUMap[tuple[str, str], Authorizer] = LRUMap(MAX_CACHED_TOKENS)
         self._retry_at: dict[str, float] = {}
         """By datacenter: until when cached tokens are not resolved again, after a failure."""
 
@@ -81,10 +81,7 @@ class ACLCache:
             if key in self._known:  # callers can name any datacenter: bound the map
                 self._retry_at[datacenter] = self._clock.now() + OUTAGE_BACKOFF
             return self._apply_down_policy(key)
-        self._known[key] = authorizer
-        self._known.move_to_end(key)
-        if len(self._known) > MAX_CACHED_TOKENS:
-            self._known.popitem(last=False)
+        self._known.put(key, authorizer)
         return authorizer
 
     async def _read_with_timeout(self, servers: Backend) -> Authorizer:

@@ -25,6 +25,7 @@ from lictor.registry.queries.blocking import DEFAULT_WAIT, MAX_WAIT
 from lictor.registry.state.store import State
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.lru import LRUMap
 
 log = structlog.get_logger("cache")
 
@@ -146,7 +147,7 @@ class Cache:
         self._rng = runtime.rng
         self._max_entries = max_entries
         self._entries: OrderedDict[tuple[Question, str], _Entry] = OrderedDict()
-        self._fetched: OrderedDict[Hashable, tuple[float, Any]] = OrderedDict()
+        self._fetched: LRUMap[Hashable, tuple[float, Any]] = LRUMap(max_entries)
         self._owner = AnswerCache(State())
         self.hits = 0
         self.misses = 0
@@ -336,8 +337,6 @@ class Cache:
                 raise
             return Fetched(known[1], hit=False, age=now - known[0])
         self._fetched[key] = (now, value)
-        if len(self._fetched) > self._max_entries:
-            self._fetched.popitem(last=False)
         return Fetched(value, hit=False, age=0.0)
 
 

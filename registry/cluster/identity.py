@@ -16,6 +16,7 @@ import structlog
 from lictor.registry.membership.events import Member, MemberChange, MemberEvent, MemberStatus
 from lictor.registry.model.server_tags import CLUSTER_ID, ServerInfo, cluster_id_of, server_info
 from lictor.runtime.interfaces import Clock
+from lictor.runtime.lru import LRUMap
 
 from .affiliation import Affiliation, AffiliationFile, is_server, replacement
 
@@ -44,7 +45,7 @@ class ClusterIdentity:
         """Set when there is a sign that a client agent's servers may be gone."""
         self._servers: dict[str, Member] = {}
         """The live servers in the pool."""
-        self._foreign: dict[str, tuple[float, str]] = {}
+        self._foreign: LRUMap[str, tuple[float, str]] = LRUMap(MAX_FOREIGN)
 
     @property
     def cluster_id(self) -> int:
@@ -88,10 +89,7 @@ class ClusterIdentity:
         subject = f"{name} ({address})"
         if subject not in self.foreign_agents():
             log.warning("agent of another cluster refused", member=subject, reason=reason)
-        self._foreign.pop(subject, None)
-        self._foreign[subject] = (self._clock.now(), reason)
-        if len(self._foreign) > MAX_FOREIGN:
-            del self._foreign[next(iter(self._foreign))]
+        self._foreign.put(subject, (self._clock.now(), reason))
 
     def foreign_agents(self) -> dict[str, str]:
         """Why each agent that was refused recently is foreign; none that has joined since."""

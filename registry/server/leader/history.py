@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Final
 
@@ -18,6 +17,7 @@ from lictor.registry.model.commands import AnyCommand, RecordAudit, SetRetention
 from lictor.registry.model.history import Retention
 from lictor.registry.model.operator import AuditedRequest
 from lictor.runtime.interfaces import Clock
+from lictor.runtime.lru import LRUMap
 
 from .routine import LeaderRoutine
 
@@ -59,7 +59,7 @@ class HistoryRoutine:
         self._retention = retention
         self._acls_enabled = acls_enabled
         self._denials = TokenBucket(ALL_DENIALS, now=clock.now())
-        self._rations: OrderedDict[tuple[str, str, bool], TokenBucket] = OrderedDict()
+        self._rations: LRUMap[tuple[str, str, bool], TokenBucket] = LRUMap(MAX_SENDERS)
         self._left_out = 0
         self._wake = asyncio.Event()
         self._routine = LeaderRoutine("history")
@@ -113,8 +113,6 @@ class HistoryRoutine:
             limit = DENIALS if request.denied else CHANGES
         ration = self._rations.setdefault(key, TokenBucket(limit, now=now))
         self._rations.move_to_end(key)
-        if len(self._rations) > MAX_SENDERS:
-            self._rations.popitem(last=False)
         return ration.take(now=now) and (not request.denied or self._denials.take(now=now))
 
     def _accessor(self, secret: str) -> str:

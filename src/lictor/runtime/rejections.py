@@ -7,7 +7,6 @@ are logged for all sources in that time.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from enum import StrEnum
 from typing import Final, NamedTuple
 
@@ -15,6 +14,7 @@ import structlog
 from prometheus_client import CollectorRegistry, Counter
 
 from .interfaces import Clock
+from .lru import LRUMap
 
 log = structlog.get_logger("raft")
 
@@ -67,7 +67,7 @@ class Rejections:
     ) -> None:
         self._event = event
         self.clock = clock
-        self._logged: OrderedDict[str, _Logged] = OrderedDict()
+        self._logged: LRUMap[str, _Logged] = LRUMap(SOURCES)
         self._window = -PAUSE
         self._lines = 0
         self.suppressed = 0
@@ -100,10 +100,7 @@ class Rejections:
             self.suppressed += 1
             return
         self._lines += 1
-        self._logged[source] = _Logged(refusal, now)
-        self._logged.move_to_end(source)
-        while len(self._logged) > SOURCES:
-            self._logged.popitem(last=False)
+        self._logged.put(source, _Logged(refusal, now))
         log.warning(
             event, source=source, reason=reason.value, detail=detail, unsaid=self.suppressed
         )
