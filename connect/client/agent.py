@@ -15,6 +15,7 @@ from lictor.connect.proxycfg.agent_api import (
     Query,
     Reply,
 )
+from lictor.runtime.http_client import read_body
 
 OK: Final = 200
 
@@ -45,7 +46,7 @@ async def ask(
             allow_redirects=False,
             **more,
         ) as response:
-            content = await _read(response)
+            content = await read_body(response, MAX_RESPONSE)
     except (TimeoutError, aiohttp.ClientError, OSError) as error:
         raise AgentUnreachable(str(error) or type(error).__name__) from error
     index = response.headers.get("X-Consul-Index", "")
@@ -56,15 +57,6 @@ async def ask(
         index,
         response.headers.get("X-Consul-ContentHash", ""),
     )
-
-
-async def _read(response: aiohttp.ClientResponse) -> bytes:
-    content = bytearray()
-    async for piece in response.content.iter_any():
-        content += piece
-        if len(content) > MAX_RESPONSE:
-            raise AgentUnreachable(f"the response is larger than {MAX_RESPONSE} bytes")
-    return bytes(content)
 
 
 class HTTPAgent:

@@ -3,25 +3,19 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any, Final, Protocol
-from urllib.parse import urlsplit
+from typing import Any, Final, Protocol
 
 import msgspec
 
 from lictor.registry.errors import Refused
-from lictor.runtime.imports import preload
+from lictor.runtime.http_client import RequestFailed, open_response, read_body
 from lictor.runtime.tls_context import HTTP1, client_context
-
-if TYPE_CHECKING:
-    import aiohttp
 
 TIMEOUT: Final = 10.0
 """Seconds for one document, redirects included."""
 
 MAX_BYTES: Final = 1024 * 1024
 """Size limit of one document."""
-
-MAX_REDIRECTS: Final = 10
 
 _USERINFO: Final = re.compile(r"(?<=://)[^/\s]*@")
 
@@ -48,65 +42,25 @@ class RealHTTPClient:
 
     async def ask(self, url: str, *, ca_cert: str, token: str = "", body: Any = None) -> Any:
         """See :class:`HTTPClient`."""
-        await preload("aiohttp")
-        import aiohttp
-
         method = "GET" if body is None else "POST"
         try:
-            timeout = self._timeout or TIMEOUT
-            return msgspec.json.decode(await _fetch(method, url, ca_cert, token, body, timeout))
-        except aiohttp.TooManyRedirects:
-            why = f"stopped after {MAX_REDIRECTS} redirects"
+            async with open_response(
+                method,
+                url,
+                timeout=self._timeout or TIMEOUT,
+                tls=client_context(ca_pem=ca_cert, protocols=HTTP1),
+                redirects="no downgrade" if not token and body is None else "none",
+                headers=[("Authorization", f"Bearer {token}")] if token else [],
+                json=body,
+            ) as response:
+                if not 200 <= response.status < 300:
+                    raise RequestFailed(f"{response.status} {response.reason}")
+                content = await read_body(response, MAX_BYTES)
+            return msgspec.json.decode(content)
         except RecursionError:
             why = "the response is nested too deeply"
-        except (aiohttp.ClientError, OSError, ValueError, msgspec.DecodeError) as error:
-            why = str(error) or "timed out"
+        except (OSError, ValueError, msgspec.DecodeError) as error:
+            why = str(error)
         # an unauthenticated caller reads this; a status line need not be valid UTF-8
         message = _USERINFO.sub("", f'{method.title()} "{url}": {why}'[:4096])
         raise Refused(message.encode(errors="replace").decode())
-
-
-async def _fetch(
-    method: str, url: str, ca_cert: str, token: str, body: Any, timeout: float
-) -> bytearray:
-    import aiohttp
-
-    headers = {"Accept-Encoding": "identity"}  # so that MAX_BYTES bounds the memory
-    if token:
-        headers["Authorization"] = f"Bearer {token}"
-    redirects = aiohttp.TraceConfig()
-    redirects.on_request_redirect.append(_refuse_downgrade)
-    async with (
-        aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(ssl=client_context(ca_pem=ca_cert, protocols=HTTP1)),
-            timeout=aiohttp.ClientTimeout(total=timeout),
-            auto_decompress=False,
-            trace_configs=[redirects],
-        ) as session,
-        session.request(
-            method,
-            url,
-            json=body,
-            headers=headers,
-            allow_redirects=not token and body is None,
-            max_redirects=MAX_REDIRECTS,
-        ) as response,
-    ):
-        if not 200 <= response.status < 300:
-            raise ValueError(f"{response.status} {response.reason}")
-        content = bytearray()
-        async for piece in response.content.iter_any():
-            content += piece
-            if len(content) > MAX_BYTES:
-                raise ValueError(f"the response is larger than {MAX_BYTES} bytes")
-        return content
-
-
-async def _refuse_downgrade(
-    _session: aiohttp.ClientSession, _context: object, redirect: aiohttp.TraceRequestRedirectParams
-) -> None:
-    headers = redirect.response.headers
-    location = headers.get("Location") or headers.get("URI") or ""  # aiohttp follows either
-    if redirect.url.scheme == "https" and urlsplit(location).scheme not in {"", "https"}:
-        redirect.response.close()
-        raise ValueError("refused a redirect from HTTPS to HTTP")

@@ -9,6 +9,7 @@ from urllib.parse import quote
 import aiohttp
 import msgspec
 
+from lictor.runtime.http_client import read_prefix
 from lictor.runtime.tls_context import HTTP1, client_context
 
 from .docker import StreamDemuxer, create_failed, inspect_failed, start_failed
@@ -138,17 +139,8 @@ class _Exchange:
 
 async def _decode(response: aiohttp.ClientResponse, shape: type[AnswerT]) -> AnswerT:
     """Decode a JSON response; raises ValueError if it is malformed or too large."""
-    return msgspec.json.decode(await _read(response, MAX_RESPONSE), type=shape)
+    return msgspec.json.decode(await read_prefix(response, MAX_RESPONSE), type=shape)
 
 
 async def _error_body(response: aiohttp.ClientResponse) -> str:
-    return (await _read(response, MAX_ERROR_BYTES)).decode("utf-8", "replace")
-
-
-async def _read(response: aiohttp.ClientResponse, limit: int) -> bytes:
-    found = bytearray()
-    async for chunk in response.content.iter_chunked(limit):
-        found += chunk
-        if len(found) >= limit:
-            break
-    return bytes(found[:limit])
+    return (await read_prefix(response, MAX_ERROR_BYTES)).decode("utf-8", "replace")

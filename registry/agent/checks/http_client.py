@@ -9,13 +9,13 @@ from typing import Final
 import aiohttp
 
 from lictor.registry.compat.error_text import dial_failed, with_default_host
+from lictor.runtime.http_client import RequestFailed, open_response
 from lictor.runtime.tls_context import HTTP1
 
 from .dial import SYSTEM_TLS, CheckTLS, tls_failed
 from .http import HTTPRequest, HTTPResponse
 from .result import ProbeFailed, Tail
 
-MAX_REDIRECTS: Final = 10
 CHUNK_BYTES: Final = 64 * 1024
 _METHOD: Final = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 
@@ -33,52 +33,31 @@ class RealHTTP:
         if not _METHOD.fullmatch(request.method):
             raise ProbeFailed(f'net/http: invalid method "{request.method}"')
         _refuse_bad_url(request.url, asked)
+        tail = Tail(request.keep)
         try:
-            return await self._request(request)
-        except TimeoutError:
-            raise ProbeFailed(
-                f"{asked}: context deadline exceeded "
-                "(Client.Timeout exceeded while awaiting headers)"
-            ) from None
-        except aiohttp.TooManyRedirects as error:
-            place = error.history[-1].headers.get("Location", "") if error.history else ""
-            raise ProbeFailed(f'{verb} "{place}": stopped after 10 redirects') from error
-        except aiohttp.ClientConnectorCertificateError as error:
-            raise ProbeFailed(f"{asked}: {_not_trusted(error)}") from error
-        except aiohttp.ClientConnectorError as error:
-            raise ProbeFailed(f"{asked}: {_not_connected(error)}") from error
-        except aiohttp.ServerDisconnectedError as error:
-            raise ProbeFailed(f"{asked}: EOF") from error
-        except aiohttp.ClientResponseError as error:
-            raise ProbeFailed(
-                f"{asked}: net/http: HTTP/1.x transport connection broken: malformed HTTP response"
-            ) from error
-        except (aiohttp.ClientError, OSError, ValueError) as error:
-            raise ProbeFailed(f"{asked}: {error}") from error
-
-    async def _request(self, request: HTTPRequest) -> HTTPResponse:
-        context = self._tls.context(verify=not request.skip_verify, protocols=HTTP1)
-        connector = aiohttp.TCPConnector(force_close=True, ssl=context)
-        timeout = aiohttp.ClientTimeout(total=request.timeout)
-        async with (
-            aiohttp.ClientSession(connector=connector, timeout=timeout) as session,
-            session.request(
+            async with open_response(
                 request.method,
                 with_default_host(request.url),
+                timeout=request.timeout,
+                tls=self._tls.context(verify=not request.skip_verify, protocols=HTTP1),
+                redirects="all" if request.redirects else "none",
                 headers=[*request.headers, ("Connection", "close")],
-                data=request.body or None,
-                allow_redirects=request.redirects,
-                max_redirects=MAX_REDIRECTS,
-                server_hostname=request.server_name or None,
-                skip_auto_headers=("Content-Type",),
-            ) as response,
-        ):
-            tail = Tail(request.keep)
-            async for chunk in response.content.iter_chunked(CHUNK_BYTES):
-                tail.add(chunk)
-            return HTTPResponse(
-                status=response.status, reason=response.reason or "", body=tail.content
-            )
+                data=request.body,
+                server_name=request.server_name,
+                decompress=True,
+                keep_alive=False,
+            ) as response:
+                async for chunk in response.content.iter_chunked(CHUNK_BYTES):
+                    tail.add(chunk)
+        except RequestFailed as failure:
+            error = failure.__cause__
+            if isinstance(error, aiohttp.TooManyRedirects):
+                target = error.history[-1].headers.get("Location", "") if error.history else ""
+                raise ProbeFailed(f'{verb} "{target}": {failure}') from error
+            raise ProbeFailed(f"{asked}: {_go_error(error)}") from error
+        except (OSError, ValueError) as error:  # from the URL or the TLS settings
+            raise ProbeFailed(f"{asked}: {error}") from error
+        return HTTPResponse(status=response.status, reason=response.reason or "", body=tail.content)
 
 
 def _refuse_bad_url(url: str, asked: str) -> None:
@@ -95,15 +74,22 @@ def _refuse_bad_url(url: str, asked: str) -> None:
         raise ProbeFailed(f'{asked}: unsupported protocol scheme "{scheme}"')
 
 
-def _not_connected(error: aiohttp.ClientConnectorError) -> str:
-    cause = error.os_error
-    if isinstance(error, aiohttp.ClientConnectorDNSError):
-        return f"dial tcp: lookup {error.host}: no such host"
-    if isinstance(cause, ssl.SSLError):
-        return tls_failed(cause)
-    return dial_failed(error.host, error.port or 0, cause)
-
-
-def _not_trusted(error: aiohttp.ClientConnectorCertificateError) -> str:
-    cause = error.certificate_error
-    return tls_failed(cause) if isinstance(cause, ssl.SSLError) else f"x509: {cause}"
+def _go_error(error: BaseException | None) -> str:
+    """Go's text for an error of aiohttp."""
+    match error:
+        case TimeoutError():
+            return "context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
+        case aiohttp.ClientConnectorCertificateError(certificate_error=cause):
+            return tls_failed(cause) if isinstance(cause, ssl.SSLError) else f"x509: {cause}"
+        case aiohttp.ClientConnectorDNSError():
+            return f"dial tcp: lookup {error.host}: no such host"
+        case aiohttp.ClientConnectorError(os_error=ssl.SSLError() as cause):
+            return tls_failed(cause)
+        case aiohttp.ClientConnectorError():
+            return dial_failed(error.host, error.port or 0, error.os_error)
+        case aiohttp.ServerDisconnectedError():
+            return "EOF"
+        case aiohttp.ClientResponseError():
+            return "net/http: HTTP/1.x transport connection broken: malformed HTTP response"
+        case _:
+            return str(error)

@@ -13,6 +13,7 @@ import msgspec
 import structlog
 
 from lictor.registry.errors import Refused
+from lictor.runtime.http_client import open_response, read_body
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tls_context import HTTP1, add_trust_anchors, new_context
 
@@ -57,37 +58,24 @@ class HTTPTransport:
         self, method: str, path: str, headers: Mapping[str, str], body: Any
     ) -> tuple[int, bytes]:
         """See :data:`Send`."""
-        import aiohttp  # slow to import, and most servers use no Vault
-
         config = self._config
         is_tls = config.address.lower().startswith("https:")
         try:
             if is_tls and self._context is None:
                 self._context = await self._disk.run_aside(self._load_context)
-            async with (
-                aiohttp.ClientSession(
-                    connector=aiohttp.TCPConnector(ssl=self._context or False),
-                    timeout=aiohttp.ClientTimeout(total=TIMEOUT),
-                    auto_decompress=False,
-                ) as session,
-                session.request(
-                    method,
-                    f"{config.address}/v1/{path}",
-                    json=body,
-                    headers={**headers, "Accept-Encoding": "identity"},
-                    allow_redirects=False,
-                    server_hostname=(config.server_name or None) if is_tls else None,
-                ) as response,
-            ):
-                content = bytearray()
-                async for piece in response.content.iter_any():
-                    content += piece
-                    if len(content) > MAX_BYTES:
-                        raise ValueError(f"the response is larger than {MAX_BYTES} bytes")
-                return response.status, bytes(content)
-        except (aiohttp.ClientError, OSError, ValueError) as error:
+            async with open_response(
+                method,
+                f"{config.address}/v1/{path}",
+                timeout=TIMEOUT,
+                tls=self._context,
+                headers=headers.items(),
+                json=body,
+                server_name=config.server_name if is_tls else "",
+            ) as response:
+                return response.status, await read_body(response, MAX_BYTES)
+        except (OSError, ValueError) as error:
             self._context = None  # the files may have been replaced
-            raise OSError(str(error) or "timed out") from None
+            raise OSError(str(error)) from None
 
     def _load_context(self) -> ssl.SSLContext:
         config, disk = self._config, self._disk
