@@ -7,6 +7,7 @@ STAMP := $(VENV)/.installed
 SEED ?= 0
 SECONDS ?= 600
 COUNT ?= 1000
+GROUP := all
 
 # The folders `dns` and `cli` must not shadow the libraries with the same names.
 export PYTHONSAFEPATH := 1
@@ -26,8 +27,8 @@ demo: $(STAMP)  ## Start a local cluster with a mesh and tour it; Ctrl-C stops i
 site: $(STAMP)  ## Keep the reference site running: secured, shared, old and busy; Ctrl-C stops it
 	@PYTHONPATH=tests exec $(BIN)/python -m support.site $(ARGS)
 
-test: $(STAMP)  ## Run all checks: format, lint, types, imports and tests
-	@tests/gate.sh $(BIN)
+test: $(STAMP)  ## Run all checks: format, lint, types, imports and tests (GROUP=core, consul, envoy or browser for a part)
+	@tests/gate.sh $(BIN) $(GROUP)
 
 quick: $(STAMP)  ## Run the pure and simulated tests, without the slow ones
 	$(BIN)/pytest -q -n logical --dist loadfile --timeout 120 -m "not acceptance and not slow" --ignore tests/acceptance
@@ -40,7 +41,7 @@ lint: $(STAMP)  ## Check format, lint, types and imports only
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
-	tests/registry/ui/lint.sh
+	$(BIN)/pytest -q -rs tests/registry/ui/test_lint.py
 
 docs: $(STAMP)  ## Regenerate the reference pages: commands, configuration, HTTP API, metrics
 	PYTHONPATH=tests $(BIN)/python -m docgen

@@ -5,7 +5,8 @@ Not random at all in the gate, as much as time allows in a soak: ``make soak`` s
 more examples than the number written at the test. Tests marked ``soak`` run only then.
 
 Tests marked ``acceptance`` run in a pass of their own (``gate.sh``). Everything in the folder
-``acceptance`` has the marker; any other test fails if it starts an agent without it.
+``acceptance`` has the marker; any other test fails if it starts an agent without it. The markers
+``needs_*`` are explained in ``support/requirements.py``.
 
 Files are handed to the workers whole and in our order (``--dist loadfile
 --no-loadscope-reorder``): those with the most ``slow`` tests first, so that the last file to begin
@@ -29,7 +30,8 @@ from hypothesis import settings
 
 pytest.register_assert_rewrite("support")
 
-from support.soak import SOAK  # noqa: E402 - after the registration
+from support import requirements  # noqa: E402 - after the registration
+from support.soak import SOAK  # noqa: E402
 
 if TYPE_CHECKING:
     from support.site.base import Site
@@ -78,6 +80,15 @@ def start_unless_agent(process: subprocess.Popen, args: Any, *more: Any, **optio
     POPEN(process, args, *more, **options)
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    requirements.register_markers(config)
+
+
+@pytest.hookimpl(tryfirst=True)  # before any fixture
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    requirements.enforce(item)
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
     """Refuse agent processes to a test without the marker, and to its fixtures."""
@@ -92,6 +103,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if ACCEPTANCE in item.path.parents:
             item.add_marker(pytest.mark.acceptance)
+        requirements.mark_implied(item)
     slow_files_first(items)
     if SOAK:
         soak(items)
@@ -122,11 +134,8 @@ def _simulated_site(tmp_path_factory: pytest.TempPathFactory) -> Generator[Site]
 
 @pytest.fixture(scope="session")
 def _process_site(tmp_path_factory: pytest.TempPathFactory) -> Generator[Site]:
-    from support.envoy import HAS_ENVOY
     from support.site.processes import ProcessSite
 
-    if not HAS_ENVOY:
-        pytest.skip("there is no Envoy wheel for this platform")
     with ProcessSite(tmp_path_factory.mktemp("site")) as built:
         yield built
 
@@ -146,7 +155,12 @@ def process_site(_process_site: Any) -> Generator[Site]:
     print(_process_site.logs())  # shown if the test failed
 
 
-@pytest.fixture(params=["simulated", pytest.param("process", marks=pytest.mark.acceptance)])
+@pytest.fixture(
+    params=[
+        "simulated",
+        pytest.param("process", marks=[pytest.mark.acceptance, pytest.mark.needs_envoy]),
+    ]
+)
 def site(request: pytest.FixtureRequest) -> Site:
     """The reference site in each of its forms."""
     return request.getfixturevalue(f"{request.param}_site")

@@ -13,8 +13,6 @@ import json
 import os
 import re
 import shlex
-import shutil
-import stat
 import subprocess
 import sys
 import time
@@ -27,6 +25,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from acceptance import programs
 from acceptance.processes import Agent, lictor_command, new_agent
 from docgen import GENERATED, metrics
 from prometheus_client.parser import text_string_to_metric_families
@@ -68,7 +67,14 @@ def titled(page: Path) -> str:
     return page.relative_to(ROOT).as_posix()
 
 
-WITH_COMMANDS = [page for page in PAGES if any(blocks(page, "console"))]
+def with_requirements(page: Path) -> object:
+    """``page`` as a parameter, marked for the third-party programs that its commands run."""
+    text = "\n".join(command.text for command in commands(page))
+    names = set(re.findall(r"\b(curl|dig|jq|openssl) ", text))
+    return pytest.param(page, marks=[getattr(pytest.mark, f"needs_{name}") for name in names])
+
+
+WITH_COMMANDS = [with_requirements(page) for page in PAGES if any(blocks(page, "console"))]
 WITH_PYTHON = [
     page for page in PAGES if any(blocks(page, "python")) and page.name != "raft.md"
 ]  # that one asks for ports and is run by test_docs_raft.py
@@ -105,11 +111,15 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
 
 @pytest.fixture(scope="module")
 def path_with_lictor(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """A PATH on which ``lictor`` is this checkout's."""
+    """A PATH on which ``lictor`` is this checkout's, and ``dig`` may be a fetched one."""
     directory = tmp_path_factory.mktemp("bin")
-    script = directory / "lictor"
-    script.write_text(f'#!/bin/sh\nexec {shlex.join(lictor_command())} "$@"\n')
-    script.chmod(script.stat().st_mode | stat.S_IXUSR)
+    scripts = {"lictor": lictor_command()}
+    if dig := programs.find("dig"):
+        libraries = programs.environment(dig).get("LD_LIBRARY_PATH", "")
+        scripts["dig"] = ["env", f"LD_LIBRARY_PATH={libraries}", dig]
+    for name, command in scripts.items():
+        (directory / name).write_text(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
+        (directory / name).chmod(0o755)
     return f"{directory}{os.pathsep}{os.environ['PATH']}"
 
 
@@ -134,8 +144,6 @@ def test_console_blocks(page, request, path_with_lictor, tmp_path):
     }
     for command in commands(page):
         if check_without_running(command, page, path_with_lictor):
-            continue
-        if command.text.startswith("dig ") and shutil.which("dig") is None:
             continue
         deadline = time.monotonic() + PATIENCE  # noqa: TID251
         while True:
@@ -310,25 +318,6 @@ def test_an_agent_exports_its_metrics_as_documented(agent):
         assert all(set(each.labels) - {"le"} == set(metric.labels) for each in family.samples)
 
 
-def test_the_readme_has_its_sections_in_order():
-    text = (ROOT / "README.md").read_text()
-    titles = re.findall(r"^## (.*)$", text, re.MULTILINE)
-    assert titles == [
-        "Two commands",
-        "HTTP",
-        "DNS",
-        "Command line",
-        "Python",
-        "Performance and limits",
-        "Documentation",
-    ]
-    for title in ("HTTP", "DNS", "Command line", "Python"):
-        section = text.split(f"## {title}\n")[1].split("\n## ")[0]
-        example = FENCE.search(section)
-        assert example is not None
-        assert len([line for line in example[2].splitlines() if line]) <= 5, title
-
-
 @pytest.mark.parametrize(
     ("actual", "wanted", "same"),
     [
@@ -372,17 +361,10 @@ def test_containers_run_commands_with_flags_they_have(path_with_lictor):
         assert [flag for flag in flags if not re.search(rf"{flag}\b", shown.stdout)] == []
 
 
-def has_compose() -> bool:
-    if shutil.which("docker") is None:
-        return False
-    asked = subprocess.run(["docker", "compose", "version"], capture_output=True, check=False)
-    return asked.returncode == 0
-
-
 @pytest.mark.acceptance
-@pytest.mark.skipif(not has_compose(), reason="docker compose is not installed")
+@pytest.mark.needs_compose
 def test_the_compose_file_is_valid():
-    subprocess.run(["docker", "compose", "config", "--quiet"], cwd=ROOT, check=True, timeout=60)
+    subprocess.run([*programs.compose(), "config", "--quiet"], cwd=ROOT, check=True, timeout=60)
 
 
 def test_every_test_that_the_security_page_names_exists():

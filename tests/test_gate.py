@@ -5,6 +5,7 @@ import subprocess
 import pytest
 from acceptance import processes
 from bench import suite
+from support import requirements
 
 
 def test_a_test_without_the_marker_cannot_start_an_agent(tmp_path):
@@ -14,6 +15,25 @@ def test_a_test_without_the_marker_cannot_start_an_agent(tmp_path):
             agent.launch()
     finally:
         agent.kill()
+
+
+@pytest.mark.parametrize(
+    ("is_program", "strict", "outcome"),
+    [(True, "", pytest.skip), (True, "1", pytest.fail), (False, "1", pytest.skip)],
+)
+def test_ci_fails_for_a_missing_program_and_skips_for_a_privilege(
+    request, monkeypatch, is_program, strict, outcome
+):
+    unmet = requirements.Requirement(lambda: False, "get it", is_program)
+    monkeypatch.setitem(requirements.REQUIREMENTS, "jq", unmet)
+    monkeypatch.setenv("LICTOR_REQUIRE_PROGRAMS", strict)
+    requirements.enforce(request.node)  # not marked yet
+    request.applymarker("needs_jq")
+    with pytest.raises(
+        (pytest.skip.Exception, pytest.fail.Exception), match="jq: get it"
+    ) as raised:
+        requirements.enforce(request.node)
+    assert raised.type is outcome.Exception
 
 
 @pytest.mark.parametrize(("missed", "code"), [(None, 0), ("bench.dns", 1)])

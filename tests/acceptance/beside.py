@@ -55,8 +55,6 @@ def sides(*arguments: str, ready: Callable[[Agent], bool] = knows_itself) -> tup
 
     @pytest.fixture(scope="module", name="theirs")
     def theirs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
-        if processes.consul_binary() is None:
-            pytest.skip("no real Consul on this machine; see tests/acceptance/get_peers.sh")
         directory = tmp_path_factory.mktemp("theirs")
         yield from running(processes.consul, directory, *arguments, ready=ready)
 

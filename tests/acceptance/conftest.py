@@ -43,9 +43,7 @@ def lictor_agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
 
 @pytest.fixture(scope="session")
 def consul_agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
-    """A real Consul, running, shared by the tests of one worker; skips where there is none."""
-    if processes.consul_binary() is None:
-        pytest.skip("no real Consul on this machine; see tests/acceptance/get_peers.sh")
+    """A real Consul, running, shared by the tests of one worker."""
     agent = processes.consul(tmp_path_factory.mktemp("consul"), name="node-under-test")
     agent.start()
     yield agent

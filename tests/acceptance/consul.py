@@ -9,16 +9,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
-
 from acceptance.processes import consul_binary, free_port, peers
 
 BINARY = Path(consul_binary() or peers() / "consul")
-MARKS = [
-    pytest.mark.acceptance,
-    pytest.mark.slow,
-    pytest.mark.skipif(not BINARY.exists(), reason="no Consul binary to compare with"),
-]
 READY = re.compile(rb"marking health alive")
 PORTS = ("http", "dns", "server", "serf_lan", "serf_wan")
 

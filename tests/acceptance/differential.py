@@ -14,7 +14,7 @@ import gzip
 import json
 import re
 import socket
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -276,8 +276,3 @@ def differences(story: Story, ours: str, theirs: str) -> list[str]:
             found.append(f"--- {step}")
             found += difflib.unified_diff(expected, got, "theirs", "ours", n=1, lineterm="")
     return found
-
-
-def count(stories: Iterable[Story]) -> int:
-    """How many requests ``stories`` compare."""
-    return sum(len(story.steps) for story in stories)

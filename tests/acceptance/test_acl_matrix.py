@@ -41,10 +41,7 @@ from lictor.registry.http.routing.datacenter import RPC_ERROR_PREFIX
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(
-        processes.consul_binary() is None,
-        reason="no real Consul; see tests/acceptance/get_peers.sh",
-    ),
+    pytest.mark.needs_consul,
 ]
 
 THIRDS = 1 if SOAK else 3

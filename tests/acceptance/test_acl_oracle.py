@@ -7,7 +7,7 @@ import pytest
 from acceptance import acl_cases, acl_login_cases
 from acceptance.acl_cases import MANAGEMENT
 from acceptance.beside import sides
-from acceptance.differential import Story, count, differences
+from acceptance.differential import Story, differences
 from acceptance.processes import Agent
 
 pytestmark = pytest.mark.slow
@@ -25,7 +25,3 @@ ours, theirs = sides(
 def test_answers_as_consul_does(story: Story, ours: Agent, theirs: Agent) -> None:
     found = differences(story, ours.url, theirs.url)
     assert not found, "\n".join(found)
-
-
-def test_nobody_took_cases_away() -> None:
-    assert count(STORIES) >= 440

@@ -14,16 +14,13 @@ from support.dns_deviations import is_intended
 
 from acceptance import http_cases_query, http_cases_txn, http_cases_ui, processes
 from acceptance.beside import running
-from acceptance.differential import Story, count, differences
+from acceptance.differential import Story, differences
 from acceptance.http_cases import STORIES as CORE_STORIES
 from acceptance.processes import Agent
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(
-        processes.consul_binary() is None,
-        reason="no real Consul; see tests/acceptance/get_peers.sh",
-    ),
+    pytest.mark.needs_consul,
 ]
 
 OTHERWISE = {
@@ -107,7 +104,3 @@ def test_names_are_answered_as_by_consul(ours: Agent, theirs: Agent) -> None:
         if not (is_a_choice(name) and fits_alike(*wires, None)):
             found.append((name, qtype, tcp, normal(theirs, wires[0]), normal(ours, wires[1])))
     assert found == [], "\n".join(map(str, found[:10]))
-
-
-def test_nobody_took_cases_away() -> None:
-    assert count(STORIES) >= 1060

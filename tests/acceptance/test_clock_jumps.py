@@ -3,19 +3,18 @@
 import subprocess
 from contextlib import ExitStack
 from datetime import datetime
-from pathlib import Path
 
 import pytest
 from support.polling import wait_for
 
 from acceptance import processes, sidecars
 from acceptance.beside import has_root
+from acceptance.programs import FAKETIME
 
-LIBRARY = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
 pytestmark = [
     pytest.mark.acceptance,
     pytest.mark.soak,
-    pytest.mark.skipif(LIBRARY is None, reason="libfaketime is not installed"),
+    pytest.mark.needs_faketime,
 ]
 MESH = "-hcl=connect { enabled = true }"
 
@@ -29,7 +28,7 @@ def faked(directory, first):
 
     set_clock(first)
     command = [
-        "env", f"LD_PRELOAD={LIBRARY}", f"FAKETIME_TIMESTAMP_FILE={directory / 'offset'}",
+        "env", f"LD_PRELOAD={FAKETIME}", f"FAKETIME_TIMESTAMP_FILE={directory / 'offset'}",
         "FAKETIME_NO_CACHE=1", "FAKETIME_DONT_FAKE_MONOTONIC=1", "FAKETIME_FORCE_MONOTONIC_FIX=0",
         *processes.lictor_command(),
     ]  # fmt: skip

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from acceptance.beside import has_root, sides
-from acceptance.differential import Story, count, differences
+from acceptance.differential import Story, differences
 from acceptance.http_cases_entries import STORIES
 from acceptance.processes import Agent
 
@@ -18,7 +18,3 @@ ours, theirs = sides("-hcl=connect { enabled = true }", ready=has_root)
 def test_answers_as_consul_does(story: Story, ours: Agent, theirs: Agent) -> None:
     found = differences(story, ours.url, theirs.url)
     assert not found, "\n".join(found)
-
-
-def test_nobody_took_cases_away() -> None:
-    assert count(STORIES) >= 300

@@ -18,7 +18,7 @@ from . import consul
 
 pytestmark = [
     pytest.mark.acceptance,
-    pytest.mark.skipif(not consul.BINARY.exists(), reason="no Consul to compare with"),
+    pytest.mark.needs_consul,
 ]
 
 HCL = [

@@ -371,12 +371,10 @@ def test_an_agent_that_is_away_changes_nothing_until_the_policy_is_too_old(tmp_p
 @pytest.fixture(scope="module")
 def consul():
     """The command of a real Consul."""
-    binary = processes.consul_binary()
-    if binary is None:
-        pytest.skip("no real Consul on this machine; see tests/acceptance/get_peers.sh")
-    return [binary]
+    return [processes.consul_binary()]
 
 
+@pytest.mark.needs_consul
 def test_consuls_proxy_reaches_ours_and_is_denied_by_it(mesh, consul):
     local = free_port()
     arguments = ["-service=from-consul", f"-upstream=echo:127.0.0.1:{local}"]
@@ -406,6 +404,7 @@ def test_consuls_proxy_reaches_ours_and_is_denied_by_it(mesh, consul):
         theirs.stop()
 
 
+@pytest.mark.needs_consul
 def test_ours_reaches_consuls_proxy(mesh, consul):
     register(mesh.agent, "behind-consul", mesh.apps["echo"].port)
     theirs = Sidecar(mesh.agent, ["-sidecar-for=behind-consul"], mesh.directory, consul)
@@ -420,6 +419,7 @@ def test_ours_reaches_consuls_proxy(mesh, consul):
         theirs.stop()
 
 
+@pytest.mark.needs_consul
 def test_ours_serves_under_a_real_consuls_agent(consul, tmp_path):
     agent = processes.consul(tmp_path / "consul", name="real", arguments=[MESH])
     agent.start()

@@ -13,7 +13,6 @@ import threading
 from collections import Counter
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -240,11 +239,8 @@ def test_a_killed_worker_drops_only_its_own_connections(town):
     assert one["Listening"] == other["Listening"]
 
 
-@pytest.mark.parametrize("host", ["127.0.0.1", "[::1]"])
+@pytest.mark.parametrize("host", ["127.0.0.1", pytest.param("[::1]", marks=pytest.mark.needs_ipv6)])
 def test_a_port_that_is_left_to_the_kernel_is_one_port(town, host):
-    addresses = Path("/proc/net/if_inet6")
-    if "::" in host and not (addresses.exists() and addresses.read_text()):
-        pytest.skip("no IPv6 on this machine")
     sidecar = town.start("-service=tool", f"-upstream=api:{host}:0")
     one, other = sidecar.status()["Workers"].values()
     assert one["Listening"] == other["Listening"]

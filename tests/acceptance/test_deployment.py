@@ -19,7 +19,7 @@ from acceptance.processes import REPOSITORY, Agent, Ports, lictor_command
 UNIT = REPOSITORY / "deploy/lictor.service"
 ENTRY = REPOSITORY / "deploy/docker-entrypoint.sh"
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="systemd and images are Linux's")
+pytestmark = pytest.mark.needs_linux
 
 
 def ports_of(ports):
@@ -64,7 +64,7 @@ def test_systemd_is_notified_of_start_reload_and_stop(tmp_path, abstract):
             agent.kill()
 
 
-@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")
+@pytest.mark.needs_systemd
 def test_systemd_accepts_the_unit(tmp_path):
     copy = tmp_path / UNIT.name
     copy.write_text(UNIT.read_text().replace("/usr/local/bin/lictor", sys.executable))

@@ -12,7 +12,7 @@ from acceptance.programs import environment, find
 
 DIG = find("dig") or ""
 
-pytestmark = pytest.mark.skipif(not DIG, reason="dig is not installed")
+pytestmark = pytest.mark.needs_dig
 
 INSTANCES = {"dig-1": "127.0.1.1", "dig-2": "127.0.1.2", "dig-3": "127.0.1.3"}
 

@@ -20,10 +20,7 @@ from acceptance.processes import Agent
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(
-        processes.consul_binary() is None,
-        reason="no real Consul; see tests/acceptance/get_peers.sh",
-    ),
+    pytest.mark.needs_consul,
 ]
 
 TAGGED = {"lan": "10.1.0.1", "wan": "203.0.113.1"}

@@ -37,10 +37,7 @@ from acceptance.processes import Agent, free_port
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(
-        processes.consul_binary() is None,
-        reason="no real Consul; see tests/acceptance/get_peers.sh",
-    ),
+    pytest.mark.needs_consul,
 ]
 
 SETTINGS = {

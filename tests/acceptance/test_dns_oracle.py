@@ -21,9 +21,7 @@ from support.polling import attempts
 from acceptance import processes
 from lictor.dns.options import DNSOptions, SOAOptions
 
-pytestmark = pytest.mark.skipif(
-    processes.consul_binary() is None, reason="no real Consul; see tests/acceptance/get_peers.sh"
-)
+pytestmark = pytest.mark.needs_consul
 
 
 SERVICES = [

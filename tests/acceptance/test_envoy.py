@@ -2,7 +2,6 @@
 
 import http.client
 import json
-import os
 import re
 import socket
 import subprocess
@@ -13,14 +12,14 @@ from http.server import ThreadingHTTPServer
 from types import SimpleNamespace
 
 import pytest
-from support.envoy import Envoy, Reflect, get, needs_envoy, streams, wait_for_status, xds_agent
+from support.envoy import Envoy, Reflect, get, streams, wait_for_status, xds_agent
 from support.jwt_issuer import Issuer
 from support.polling import wait_for
 
 from acceptance.processes import free_port, lictor_command
 from acceptance.sidecars import BANNER, Application, dial, greet, intend, outcome, register
 
-pytestmark = [pytest.mark.acceptance, needs_envoy]
+pytestmark = [pytest.mark.acceptance, pytest.mark.needs_envoy]
 
 
 def configure(agent, kind, name, **fields):
@@ -442,7 +441,7 @@ def test_root_rotation_and_an_agent_restart_with_new_leaves_cost_no_request(mesh
     assert changes() == before
 
 
-@pytest.mark.skipif(not os.environ.get("LICTOR_SOAK"), reason="leaves are renewed within 30 s")
+@pytest.mark.soak  # leaves are renewed within 30 s
 def test_leaves_follow_a_new_root_one_by_one_and_cost_no_request(mesh):
     leaves = serials(mesh)
     with load(mesh):

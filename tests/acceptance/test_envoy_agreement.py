@@ -14,14 +14,14 @@ from urllib.parse import urlencode
 
 import msgspec
 import pytest
-from support.envoy import Envoy, Reflect, needs_envoy, xds_agent
+from support.envoy import Envoy, Reflect, xds_agent
 from support.mesh.policies import NAMES, Call, a_call, a_policy
 from support.polling import wait_for
 
 from acceptance.sidecars import BANNER, Application, greet, register
 from lictor.connect.intentions.permissions import Request
 
-pytestmark = [pytest.mark.acceptance, needs_envoy]
+pytestmark = [pytest.mark.acceptance, pytest.mark.needs_envoy]
 
 POLICIES = 125 if "LICTOR_SOAK" in os.environ else 8
 CALLS = 40

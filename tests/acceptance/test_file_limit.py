@@ -14,7 +14,7 @@ from acceptance import processes
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.soak,
-    pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="needs Linux"),
+    pytest.mark.needs_linux,
 ]
 
 BLOCKING_QUERY = b"GET /v1/kv/never?index=99999&wait=1m HTTP/1.1\r\nHost: x\r\n\r\n"

@@ -31,14 +31,6 @@ pytestmark = pytest.mark.slow
 PAGE = ROOT / "docs" / "dns.md"
 
 
-def program(name: str) -> str:
-    """Where the program is; skips where it is not."""
-    found = find(name)
-    if found is None:
-        pytest.skip(f"{name} is not installed")
-    return found
-
-
 def settings(language: str, agent: Agent) -> str:
     """What the page shows for ``language``, with the agent's port."""
     ((_, text),) = blocks(PAGE, language)
@@ -95,7 +87,7 @@ def dnsmasq(directory: Path, agent: Agent, port: int) -> list[str]:
     path = directory / "dnsmasq.conf"
     path.write_text(settings("dnsmasq", agent))
     return [
-        program("dnsmasq"), "--keep-in-foreground", f"--conf-file={path}", f"--port={port}",
+        find("dnsmasq"), "--keep-in-foreground", f"--conf-file={path}", f"--port={port}",
         "--listen-address=127.0.0.1", "--bind-interfaces", "--no-resolv", "--no-hosts",
         "--pid-file=", f"--user={getpass.getuser()}", "--log-facility=-",
     ]  # fmt: skip
@@ -108,7 +100,7 @@ def unbound(directory: Path, agent: Agent, port: int) -> list[str]:
         f'  directory: "{directory}"\n  pidfile: ""\n  use-syslog: no\n  do-daemonize: no\n'
         + settings("unbound", agent)
     )
-    return [program("unbound"), "-d", "-c", str(path)]
+    return [find("unbound"), "-d", "-c", str(path)]
 
 
 def bind(directory: Path, agent: Agent, port: int) -> list[str]:
@@ -121,10 +113,17 @@ def bind(directory: Path, agent: Agent, port: int) -> list[str]:
     text = settings("bind", agent)
     assert text.startswith("options {\n")
     path.write_text("controls { };\n" + own + text.removeprefix("options {\n"))
-    return [program("named"), "-g", "-c", str(path)]
+    return [find("named"), "-g", "-c", str(path)]
 
 
-@pytest.mark.parametrize("make", [dnsmasq, unbound, bind])
+@pytest.mark.parametrize(
+    "make",
+    [
+        pytest.param(dnsmasq, marks=pytest.mark.needs_dnsmasq),
+        pytest.param(unbound, marks=pytest.mark.needs_unbound),
+        pytest.param(bind, marks=pytest.mark.needs_bind),
+    ],
+)
 def test_a_resolver_with_the_settings_of_the_page(
     make: Callable[[Path, Agent, int], list[str]], agent: Agent, tmp_path: Path
 ) -> None:
@@ -221,8 +220,9 @@ def who_answers(port: int) -> set[str]:
     return names
 
 
+@pytest.mark.needs_haproxy
 def test_haproxy_follows_instances_that_come_and_go(agent: Agent, tmp_path: Path) -> None:
-    haproxy = program("haproxy")
+    haproxy = find("haproxy")
     port = free_port()
     path = tmp_path / "haproxy.cfg"
     path.write_text(

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 import trustme
 from cryptography import x509
-from support.envoy import Envoy, Reflect, get, needs_envoy, streams, wait_for_status, xds_agent
+from support.envoy import Envoy, Reflect, get, streams, wait_for_status, xds_agent
 from support.polling import wait_for
 
 from acceptance.processes import free_port
@@ -28,7 +28,7 @@ from acceptance.sidecars import (
     register,
 )
 
-pytestmark = [pytest.mark.acceptance, needs_envoy]
+pytestmark = [pytest.mark.acceptance, pytest.mark.needs_envoy]
 
 CA = trustme.CA()
 PORTS = (

@@ -12,7 +12,6 @@ from typing import NamedTuple
 import pytest
 from support.polling import attempts
 
-from acceptance import processes
 from acceptance.beside import sides
 from acceptance.differential import Story, differences
 from acceptance.http_cases_generated import lives, made_up
@@ -20,10 +19,7 @@ from acceptance.processes import Agent
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(
-        processes.consul_binary() is None,
-        reason="no real Consul; see tests/acceptance/get_peers.sh",
-    ),
+    pytest.mark.needs_consul,
 ]
 
 

@@ -14,9 +14,7 @@ from acceptance.processes import Agent
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(
-        processes.consul_binary() is None, reason="no real Consul; see get_peers.sh"
-    ),
+    pytest.mark.needs_consul,
 ]
 
 CLIENT = ("-server=false", "-bootstrap-expect=0")

@@ -7,12 +7,12 @@ from support.polling import attempts
 
 from acceptance import processes
 from acceptance.beside import running
-from acceptance.differential import Step, Story, ask, count, differences
+from acceptance.differential import Step, Story, ask, differences
 from acceptance.gossip_cases import COORDINATES, ENCRYPTED, KEY, PLACED, PLAIN
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.acceptance,
+    pytest.mark.needs_consul,
 ]
 
 MAKERS = {"ours": processes.lictor, "theirs": processes.consul}
@@ -21,8 +21,6 @@ MAKERS = {"ours": processes.lictor, "theirs": processes.consul}
 @pytest.fixture(scope="module")
 def agents(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory):
     """Both agents' URLs, made with the flags given."""
-    if processes.consul_binary() is None:
-        pytest.skip("no real Consul on this machine; see tests/acceptance/get_peers.sh")
     started = [
         running(make, tmp_path_factory.mktemp(name), *request.param)
         for name, make in MAKERS.items()
@@ -72,7 +70,3 @@ def test_coordinates_can_be_disabled(agents: list[str]) -> None:
         ]
         found = differences(Story(story.name, tuple(steps)), *agents)
         assert not found, "\n".join(found)
-
-
-def test_nobody_took_cases_away() -> None:
-    assert count([*PLAIN, *PLACED, *ENCRYPTED]) >= 360

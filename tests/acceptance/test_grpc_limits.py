@@ -8,16 +8,15 @@ import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+import grpc
 import pytest
 from support.polling import wait_for
+from support.xds_client import DeltaClient
 
 from acceptance import processes
 from lictor.connect.xds.resource import LISTENER
 
-grpc = pytest.importorskip("grpc")
 pytestmark = [pytest.mark.acceptance, pytest.mark.soak]
-
-from support.xds_client import DeltaClient  # noqa: E402
 
 ROOT = {"X-Consul-Token": "root"}
 ACLS = 'acl { enabled = true, default_policy = "deny", tokens { initial_management = "root" } }'

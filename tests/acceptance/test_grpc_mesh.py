@@ -9,13 +9,13 @@ from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
 
 import pytest
-from support.envoy import Envoy, grpc_application, needs_envoy, streams, xds_agent
+from support.envoy import Envoy, grpc_application, streams, xds_agent
 from support.polling import wait_for
 
 from acceptance.processes import free_port, lictor_command
 from acceptance.sidecars import intend, register
 
-pytestmark = [pytest.mark.acceptance, needs_envoy]
+pytestmark = [pytest.mark.acceptance, pytest.mark.needs_envoy]
 
 CLIENT = """
 import sys, grpc

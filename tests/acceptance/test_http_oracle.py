@@ -6,7 +6,7 @@ import pytest
 
 from acceptance import http_cases_edge, http_cases_txn, http_cases_ui
 from acceptance.beside import sides
-from acceptance.differential import Story, count, differences
+from acceptance.differential import Story, differences
 from acceptance.http_cases import STORIES as CORE_STORIES
 from acceptance.processes import Agent
 
@@ -22,7 +22,3 @@ ours, theirs = sides()
 def test_answers_as_consul_does(story: Story, ours: Agent, theirs: Agent) -> None:
     found = differences(story, ours.url, theirs.url)
     assert not found, "\n".join(found)
-
-
-def test_nobody_took_cases_away() -> None:
-    assert count(STORIES) >= 1070

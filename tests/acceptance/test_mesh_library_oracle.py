@@ -18,10 +18,7 @@ from lictor.connect.client import NotReached, join
 pytestmark = [
     pytest.mark.acceptance,
     pytest.mark.slow,
-    pytest.mark.skipif(
-        consul_binary() is None,
-        reason="no real Consul on this machine; see tests/acceptance/get_peers.sh",
-    ),
+    pytest.mark.needs_consul,
 ]
 
 

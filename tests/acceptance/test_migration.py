@@ -17,6 +17,7 @@ pytestmark = [
     pytest.mark.acceptance,
     pytest.mark.slow,
     pytest.mark.soak,
+    pytest.mark.needs_consul,
 ]
 
 MESH = "-hcl=connect { enabled = true }"
@@ -31,8 +32,6 @@ def ours(make_agent):
 
 @pytest.fixture
 def start_consul(tmp_path):
-    if processes.consul_binary() is None:
-        pytest.skip("no real Consul on this machine; see tests/acceptance/get_peers.sh")
     agents = []
 
     def start(*arguments):

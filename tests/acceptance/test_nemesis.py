@@ -14,6 +14,8 @@ from lictor.raft.simulation.linearizability import Act, Operation
 
 
 @pytest.mark.slow
+@pytest.mark.needs_iproute2
+@pytest.mark.needs_namespaces
 @pytest.mark.timeout(150)
 def test_three_servers_keep_their_promises_whatever_happens() -> None:
     """Bounded by the faults: each once, about twenty seconds."""

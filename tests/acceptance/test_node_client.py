@@ -22,9 +22,7 @@ INDEX = re.compile(r'"(CreateIndex|ModifyIndex|LockIndex|LTime)":\d+')
 pytestmark = [
     pytest.mark.acceptance,
     pytest.mark.slow,
-    pytest.mark.skipif(
-        shutil.which("node") is None or shutil.which("npm") is None, reason="Node.js is not here"
-    ),
+    pytest.mark.needs_npm,
 ]
 
 ours, theirs = sides()
@@ -44,8 +42,7 @@ def client() -> Path:
         timeout=90,
         check=False,
     )
-    if install.returncode:
-        pytest.skip(f"the package could not be had: {install.stderr.strip()[-200:]}")
+    assert install.returncode == 0, install.stderr
     return INSTALLED
 
 

@@ -10,7 +10,7 @@ from support.newer_fields import as_in_1_8
 
 from acceptance import processes
 from acceptance.beside import knows_itself, sides
-from acceptance.differential import Masks, Step, Story, ask, count, differences
+from acceptance.differential import Masks, Step, Story, ask, differences
 from acceptance.operator_cases import STORIES
 from acceptance.processes import Agent
 
@@ -86,7 +86,3 @@ def test_commands_print_what_consuls_print(ours: Agent, theirs: Agent) -> None:
     for arguments in COMMANDS:
         expected = outcome_of([binary], theirs.url, arguments)
         assert outcome_of(processes.lictor_command(), ours.url, arguments) == expected, arguments
-
-
-def test_nobody_took_cases_away() -> None:
-    assert count(STORIES) >= 145

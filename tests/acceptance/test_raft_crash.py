@@ -1,6 +1,5 @@
 """Members are killed under load, again and again; every acknowledged write must be there."""
 
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -97,7 +96,7 @@ def test_a_single_voter_loses_nothing_acknowledged_to_kill_9(make_member):
     assert len(member.acked) > 600
 
 
-@pytest.mark.skipif(shutil.which("strace") is None, reason="strace makes the fsync fail")
+@pytest.mark.needs_strace
 def test_an_fsync_that_fails_ends_the_member_and_loses_nothing_acknowledged(make_member):
     """The next fsync would succeed, though what the first should have written is gone."""
     syncs = "fsync,fdatasync"  # which of them is up to how SQLite was built

@@ -9,9 +9,6 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-
-pytest.importorskip("schemathesis", reason="it is in the dev extra")
-
 from support.soak import SOAK
 
 from acceptance.processes import new_agent

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.client
 import json
-import shutil
 import socket
 import ssl
 import subprocess
@@ -161,6 +160,7 @@ def refusals(agent: Agent, reason: str) -> float:
 
 
 @pytest.mark.slow
+@pytest.mark.needs_curl
 def test_a_cluster_speaks_tls_with_members_only(cluster: SecuredCluster) -> None:
     member = cluster.client("member")
     member.launch()
@@ -171,27 +171,16 @@ def test_a_cluster_speaks_tls_with_members_only(cluster: SecuredCluster) -> None
         assert ask(cluster, name, "PUT", f"/v1/kv/by/{name}", name.encode()) == (200, b"true")
     status, body = ask(cluster, "s2", "GET", "/v1/kv/by/?keys")
     assert (status, json.loads(body)) == (200, ["by/member", "by/s0", "by/s1"])
-    curl = shutil.which("curl")
-    if curl is not None:
-        base = [curl, "-sS", "--cacert", str(cluster.certificates.ca)]
-        url = f"https://localhost:{cluster.https['s1']}/v1/kv/by/s0?raw"
-        certificate, key = map(str, cluster.pairs["tools"])
-        output = subprocess.run(
-            [*base, "--cert", certificate, "--key", key, url],
-            capture_output=True,
-            text=True,
-            timeout=30,
-            check=True,
-        )
-        assert output.stdout == "s0"
-        anonymous = subprocess.run(
-            [*base, url], capture_output=True, text=True, timeout=30, check=False
-        )
-        assert anonymous.returncode != 0
-        assert anonymous.stdout == ""
+    base = ["curl", "-sS", "--cacert", str(cluster.certificates.ca)]
+    url = f"https://localhost:{cluster.https['s1']}/v1/kv/by/s0?raw"
+    certificate, key = map(str, cluster.pairs["tools"])
+    curl = [*base, "--cert", certificate, "--key", key, url]
+    assert subprocess.check_output(curl, text=True, timeout=30) == "s0"
+    anonymous = subprocess.run([*base, url], capture_output=True, timeout=30, check=False)
+    assert anonymous.returncode != 0
+    assert anonymous.stdout == b""
 
     # the command line, by the variables that Consul has
-    certificate, key = map(str, cluster.pairs["tools"])
     environment = {
         "CONSUL_HTTP_ADDR": f"localhost:{cluster.https['s2']}",
         "CONSUL_HTTP_SSL": "true",

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 from support.polling import eventually
-from support.serf_cluster import KEY, PATIENCE, SERF, MixedSerfPool, all_acknowledge
+from support.serf_cluster import KEY, PATIENCE, MixedSerfPool, all_acknowledge
 
 from lictor.registry.membership.events import UserEvent
 from lictor.registry.membership.messages import Suspect, encode
@@ -16,7 +16,7 @@ NEW_KEY = b"fedcba9876543210" * 2
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(SERF is None, reason="no serf binary here; Debian's package is `serf`"),
+    pytest.mark.needs_serf,
 ]
 
 

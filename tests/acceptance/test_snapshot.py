@@ -187,10 +187,9 @@ def test_a_restore_under_load_loses_no_acknowledgement_after_it_and_keeps_none_b
     assert after <= found
 
 
+@pytest.mark.needs_consul
 def test_the_real_consul_reads_our_archives(clusters, tmp_path):
     binary = processes.consul_binary()
-    if binary is None:
-        pytest.skip("no real Consul on this machine; see tests/acceptance/get_peers.sh")
     cluster = clusters("ours")
     leader = cluster.leader()
     file = tmp_path / "ours.snap"

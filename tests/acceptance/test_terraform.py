@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
 from acceptance.processes import Agent
+from acceptance.programs import find
 
-TERRAFORM = shutil.which("terraform")
 LOCK_FLAGS = 3304740253564472344
 """What the Go client marks its locks with."""
 
@@ -29,14 +28,13 @@ resource "terraform_data" "greeting" { input = "hello" }
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(TERRAFORM is None, reason="Terraform is not here"),
+    pytest.mark.needs_terraform,
 ]
 
 
 def terraform(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    assert TERRAFORM is not None
     return subprocess.run(
-        [TERRAFORM, *arguments, "-no-color"],
+        [find("terraform"), *arguments, "-no-color"],
         cwd=directory,
         env={**os.environ, "CHECKPOINT_DISABLE": "1", "TF_IN_AUTOMATION": "1"},
         stdin=subprocess.DEVNULL,

@@ -4,7 +4,6 @@
 runs as the proxies' user, except the sockets that stand for the application of ``web``.
 """
 
-import shutil
 import socket
 import ssl
 import subprocess
@@ -15,7 +14,7 @@ from threading import Thread
 from types import SimpleNamespace
 
 import pytest
-from support.envoy import HAS_ENVOY, Envoy, Reflect, needs_envoy
+from support.envoy import HAS_ENVOY, Envoy, Reflect
 from support.namespaces import Namespace
 from support.polling import wait_for
 
@@ -23,7 +22,12 @@ from acceptance import processes
 from acceptance.beside import has_root, running
 from acceptance.sidecars import ALWAYS_PASSING, Sidecar, forget_intention, intend
 
-pytestmark = pytest.mark.acceptance
+pytestmark = [
+    pytest.mark.needs_root,
+    pytest.mark.needs_ipv6,
+    pytest.mark.needs_iproute2,
+    pytest.mark.needs_iptables,
+]
 
 FRONT, BACK, OUTSIDE = "10.99.0.1", "10.99.0.2", "10.99.0.3"
 FRONT6, BACK6 = "fd99::1", "fd99::2"
@@ -83,25 +87,20 @@ def redirect(inside, agent, *flags):
 
 def connect(stack):
     """The two namespaces, joined by a veth pair."""
-    tools = ("ip", "nsenter", "iptables-restore", "ip6tables-restore")
-    if missing := [tool for tool in tools if not shutil.which(tool)]:
-        pytest.skip(f"transparent proxying is not tested: {', '.join(missing)} not installed")
-    try:
-        front, back = (stack.enter_context(closing(Namespace())) for _ in range(2))
-        front.run(f"ip link add veth type veth peer name veth netns {back.task}")
-        for side, address, address6 in ((front, FRONT, FRONT6), (back, BACK, BACK6)):
-            side.run(f"ip address add {address}/24 dev veth")
-            side.run(f"ip address add {address6}/64 dev veth nodad")
-            side.run("ip link set veth up")
-            side.run("iptables -t nat -S")
-    except (OSError, subprocess.CalledProcessError) as error:
-        pytest.skip(f"transparent proxying is not tested: it needs root, IPv6 and NAT: {error}")
+    front, back = (stack.enter_context(closing(Namespace())) for _ in range(2))
+    front.run(f"ip link add veth type veth peer name veth netns {back.task}")
+    for side, address, address6 in ((front, FRONT, FRONT6), (back, BACK, BACK6)):
+        side.run(f"ip address add {address}/24 dev veth")
+        side.run(f"ip address add {address6}/64 dev veth nodad")
+        side.run("ip link set veth up")
     back.run(f"ip address add {OUTSIDE}/24 dev veth")
     front.run(f"ip route add default via {BACK}")
     return front, back
 
 
-@pytest.fixture(scope="module", params=[Sidecar, pytest.param(Envoy, marks=needs_envoy)])
+@pytest.fixture(
+    scope="module", params=[Sidecar, pytest.param(Envoy, marks=pytest.mark.needs_envoy)]
+)
 def mesh(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp("transparent")
     with ExitStack() as stack:
@@ -229,7 +228,7 @@ def client_hello(name):
     return outgoing.read()
 
 
-@needs_envoy
+@pytest.mark.needs_envoy
 def test_external_destinations_go_through_the_terminating_gateway(mesh, tmp_path):
     """Nothing is passed through, and host names are dialed at an address without a server."""
     tls, http, unused = 9443, 9080, "10.99.0.77"

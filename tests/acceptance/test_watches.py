@@ -97,11 +97,10 @@ def lived(agent: Agent, url: str, news: list[list[object]], log: Path) -> list[o
         agent.kill()
 
 
+@pytest.mark.needs_consul
 def test_watch_handlers_get_the_same_input_as_with_consul(
     heard: tuple[str, list[list[object]]], tmp_path: Path
 ) -> None:
-    if processes.consul_binary() is None:
-        pytest.skip("no real Consul; see tests/acceptance/get_peers.sh")
     url, news = heard
     notifications = []
     for make in (processes.consul, processes.lictor):

@@ -22,9 +22,10 @@ from typing import NamedTuple
 
 from acceptance import processes
 from acceptance.processes import Agent
+from acceptance.programs import CHROMIUM
 from playwright.sync_api import Browser
 from playwright.sync_api import TimeoutError as BrowserTimeout
-from support.browser import CHROMIUM, NO_CHROMIUM, WIDE, chromium
+from support.browser import WIDE, chromium
 
 from lictor.connect.telemetry import LATENCY_BOUNDS
 
@@ -183,7 +184,7 @@ def main() -> int:
     parser.add_argument("--without-consul", action="store_true")
     options = parser.parse_args()
     if CHROMIUM is None:
-        print(NO_CHROMIUM, file=sys.stderr)
+        print("this benchmark needs `chromium` on PATH", file=sys.stderr)
         return 1
     arguments = ["-ui", "-hcl=connect { enabled = true }"]
     theirs: dict[Row, float] = {}

@@ -3,20 +3,16 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from acceptance.programs import AXE, CHROMIUM
 from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
 from .polling import SECONDS
-
-AXE = Path(__file__).parents[1] / "registry/ui/node_modules/axe-core/axe.min.js"
-CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
-NO_CHROMIUM = "the web UI's browser tests need `chromium` on PATH"
 
 FLAGS = (
     "--disable-background-networking",
@@ -131,7 +127,7 @@ class Tab:
             if directory := os.environ.get("LICTOR_SCREENSHOTS"):
                 page.screenshot(path=f"{directory}/{name}-{theme}-{size['width']}.png")
             assert width <= size["width"], name
-            if size is WIDE and AXE.exists():
+            if size is WIDE:
                 assert self._violations(only_colors=theme == "dark") == [], (name, theme)
         page.set_viewport_size(WIDE)
 

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler
 from importlib.util import find_spec
 
-import pytest
 from acceptance import processes
 from acceptance.processes import Agent, free_port
 from acceptance.sidecars import PATIENCE, Sidecar
@@ -24,7 +23,6 @@ from support.polling import wait_for
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 
 HAS_ENVOY = bool(packaged_binary() and find_spec("grpc") and find_spec("xds"))
-needs_envoy = pytest.mark.skipif(not HAS_ENVOY, reason="there is no Envoy wheel for this platform")
 
 
 def xds_arguments(port=None):

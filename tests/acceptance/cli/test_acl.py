@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from acceptance import consul
 from lictor.cli.main import run
 
-pytestmark = consul.MARKS
+pytestmark = [pytest.mark.slow, pytest.mark.needs_consul]
 
 
 ID = "11111111-2222-3333-4444-5555555555"

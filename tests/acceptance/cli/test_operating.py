@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import subprocess
 
+import pytest
+
 from acceptance import consul
 
-pytestmark = consul.MARKS
+pytestmark = [pytest.mark.slow, pytest.mark.needs_consul]
 
 
 def test_membership(play, address):

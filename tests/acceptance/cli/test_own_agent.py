@@ -13,7 +13,7 @@ from support.config_entries import ENTRIES
 from acceptance import consul, processes
 from lictor.cli.main import run
 
-pytestmark = consul.MARKS
+pytestmark = [pytest.mark.slow, pytest.mark.needs_consul]
 
 CONFIG = """
     config write sd.hcl

@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 import subprocess
 
+import pytest
+
 from acceptance import consul
 from lictor.cli.main import run
 
-pytestmark = consul.MARKS
+pytestmark = [pytest.mark.slow, pytest.mark.needs_consul]
 
 
 def test_flags_are_read_as_go_reads_them(play):

@@ -10,7 +10,7 @@ import pytest
 
 from acceptance import consul
 
-pytestmark = consul.MARKS
+pytestmark = [pytest.mark.slow, pytest.mark.needs_consul]
 
 
 def test_watch(play):

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import subprocess
 
+import pytest
 from support.config_entries import ENTRIES
 
 from acceptance import consul
 from lictor.cli.main import run
 
-pytestmark = consul.MARKS
+pytestmark = [pytest.mark.slow, pytest.mark.needs_consul]
 
 
 SERVICES_HCL = """

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from support.envoy import HAS_ENVOY, Envoy, xds_arguments
+import pytest
+from support.envoy import Envoy, xds_arguments
 
 from acceptance.processes import Agent
 from acceptance.sidecars import Sidecar
@@ -44,7 +45,11 @@ def _start_envoy(agent: Agent, instance: str, directory: Path) -> Proxy:
 BUILT_IN = DataPlane("built-in", _start_built_in)
 ENVOY = DataPlane("envoy", _start_envoy, xds_arguments)
 
-COLUMNS = [(BUILT_IN, BUILT_IN)]
+COLUMNS = [
+    (BUILT_IN, BUILT_IN),
+    *(
+        pytest.param(pair, marks=pytest.mark.needs_envoy)
+        for pair in [(ENVOY, ENVOY), (BUILT_IN, ENVOY), (ENVOY, BUILT_IN)]
+    ),
+]
 """The data plane of the caller and that of the callees."""
-if HAS_ENVOY:
-    COLUMNS += [(ENVOY, ENVOY), (BUILT_IN, ENVOY), (ENVOY, BUILT_IN)]

@@ -266,11 +266,8 @@ def test_unix_sockets_on_both_sides(mesh, tmp_path_factory):
             wait_for("the file is removed", lambda: not upstream.exists())
 
 
+@pytest.mark.needs_ipv6
 def test_a_sidecar_without_an_address_of_its_own_is_reached_over_ipv6(mesh):
-    try:
-        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
-    except OSError:
-        pytest.skip("IPv6 is switched off")
     port = free_port()
     with (
         mesh.service("six", Address="::1", Port=mesh.registrations["v1"]["Port"]),

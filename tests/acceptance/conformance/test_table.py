@@ -357,19 +357,18 @@ def test_the_callers_identity_is_forwarded_unless_sanitized(mesh):
 
 
 def test_a_required_authorizer_is_never_bypassed(mesh):
-    if mesh.callee is not BUILT_IN:
-        pytest.skip("the row is for a data plane without extensions")
     target = {"HttpService": {"Target": {"URI": f"127.0.0.1:{free_port()}"}}}
     extension = {"Name": "builtin/ext-authz", "Required": True, "Arguments": {"Config": target}}
     entry = {"Protocol": "http", "EnvoyExtensions": [extension]}
     mesh.write("service-defaults", **entry)
     mesh.until("requests are denied", lambda: mesh.ask().status == 403)
     assert mesh.ask().attempts == []
-    proxy = mesh.proxies["v1"]
-    status = proxy.status()
-    assert (status["Ready"], status["Unsupported"]) == (False, [status["Closed"]])
-    assert "builtin/ext-authz" in status["Closed"]
-    assert "builtin/ext-authz" in proxy.log_path.read_text()
+    if mesh.callee is BUILT_IN:  # which has no extensions, and says so
+        proxy = mesh.proxies["v1"]
+        status = proxy.status()
+        assert (status["Ready"], status["Unsupported"]) == (False, [status["Closed"]])
+        assert "builtin/ext-authz" in status["Closed"]
+        assert "builtin/ext-authz" in proxy.log_path.read_text()
 
 
 # -- changes ---------------------------------------------------------------------------------------

@@ -6,7 +6,6 @@ import sys
 import pytest
 import trustme
 from acceptance.processes import lictor_command
-from support.envoy import needs_envoy
 
 from lictor.cli.daemon.envoy import packaged_binary
 
@@ -64,7 +63,7 @@ def test_the_agent_is_asked_for_its_port(lictor, agent, config, reply):
     assert "serves no gRPC port" in lictor(*words).stderr
 
 
-@needs_envoy
+@pytest.mark.needs_envoy
 @pytest.mark.acceptance
 def test_envoy_accepts_a_bootstrap_with_every_setting(lictor, agent, config, tmp_path, monkeypatch):
     zipkin = {

@@ -17,8 +17,8 @@ MEASURED = {
 
 
 @pytest.mark.slow
+@pytest.mark.needs_matplotlib
 def test_a_picture_is_drawn(tmp_path):
-    pytest.importorskip("matplotlib", reason="only the bench extra has it")
     draw(MEASURED, ["api-0", "api-1"], tmp_path / "demo.png")
     assert (tmp_path / "demo.png").read_bytes().startswith(b"\x89PNG")
     with pytest.raises(Failure, match="Error writing"):

@@ -162,6 +162,7 @@ def verify(tmp_path, *, trusted, chain, leaf, at):
     ("kind", "bits"),
     [("ec", 256), ("ec", 384), pytest.param("rsa", 2048, marks=pytest.mark.slow)],
 )
+@pytest.mark.needs_openssl
 def test_openssl_verifies_what_was_signed(tmp_path, kind, bits):
     settings = Settings(key_type=kind, key_bits=bits)
     root = authority.new_root(settings, cluster_id=CLUSTER, label="a", serial=7, now=NOW)
@@ -172,6 +173,7 @@ def test_openssl_verifies_what_was_signed(tmp_path, kind, bits):
     assert not verify(tmp_path, trusted=root.certificate, chain="", leaf=leaf, at=late)[0]
 
 
+@pytest.mark.needs_openssl
 def test_cross_signing_lets_the_old_root_verify_new_leaves_for_a_week(tmp_path, root):
     new = authority.new_root(Settings(), cluster_id=CLUSTER, label="new", serial=9, now=NOW)
     bridge = authority.cross_sign(root, new.certificate, cluster_id=CLUSTER, serial=10, now=NOW)

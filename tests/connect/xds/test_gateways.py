@@ -1,8 +1,7 @@
 """The pure builders of gateways."""
 
-import pytest
-
 from lictor.connect.proxycfg.snapshot import Address
+from lictor.connect.xds import protos
 from lictor.connect.xds.client import Client
 from lictor.connect.xds.gateways import api, ingress
 from lictor.connect.xds.gateways.api_routes import virtual_hosts
@@ -67,7 +66,6 @@ def test_a_required_extension_that_cannot_be_built_closes_the_listener():
 
 
 def test_an_ingress_service_has_its_own_sds_certificate():
-    protos = pytest.importorskip("lictor.connect.xds.protos")
     own = {"Name": "a", "Hosts": ["A.test:443"], "TLS": {"SDS": {"CertResource": "own"}}}
     listener = {"Port": 80, "Protocol": "http", "Services": [own, {"Name": "b"}]}
     tls = {"SDS": {"ClusterName": "vault", "CertResource": "usual"}}

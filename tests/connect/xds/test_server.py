@@ -5,19 +5,18 @@ import socket
 from contextlib import ExitStack, asynccontextmanager
 
 import aiohttp
+import grpc
 import pytest
 import trustme
 from acceptance.processes import free_port
 from support.polling import eventually
+from support.xds_client import DeltaClient
 
 from lictor.cli.daemon import grpc_ports, grpc_relay
 from lictor.connect.xds.resource import CLUSTER, ENDPOINTS, LISTENER, SECRET
 from lictor.testing import running_agent
 
-grpc = pytest.importorskip("grpc")
 pytestmark = pytest.mark.acceptance
-
-from support.xds_client import DeltaClient  # noqa: E402
 
 from lictor.connect.xds import feed, server, session, shares  # noqa: E402
 

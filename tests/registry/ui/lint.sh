@@ -4,10 +4,6 @@
 set -euo pipefail
 cd "$(dirname "$0")"
 
-if ! command -v npm >/dev/null; then
-  echo "npm is not installed: the web UI's format, lint and types were not checked"
-  exit 0
-fi
 if ! cmp -s package-lock.json node_modules/.installed; then
   npm ci --silent
   cp package-lock.json node_modules/.installed

@@ -8,13 +8,13 @@ from urllib.parse import quote
 
 import pytest
 from playwright.sync_api import expect
-from support.browser import AXE, HOSTILE, NARROW, new_tab
+from support.browser import HOSTILE, NARROW, new_tab
 from support.demo_cluster import demo_cluster
 from support.polling import wait_for
 
 from lictor.cli.demo.load import trickling
 
-pytestmark = pytest.mark.acceptance
+pytestmark = [pytest.mark.acceptance, pytest.mark.needs_browser]
 
 EVIL = quote(HOSTILE, safe="")
 DASHBOARD = "https://dashboards.test/d?service={{Service.Name}}&dc={{Datacenter}}"
@@ -86,12 +86,6 @@ def write_by_transaction(demo, key, value):
     demo.put(
         "txn", [{"KV": {"Verb": "set", "Key": key, "Value": base64.b64encode(value).decode()}}]
     )
-
-
-def test_axe_core_is_installed():
-    if not AXE.exists():
-        pytest.skip("the web UI's accessibility checks need axe-core from npm (`make lint`)")
-    assert "axe" in AXE.read_text()[:100]
 
 
 PAGES = {

@@ -1,0 +1,131 @@
+"""What tests need beyond the virtual environment, and what happens where it is missing.
+
+A test declares each need with a marker, such as ``@pytest.mark.needs_consul``; some fixtures imply
+one. If the requirement is not met, the test is skipped with the remedy as the reason, and
+``make test`` ends with a count for each reason. With ``LICTOR_REQUIRE_PROGRAMS=1``, which
+``.ci/run`` sets, a missing program fails the test instead. ``-m needs_consul`` selects a group.
+"""
+
+import os
+import shutil
+import socket
+import subprocess
+import sys
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import dataclass
+from functools import cache
+from importlib.util import find_spec
+
+import pytest
+from acceptance import machines, processes, programs
+
+from .envoy import HAS_ENVOY
+from .namespaces import Namespace
+
+GET_PEERS = "run tests/acceptance/get_peers.sh"
+
+
+@dataclass(frozen=True)
+class Requirement:
+    is_met: Callable[[], object]
+    remedy: str
+    is_program: bool = True
+    """False for a privilege or a property of the machine, which ``.ci/run`` cannot install."""
+
+
+def installed(package, *names):
+    """Programs on ``PATH``, from a package of Debian and Ubuntu."""
+    return Requirement(lambda: all(map(shutil.which, names or [package])), f"install {package}")
+
+
+def fetched(name, package):
+    """A program that is installed, or that ``get_peers.sh`` has fetched."""
+    return Requirement(lambda: programs.find(name), f"install {package}, or {GET_PEERS}")
+
+
+def has_ipv6():
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        return False
+    return True
+
+
+def may_set_up_nat():
+    try:
+        with closing(Namespace()) as namespace:
+            namespace.run("iptables -t nat -S")
+    except (OSError, subprocess.CalledProcessError):
+        return False
+    return True
+
+
+REQUIREMENTS = {
+    "linux": Requirement(lambda: sys.platform == "linux", "run on Linux", is_program=False),
+    "ipv6": Requirement(has_ipv6, "enable IPv6 on loopback", is_program=False),
+    "consul": Requirement(processes.consul_binary, f"{GET_PEERS}, or set CONSUL_ORACLE to 1.8.7"),
+    "envoy": Requirement(lambda: HAS_ENVOY, "use Linux on x86-64 or ARM64, which has its wheel"),
+    "browser": Requirement(
+        lambda: programs.CHROMIUM and programs.AXE.exists(),
+        "install chromium and npm, then run tests/registry/ui/lint.sh --install",
+    ),
+    "npm": installed("npm", "npm", "node"),
+    "curl": installed("curl"),
+    "jq": installed("jq"),
+    "openssl": installed("openssl"),
+    "strace": installed("strace"),
+    "systemd": installed("systemd", "systemd-analyze"),
+    "faketime": Requirement(lambda: programs.FAKETIME, "install libfaketime"),
+    "matplotlib": Requirement(
+        lambda: find_spec("matplotlib"), "run .venv/bin/pip install -e '.[bench]'"
+    ),
+    "dig": fetched("dig", "bind9-dnsutils"),
+    "bind": fetched("named", "bind9"),
+    "dnsmasq": fetched("dnsmasq", "dnsmasq-base"),
+    "unbound": fetched("unbound", "unbound"),
+    "haproxy": fetched("haproxy", "haproxy"),
+    "serf": fetched("serf", "serf"),
+    "terraform": Requirement(
+        lambda: programs.find("terraform"), f"install Terraform, or micromamba and {GET_PEERS}"
+    ),
+    "compose": Requirement(
+        programs.compose, f"install Docker Compose, or micromamba and {GET_PEERS}"
+    ),
+    "iproute2": installed("iproute2", "ip"),
+    "iptables": installed("iptables", "iptables-restore", "ip6tables-restore"),
+    "namespaces": Requirement(
+        machines.how_to_isolate, "run as root, or allow user namespaces", is_program=False
+    ),
+    "root": Requirement(may_set_up_nat, "run as root, on a kernel with NAT", is_program=False),
+}
+"""By name, in the order of checking: a privilege comes after the programs that probe for it."""
+
+IMPLIED_BY_FIXTURE = {"consul_agent": "consul", "theirs": "consul", "process_site": "envoy"}
+
+
+def register_markers(config):
+    for name, requirement in REQUIREMENTS.items():
+        config.addinivalue_line("markers", f"needs_{name}: if skipped, {requirement.remedy}")
+
+
+def mark_implied(item):
+    for fixture, name in IMPLIED_BY_FIXTURE.items():
+        if fixture in item.fixturenames:
+            item.add_marker(f"needs_{name}")
+
+
+@cache
+def is_met(requirement):
+    return bool(requirement.is_met())
+
+
+def enforce(item):
+    """Skip or fail ``item`` for the first of its requirements that is not met."""
+    markers = {marker.name for marker in item.iter_markers()}
+    for name, requirement in REQUIREMENTS.items():
+        if f"needs_{name}" in markers and not is_met(requirement):
+            reason = f"needs {name}: {requirement.remedy}"
+            if requirement.is_program and os.environ.get("LICTOR_REQUIRE_PROGRAMS") == "1":
+                pytest.fail(reason, pytrace=False)
+            pytest.skip(reason)
