@@ -7,7 +7,8 @@ from typing import Final
 
 from lictor.registry.compat import unsupported
 from lictor.registry.http.api.table import GROUPS
-from lictor.registry.http.docs.openapi import OTHER_PARAMETERS, PARAMETERS, parameters
+from lictor.registry.http.docs.openapi import parameters
+from lictor.registry.http.routing.parameters import COMMON, UNLISTED
 from lictor.registry.http.routing.routes import Route, Router
 
 INTRODUCTION: Final = """\
@@ -68,8 +69,19 @@ def _parameters() -> Iterator[str]:
     yield "\n## Query parameters\n"
     yield "A parameter that is neither here nor under *Not built* is ignored, as in Consul.\n"
     yield "| parameter | meaning |\n|---|---|"
-    meanings = {name: meaning for name, (_, meaning) in PARAMETERS.items()} | dict(OTHER_PARAMETERS)
-    yield from (f"| `{name}` | {meanings[name]} |" for name in sorted(meanings))
+    meanings = {name: [meaning] for name, meaning in UNLISTED.items()}
+    meanings |= {name: [meaning] for name, (_, meaning) in COMMON.items()}
+    own: dict[str, dict[str, str]] = {}
+    for row in Router(GROUPS).rows:
+        for name in row.query:
+            if (parameter := row.group.parameters[name]) != COMMON.get(name):
+                own.setdefault(name, {}).setdefault(parameter[1], row.path)
+    for name, paths in own.items():
+        is_unique = len(paths) == 1 and name not in COMMON
+        meanings.setdefault(name, []).extend(
+            meaning if is_unique else f"`{path}`: {meaning}" for meaning, path in paths.items()
+        )
+    yield from (f"| `{name}` | {' '.join(meanings[name])} |" for name in sorted(meanings))
 
 
 def _not_built() -> Iterator[str]:

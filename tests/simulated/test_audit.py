@@ -16,7 +16,6 @@ from support.simulated_snapshots import unchunked
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.fsm.audit import NOT_AUDITED
 from lictor.registry.http.api.table import GROUPS
-from lictor.registry.http.routing.audited import NOT_MUTATING, REPLICATED
 from lictor.registry.model.operator import AuditedRequest, ReportAudit
 
 pytestmark = pytest.mark.slow
@@ -119,9 +118,8 @@ def login_bodies(now):
 
 def test_every_mutating_route_has_a_request_here():
     rows = [row for group in GROUPS for row in group.rows if row.method != "GET"]
-    mutating = {f"{r.method} {r.path}" for r in rows if not r.path.startswith(NOT_MUTATING)}
+    mutating = {f"{r.method} {r.path}" for r in rows if not r.read_only and r.audit != "none"}
     assert mutating ^ {route for route, _, _ in REQUESTS} == set()
-    assert all(any(row.path.startswith(each) for row in rows) for each in NOT_MUTATING + REPLICATED)
     assert len(NOT_AUDITED) == 6, "a command that is not audited needs a reason in docs/history.md"
 
 

@@ -14,7 +14,6 @@ from support.simulated_http import Connector
 
 from lictor.registry.filter import selectors_of
 from lictor.registry.filter.fields import Members, Scalar
-from lictor.registry.http.api.lists import LISTS
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.routing.pagination import NEXT
 from lictor.registry.http.routing.routes import Router
@@ -200,7 +199,7 @@ def test_every_list_has_parts_and_a_filter_and_the_table_knows_every_list():
         await fill(user)
         async with asking(user) as get, asking(user, "s0") as of_server:
             for path in sorted(READS.keys() - NOT_SIMULATED - UNPAGED):
-                listing = LISTS.get(path)
+                listing = READS[path].listing
                 ask = of_server if path == "/v1/operator/keyring" else get
                 if listing is None:
                     await is_no_list(ask, path)

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from lictor.registry.agent.responses import LocalHealth
 from lictor.registry.agent.sidecar import with_sidecar
 from lictor.registry.compat.url import quoted
 from lictor.registry.errors import Refused
+from lictor.registry.filter import CHECK_FIELDS, SERVICE_SELECTORS
 from lictor.registry.http.routing import audited
 from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.options import refuse_namespace, waiting
 from lictor.registry.http.routing.outcomes import Render, Reply
+from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
@@ -25,7 +28,8 @@ from .agent_responses import (
     SelfConfig,
 )
 from .coordinate import shown_coordinate
-from .filters import agent_checks, agent_services, members
+from .filters import AGENT_SERVICE_FIELDS, MEMBER_FIELDS, agent_checks, agent_services, members
+from .lists import by, itself, records
 from .xds import xds_self
 
 STATUSES: Final = frozenset({PASSING, WARNING, CRITICAL})
@@ -35,10 +39,23 @@ NO_DATE: Final = "0001-01-01T00:00:00Z"
 DONE: Final = Reply()
 """An empty 200."""
 
-route = RouteTable("agent")
+route = RouteTable(
+    "agent",
+    {
+        "wan": ("string", "Use the WAN gossip pool."),
+        "prune": ("flag", "Remove the member at once."),
+        "enable": ("boolean", "Enable or disable maintenance mode."),
+        "reason": ("string", "The reason for the maintenance."),
+        "hash": ("string", "Block until the service's content hash differs from this."),
+        "replace-existing-checks": ("flag", "Remove the service's other checks."),
+        "note": ("string", "The check's output."),
+        "format": ("string", "`text` for plain text."),
+    },
+    local_acl=True, rate_limited=False,
+)  # fmt: skip
 
 
-@route("GET", "/v1/agent/self", acl="agent:read", local_acl=True, namespaced=False)
+@route("GET", "/v1/agent/self", acl="agent:read", namespaced=False)
 def read_self(request: Request) -> Reply:
     """Read this agent's identity, configuration and statistics."""
     agent_acl.require_agent(request, "read")
@@ -66,7 +83,7 @@ def read_self(request: Request) -> Reply:
     )
 
 
-@route("GET", "/v1/agent/version", namespaced=False, since="1.16")
+@route("GET", "/v1/agent/version", acl="public", namespaced=False, since="1.16", local_acl=False)
 def read_build(request: Request) -> Reply:
     """Read the Consul version that this agent reports."""
     return Reply.of(
@@ -74,7 +91,10 @@ def read_build(request: Request) -> Reply:
     )
 
 
-@route("GET", "/v1/agent/members", acl="node:read", local_acl=True, namespaced=False)
+@route(
+    "GET", "/v1/agent/members", acl="node:read", namespaced=False, query=("wan",),
+    listing=Listing(by("Name"), MEMBER_FIELDS),
+)  # fmt: skip
 def list_members(request: Request) -> Reply | Render:
     """List the LAN gossip members known to this agent, or with ``?wan`` the WAN members."""
     if request.query.get("segment") not in {"", "_all"}:
@@ -91,7 +111,7 @@ def list_members(request: Request) -> Reply | Render:
     return Render(lambda: Reply.of(members(request, seen), headers=headers))
 
 
-@route("PUT", "/v1/agent/join/{address}", acl="agent:write", local_acl=True, namespaced=False)
+@route("PUT", "/v1/agent/join/{address}", acl="agent:write", namespaced=False, query=("wan",))
 async def join(request: Request) -> Reply:
     """Join a cluster through one of its members."""
     agent_acl.require_agent(request, "write")
@@ -99,18 +119,19 @@ async def join(request: Request) -> Reply:
     return DONE
 
 
-@route("PUT", "/v1/agent/leave", acl="agent:write", local_acl=True, namespaced=False)
+@route("PUT", "/v1/agent/leave", acl="agent:write", namespaced=False, audit="denied")
 async def leave(request: Request) -> Reply:
     """Leave the cluster and stop."""
     agent_acl.require_agent(request, "write")
-    audited.report_request(request, audited.LEAVE, denied=False)
+    audited.report_request(request, request.path, denied=False)  # later it reaches no server
     await request.agent.leave()
     return DONE
 
 
 @route(
-    "PUT", "/v1/agent/force-leave/{node}", acl="operator:write", local_acl=True, namespaced=False
-)
+    "PUT", "/v1/agent/force-leave/{node}", acl="operator:write", namespaced=False,
+    query=("prune", "wan"),
+)  # fmt: skip
 async def force_leave(request: Request) -> Reply:
     """Force a failed member to leave; ``?prune`` removes it at once."""
     request.require("operator", "", "write")
@@ -120,7 +141,7 @@ async def force_leave(request: Request) -> Reply:
     return DONE
 
 
-@route("PUT", "/v1/agent/reload", acl="agent:write", local_acl=True, namespaced=False)
+@route("PUT", "/v1/agent/reload", acl="agent:write", namespaced=False)
 async def reload(request: Request) -> Reply:
     """Reload the configuration."""
     agent_acl.require_agent(request, "write")
@@ -128,7 +149,9 @@ async def reload(request: Request) -> Reply:
     return DONE
 
 
-@route("PUT", "/v1/agent/maintenance", acl="node:write", local_acl=True, namespaced=False)
+@route(
+    "PUT", "/v1/agent/maintenance", acl="node:write", namespaced=False, query=("enable", "reason")
+)
 async def maintain_node(request: Request) -> Reply:
     """Enable or disable maintenance mode for the node."""
     enable = _enable(request)
@@ -138,7 +161,7 @@ async def maintain_node(request: Request) -> Reply:
     return DONE
 
 
-@route("PUT", "/v1/agent/token/{kind}", acl="agent:write", local_acl=True, namespaced=False)
+@route("PUT", "/v1/agent/token/{kind}", acl="agent:write", namespaced=False)
 async def set_token(request: Request) -> Reply:
     """Set one of the agent's own tokens; 401 if ACLs are disabled."""
     tokens = request.context.tokens
@@ -153,7 +176,10 @@ async def set_token(request: Request) -> Reply:
 # -- services -------------------------------------------------------------------------------------
 
 
-@route("GET", "/v1/agent/services", acl="service:read", local_acl=True)
+@route(
+    "GET", "/v1/agent/services", acl="service:read",
+    listing=Listing(itself, AGENT_SERVICE_FIELDS, is_map=True),
+)  # fmt: skip
 def list_services(request: Request) -> Render:
     """List this agent's services, keyed by ID."""
     found = request.agent.services()
@@ -162,7 +188,10 @@ def list_services(request: Request) -> Render:
     return Render(lambda: Reply.of(agent_services(request, seen), headers=headers))
 
 
-@route("GET", "/v1/agent/service/{service}", acl="service:read", local_acl=True, namespaced=False)
+@route(
+    "GET", "/v1/agent/service/{service}", acl="service:read", namespaced=False,
+    query=("hash", "wait"),
+)  # fmt: skip
 async def read_service(request: Request) -> Reply:
     """Read a local service; ``?hash`` blocks until its content hash changes."""
     wait, _ = waiting(request.query)
@@ -172,7 +201,10 @@ async def read_service(request: Request) -> Reply:
     return Reply.of(service, headers={"X-Consul-Contenthash": service.content_hash})
 
 
-@route("PUT", "/v1/agent/service/register", acl="service:write", local_acl=True)
+@route(
+    "PUT", "/v1/agent/service/register", acl="service:write", query=("replace-existing-checks",),
+    body=ServiceDefinition,
+)  # fmt: skip
 async def register_service(request: Request) -> Reply:
     """Register or replace a service, with its checks."""
     definition = await request.process_body(request.decode, ServiceDefinition)
@@ -188,7 +220,7 @@ async def register_service(request: Request) -> Reply:
     return DONE
 
 
-@route("PUT", "/v1/agent/service/deregister/{service}", acl="service:write", local_acl=True)
+@route("PUT", "/v1/agent/service/deregister/{service}", acl="service:write")
 async def deregister_service(request: Request) -> Reply:
     """Deregister a service, its checks and its sidecar."""
     if not request.rest:
@@ -199,12 +231,9 @@ async def deregister_service(request: Request) -> Reply:
 
 
 @route(
-    "PUT",
-    "/v1/agent/service/maintenance/{service}",
-    acl="service:write",
-    local_acl=True,
-    namespaced=False,
-)
+    "PUT", "/v1/agent/service/maintenance/{service}", acl="service:write", namespaced=False,
+    query=("enable", "reason"),
+)  # fmt: skip
 async def maintain_service(request: Request) -> Reply:
     """Enable or disable maintenance mode for a service."""
     service = request.required("Missing service ID")
@@ -221,7 +250,9 @@ async def maintain_service(request: Request) -> Reply:
 # -- checks ---------------------------------------------------------------------------------------
 
 
-@route("GET", "/v1/agent/checks", acl="node:read", local_acl=True)
+@route(
+    "GET", "/v1/agent/checks", acl="node:read", listing=Listing(itself, CHECK_FIELDS, is_map=True)
+)
 def list_checks(request: Request) -> Render:
     """List this agent's checks, keyed by ID."""
     found = request.agent.checks()
@@ -230,7 +261,7 @@ def list_checks(request: Request) -> Render:
     return Render(lambda: Reply.of(agent_checks(request, seen), headers=headers))
 
 
-@route("PUT", "/v1/agent/check/register", acl="node:write", local_acl=True)
+@route("PUT", "/v1/agent/check/register", acl="node:write", body=CheckDefinition)
 async def register_check(request: Request) -> Reply:
     """Register or replace a check."""
     definition = await request.process_body(request.decode, CheckDefinition)
@@ -239,7 +270,7 @@ async def register_check(request: Request) -> Reply:
     return DONE
 
 
-@route("PUT", "/v1/agent/check/deregister/{check}", acl="node:write", local_acl=True)
+@route("PUT", "/v1/agent/check/deregister/{check}", acl="node:write")
 async def deregister_check(request: Request) -> Reply:
     """Deregister a check."""
     if not request.rest:
@@ -249,25 +280,28 @@ async def deregister_check(request: Request) -> Reply:
     return DONE
 
 
-@route("PUT", "/v1/agent/check/pass/{check}", acl="node:write", local_acl=True)
+@route("PUT", "/v1/agent/check/pass/{check}", acl="node:write", audit="denied", query=("note",))
 async def pass_check(request: Request) -> Reply:
     """Set a TTL check to passing."""
     return await _report(request, PASSING, request.query.get("note"))
 
 
-@route("PUT", "/v1/agent/check/warn/{check}", acl="node:write", local_acl=True)
+@route("PUT", "/v1/agent/check/warn/{check}", acl="node:write", audit="denied", query=("note",))
 async def warn_check(request: Request) -> Reply:
     """Set a TTL check to warning."""
     return await _report(request, WARNING, request.query.get("note"))
 
 
-@route("PUT", "/v1/agent/check/fail/{check}", acl="node:write", local_acl=True)
+@route("PUT", "/v1/agent/check/fail/{check}", acl="node:write", audit="denied", query=("note",))
 async def fail_check(request: Request) -> Reply:
     """Set a TTL check to critical."""
     return await _report(request, CRITICAL, request.query.get("note"))
 
 
-@route("PUT", "/v1/agent/check/update/{check}", acl="node:write", local_acl=True, namespaced=False)
+@route(
+    "PUT", "/v1/agent/check/update/{check}", acl="node:write", namespaced=False, audit="denied",
+    body=CheckUpdate,
+)  # fmt: skip
 async def update_check(request: Request) -> Reply:
     """Set a TTL check's status and output."""
     update = await request.process_body(request.decode, CheckUpdate)
@@ -287,12 +321,9 @@ async def _report(request: Request, status: str, output: str) -> Reply:
 
 
 @route(
-    "GET",
-    "/v1/agent/health/service/id/{service}",
-    acl="service:read",
-    local_acl=True,
-    namespaced=False,
-)
+    "GET", "/v1/agent/health/service/id/{service}", acl="service:read", namespaced=False,
+    query=("format",),
+)  # fmt: skip
 def read_health(request: Request) -> Reply:
     """Read the local health of a service instance."""
     if not request.rest:
@@ -310,13 +341,16 @@ def read_health(request: Request) -> Reply:
     return _health(request, health.aggregated_status, health)
 
 
+_HEALTH: Final = records(
+    by("Service.ID"), LocalHealth, "AggregatedStatus",
+    *(f"Service.{selector}" for selector in SERVICE_SELECTORS),
+)  # fmt: skip
+
+
 @route(
-    "GET",
-    "/v1/agent/health/service/name/{service}",
-    acl="service:read",
-    local_acl=True,
-    namespaced=False,
-)
+    "GET", "/v1/agent/health/service/name/{service}", acl="service:read", namespaced=False,
+    query=("format",), listing=_HEALTH,
+)  # fmt: skip
 def list_health(request: Request) -> Reply:
     """List the local health of a service's instances; the worst sets the status code."""
     if not request.rest:

@@ -3,38 +3,51 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from lictor.registry.compat.encoding import indent_json
+from lictor.registry.filter import CATALOG_SERVICE_FIELDS, NODE_FIELDS, SERVICE_FIELDS
 from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.options import consistency, node_meta
 from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
+from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import cache_headers
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model import questions as q
 from lictor.registry.model.commands import Command
 from lictor.registry.queries.answer_cache import encode_json
+from lictor.registry.state.mesh_config import GatewayService
 
 from . import catalog_register
 from .catalog_bodies import DeregisterBody, RegisterBody
+from .lists import by, caseless, itself, records, texts
 
 T = TypeVar("T")
 
 MISSING_NODE = "Missing node name"
 MISSING_SERVICE = "Missing service name"
 
-route = RouteTable("catalog", shows_consistency=True, index_on_failure=True)
+route = RouteTable(
+    "catalog", forward="all", history=True, audit="denied", discovery=True, rpc_prefix=True,
+    shows_consistency=True, index_on_failure=True,
+)  # fmt: skip
 
 
-@route("PUT", "/v1/catalog/register", acl="node:write")
+@route(
+    "PUT", "/v1/catalog/register", acl="node:write", query=("dc",), body=RegisterBody,
+    forward="none",
+)  # fmt: skip
 def register(request: Request) -> Command:
     """Register a node in the catalog, optionally with a service instance and checks."""
     request.defer_token_check()
     return catalog_register.registration(_body(request, RegisterBody), request.config.datacenter)
 
 
-@route("PUT", "/v1/catalog/deregister", acl="node:write")
+@route(
+    "PUT", "/v1/catalog/deregister", acl="node:write", query=("dc",), body=DeregisterBody,
+    forward="none",
+)  # fmt: skip
 def deregister(request: Request) -> Command:
     """Deregister a node, a service instance or a check from the catalog."""
     return catalog_register.deregistration(
@@ -52,7 +65,10 @@ def _body(request: Request, type_: type[T]) -> T:
         raise bad_request(f"{error} - Namespaces are a Consul Enterprise feature") from error
 
 
-@route("GET", "/v1/catalog/datacenters", namespaced=False)
+@route(
+    "GET", "/v1/catalog/datacenters", acl="public", namespaced=False, query=("dc",),
+    listing=texts("Name", by_distance=True), forward="none", history=False,
+)  # fmt: skip
 async def list_datacenters(request: Request) -> Reply:
     """List the known datacenters, nearest first."""
 
@@ -80,25 +96,40 @@ async def _both(
     return Reply(error.status, str(error).encode() + body)
 
 
-@route("GET", "/v1/catalog/nodes", acl="node:read", blocking=True, namespaced=False)
+@route(
+    "GET", "/v1/catalog/nodes", acl="node:read", blocking=True, namespaced=False,
+    query=("near", "node-meta"), listing=Listing(caseless("Node"), NODE_FIELDS),
+)  # fmt: skip
 def list_nodes(request: Request) -> q.Question:
     """List nodes."""
     return q.ListNodes(node_meta(request.query))
 
 
-@route("GET", "/v1/catalog/services", acl="service:read", blocking=True, cacheable=True)
+@route(
+    "GET", "/v1/catalog/services", acl="service:read", blocking=True, cacheable=True,
+    query=("node-meta",), listing=Listing(itself, CATALOG_SERVICE_FIELDS, is_map=True),
+)  # fmt: skip
 def name_services(request: Request) -> q.Question:
     """List service names, each with its tags."""
     return q.NameServices(node_meta(request.query))
 
 
-@route("GET", "/v1/catalog/service/{service}", acl="service:read", blocking=True, cacheable=True)
+_INSTANCES: Final = Listing(caseless("Node", "ServiceID"), CATALOG_SERVICE_FIELDS)
+
+
+@route(
+    "GET", "/v1/catalog/service/{service}", acl="service:read", blocking=True, cacheable=True,
+    query=("near", "node-meta", "tag", "merge-central-config"), listing=_INSTANCES,
+)  # fmt: skip
 def list_instances(request: Request) -> q.Question:
     """List a service's instances, regardless of health."""
     return _instances(request, connect=False)
 
 
-@route("GET", "/v1/catalog/connect/{service}", acl="service:read", blocking=True, cacheable=True)
+@route(
+    "GET", "/v1/catalog/connect/{service}", acl="service:read", blocking=True, cacheable=True,
+    query=("near", "node-meta", "merge-central-config"), listing=_INSTANCES,
+)  # fmt: skip
 def list_connect_instances(request: Request) -> q.Question:
     """List a service's mesh-capable instances."""
     return _instances(request, connect=True)
@@ -114,13 +145,22 @@ def _instances(request: Request, *, connect: bool) -> q.Question:
     )
 
 
-@route("GET", "/v1/catalog/node/{node}", acl="node:read", blocking=True)
+_SERVICES_BY_ID: Final = Listing(itself, SERVICE_FIELDS, within="Services", is_map=True)
+
+
+@route("GET", "/v1/catalog/node/{node}", acl="node:read", blocking=True, listing=_SERVICES_BY_ID)
 def read_node(request: Request) -> q.Question:
     """Read a node, by name or UUID, with its service instances keyed by ID."""
     return q.NodeServices(request.required(MISSING_NODE))
 
 
-@route("GET", "/v1/catalog/node-services/{node}", acl="node:read", blocking=True)
+_SERVICES: Final = Listing(caseless("ID"), SERVICE_FIELDS, within="Services")
+
+
+@route(
+    "GET", "/v1/catalog/node-services/{node}", acl="node:read", blocking=True,
+    query=("merge-central-config",), listing=_SERVICES,
+)  # fmt: skip
 def list_node_services(request: Request) -> q.Question:
     """Read a node, by name or UUID, with its service instances as a list."""
     return q.ListNodeServices(
@@ -128,7 +168,16 @@ def list_node_services(request: Request) -> q.Question:
     )
 
 
-@route("GET", "/v1/catalog/gateway-services/{gateway}", acl="service:read", blocking=True)
+_GATEWAY_SERVICES: Final = records(
+    by("Service.Name", "Port", "GatewayKind"), GatewayService, "Gateway.Name", "Service.Name",
+    "GatewayKind", "Port", "Protocol", "Hosts", "SNI", "FromWildcard",
+)  # fmt: skip
+
+
+@route(
+    "GET", "/v1/catalog/gateway-services/{gateway}", acl="service:read", blocking=True,
+    listing=_GATEWAY_SERVICES,
+)  # fmt: skip
 def list_gateway_services(request: Request) -> Ask:
     """List the services of an ingress or terminating gateway."""
     gateway = request.required("Missing gateway name")

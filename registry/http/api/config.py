@@ -20,9 +20,11 @@ from lictor.registry.compat.url import BadNumber, parse_uint, quoted
 from lictor.registry.config_entries.intentions import read_intentions
 from lictor.registry.config_entries.validation import NAMELESS, kind_of, read_entry
 from lictor.registry.errors import InvalidRequest, NotFound, Refused
+from lictor.registry.filter import ENTRY_FIELDS
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.options import check_datacenter, refuse_namespace
 from lictor.registry.http.routing.outcomes import JSON, Ask, Propose, Reply
+from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
@@ -39,16 +41,23 @@ from lictor.registry.state.mesh_config import ALL_KINDS, INTENTIONS
 
 from . import entry_durations
 from .connect import require_connect
+from .lists import caseless
 
 RESOLVER: Final = KIND_OF[ServiceResolver]
 PROXY_DEFAULTS: Final = KIND_OF[ProxyDefaults]
 MODES: Final = frozenset({"", "none", "local", "remote"})
 
-route = RouteTable("config")
-chains = RouteTable("discovery-chain", shows_consistency=True, index_on_failure=True)
+route = RouteTable(
+    "config", namespaced=False, forward="reads", audit="denied", in_primary=True, rpc_prefix=True
+)
+chains = RouteTable(
+    "discovery-chain", {"compile-dc": ("string", "Compile the chain for this datacenter.")},
+    namespaced=False, forward="reads", rpc_prefix=True, shows_consistency=True,
+    index_on_failure=True,
+)  # fmt: skip
 
 
-@route("PUT", "/v1/config", acl="service:write", namespaced=False)
+@route("PUT", "/v1/config", acl="service:write", query=("cas", "dc"), body=dict[str, Any])
 async def write_entry(request: Request) -> Reply:
     """Write a config entry; with ``?cas``, only if its modify index matches."""
     # offloaded at any size: the entry may have regular expressions to compile
@@ -93,7 +102,10 @@ def _write_command(request: Request) -> AnyCommand:
         return SetConfigEntry(checked, _cas(request))
 
 
-@route("GET", "/v1/config/{entry}", acl="service:read", blocking=True, namespaced=False)
+@route(
+    "GET", "/v1/config/{entry}", acl="service:read", blocking=True, history=True,
+    query=("durations",), listing=Listing(caseless("Kind", "Namespace", "Name"), ENTRY_FIELDS),
+)  # fmt: skip
 def read_entries(request: Request) -> Ask:
     """Read a config entry by kind and name, or list the entries of a kind."""
     refuse_namespace(request.query, request.headers)  # unusually, after the read options
@@ -137,7 +149,7 @@ def _printed(entry: AnyConfigEntry) -> object:
     return Raw(b'{"ConnectTimeout":' + encode_json(entry.connect_timeout) + b"," + rest[1:])
 
 
-@route("DELETE", "/v1/config/{entry}", acl="service:write", namespaced=False)
+@route("DELETE", "/v1/config/{entry}", acl="service:write", query=("cas", "dc"))
 def delete_entry(request: Request) -> Propose:
     """Delete a config entry; with ``?cas``, only if its modify index matches."""
     kind, slash, name = request.rest.partition("/")
@@ -171,7 +183,7 @@ MAX_PROTOCOL: Final = 256
 
 @chains(
     "GET", "/v1/discovery-chain/{service}", acl="service:read", blocking=True, cacheable=True,
-    namespaced=False,
+    history=True, query=("compile-dc", "durations"),
 )  # fmt: skip
 def read_chain(request: Request) -> Ask:
     """Read a service's compiled discovery chain."""
@@ -180,7 +192,7 @@ def read_chain(request: Request) -> Ask:
 
 @chains(
     "POST", "/v1/discovery-chain/{service}", acl="service:read", blocking=True, cacheable=True,
-    namespaced=False,
+    read_only=True, query=("compile-dc", "durations"), body=OverridesBody,
 )  # fmt: skip
 def compile_chain(request: Request) -> Ask:
     """Compile a discovery chain with a protocol, timeout or mesh gateway override."""

@@ -28,8 +28,11 @@ PEM_CHAIN: Final = "application/pem-certificate-chain"
 NO_LEADER: Final = {"X-Consul-Knownleader": "false"}
 """Consul 1.8 sends this with the CA roots, even when there is a leader."""
 
-route = RouteTable("connect", index_on_failure=True)
-local = RouteTable("connect")
+route = RouteTable(
+    "connect", {"pem": ("boolean", "Return only the certificates, as a PEM chain.")},
+    forward="reads", in_primary=True, index_on_failure=True,
+)  # fmt: skip
+local = RouteTable("connect", forward="reads", in_primary=True)
 
 
 class ConfigurationBody(Record, frozen=True, kw_only=True):
@@ -57,7 +60,7 @@ class AuthorizeBody(Record, frozen=True, kw_only=True):
 declare(AuthorizeBody, Shape(strict=True))
 
 
-@route("GET", "/v1/connect/ca/roots", blocking=True, namespaced=False)
+@route("GET", "/v1/connect/ca/roots", acl="public", blocking=True, namespaced=False, query=("pem",))
 async def read_roots(request: Request) -> Ask | Reply:
     """List the trusted CA roots; with ``?pem=true``, as a PEM chain."""
     check_datacenter(request.query, request.config.datacenter)
@@ -76,12 +79,9 @@ async def read_roots(request: Request) -> Ask | Reply:
 
 
 @route(
-    "GET",
-    "/v1/connect/ca/configuration",
-    acl="operator:write",
-    reads_options=True,
+    "GET", "/v1/connect/ca/configuration", acl="operator:write", reads_options=True,
     namespaced=False,
-)
+)  # fmt: skip
 async def read_configuration(request: Request) -> Reply:
     """Read the CA configuration, which may contain a private key."""
     require_connect(request)
@@ -92,7 +92,10 @@ async def read_configuration(request: Request) -> Reply:
     return Reply(200, answer.body, JSON)
 
 
-@route("PUT", "/v1/connect/ca/configuration", acl="operator:write", namespaced=False)
+@route(
+    "PUT", "/v1/connect/ca/configuration", acl="operator:write", namespaced=False, audit="denied",
+    query=("dc",), body=ConfigurationBody,
+)  # fmt: skip
 async def set_configuration(request: Request) -> Reply:
     """Update the CA configuration; a new key or certificate rotates the root."""
     body = await request.process_body(request.decode, ConfigurationBody, prefix=BAD_BODY)
@@ -110,7 +113,7 @@ async def set_configuration(request: Request) -> Reply:
     return Reply()
 
 
-@local("GET", "/v1/agent/connect/ca/roots", blocking=True, namespaced=False)
+@local("GET", "/v1/agent/connect/ca/roots", acl="public", blocking=True, namespaced=False)
 def read_agent_roots(request: Request) -> Ask:
     """List the trusted CA roots, as known to this agent."""
     check_datacenter(request.query, request.config.datacenter)
@@ -121,8 +124,9 @@ def read_agent_roots(request: Request) -> Ask:
 
 
 @route(
-    "GET", "/v1/agent/connect/ca/leaf/{service}", acl="service:write", waits=True, local_acl=True
-)
+    "GET", "/v1/agent/connect/ca/leaf/{service}", acl="service:write", local_acl=True, waits=True,
+    rate_limited=False, forward="none",
+)  # fmt: skip
 async def read_leaf(request: Request) -> Reply:
     """Read a service's leaf certificate and key; issued on first use, renewed before expiry."""
     read = request.read_options
@@ -142,7 +146,10 @@ async def read_leaf(request: Request) -> Reply:
     return Reply.of(leaf, headers={"X-Consul-Index": str(leaf.modify_index), **cache})
 
 
-@route("POST", "/v1/agent/connect/authorize", acl="service:write", local_acl=True)
+@route(
+    "POST", "/v1/agent/connect/authorize", acl="service:write", local_acl=True, rate_limited=False,
+    read_only=True, body=AuthorizeBody,
+)  # fmt: skip
 async def authorize(request: Request) -> Reply:
     """Authorize a connection from a client certificate's identity to a service."""
     body = await request.process_body(request.decode, AuthorizeBody, prefix=BAD_BODY)

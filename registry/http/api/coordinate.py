@@ -17,7 +17,11 @@ from lictor.registry.model.questions import ListCoordinates, ReadCoordinates
 from lictor.registry.model.records import NodeCoordinate, Record
 from lictor.registry.queries.answer_cache import Answer
 
-route = RouteTable("coordinate", index_on_failure=True)
+from .lists import by, caseless, records
+
+route = RouteTable(
+    "coordinate", namespaced=False, forward="all", rpc_prefix=True, index_on_failure=True
+)
 
 
 class ShownCoordinate(Record, frozen=True, kw_only=True):
@@ -79,7 +83,10 @@ def _shown(place: NodeCoordinate, name: str = "") -> ShownPlace:
     )
 
 
-@route("GET", "/v1/coordinate/datacenters", namespaced=False)
+@route(
+    "GET", "/v1/coordinate/datacenters", acl="public", query=("dc",),
+    listing=records(by("Datacenter"), ShownArea, "Datacenter", "AreaID"), forward="none",
+)  # fmt: skip
 async def list_datacenters(request: Request) -> Reply:
     """List the WAN coordinates of the servers, by datacenter."""
     _check_enabled(request)
@@ -96,7 +103,10 @@ async def list_datacenters(request: Request) -> Reply:
     )
 
 
-@route("GET", "/v1/coordinate/nodes", acl="node:read", blocking=True, namespaced=False)
+@route(
+    "GET", "/v1/coordinate/nodes", acl="node:read", blocking=True,
+    listing=records(caseless("Node", "Segment"), ShownPlace, "Node", "Segment"),
+)  # fmt: skip
 def list_nodes(request: Request) -> Ask:
     """List the LAN coordinates of all nodes."""
     _check_enabled(request)
@@ -107,7 +117,7 @@ def _present_all(answer: Answer) -> Reply:
     return Reply.of([_shown(place) for place in answer.value])
 
 
-@route("GET", "/v1/coordinate/node/{node}", acl="node:read", blocking=True, namespaced=False)
+@route("GET", "/v1/coordinate/node/{node}", acl="node:read", blocking=True)
 def read_node(request: Request) -> Ask:
     """Read a node's LAN coordinate."""
     _check_enabled(request)
@@ -121,7 +131,7 @@ def _present_node(answer: Answer, *, name: str) -> Reply:
     return Reply.of([_shown(place, name) for place in answer.value])
 
 
-@route("PUT", "/v1/coordinate/update", acl="node:write", namespaced=False)
+@route("PUT", "/v1/coordinate/update", acl="node:write", audit="none", body=UpdateBody)
 async def update(request: Request) -> Reply:
     """Update a node's coordinate; written within seconds, and dropped if the node is unknown."""
     _check_enabled(request)

@@ -18,6 +18,8 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.rpc.protocol import Call
 
+from .lists import texts
+
 PROFILE_SECONDS: Final = 30
 MAX_SECONDS: Final = 600
 
@@ -28,10 +30,13 @@ SECRET_FLAGS: Final = {
 }
 """Agent flags that may hold a secret, each with the marker of such a value."""
 
-route = RouteTable("agent")
+route = RouteTable(
+    "agent", {"seconds": ("integer", "The duration of the profile.")}, local_acl=True,
+    rate_limited=False,
+)  # fmt: skip
 
 
-@route("GET", "/debug/pprof/{profile}", acl="operator:read", local_acl=True, namespaced=False)
+@route("GET", "/debug/pprof/{profile}", acl="operator:read", namespaced=False, query=("seconds",))
 async def read_profile(request: Request) -> Reply:
     """Read a profile of the process; without a name, list the profiles."""
     if request.context.tokens is None:
@@ -50,7 +55,10 @@ async def read_profile(request: Request) -> Reply:
     return Reply(200, profile, TEXT)
 
 
-@route("GET", "/v1/internal/rpc/methods", acl="operator:read", local_acl=True, since="2.0")
+@route(
+    "GET", "/v1/internal/rpc/methods", acl="operator:read", since="2.0", query=("dc",),
+    listing=texts("Name"),
+)  # fmt: skip
 def list_rpc_methods(request: Request) -> Reply:
     """List the names of Lictor's RPC calls."""
     request.require("operator", "", "read")

@@ -15,12 +15,20 @@ from .agent_acl import require_agent
 MAX_SIZE: Final = 65535
 """The largest EDNS buffer size, in bytes. Source: RFC 6891."""
 
-route = RouteTable("lictor")
+route = RouteTable(
+    "lictor",
+    {
+        "name": ("string", "A domain name."),
+        "type": ("string", "The DNS record type; `A` by default."),
+        "transport": ("string", "`udp` or `tcp`."),
+        "bufsize": ("integer", "The EDNS buffer size; 0 without EDNS."),
+    },
+)
 
 
 @route(
-    "GET", "/v1/lictor/dns/explain", acl="agent:read", local_acl=True, since="lictor",
-    namespaced=False,
+    "GET", "/v1/lictor/dns/explain", acl="agent:read", local_acl=True, namespaced=False,
+    since="lictor", query=("name", "type", "transport", "bufsize"),
 )  # fmt: skip
 async def explain_name(request: Request) -> Reply:
     """Explain the DNS answer for ``name`` and ``type``: the lookup, exclusions and reasons."""

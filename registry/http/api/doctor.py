@@ -32,7 +32,7 @@ ROUTING_KINDS: Final = frozenset({"service-router", "service-splitter", "service
 route = RouteTable("lictor")
 
 
-@route("GET", "/v1/lictor/doctor", local_acl=True, since="lictor")
+@route("GET", "/v1/lictor/doctor", acl="public", local_acl=True, since="lictor")
 async def diagnose(request: Request) -> Reply:
     """Check the servers, certificates, services and proxies, as far as the token can read them."""
     authorizer, server, config = request.authorizer, request.server, request.config

@@ -2,7 +2,16 @@
 
 from __future__ import annotations
 
-from lictor.registry.agent.user_events import PREFIX, UserEvent, check_filters, encode, shown
+from typing import Final
+
+from lictor.registry.agent.user_events import (
+    PREFIX,
+    ShownEvent,
+    UserEvent,
+    check_filters,
+    encode,
+    shown,
+)
 from lictor.registry.http.routing.options import check_datacenter, waiting
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
@@ -10,11 +19,23 @@ from lictor.registry.http.routing.routes import RouteTable
 from lictor.runtime.interfaces import uuid4
 
 from . import agent_acl
+from .lists import by, records
 
-route = RouteTable("event")
+route = RouteTable(
+    "event",
+    {
+        "node": ("string", "Only agents whose node name matches this regular expression."),
+        "service": ("string", "Only agents with a service that matches this regular expression."),
+        "tag": ("string", "With `service`: a regular expression that one of its tags must match."),
+        "name": ("string", "Only events with this name."),
+    },
+    local_acl=True, namespaced=False, forward="all",
+)  # fmt: skip
 
 
-@route("PUT", "/v1/event/fire/{name}", acl="event:write", local_acl=True, namespaced=False)
+@route(
+    "PUT", "/v1/event/fire/{name}", acl="event:write", query=("node", "service", "tag"), body=bytes
+)
 async def fire(request: Request) -> Reply:
     """Fire a user event at all agents, or those matching ``?node``, ``?service`` and ``?tag``."""
     query = request.query
@@ -37,7 +58,15 @@ async def fire(request: Request) -> Reply:
     return Reply.of(shown(event))
 
 
-@route("GET", "/v1/event/list", acl="event:read", waits=True, local_acl=True, namespaced=False)
+_EVENTS: Final = records(
+    by("LTime", "ID"), ShownEvent, "ID", "Name", "NodeFilter", "ServiceFilter", "TagFilter", "LTime"
+)
+
+
+@route(
+    "GET", "/v1/event/list", acl="event:read", waits=True, query=("name", "dc"), listing=_EVENTS,
+    forward="none",
+)  # fmt: skip
 async def list_events(request: Request) -> Reply:
     """List the recent events that matched this agent, optionally by ``?name``."""
     wait, index = waiting(request.query)

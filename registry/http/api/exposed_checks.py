@@ -14,13 +14,9 @@ route = RouteTable("lictor")
 
 
 @route(
-    "GET",
-    "/v1/lictor/exposed-checks/{proxy}",
-    acl="service:write",
-    local_acl=True,
-    since="lictor",
-    namespaced=False,
-)
+    "GET", "/v1/lictor/exposed-checks/{proxy}", acl="service:write", local_acl=True,
+    namespaced=False, since="lictor",
+)  # fmt: skip
 async def read_exposed_checks(request: Request) -> Reply:
     """List the check paths that a local proxy must expose, by its registration and the defaults."""
     agent_acl.require_known(request, request.rest)

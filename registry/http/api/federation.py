@@ -22,12 +22,16 @@ from lictor.registry.queries.answer_cache import Answer
 from lictor.registry.queries.blocking import deadline
 
 from .intentions.responses import go_time
+from .lists import by, records, texts
 
 GATEWAYS: Final = KindInstances("mesh-gateway")
 DATACENTER_REFRESH_INTERVAL: Final = 15.0
 """Seconds after which a blocking query refreshes the list of datacenters."""
 
-route = RouteTable("internal", index_on_failure=True)
+route = RouteTable(
+    "internal", local_acl=True, namespaced=False, query=("dc",), rpc_prefix=True,
+    index_on_failure=True,
+)  # fmt: skip
 
 
 class GatewayInstance(Record, frozen=True, kw_only=True):
@@ -61,8 +65,8 @@ class OneState(Record, frozen=True, kw_only=True):
 
 
 @route(
-    "GET", "/v1/internal/federation-states", acl="operator:read", local_acl=True, blocking=True,
-    namespaced=False,
+    "GET", "/v1/internal/federation-states", acl="operator:read", blocking=True,
+    listing=records(by("Datacenter"), FederationState, "Datacenter"),
 )  # fmt: skip
 async def list_states(request: Request) -> Ask:
     """List the federation state of every datacenter."""
@@ -70,8 +74,8 @@ async def list_states(request: Request) -> Ask:
 
 
 @route(
-    "GET", "/v1/internal/federation-states/mesh-gateways", acl="operator:read",
-    local_acl=True, blocking=True, namespaced=False,
+    "GET", "/v1/internal/federation-states/mesh-gateways", acl="operator:read", blocking=True,
+    listing=texts("Datacenter", is_map=True),
 )  # fmt: skip
 async def list_gateways(request: Request) -> Ask:
     """List mesh gateways by datacenter, omitting datacenters that have none."""
@@ -81,10 +85,7 @@ async def list_gateways(request: Request) -> Ask:
     )
 
 
-@route(
-    "GET", "/v1/internal/federation-state/{datacenter}", acl="operator:read", local_acl=True,
-    blocking=True, namespaced=False,
-)  # fmt: skip
+@route("GET", "/v1/internal/federation-state/{datacenter}", acl="operator:read", blocking=True)
 async def read_state(request: Request) -> Ask:
     """Read a datacenter's federation state."""
     if not request.rest:

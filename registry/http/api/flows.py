@@ -5,25 +5,37 @@ from __future__ import annotations
 from typing import Final
 
 from lictor.connect.intentions.flows import Flow
+from lictor.registry.filter import FLOW_FIELDS
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.outcomes import Reply
+from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
 from lictor.registry.model.questions import ListFlows, Question
 
+from .lists import by
+
 MAX_REPORT: Final = input_limits.FLOWS.most
 
-route = RouteTable("lictor")
+route = RouteTable("lictor", since="lictor")
 
 
-@route("GET", "/v1/lictor/flows", acl="intentions:read", blocking=True, since="lictor")
+_FLOWS: Final = Listing(
+    by("Source", "Destination", "Protocol", "Method", "Path", "Allowed"), FLOW_FIELDS
+)
+
+
+@route(
+    "GET", "/v1/lictor/flows", acl="intentions:read", blocking=True,
+    query=("source", "destination"), listing=_FLOWS,
+)  # fmt: skip
 def list_flows(request: Request) -> Question:
     """List observed flows between services, with their counts and authorization decisions."""
     return ListFlows(request.query.get("source"), request.query.get("destination"))
 
 
-@route("PUT", "/v1/lictor/flows", acl="service:write", since="lictor")
+@route("PUT", "/v1/lictor/flows", acl="service:write", audit="none", body=list[Flow])
 async def report_flows(request: Request) -> Reply:
     """Report a proxy's flow counts; they are written within seconds."""
     flows = await request.process_body(request.decode, tuple[Flow, ...])

@@ -2,49 +2,78 @@
 
 from __future__ import annotations
 
-from lictor.registry.filter import HEALTH_FIELDS, compile_filter
+from typing import Final
+
+from lictor.registry.filter import CHECK_FIELDS, HEALTH_FIELDS, compile_filter
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.options import check_datacenter, node_meta
+from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model import questions as q
 
+from .lists import caseless
+
 MISSING_SERVICE = "Missing service name"
 
-route = RouteTable("health", shows_consistency=True, index_on_failure=True)
+route = RouteTable(
+    "health", {"passing": ("flag", "Only instances whose checks are all passing.")}, forward="all",
+    history=True, discovery=True, rpc_prefix=True, shows_consistency=True, index_on_failure=True,
+)  # fmt: skip
 
 
-@route("GET", "/v1/health/node/{node}", acl="node:read", blocking=True)
+_CHECKS: Final = Listing(caseless("Node", "CheckID"), CHECK_FIELDS)
+
+
+@route("GET", "/v1/health/node/{node}", acl="node:read", blocking=True, listing=_CHECKS)
 def list_node_checks(request: Request) -> q.Question:
     """List a node's checks."""
     return q.NodeChecks(request.required("Missing node name"))
 
 
-@route("GET", "/v1/health/checks/{service}", acl="service:read", blocking=True)
+@route(
+    "GET", "/v1/health/checks/{service}", acl="service:read", blocking=True,
+    query=("near", "node-meta"), listing=_CHECKS,
+)  # fmt: skip
 def list_service_checks(request: Request) -> q.Question:
     """List the checks of a service's instances."""
     return q.ServiceChecks(request.required(MISSING_SERVICE), node_meta(request.query))
 
 
-@route("GET", "/v1/health/state/{state}", acl="node:read", blocking=True)
+@route(
+    "GET", "/v1/health/state/{state}", acl="node:read", blocking=True, query=("near", "node-meta"),
+    listing=_CHECKS,
+)  # fmt: skip
 def list_checks_in_state(request: Request) -> q.Question:
     """List the checks with a status; ``any`` lists all."""
     return q.ChecksInState(request.required("Missing check state"), node_meta(request.query))
 
 
-@route("GET", "/v1/health/service/{service}", acl="service:read", blocking=True, cacheable=True)
+_HEALTH: Final = Listing(caseless("Node.Node", "Service.ID"), HEALTH_FIELDS)
+
+
+@route(
+    "GET", "/v1/health/service/{service}", acl="service:read", blocking=True, cacheable=True,
+    query=("near", "node-meta", "tag", "passing", "merge-central-config"), listing=_HEALTH,
+)  # fmt: skip
 def list_service_health(request: Request) -> q.Question:
     """List a service's instances with their checks."""
     return _service_health(request, connect=False)
 
 
-@route("GET", "/v1/health/connect/{service}", acl="service:read", blocking=True, cacheable=True)
+@route(
+    "GET", "/v1/health/connect/{service}", acl="service:read", blocking=True, cacheable=True,
+    query=("near", "node-meta", "passing", "merge-central-config"), listing=_HEALTH,
+)  # fmt: skip
 def list_connect_health(request: Request) -> q.Question:
     """List a service's mesh-capable instances with their checks."""
     return _service_health(request, connect=True)
 
 
-@route("GET", "/v1/health/ingress/{service}", acl="service:read", blocking=True, cacheable=True)
+@route(
+    "GET", "/v1/health/ingress/{service}", acl="service:read", blocking=True, cacheable=True,
+    query=("near", "node-meta", "tag", "passing", "merge-central-config"), listing=_HEALTH,
+)  # fmt: skip
 def list_ingress_health(request: Request) -> q.Question:
     """List the ingress gateways for a service with their checks."""
     return _service_health(request, connect=False, ingress=True)

@@ -20,29 +20,32 @@ from lictor.registry.state.mesh_config import INTENTIONS
 DEFAULT_LIMIT: Final = 100
 MISSING_KEY: Final = "Missing key name"
 
-route = RouteTable("lictor")
+route = RouteTable(
+    "lictor", {"to": ("string", "The index, or for a GET also the RFC 3339 time, to go back to.")},
+    since="lictor", audit="denied",
+)  # fmt: skip
 
 
-@route("GET", "/v1/lictor/history", blocking=True, since="lictor")
+@route("GET", "/v1/lictor/history", acl="public", blocking=True)
 def read_status(request: Request) -> q.Question:
     """Read the oldest index and time of the history, and its size."""
     return q.ReadHistoryStatus()
 
 
-@route("GET", "/v1/lictor/history/kv/{key}", acl="key:read", blocking=True, since="lictor")
+@route("GET", "/v1/lictor/history/kv/{key}", acl="key:read", blocking=True, query=("limit",))
 def list_key_revisions(request: Request) -> q.Question:
     """List a key's revisions, newest first."""
     return q.ListRevisions(KV, request.required(MISSING_KEY), _limit(request))
 
 
-@route("DELETE", "/v1/lictor/history/kv/{key}", acl="key:write", since="lictor")
+@route("DELETE", "/v1/lictor/history/kv/{key}", acl="key:write", query=("recurse",))
 def purge_key(request: Request) -> PurgeHistory:
     """Erase the past values of a key, or with ``?recurse`` of a prefix; return their number."""
     return PurgeHistory(*_keys(request))
 
 
 @route(
-    "GET", "/v1/lictor/history/config/{entry}", acl="service:read", blocking=True, since="lictor"
+    "GET", "/v1/lictor/history/config/{entry}", acl="service:read", blocking=True, query=("limit",)
 )
 def list_entry_revisions(request: Request) -> q.Question:
     """List the revisions of the config entry ``kind/name``, newest first."""
@@ -53,24 +56,23 @@ def list_entry_revisions(request: Request) -> q.Question:
 
 
 @route(
-    "GET",
-    "/v1/lictor/history/health/{service}",
-    acl="node:read,service:read",
-    blocking=True,
-    since="lictor",
-)
+    "GET", "/v1/lictor/history/health/{service}", acl="node:read,service:read", blocking=True,
+    query=("limit",),
+)  # fmt: skip
 def read_timeline(request: Request) -> q.Question:
     """List the status changes of a service's checks and those of its nodes, newest first."""
     return q.ReadTimeline(request.required("Missing service name"), _limit(request))
 
 
-@route("GET", "/v1/lictor/rollback/kv/{key}", acl="key:read", blocking=True, since="lictor")
+@route(
+    "GET", "/v1/lictor/rollback/kv/{key}", acl="key:read", blocking=True, query=("to", "recurse")
+)
 def plan_rollback(request: Request) -> q.Question:
     """List how a key, or with ``?recurse`` a prefix, differs from what it was at ``?to``."""
     return q.PlanRollback(*_keys(request), *moment(request.query.get("to"), "to"))
 
 
-@route("PUT", "/v1/lictor/rollback/kv/{key}", acl="key:write", since="lictor")
+@route("PUT", "/v1/lictor/rollback/kv/{key}", acl="key:write", query=("to", "recurse", "cas"))
 def roll_back(request: Request) -> RollBackKeys:
     """Atomically restore keys to the index ``?to``; ``false`` if one changed after ``?cas``."""
     to, time = moment(request.query.get("to"), "to")
@@ -80,7 +82,9 @@ def roll_back(request: Request) -> RollBackKeys:
     return RollBackKeys(*_keys(request), to=to, expected=cas)
 
 
-@route("GET", "/v1/lictor/audit", acl="acl:read,operator:read", blocking=True, since="lictor")
+@route(
+    "GET", "/v1/lictor/audit", acl="acl:read,operator:read", blocking=True, query=("after", "limit")
+)
 def read_audit(request: Request) -> Ask:
     """Read the newest audit records, or those after the number ``?after``, oldest first."""
     after = None

@@ -7,7 +7,7 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.queries.answer_cache import encode_json
 
-route = RouteTable("agent")
+route = RouteTable("agent", rate_limited=False)
 
 
 @route("GET", "/v1/agent/host", acl="operator:read", local_acl=True, namespaced=False)

@@ -9,9 +9,11 @@ from typing import Any, Final
 import msgspec
 
 from lictor.registry.acl.permissions import require_all
+from lictor.registry.filter import DUMP_FIELDS, HEALTH_FIELDS
 from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.options import refuse_namespace
 from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
+from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model import questions as q
@@ -28,12 +30,17 @@ from lictor.registry.queries.answer_cache import Answer
 from lictor.registry.queries.catalog import worst
 from lictor.registry.state.mesh_config import INGRESS, LinkedInstances
 
-from .intentions.responses import intentions
+from .filters import INTENTION_FIELDS
+from .intentions.responses import Intention, intentions, most_specific
+from .lists import by, caseless, records
 
 EXTERNAL_SOURCE: Final = "external-source"
 CONNECT_PROXY: Final = "connect-proxy"
 
-route = RouteTable("internal", index_on_failure=True)
+route = RouteTable(
+    "internal", {"peer": ("string", "Only services exported to this peer.")}, forward="reads",
+    rpc_prefix=True, index_on_failure=True,
+)  # fmt: skip
 
 
 class ServiceSummary(Record, frozen=True, kw_only=True):
@@ -52,7 +59,10 @@ class ServiceSummary(Record, frozen=True, kw_only=True):
     gateway_config: dict[str, Any]
 
 
-@route("GET", "/v1/internal/ui/nodes", acl="node:read", blocking=True, namespaced=False)
+@route(
+    "GET", "/v1/internal/ui/nodes", acl="node:read", blocking=True, namespaced=False,
+    listing=Listing(caseless("Node"), DUMP_FIELDS),
+)  # fmt: skip
 def list_nodes(request: Request) -> q.Question:
     """List nodes with their service instances and checks."""
     refuse_namespace(request.query, request.headers)  # unusually, after the read options
@@ -72,7 +82,10 @@ def _present_node(answer: Answer) -> Reply:
     return Reply(200, answer.body, JSON)
 
 
-@route("GET", "/v1/internal/ui/services", acl="service:read", blocking=True, namespaced=False)
+@route(
+    "GET", "/v1/internal/ui/services", acl="service:read", blocking=True, namespaced=False,
+    listing=Listing(by("Name"), HEALTH_FIELDS),
+)  # fmt: skip
 def list_services(request: Request) -> Ask:
     """Summarize each service: its instances, their nodes and its check counts."""
     refuse_namespace(request.query, request.headers)
@@ -117,7 +130,16 @@ def _summary(
     )
 
 
-@route("GET", "/v1/internal/ui/gateway-services-nodes/{gateway}", acl="service:read", blocking=True)
+_SUMMARIES: Final = records(
+    by("Name"), ServiceSummary, "Name", "Kind", "Tags", "Nodes", "InstanceCount", "ChecksPassing",
+    "ChecksWarning", "ChecksCritical",
+)  # fmt: skip
+
+
+@route(
+    "GET", "/v1/internal/ui/gateway-services-nodes/{gateway}", acl="service:read", blocking=True,
+    listing=_SUMMARIES,
+)  # fmt: skip
 def list_gateway_services(request: Request) -> Ask:
     """Summarize each service behind a gateway, with its addresses there."""
     gateway = request.required("Missing gateway name")
@@ -169,6 +191,12 @@ class NeighbourSummary(ServiceSummary, frozen=True, kw_only=True):
     intention: IntentionSummary
 
 
+class ExportedName(Record, frozen=True, kw_only=True):
+    """An exported service."""
+
+    name: str
+
+
 class HealthSummary(Record, frozen=True, kw_only=True):
     """Counts by health status."""
 
@@ -180,12 +208,9 @@ class HealthSummary(Record, frozen=True, kw_only=True):
 
 
 @route(
-    "GET",
-    "/v1/internal/ui/gateway-intentions/{gateway}",
-    acl="service:read",
-    blocking=True,
-    since="1.9",
-)
+    "GET", "/v1/internal/ui/gateway-intentions/{gateway}", acl="service:read", blocking=True,
+    since="1.9", listing=records(most_specific, Intention, *INTENTION_FIELDS.named),
+)  # fmt: skip
 def list_gateway_intentions(request: Request) -> Ask:
     """List the intentions that match a gateway's services, in order of precedence."""
     question = q.GatewayIntentions(request.required("Missing gateway name"))
@@ -193,12 +218,9 @@ def list_gateway_intentions(request: Request) -> Ask:
 
 
 @route(
-    "GET",
-    "/v1/internal/ui/service-topology/{service}",
-    acl="service:read",
-    blocking=True,
+    "GET", "/v1/internal/ui/service-topology/{service}", acl="service:read", blocking=True,
     since="1.9",
-)
+)  # fmt: skip
 def read_topology(request: Request) -> Ask:
     """Read a service's upstreams and downstreams, with the intention decision for each."""
     name, config = request.required("Missing service name"), request.config
@@ -232,7 +254,10 @@ def read_topology(request: Request) -> Ask:
     return Ask(q.ReadTopology(name, config.datacenter, config.default_allow), present)
 
 
-@route("GET", "/v1/internal/ui/catalog-overview", acl="node:read", blocking=True, since="1.12")
+@route(
+    "GET", "/v1/internal/ui/catalog-overview", acl="node:read", blocking=True, since="1.12",
+    listing=Listing(None, DUMP_FIELDS),
+)  # fmt: skip
 def read_overview(_: Request) -> Ask:
     """Count nodes, service instances and checks by health status."""
     return Ask(q.DumpNodes(), lambda answer: Reply.of(_overview(answer.value)))
@@ -271,21 +296,22 @@ def _counted(by_name: dict[str, Counter[str]]) -> list[HealthSummary]:
     ]
 
 
-@route("GET", "/v1/internal/ui/exported-services", acl="service:read", blocking=True, since="1.13")
+@route(
+    "GET", "/v1/internal/ui/exported-services", acl="service:read", blocking=True, since="1.13",
+    query=("peer",), listing=records(by("Name"), ExportedName, "Name"),
+)  # fmt: skip
 def list_exported(request: Request) -> Ask:
     """List the services in the ``exported-services`` config entry."""
     question = q.NameExported(request.query.get("peer"))
-    return Ask(question, lambda answer: Reply.of([{"Name": name} for name in answer.value]))
+    return Ask(
+        question, lambda answer: Reply.of([ExportedName(name=name) for name in answer.value])
+    )
 
 
 @route(
-    "GET",
-    "/v1/internal/ui/metrics-proxy/{path}",
-    acl="service:read",
-    local_acl=True,
-    since="1.9",
-    namespaced=False,
-)
+    "GET", "/v1/internal/ui/metrics-proxy/{path}", acl="service:read", local_acl=True,
+    namespaced=False, since="1.9", forward="none",
+)  # fmt: skip
 async def fetch_metrics(request: Request) -> Reply:
     """Proxy a request to the metrics server; needs read access to all nodes and services."""
     server = request.config.metrics_server

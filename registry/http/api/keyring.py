@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Any, Final
 
 from lictor.registry.acl.authorizer import Access
 from lictor.registry.compat.url import parse_bool, quoted
 from lictor.registry.errors import Refused
 from lictor.registry.http.routing.errors import BAD_BODY, bad_request
 from lictor.registry.http.routing.outcomes import Reply
+from lictor.registry.http.routing.pagination import Key
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
+from lictor.registry.model.operator import Ring
 from lictor.registry.model.records import Record
+
+from .lists import records
 
 MAX_RELAY: Final = 5
 """The most members that may relay a response."""
@@ -22,7 +26,14 @@ MAX_DIGITS: Final = 18
 
 _WHOLE: Final = re.compile(r"[+-]?[0-9]+")
 
-route = RouteTable("keyring")
+route = RouteTable(
+    "keyring",
+    {
+        "relay-factor": ("integer", "The number of members that relay each response; at most 5."),
+        "local-only": ("boolean", "Only this datacenter's gossip pools."),
+    },
+    local_acl=True, namespaced=False, rate_limited=False,
+)  # fmt: skip
 
 
 class KeyBody(Record, frozen=True, kw_only=True):
@@ -31,7 +42,14 @@ class KeyBody(Record, frozen=True, kw_only=True):
     key: str = ""
 
 
-@route("GET", "/v1/operator/keyring", acl="keyring:read", local_acl=True, namespaced=False)
+def _wan_first(ring: Any) -> Key:
+    return ("" if ring["WAN"] else "LAN", ring["Datacenter"], ring["Segment"])
+
+
+@route(
+    "GET", "/v1/operator/keyring", acl="keyring:read", query=("relay-factor", "local-only", "dc"),
+    listing=records(_wan_first, Ring, "Datacenter", "WAN", "Segment", "NumNodes"),
+)  # fmt: skip
 async def list_keys(request: Request) -> Reply:
     """List the keys of each gossip pool, and how many members have each."""
     relay_factor = _relay_factor(request)
@@ -43,19 +61,26 @@ async def list_keys(request: Request) -> Reply:
     return Reply.of(found)
 
 
-@route("POST", "/v1/operator/keyring", acl="keyring:write", local_acl=True, namespaced=False)
+@route(
+    "POST", "/v1/operator/keyring", acl="keyring:write", query=("relay-factor", "dc"), body=KeyBody
+)
 async def install_key(request: Request) -> Reply:
     """Install a gossip key on every member."""
     return await _change(request, "install")
 
 
-@route("PUT", "/v1/operator/keyring", acl="keyring:write", local_acl=True, namespaced=False)
+@route(
+    "PUT", "/v1/operator/keyring", acl="keyring:write", query=("relay-factor", "dc"), body=KeyBody
+)
 async def use_key(request: Request) -> Reply:
     """Make an installed key the primary key on every member."""
     return await _change(request, "use")
 
 
-@route("DELETE", "/v1/operator/keyring", acl="keyring:write", local_acl=True, namespaced=False)
+@route(
+    "DELETE", "/v1/operator/keyring", acl="keyring:write", query=("relay-factor", "dc"),
+    body=KeyBody,
+)  # fmt: skip
 async def remove_key(request: Request) -> Reply:
     """Remove a gossip key from every member."""
     return await _change(request, "remove")

@@ -11,10 +11,12 @@ from typing import Final
 from urllib.parse import unquote
 
 from lictor.registry.errors import InvalidRequest, Refused
+from lictor.registry.filter import KEY_FIELDS
 from lictor.registry.http.routing import pagination
 from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.options import check_datacenter, refuse_namespace
 from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
+from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
@@ -32,15 +34,35 @@ from lictor.registry.model.questions import ListKeys, NameKeys, ReadKey, SearchK
 from lictor.registry.model.records import KVEntry
 from lictor.registry.queries.answer_cache import Answer
 
+from .lists import by
+
 MISSING_KEY: Final = "Missing key name"
 
 RAW_HEADERS: Final = {"X-Content-Type-Options": "nosniff", "Content-Security-Policy": "sandbox"}
 """Prevents a browser from executing a stored value."""
 
-route = RouteTable("kv")
+route = RouteTable(
+    "kv",
+    {
+        "keys": ("flag", "Return only the key names."),
+        "separator": ("string", "With `keys`: truncate names after the first separator."),
+        "raw": ("flag", "Return only the raw value."),
+        "text": ("string", "The text to find, in any case."),
+        "prefix": ("string", "Search only the keys with this prefix."),
+        "from": ("string", "The `Next` of the response before."),
+        "flags": ("integer", "An opaque number stored with the value."),
+        "acquire": ("string", "Acquire the key's lock for this session."),
+        "release": ("string", "Release this session's lock on the key."),
+    },
+    forward="all", audit="denied", rpc_prefix=True,
+)  # fmt: skip
 
 
-@route("GET", "/v1/kv/{key}", acl="key:read", blocking=True, namespaced=False)
+@route(
+    "GET", "/v1/kv/{key}", acl="key:read", blocking=True, namespaced=False, history=True,
+    query=("recurse", "keys", "separator", "raw"),
+    listing=Listing(by("Key"), KEY_FIELDS, cut_by_servers=True),
+)  # fmt: skip
 def read_key(request: Request) -> Ask:
     """Read a key; ``?recurse`` reads all keys with the prefix, ``?keys`` only their names."""
     query = request.query
@@ -93,7 +115,10 @@ def _present_raw(answer: Answer) -> Reply:
     return Reply(200, answer.value.value or b"", "text/plain", RAW_HEADERS)
 
 
-@route("GET", "/v1/lictor/kv/search", acl="key:read", reads_options=True, since="lictor")
+@route(
+    "GET", "/v1/lictor/kv/search", acl="key:read", reads_options=True, since="lictor",
+    query=("text", "prefix", "from"),
+)  # fmt: skip
 def search_keys(request: Request) -> Ask:
     """Search the keys and values below `prefix` for `text`; continue with `Next` as `from`."""
     query = request.query
@@ -102,13 +127,9 @@ def search_keys(request: Request) -> Ask:
 
 
 @route(
-    "PUT",
-    "/v1/kv/{key}",
-    acl="key:write",
-    reads_options=True,
-    namespaced=False,
-    body_limit="kv_max_value_size",
-)
+    "PUT", "/v1/kv/{key}", acl="key:write", reads_options=True, namespaced=False,
+    body_limit="kv_max_value_size", query=("flags", "cas", "acquire", "release"), body=bytes,
+)  # fmt: skip
 def write_key(request: Request) -> AnyCommand:
     """Write a key; ``?cas``, ``?acquire`` and ``?release`` make the write conditional."""
     query = request.query
@@ -145,7 +166,10 @@ def validate_key(key: str) -> None:
         )
 
 
-@route("DELETE", "/v1/kv/{key}", acl="key:write", reads_options=True, namespaced=False)
+@route(
+    "DELETE", "/v1/kv/{key}", acl="key:write", reads_options=True, namespaced=False,
+    query=("recurse", "cas"),
+)  # fmt: skip
 def delete_key(request: Request) -> AnyCommand:
     """Delete a key, or with ``?recurse`` a prefix; ``?cas`` makes the delete conditional."""
     query = request.query

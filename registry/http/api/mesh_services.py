@@ -20,10 +20,12 @@ from lictor.registry.model.questions import NameExported, ReadConfigEntry
 from lictor.registry.model.records import Record
 from lictor.registry.state.virtual_ips import NETWORK
 
+from .lists import by, records
+
 MAX_MANUAL_IPS: Final = 64
 
-exported = RouteTable("config")
-internal = RouteTable("internal")
+exported = RouteTable("config", forward="reads", in_primary=True, rpc_prefix=True)
+internal = RouteTable("internal", forward="reads", rpc_prefix=True)
 
 
 class Consumers(Record, frozen=True, kw_only=True):
@@ -39,7 +41,10 @@ class ResolvedExport(Record, frozen=True, kw_only=True):
     consumers: Consumers
 
 
-@exported("GET", "/v1/exported-services", acl="mesh:read", blocking=True, since="1.17")
+@exported(
+    "GET", "/v1/exported-services", acl="mesh:read", blocking=True, since="1.17",
+    listing=records(by("Service"), ResolvedExport, "Service", "Consumers.Peers"),
+)  # fmt: skip
 async def list_exported_services(request: Request) -> Reply:
     """List the services in the ``exported-services`` entry, each with its peers."""
     server, read = request.server, request.read_options
@@ -73,7 +78,10 @@ class ManualVirtualIPsBody(Record, frozen=True, kw_only=True):
     manual_vips: tuple[str, ...] = msgspec.field(name="ManualVIPs", default=())
 
 
-@internal("PUT", "/v1/internal/service-virtual-ip", acl="mesh:write", local_acl=True, since="1.16")
+@internal(
+    "PUT", "/v1/internal/service-virtual-ip", acl="mesh:write", local_acl=True, since="1.16",
+    audit="denied", query=("dc",), body=ManualVirtualIPsBody,
+)  # fmt: skip
 def assign_virtual_ips(request: Request) -> Propose:
     """Replace the manual virtual IPs of a service that has an automatic one."""
     request.require("mesh", "", "write")

@@ -26,10 +26,13 @@ STREAM_INTERVAL: Final = 10.0
 
 PROMETHEUS: Final = "text/plain; version=0.0.4; charset=utf-8"
 
-route = RouteTable("agent")
+route = RouteTable(
+    "agent", {"format": ("string", "`prometheus` for the Prometheus format.")}, local_acl=True,
+    namespaced=False, rate_limited=False,
+)  # fmt: skip
 
 
-@route("GET", "/v1/agent/metrics", acl="agent:read", local_acl=True, namespaced=False)
+@route("GET", "/v1/agent/metrics", acl="agent:read", query=("format",))
 def read_metrics(request: Request) -> Reply:
     """Read the agent's metrics; ``?format=prometheus`` selects the Prometheus format."""
     require_agent(request, "read")
@@ -45,10 +48,7 @@ def read_metrics(request: Request) -> Reply:
     return Reply.of(_now(request))
 
 
-@route(
-    "GET", "/v1/agent/metrics/stream", acl="agent:read", local_acl=True, since="1.11",
-    namespaced=False,
-)  # fmt: skip
+@route("GET", "/v1/agent/metrics/stream", acl="agent:read", since="1.11", endless=True)
 def follow_metrics(request: Request) -> Stream:
     """Stream the metrics: one indented JSON object per interval."""
     require_agent(request, "read")

@@ -18,7 +18,14 @@ from .agent_acl import require_agent
 MAX_WAITING: Final = 512
 """Lines buffered for a slow client; beyond this the oldest are dropped."""
 
-route = RouteTable("agent")
+route = RouteTable(
+    "agent",
+    {
+        "loglevel": ("string", "The minimum log level."),
+        "logjson": ("flag", "One JSON object per line."),
+    },
+    rate_limited=False,
+)
 
 
 Follow: TypeAlias = Callable[[Callable[[str], None]], Callable[[], None]]
@@ -59,7 +66,10 @@ class Tail:
         self._stop()
 
 
-@route("GET", "/v1/agent/monitor", acl="agent:read", local_acl=True, namespaced=False)
+@route(
+    "GET", "/v1/agent/monitor", acl="agent:read", local_acl=True, namespaced=False, endless=True,
+    query=("loglevel", "logjson"),
+)  # fmt: skip
 def follow_log(request: Request) -> Stream:
     """Stream the agent's log at ``?loglevel``; with ``?logjson``, one JSON object per line."""
     require_agent(request, "read")

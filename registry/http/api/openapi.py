@@ -9,7 +9,7 @@ from lictor.registry.http.routing.routes import RouteTable
 route = RouteTable("lictor")
 
 
-@route("GET", "/v1/lictor/openapi.json", since="lictor", namespaced=False)
+@route("GET", "/v1/lictor/openapi.json", acl="public", namespaced=False, since="lictor")
 def read_openapi(request: Request) -> Reply:
     """Read the OpenAPI document of this API."""
     return Reply.of(request.context.openapi())

@@ -24,7 +24,15 @@ from lictor.registry.model.questions import ReadAutopilot, ReadUsage
 from lictor.registry.model.records import AutopilotSettings, Record
 from lictor.registry.queries.answer_cache import Answer, encode_json
 
-route = RouteTable("operator")
+route = RouteTable(
+    "operator",
+    {
+        "id": ("string", "A server's id."),
+        "address": ("string", "A server's address, `host:port`."),
+        "global": ("flag", "Include every datacenter."),
+    },
+    namespaced=False, forward="all", rpc_prefix=True,
+)  # fmt: skip
 
 
 class AutopilotBody(Record, frozen=True, kw_only=True):
@@ -58,19 +66,19 @@ class AutopilotConfiguration(Record, frozen=True, kw_only=True):
 
 
 @route(
-    "GET",
-    "/v1/operator/raft/configuration",
-    acl="operator:read",
-    reads_options=True,
-    namespaced=False,
-)
+    "GET", "/v1/operator/raft/configuration", acl="operator:read", reads_options=True,
+    rate_limited=False,
+)  # fmt: skip
 async def read_raft_configuration(request: Request) -> Reply:
     """Read the Raft configuration from the leader, or with ``?stale`` from this server."""
     stale = request.read_options.mode == "stale"
     return await _ordered(request, ListPeers(stale=stale))
 
 
-@route("DELETE", "/v1/operator/raft/peer", acl="operator:write", namespaced=False)
+@route(
+    "DELETE", "/v1/operator/raft/peer", acl="operator:write", query=("id", "address"),
+    rate_limited=False,
+)  # fmt: skip
 async def remove_raft_peer(request: Request) -> Reply:
     """Remove a Raft peer by ``?id`` or ``?address``."""
     query = request.query
@@ -94,12 +102,9 @@ class Success(Record, frozen=True, kw_only=True):
 
 
 @route(
-    "POST",
-    "/v1/operator/raft/transfer-leader",
-    acl="operator:write",
-    namespaced=False,
-    since="1.15",
-)
+    "POST", "/v1/operator/raft/transfer-leader", acl="operator:write", since="1.15", query=("id",),
+    rate_limited=False,
+)  # fmt: skip
 async def transfer_leader(request: Request) -> Reply:
     """Transfer leadership to the server ``?id``, or to the most up-to-date one."""
     check_datacenter(request.query, request.config.datacenter)
@@ -108,24 +113,15 @@ async def transfer_leader(request: Request) -> Reply:
 
 
 @route(
-    "PUT",
-    "/v1/operator/raft/transfer-leader",
-    acl="operator:write",
-    namespaced=False,
-    since="1.15",
-)
+    "PUT", "/v1/operator/raft/transfer-leader", acl="operator:write", since="1.15",
+    rate_limited=False,
+)  # fmt: skip
 async def put_transfer_leader(request: Request) -> Reply:
     """Transfer leadership, for clients that use PUT."""
     return await transfer_leader(request)
 
 
-@route(
-    "GET",
-    "/v1/operator/autopilot/configuration",
-    acl="operator:read",
-    reads_options=True,
-    namespaced=False,
-)
+@route("GET", "/v1/operator/autopilot/configuration", acl="operator:read", reads_options=True)
 async def read_autopilot_configuration(request: Request) -> Reply:
     """Read the autopilot configuration."""
     check_datacenter(request.query, request.config.datacenter)
@@ -147,7 +143,10 @@ async def read_autopilot_configuration(request: Request) -> Reply:
     )
 
 
-@route("PUT", "/v1/operator/autopilot/configuration", acl="operator:write", namespaced=False)
+@route(
+    "PUT", "/v1/operator/autopilot/configuration", acl="operator:write", audit="denied",
+    query=("cas",), body=AutopilotBody,
+)  # fmt: skip
 def set_autopilot_configuration(request: Request) -> Propose:
     """Update the autopilot configuration; with ``?cas``, only if its modify index matches."""
     body = request.decode(AutopilotBody, prefix="Bad request: Error parsing autopilot config")
@@ -174,12 +173,9 @@ def set_autopilot_configuration(request: Request) -> Propose:
 
 
 @route(
-    "GET",
-    "/v1/operator/autopilot/health",
-    acl="operator:read",
-    reads_options=True,
-    namespaced=False,
-)
+    "GET", "/v1/operator/autopilot/health", acl="operator:read", reads_options=True,
+    rate_limited=False,
+)  # fmt: skip
 async def read_autopilot_health(request: Request) -> Reply:
     """Read the servers' health; 429 if any is unhealthy."""
     check_datacenter(request.query, request.config.datacenter)
@@ -190,20 +186,16 @@ async def read_autopilot_health(request: Request) -> Reply:
 
 
 @route(
-    "GET",
-    "/v1/operator/autopilot/state",
-    acl="operator:read",
-    reads_options=True,
-    namespaced=False,
-    since="1.9",
-)
+    "GET", "/v1/operator/autopilot/state", acl="operator:read", reads_options=True, since="1.9",
+    rate_limited=False,
+)  # fmt: skip
 async def read_autopilot_state(request: Request) -> Reply:
     """Read the servers' health in the format of later Consul versions; always 200."""
     return await _ordered(request, ReadState())
 
 
 @route(
-    "GET", "/v1/operator/usage", acl="operator:read", blocking=True, namespaced=False, since="1.15"
+    "GET", "/v1/operator/usage", acl="operator:read", blocking=True, since="1.15", query=("global",)
 )
 async def read_usage(request: Request) -> Ask:
     """Count nodes, services and instances; with ``?global``, in every datacenter."""

@@ -16,11 +16,12 @@ from lictor.registry.compat.json_decode import Uint
 from lictor.registry.compat.unsupported import PEERING
 from lictor.registry.compat.url import BadNumber, parse_int, quoted
 from lictor.registry.errors import Refused
-from lictor.registry.filter import HEALTH_FIELDS, compile_filter
+from lictor.registry.filter import HEALTH_FIELDS, QUERY_FIELDS, compile_filter
 from lictor.registry.http.routing.datacenter import RPC_ERROR_PREFIX
 from lictor.registry.http.routing.errors import StatusError, checked_uuid
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Ask, Propose, Reply
+from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import cache_headers, index_headers
 from lictor.registry.http.routing.routes import RouteTable
@@ -42,13 +43,20 @@ from lictor.registry.state.prepared_queries import no_such_query
 from lictor.runtime.interfaces import uuid4
 
 from . import query_execute
+from .lists import by
 
 log = structlog.get_logger("http")
 
 NOT_FOUND: Final = "Query not found"
 
-route = RouteTable("query", shows_consistency=True, index_on_failure=True)
-one = RouteTable("query", shows_consistency=True, index_on_failure=True, checks_method=True)
+route = RouteTable(
+    "query", forward="all", rpc_prefix=True, shows_consistency=True, index_on_failure=True
+)
+one = RouteTable(
+    "query", {"connect": ("boolean", "Return only mesh-capable instances.")}, forward="all",
+    audit="denied", rpc_prefix=True, shows_consistency=True, index_on_failure=True,
+    checks_method=True,
+)  # fmt: skip
 
 
 class QueryBody(Record, frozen=True, kw_only=True):
@@ -98,13 +106,13 @@ class Executed(Record, frozen=True, kw_only=True):
     consistency_level: str
 
 
-@route("GET", "/v1/query", acl="query:read", blocking=True)
+@route("GET", "/v1/query", acl="query:read", blocking=True, listing=Listing(by("ID"), QUERY_FIELDS))
 def list_queries(_: Request) -> Question:
     """List prepared queries."""
     return ListQueries()
 
 
-@route("POST", "/v1/query", acl="query:write")
+@route("POST", "/v1/query", acl="query:write", audit="denied", acl_optional=True, body=QueryBody)
 def create_query(request: Request) -> Propose:
     """Create a prepared query and return its ID."""
     body = _body(request)
@@ -143,7 +151,10 @@ def _unknown(request: Request) -> StatusError:
     )
 
 
-@one("PUT", "/v1/query/{query}", acl="query:write")
+@one(
+    "PUT", "/v1/query/{query}", acl="query:write", secret_in_path=True, acl_optional=True,
+    body=QueryBody,
+)  # fmt: skip
 async def replace_query(request: Request) -> Reply:
     """Update a prepared query."""
     body = await request.process_body(_body, request, empty_is_null=True)
@@ -155,7 +166,7 @@ async def replace_query(request: Request) -> Reply:
     return Reply()
 
 
-@one("DELETE", "/v1/query/{query}", acl="query:write")
+@one("DELETE", "/v1/query/{query}", acl="query:write", secret_in_path=True, acl_optional=True)
 def delete_query(request: Request) -> Propose:
     """Delete a prepared query."""
     check_datacenter(request.query, request.config.datacenter)
@@ -164,8 +175,8 @@ def delete_query(request: Request) -> Propose:
 
 
 @one(
-    "GET", "/v1/query/{query}/execute", acl="service:read", local_acl=True, reads_options=True,
-    cacheable=True,
+    "GET", "/v1/query/{query}/execute", acl="service:read", local_acl=True, cacheable=True,
+    reads_options=True, query=("near", "limit", "connect"),
 )  # fmt: skip
 def execute_query(request: Request) -> Reply | Awaitable[Reply]:
     """Execute a prepared query by ID or name."""

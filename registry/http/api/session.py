@@ -7,10 +7,12 @@ from typing import Final
 from lictor.registry.compat import durations
 from lictor.registry.compat.json_decode import LockDelay, Uint
 from lictor.registry.errors import NotFound, Refused
+from lictor.registry.filter import SESSION_FIELDS
 from lictor.registry.http.routing.datacenter import RPC_ERROR_PREFIX
 from lictor.registry.http.routing.errors import StatusError, checked_uuid
 from lictor.registry.http.routing.options import check_datacenter, refuse_namespace
 from lictor.registry.http.routing.outcomes import Propose, Reply
+from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.commands import Command, CreateSession, DestroySession
@@ -23,12 +25,14 @@ from lictor.registry.model.records import (
 )
 from lictor.runtime.interfaces import uuid4
 
+from .lists import by
+
 TTL_MAX: Final = 86_400.0
 """Seconds."""
 
 DEFAULT_LOCK_DELAY: Final = LockDelay(15 * durations.NANOSECONDS)
 
-route = RouteTable("session", index_on_failure=True)
+route = RouteTable("session", forward="all", audit="denied", rpc_prefix=True, index_on_failure=True)
 
 
 class ServiceCheckBody(Record, frozen=True, kw_only=True):
@@ -56,7 +60,7 @@ class SessionBody(Record, frozen=True, kw_only=True):
     modify_index: Uint = Uint(0)
 
 
-@route("PUT", "/v1/session/create", acl="session:write")
+@route("PUT", "/v1/session/create", acl="session:write", body=SessionBody)
 def create_session(request: Request) -> Propose:
     """Create a session; without a body, for this agent's node."""
     body = request.decode(SessionBody, strict=False, empty_is_null=True)
@@ -118,7 +122,8 @@ def destroy_session(request: Request) -> Command:
 
 
 @route(
-    "PUT", "/v1/session/renew/{session}", acl="session:write", reads_options=True, namespaced=False
+    "PUT", "/v1/session/renew/{session}", acl="session:write", reads_options=True, namespaced=False,
+    audit="none",
 )  # fmt: skip
 async def renew_session(request: Request) -> Reply:
     """Renew a session's TTL."""
@@ -136,14 +141,23 @@ def read_session(request: Request) -> Question:
     return ReadSession(_session_id(request))
 
 
-@route("GET", "/v1/session/node/{node}", acl="session:read", blocking=True, namespaced=False)
+_SESSIONS: Final = Listing(by("ID"), SESSION_FIELDS)
+
+
+@route(
+    "GET", "/v1/session/node/{node}", acl="session:read", blocking=True, namespaced=False,
+    listing=_SESSIONS,
+)  # fmt: skip
 def list_node_sessions(request: Request) -> Question:
     """List a node's sessions."""
     refuse_namespace(request.query, request.headers)  # unusually, after the read options
     return NodeSessions(request.required("Missing node name"))
 
 
-@route("GET", "/v1/session/list", acl="session:read", blocking=True, namespaced=False)
+@route(
+    "GET", "/v1/session/list", acl="session:read", blocking=True, namespaced=False,
+    listing=_SESSIONS,
+)  # fmt: skip
 def list_sessions(request: Request) -> Question:
     """List sessions."""
     refuse_namespace(request.query, request.headers)  # unusually, after the read options

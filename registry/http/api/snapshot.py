@@ -19,10 +19,16 @@ LEFT_OUT: Final = "X-Lictor-Left-Out"
 
 DRY_RUN: Final = "/v1/lictor/snapshot/dry-run"
 
-route = RouteTable("snapshot")
+route = RouteTable(
+    "snapshot",
+    {
+        "accept-loss": ("boolean", "Import a Consul snapshot even if losses could widen access."),
+    },
+    namespaced=False, forward="all",
+)  # fmt: skip
 
 
-@route("GET", "/v1/snapshot", acl="acl:write", namespaced=False)
+@route("GET", "/v1/snapshot", acl="acl:write", query=("stale",))
 async def save(request: Request) -> Stream:
     """Save a snapshot archive; with ``?stale``, of this server's own state."""
     check_datacenter(request.query, request.config.datacenter)
@@ -33,7 +39,10 @@ async def save(request: Request) -> Stream:
     return Stream(pieces, "application/x-gzip", headers)
 
 
-@route("PUT", "/v1/snapshot", acl="acl:write", namespaced=False, streams_body=True)
+@route(
+    "PUT", "/v1/snapshot", acl="acl:write", streams_body=True, audit="denied",
+    query=("accept-loss",), body=bytes,
+)  # fmt: skip
 async def restore(request: Request) -> Reply:
     """Restore a snapshot archive, replacing the state on every server."""
     if "dry-run" in request.query:  # an older agent would ignore it, and restore
@@ -45,7 +54,10 @@ async def restore(request: Request) -> Reply:
     return Reply.of(report, headers=headers) if report.losses else Reply(200, headers=headers)
 
 
-@route("PUT", DRY_RUN, acl="acl:write", namespaced=False, streams_body=True, since="lictor")
+@route(
+    "PUT", DRY_RUN, acl="acl:write", streams_body=True, since="lictor", audit="none",
+    query=("accept-loss",), body=bytes,
+)  # fmt: skip
 async def dry_run(request: Request) -> Reply:
     """Verify a snapshot archive and report what a restore would leave out; change nothing."""
     report, headers = await _restore(request, dry_run=True)

@@ -7,10 +7,12 @@ from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 
-route = RouteTable("status")
+from .lists import texts
+
+route = RouteTable("status", namespaced=False, forward="all", rate_limited=False, rpc_prefix=True)
 
 
-@route("GET", "/v1/status/leader", reads_options=True, namespaced=False)
+@route("GET", "/v1/status/leader", acl="public", reads_options=True)
 async def read_leader(request: Request) -> Reply:
     """Read the Raft leader's address; empty if there is no leader."""
     check_datacenter(request.query, request.config.datacenter)
@@ -18,7 +20,7 @@ async def read_leader(request: Request) -> Reply:
     return Reply.of(request.server.leader_address)
 
 
-@route("GET", "/v1/status/peers", reads_options=True, namespaced=False)
+@route("GET", "/v1/status/peers", acl="public", reads_options=True, listing=texts("Address"))
 async def list_peers(request: Request) -> Reply:
     """List the addresses of the Raft voters."""
     check_datacenter(request.query, request.config.datacenter)

@@ -32,10 +32,19 @@ WRITE_TIMEOUT: Final = 15.0
 
 HEARTBEAT: Final = b":\n\n"
 
-route = RouteTable("lictor")
+route = RouteTable(
+    "lictor",
+    {
+        "kv": ("string", "Stream the keys below this prefix; may be repeated."),
+        "service": ("string", "Stream the changes of this service; may be repeated."),
+    },
+)
 
 
-@route("GET", "/v1/lictor/stream", acl="key:read,service:read", since="lictor")
+@route(
+    "GET", "/v1/lictor/stream", acl="key:read,service:read", since="lictor", endless=True,
+    query=("kv", "service", "after"),
+)  # fmt: skip
 async def stream_changes(request: Request) -> Stream:
     """Stream the changes below ``?kv`` and of ``?service`` after the index ``?after``."""
     prefixes, services = request.query.all("kv"), request.query.all("service")

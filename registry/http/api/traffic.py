@@ -19,10 +19,12 @@ from lictor.registry.queries.blocking import deadline
 POLL_INTERVAL: Final = 1.0
 """Seconds between two reads from the leader while a blocking query waits."""
 
-route = RouteTable("lictor")
+route = RouteTable(
+    "lictor", {"service": ("string", "Only the traffic from and to this service.")}, since="lictor"
+)
 
 
-@route("PUT", "/v1/lictor/proxies", acl="service:write", since="lictor")
+@route("PUT", "/v1/lictor/proxies", acl="service:write", audit="none", body=dict[str, Any])
 async def report_proxy(request: Request) -> Reply:
     """Report a proxy's status, and its traffic since its last report."""
     report = await request.process_body(_decode_report, request.body)
@@ -32,14 +34,14 @@ async def report_proxy(request: Request) -> Reply:
     return Reply.of(True)  # noqa: FBT003 - the value is the answer
 
 
-@route("GET", "/v1/lictor/proxies", acl="node:read,service:read", waits=True, since="lictor")
+@route("GET", "/v1/lictor/proxies", acl="node:read,service:read", waits=True)
 async def list_proxies(request: Request) -> Reply:
     """List the running proxies, with the settings they cannot follow and what they rejected."""
     found: Proxies = await _read(request, ListProxies)
     return Reply.of(found.proxies, headers={"X-Consul-Index": str(found.index)})
 
 
-@route("GET", "/v1/lictor/traffic", acl="service:read", waits=True, since="lictor")
+@route("GET", "/v1/lictor/traffic", acl="service:read", waits=True, query=("service",))
 async def read_traffic(request: Request) -> Reply:
     """Read rate, success and latency between services over the last minute, or for ``?service``."""
     service = request.query.get("service")

@@ -55,7 +55,7 @@ MAX_OPERATIONS: Final = TXN_OPERATIONS.most
 UNNAMED: Final = "-"
 """A placeholder for a missing check ID during validation; Consul rejects it only later."""
 
-route = RouteTable("txn")
+route = RouteTable("txn", forward="all", rpc_prefix=True)
 
 
 Results: TypeAlias = tuple[dict[str, Any], ...] | None
@@ -136,7 +136,10 @@ enable_fast_path(
 )
 
 
-@route("PUT", "/v1/txn", acl="key:write", body_limit="txn_max_req_len")
+@route(
+    "PUT", "/v1/txn", acl="key:write", body_limit="txn_max_req_len", audit="denied",
+    acl_optional=True, transaction=True, body=list[dict[str, Any]],
+)  # fmt: skip
 async def apply_transaction(request: Request) -> Reply | Render:
     """Apply up to 128 KV, node, service and check operations atomically."""
     steps = await request.process_body(_steps, request)

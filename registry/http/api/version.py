@@ -19,7 +19,9 @@ def own_version() -> str:
         return "0"
 
 
-@route("GET", "/v1/lictor/version", since="lictor", namespaced=False)
+@route(
+    "GET", "/v1/lictor/version", acl="public", namespaced=False, since="lictor", rate_limited=False
+)
 def read_version(request: Request) -> Reply:
     """Read Lictor's version and the Consul version that it reports to clients."""
     return Reply.of({"Version": own_version(), "Compatible": request.config.version})

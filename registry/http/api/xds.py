@@ -24,7 +24,7 @@ def xds_self(agent: AgentAccess) -> dict[str, Any] | None:
     }
 
 
-@route("GET", "/v1/lictor/xds", acl="agent:read", local_acl=True, since="lictor", namespaced=False)
+@route("GET", "/v1/lictor/xds", acl="agent:read", local_acl=True, namespaced=False, since="lictor")
 def list_xds_streams(request: Request) -> Reply:
     """List this agent's xDS streams, with the resources that each accepted or rejected.
 

@@ -5,7 +5,7 @@ The parsers raise a 400 :class:`~.errors.StatusError` for options that are malfo
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Final
 
 import msgspec
@@ -25,9 +25,6 @@ NAMESPACE_REFUSED: Final = (
 NAMESPACE_HEADER_REFUSED: Final = (
     'Bad request: Invalid header: "X-Consul-Namespace" - Namespaces are a Consul Enterprise feature'
 )
-
-PEER_AS_FILTER: Final = ("/v1/internal/ui/exported-services", "peer")
-"""The one route on which a peer's name needs no peering: it filters a config entry."""
 
 
 class UnknownDatacenter(Refused):
@@ -195,8 +192,11 @@ def refuse_namespace(query: Query, headers: Mapping[str, str]) -> None:
         raise bad_request(NAMESPACE_REFUSED)
 
 
-def refuse_unsupported(query: Query, headers: Mapping[str, str], path: str = "") -> None:
-    """Reject with 400 a request that names a peer, a partition or a sameness group."""
+def refuse_unsupported(query: Query, headers: Mapping[str, str], own: Container[str]) -> None:
+    """Reject with 400 a request that names a peer, a partition or a sameness group.
+
+    The route gives the parameters in ``own`` a meaning of its own.
+    """
     named = headers.get("X-Consul-Partition")
     if named and unsupported.PARTITIONS.is_requested(named):
         reason = unsupported.PARTITIONS.reason
@@ -204,7 +204,7 @@ def refuse_unsupported(query: Query, headers: Mapping[str, str], path: str = "")
     if unsupported.PARAMETERS.keys().isdisjoint(query.names):
         return
     for name, feature in unsupported.PARAMETERS.items():
-        if name == "ns" or name not in query or (path, name) == PEER_AS_FILTER:
+        if name == "ns" or name not in query or name in own:
             continue  # a namespace is for refuse_namespace(), whose place depends on the route
         if feature.is_requested(query.all(name)):
             raise bad_request(f'Bad request: Invalid query parameter: "{name}" - {feature.reason}')

@@ -13,17 +13,6 @@ from .errors import bad_request
 from .request import Request
 from .routes import Route
 
-WITH_HISTORY: Final = (
-    "/v1/catalog/",
-    "/v1/config/",
-    "/v1/connect/intentions",
-    "/v1/discovery-chain/",
-    "/v1/health/",
-    "/v1/kv/",
-    "/v1/lictor/intentions/explain",
-)
-"""Prefixes of the routes that can be read in the past."""
-
 _INDEX: Final = re.compile(r"[0-9]{1,18}")
 _TIME: Final = re.compile(
     r"(\d{4}-\d\d-\d\d)[Tt ](\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?([Zz]|[-+ ]\d\d:\d\d)"
@@ -33,15 +22,9 @@ _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MAX_TIME: Final = 2**63 - 1
 
 
-def has_history(route: Route) -> bool:
-    """Whether ``route`` takes ``?at``."""
-    is_read = route.method == "GET" and route.path != "/v1/catalog/datacenters"
-    return is_read and route.path.startswith(WITH_HISTORY)
-
-
 def check(request: Request, route: Route) -> None:
     """Refuse ``?at`` where it would be ignored."""
-    if not has_history(route):
+    if not route.has_history:
         raise bad_request(
             "?at works only for reads of keys, catalog, health, intentions and config"
         )

@@ -11,18 +11,31 @@ Invariants
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias, TypedDict, TypeVar, Unpack, get_args
 
 import msgspec
 
+from lictor.registry.acl.authorizer import Resource
+
+from .parameters import COMMON, Parameter
+
 if TYPE_CHECKING:
     from .outcomes import Outcome
+    from .pagination import Listing
     from .request import Request
 
 Handler = Callable[["Request"], "Outcome | Awaitable[Outcome]"]
 HandlerT = TypeVar("HandlerT", bound=Handler)
+
+Audit: TypeAlias = Literal["all", "denied", "none"]
+Forward: TypeAlias = Literal["all", "reads", "none"]
+
+PUBLIC: Final = "public"
+"""The ``acl`` of a route that needs no permission."""
+
+_PERMISSIONS: Final = {f"{r}:{access}" for r in get_args(Resource) for access in ("read", "write")}
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,32 +45,126 @@ class Route:
     method: str
     path: str
     handler: Handler
-    acl: str
-    """The required permission, as ``resource:access``; empty for none."""
-    blocking: bool
-    """Whether it takes all read options, and the dispatcher blocks on ``?index``."""
-    waits: bool
-    """Whether it supports ``?index`` at all: if it is not ``blocking``, its handler waits."""
-    cacheable: bool
-    """Whether ``?cached`` is honored."""
-    reads_options: bool
-    """Whether read options are validated although they are unused, as in Consul."""
-    namespaced: bool
-    """Whether it rejects a namespace; some Consul 1.8 endpoints never check for one."""
-    body_limit: str
-    """The name of the setting that limits the body size."""
-    streams_body: bool
-    """Whether the handler reads the body as a stream, without a size limit."""
-    local_acl: bool
-    """Whether the agent authorizes it locally; the handler can then use ``Request.authorizer``."""
     group: RouteTable
-    since: str
+    since: str = "1.8"
     """The Consul version that introduced it; ``lictor`` for a Lictor extension."""
+
+    # -- authorization
+    acl: str = ""
+    """The required permissions, as ``resource:access`` and comma-separated; empty for none."""
+    local_acl: bool = False
+    """Whether the agent authorizes it locally; the handler can then use ``Request.authorizer``."""
+    acl_optional: bool = False
+    """Whether some bodies need no write rule: a transaction can read, a query can be unnamed."""
+    in_primary: bool = False
+    """Whether the primary datacenter may authorize a write, with its own policies."""
+    gate: Callable[[Request], None] | None = None
+    """A check of every request; its error precedes the handler's."""
+
+    # -- the request
+    query: tuple[str, ...] = ()
+    """The query parameters that its handler reads; see :attr:`RouteTable.parameters`."""
+    body: object = None
+    """The type of its JSON body, or ``bytes`` for any content."""
+    body_limit: str = "max_body_size"
+    """The name of the setting that limits the body size."""
+    streams_body: bool = False
+    """Whether the handler reads the body as a stream, without a size limit."""
+    namespaced: bool = True
+    """Whether it rejects a namespace; some Consul 1.8 endpoints never check for one."""
+    forward: Forward = "none"
+    """Which requests ``?dc`` sends to another datacenter."""
+
+    # -- reads
+    blocking: bool = False
+    """Whether it takes all read options, and the dispatcher blocks on ``?index``."""
+    waits: bool = False
+    """Whether it supports ``?index`` at all: if it is not ``blocking``, its handler waits."""
+    cacheable: bool = False
+    """Whether ``?cached`` is honored."""
+    reads_options: bool = False
+    """Whether read options are validated although they are unused, as in Consul."""
+    history: bool = False
+    """Whether a GET takes ``?at``."""
+    discovery: bool = False
+    """Whether ``discovery_max_stale`` applies."""
+    listing: Listing | None = None
+    """How its list is paginated and filtered; ``None`` if it returns no list."""
+    endless: bool = False
+    """Whether it streams until the client leaves, so that a half-close ends it."""
+
+    # -- rate limits and the audit log
+    rate_limited: bool = True
+    """Off for agent-local endpoints, and for those needed to inspect and repair a cluster."""
+    read_only: bool = False
+    """Whether it counts as a read, and is not audited, although it is not a GET."""
+    transaction: bool = False
+    """Whether the verbs in its body make it a read or a write, and a denial is a 409."""
+    audit: Audit = "all"
+    """Which writes the agent reports: ``denied`` if the change is a command, which the servers
+    record; ``none`` for heartbeats, measurements and dry runs."""
+    secret_in_path: bool = False
+    """Whether the rest of the path may be a secret, which the audit log must omit."""
+
+    # -- Consul's headers and errors
+    shows_consistency: bool = False
+    """Whether reads return ``X-Consul-Effective-Consistency``."""
+    index_on_failure: bool = False
+    """Whether a failed read still carries index headers, as Consul 1.8's do."""
+    checks_method: bool = False
+    """Whether Consul's handler checks the method itself, which affects errors."""
+    rpc_prefix: bool = False
+    """Whether a Consul client agent forwards it by RPC, so that errors get the RPC prefix."""
 
     @property
     def summary(self) -> str:
         """The first line of the handler's docstring."""
         return (self.handler.__doc__ or "").partition("\n")[0]
+
+    @property
+    def has_history(self) -> bool:
+        """Whether it takes ``?at``."""
+        return self.history and self.method == "GET"
+
+    @property
+    def is_forwarded(self) -> bool:
+        """Whether ``?dc`` sends it to another datacenter."""
+        if self.forward == "reads":
+            return self.blocking or self.method == "GET"
+        return self.forward == "all"
+
+
+class Options(TypedDict, total=False):
+    """The optional fields of :class:`Route`, as keyword arguments."""
+
+    since: str
+    local_acl: bool
+    acl_optional: bool
+    in_primary: bool
+    gate: Callable[[Request], None]
+    query: tuple[str, ...]
+    body: object
+    body_limit: str
+    streams_body: bool
+    namespaced: bool
+    forward: Forward
+    blocking: bool
+    waits: bool
+    cacheable: bool
+    reads_options: bool
+    history: bool
+    discovery: bool
+    listing: Listing
+    endless: bool
+    rate_limited: bool
+    read_only: bool
+    transaction: bool
+    audit: Audit
+    secret_in_path: bool
+    shows_consistency: bool
+    index_on_failure: bool
+    checks_method: bool
+    rpc_prefix: bool
 
 
 class RouteTable:
@@ -66,61 +173,36 @@ class RouteTable:
     def __init__(
         self,
         name: str = "other",
-        *,
-        shows_consistency: bool = False,
-        index_on_failure: bool = False,
-        checks_method: bool = False,
-        gate: Callable[[Request], None] | None = None,
+        parameters: Mapping[str, Parameter] | None = None,
+        **defaults: Unpack[Options],
     ) -> None:
+        """``defaults`` are the options of each route that does not give its own."""
         self.name = name
         """The group's name in metrics."""
+        self.parameters = {**COMMON, **(parameters or {})}
+        """The query parameters that its routes may name."""
         self.rows: list[Route] = []
-        self.shows_consistency = shows_consistency
-        """Whether reads return ``X-Consul-Effective-Consistency``."""
-        self.index_on_failure = index_on_failure
-        """Whether a failed read still carries index headers, as Consul 1.8's do."""
-        self.checks_method = checks_method
-        """Whether Consul's handlers check the method themselves, which affects errors."""
-        self.gate = gate
-        """A check of every request in the group; its error precedes the handler's."""
+        self._defaults = defaults
 
     def __call__(
-        self,
-        method: str,
-        path: str,
-        *,
-        acl: str = "",
-        blocking: bool = False,
-        waits: bool = False,
-        cacheable: bool = False,
-        reads_options: bool = False,
-        namespaced: bool = True,
-        body_limit: str = "max_body_size",
-        streams_body: bool = False,
-        local_acl: bool = False,
-        since: str = "1.8",
+        self, method: str, path: str, *, acl: str, **own: Unpack[Options]
     ) -> Callable[[HandlerT], HandlerT]:
-        """Register the decorated handler for ``method`` and ``path``."""
+        """Register the decorated handler for ``method`` and ``path``.
+
+        Raises:
+            ValueError: ``acl`` is neither permissions nor ``public``, or a parameter is unknown.
+        """
+        options = self._defaults | own
+        if options.get("blocking"):
+            options["waits"] = True
+        if acl != PUBLIC and not _PERMISSIONS.issuperset(acl.split(",")):
+            raise ValueError(f'{method} {path}: acl must be "resource:access" or "{PUBLIC}"')
+        if unknown := set(options.get("query", ())).difference(self.parameters):
+            raise ValueError(f"{method} {path}: its table does not describe {sorted(unknown)}")
+        permissions = "" if acl == PUBLIC else acl
 
         def add(handler: HandlerT) -> HandlerT:
-            self.rows.append(
-                Route(
-                    method=method,
-                    path=path,
-                    handler=handler,
-                    acl=acl,
-                    blocking=blocking,
-                    waits=waits or blocking,
-                    cacheable=cacheable,
-                    reads_options=reads_options,
-                    namespaced=namespaced,
-                    body_limit=body_limit,
-                    streams_body=streams_body,
-                    local_acl=local_acl,
-                    group=self,
-                    since=since,
-                )
-            )
+            self.rows.append(Route(method, path, handler, self, acl=permissions, **options))
             return handler
 
         return add

@@ -42,8 +42,8 @@ LINGER_TIMEOUT: Final = 0.5
 BODY_LINGER_TIMEOUT: Final = 10.0
 """The same for the rest of a rejected body: many clients read only after they have sent it."""
 
-_LONG_LIVED: Final = re.compile(r"[?&](?:index|hash)=[^&]|/v1/(?:agent/monitor|\S+/stream)")
-"""Matches the target of a blocking query or an endless stream."""
+_BLOCKING: Final = re.compile(r"[?&](?:index|hash)=[^&]")
+"""Matches the target of a blocking query."""
 
 _dates: Final = Dates()
 
@@ -212,8 +212,10 @@ class Connection(asyncio.Protocol):
         elif request is None or self._waiting is None:
             if not (is_busy and buffered):
                 self.close()
-        elif _LONG_LIVED.search(request.target) or not (
-            request.body is None or request.body.complete or buffered
+        elif (
+            request.endless
+            or _BLOCKING.search(request.target)
+            or not (request.body is None or request.body.complete or buffered)
         ):
             transport.close()  # the client has gone, or the body will never end
 

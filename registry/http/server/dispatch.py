@@ -18,7 +18,6 @@ from lictor.raft.errors import NotLeader
 from lictor.registry.agent.acl_cache import ACLCache
 from lictor.registry.compat.url import BadEscape, decode_path, parse_query
 from lictor.registry.errors import RegistryError, TooLarge
-from lictor.registry.http.api.lists import listing_of
 from lictor.registry.http.routing import datacenter, options, pagination, past
 from lictor.registry.http.routing.acl_precedence import call_with_acls
 from lictor.registry.http.routing.outcomes import Ask, Outcome, Propose, Render, Reply, Stream
@@ -126,6 +125,7 @@ class Dispatcher:
         pretty = context.config.pretty or "pretty" in query.names
         if route is None:
             return self._encoder.wire(sent, unsupported_method(sent.method, match), pretty=pretty)
+        sent.endless = route.endless
         request = Request(
             method=sent.method,
             path=path,
@@ -170,12 +170,12 @@ class Dispatcher:
     def _handle(self, exchange: Exchange) -> Work:
         """Call the handler and start to execute its outcome."""
         request, route = exchange.request, exchange.route
-        if route.group.gate is not None:
-            route.group.gate(request)
+        if route.gate is not None:
+            route.gate(request)
         if exchange.query.raw or exchange.sent.head.has_options:
             if route.namespaced:
                 options.refuse_namespace(exchange.query, request.headers)
-            options.refuse_unsupported(exchange.query, request.headers, request.path)
+            options.refuse_unsupported(exchange.query, request.headers, route.query)
             if route.blocking or route.reads_options:
                 request.read_options  # noqa: B018 - its errors come before the handler's
         if exchange.query.raw and "at" in exchange.query:
@@ -272,7 +272,7 @@ async def _resolve_token(exchange: Exchange, secret: str, acl_cache: ACLCache) -
 
 def _reshaped(exchange: Exchange) -> pagination.Listing | None:
     """The route's listing, if the request filters or paginates it; validates the parameters."""
-    listing = listing_of(exchange.route)
+    listing = exchange.route.listing
     if listing is None or not pagination.is_reshaped(listing, exchange.query):
         return None
     pagination.check(listing, exchange.query)

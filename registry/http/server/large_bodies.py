@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from inspect import iscoroutinefunction
-from typing import Final, get_args
+from typing import get_args
 
 from lictor.registry.acl.authorizer import Authorizer, Resource
 from lictor.registry.acl.permissions import DENIED
@@ -24,12 +24,6 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import Handler, Route
 from lictor.registry.model.questions import ReadRights
 
-UNCHECKED: Final = frozenset({"/v1/txn", "/v1/query", "/v1/query/{query}"})
-"""Routes that may need no write rule: a transaction can read, a query can be unnamed."""
-
-IN_PRIMARY: Final = frozenset({"acl", "config", "connect", "intentions"})
-"""API groups whose writes the primary datacenter may authorize, with its own policies."""
-
 
 def is_large(route: Route, body: bytes) -> bool:
     """Whether ``body`` is too large to decode on the loop. KV values are never decoded."""
@@ -40,7 +34,7 @@ def may_be_allowed(route: Route, authorizer: Authorizer) -> bool:
     """Whether ``authorizer`` could allow a request to ``route``, with the right body."""
     if route.acl in ACL_PERMISSIONS:
         return authorizer.allows("acl", "", ACL_PERMISSIONS[route.acl])
-    if not route.acl.endswith(":write") or route.path in UNCHECKED:
+    if not route.acl.endswith(":write") or route.acl_optional:
         return True
     # the body decides which resource: a registration may be of a node or of a service
     return any(authorizer.allows_any(resource, "write") for resource in get_args(Resource))
@@ -64,10 +58,10 @@ async def handled(route: Route, handler: Handler, request: Request) -> Outcome:
 async def _may_pass(route: Route, request: Request) -> bool:
     if route.local_acl:
         return may_be_allowed(route, request.authorizer)
-    if route.path in UNCHECKED or may_be_allowed(route, await _authorizer(request.server)):
+    if route.acl_optional or may_be_allowed(route, await _authorizer(request.server)):
         return True
     config = request.config
-    if route.group.name not in IN_PRIMARY or config.primary_datacenter in {"", config.datacenter}:
+    if not route.in_primary or config.primary_datacenter in {"", config.datacenter}:
         return False
     primary = request.server.for_datacenter(config.primary_datacenter)
     return primary is not None and may_be_allowed(route, await _authorizer(primary))

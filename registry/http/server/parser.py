@@ -72,6 +72,8 @@ class Message(msgspec.Struct):
     remote: str
     """The peer's address, or empty."""
     body: Body | None
+    endless: bool = False
+    """Whether its route streams until the client leaves; set when it is routed."""
 
 
 class _Chunks:

@@ -34,9 +34,6 @@ from .response_cache import Freshness, ResponseCache
 MIN_WAIT: Final = 0.001
 """The wait in seconds of a blocking query at its deadline, since 0 would mean the default."""
 
-DISCOVERY: Final = ("/v1/catalog", "/v1/health")
-"""The routes to which ``discovery_max_stale`` applies."""
-
 
 class Reads:
     """The reads of one HTTP server. ``limiter`` is charged for hits of the agent's cache."""
@@ -78,7 +75,7 @@ class Reads:
         request, question = exchange.request, ask.question
         context, read = request.context, request.read_options
         server, config = context.server, context.config
-        if config.discovery_max_stale and exchange.route.path.startswith(DISCOVERY):
+        if config.discovery_max_stale and exchange.route.discovery:
             read = options.discovery(read, exchange.query, config.discovery_max_stale)
         if exchange.query.raw:
             read = structs.replace(read, index=0) if ask.once else read
@@ -155,7 +152,7 @@ class Reads:
 
     def _present(self, exchange: Exchange, ask: Ask, read: ReadOptions, answer: Answer) -> Work:
         context = exchange.request.context
-        effective = read.effective if exchange.route.group.shows_consistency else ""
+        effective = read.effective if exchange.route.shows_consistency else ""
         status = (True, 0.0, answer.filtered, effective)  # as the leader would answer
         if read.mode == "stale":
             server = context.server

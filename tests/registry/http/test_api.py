@@ -168,7 +168,7 @@ async def test_malformed_http_gets_a_400_and_a_close(agent):
 async def test_an_unexpected_error_is_500_without_details(runtime):
     group = RouteTable("test")
 
-    @group("GET", "/v1/broken", namespaced=False)
+    @group("GET", "/v1/broken", acl="public", namespaced=False)
     def broken(_):
         """Break."""
         raise ZeroDivisionError("a secret")
@@ -589,10 +589,23 @@ def test_every_route_has_a_summary_and_a_permission(row):
     assert not (changes and row.blocking)
 
 
+@pytest.mark.parametrize("acl", ["", "key", "key:list", "keys:read", "key:read,public"])
+def test_a_route_without_a_valid_acl_rule_does_not_load(acl):
+    with pytest.raises(TypeError, match="acl"):
+        RouteTable("test")("GET", "/v1/a")
+    with pytest.raises(ValueError, match="GET /v1/a: acl"):
+        RouteTable("test")("GET", "/v1/a", acl=acl)
+
+
+def test_a_route_with_an_undescribed_parameter_does_not_load():
+    with pytest.raises(ValueError, match="depth"):
+        RouteTable("test")("GET", "/v1/a", acl="public", query=("recurse", "depth"))
+
+
 def test_a_route_may_end_in_a_fixed_segment():
     group = RouteTable("test")
     for path in ("/v1/q/{name}", "/v1/q/{name}/run"):
-        group("GET", path)(lambda _: Reply())
+        group("GET", path, acl="public")(lambda _: Reply())
     router = Router([group])
     found = {path: router.find(path) for path in ("/v1/q/a", "/v1/q/a/b/run", "/v1/q/run")}
     assert {path: (match.endpoint.suffix, match.rest) for path, match in found.items()} == {
@@ -605,7 +618,7 @@ def test_a_route_may_end_in_a_fixed_segment():
 def test_the_longest_route_wins():
     group = RouteTable("test")
     for path in ("/v1/a/{x}", "/v1/a/b/{y}", "/v1/a/exact"):
-        group("GET", path)(lambda _: Reply())
+        group("GET", path, acl="public")(lambda _: Reply())
     router = Router([group])
     found = [router.find(path) for path in ("/v1/a/b/c/d", "/v1/a/bc", "/v1/a/exact", "/v1/a/")]
     assert [(match.endpoint.path, match.rest) for match in found] == [
@@ -620,8 +633,8 @@ def test_the_longest_route_wins():
 
 def test_duplicate_routes_are_an_error():
     group = RouteTable("test")
-    group("GET", "/v1/a")(lambda _: Reply())
-    group("GET", "/v1/a")(lambda _: Reply())
+    group("GET", "/v1/a", acl="public")(lambda _: Reply())
+    group("GET", "/v1/a", acl="public")(lambda _: Reply())
     with pytest.raises(AssertionError, match="two rows"):
         Router([group])
 

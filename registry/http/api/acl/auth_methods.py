@@ -8,6 +8,7 @@ from lictor.registry.acl.auth.binding_rules import rule_problem, token_name_prob
 from lictor.registry.compat import unsupported
 from lictor.registry.compat.uuids import uuid_problem
 from lictor.registry.errors import Refused
+from lictor.registry.http.api.lists import by, caseless, records
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.outcomes import Ask, Reply
 from lictor.registry.http.routing.request import Request
@@ -25,14 +26,19 @@ from lictor.registry.state.tokens import MAX_TOKEN_TTL
 from lictor.runtime.interfaces import uuid4
 
 from .bodies import AuthMethodBody, BindingRuleBody, LoginBody, read_body, variables
-from .responses import auth_method, listed_method, token
+from .responses import ListedMethod, auth_method, listed_method, token
 from .routes import looked_up, one_or_none, route, several, written
 
 NO_NAME: Final = "Bad request: Missing auth method name"
 NO_RULE: Final = "Bad request: Missing binding rule ID"
 
 
-@route("GET", "/v1/acl/auth-methods", acl="acl:read", blocking=True)
+_METHODS: Final = records(
+    caseless("Name"), ListedMethod, "Name", "Type", "DisplayName", "Description"
+)
+
+
+@route("GET", "/v1/acl/auth-methods", acl="acl:read", blocking=True, listing=_METHODS)
 def list_auth_methods(_: Request) -> Ask:
     """List auth methods, without their configuration."""
     return several(q.ListAuthMethods(), listed_method)
@@ -44,8 +50,8 @@ def read_auth_method(request: Request) -> Ask:
     return one_or_none(q.ReadAuthMethod(request.required(NO_NAME)), auth_method)
 
 
-@route("PUT", "/v1/acl/auth-method", acl="acl:write")
-@route("PUT", "/v1/acl/auth-method/{name}", acl="acl:write")
+@route("PUT", "/v1/acl/auth-method", acl="acl:write", body=AuthMethodBody)
+@route("PUT", "/v1/acl/auth-method/{name}", acl="acl:write", body=AuthMethodBody)
 async def write_auth_method(request: Request) -> Reply:
     """Create or update an auth method."""
     from lictor.registry.acl.auth.methods import settings_problem  # lazy: it loads OpenSSL
@@ -84,7 +90,15 @@ def delete_auth_method(request: Request) -> Command:
     return DeleteAuthMethod(request.required(NO_NAME))
 
 
-@route("GET", "/v1/acl/binding-rules", acl="acl:read", blocking=True)
+_RULES: Final = records(
+    by("ID"), BindingRule, "ID", "Description", "AuthMethod", "Selector", "BindType", "BindName"
+)
+
+
+@route(
+    "GET", "/v1/acl/binding-rules", acl="acl:read", blocking=True, query=("authmethod",),
+    listing=_RULES,
+)  # fmt: skip
 def list_binding_rules(request: Request) -> Ask:
     """List binding rules, optionally those of one ``?authmethod``."""
     return several(q.ListBindingRules(request.query.get("authmethod") or ""), lambda rule: rule)
@@ -97,8 +111,8 @@ def read_binding_rule(request: Request) -> Ask:
     return one_or_none(q.ReadBindingRule(id_), lambda rule: rule)
 
 
-@route("PUT", "/v1/acl/binding-rule", acl="acl:write")
-@route("PUT", "/v1/acl/binding-rule/{id}", acl="acl:write")
+@route("PUT", "/v1/acl/binding-rule", acl="acl:write", body=BindingRuleBody)
+@route("PUT", "/v1/acl/binding-rule/{id}", acl="acl:write", body=BindingRuleBody)
 async def write_binding_rule(request: Request) -> Reply:
     """Create a binding rule, or update the one with the given ID."""
     id_, failing = request.rest, "BindingRule decoding failed"
@@ -136,7 +150,7 @@ def delete_binding_rule(request: Request) -> Command:
     return DeleteBindingRule(looked_up("binding rule", request.required(NO_RULE)))
 
 
-@route("POST", "/v1/acl/login")
+@route("POST", "/v1/acl/login", acl="public", body=LoginBody)
 async def log_in(request: Request) -> Reply:
     """Exchange an auth method's bearer token for an ACL token."""
     body = await request.process_body(
@@ -146,7 +160,7 @@ async def log_in(request: Request) -> Reply:
     return Reply.of(token(await request.server.operate(order)))
 
 
-@route("POST", "/v1/acl/logout")
+@route("POST", "/v1/acl/logout", acl="public")
 async def log_out(request: Request) -> Reply:
     """Delete the request's own token, if it was issued by a login."""
     return Reply.of(await request.server.operate(LogOut(request.secret, request.origin)))

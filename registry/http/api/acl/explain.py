@@ -14,7 +14,15 @@ from lictor.registry.model.questions import ReadRights
 from lictor.registry.model.records import Record
 from lictor.registry.queries.token_resolver import Granted
 
-route = RouteTable("lictor")
+route = RouteTable(
+    "lictor",
+    {
+        "resource": ("string", "The ACL resource, such as `service`."),
+        "name": ("string", "The name of the ACL resource."),
+        "access": ("string", "`read`, `list` or `write`."),
+        "accessor": ("string", "Use the token with this accessor ID instead of the request's."),
+    },
+)
 
 
 class Explanation(Record, frozen=True, kw_only=True):
@@ -31,7 +39,10 @@ class Explanation(Record, frozen=True, kw_only=True):
     rule: str
 
 
-@route("GET", "/v1/lictor/acl/explain", since="lictor", namespaced=False)
+@route(
+    "GET", "/v1/lictor/acl/explain", acl="public", namespaced=False, since="lictor",
+    query=("resource", "name", "access", "accessor"),
+)  # fmt: skip
 async def explain_access(request: Request) -> Reply:
     """Explain whether the request's token, or ``accessor``, has ``access`` to a ``resource``."""
     if request.context.tokens is None:

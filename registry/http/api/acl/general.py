@@ -49,7 +49,7 @@ RESOURCES: Final[dict[str, Resource]] = {
 """ACL resources by their names in the request."""
 
 
-@route("GET", "/v1/acl/replication")
+@route("GET", "/v1/acl/replication", acl="public", rate_limited=False)
 async def read_replication(request: Request) -> Reply:
     """Read the status of token, policy and role replication from the primary datacenter."""
     check_datacenter(request.query, request.config.datacenter)
@@ -85,7 +85,10 @@ class Answered(Asked, frozen=True, kw_only=True):
     allow: bool
 
 
-@route("POST", "/v1/internal/acl/authorize", local_acl=True)
+@route(
+    "POST", "/v1/internal/acl/authorize", acl="public", local_acl=True, read_only=True,
+    query=("dc",),
+)  # fmt: skip
 def authorize(request: Request) -> Reply:
     """Check a list of permissions against the request's token."""
     asked = request.decode(tuple[Asked, ...], prefix="Bad request: Failed to decode request body")

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Final
+import hashlib
+from typing import Any, Final
 
 import msgspec
 
 from lictor.registry.acl.legacy_rules import check_legacy_size, translated
 from lictor.registry.compat.uuids import secret_uuid
 from lictor.registry.errors import PermissionDenied, Refused
+from lictor.registry.http.api.lists import records, sortable
 from lictor.registry.http.routing.acl_precedence import require_acl_at_servers
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.outcomes import Ask, Reply
+from lictor.registry.http.routing.pagination import Key
 from lictor.registry.http.routing.request import Request
 from lictor.registry.limits import input_limits
 from lictor.registry.model.acl import ANONYMOUS_SECRET, MANAGEMENT_ID, ACLToken, Link
@@ -58,14 +61,14 @@ def _old(record: ACLToken) -> OldToken:
     )
 
 
-@route("PUT", "/v1/acl/create", acl="acl:write")
+@route("PUT", "/v1/acl/create", acl="acl:write", body=OldTokenBody)
 async def create_old_token(request: Request) -> Reply:
     """Create a legacy token."""
     body = await request.process_body(request.decode, OldTokenBody, empty_is_null=True)
     return await _write(request, body, body.id or secret_uuid())
 
 
-@route("PUT", "/v1/acl/update", acl="acl:write")
+@route("PUT", "/v1/acl/update", acl="acl:write", body=OldTokenBody)
 async def update_old_token(request: Request) -> Reply:
     """Update a legacy token, or create it."""
     body = await request.process_body(request.decode, OldTokenBody)
@@ -114,7 +117,7 @@ async def _found(request: Request, secret: str) -> ACLToken | None:
     return found
 
 
-@route("PUT", "/v1/acl/destroy/{id}", acl="acl:write")
+@route("PUT", "/v1/acl/destroy/{id}", acl="acl:write", secret_in_path=True)
 async def destroy_old_token(request: Request) -> Reply:
     """Delete a token by its secret; an unknown secret is not an error."""
     secret = request.required(MISSING)
@@ -127,7 +130,7 @@ async def destroy_old_token(request: Request) -> Reply:
     return Reply.of(True)  # noqa: FBT003 - the answer
 
 
-@route("GET", "/v1/acl/info/{id}", blocking=True)
+@route("GET", "/v1/acl/info/{id}", acl="public", blocking=True)
 def read_old_token(request: Request) -> Ask:
     """Read a legacy token by its secret, as a list."""
 
@@ -138,7 +141,7 @@ def read_old_token(request: Request) -> Ask:
     return Ask(ReadOwnToken(request.required(MISSING)), present)
 
 
-@route("PUT", "/v1/acl/clone/{id}", acl="acl:write")
+@route("PUT", "/v1/acl/clone/{id}", acl="acl:write", secret_in_path=True)
 async def clone_old_token(request: Request) -> Reply:
     """Clone a token, identified by its secret."""
     secret = request.required(MISSING)
@@ -152,7 +155,15 @@ async def clone_old_token(request: Request) -> Reply:
     return Reply.of(Made(id=copy.secret_id))
 
 
-@route("GET", "/v1/acl/list", acl="acl:write", blocking=True)
+def _oldest(token: Any) -> Key:
+    """A legacy token's ID is its secret, which must not appear in a cursor."""
+    return (sortable(token["CreateIndex"]), hashlib.sha256(token["ID"].encode()).hexdigest())
+
+
+@route(
+    "GET", "/v1/acl/list", acl="acl:write", blocking=True,
+    listing=records(_oldest, OldToken, "Name", "Type", "Rules"),
+)  # fmt: skip
 async def list_old_tokens(request: Request) -> Ask:
     """List legacy tokens, including their secrets."""
     await require_acl_at_servers(request, "write")
@@ -162,7 +173,9 @@ async def list_old_tokens(request: Request) -> Ask:
     )
 
 
-@route("POST", "/v1/acl/rules/translate", acl="acl:read", local_acl=True)
+@route(
+    "POST", "/v1/acl/rules/translate", acl="acl:read", local_acl=True, read_only=True, body=bytes
+)
 def translate_rules(request: Request) -> Reply:
     """Translate legacy rules to the current syntax."""
     request.require("acl", "", "read")  # translating costs CPU time

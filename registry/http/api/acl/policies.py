@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
+from typing import Final
 
 from lictor.registry.acl.authorizer import READ_ONLY
 from lictor.registry.acl.policy import check_size, validate_rules
 from lictor.registry.compat.uuids import uuid_problem
 from lictor.registry.errors import Refused
+from lictor.registry.http.api.lists import caseless, records
 from lictor.registry.http.routing.acl_precedence import require_acl_at_servers
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.outcomes import Ask, Reply
@@ -26,20 +28,25 @@ from .bodies import (
     service_identities,
     templated_policies,
 )
-from .responses import listed_policy, policy, role
+from .responses import GRANT_SELECTORS, ListedPolicy, Role, listed_policy, policy, role
 from .routes import looked_up, one, one_or_none, route, several, written
 
 NO_POLICY_ID = "Bad request: Missing policy ID"
 NO_ROLE_ID = "Bad request: Missing role ID"
 
 
-@route("GET", "/v1/acl/policies", acl="acl:read", blocking=True)
+_POLICIES: Final = records(
+    caseless("Name"), ListedPolicy, "ID", "Name", "Description", "Datacenters"
+)
+
+
+@route("GET", "/v1/acl/policies", acl="acl:read", blocking=True, listing=_POLICIES)
 def list_policies(_: Request) -> Ask:
     """List policies, without their rules."""
     return several(ListPolicies(), listed_policy)
 
 
-@route("PUT", "/v1/acl/policy", acl="acl:write")
+@route("PUT", "/v1/acl/policy", acl="acl:write", body=PolicyBody)
 def create_policy(request: Request) -> Awaitable[Reply]:
     """Create a policy."""
     body = read_body(request, PolicyBody, "Policy decoding failed")
@@ -55,7 +62,7 @@ def read_policy(request: Request) -> Ask:
     return one(ReadPolicy(looked_up("policy", id_)), policy)
 
 
-@route("PUT", "/v1/acl/policy/{id}", acl="acl:write")
+@route("PUT", "/v1/acl/policy/{id}", acl="acl:write", body=PolicyBody)
 def change_policy(request: Request) -> Awaitable[Reply]:
     """Update a policy."""
     body = read_body(request, PolicyBody, "Policy decoding failed")
@@ -123,7 +130,10 @@ def rules_problem(rules: str) -> str:
     return ""
 
 
-@route("GET", "/v1/acl/roles", acl="acl:read", blocking=True)
+@route(
+    "GET", "/v1/acl/roles", acl="acl:read", blocking=True, query=("policy",),
+    listing=records(caseless("Name"), Role, "ID", "Name", "Description", *GRANT_SELECTORS),
+)  # fmt: skip
 def list_roles(request: Request) -> Ask:
     """List roles, optionally those linked to ``?policy``."""
     return several(ListRoles(request.query.get("policy") or ""), role)
@@ -135,8 +145,8 @@ def read_role(request: Request) -> Ask:
     return one_or_none(ReadRole(looked_up("role", request.required(NO_ROLE_ID))), role)
 
 
-@route("PUT", "/v1/acl/role", acl="acl:write")
-@route("PUT", "/v1/acl/role/{id}", acl="acl:write")
+@route("PUT", "/v1/acl/role", acl="acl:write", body=RoleBody)
+@route("PUT", "/v1/acl/role/{id}", acl="acl:write", body=RoleBody)
 def write_role(request: Request) -> Awaitable[Reply]:
     """Create a role, or update the one with the given ID."""
     body, id_ = read_body(request, RoleBody, "Role decoding failed"), request.rest

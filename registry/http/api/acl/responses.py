@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 from typing_extensions import override
@@ -21,6 +21,12 @@ from lictor.registry.model.acl import (
     TemplatedPolicy,
 )
 from lictor.registry.model.records import Record
+
+GRANT_SELECTORS: Final = (
+    *("Policies.ID", "Policies.Name", "ServiceIdentities.ServiceName"),
+    *("ServiceIdentities.Datacenters", "NodeIdentities.NodeName", "NodeIdentities.Datacenter"),
+)
+"""The ``?filter`` selectors that tokens and roles share."""
 
 
 class Token(Record, frozen=True, kw_only=True):

@@ -29,7 +29,18 @@ def _gate(request: Request) -> None:
         raise StatusError(401, DISABLED)
 
 
-route = RouteTable("acl", index_on_failure=True, gate=_gate)
+route = RouteTable(
+    "acl",
+    {
+        "authmethod": ("string", "Only items that belong to this auth method."),
+        "policy": ("string", "Only items linked to the policy with this ID."),
+        "role": ("string", "Only tokens linked to the role with this ID."),
+        "servicename": ("string", "Only tokens with this service identity."),
+        "expanded": ("boolean", "Include the token's policies and roles, with their rules."),
+    },
+    forward="reads", audit="denied", in_primary=True, rpc_prefix=True, index_on_failure=True,
+    gate=_gate,
+)  # fmt: skip
 
 
 def looked_up(what: str, text: str) -> str:

@@ -46,8 +46,9 @@ def read_template(request: Request) -> Reply:
 
 
 @route(
-    "POST", "/v1/acl/templated-policy/preview/{name}", acl="acl:read", local_acl=True, since="1.17"
-)
+    "POST", "/v1/acl/templated-policy/preview/{name}", acl="acl:read", local_acl=True, since="1.17",
+    read_only=True, body=VariablesBody,
+)  # fmt: skip
 def preview_template(request: Request) -> Reply:
     """Render a templated policy with the variables in the body."""
     request.require("acl", "", "read")

@@ -10,6 +10,7 @@ import msgspec
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.compat.uuids import secret_uuid, uuid_problem
 from lictor.registry.errors import PermissionDenied, Refused
+from lictor.registry.http.api.lists import by, records
 from lictor.registry.http.routing.errors import bad_request, checked_uuid
 from lictor.registry.http.routing.outcomes import Ask, Reply
 from lictor.registry.http.routing.request import Request
@@ -30,7 +31,7 @@ from .bodies import (
     templated_policies,
 )
 from .expanded import read_expanded
-from .responses import listed_token, token
+from .responses import GRANT_SELECTORS, Token, listed_token, token
 from .routes import NOT_FOUND, looked_up, one, route, several, written
 
 NO_ID: Final = "Bad request: Missing token ID"
@@ -39,7 +40,7 @@ MAX_INSTANT: Final = 2**63 - 1
 """The last expiration time that a command can carry, in nanoseconds since the Unix epoch."""
 
 
-@route("PUT", "/v1/acl/bootstrap")
+@route("PUT", "/v1/acl/bootstrap", acl="public", body=BootstrapBody)
 async def make_first_token(request: Request) -> Reply:
     """Bootstrap ACLs: create the initial management token. Succeeds only once."""
     body = BootstrapBody()
@@ -51,7 +52,16 @@ async def make_first_token(request: Request) -> Reply:
     return Reply.of(msgspec.structs.replace(token(made), id=made.secret_id))
 
 
-@route("GET", "/v1/acl/tokens", acl="acl:read", blocking=True)
+_TOKENS: Final = records(
+    by("AccessorID"), Token, "AccessorID", "Description", "Local", "AuthMethod", "Roles.ID",
+    "Roles.Name", *GRANT_SELECTORS,
+)  # fmt: skip
+
+
+@route(
+    "GET", "/v1/acl/tokens", acl="acl:read", blocking=True,
+    query=("policy", "role", "authmethod", "servicename"), listing=_TOKENS,
+)  # fmt: skip
 def list_tokens(request: Request) -> Ask:
     """List tokens, optionally by ``?policy``, ``?role``, ``?authmethod`` or ``?servicename``."""
     wanted = [request.query.get(name) or "" for name in ("policy", "role", "authmethod")]
@@ -62,19 +72,19 @@ def list_tokens(request: Request) -> Ask:
     return several(ListTokens(policy, role, method, service), listed_token)
 
 
-@route("PUT", "/v1/acl/token", acl="acl:write")
+@route("PUT", "/v1/acl/token", acl="acl:write", body=TokenBody)
 def create_token(request: Request) -> Awaitable[Reply]:
     """Create a token."""
     return _create(request, read_body(request, TokenBody, DECODING))
 
 
-@route("GET", "/v1/acl/token/self", blocking=True)
+@route("GET", "/v1/acl/token/self", acl="public", blocking=True)
 def read_own_token(request: Request) -> Ask:
     """Read the request's own token."""
     return one(ReadOwnToken(request.secret), token)
 
 
-@route("GET", "/v1/acl/token/{accessor}", acl="acl:read", blocking=True)
+@route("GET", "/v1/acl/token/{accessor}", acl="acl:read", blocking=True, query=("expanded",))
 def read_token(request: Request) -> Ask | Awaitable[Reply]:
     """Read a token by accessor ID; with ``?expanded``, also its policies and roles."""
     question = ReadToken(looked_up("token", request.required(NO_ID)))
@@ -83,7 +93,7 @@ def read_token(request: Request) -> Ask | Awaitable[Reply]:
     return one(question, token)
 
 
-@route("PUT", "/v1/acl/token/{accessor}", acl="acl:write")
+@route("PUT", "/v1/acl/token/{accessor}", acl="acl:write", body=TokenBody)
 def change_token(request: Request) -> Awaitable[Reply]:
     """Update a token."""
     body = read_body(request, TokenBody, DECODING)
@@ -106,7 +116,7 @@ async def delete_token(request: Request) -> Reply:
     return Reply.of(await request.server.write(DeleteToken(accessor), request.origin))
 
 
-@route("PUT", "/v1/acl/token/{accessor}/clone", acl="acl:write")
+@route("PUT", "/v1/acl/token/{accessor}/clone", acl="acl:write", body=TokenBody)
 async def clone_token(request: Request) -> Reply:
     """Clone a token."""
     body = await request.process_body(read_body, request, TokenBody, DECODING)

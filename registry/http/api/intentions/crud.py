@@ -15,6 +15,7 @@ from lictor.registry.compat.error_text import multierror
 from lictor.registry.compat.uuids import uuid_problem
 from lictor.registry.config_entries.intentions import check_permissions
 from lictor.registry.errors import NotFound, PermissionDenied, Refused
+from lictor.registry.http.api.filters import INTENTION_FIELDS
 from lictor.registry.http.api.filters import rules as wanted
 from lictor.registry.http.routing.datacenter import RPC_ERROR_PREFIX
 from lictor.registry.http.routing.errors import (
@@ -26,6 +27,7 @@ from lictor.registry.http.routing.errors import (
 )
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Ask, Propose, Reply
+from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.past import at
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
@@ -44,7 +46,7 @@ from lictor.registry.queries.answer_cache import Answer
 from lictor.runtime.interfaces import uuid4
 
 from .bodies import CONSUL, IntentionBody, problems
-from .responses import Intention, intentions, intentions_from
+from .responses import Intention, intentions, intentions_from, most_specific
 
 PATH: Final = "/v1/connect/intentions"
 DEFAULT_NAMESPACES: Final = (rules.DEFAULT_NS, rules.DEFAULT_NS)
@@ -53,10 +55,21 @@ DEFAULT_NAMESPACES: Final = (rules.DEFAULT_NS, rules.DEFAULT_NS)
 OFFLOAD_THRESHOLD: Final = 1000
 """Intentions above which a response is built off the event loop."""
 
-route = RouteTable("intentions", index_on_failure=True)
+route = RouteTable(
+    "intentions",
+    {
+        "by": ("string", "`source` or `destination`."),
+        "name": ("string", "A service; may be repeated."),
+    },
+    forward="all", history=True, audit="denied", in_primary=True, rpc_prefix=True,
+    index_on_failure=True,
+)  # fmt: skip
 
 
-@route("GET", PATH, acl="intentions:read", blocking=True)
+@route(
+    "GET", PATH, acl="intentions:read", blocking=True,
+    listing=Listing(most_specific, INTENTION_FIELDS),
+)  # fmt: skip
 def list_intentions(request: Request) -> Ask:
     """List intentions in order of precedence."""
     return Ask(
@@ -65,7 +78,7 @@ def list_intentions(request: Request) -> Ask:
     )
 
 
-@route("POST", PATH, acl="intentions:write")
+@route("POST", PATH, acl="intentions:write", body=IntentionBody)
 async def create_intention(request: Request) -> Propose:
     """Create an intention and return its ID."""
     body = await request.process_body(_decode, request, "Failed to decode request body", 500)
@@ -93,7 +106,7 @@ async def read_intention(request: Request) -> Reply:
     return Reply.of(found)
 
 
-@route("PUT", PATH + "/{id}", acl="intentions:write")
+@route("PUT", PATH + "/{id}", acl="intentions:write", body=IntentionBody)
 async def replace_intention(request: Request) -> Reply:
     """Update an intention by ID; its source and destination may change."""
     body = await request.process_body(_decode, request, BAD_BODY)
@@ -124,7 +137,7 @@ async def delete_intention(request: Request) -> Reply:
     return Reply.of(True)  # noqa: FBT003 - the value is the answer
 
 
-@route("GET", PATH + "/exact", acl="intentions:read", since="1.9")
+@route("GET", PATH + "/exact", acl="intentions:read", since="1.9", query=("source", "destination"))
 async def read_exact(request: Request) -> Reply:
     """Read the intention with exactly this source and destination."""
     wanted = ends(request)
@@ -134,7 +147,10 @@ async def read_exact(request: Request) -> Reply:
     raise NotFound("Intention not found")
 
 
-@route("PUT", PATH + "/exact", acl="intentions:write", since="1.9")
+@route(
+    "PUT", PATH + "/exact", acl="intentions:write", since="1.9", query=("source", "destination"),
+    body=IntentionBody,
+)  # fmt: skip
 async def write_exact(request: Request) -> Reply:
     """Create or update the intention with this source and destination; its ID is preserved."""
     wanted = ends(request)
@@ -157,7 +173,9 @@ async def write_exact(request: Request) -> Reply:
     return Reply.of(await _write(request, _set(merged, made)))
 
 
-@route("DELETE", PATH + "/exact", acl="intentions:write", since="1.9")
+@route(
+    "DELETE", PATH + "/exact", acl="intentions:write", since="1.9", query=("source", "destination")
+)
 def delete_exact(request: Request) -> Command:
     """Delete the intention with this source and destination, if there is one."""
     gone = ends(request)
@@ -166,7 +184,8 @@ def delete_exact(request: Request) -> Command:
 
 
 @route(
-    "GET", PATH + "/match", acl="intentions:read", waits=True, local_acl=True, reads_options=True,
+    "GET", PATH + "/match", acl="intentions:read", local_acl=True, reads_options=True, waits=True,
+    query=("by", "name"),
 )  # fmt: skip
 async def match_intentions(request: Request) -> Reply:
     """List the intentions that match each named service, in evaluation order.
@@ -193,7 +212,10 @@ async def match_intentions(request: Request) -> Reply:
     return Reply.of({text: found or None for text, found in matched.items()})
 
 
-@route("GET", PATH + "/check", acl="service:read", local_acl=True, reads_options=True)
+@route(
+    "GET", PATH + "/check", acl="service:read", local_acl=True, reads_options=True,
+    query=("source", "destination"),
+)  # fmt: skip
 async def check_intention(request: Request) -> Reply:
     """Check whether one service may connect to another."""
     asked = ends(request)

@@ -23,7 +23,14 @@ from lictor.registry.model.records import Record
 from .crud import ends, matching_intentions, read_matching
 from .responses import Intention
 
-route = RouteTable("lictor")
+route = RouteTable(
+    "lictor",
+    {
+        "path": ("string", "The request's path."),
+        "method": ("string", "The request's method; GET by default."),
+        "header": ("string", "A header of the request, `name:value`; may be repeated."),
+    },
+)
 
 
 class Considered(Record, frozen=True, kw_only=True):
@@ -54,13 +61,9 @@ class Explanation(Record, frozen=True, kw_only=True):
 
 
 @route(
-    "GET",
-    "/v1/lictor/intentions/explain",
-    acl="intentions:read",
-    local_acl=True,
-    since="lictor",
-    namespaced=False,
-)
+    "GET", "/v1/lictor/intentions/explain", acl="intentions:read", local_acl=True, namespaced=False,
+    since="lictor", history=True, query=("source", "destination", "path", "method", "header"),
+)  # fmt: skip
 async def explain_intention(request: Request) -> Reply:
     """Explain the decision on a connection, or on a request (``path``, ``method``, ``header``)."""
     about = ends(request)

@@ -9,6 +9,7 @@ from lictor.connect.intentions.flows import Flow
 from lictor.connect.intentions.match import WILDCARD
 from lictor.connect.intentions.plan import Change, changes, in_order, together
 from lictor.registry.compat import durations, json_decode
+from lictor.registry.config_entries.bodies import IntentionsBody
 from lictor.registry.config_entries.intentions import read_intentions
 from lictor.registry.config_entries.validation import kind_of
 from lictor.registry.errors import InvalidRequest
@@ -27,7 +28,13 @@ from .responses import intentions
 
 MAX_DRAFT: Final = input_limits.DRAFT_ENTRIES.most
 
-route = RouteTable("lictor")
+route = RouteTable(
+    "lictor",
+    {
+        "since": ("duration", "Only flows seen within this duration."),
+        "delete": ("string", "A destination whose entry the draft deletes; may be repeated."),
+    },
+)
 
 
 class Plan(Record, frozen=True, kw_only=True):
@@ -42,14 +49,10 @@ class Plan(Record, frozen=True, kw_only=True):
 
 
 @route(
-    "POST",
-    "/v1/lictor/intentions/plan",
-    acl="intentions:read",
-    local_acl=True,
-    reads_options=True,
-    since="lictor",
-    namespaced=False,
-)
+    "POST", "/v1/lictor/intentions/plan", acl="intentions:read", local_acl=True, reads_options=True,
+    namespaced=False, since="lictor", read_only=True, query=("since", "delete"),
+    body=list[IntentionsBody],
+)  # fmt: skip
 async def plan_intentions(request: Request) -> Reply:
     """Dry run: list the observed flows that the given entries would deny or allow."""
     check_datacenter(request.query, request.config.datacenter)

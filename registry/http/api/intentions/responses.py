@@ -6,13 +6,15 @@ import base64
 import hashlib
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.intentions.match import WILDCARD, order
 from lictor.connect.intentions.permissions import Permission
+from lictor.registry.http.api.lists import by, sortable
+from lictor.registry.http.routing.pagination import Key
 from lictor.registry.limits.budget import ordered, spend
 from lictor.registry.model.records import Record, ServiceIntentions, SourceIntention
 from lictor.registry.queries.answer_cache import encode_json
@@ -55,6 +57,14 @@ class Intention(Record, frozen=True, kw_only=True):
     def destination(self) -> str:
         """The destination service."""
         return self.destination_name
+
+
+_ends: Final = by("SourceNS", "SourceName", "DestinationNS", "DestinationName")
+
+
+def most_specific(rule: Any) -> Key:
+    """The page order of intentions in JSON: highest precedence first."""
+    return (sortable(2**64 - rule["Precedence"]), *_ends(rule))
 
 
 def go_time(nanoseconds: int) -> str:

@@ -8,26 +8,20 @@ import pytest
 from acceptance.memory_server import MemoryAgent
 
 from lictor.registry.compat import unsupported
-from lictor.registry.http.api.lists import LISTS
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.docs import openapi
-from lictor.registry.http.docs.openapi import DETAILS, PARAMETERS, document, parameters
+from lictor.registry.http.docs.openapi import document, parameters
+from lictor.registry.http.routing.parameters import UNLISTED
 from lictor.registry.http.routing.routes import Router
 
 ROWS = Router(GROUPS).rows
 DOCUMENT = document(ROWS, version="1")
-DECLARED = {*PARAMETERS, *openapi.OTHER_PARAMETERS, *unsupported.PARAMETERS}
+PARAMETERS = {name for row in ROWS for name in parameters(row)} | {"pretty"}
+DECLARED = {*PARAMETERS, *UNLISTED, *unsupported.PARAMETERS}
 
 
-def test_details_and_lists_name_existing_routes():
-    assert set(DETAILS) <= {f"{row.method} {row.path}" for row in ROWS}
-    paths = {row.path for row in ROWS if row.method == "GET"}
-    assert set(LISTS) <= paths
-
-
-def test_every_parameter_is_explained():
-    named = {name for row in ROWS for name in parameters(row)}
-    assert named | {"pretty"} == set(PARAMETERS)
+def test_every_described_parameter_is_used():
+    assert {name for group in GROUPS for name in group.parameters} == PARAMETERS
 
 
 def test_no_parameter_that_a_handler_reads_is_left_out():

@@ -11,12 +11,13 @@ from hypothesis import strategies as st
 
 from lictor.registry.compat.url import parse_query
 from lictor.registry.http.api import internal_ui
-from lictor.registry.http.api.lists import LISTS
+from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.routing import pagination
 from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.pagination import NEXT, SplitList, asked, token
 
+LISTS = {row.path: row.listing for group in GROUPS for row in group.rows if row.listing}
 QUERIES, SERVICES = "/v1/query", "/v1/catalog/services"
 PEERS, DATACENTERS = "/v1/status/peers", "/v1/catalog/datacenters"
 

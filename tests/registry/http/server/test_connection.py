@@ -224,6 +224,12 @@ async def test_an_unconfirmed_entry_is_not_served(agent, client):
     assert (await client.request("GET", "/v1/kv/a")).status == 200
 
 
+async def test_half_close_after_a_read_of_a_key_named_stream_is_answered(client):
+    client.send(head("GET", "/v1/kv/app/stream?consistent"))
+    client.writer.write_eof()
+    assert (await client.receive()).status == 404
+
+
 async def test_half_close_during_a_failed_confirmation_is_answered(agent, client):
     request = head("GET", "/v1/kv/a")
     assert (await warm(client, "/v1/kv/a")).status == 404
