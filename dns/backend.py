@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, Protocol
 
+from lictor.registry.backend.interface import Datacenters, LocalReader
 from lictor.registry.errors import NoLeader, NoServers, Refused
-from lictor.registry.model.questions import ExecuteQuery, Mode, Question, ReadNode, ServiceHealth
+from lictor.registry.model.questions import ExecuteQuery, Question, ReadNode, ServiceHealth
 from lictor.registry.queries.answer_cache import Answer
-from lictor.registry.rpc.protocol import Area
 from lictor.runtime.interfaces import Runtime
 
 from .errors import NeedsAnswer, NeedsDatacenters
@@ -22,58 +21,8 @@ RETRY_INTERVAL: Final = 0.1
 """Seconds between attempts; jitter makes it up to twice as long."""
 
 
-class RemoteRegistry(Protocol):
-    """What DNS needs of another datacenter's registry."""
-
-    async def read(self, question: Question, *, mode: Mode = "default") -> Answer:
-        """Read with consistency ``mode``.
-
-        Raises:
-            Refused: there is no route to the datacenter.
-        """
-
-    @property
-    def last_contact(self) -> float:
-        """Seconds since the server that answered last had contact with a leader."""
-
-
-class Registry(Protocol):
+class Registry(LocalReader, Datacenters, Protocol):
     """What DNS needs of the registry."""
-
-    def try_read(
-        self, question: Question, mode: Mode = "default"
-    ) -> Answer | asyncio.Future[Answer | None] | None:
-        """The answer, a read that is under way, or ``None`` if :meth:`read` must be used.
-
-        What is asked once is neither cached nor watched, so its answer is not live.
-        """
-
-    def may_answer(self) -> bool:
-        """Whether a live answer may be reused now, in the default consistency mode."""
-
-    def may_be_stale(self) -> bool:
-        """Whether a live answer may be reused when stale reads are allowed."""
-
-    async def read(self, question: Question, *, mode: Mode = "default") -> Answer:
-        """Read with consistency ``mode``.
-
-        Raises:
-            NoLeader: there is no leader or, for a stale read, there never was one.
-        """
-
-    @property
-    def last_contact(self) -> float:
-        """Seconds since the last contact with a leader; 0 on the leader."""
-
-    def for_datacenter(self, datacenter: str) -> RemoteRegistry | None:
-        """The servers of another datacenter; ``None`` if there is certainly no route."""
-
-    async def areas(self) -> Sequence[Area]:
-        """The known datacenters, nearest first.
-
-        Raises:
-            NoLeader: no server answers.
-        """
 
 
 CACHEABLE: Final = frozenset({ServiceHealth, ReadNode, ExecuteQuery})

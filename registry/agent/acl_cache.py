@@ -19,7 +19,7 @@ from lictor.runtime.interfaces import Clock
 from lictor.runtime.lru import LRUMap
 
 if TYPE_CHECKING:
-    from lictor.registry.backend.interface import Backend
+    from lictor.registry.backend.interface import Reader
 
     from .tokens import AgentTokens
 
@@ -57,7 +57,7 @@ class ACLCache:
         self._retry_at: dict[str, float] = {}
         """By datacenter: until when cached tokens are not resolved again, after a failure."""
 
-    async def authorizer(self, servers: Backend, secret: str, datacenter: str) -> Authorizer:
+    async def authorizer(self, servers: Reader, secret: str, datacenter: str) -> Authorizer:
         """The authorizer for ``secret`` in ``datacenter``; ``servers`` carry that same token.
 
         Raises:
@@ -84,7 +84,7 @@ class ACLCache:
         self._known.put(key, authorizer)
         return authorizer
 
-    async def _read_with_timeout(self, servers: Backend) -> Authorizer:
+    async def _read_with_timeout(self, servers: Reader) -> Authorizer:
         """Resolve a cached token with a short timeout; raises NoLeader when it expires."""
         done = asyncio.Event()
         reading = asyncio.get_running_loop().create_task(self._read(servers))
@@ -96,7 +96,7 @@ class ACLCache:
             reading.cancel()
         raise NoLeader("No cluster leader")
 
-    async def _read(self, servers: Backend) -> Authorizer:
+    async def _read(self, servers: Reader) -> Authorizer:
         try:
             found: Authorizer = (await servers.read(ReadRights(), mode="stale")).value.authorizer
         except NoToken:  # it may have just been created

@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
+from lictor.registry.backend.interface import Registry
 from lictor.registry.errors import InvalidRequest, NotFound, Refused, RegistryError
 from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
 from lictor.registry.model.records import (
@@ -45,7 +46,6 @@ from .identity import AgentIdentity
 from .local_state import LocalCheck, LocalService, LocalState
 from .persistence import PersistedState, Persistence
 from .registrations import Registrations, restore
-from .registry import Registry
 from .responses import AgentService, LocalHealth, agent_service, local_health_check
 from .sidecar import with_sidecar
 from .tokens import AgentTokens

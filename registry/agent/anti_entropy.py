@@ -17,6 +17,7 @@ from typing import Final, Protocol, TypeVar
 
 import structlog
 
+from lictor.registry.backend.interface import Registry
 from lictor.registry.errors import (
     InvalidRequest,
     NotFound,
@@ -38,7 +39,6 @@ from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.interfaces import Clock
 
 from .local_state import LocalState
-from .registry import Registry
 from .removals import Entity, Kind, Removal, Removals
 from .sync_plan import SERVER_SERVICE, Catalog, Changes, note, plan
 from .sync_tokens import SyncBatch, Tokens

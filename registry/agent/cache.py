@@ -12,13 +12,14 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import msgspec
 import structlog
 
+from lictor.registry.backend.interface import StatusReader
 from lictor.registry.errors import PermissionDenied, RegistryError, Unavailable
-from lictor.registry.model.questions import Filtered, Mode, Question, ServiceHealth, WithToken
+from lictor.registry.model.questions import Filtered, Question, ServiceHealth, WithToken
 from lictor.registry.model.records import PASSING
 from lictor.registry.queries.answer_cache import Answer, AnswerCache
 from lictor.registry.queries.blocking import DEFAULT_WAIT, MAX_WAIT
@@ -49,28 +50,7 @@ MAX_LAG: Final = 2.0
 """Seconds of ``last_contact`` up to which a watched result counts as current: pings take one."""
 
 
-class Servers(Protocol):
-    """The part of the ``Backend`` that the cache reads from."""
-
-    async def read(
-        self, question: Question, *, mode: Mode = "default", index: int = 0, wait: float = 0.0
-    ) -> Answer:
-        """The query result, in the consistency ``mode``."""
-
-    @property
-    def known_leader(self) -> bool:
-        """Whether the responding server knows a leader."""
-
-    @property
-    def last_contact(self) -> float:
-        """Seconds since that server heard from the leader."""
-
-    @property
-    def disconnected_for(self) -> float:
-        """Seconds for which no server has been reachable; 0 while one is."""
-
-
-def watch_age(servers: Servers) -> float:
+def watch_age(servers: StatusReader) -> float:
     """Seconds for which watched results may have missed changes; 0 while they are current."""
     contact = servers.last_contact
     return max(servers.disconnected_for, contact if contact > MAX_LAG else 0.0)
@@ -140,7 +120,7 @@ class Cache:
     """The cache of one agent."""
 
     def __init__(
-        self, servers: Servers, runtime: Runtime, *, max_entries: int = MAX_ENTRIES
+        self, servers: StatusReader, runtime: Runtime, *, max_entries: int = MAX_ENTRIES
     ) -> None:
         self._servers = servers
         self._clock = runtime.clock

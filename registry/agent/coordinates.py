@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from random import Random
-from typing import Final, Protocol
+from typing import Final
 
 import structlog
 
+from lictor.registry.backend.interface import CoordinateSink
 from lictor.registry.errors import PermissionDenied, RegistryError
 from lictor.registry.membership.coordinates import Coordinate
 from lictor.registry.model.records import NodeCoordinate
@@ -22,13 +23,6 @@ TARGET_RATE: Final = 64.0
 """Target rate of updates per second, over all agents. Source: Consul."""
 
 
-class Servers(Protocol):
-    """The receiver of coordinate updates."""
-
-    async def update_coordinate(self, place: NodeCoordinate) -> None:
-        """Send an update to the leader; raises RegistryError on failure."""
-
-
 def interval(members: int, *, shortest: float = MIN_INTERVAL, rate: float = TARGET_RATE) -> float:
     """Seconds between updates in a cluster of ``members``, before jitter."""
     return max(shortest, members / rate)
@@ -37,7 +31,7 @@ def interval(members: int, *, shortest: float = MIN_INTERVAL, rate: float = TARG
 async def send_coordinates(
     name: str,
     own: Callable[[], tuple[Coordinate, int]],
-    servers: Servers,
+    servers: CoordinateSink,
     clock: Clock,
     rng: Random,
     *,

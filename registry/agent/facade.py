@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import structlog
 from typing_extensions import override
@@ -37,8 +37,7 @@ from .checks.probers import real_probers
 from .coordinates import send_coordinates
 from .exec_process import RealCommands
 from .identity import configured_definitions, configured_identity
-from .leaf_certs import LeafCerts, Servers
-from .registry import Registry
+from .leaf_certs import LeafCerts
 from .remote_exec import EVENT as EXEC
 from .remote_exec import RemoteExec
 from .responses import Leaf, ShownMember
@@ -91,7 +90,7 @@ class AgentFacade(Agent):
         super().__init__(
             configured_identity(config, node_id=node_id),
             runtime,
-            cast(Registry, own),
+            own,
             data_dir=data_dir,
             probers=real_probers(runtime.clock, check_tls),
             tokens=tokens,
@@ -104,13 +103,9 @@ class AgentFacade(Agent):
         self._cpus = cpus
         self._leave = leave
         self._reread = reread
-        self.leaves = LeafCerts(
-            runtime, cast(Servers, others), datacenter=config.datacenter, make_key=_make_key
-        )
+        self.leaves = LeafCerts(runtime, others, datacenter=config.datacenter, make_key=_make_key)
         self._recent = RecentEvents()
-        self._exec = RemoteExec(
-            config.node_name, cast(Registry, own), runtime.clock, RealCommands()
-        )
+        self._exec = RemoteExec(config.node_name, own, runtime.clock, RealCommands())
         self.xds: XDSAccess | None = None
         """Set by the startup code if a gRPC port is on."""
         self.cluster: Cluster | None = None

@@ -17,14 +17,14 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
-from typing import Final, Protocol
+from typing import Final
 
 import structlog
 
+from lictor.registry.backend.interface import LeafSigner
 from lictor.registry.errors import Refused, RegistryError
-from lictor.registry.model.questions import Question, ReadCARoots
-from lictor.registry.model.responses import CARoots, IssuedLeaf
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.model.questions import ReadCARoots
+from lictor.registry.model.responses import CARoots
 from lictor.runtime.interfaces import Runtime
 
 from .renewal import Renewal, skew_pause
@@ -55,16 +55,6 @@ MAX_LEAVES: Final = 10_000
 NO_NAME: Final = "URI must be either service or agent"
 
 
-class Servers(Protocol):
-    """The part of the ``Backend`` that the leaf cache uses."""
-
-    async def read(self, question: Question, *, index: int = 0, wait: float = 0.0) -> Answer:
-        """The answer to ``question``, once its index exceeds ``index``."""
-
-    async def sign_leaf(self, request: str, *, token: str = "") -> IssuedLeaf:
-        """Have the certificate authority sign a CSR."""
-
-
 @dataclass
 class _Entry:
     """One service's leaf and when it is due."""
@@ -89,7 +79,7 @@ class LeafCerts:
     """The leaf certificates of one agent."""
 
     def __init__(
-        self, runtime: Runtime, servers: Servers, *, datacenter: str, make_key: Callable[[], str]
+        self, runtime: Runtime, servers: LeafSigner, *, datacenter: str, make_key: Callable[[], str]
     ) -> None:
         """``make_key`` gives a new private key as PEM."""
         self._clock = runtime.clock

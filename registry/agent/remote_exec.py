@@ -21,13 +21,12 @@ from typing import Any, Final, Protocol
 import msgspec
 import structlog
 
+from lictor.registry.backend.interface import Registry
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.commands import LockKey
 from lictor.registry.model.questions import ReadKey
 from lictor.runtime.interfaces import Clock
-
-from .registry import Registry
 
 EVENT: Final = "_rexec"
 

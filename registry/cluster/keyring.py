@@ -22,7 +22,7 @@ from lictor.registry.membership.pool import Pool
 from lictor.registry.model.operator import ChangeRings, ListRings, Ring, Rings
 
 if TYPE_CHECKING:
-    from lictor.registry.backend.interface import Backend
+    from lictor.registry.backend.interface import Operator
 
 
 class KeyringPool(msgspec.Struct, frozen=True):
@@ -96,7 +96,7 @@ async def _change(rings: Sequence[KeyringPool], order: ChangeRings) -> Rings:
 
 
 async def operate_remote_keyrings(
-    datacenter: str, servers: Backend | None, order: ListRings | ChangeRings
+    datacenter: str, servers: Operator | None, order: ListRings | ChangeRings
 ) -> Rings:
     """The same in another datacenter, through its ``servers`` (``None`` if none is alive)."""
     try:

@@ -7,7 +7,7 @@ from typing import Final
 
 import structlog
 
-from lictor.registry.agent.registry import Registry
+from lictor.registry.backend.interface import Registry
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.questions import NodeChecks, NodeServices

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 import structlog
 
-from lictor.registry.agent.registry import Registry
+from lictor.registry.backend.interface import Registry
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import CRITICAL
