@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
-from cryptography.hazmat.primitives.asymmetric import ec
-
 from lictor.connect.ca import authority as rules
 from lictor.connect.ca import certificates
 from lictor.registry.model.records import CARoot, CASigner
@@ -20,7 +18,7 @@ def records_of(
     certificate = certificates.read_certificate(root.certificate)
     signing = certificates.read_certificate(intermediate) if intermediate else certificate
     validity = certificates.validity_of(certificate)
-    key = certificates.public_key_of(certificate)
+    key_type, key_bits = certificates.key_kind(certificates.public_key_of(certificate))
     shown = CARoot(
         id=root.id,
         name="Vault CA Primary Cert" if intermediate else "Consul CA Root Cert",
@@ -32,8 +30,8 @@ def records_of(
         root_cert=root.certificate,
         intermediate_certs=(*cross_signed, intermediate) if intermediate else cross_signed or None,
         active=True,
-        private_key_type="ec" if isinstance(key, ec.EllipticCurvePublicKey) else "rsa",
-        private_key_bits=key.key_size,
+        private_key_type=key_type,
+        private_key_bits=key_bits,
         create_index=0,
         modify_index=0,
     )
