@@ -18,6 +18,8 @@ from typing import Final, TypeAlias
 from cryptography import x509
 from typing_extensions import override
 
+from lictor.connect.errors import ConnectError
+
 from . import certificates
 from .certificates import Issuer, Request, Unusable, Validity
 from .spiffe import (
@@ -57,11 +59,11 @@ LeafIdentity: TypeAlias = ServiceIdentity | AgentIdentity
 """The identities for which leaves are signed."""
 
 
-class NotSigned(ValueError):
+class NotSigned(ValueError, ConnectError):
     """The CA refuses to sign; the message is Consul's."""
 
 
-class BadSettings(ValueError):
+class BadSettings(ValueError, ConnectError):
     """The CA configuration is invalid; the message is Consul's."""
 
 

@@ -23,6 +23,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.x509.name import _ASN1Type
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from lictor.connect.errors import ConnectError
+
 PrivateKey: TypeAlias = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 PublicKey: TypeAlias = ec.EllipticCurvePublicKey | rsa.RSAPublicKey
 
@@ -38,7 +40,7 @@ MAX_RSA_BITS: Final = 8192
 """Limit for a supplied key: validation time grows with the cube of its length."""
 
 
-class Unusable(ValueError):
+class Unusable(ValueError, ConnectError):
     """A key, certificate or CSR is malformed or unsupported."""
 
 

@@ -14,6 +14,8 @@ from functools import lru_cache
 from typing import Final, TypeAlias
 from urllib.parse import quote, unquote, urlsplit
 
+from lictor.connect.errors import ConnectError
+
 SCHEME: Final = "spiffe"
 DEFAULT_NAMESPACE: Final = "default"
 MAX_TEXT: Final = 2048
@@ -24,7 +26,7 @@ SAFE: Final = "$&+:=@!'()*,;~-._"
 """Characters not escaped in a path segment: those Go leaves in a segment or a whole path."""
 
 
-class NotAnIdentity(ValueError):
+class NotAnIdentity(ValueError, ConnectError):
     """The text is not a SPIFFE ID in one of the mesh's formats."""
 
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import errno
 
+from lictor.connect.errors import ConnectError
 
-class MeshFailure(OSError):
+
+class MeshFailure(OSError, ConnectError):
     """Base class of mesh errors. An ``OSError``, like any other network failure."""
 
     number = errno.EIO

@@ -17,11 +17,12 @@ from typing import Any, NoReturn, TypeAlias
 from typing_extensions import override
 
 from lictor.connect.ca.spiffe import ServiceIdentity
+from lictor.connect.errors import ConnectError
 from lictor.connect.proxy.tls.alpn import check_hello
 from lictor.runtime.tls_context import new_context
 
 
-class Unwelcome(ssl.SSLError):
+class Unwelcome(ssl.SSLError, ConnectError):
     """The peer has the wrong identity or is not authorized; the message says why."""
 
     def __init__(self, why: str) -> None:

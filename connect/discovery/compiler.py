@@ -11,6 +11,7 @@ from collections.abc import Generator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
+from lictor.connect.errors import ConnectError
 from lictor.connect.records import GoDuration, MeshGateway
 
 from . import traffic_entries as traffic
@@ -55,7 +56,7 @@ class Entries(Protocol):
         """The global proxy defaults."""
 
 
-class NoChain(ValueError):
+class NoChain(ValueError, ConnectError):
     """The config entries are inconsistent; the message is Consul's."""
 
 

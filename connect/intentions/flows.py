@@ -18,6 +18,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from lictor.connect.errors import ConnectError
 from lictor.connect.records import Record
 
 from .path_patterns import ANY_PATH, MAX_PATH, pattern_of
@@ -77,7 +78,7 @@ class Flow(Record, frozen=True, kw_only=True):
         )  # fmt: skip
 
 
-class Malformed(ValueError):
+class Malformed(ValueError, ConnectError):
     """A reported flow is invalid."""
 
 

@@ -14,6 +14,8 @@ import jwt
 import msgspec
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 
+from lictor.connect.errors import ConnectError
+
 ALGORITHMS: Final = (
     "RS256", "RS384", "RS512", "ES256", "ES384", "ES512", "PS256", "PS384", "PS512", "EdDSA",
 )  # fmt: skip
@@ -32,7 +34,7 @@ PublicKey: TypeAlias = (
 )
 
 
-class Malformed(ValueError):
+class Malformed(ValueError, ConnectError):
     """A token or a key set cannot be parsed."""
 
 

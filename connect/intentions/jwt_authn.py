@@ -12,6 +12,7 @@ from urllib.parse import unquote
 
 import msgspec
 
+from lictor.connect.errors import ConnectError
 from lictor.runtime.lru import LRUMap
 
 from .jwt_config import (
@@ -32,7 +33,7 @@ DEFAULT_CACHE_SIZE: Final = 100
 MISSING: Final = "the request has no token"
 
 
-class InvalidToken(Exception):
+class InvalidToken(ConnectError):
     """A token is not accepted; the message says why, and quotes nothing of it."""
 
 

@@ -14,6 +14,8 @@ from typing import Final
 
 import msgspec
 
+from lictor.connect.errors import ConnectError
+
 _PLAIN: Final = re.compile(r"/[A-Za-z0-9_/-]*")
 """Already normalized, unless it contains ``//``."""
 
@@ -33,7 +35,7 @@ _EXCLUDED: Final = re.compile(r'["<>\[\]^`{|}]')
 _AMBIGUOUS: Final = re.compile(r"%2F|%5C|%3B|%25|[\\;]")
 
 
-class BadTarget(Exception):
+class BadTarget(ConnectError):
     """The request target is invalid; the client is at fault."""
 
 

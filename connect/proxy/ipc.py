@@ -9,6 +9,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from lictor.connect.errors import ConnectError
 from lictor.connect.intentions.flows import Flow
 from lictor.connect.proxycfg.snapshot import MAX_BYTES, Address, Snapshot
 
@@ -20,7 +21,7 @@ HEARTBEAT_INTERVAL: Final = 5.0
 """Seconds between a worker's flow reports, which also serve as its heartbeat."""
 
 
-class BadFrame(ValueError):
+class BadFrame(ValueError, ConnectError):
     """The peer sent an invalid frame and must be restarted."""
 
 

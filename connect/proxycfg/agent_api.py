@@ -11,6 +11,7 @@ from typing import Final, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
+from lictor.connect.errors import ConnectError
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Clock
 
@@ -31,7 +32,7 @@ MAX_BACKOFF: Final = 3.0
 """Maximum retry backoff in seconds; it doubles from ``MIN_BACKOFF``."""
 
 
-class AgentFailure(Exception):
+class AgentFailure(ConnectError):
     """A request to the agent failed; the message is meant for a log line."""
 
 

@@ -11,6 +11,7 @@ from typing import Final
 
 import structlog
 
+from lictor.connect.errors import ConnectError
 from lictor.connect.telemetry import EdgeCounters
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import RegistryError
@@ -32,7 +33,7 @@ SLICE: Final = 0.01
 """Seconds of compiling for a proxyless client in one turn."""
 
 
-class StreamError(Exception):
+class StreamError(ConnectError):
     """Ends a stream. ``code`` is the name of a gRPC status code."""
 
     def __init__(self, code: str, message: str) -> None:

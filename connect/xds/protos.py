@@ -11,6 +11,8 @@ from typing import Any, Final
 
 from google.protobuf import descriptor_pool, json_format, message_factory
 
+from lictor.connect.errors import ConnectError
+
 from .resource import ENDPOINTS, JSON, SERVICES, TYPE_PREFIX
 
 TYPE_NAME: Final = re.compile(r"((?:envoy|xds|udpa)(?:\.[a-z][a-z0-9_]*)+)(?:\.[A-Z]\w*)+")
@@ -25,7 +27,7 @@ COMMON_TYPES: Final = (
 )
 
 
-class InvalidResource(ValueError):
+class InvalidResource(ValueError, ConnectError):
     """The JSON does not describe a message of its type."""
 
 

@@ -19,6 +19,8 @@ import hashlib
 from dataclasses import dataclass, field, replace
 from typing import Final, Literal, TypeAlias
 
+from lictor.connect.errors import ConnectError
+
 from .resource import CLUSTER, ENDPOINTS, LISTENER, ROUTES, SERVICES, Resource, Resources
 
 WILDCARD: Final = "*"
@@ -30,7 +32,7 @@ MAX_NAME: Final = 2048
 Outcome: TypeAlias = Literal["subscription", "ack", "nack", "stale_nonce", "unknown_type"]
 
 
-class TooManyNames(Exception):
+class TooManyNames(ConnectError):
     """A request exceeds the limits on resource names."""
 
 

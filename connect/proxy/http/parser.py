@@ -13,6 +13,8 @@ from typing import Final
 import httptools
 import msgspec
 
+from lictor.connect.errors import ConnectError
+
 MAX_HEAD: Final = 64 * 1024
 """Bytes of the start line and headers, including the final empty line."""
 
@@ -26,7 +28,7 @@ Headers = tuple[tuple[str, str], ...]
 """In received order and letter case; non-ASCII bytes are decoded as Latin-1."""
 
 
-class Malformed(Exception):
+class Malformed(ConnectError):
     """Invalid or unsupported HTTP/1.1; the sender is at fault.
 
     ``status`` is the reply to a malformed request; a malformed response always becomes a 502.

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, Protocol, cast, overload
 
+from lictor.connect.errors import ConnectError
 from lictor.connect.proxy.io.interfaces import Socket
 from lictor.connect.proxy.tls.alpn import check_hello
 
@@ -63,7 +64,7 @@ NOTHING: Final = memoryview(b"")
 """The empty remainder; an empty slice of a view would keep the whole buffer alive."""
 
 
-class Truncated(ConnectionError):
+class Truncated(ConnectionError, ConnectError):
     """A TLS stream ended without close_notify, so the data may be incomplete."""
 
     def __init__(self) -> None:

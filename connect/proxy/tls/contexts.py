@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from lictor.connect.ca.spiffe import NotAnIdentity, ServiceIdentity, parse
 from lictor.connect.discovery.config_entries import MeshTLS
+from lictor.connect.errors import ConnectError
 from lictor.connect.proxy.io.interfaces import Private
 from lictor.connect.proxycfg.snapshot import Endpoint, Leaf, Snapshot
 from lictor.runtime.tls_context import add_trust_anchors, new_context
@@ -32,7 +33,7 @@ CURVE: Final = "prime256v1"
 """The client's key exchange curve. A host's default may be P-384, at four times the CPU."""
 
 
-class BadPeer(Exception):
+class BadPeer(ConnectError):
     """The peer failed verification; ``kind`` is a low-cardinality label."""
 
     def __init__(self, kind: str, why: str) -> None:
@@ -40,7 +41,7 @@ class BadPeer(Exception):
         self.kind = kind
 
 
-class BadCredentials(ValueError):
+class BadCredentials(ValueError, ConnectError):
     """The certificates from the agent are unusable; the message says why."""
 
 

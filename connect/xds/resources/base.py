@@ -6,6 +6,7 @@ import json
 from functools import lru_cache
 from typing import Any, Final
 
+from lictor.connect.errors import ConnectError
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.xds.resource import JSON, TYPE_PREFIX
 
@@ -17,7 +18,7 @@ MAX_UINT32: Final = 2**32 - 1
 MAX_SECONDS: Final = 10**9
 
 
-class BadSetting(ValueError):
+class BadSetting(ValueError, ConnectError):
     """A setting's value cannot be used; the message names the setting."""
 
 
