@@ -1,11 +1,12 @@
-"""The base record type, and the structs that mesh configuration shares with the catalog.
+"""The base record type, and the structs that the mesh shares with the catalog.
 
 A record is frozen. Its JSON has Consul's Go field names in declaration order, and omits defaults.
 """
 
 from __future__ import annotations
 
-from typing import Final, NewType
+from functools import cache
+from typing import Any, Final, NewType, TypeVar
 
 import msgspec
 
@@ -30,6 +31,26 @@ class Record(
     msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, rename=go_name, gc=False
 ):
     """Base class of records: frozen, with Go field names and defaults omitted."""
+
+
+RecordT = TypeVar("RecordT", bound=Record)
+
+
+def recast(source: Record, target: type[RecordT], /, **changes: object) -> RecordT:
+    """A ``target`` with ``changes``, and otherwise with the fields of ``source`` of the same name.
+
+    The copy is shallow: give a field whose type differs between the two in ``changes``.
+    """
+    fields = msgspec.structs.asdict(source)
+    for name in _missing_fields(type(source), target):
+        del fields[name]
+    fields.update(changes)
+    return target(**fields)
+
+
+@cache
+def _missing_fields(source: type[Record], target: type[Record]) -> frozenset[str]:
+    return frozenset(source.__struct_fields__) - frozenset(target.__struct_fields__)
 
 
 class Entry(
@@ -65,3 +86,65 @@ class Expose(Record, frozen=True, kw_only=True):
 
     checks: bool = False
     paths: tuple[ExposePath, ...] = ()
+
+
+class Locality(Record, frozen=True, kw_only=True):
+    """The cloud region and zone of a node or instance. Since Consul 1.17."""
+
+    region: str = ""
+    zone: str = ""
+
+    def __bool__(self) -> bool:
+        """Whether a field is set; records store ``None`` for an empty locality."""
+        return bool(self.region or self.zone)
+
+
+class AddressDefinition(Record, frozen=True, kw_only=True):
+    """One tagged address of a registration."""
+
+    address: str = ""
+    port: int = 0
+
+
+class ServiceFields(Record, frozen=True, kw_only=True):
+    """The base of a service instance in every form: registered, stored and returned.
+
+    Declare a new field here, with a default, and :func:`recast` carries it from form to form. The
+    subclasses declare Consul's other fields, because each prints them in an order of its own. The
+    same holds for :class:`ProxyFields` and :class:`UpstreamFields`.
+    """
+
+    kind: str = ""
+    id: str = ""
+
+
+class ProxyFields(Record, frozen=True, kw_only=True):
+    """The base of a proxy configuration in every form; declare a new field here."""
+
+    destination_service_name: str = ""
+    destination_service_id: str = ""
+    local_service_address: str = ""
+    local_service_port: int = 0
+
+
+class UpstreamFields(Record, frozen=True, kw_only=True):
+    """The base of an upstream in every form; declare a new field here."""
+
+    destination_type: str = ""
+    destination_namespace: str = ""
+    destination_name: str = msgspec.field(default_factory=str)
+    """Uses a factory so that it is always printed."""
+    datacenter: str = ""
+    local_bind_address: str = ""
+    local_bind_port: int = 0
+
+
+class UpstreamDefinition(UpstreamFields, frozen=True, kw_only=True):
+    """An upstream as it is registered, and as an agent returns it."""
+
+    local_bind_socket_path: str = ""
+    local_bind_socket_mode: str = ""
+    """Octal, such as ``0600``."""
+    config: dict[str, Any] | None = None
+    mesh_gateway: MeshGateway = msgspec.field(default_factory=MeshGateway)
+    """Uses a factory so that it is always printed."""

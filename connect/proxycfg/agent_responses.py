@@ -17,35 +17,16 @@ from lictor.connect.discovery.config_entries import (
 from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.intentions.match import DEFAULT_NS
 from lictor.connect.intentions.permissions import Permission
-from lictor.connect.records import Expose, ExposePath, MeshGateway, Record
-
-
-class InstanceLocality(Record, frozen=True, kw_only=True):
-    """The locality of a node or an instance."""
-
-    region: str = ""
-    zone: str = ""
-
-
-class TaggedAddress(Record, frozen=True, kw_only=True):
-    """A tagged address of an instance."""
-
-    address: str = ""
-    port: int = 0
-
-
-class AgentUpstream(Record, frozen=True, kw_only=True):
-    """An upstream of a registration."""
-
-    destination_type: str = ""
-    destination_name: str = ""
-    datacenter: str = ""
-    local_bind_address: str = ""
-    local_bind_port: int = 0
-    local_bind_socket_path: str = ""
-    local_bind_socket_mode: str = ""
-    config: dict[str, Any] | None = None
-    mesh_gateway: MeshGateway = MeshGateway()
+from lictor.connect.records import (
+    AddressDefinition,
+    Expose,
+    ExposePath,
+    Locality,
+    MeshGateway,
+    Record,
+    ServiceFields,
+    UpstreamDefinition,
+)
 
 
 class ProxySettings(Record, frozen=True, kw_only=True):
@@ -69,22 +50,20 @@ class AgentProxy(ProxySettings, frozen=True, kw_only=True):
     local_service_port: int = 0
     local_service_socket_path: str = ""
     config: dict[str, Any] | None = None
-    upstreams: tuple[AgentUpstream, ...] | None = None
+    upstreams: tuple[UpstreamDefinition, ...] | None = None
 
 
-class AgentService(Record, frozen=True, kw_only=True):
+class AgentService(ServiceFields, frozen=True, kw_only=True):
     """A service registration."""
 
-    kind: str = ""
-    id: str = ""
     service: str = ""
     address: str = ""
     port: int = 0
     proxy: AgentProxy | None = None
-    locality: InstanceLocality | None = None
-    node_locality: InstanceLocality | None = None
+    locality: Locality | None = None
+    node_locality: Locality | None = None
     socket_path: str = ""
-    tagged_addresses: dict[str, TaggedAddress] | None = None
+    tagged_addresses: dict[str, AddressDefinition] | None = None
 
 
 class ServiceDefaultsEntry(ProxySettings, frozen=True, kw_only=True):
@@ -184,7 +163,7 @@ class InstanceNode(Record, frozen=True, kw_only=True):
     node: str = ""
     address: str = ""
     datacenter: str = ""
-    locality: InstanceLocality | None = None
+    locality: Locality | None = None
     tagged_addresses: dict[str, str] | None = None
 
 
@@ -202,18 +181,16 @@ class InstanceProxy(Record, frozen=True, kw_only=True):
     transparent_proxy: TransparentProxy | None = None
 
 
-class InstanceService(Record, frozen=True, kw_only=True):
+class InstanceService(ServiceFields, frozen=True, kw_only=True):
     """The service part of a health result."""
 
-    kind: str = ""
-    id: str = ""
     service: str = ""
     address: str = ""
     port: int = 0
     weights: InstanceWeights = InstanceWeights()
     proxy: InstanceProxy | None = None
-    tagged_addresses: dict[str, TaggedAddress] | None = None
-    locality: InstanceLocality | None = None
+    tagged_addresses: dict[str, AddressDefinition] | None = None
+    locality: Locality | None = None
 
 
 class InstanceCheck(Record, frozen=True, kw_only=True):

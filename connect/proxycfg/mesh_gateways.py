@@ -7,6 +7,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from lictor.connect.records import AddressDefinition
+
 from . import agent_responses as api
 from .agent_api import Question
 
@@ -31,7 +33,7 @@ def addressed(instances: Iterable[api.ServiceEntry], *, wan: bool) -> Iterator[a
         if service.kind != KIND:
             continue
         if wan:
-            tagged = (service.tagged_addresses or {}).get("wan") or api.TaggedAddress()
+            tagged = (service.tagged_addresses or {}).get("wan") or AddressDefinition()
             of_node = (each.node.tagged_addresses or {}).get("wan", "")
             address = tagged.address or service.address or of_node
             service = replace(service, address=address, port=tagged.port or service.port)

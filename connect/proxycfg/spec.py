@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from lictor.connect import records
+
 from . import agent_responses as api
 from .agent_api import AgentFailure
 from .settings import number, text
@@ -85,12 +87,12 @@ def spec_of(registration: api.AgentService) -> ProxySpec:
     )
 
 
-def locality_of(given: api.InstanceLocality | None) -> Locality:
+def locality_of(given: records.Locality | None) -> Locality:
     """``given`` as a snapshot has it."""
     return Locality(region=given.region, zone=given.zone) if given else Locality()
 
 
-def _spec(entry: api.AgentUpstream) -> UpstreamSpec:
+def _spec(entry: records.UpstreamDefinition) -> UpstreamSpec:
     bind = Address(host=entry.local_bind_address or LOOPBACK, port=entry.local_bind_port)
     if path := entry.local_bind_socket_path:
         bind = Address(host="", port=0, path=path, mode=entry.local_bind_socket_mode)

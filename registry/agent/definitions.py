@@ -10,6 +10,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from lictor.connect.records import UpstreamDefinition, recast
 from lictor.registry.compat import durations
 from lictor.registry.errors import InvalidConfig
 from lictor.registry.model.definitions import (
@@ -17,13 +18,13 @@ from lictor.registry.model.definitions import (
     CheckRules,
     ProxyDefinition,
     ServiceDefinition,
-    UpstreamDefinition,
     WeightsDefinition,
 )
 from lictor.registry.model.records import (
     CRITICAL,
     DEFAULT_WEIGHTS,
     NO_DEFINITION,
+    NO_PROXY,
     AccessLogs,
     Connect,
     HealthCheck,
@@ -69,20 +70,15 @@ def _in_nanoseconds(spec: Any) -> Any:
 
 def node_service(definition: ServiceDefinition) -> NodeService:
     """The catalog record for ``definition``; indexes are 0."""
-    return NodeService(
-        kind=definition.kind,
+    return recast(
+        definition,
+        NodeService,
         id=definition.instance_id,
-        name=definition.name,
-        tags=definition.tags,
-        address=definition.address,
         tagged_addresses=_tagged_addresses(definition),
-        meta=definition.meta,
         port=definition.default_port,
         ports=definition.ports or (),
-        socket_path=definition.socket_path,
         weights=_weights(definition.weights),
-        enable_tag_override=definition.enable_tag_override,
-        proxy=proxy_record(definition.proxy or ProxyDefinition()),
+        proxy=proxy_record(definition.proxy) if definition.proxy else NO_PROXY,
         connect=Connect(native=bool(definition.connect and definition.connect.native)),
         locality=definition.locality or None,
         create_index=0,
@@ -110,39 +106,23 @@ def _tagged_addresses(definition: ServiceDefinition) -> dict[str, ServiceAddress
     return tagged
 
 
-def proxy_record(spec: ProxyDefinition) -> Proxy:
-    """The catalog record of a ``proxy`` block, with default upstream types filled in."""
+def proxy_record(spec: ProxyDefinition, *, upstream_type: str = "service") -> Proxy:
+    """The catalog record of a ``proxy`` block; upstreams without a type get ``upstream_type``."""
     transparent = spec.transparent_proxy
-    return Proxy(
-        destination_service_name=spec.destination_service_name,
-        destination_service_id=spec.destination_service_id,
-        local_service_address=spec.local_service_address,
-        local_service_port=spec.local_service_port,
-        local_service_socket_path=spec.local_service_socket_path,
-        mode=spec.mode,
+    return recast(
+        spec,
+        Proxy,
         transparent_proxy=None if transparent == TransparentProxy() else transparent,
         config=spec.config or None,
-        upstreams=tuple(_upstream(each) for each in spec.upstreams or ()),
-        mesh_gateway=spec.mesh_gateway,
-        expose=spec.expose,
+        upstreams=tuple(_upstream(each, upstream_type) for each in spec.upstreams or ()),
         envoy_extensions=spec.envoy_extensions or (),
         access_logs=None if spec.access_logs == AccessLogs() else spec.access_logs,
     )
 
 
-def _upstream(spec: UpstreamDefinition) -> Upstream:
-    return Upstream(
-        destination_type=spec.destination_type or "service",
-        destination_namespace=spec.destination_namespace,
-        destination_name=spec.destination_name,
-        datacenter=spec.datacenter,
-        local_bind_address=spec.local_bind_address,
-        local_bind_port=spec.local_bind_port,
-        local_bind_socket_path=spec.local_bind_socket_path,
-        local_bind_socket_mode=spec.local_bind_socket_mode,
-        config=spec.config or None,
-        mesh_gateway=spec.mesh_gateway,
-    )
+def _upstream(spec: UpstreamDefinition, default_type: str) -> Upstream:
+    kind = spec.destination_type or default_type
+    return recast(spec, Upstream, destination_type=kind, config=spec.config or None)
 
 
 def service_checks(definition: ServiceDefinition) -> list[tuple[str, CheckRules]]:

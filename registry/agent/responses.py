@@ -5,84 +5,29 @@ Source: fields and their order as Consul 1.8.7 returned them.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 from typing_extensions import override
 
-from lictor.registry.model.definitions import PROXY_KINDS
+from lictor.connect.records import ServiceFields, UpstreamDefinition, recast
+from lictor.registry.model.definitions import PROXY_KINDS, ProxyDefinition
 from lictor.registry.model.records import (
-    AccessLogs,
     Connect,
-    EnvoyExtension,
     HealthCheck,
     Locality,
-    MeshGateway,
     NodeService,
     Proxy,
     Record,
     ServiceAddress,
     ServicePort,
-    TransparentProxy,
-    Upstream,
     Weights,
 )
 
 
-class AgentUpstream(Record, frozen=True, kw_only=True):
-    """An upstream; unlike in the catalog, empty fields are omitted."""
-
-    destination_type: str = ""
-    destination_namespace: str = ""
-    destination_name: str
-    datacenter: str = ""
-    local_bind_address: str = ""
-    local_bind_port: int = 0
-    local_bind_socket_path: str = ""
-    local_bind_socket_mode: str = ""
-    config: dict[str, Any] | None = None
-    mesh_gateway: MeshGateway
-
-
-class AgentExposePath(Record, frozen=True, kw_only=True):
-    """An exposed path."""
-
-    listener_port: int = 0
-    path: str = ""
-    local_path_port: int = 0
-    protocol: str = ""
-    parsed_from_check: bool
-
-
-class AgentExpose(Record, frozen=True, kw_only=True):
-    """Exposed paths."""
-
-    checks: bool = False
-    paths: tuple[AgentExposePath, ...] = ()
-
-
-class AgentProxy(Record, frozen=True, kw_only=True):
-    """The proxy configuration of a local service."""
-
-    destination_service_name: str = ""
-    destination_service_id: str = ""
-    local_service_address: str = ""
-    local_service_port: int = 0
-    local_service_socket_path: str = ""
-    mode: str = ""
-    transparent_proxy: TransparentProxy | None = None
-    config: dict[str, Any] | None = None
-    upstreams: tuple[AgentUpstream, ...] = ()
-    mesh_gateway: MeshGateway
-    expose: AgentExpose
-    envoy_extensions: tuple[EnvoyExtension, ...] = ()
-    access_logs: AccessLogs | None = None
-
-
-class AgentService(Record, frozen=True, kw_only=True):
+class AgentService(ServiceFields, frozen=True, kw_only=True):
     """An instance of this agent."""
 
-    kind: str = ""
     id: str
     service: str
     tags: tuple[str, ...]
@@ -96,7 +41,7 @@ class AgentService(Record, frozen=True, kw_only=True):
     enable_tag_override: bool
     content_hash: str = ""
     """Set only when a single instance is requested; see :mod:`.content_hash`."""
-    proxy: AgentProxy | None = None
+    proxy: ProxyDefinition | None = None
     connect: Connect | None = None
     locality: Locality | None = None
     node_locality: Locality | None = None
@@ -159,88 +104,32 @@ class LocalHealth(Record, frozen=True, kw_only=True):
 
 def agent_service(record: NodeService, datacenter: str = "") -> AgentService:
     """``record`` as the agent API returns it; only proxies have a ``Proxy`` field."""
-    return AgentService(
-        kind=record.kind,
-        id=record.id,
+    return recast(
+        record,
+        AgentService,
         service=record.name,
         tags=record.tags or (),
         meta=record.meta or {},
-        port=record.port,
-        ports=record.ports,
-        address=record.address,
-        socket_path=record.socket_path,
         tagged_addresses=record.tagged_addresses or None,
-        weights=record.weights,
-        enable_tag_override=record.enable_tag_override,
         proxy=_proxy(record.proxy) if record.kind in PROXY_KINDS else None,
         connect=record.connect if record.connect.native else None,
-        locality=record.locality,
         datacenter=datacenter,
     )
 
 
-def _proxy(proxy: Proxy) -> AgentProxy:
-    expose = AgentExpose(
-        checks=proxy.expose.checks,
-        paths=tuple(
-            AgentExposePath(
-                listener_port=path.listener_port,
-                path=path.path,
-                local_path_port=path.local_path_port,
-                protocol=path.protocol,
-                parsed_from_check=path.parsed_from_check,
-            )
-            for path in proxy.expose.paths
-        ),
-    )
-    return AgentProxy(
-        destination_service_name=proxy.destination_service_name,
-        destination_service_id=proxy.destination_service_id,
-        local_service_address=proxy.local_service_address,
-        local_service_port=proxy.local_service_port,
-        local_service_socket_path=proxy.local_service_socket_path,
-        mode=proxy.mode,
-        transparent_proxy=proxy.transparent_proxy,
-        config=proxy.config,
-        upstreams=tuple(_upstream(each) for each in proxy.upstreams),
-        mesh_gateway=proxy.mesh_gateway,
-        expose=expose,
-        envoy_extensions=proxy.envoy_extensions,
-        access_logs=proxy.access_logs,
-    )
-
-
-def _upstream(upstream: Upstream) -> AgentUpstream:
-    return AgentUpstream(
-        destination_type=upstream.destination_type,
-        destination_namespace=upstream.destination_namespace,
-        destination_name=upstream.destination_name,
-        datacenter=upstream.datacenter,
-        local_bind_address=upstream.local_bind_address,
-        local_bind_port=upstream.local_bind_port,
-        local_bind_socket_path=upstream.local_bind_socket_path,
-        local_bind_socket_mode=upstream.local_bind_socket_mode,
-        config=upstream.config,
-        mesh_gateway=upstream.mesh_gateway,
+def _proxy(proxy: Proxy) -> ProxyDefinition:
+    return recast(
+        proxy,
+        ProxyDefinition,
+        upstreams=tuple(recast(each, UpstreamDefinition) for each in proxy.upstreams) or None,
+        envoy_extensions=proxy.envoy_extensions or None,
     )
 
 
 def local_health_check(check: HealthCheck) -> LocalHealthCheck:
     """``check`` as local health shows it."""
-    return LocalHealthCheck(
-        node=check.node,
-        check_id=check.check_id,
-        name=check.name,
-        status=check.status,
-        notes=check.notes,
-        output=check.output,
-        service_id=check.service_id,
-        service_name=check.service_name,
-        service_tags=check.service_tags,
-        type="",
-        definition=ZERO_DEFINITION,
-        create_index=0,
-        modify_index=0,
+    return recast(
+        check, LocalHealthCheck, type="", definition=ZERO_DEFINITION, create_index=0, modify_index=0
     )
 
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from ipaddress import IPv6Address, ip_address
 from typing import Final
 
+from lictor.connect.records import UpstreamDefinition
 from lictor.registry.compat.error_text import multierror
 from lictor.registry.config_entries.validation_1_9 import MAX_PORT, MODES, log_problems
 from lictor.registry.errors import InvalidRequest, Refused
@@ -23,7 +24,6 @@ from lictor.registry.model.definitions import (
     ConnectDefinition,
     ProxyDefinition,
     ServiceDefinition,
-    UpstreamDefinition,
 )
 from lictor.registry.model.records import CRITICAL, PASSING, WARNING, Expose
 

@@ -62,7 +62,8 @@ class Shape(msgspec.Struct, frozen=True):
     aliases: tuple[str, ...] = ()
     """Fields that also accept their snake_case names; the regular spelling wins."""
     snake: bool = False
-    """Whether all fields accept their snake_case names."""
+    """Whether all fields accept their snake_case names, except those in ``not_snake``."""
+    not_snake: tuple[str, ...] = ()
 
 
 _SHAPES: dict[type, Shape] = {}
@@ -349,7 +350,7 @@ class _StructReader:
             nullable = type(None) in typing.get_args(hint)
             member = _Member(field.name, hint, nullable, json_fast.limit_of(field.name, hint))
             self._members[field.encode_name.lower()] = member
-            if shape.snake or field.name in shape.aliases:
+            if field.name in shape.aliases or (shape.snake and field.name not in shape.not_snake):
                 aliases[field.name] = member
             if field.required:
                 self._required[field.name] = hint

@@ -1,18 +1,63 @@
 """Service and check definitions in configuration files.
 
 Files may use ``enable_tag_override`` or ``EnableTagOverride``. This module converts both to the
-names and nesting of the HTTP API, so that one parser reads files and requests.
+names and nesting of the HTTP API, so that one parser reads files and requests. The schema is
+derived from the API's structs; only what differs in files is declared here.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Any, Final
+from collections.abc import Collection, Iterator
+from typing import Any, Final, get_args, get_origin
 
+import msgspec
+
+from lictor.connect.records import Expose, ExposePath, Record, UpstreamDefinition
 from lictor.registry.compat import unsupported
+from lictor.registry.compat.durations import Duration
+from lictor.registry.compat.struct_types import without_none
+from lictor.registry.model.definitions import (
+    CheckDefinition,
+    ConnectDefinition,
+    ProxyDefinition,
+    ServiceDefinition,
+)
 
-from .keys import OBSOLETE, Key, ignored, refused
+from .keys import KINDS, OBSOLETE, Key, ignored, refused
 from .schema import Kind, ListOf, MapOf, Shape
+
+_KINDS: Final = KINDS | {Duration: "duration", dict[str, tuple[str, ...]]: "headers"}
+
+
+def _shape(
+    struct: type[Record],
+    *,
+    keys: dict[str, Key] | None = None,
+    api_only: Collection[str] = (),
+    **kinds: Kind,
+) -> Shape:
+    """The schema of ``struct`` in files, which lack the fields in ``api_only``.
+
+    ``keys`` are not implemented, so they are not passed on; they are strings unless ``struct`` has
+    them. ``kinds`` replace those that the fields' types imply.
+    """
+    shape = Shape(dict.fromkeys(keys or (), "string") | kinds, camel=True, keys=keys or {})
+    for field in msgspec.structs.fields(struct):
+        if field.name not in api_only:
+            shape.fields[field.name] = kinds.get(field.name) or _kind(without_none(field.type))
+            if field.name not in shape.keys:
+                shape.api_names[field.name] = field.encode_name
+    return shape
+
+
+def _kind(hint: Any) -> Kind:
+    if hint in _KINDS:
+        return _KINDS[hint]
+    if get_origin(hint) is tuple:
+        return ListOf(_shape(get_args(hint)[0]))
+    if get_origin(hint) is dict:
+        return MapOf(_shape(get_args(hint)[1]))
+    return _shape(hint)
 
 
 def _not_built(feature: unsupported.Feature) -> Key:
@@ -26,81 +71,27 @@ _PARTITIONS: Final = _not_built(unsupported.PARTITIONS)
 _TENANCY: Final = {"namespace": _NAMESPACES, "partition": _PARTITIONS}
 _EXPOSED: Final = ignored("Use `proxy.expose.checks`.", unless=("",))
 
-_CHECK: Final[dict[str, Kind]] = {
-    **dict.fromkeys(_TENANCY, "string"),
-    "id": "string",
-    "name": "string",
-    "notes": "string",
-    "service_id": "string",
-    "token": "string",
-    "status": "string",
-    "args": "strings",
-    "script_args": "strings",
-    "http": "string",
-    "header": "headers",
-    "method": "string",
-    "body": "string",
-    "disable_redirects": "bool",
-    "tcp": "string",
-    "tcp_use_tls": "bool",
-    "udp": "string",
-    "grpc": "string",
-    "grpc_use_tls": "bool",
-    "h2ping": "string",
-    "h2ping_use_tls": "bool",
-    "os_service": "string",
-    "docker_container_id": "string",
-    "shell": "string",
-    "alias_node": "string",
-    "alias_service": "string",
-    "proxy_http": "string",
-    "proxy_grpc": "string",
-    "tls_skip_verify": "bool",
-    "tls_server_name": "string",
-    "interval": "duration",
-    "timeout": "duration",
-    "ttl": "duration",
-    "success_before_passing": "int",
-    "failures_before_warning": "int",
-    "failures_before_critical": "int",
-    "deregister_critical_service_after": "duration",
-    "output_max_size": "int",
-}
 _CHECK_KEYS: Final[dict[str, Key]] = {
     **_TENANCY,
     "shell": ignored("`args` are run without a shell.", unless=("",)),
     "proxy_http": _EXPOSED,
     "proxy_grpc": _EXPOSED,
 }
-CHECK: Final = Shape(_CHECK, camel=True, keys=_CHECK_KEYS)
-_SERVICE_CHECK: Final = Shape(
-    _CHECK,
-    camel=True,
+CHECK: Final = _shape(CheckDefinition, keys=_CHECK_KEYS)
+CHECK.api_names["script_args"] = "Args"
+
+_SERVICE_CHECK: Final = _shape(
+    CheckDefinition,
     keys={
         **_CHECK_KEYS,
-        "token": ignored("A service's checks use the service's token.", unless=("",)),
         "service_id": ignored("The check belongs to the service around it.", unless=("",)),
+        "token": ignored("A service's checks use the service's token.", unless=("",)),
     },
 )
+_SERVICE_CHECK.api_names.update(id="CheckID", script_args="Args")
 
-_MESH_GATEWAY: Final = Shape({"mode": "string"}, camel=True)
-_UPSTREAM: Final = Shape(
-    {
-        "destination_type": "string",
-        "destination_namespace": "string",
-        "destination_partition": "string",
-        "destination_peer": "string",
-        "destination_name": "string",
-        "destination_port": "string",
-        "datacenter": "string",
-        "local_bind_address": "string",
-        "local_bind_port": "int",
-        "local_bind_socket_path": "string",
-        "local_bind_socket_mode": "string",
-        "config": "any",
-        "mesh_gateway": _MESH_GATEWAY,
-    },
-    camel=True,
+_UPSTREAM: Final = _shape(
+    UpstreamDefinition,
     keys={
         "destination_namespace": _NAMESPACES,
         "destination_partition": _PARTITIONS,
@@ -108,71 +99,36 @@ _UPSTREAM: Final = Shape(
         "destination_port": _not_built(unsupported.MULTIPORT_MESH),
     },
 )
-_EXPOSED_PATH: Final = Shape(
-    {
-        "listener_port": "int",
-        "path": "string",
-        "local_path_port": "int",
-        "protocol": "string",
-    },
-    camel=True,
-)
-_PROXY: Final = Shape(
-    {
-        "destination_service_name": "string",
-        "destination_service_id": "string",
-        "local_service_address": "string",
-        "local_service_port": "int",
-        "local_service_socket_path": "string",
-        "mode": "string",
-        "transparent_proxy": Shape(
-            {"outbound_listener_port": "int", "dialed_directly": "bool"}, camel=True
-        ),
-        "config": "any",
-        "upstreams": ListOf(_UPSTREAM),
-        "mesh_gateway": _MESH_GATEWAY,
-        "expose": Shape(
-            {"checks": "bool", "paths": ListOf(_EXPOSED_PATH), "port": "int"},
-            camel=True,
-            keys={"port": OBSOLETE},
-        ),
-    },
-    camel=True,
-)
-_SERVICE: Final[dict[str, Kind]] = {
-    **dict.fromkeys(_TENANCY, "string"),
-    "kind": "string",
-    "id": "string",
-    "name": "string",
-    "tags": "strings",
-    "address": "string",
-    "socket_path": "string",
-    "tagged_addresses": MapOf(Shape({"address": "string", "port": "int"}, camel=True)),
-    "meta": "map",
-    "port": "int",
-    "ports": ListOf(Shape({"name": "string", "port": "int", "default": "bool"}, camel=True)),
-    "check": _SERVICE_CHECK,
-    "checks": ListOf(_SERVICE_CHECK),
-    "token": "string",
-    "weights": Shape({"passing": "int", "warning": "int"}, camel=True),
-    "enable_tag_override": "bool",
-    "proxy": _PROXY,
-    "locality": Shape({"region": "string", "zone": "string"}, camel=True),
-}
-_SIDECAR: Final = Shape(_SERVICE, camel=True, keys=_TENANCY)
-SERVICE: Final = Shape(
-    {
-        **_SERVICE,
-        "connect": Shape({"native": "bool", "sidecar_service": _SIDECAR}, camel=True),
-    },
-    camel=True,
-    keys=_TENANCY,
-)
+# The API stores and returns "default" as an upstream's namespace.
+_UPSTREAM.api_names["destination_namespace"] = "DestinationNamespace"
 
-_INITIALISMS: Final = {
-    part: part.upper() for part in ("id", "http", "tcp", "udp", "tls", "ttl", "grpc", "h2ping")
-} | {"os": "OS"}
-_IRREGULAR: Final = {"script_args": "Args", "h2ping_use_tls": "H2PingUseTLS"}
+_PROXY: Final = _shape(
+    ProxyDefinition,
+    api_only=("envoy_extensions", "access_logs"),
+    upstreams=ListOf(_UPSTREAM),
+    expose=_shape(
+        Expose,
+        keys={"port": OBSOLETE},
+        port="int",
+        paths=ListOf(_shape(ExposePath, api_only=("parsed_from_check",))),
+    ),
+)
+_SIDECAR: Final = _shape(
+    ServiceDefinition,
+    keys=_TENANCY,
+    api_only=("connect",),
+    check=_SERVICE_CHECK,
+    checks=ListOf(_SERVICE_CHECK),
+    proxy=_PROXY,
+)
+SERVICE: Final = _shape(
+    ServiceDefinition,
+    keys=_TENANCY,
+    check=_SERVICE_CHECK,
+    checks=ListOf(_SERVICE_CHECK),
+    proxy=_PROXY,
+    connect=_shape(ConnectDefinition, api_only=("proxy",), sidecar_service=_SIDECAR),
+)
 
 
 def service(definition: dict[str, Any]) -> dict[str, Any]:
@@ -207,19 +163,10 @@ def _renamed(value: Any, kind: Kind) -> Any:
         case MapOf(shape):
             return {name: _renamed(element, shape) for name, element in value.items()}
         case Shape():
-            renamed: dict[str, Any] = {}
-            for name, field in value.items():
-                # The API stores and returns "default" as an upstream's namespace.
-                if name in kind.keys and name != "destination_namespace":
-                    continue
-                to = _IRREGULAR.get(name) or _api_name(name)
-                if kind is _SERVICE_CHECK and name == "id":
-                    to = "CheckID"
-                renamed[to] = _renamed(field, kind.fields[name])
-            return renamed
+            return {
+                kind.api_names[name]: _renamed(field, kind.fields[name])
+                for name, field in value.items()
+                if name in kind.api_names
+            }
         case _:
             return value
-
-
-def _api_name(name: str) -> str:
-    return "".join(_INITIALISMS.get(part, part.capitalize()) for part in name.split("_"))

@@ -90,7 +90,7 @@ class Setting(NamedTuple):
     key: Key
 
 
-_KINDS: dict[Any, str] = {
+KINDS: Final[dict[Any, str]] = {
     str: "string",
     bool: "bool",
     int: "int",
@@ -101,6 +101,7 @@ _KINDS: dict[Any, str] = {
     dict[str, Any]: "any",
     tuple[dict[str, Any], ...]: "objects",
 }
+"""The kind of a setting, by its type."""
 
 
 class Field(NamedTuple):
@@ -133,7 +134,7 @@ def fields(section: type[Section]) -> tuple[Field, ...]:
             default = field.default
             if default is msgspec.NODEFAULT and field.default_factory is not msgspec.NODEFAULT:
                 default = field.default_factory()
-            kind = unit.name if unit else _KINDS[hint]
+            kind = unit.name if unit else KINDS[hint]
             found.append(Field(field.name, kind, default, key, None))
     return tuple(found)
 

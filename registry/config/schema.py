@@ -20,6 +20,8 @@ class Shape:
     camel: bool = False
     keys: dict[str, Key] = field(default_factory=dict)
     """The declarations of its fields; a field without one is implemented."""
+    api_names: dict[str, str] = field(default_factory=dict)
+    """In a service or check definition, the HTTP API's name for each field that is passed on."""
 
     def canonical(self, key: str) -> str | None:
         """The field that ``key`` names, ignoring case; ``None`` if it is unknown."""

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
+from lictor.connect.records import AddressDefinition, ProxyFields, ServiceFields, UpstreamDefinition
 from lictor.registry.compat.durations import Duration
 
 from .records import (
@@ -102,42 +103,17 @@ class WeightsDefinition(Record, frozen=True, kw_only=True):
     warning: int = 0
 
 
-class AddressDefinition(Record, frozen=True, kw_only=True):
-    """One tagged address."""
+class ProxyDefinition(ProxyFields, frozen=True, kw_only=True):
+    """The ``proxy`` block of a registration, and of the service that an agent returns."""
 
-    address: str = ""
-    port: int = 0
-
-
-class UpstreamDefinition(Record, frozen=True, kw_only=True):
-    """One upstream of a proxy."""
-
-    destination_type: str = ""
-    destination_namespace: str = ""
-    destination_name: str = ""
-    datacenter: str = ""
-    local_bind_address: str = ""
-    local_bind_port: int = 0
-    local_bind_socket_path: str = ""
-    local_bind_socket_mode: str = ""
-    config: dict[str, Any] | None = None
-    mesh_gateway: MeshGateway = MeshGateway()
-
-
-class ProxyDefinition(Record, frozen=True, kw_only=True):
-    """The ``proxy`` block of a registration."""
-
-    destination_service_name: str = ""
-    destination_service_id: str = ""
-    local_service_address: str = ""
-    local_service_port: int = 0
     local_service_socket_path: str = ""
     mode: str = ""
     transparent_proxy: TransparentProxy | None = None
     config: dict[str, Any] | None = None
     upstreams: tuple[UpstreamDefinition, ...] | None = None
-    mesh_gateway: MeshGateway = MeshGateway()
-    expose: Expose = Expose()
+    mesh_gateway: MeshGateway = msgspec.field(default_factory=MeshGateway)
+    """Uses a factory so that it is always printed, as does ``expose``."""
+    expose: Expose = msgspec.field(default_factory=Expose)
     envoy_extensions: tuple[EnvoyExtension, ...] | None = None
     access_logs: AccessLogs | None = None
 
@@ -151,32 +127,35 @@ class ConnectDefinition(Record, frozen=True, kw_only=True):
     sidecar_service: ServiceDefinition | None = None
 
 
-class ServiceDefinition(Record, frozen=True, kw_only=True):
-    """Body of ``PUT /v1/agent/service/register``; a ``service`` block of a configuration file."""
+class ServiceInput(ServiceFields, frozen=True, kw_only=True):
+    """What a registration with an agent and one with the catalog have in common."""
 
-    kind: str = ""
-    id: str = ""
-    name: str = ""
     tags: tuple[str, ...] | None = None
     address: str = ""
-    tagged_addresses: dict[str, AddressDefinition] | None = None
     meta: dict[str, str] | None = None
     port: int = 0
+    ports: tuple[ServicePort, ...] | None = None
     socket_path: str = ""
-    check: ServiceCheckDefinition = ServiceCheckDefinition()
-    checks: tuple[ServiceCheckDefinition, ...] | None = None
-    weights: WeightsDefinition | None = None
-    token: str = ""
     enable_tag_override: bool = False
     proxy: ProxyDefinition | None = None
-    connect: ConnectDefinition | None = None
     locality: Locality | None = None
-    ports: tuple[ServicePort, ...] | None = None
 
     @property
     def default_port(self) -> int:
         """``port``, or else the default one of the named ports."""
         return self.port or next((each.port for each in self.ports or () if each.default), 0)
+
+
+class ServiceDefinition(ServiceInput, frozen=True, kw_only=True):
+    """Body of ``PUT /v1/agent/service/register``; a ``service`` block of a configuration file."""
+
+    name: str = ""
+    tagged_addresses: dict[str, AddressDefinition] | None = None
+    check: ServiceCheckDefinition = ServiceCheckDefinition()
+    checks: tuple[ServiceCheckDefinition, ...] | None = None
+    weights: WeightsDefinition | None = None
+    token: str = ""
+    connect: ConnectDefinition | None = None
 
     @property
     def instance_id(self) -> str:

@@ -3,7 +3,8 @@
 A record is replaced, never mutated, and so are its maps. Any thread may hold, share and encode it.
 
 JSON fields appear in declaration order. A field that Consul omits when empty has a default here
-(``omit_defaults``); a field that Consul always prints has none.
+(``omit_defaults``); a field that Consul always prints has none. A field that a subclass declares
+again keeps its position.
 
 Source: field order and spelling of Consul 1.8's catalog objects, as observed on the wire.
 """
@@ -25,7 +26,9 @@ from lictor.connect.intentions.match import DEFAULT_NS
 from lictor.connect.intentions.permissions import Permission
 from lictor.connect.records import Expose as Expose
 from lictor.connect.records import ExposePath as ExposePath
+from lictor.connect.records import Locality as Locality
 from lictor.connect.records import MeshGateway as MeshGateway
+from lictor.connect.records import ProxyFields, ServiceFields, UpstreamFields
 from lictor.connect.records import Record as Record
 from lictor.connect.records import go_name as go_name
 from lictor.registry.membership.coordinates import Coordinate
@@ -42,17 +45,6 @@ NODE_MAINTENANCE: Final = "_node_maintenance"
 SERVICE_MAINTENANCE_PREFIX: Final = "_service_maintenance:"
 SERF_HEALTH: Final = "serfHealth"
 SESSION_CHECK: Final = "session"
-
-
-class Locality(Record, frozen=True, kw_only=True):
-    """The cloud region and zone of a node or instance. Since Consul 1.17."""
-
-    region: str = ""
-    zone: str = ""
-
-    def __bool__(self) -> bool:
-        """Whether a field is set; records store ``None`` for an empty locality."""
-        return bool(self.region or self.zone)
 
 
 class Node(Record, frozen=True, kw_only=True):
@@ -96,29 +88,22 @@ class ServicePort(Record, frozen=True, kw_only=True):
     """Whether it is also the instance's ``Port``. Uses a factory so that it is always printed."""
 
 
-class Upstream(Record, frozen=True, kw_only=True):
+class Upstream(UpstreamFields, frozen=True, kw_only=True):
     """A service that a sidecar dials on its workload's behalf."""
 
     destination_type: str
-    destination_namespace: str = ""
     destination_name: str
     datacenter: str
-    local_bind_address: str = ""
     local_bind_port: int
     config: dict[str, Any] | None
     mesh_gateway: MeshGateway
     local_bind_socket_path: str = ""
     local_bind_socket_mode: str = ""
-    """Octal, such as ``0600``."""
 
 
-class Proxy(Record, frozen=True, kw_only=True):
+class Proxy(ProxyFields, frozen=True, kw_only=True):
     """The proxy configuration of a service instance."""
 
-    destination_service_name: str = ""
-    destination_service_id: str = ""
-    local_service_address: str = ""
-    local_service_port: int = 0
     mode: str = ""
     transparent_proxy: TransparentProxy | None = None
     config: dict[str, Any] | None = None
@@ -142,10 +127,9 @@ class Connect(Record, frozen=True, kw_only=True):
 NO_CONNECT: Final = Connect()
 
 
-class NodeService(Record, frozen=True, kw_only=True):
+class NodeService(ServiceFields, frozen=True, kw_only=True):
     """A service instance without its node, as ``Service`` in health answers."""
 
-    kind: str = ""
     id: str
     name: str = msgspec.field(name="Service")
     tags: tuple[str, ...] | None
@@ -172,16 +156,16 @@ class ServiceInstance(Record, frozen=True, kw_only=True):
     service: NodeService
 
 
-class CheckDefinition(Record, frozen=True, kw_only=True):
-    """The definition of an externally registered check. Servers store it but do not run it.
+class CheckDefinitionFields(Record, frozen=True, kw_only=True):
+    """The base of an externally registered check's definition, as it is sent and as it is stored.
 
-    Durations are Go duration strings (``"10s"``), except for the TTL.
+    The two forms differ only in the type of their durations.
     """
 
-    interval: str = ""
+    interval: str | int = ""
     output_max_size: int = 0
-    timeout: str = ""
-    deregister_critical_service_after: str = ""
+    timeout: str | int = ""
+    deregister_critical_service_after: str | int = ""
     http: str = ""
     tls_server_name: str = ""
     tls_skip_verify: bool = False
@@ -206,6 +190,17 @@ class CheckDefinition(Record, frozen=True, kw_only=True):
     disable_redirects: bool = False
     session_name: str = ""
     """For a check of the type ``session``: the name of the session that it follows."""
+
+
+class CheckDefinition(CheckDefinitionFields, frozen=True, kw_only=True):
+    """The definition of an externally registered check. Servers store it but do not run it.
+
+    Durations are Go duration strings (``"10s"``), except for the TTL.
+    """
+
+    interval: str = ""
+    timeout: str = ""
+    deregister_critical_service_after: str = ""
 
 
 NO_DEFINITION: Final = CheckDefinition()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from lictor.connect.records import UpstreamDefinition
 from lictor.registry.compat.json_decode import Shape, declare
 from lictor.registry.model import records
 from lictor.registry.model.definitions import (
@@ -12,7 +13,6 @@ from lictor.registry.model.definitions import (
     ProxyDefinition,
     ServiceCheckDefinition,
     ServiceDefinition,
-    UpstreamDefinition,
 )
 from lictor.registry.model.records import Record
 
@@ -42,36 +42,16 @@ _CHECK_ALIASES: Final = (
 )
 """The only check fields that accept snake_case, in Consul 1.8 and later."""
 
-_UPSTREAM_SNAKE: Final = (
-    "destination_type",
-    "destination_namespace",
-    "destination_name",
-    "local_bind_address",
-    "local_bind_port",
-    "local_bind_socket_path",
-    "local_bind_socket_mode",
-)
-"""As in Consul 1.8, ``mesh_gateway`` is not accepted here or in the lists below."""
-
-_PROXY_SNAKE: Final = (
-    "destination_service_name",
-    "destination_service_id",
-    "local_service_address",
-    "local_service_port",
-    "local_service_socket_path",
-    "transparent_proxy",
-    "envoy_extensions",
-    "access_logs",
-)
-_PATH_SNAKE: Final = ("listener_port", "local_path_port")
+_PROXY: Final = Shape(strict=True, snake=True, not_snake=("mesh_gateway",))
+"""As in Consul 1.8, ``mesh_gateway`` is not accepted in a proxy or an upstream."""
 
 declare(ServiceCheckDefinition, Shape(strict=True, aliases=_CHECK_ALIASES))
 declare(CheckDefinition, Shape(strict=True, aliases=_CHECK_ALIASES))
 declare(ServiceDefinition, Shape(strict=True, snake=True))
-declare(ProxyDefinition, Shape(strict=True, aliases=_PROXY_SNAKE))
-declare(UpstreamDefinition, Shape(strict=True, aliases=_UPSTREAM_SNAKE))
-declare(records.TransparentProxy, Shape(aliases=("outbound_listener_port", "dialed_directly")))
+declare(ProxyDefinition, _PROXY)
+declare(UpstreamDefinition, _PROXY)
+declare(records.TransparentProxy, Shape(snake=True))
 declare(records.EnvoyExtension, Shape(snake=True))
 declare(records.AccessLogs, Shape(snake=True))
-declare(records.ExposePath, Shape(strict=True, aliases=_PATH_SNAKE))
+declare(records.ExposePath, Shape(strict=True, aliases=("listener_port", "local_path_port")))
 declare(ConnectDefinition, Shape(strict=False, snake=True))

@@ -2,45 +2,22 @@
 
 from __future__ import annotations
 
-import msgspec
-
 from lictor.registry.compat.durations import Duration
 from lictor.registry.compat.json_decode import Shape, Uint, declare
 from lictor.registry.compat.json_fast import enable_fast_path
 from lictor.registry.model import records
-from lictor.registry.model.definitions import ProxyDefinition
+from lictor.registry.model.definitions import ServiceInput
 from lictor.registry.model.records import Record
 
 
-class DefinitionBody(Record, frozen=True, kw_only=True):
+class DefinitionBody(records.CheckDefinitionFields, frozen=True, kw_only=True):
     """The definition of an externally registered check."""
 
     interval: Duration = Duration(0)
     timeout: Duration = Duration(0)
     deregister_critical_service_after: Duration = Duration(0)
-    http: str = ""
-    header: dict[str, list[str]] | None = None
-    method: str = ""
-    body: str = ""
-    tls_server_name: str = ""
-    tls_skip_verify: bool = False
-    tcp: str = ""
-    output_max_size: Uint = Uint(0)
-    script_args: tuple[str, ...] = ()
-    docker_container_id: str = ""
-    shell: str = ""
-    grpc: str = ""
-    grpc_use_tls: bool = msgspec.field(name="GRPCUseTLS", default=False)
-    alias_node: str = ""
-    alias_service: str = ""
     ttl: Duration = Duration(0)
-    tcp_use_tls: bool = False
-    udp: str = ""
-    h2ping: str = msgspec.field(name="H2PING", default="")
-    h2ping_use_tls: bool = msgspec.field(name="H2PingUseTLS", default=False)
-    os_service: str = msgspec.field(name="OSService", default="")
-    disable_redirects: bool = False
-    session_name: str = ""
+    output_max_size: Uint = Uint(0)
 
 
 class CheckBody(Record, frozen=True, kw_only=True):
@@ -64,24 +41,13 @@ class CheckBody(Record, frozen=True, kw_only=True):
     modify_index: Uint = Uint(0)
 
 
-class ServiceBody(Record, frozen=True, kw_only=True):
+class ServiceBody(ServiceInput, frozen=True, kw_only=True):
     """A service instance in a catalog registration."""
 
-    kind: str = ""
-    id: str = ""
     service: str = ""
-    tags: tuple[str, ...] | None = None
-    address: str = ""
     tagged_addresses: dict[str, records.ServiceAddress] | None = None
-    meta: dict[str, str] | None = None
-    port: int = 0
-    ports: tuple[records.ServicePort, ...] | None = None
-    socket_path: str = ""
     weights: records.Weights | None = None
-    enable_tag_override: bool = False
-    proxy: ProxyDefinition | None = None
     connect: records.Connect
-    locality: records.Locality | None = None
     datacenter: str = ""
     """Ignored, as is ``content_hash``: both come with a service that was read from an agent."""
     content_hash: str = ""

@@ -9,8 +9,7 @@ from __future__ import annotations
 from string import hexdigits
 from typing import Final
 
-import msgspec
-
+from lictor.connect.records import recast
 from lictor.registry.agent.definitions import proxy_record
 from lictor.registry.agent.validation import MAX_WEIGHT, kind_problems, meta_problem
 from lictor.registry.compat import durations
@@ -19,7 +18,7 @@ from lictor.registry.errors import Refused
 from lictor.registry.http.routing.options import UnknownDatacenter
 from lictor.registry.limits import input_limits
 from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
-from lictor.registry.model.definitions import ConnectDefinition, ProxyDefinition, ServiceDefinition
+from lictor.registry.model.definitions import ConnectDefinition, ServiceDefinition
 from lictor.registry.model.records import (
     CRITICAL,
     DEFAULT_WEIGHTS,
@@ -30,7 +29,6 @@ from lictor.registry.model.records import (
     HealthCheck,
     Node,
     NodeService,
-    Proxy,
     Weights,
 )
 
@@ -98,9 +96,8 @@ def check_uuid(text: str) -> None:
 
 def service_of(body: ServiceBody, node: str) -> NodeService:
     """Validate ``body`` and build the service instance on ``node``."""
-    port = body.port
     if body.kind or body.ports or body.proxy is not None:  # a plain service has no such rules
-        port = _checked_definition(body).default_port
+        _check_kind(body)
     if body.id and not body.service:
         raise Refused("Must provide service name with ID")
     if body.address in _WILDCARDS:
@@ -109,24 +106,19 @@ def service_of(body: ServiceBody, node: str) -> NodeService:
         raise Refused(
             "failed inserting service: failed inserting service: object missing primary index"
         )
-    service_id = body.id or body.service
     if problem := meta_refusal(body, node):
         raise Refused(f"failed inserting service: {problem}")
-    return NodeService(
-        kind=body.kind,
-        id=service_id,
+    return recast(
+        body,
+        NodeService,
+        id=body.id or body.service,
         name=body.service,
-        tags=body.tags,
-        address=body.address,
         tagged_addresses=body.tagged_addresses or None,
-        meta=body.meta,
-        port=port,
+        port=body.default_port,
         ports=body.ports or (),
-        socket_path=body.socket_path,
         weights=_weights(body.weights),
-        enable_tag_override=body.enable_tag_override,
-        proxy=_proxy(body.proxy) if body.proxy is not None else NO_PROXY,
-        connect=body.connect,
+        # unlike an agent, the catalog adds no defaults
+        proxy=proxy_record(body.proxy, upstream_type="") if body.proxy else NO_PROXY,
         locality=body.locality or None,
         create_index=0,
         modify_index=0,
@@ -146,34 +138,14 @@ def _weights(given: Weights | None) -> Weights:
     """The given weights, or the defaults if DNS could not use them. Source: Consul 1.8."""
     if given is None or not (0 < given.passing <= MAX_WEIGHT and 0 <= given.warning <= MAX_WEIGHT):
         return DEFAULT_WEIGHTS
-    return Weights(passing=given.passing, warning=given.warning)
-
-
-def _checked_definition(body: ServiceBody) -> ServiceDefinition:
-    given = ServiceDefinition(
-        kind=body.kind,
-        name=body.service,
-        port=body.port,
-        ports=body.ports,
-        socket_path=body.socket_path,
-        proxy=body.proxy,
-        connect=ConnectDefinition(native=body.connect.native),
-    )
-    if problems := kind_problems(given):
-        raise Refused(multierror(problems))
     return given
 
 
-def _proxy(given: ProxyDefinition) -> Proxy:
-    """The proxy configuration as given; unlike an agent, the catalog adds no defaults."""
-    proxy = proxy_record(given)
-    return msgspec.structs.replace(
-        proxy,
-        upstreams=tuple(
-            msgspec.structs.replace(upstream, destination_type=requested.destination_type)
-            for upstream, requested in zip(proxy.upstreams, given.upstreams or (), strict=True)
-        ),
-    )
+def _check_kind(body: ServiceBody) -> None:
+    connect = ConnectDefinition(native=body.connect.native)
+    given = recast(body, ServiceDefinition, connect=connect, tagged_addresses=None, weights=None)
+    if problems := kind_problems(given):
+        raise Refused(multierror(problems))
 
 
 def check_of(body: CheckBody, node: str) -> HealthCheck:
@@ -187,20 +159,13 @@ def check_of(body: CheckBody, node: str) -> HealthCheck:
             f'on node "{node}"'
         )
         raise Refused(message)
-    return HealthCheck(
+    return recast(
+        body,
+        HealthCheck,
         node=node,
         check_id=check_id,
-        name=body.name,
         status=body.status or CRITICAL,
-        notes=body.notes,
-        output=body.output,
-        service_id=body.service_id,
-        service_name=body.service_name,
-        service_tags=body.service_tags,
         type=body.type or _type_of(body.definition),
-        interval=body.interval,
-        timeout=body.timeout,
-        exposed_port=body.exposed_port,
         definition=_definition(body.definition),
         create_index=0,
         modify_index=0,
@@ -227,33 +192,13 @@ def _type_of(given: DefinitionBody) -> str:
 
 
 def _definition(body: DefinitionBody) -> CheckDefinition:
-    return CheckDefinition(
+    return recast(
+        body,
+        CheckDefinition,
         interval=_text(body.interval),
         timeout=_text(body.timeout),
         deregister_critical_service_after=_text(body.deregister_critical_service_after),
-        http=body.http,
         header=body.header or None,
-        method=body.method,
-        body=body.body,
-        tls_server_name=body.tls_server_name,
-        tls_skip_verify=body.tls_skip_verify,
-        tcp=body.tcp,
-        output_max_size=body.output_max_size,
-        script_args=body.script_args,
-        docker_container_id=body.docker_container_id,
-        shell=body.shell,
-        grpc=body.grpc,
-        grpc_use_tls=body.grpc_use_tls,
-        alias_node=body.alias_node,
-        alias_service=body.alias_service,
-        ttl=body.ttl,
-        tcp_use_tls=body.tcp_use_tls,
-        udp=body.udp,
-        h2ping=body.h2ping,
-        h2ping_use_tls=body.h2ping_use_tls,
-        os_service=body.os_service,
-        disable_redirects=body.disable_redirects,
-        session_name=body.session_name,
     )
 
 
