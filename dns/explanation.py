@@ -8,7 +8,7 @@ import msgspec
 
 from lictor.registry.model.records import CheckServiceNode
 from lictor.registry.model.records import Record as Shown
-from lictor.registry.queries.catalog import worst
+from lictor.registry.queries.handlers.catalog import worst
 
 from .instances import node_address, service_address
 from .presentation import name_text, record_text, type_name

@@ -19,7 +19,7 @@ from lictor.registry.model.records import (
     Node,
     NodeService,
 )
-from lictor.registry.queries.catalog import worst
+from lictor.registry.queries.handlers.catalog import worst
 
 from .records import AAAA, A
 

@@ -46,8 +46,16 @@ from lictor.registry.state.txn_reads import read, settle
 from lictor.registry.state.view import View
 from lictor.registry.state.weights import check_trees
 
-from . import history
-from .acl import (
+from .acl_filter import (
+    Caller,
+    denied_operations,
+    filter_answer,
+    is_filtered,
+    key_filter,
+    may_read_below,
+)
+from .handlers import history
+from .handlers.acl import (
     list_auth_methods,
     list_binding_rules,
     list_policies,
@@ -60,15 +68,7 @@ from .acl import (
     read_role,
     read_token,
 )
-from .acl_filter import (
-    Caller,
-    denied_operations,
-    filter_answer,
-    is_filtered,
-    key_filter,
-    may_read_below,
-)
-from .catalog import (
+from .handlers.catalog import (
     checks_in_state,
     dump_node,
     dump_nodes,
@@ -87,11 +87,11 @@ from .catalog import (
     service_health,
     service_instances,
 )
-from .changes import read_changes
-from .coordinates import distance_from, list_coordinates, read_coordinates
-from .kv import is_part, list_keys, name_keys, select_keys
-from .kv_search import search_keys
-from .mesh import (
+from .handlers.changes import read_changes
+from .handlers.coordinates import distance_from, list_coordinates, read_coordinates
+from .handlers.kv import is_part, list_keys, name_keys, select_keys
+from .handlers.kv_search import search_keys
+from .handlers.mesh import (
     compile_chain,
     dump_gateway,
     gateway_intentions,
@@ -106,9 +106,15 @@ from .mesh import (
     read_config_entry,
     read_intention,
 )
-from .prepared_queries import execute_query, explain_query, find_instances, list_queries, read_query
+from .handlers.prepared_queries import (
+    execute_query,
+    explain_query,
+    find_instances,
+    list_queries,
+    read_query,
+)
+from .handlers.topology import read_topology
 from .token_resolver import EVERYTHING, Granted, resolve_accessor
-from .topology import read_topology
 
 FILTERS: Final[dict[type[q.Question], Fields]] = {
     q.ServiceInstances: CATALOG_SERVICE_FIELDS,

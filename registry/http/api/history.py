@@ -14,7 +14,7 @@ from lictor.registry.model import questions as q
 from lictor.registry.model.audit import AuditPage
 from lictor.registry.model.commands import PurgeHistory, RollBackKeys
 from lictor.registry.queries.answer_cache import Answer
-from lictor.registry.queries.history import KV, MAX_LIMIT
+from lictor.registry.queries.handlers.history import KV, MAX_LIMIT
 from lictor.registry.state.mesh_config import INTENTIONS
 
 DEFAULT_LIMIT: Final = 100

@@ -10,7 +10,7 @@ from acceptance.memory_server import MemoryAgent
 
 from lictor.registry.model.commands import SetKey
 from lictor.registry.model.questions import SearchKeys
-from lictor.registry.queries import kv_search
+from lictor.registry.queries.handlers import kv_search
 from lictor.registry.rpc.codec import reading_call
 from lictor.registry.rpc.versions import is_known
 from lictor.registry.state.view import View

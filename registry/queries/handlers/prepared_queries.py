@@ -15,6 +15,8 @@ from lictor.registry.model.prepared_query import (
 from lictor.registry.model.records import (
     CheckServiceNode,
 )
+from lictor.registry.queries.prepared.selection import objections
+from lictor.registry.queries.prepared.templates import interpolated
 from lictor.registry.state import prepared_queries
 from lictor.registry.state.view import View
 
@@ -23,8 +25,6 @@ from .catalog import (
     instances,
 )
 from .coordinates import distance_from
-from .prepared.selection import objections
-from .prepared.templates import interpolated
 
 
 def list_queries(view: View, _: q.ListQueries) -> list[PreparedQuery]:

@@ -1,0 +1,1 @@
+"""The handler of each question, declared with ``@query``. Every module here is loaded."""
