@@ -15,13 +15,12 @@ import msgspec
 
 T = TypeVar("T")
 
-FORMAT_VERSION: Final = 4
-"""The version of the stored and wire formats; servers advertise it since version 3."""
-
 
 class Additions(msgspec.Struct, frozen=True):
     """What a command may contain since one format version. Classes are matched by name."""
 
+    rpc_version: int
+    """The RPC protocol version that carries these commands."""
     types: frozenset[str] = frozenset()
     fields: Mapping[str, tuple[str, ...]] = {}
     """By class, the fields that a caller sets on purpose. Setting one is refused."""
@@ -31,6 +30,7 @@ class Additions(msgspec.Struct, frozen=True):
 
 ADDITIONS: Final[dict[int, Additions]] = {
     3: Additions(
+        rpc_version=5,
         types=frozenset(
             {
                 "APIGateway",
@@ -83,9 +83,13 @@ ADDITIONS: Final[dict[int, Additions]] = {
         },
         optional_fields={"HealthCheck": ("interval", "timeout")},
     ),
-    4: Additions(),
+    4: Additions(rpc_version=6),
 }
 """By format version. Versions 1 and 2 have the same commands."""
+
+
+FORMAT_VERSION: Final = max(ADDITIONS)
+"""The version of the stored and wire formats; servers advertise it since version 3."""
 
 
 class NeedsUpgrade(Exception):

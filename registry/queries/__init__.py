@@ -6,8 +6,7 @@ The names here keep released import paths working. New code imports them where t
 from lictor.registry.model import questions
 from lictor.registry.model.questions import *  # noqa: F403
 
-from .evaluate import ASK, FILTERS, NEAR, ask, authorize  # noqa: F401
+from .evaluate import ASK, FILTERS, NEAR, RESULTS, ask, authorize  # noqa: F401
 from .handlers.catalog import missing_tags, worst  # noqa: F401
-from .result_types import RESULTS  # noqa: F401
 
 Seen = questions.WithToken

@@ -24,7 +24,7 @@ from lictor.registry.compat.encoding import WHOLE_BYTES
 from lictor.registry.errors import RegistryError, TooLarge, Unavailable
 from lictor.registry.model import questions as q
 from lictor.registry.queries.answer_cache import Answer, AnswerCache, PackedAnswer
-from lictor.registry.queries.result_types import RESULTS
+from lictor.registry.queries.evaluate import RESULTS
 
 from .protocol import Call, Failed, Outcome, Read, Reading, Returned, Watch
 from .versions import VERSIONS

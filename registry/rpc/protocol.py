@@ -21,7 +21,7 @@ from lictor.registry.model.operator import (
     SelfCheck,
 )
 from lictor.registry.model.records import CAConfiguration, NodeCoordinate
-from lictor.registry.queries.result_types import RESULTS
+from lictor.registry.queries.evaluate import RESULTS
 
 
 class Write(msgspec.Struct, frozen=True, array_like=True, tag=1):

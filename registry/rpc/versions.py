@@ -12,7 +12,12 @@ from lictor.registry.model.commands import (
     CopyTokens,
     ReplaceIntention,
 )
-from lictor.registry.model.format_version import NeedsUpgrade, for_version
+from lictor.registry.model.format_version import (
+    ADDITIONS,
+    FORMAT_VERSION,
+    NeedsUpgrade,
+    for_version,
+)
 from lictor.registry.model.operator import (
     ChangeRings,
     ListProxies,
@@ -23,6 +28,7 @@ from lictor.registry.model.operator import (
     ReportAudit,
     ReportProxy,
 )
+from lictor.registry.queries.declarations import QUERIES
 
 from .protocol import (
     AuthenticatedCall,
@@ -37,7 +43,7 @@ from .protocol import (
     plain_call,
 )
 
-VERSIONS: Final = Versions(1, 6)
+VERSIONS: Final = Versions(1, ADDITIONS[FORMAT_VERSION].rpc_version)
 """The protocol versions that this release supports.
 
 An older peer closes the connection on a message that it does not know. Version 2 also added results
@@ -53,51 +59,25 @@ ADDED: Final[dict[int, tuple[type, ...]]] = {
         CopyRoles,
         CopyTokens,
         ReplaceIntention,
-        q.DumpGateway,
-        q.KindInstances,
-        q.ReadIntention,
-        q.ReadRights,
-        q.ReadToken,
-        q.ReadOwnToken,
-        q.ListTokens,
-        q.ReadPolicy,
-        q.ListPolicies,
-        q.ReadRole,
-        q.ListRoles,
-        q.ReadAuthMethod,
-        q.ListAuthMethods,
-        q.ReadBindingRule,
-        q.ListBindingRules,
-    ),
-    3: (
-        q.ReadUsage,
-        q.ReadVirtualAddress,
-        q.GatewayIntentions,
-        q.ReadTopology,
-        q.NameExported,
     ),
     5: (
         ReportAudit,
-        q.ReadHistoryStatus,
-        q.ListRevisions,
-        q.ReadTimeline,
-        q.PlanRollback,
-        q.ReadChanges,
-        q.ReadAudit,
         ReadServers,
         ReportProxy,
         ListProxies,
         ReadTraffic,
-        q.SearchKeys,
     ),
-    6: (),
 }
-"""The calls, operator requests, commands and queries that each protocol version added."""
+"""The calls, operator requests and commands that each protocol version added."""
 
-FORMATS: Final = {5: 3, 6: 4}
+FORMATS: Final = {added.rpc_version: version for version, added in ADDITIONS.items()}
 """The format version of the commands that a protocol version carries; 2 before these."""
 
-_SINCE: Final = {kind: version for version, kinds in ADDED.items() for kind in kinds}
+SINCE: Final[dict[type, int]] = {
+    **{kind: version for version, kinds in ADDED.items() for kind in kinds},
+    **{kind: declared.since_rpc for kind, declared in QUERIES.items()},
+}
+"""The protocol version that added a type; 1 if it is not listed."""
 
 
 def is_known(call: Call, version: int) -> bool:
@@ -122,14 +102,14 @@ def _since(call: Call) -> int:
     if isinstance(call, Read | Watch):
         return _read_since(call)
     if isinstance(call, Write):
-        return _SINCE.get(type(call.command), 1)
-    return _SINCE.get(type(call.order if isinstance(call, Operate) else call), 1)
+        return SINCE.get(type(call.command), 1)
+    return SINCE.get(type(call.order if isinstance(call, Operate) else call), 1)
 
 
 def _read_since(call: Read | Watch) -> int:
     """Also checks the later fields of a read, which an older server would ignore."""
     question = call.question
-    since = _SINCE.get(type(question), 1)
+    since = SINCE.get(type(question), 1)
     if call.at is not None:
         return max(since, 5)
     if call.expression and type(question) is q.NameKeys:

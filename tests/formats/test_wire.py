@@ -139,11 +139,9 @@ def test_the_rpc_gate_knows_all_calls_that_a_release_lacks(protocol, version):
 
     roots = (Question, OperatorRequest, *get_args(rpc_protocol.Call))
     gained = kinds(calls("*")) - kinds(calls(f"v[1-{version}]"))
-    declared = {
-        kind for since, added in rpc_versions.ADDED.items() if since > protocol for kind in added
-    }
+    declared = {kind for kind, since in rpc_versions.SINCE.items() if since > protocol}
     new = {kind for kind in gained if isinstance(kind, type) and issubclass(kind, roots)}
-    assert new == declared, "correct ADDED in registry/rpc/versions.py"
+    assert new == declared, "correct since_rpc= of a query, or ADDED in registry/rpc/versions.py"
 
 
 @pytest.mark.parametrize("base", [Command, Question, OperatorRequest, Message])

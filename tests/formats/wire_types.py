@@ -23,7 +23,7 @@ from lictor.registry.model import commands, operator
 from lictor.registry.model.records import Session
 from lictor.registry.model.responses import IssuedLeaf, Settled
 from lictor.registry.queries.answer_cache import encode_json
-from lictor.registry.queries.result_types import RESULTS
+from lictor.registry.queries.evaluate import RESULTS
 from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.rpc import protocol as rpc_protocol
 from lictor.registry.snapshots.archive import Meta

@@ -91,6 +91,7 @@ LONG_QUESTIONS = [
     q.Filtered(q.ListKeys("big/", "", 5), "Flags == 9"),
     q.Filtered(q.ListKeys("big/"), 'Key matches "9$" or Flags == 1'),
     q.WithToken(q.ListKeys("big/"), READER, DENY),
+    q.WithToken(q.SearchKeys("big/", "absent"), READER, DENY),
     q.WithToken(q.ServiceHealth("web"), READER, DENY),
     q.ReadOperations((TREE, TREE)),
     q.Near(q.ListNodes(), "node-1"),

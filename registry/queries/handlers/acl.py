@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any, TypeVar
 
-import msgspec
+from msgspec.structs import replace
 
 from lictor.registry.acl.templated_policies import services_of
-from lictor.registry.limits.budget import ordered, spend
+from lictor.registry.limits.budget import metered, ordered, spend
 from lictor.registry.model import questions as q
 from lictor.registry.model.acl import (
     ACLPolicy,
@@ -22,18 +22,40 @@ from lictor.registry.model.acl import (
     Link,
     secret_digest,
 )
+from lictor.registry.queries.acl_filter import HIDDEN, Caller, public, requires
+from lictor.registry.queries.declarations import During, Matches, query
+from lictor.registry.queries.token_resolver import EVERYTHING, Granted, resolve_accessor
 from lictor.registry.state.table import Table
 from lictor.registry.state.view import View
 
 HolderT = TypeVar("HolderT", ACLToken, ACLRole)
 
 
+def _visible_token(caller: Caller, _: q.ReadToken, token: ACLToken | None) -> ACLToken | None:
+    caller.require("acl", "", "read")
+    return None if token is None else _without_secret(caller, token)
+
+
+def _visible_tokens(caller: Caller, _: q.ListTokens, value: list[ACLToken]) -> list[ACLToken]:
+    caller.require("acl", "", "read")
+    return [_without_secret(caller, token) for token in metered(value)]
+
+
+def _without_secret(caller: Caller, token: ACLToken) -> ACLToken:
+    """``token`` with its secret redacted, unless the caller has ``acl:write``."""
+    if caller.authorizer.allows("acl", "", "write"):
+        return token
+    return replace(token, secret_id=HIDDEN)
+
+
+@query(acl=_visible_token, since_rpc=2)
 def read_token(view: View, question: q.ReadToken) -> ACLToken | None:
     """See :class:`~.questions.ReadToken`."""
     found = view.get(view.state.tokens, question.accessor)
     return None if found is None else _named(view, found)
 
 
+@query(acl=public, since_rpc=2)
 def read_own_token(view: View, question: q.ReadOwnToken) -> ACLToken | None:
     """See :class:`~.questions.ReadOwnToken`."""
     found = token_of(view, question.secret)
@@ -45,6 +67,7 @@ def token_of(view: View, secret: str) -> ACLToken | None:
     return next(iter(view.by(view.state.tokens, "secret", secret_digest(secret))), None)
 
 
+@query(acl=_visible_tokens, since_rpc=2)
 def list_tokens(view: View, question: q.ListTokens) -> list[ACLToken]:
     """See :class:`~.questions.ListTokens`."""
     tokens = view.state.tokens
@@ -61,23 +84,27 @@ def _services(token: ACLToken) -> list[str]:
     return [*named, *services_of(token.templated_policies)]
 
 
+@query(acl=requires("acl"), since_rpc=2)
 def read_policy(view: View, question: q.ReadPolicy) -> ACLPolicy | None:
     """See :class:`~.questions.ReadPolicy`."""
     found: ACLPolicy | None = _found(view, view.state.policies, question.id, question.name)
     return found
 
 
+@query(acl=requires("acl"), since_rpc=2)
 def list_policies(view: View, _: q.ListPolicies) -> list[ACLPolicy]:
     """See :class:`~.questions.ListPolicies`."""
     return ordered(view.all(view.state.policies), key=lambda policy: policy.name.lower())
 
 
+@query(acl=requires("acl"), since_rpc=2)
 def read_role(view: View, question: q.ReadRole) -> ACLRole | None:
     """See :class:`~.questions.ReadRole`."""
     found = _found(view, view.state.roles, question.id, question.name)
     return None if found is None else _named(view, found)
 
 
+@query(acl=requires("acl"), since_rpc=2)
 def list_roles(view: View, question: q.ListRoles) -> list[ACLRole]:
     """See :class:`~.questions.ListRoles`."""
     roles = view.state.roles
@@ -85,26 +112,43 @@ def list_roles(view: View, question: q.ListRoles) -> list[ACLRole]:
     return [_named(view, role) for role in ordered(found, key=lambda role: role.name.lower())]
 
 
+@query(acl=requires("acl"), since_rpc=2)
 def read_auth_method(view: View, question: q.ReadAuthMethod) -> AuthMethod | None:
     """See :class:`~.questions.ReadAuthMethod`."""
     return view.get(view.state.auth_methods, question.name.lower())
 
 
+@query(acl=requires("acl"), since_rpc=2)
 def list_auth_methods(view: View, _: q.ListAuthMethods) -> list[AuthMethod]:
     """See :class:`~.questions.ListAuthMethods`."""
     return ordered(view.all(view.state.auth_methods), key=lambda method: method.name.lower())
 
 
+@query(acl=requires("acl"), since_rpc=2)
 def read_binding_rule(view: View, question: q.ReadBindingRule) -> BindingRule | None:
     """See :class:`~.questions.ReadBindingRule`."""
     return view.get(view.state.binding_rules, question.id)
 
 
+@query(acl=requires("acl"), since_rpc=2)
 def list_binding_rules(view: View, question: q.ListBindingRules) -> list[BindingRule]:
     """See :class:`~.questions.ListBindingRules`."""
     rules, method = view.state.binding_rules, question.method.lower()
     found = view.by(rules, "method", method) if method else view.all(rules)
     return ordered(found, key=lambda rule: rule.id)
+
+
+def _permissions(_view: View, caller: Caller, question: q.ReadRights, _: Matches) -> Granted:
+    if not question.accessor:
+        return caller.granted
+    caller.require("acl", "", "read")
+    return resolve_accessor(caller.view, question.accessor, caller.settings)
+
+
+@query(acl=During(_permissions), since_rpc=2)
+def read_permissions(_view: View, _: q.ReadRights) -> Granted:
+    """A question without a token comes from a server, which may do everything."""
+    return EVERYTHING
 
 
 def _found(view: View, table: Table[Any], id_: str, name: str) -> Any:
@@ -120,7 +164,7 @@ def _named(view: View, holder: HolderT) -> HolderT:
     changes: dict[str, Any] = {"policies": _links(view, view.state.policies, holder.policies)}
     if isinstance(holder, ACLToken):
         changes["roles"] = _links(view, view.state.roles, holder.roles)
-    return msgspec.structs.replace(holder, **changes)
+    return replace(holder, **changes)
 
 
 def _links(view: View, table: Table[Any], links: Iterable[Link]) -> tuple[Link, ...]:

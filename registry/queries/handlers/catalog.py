@@ -6,13 +6,21 @@ Lists are ordered by node name, then by instance or check ID, unless stated othe
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from ipaddress import ip_address
 from operator import attrgetter
 from typing import Final
 
 from msgspec.structs import replace
 
+from lictor.registry.filter import (
+    CATALOG_SERVICE_FIELDS,
+    CHECK_FIELDS,
+    DUMP_FIELDS,
+    HEALTH_FIELDS,
+    NODE_FIELDS,
+    SERVICE_FIELDS,
+)
 from lictor.registry.limits.budget import metered, ordered
 from lictor.registry.model import questions as q
 from lictor.registry.model.records import (
@@ -35,9 +43,12 @@ from lictor.registry.model.responses import (
     listed_check,
     listed_service,
 )
+from lictor.registry.queries.acl_filter import Caller, requires, rows_where
+from lictor.registry.queries.declarations import During, Matches, query
 from lictor.registry.state import mesh_config
 from lictor.registry.state.view import View
 
+from . import catalog_acl as acl
 from . import central_config
 
 _ONLY_PASSING: Final = frozenset({PASSING})
@@ -59,8 +70,20 @@ def missing_tags(service: NodeService, wanted: frozenset[str]) -> frozenset[str]
     return wanted and wanted.difference(tag.lower() for tag in service.tags or ())
 
 
+def _readable_names(
+    view: View, caller: Caller, question: q.NameServices, matches: Matches
+) -> dict[str, list[str]]:
+    names, allows = name_services(view, question, matches), caller.authorizer.allows
+    shown = {name: tags for name, tags in names.items() if allows("service", name, "read")}
+    # not noted after ?filter, which could otherwise probe the content of hidden records
+    if matches is None and len(shown) < len(names):
+        caller.note_filtered()
+    return shown
+
+
+@query(acl=During(_readable_names), filter=CATALOG_SERVICE_FIELDS)
 def name_services(
-    view: View, question: q.NameServices, matches: Callable[[CatalogService], bool] | None = None
+    view: View, question: q.NameServices, matches: Matches = None
 ) -> dict[str, list[str]]:
     """See :class:`~.questions.NameServices`."""
     names: dict[str, dict[str, None]] = {}
@@ -137,11 +160,17 @@ def _gateways(view: View, service: str, kind: str) -> list[ServiceInstance]:
     ]
 
 
+@query(
+    acl=rows_where(lambda caller, row: caller.instance(row.node, row.service_name)),
+    filter=CATALOG_SERVICE_FIELDS,
+    near=attrgetter("node"),
+)
 def service_instances(view: View, question: q.ServiceInstances) -> list[CatalogService]:
     """See :class:`~.questions.ServiceInstances`."""
     return [catalog_service(node, row.service) for node, row in instances(view, question)]
 
 
+@query(acl=rows_where(acl.may_read_instance), filter=HEALTH_FIELDS, near=attrgetter("node.name"))
 def service_health(view: View, question: q.ServiceHealth) -> list[CheckServiceNode]:
     """See :class:`~.questions.ServiceHealth`."""
     result: list[CheckServiceNode] = []
@@ -189,23 +218,27 @@ def _by_id(checks: list[HealthCheck]) -> list[HealthCheck]:
     return sorted(checks, key=lambda check: check.check_id.lower()) if checks[1:] else checks
 
 
+@query(acl=rows_where(acl.may_read_node), filter=NODE_FIELDS, near=attrgetter("name"))
 def list_nodes(view: View, question: q.ListNodes) -> list[Node]:
     """See :class:`~.questions.ListNodes`."""
     nodes = [n for n in view.all(view.state.nodes) if _has_meta(n, question.node_meta)]
     return ordered(nodes, key=lambda node: node.name.lower())
 
 
+@query(acl=acl.one_node)
 def read_node(view: View, question: q.ReadNode) -> Node | None:
     """See :class:`~.questions.ReadNode`."""
     return view.get(view.state.nodes, question.node.lower())
 
 
+@query(acl=acl.virtual_address, since_rpc=3)
 def read_virtual_address(view: View, question: q.ReadVirtualAddress) -> str:
     """See :class:`~.questions.ReadVirtualAddress`."""
     found = view.get(view.state.virtual_addresses, question.service.lower())
     return found.address if found else ""
 
 
+@query(acl=requires("operator"), since_rpc=3)
 def read_usage(view: View, _: q.ReadUsage) -> Usage:
     """See :class:`~.questions.ReadUsage`."""
     services = [row.service for row in view.all(view.state.services)]
@@ -240,6 +273,7 @@ def _services_of(view: View, wanted: str) -> tuple[Node | None, list[ServiceInst
     return node, ordered(rows, key=_place)
 
 
+@query(acl=acl.node_services, filter=SERVICE_FIELDS, nested=True)
 def node_services(view: View, question: q.NodeServices) -> NodeWithServices | None:
     """See :class:`~.questions.NodeServices`."""
     node, rows = _services_of(view, question.node)
@@ -250,6 +284,7 @@ def node_services(view: View, question: q.NodeServices) -> NodeWithServices | No
     )
 
 
+@query(acl=acl.node_service_list, filter=SERVICE_FIELDS, nested=True)
 def list_node_services(view: View, question: q.ListNodeServices) -> NodeServiceList:
     """See :class:`~.questions.ListNodeServices`."""
     node, rows = _services_of(view, question.node)
@@ -272,12 +307,14 @@ def _listed_checks(
     return [listed_check(check) for check in metered(in_order)]
 
 
+@query(acl=rows_where(acl.may_read_check), filter=CHECK_FIELDS)
 def node_checks(view: View, question: q.NodeChecks) -> list[HealthCheck]:
     """See :class:`~.questions.NodeChecks`."""
     view.at_least(view.state.checks.index)
     return _listed_checks(view, view.by(view.state.checks, "node", question.node.lower()))
 
 
+@query(acl=rows_where(acl.may_read_check), filter=CHECK_FIELDS, near=attrgetter("node"))
 def service_checks(view: View, question: q.ServiceChecks) -> list[HealthCheck]:
     """See :class:`~.questions.ServiceChecks`."""
     view.at_least(view.state.checks.index)
@@ -285,6 +322,7 @@ def service_checks(view: View, question: q.ServiceChecks) -> list[HealthCheck]:
     return _listed_checks(view, found, question.node_meta)
 
 
+@query(acl=rows_where(acl.may_read_check), filter=CHECK_FIELDS, near=attrgetter("node"))
 def checks_in_state(view: View, question: q.ChecksInState) -> list[HealthCheck]:
     """See :class:`~.questions.ChecksInState`."""
     checks = view.state.checks
@@ -294,11 +332,13 @@ def checks_in_state(view: View, question: q.ChecksInState) -> list[HealthCheck]:
     return _listed_checks(view, view.by(checks, "state", question.state), question.node_meta)
 
 
+@query(acl=acl.node_dumps, filter=DUMP_FIELDS, nested=True)
 def dump_nodes(view: View, _: q.DumpNodes) -> list[NodeDump]:
     """See :class:`~.questions.DumpNodes`."""
     return [_dumped(view, node) for node in list_nodes(view, q.ListNodes())]
 
 
+@query(acl=acl.node_dump, nested=True)
 def dump_node(view: View, question: q.DumpNode) -> NodeDump | None:
     """See :class:`~.questions.DumpNode`."""
     for table in (view.state.nodes, view.state.services, view.state.checks):
@@ -325,6 +365,7 @@ def _dumped(view: View, node: Node) -> NodeDump:
     )
 
 
+@query(acl=rows_where(acl.may_read_instance), filter=HEALTH_FIELDS)
 def dump_services(view: View, _: q.DumpServices) -> list[CheckServiceNode]:
     """See :class:`~.questions.DumpServices`."""
     view.watch(view.state.nodes)
@@ -332,6 +373,7 @@ def dump_services(view: View, _: q.DumpServices) -> list[CheckServiceNode]:
     return _with_checks(view, view.all(view.state.services))
 
 
+@query(acl=rows_where(acl.may_read_instance), since_rpc=2)
 def kind_instances(view: View, question: q.KindInstances) -> list[CheckServiceNode]:
     """See :class:`~.questions.KindInstances`."""
     return _with_checks(view, view.by(view.state.services, "kind", question.kind))
@@ -347,6 +389,7 @@ def _with_checks(view: View, rows: Iterable[ServiceInstance]) -> list[CheckServi
     return found
 
 
+@query(acl=acl.address_owner)
 def find_address(view: View, question: q.FindAddress) -> q.AddressOwner | None:
     """See :class:`~.questions.FindAddress`."""
     wanted = ip_address(question.address)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from msgspec.structs import replace
+
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.errors import Gone
 from lictor.registry.limits.budget import metered, spend
@@ -17,6 +19,8 @@ from lictor.registry.model.history import (
     ServiceDelta,
 )
 from lictor.registry.model.records import CheckServiceNode
+from lictor.registry.queries.acl_filter import Caller
+from lictor.registry.queries.declarations import query
 from lictor.registry.state.history import Commit, Version
 from lictor.registry.state.past import PastRows, state_at
 from lictor.registry.state.rollback import resolve
@@ -24,6 +28,7 @@ from lictor.registry.state.store import State
 from lictor.registry.state.view import View
 
 from .catalog import instance_health, service_health
+from .catalog_acl import may_read_instance
 from .history import watch_history
 
 MAX_EVENTS: Final = 256
@@ -31,6 +36,34 @@ MAX_BYTES: Final = 4 << 20
 """A page ends after this many events, or bytes of values."""
 
 
+def _readable(caller: Caller, question: q.ReadChanges, page: ChangePage) -> ChangePage:
+    allows = caller.authorizer.allows
+    for prefix in question.prefixes if caller.settings.lists_keys else ():
+        caller.require("key", prefix, "list")
+
+    def shown(event: ChangeEvent) -> ChangeEvent:
+        keys, services = event.kv, event.services
+        return replace(
+            event,
+            kv=KeyDelta(
+                added=[e for e in metered(keys.added) if allows("key", e.key, "read")],
+                changed=[e for e in metered(keys.changed) if allows("key", e.key, "read")],
+                deleted=[key for key in metered(keys.deleted) if allows("key", key, "read")],
+                purged=[key for key in metered(keys.purged) if allows("key", key, "read")],
+            ),
+            services=ServiceDelta(
+                added=[row for row in metered(services.added) if may_read_instance(caller, row)],
+                changed=[
+                    row for row in metered(services.changed) if may_read_instance(caller, row)
+                ],
+                deleted=[i for i in services.deleted if caller.instance(i.node, i.service_name)],
+            ),
+        )
+
+    return ChangePage(page.through, [e for e in map(shown, page.events) if not e.is_empty])
+
+
+@query(acl=_readable, since_rpc=5)
 def read_changes(view: View, question: q.ReadChanges) -> ChangePage:
     """See :class:`~.questions.ReadChanges`. The answer's index is that of the last change."""
     state, after = view.state, question.after

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
+from operator import attrgetter
 
 from lictor.registry.limits.budget import ordered
 from lictor.registry.model import questions as q
 from lictor.registry.model.records import (
     NodeCoordinate,
 )
+from lictor.registry.queries.acl_filter import requires, rows_where
+from lictor.registry.queries.declarations import query
 from lictor.registry.state.view import View
 
 
@@ -30,6 +33,7 @@ def distance_from(view: View, node: str) -> Callable[[str], float]:
     return distance
 
 
+@query(acl=rows_where(lambda caller, row: caller.authorizer.allows("node", row.node, "read")))
 def list_coordinates(view: View, question: q.ListCoordinates) -> list[NodeCoordinate]:
     """The coordinates of all nodes."""
     rows = view.all(view.state.coordinates)
@@ -37,6 +41,7 @@ def list_coordinates(view: View, question: q.ListCoordinates) -> list[NodeCoordi
     return ordered(wanted, key=lambda row: (row.node.lower(), row.segment))
 
 
+@query(acl=requires("node", attrgetter("node")))
 def read_coordinates(view: View, question: q.ReadCoordinates) -> list[NodeCoordinate]:
     """The coordinates of one node."""
     table = view.state.coordinates

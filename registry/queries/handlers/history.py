@@ -9,6 +9,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from lictor.registry.compat.encoding import units_of
+from lictor.registry.config_entries.kinds import require_entry_read
 from lictor.registry.limits.budget import metered, spend
 from lictor.registry.model import questions as q
 from lictor.registry.model.audit import AuditPage
@@ -20,12 +21,16 @@ from lictor.registry.model.history import (
     timestamp,
 )
 from lictor.registry.model.records import KVEntry
+from lictor.registry.queries.acl_filter import Caller, public
+from lictor.registry.queries.declarations import query
 from lictor.registry.state import audit_log, history
 from lictor.registry.state.history import Version
 from lictor.registry.state.mesh_config import INTENTIONS
 from lictor.registry.state.rollback import key_changes, resolve
 from lictor.registry.state.table import Table
 from lictor.registry.state.view import View
+
+from .kv import key_filter
 
 KV: Final = "kv"
 MAX_LIMIT: Final = 1000
@@ -39,6 +44,7 @@ def watch_history(view: View) -> None:
     view.acl_index = max(view.acl_index, view.state.history.extent.purged_at)  # its version
 
 
+@query(acl=public, since_rpc=5)
 def read_status(view: View, _: q.ReadHistoryStatus) -> HistoryStatus:
     """See :class:`~.questions.ReadHistoryStatus`."""
     state, extent = view.state, view.state.history.extent
@@ -53,6 +59,15 @@ def read_status(view: View, _: q.ReadHistoryStatus) -> HistoryStatus:
     )
 
 
+def _require_object(caller: Caller, question: q.ListRevisions, value: object) -> object:
+    if question.kind == KV:
+        caller.require("key", question.name, "read")
+    else:
+        require_entry_read(caller.authorizer, question.kind, question.name)
+    return value
+
+
+@query(acl=_require_object, since_rpc=5)
 def list_revisions(view: View, question: q.ListRevisions) -> list[Revision]:
     """See :class:`~.questions.ListRevisions`."""
     state, name = view.state, question.name
@@ -121,6 +136,14 @@ def _revision(
     )
 
 
+def _readable_changes(
+    caller: Caller, question: q.ReadTimeline, value: list[StatusChange]
+) -> object:
+    caller.require("service", question.service, "read")
+    return [row for row in value if caller.authorizer.allows("node", row.node, "read")]
+
+
+@query(acl=_readable_changes, since_rpc=5)
 def read_timeline(view: View, question: q.ReadTimeline) -> list[StatusChange]:
     """See :class:`~.questions.ReadTimeline`."""
     state, name = view.state, question.service.lower()
@@ -156,6 +179,15 @@ def _status_changes(view: View, key: Hashable, service: str) -> Iterator[StatusC
             )
 
 
+def _readable_plan(caller: Caller, question: q.PlanRollback, plan: RollbackPlan) -> RollbackPlan:
+    if not question.recurse:
+        caller.require("key", question.key, "read")
+        return plan
+    sees = key_filter(caller, question.key)
+    return RollbackPlan(to=plan.to, changes=tuple(c for c in metered(plan.changes) if sees(c.key)))
+
+
+@query(acl=_readable_plan, since_rpc=5)
 def plan_rollback(view: View, question: q.PlanRollback) -> RollbackPlan:
     """See :class:`~.questions.PlanRollback`."""
     to = resolve(view.state, question.index, question.time)
@@ -165,6 +197,14 @@ def plan_rollback(view: View, question: q.PlanRollback) -> RollbackPlan:
     return RollbackPlan(to=to, changes=changes)
 
 
+def _require_auditor(caller: Caller, _: q.ReadAudit, value: object) -> object:
+    """The records name keys, services and accessors of all kinds."""
+    caller.require("acl", "", "read")
+    caller.require("operator", "", "read")
+    return value
+
+
+@query(acl=_require_auditor, since_rpc=5)
 def read_audit(view: View, question: q.ReadAudit) -> AuditPage:
     """See :class:`~.questions.ReadAudit`."""
     log, limit = view.state.audit, _bounded(question.limit)

@@ -1,66 +1,112 @@
-"""KV prefix reads, whole or paginated. A page costs only the keys that it scans."""
+"""KV reads: one key, or a prefix, whole or paginated. A page costs only the keys that it scans."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
+from operator import attrgetter
 from typing import TypeVar
 
 from lictor.registry.compat.encoding import units_of
+from lictor.registry.filter import KEY_FIELDS
 from lictor.registry.limits.budget import metered, spend
-from lictor.registry.model.questions import ListKeys, NameKeys
+from lictor.registry.model.questions import ListKeys, NameKeys, ReadKey
 from lictor.registry.model.records import KVEntry
+from lictor.registry.queries.acl_filter import Caller, requires
+from lictor.registry.queries.declarations import During, Matches, query
 from lictor.registry.state.table import Table
 from lictor.registry.state.view import View
 
 T = TypeVar("T")
 
 
-def is_part(question: ListKeys | NameKeys) -> bool:
-    """Whether the question is paginated."""
-    return bool(question.limit or question.after)
+@query(acl=requires("key", attrgetter("key")))
+def read_key(view: View, question: ReadKey) -> KVEntry | None:
+    """See :class:`~.questions.ReadKey`."""
+    entry = view.get(view.state.kv, question.key)
+    if entry is None:
+        view.at_least(view.state.kv.index)
+    return entry
 
 
-def list_keys(view: View, question: ListKeys) -> list[KVEntry]:
-    """See :class:`~.questions.ListKeys`."""
-    if is_part(question):
-        return _first(_entries(_watched(view, question), question, _any, None), question.limit)
-    entries = view.prefix(view.state.kv, question.prefix)
-    _mind_restore(view)
-    return entries
+def key_filter(caller: Caller, prefix: str) -> Callable[[str], bool]:
+    """A predicate for the readable keys below ``prefix``.
 
-
-def name_keys(view: View, question: NameKeys) -> list[str]:
-    """See :class:`~.questions.NameKeys`."""
-    if question.separator or is_part(question):
-        return _first(_names(_watched(view, question), question), question.limit)
-    return [entry.key for entry in list_keys(view, ListKeys(question.prefix))]
-
-
-def select_keys(
-    view: View,
-    question: ListKeys | NameKeys,
-    *,
-    sees: Callable[[str], bool] | None = None,
-    sees_below: Callable[[str], bool] | None = None,
-    matches: Callable[[KVEntry], bool] | None = None,
-) -> list[KVEntry] | list[str]:
-    """Answer ``question`` from only the keys that pass ``sees`` and ``matches``.
-
-    A name is returned if it covers a key that passes both. ``sees_below`` says whether any key
-    with a prefix can pass ``sees``, so that a hidden tree is not scanned.
+    Raises:
+        PermissionDenied: the caller may not list the prefix.
     """
-    if isinstance(question, NameKeys):
-        table = _watched(view, question)
-        covers = partial(_covers, table, question, sees or _any, sees_below or _any, matches)
-        return _first(filter(covers, _names(table, question)), question.limit)
-    if not is_part(question):  # all keys are scanned anyway, so the index is exact
-        entries = list_keys(view, question)
-        seen = [entry for entry in metered(entries) if sees(entry.key)] if sees else entries
-        return list(filter(matches, seen))
-    found = _entries(_watched(view, question), question, sees or _any, matches)
-    return _first(found, question.limit)
+    if caller.settings.lists_keys:
+        caller.require("key", prefix, "list")
+    allows = caller.authorizer.allows
+
+    def sees(key: str) -> bool:
+        if allows("key", key, "read"):
+            return True
+        caller.note_filtered()
+        return False
+
+    return sees
+
+
+def _readable_keys(
+    view: View, caller: Caller, question: ListKeys | NameKeys, matches: Matches
+) -> list[KVEntry] | list[str]:
+    sees = key_filter(caller, question.prefix)
+    if isinstance(question, ListKeys):
+        return _select_entries(view, question, sees, matches)
+
+    def sees_below(prefix: str) -> bool:
+        return caller.authorizer.allows_any("key", "read", prefix=prefix)
+
+    return _select_names(view, question, sees, sees_below, matches)
+
+
+@query(acl=During(_readable_keys), filter=KEY_FIELDS)
+def list_keys(view: View, question: ListKeys, matches: Matches = None) -> list[KVEntry]:
+    """See :class:`~.questions.ListKeys`."""
+    return _select_entries(view, question, None, matches)
+
+
+@query(acl=During(_readable_keys), filter=KEY_FIELDS)
+def name_keys(view: View, question: NameKeys, matches: Matches = None) -> list[str]:
+    """See :class:`~.questions.NameKeys`."""
+    return _select_names(view, question, None, _any, matches)
+
+
+def _select_entries(
+    view: View, question: ListKeys, sees: Callable[[str], bool] | None, matches: Matches
+) -> list[KVEntry]:
+    """The entries that pass ``sees`` and ``matches``."""
+    if question.limit or question.after:
+        found = _entries(_watched(view, question), question, sees or _any, matches)
+        return _first(found, question.limit)
+    entries = view.prefix(view.state.kv, question.prefix)  # all are scanned, so the index is exact
+    _mind_restore(view)
+    if sees:
+        entries = [entry for entry in metered(entries) if sees(entry.key)]
+    return list(filter(matches, entries)) if matches else entries
+
+
+def _select_names(
+    view: View,
+    question: NameKeys,
+    sees: Callable[[str], bool] | None,
+    sees_below: Callable[[str], bool],
+    matches: Matches,
+) -> list[str]:
+    """The names that cover a key that passes ``sees`` and ``matches``.
+
+    ``sees_below`` says whether any key with a prefix can pass ``sees``, so that a hidden tree is
+    not scanned.
+    """
+    if not (question.separator or question.limit or question.after or matches):
+        return [entry.key for entry in _select_entries(view, ListKeys(question.prefix), sees, None)]
+    table = _watched(view, question)
+    names = _names(table, question)
+    if sees or matches:
+        names = filter(partial(_covers, table, question, sees or _any, sees_below, matches), names)
+    return _first(names, question.limit)
 
 
 def _any(_key: str) -> bool:
@@ -87,7 +133,7 @@ def _entries(
     table: Table[KVEntry],
     question: ListKeys,
     sees: Callable[[str], bool],
-    matches: Callable[[KVEntry], bool] | None,
+    matches: Matches,
 ) -> Iterator[KVEntry]:
     prefix, after = question.prefix, question.after
     keys = table.prefix_keys(prefix, first=max(prefix, after))
@@ -119,7 +165,7 @@ def _covers(
     question: NameKeys,
     sees: Callable[[str], bool],
     sees_below: Callable[[str], bool],
-    matches: Callable[[KVEntry], bool] | None,
+    matches: Matches,
     name: str,
 ) -> bool:
     """Whether ``name`` stands for a key that passes ``sees`` and ``matches``."""

@@ -9,7 +9,11 @@ from lictor.registry.compat.encoding import units_of
 from lictor.registry.limits.budget import spend
 from lictor.registry.model.questions import SearchKeys
 from lictor.registry.model.responses import KeyMatch, KeySearch
+from lictor.registry.queries.acl_filter import Caller
+from lictor.registry.queries.declarations import During, Matches, query
 from lictor.registry.state.view import View
+
+from .kv import key_filter
 
 MAX_MATCHES: Final = 100
 MAX_SCANNED: Final = 25_000
@@ -19,6 +23,11 @@ CONTEXT: Final = 40
 """Characters of an excerpt before and after the match."""
 
 
+def _search_readable(view: View, caller: Caller, question: SearchKeys, _: Matches) -> KeySearch:
+    return search_keys(view, question, key_filter(caller, question.prefix))
+
+
+@query(acl=During(_search_readable), since_rpc=5)
 def search_keys(
     view: View, question: SearchKeys, sees: Callable[[str], bool] = lambda _: True
 ) -> KeySearch:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+from operator import attrgetter
 from typing import Any
 
 from msgspec.structs import replace
@@ -9,6 +11,10 @@ from msgspec.structs import replace
 from lictor.connect.discovery.chain import Chain
 from lictor.connect.discovery.config_entries import WILDCARD
 from lictor.connect.intentions.flows import Flow
+from lictor.registry.acl.authorizer import Authorizer
+from lictor.registry.acl.permissions import denial, require_any
+from lictor.registry.config_entries.kinds import may_read_entry, require_entry_read
+from lictor.registry.filter import ENTRY_FIELDS, FLOW_FIELDS
 from lictor.registry.limits.budget import ordered
 from lictor.registry.model import questions as q
 from lictor.registry.model.records import (
@@ -20,6 +26,8 @@ from lictor.registry.model.records import (
 from lictor.registry.model.responses import (
     CARoots,
 )
+from lictor.registry.queries.acl_filter import Caller, public, requires, rows_where
+from lictor.registry.queries.declarations import query
 from lictor.registry.state import mesh_config
 from lictor.registry.state.gateway_status import Statuses
 from lictor.registry.state.view import View
@@ -27,13 +35,44 @@ from lictor.registry.state.view import View
 from .catalog import (
     service_health,
 )
+from .catalog_acl import may_read_instance
 
 
-def list_intentions(view: View, _: q.ListIntentions) -> list[Any]:
+def _intentions(
+    caller: Caller, _: q.ListIntentions, value: list[ServiceIntentions]
+) -> list[ServiceIntentions]:
+    """The intentions whose source or destination is readable."""
+    return [
+        shown for entry in value if (shown := _readable_part(caller.authorizer, entry)) is not None
+    ]
+
+
+def _intention(
+    caller: Caller, _: q.ReadIntention, value: list[ServiceIntentions]
+) -> list[ServiceIntentions]:
+    require_any(caller.authorizer, "read", "intentions")
+    if any(_readable_part(caller.authorizer, entry) is None for entry in value):
+        raise denial(caller.authorizer, "read", "intentions")
+    return value
+
+
+def _readable_part(authorizer: Authorizer, entry: ServiceIntentions) -> ServiceIntentions | None:
+    """The readable intentions of one destination."""
+    if authorizer.allows("intentions", entry.name, "read"):
+        return entry
+    kept = tuple(
+        source for source in entry.sources if authorizer.allows("intentions", source.name, "read")
+    )
+    return replace(entry, sources=kept) if kept else None
+
+
+@query(acl=_intentions, nested=True)
+def list_intentions(view: View, _: q.ListIntentions) -> list[ServiceIntentions]:
     """All intentions, by destination."""
     return ordered(view.all(view.state.intentions), key=lambda entry: (entry.name, entry.namespace))
 
 
+@query(acl=_intention, since_rpc=2)
 def read_intention(view: View, question: q.ReadIntention) -> list[ServiceIntentions]:
     """The intention with this legacy ID, as an entry with that one source."""
     for entry in view.all(view.state.intentions):
@@ -43,6 +82,16 @@ def read_intention(view: View, question: q.ReadIntention) -> list[ServiceIntenti
     return []
 
 
+def _matching_intentions(
+    caller: Caller, question: q.MatchIntentions, value: list[ServiceIntentions]
+) -> list[ServiceIntentions]:
+    """A destination's intentions, for callers who may read them or authorize connections."""
+    if not caller.authorizer.allows("service", question.destination, "read"):
+        caller.require("intentions", question.destination, "read")
+    return value
+
+
+@query(acl=_matching_intentions)
 def match_intentions(view: View, question: q.MatchIntentions) -> list[ServiceIntentions]:
     """The intentions that match a source or destination."""
     view.at_least(view.state.intentions.index)
@@ -56,17 +105,30 @@ def match_intentions(view: View, question: q.MatchIntentions) -> list[ServiceInt
     return [entry for entry in found if entry is not None]
 
 
+def _entry(
+    caller: Caller, question: q.ReadConfigEntry, value: AnyConfigEntry | None
+) -> AnyConfigEntry | None:
+    require_entry_read(caller.authorizer, question.kind, question.name)
+    return value
+
+
+@query(acl=_entry)
 def read_config_entry(view: View, question: q.ReadConfigEntry) -> AnyConfigEntry | None:
     """One config entry, with its status."""
     entry = mesh_config.read_entry(view, question.kind, question.name)
     return None if entry is None else Statuses(view).added_to(entry)
 
 
+@query(
+    acl=rows_where(lambda caller, entry: may_read_entry(caller.authorizer, entry)),
+    filter=ENTRY_FIELDS,
+)
 def list_config_entries(view: View, question: q.ListConfigEntries) -> list[AnyConfigEntry]:
     """The config entries of a kind, with their statuses."""
     return list(map(Statuses(view).added_to, mesh_config.list_entries(view, question.kind)))
 
 
+@query(acl=requires("service", attrgetter("service")))
 def compile_chain(view: View, question: q.CompileChain) -> Chain:
     """The discovery chain of a service."""
     return mesh_config.chain_of(
@@ -78,6 +140,13 @@ def compile_chain(view: View, question: q.CompileChain) -> Chain:
     )
 
 
+def _linked(caller: Caller, question: q.ListGatewayServices, value: list[Any]) -> list[Any]:
+    caller.require("service", question.gateway, "read")
+    allows = caller.authorizer.allows
+    return [row for row in value if allows("service", row.service.name, "read")]
+
+
+@query(acl=_linked)
 def list_gateway_services(
     view: View, question: q.ListGatewayServices
 ) -> list[mesh_config.GatewayService]:
@@ -85,6 +154,21 @@ def list_gateway_services(
     return mesh_config.gateway_services(view, question.gateway)
 
 
+def _linked_instances(caller: Caller, question: q.DumpGateway, value: list[Any]) -> list[Any]:
+    caller.require("service", question.gateway, "read")
+    allows = caller.authorizer.allows
+    return [
+        replace(row, instances=seen)
+        for row in value
+        if allows("service", row.link.service.name, "read")
+        and (
+            (seen := tuple(filter(partial(may_read_instance, caller), row.instances)))
+            or not row.instances
+        )
+    ]
+
+
+@query(acl=_linked_instances, nested=True, since_rpc=2)
 def dump_gateway(view: View, question: q.DumpGateway) -> list[mesh_config.LinkedInstances]:
     """A gateway's linked services with their instances."""
     return [
@@ -95,6 +179,17 @@ def dump_gateway(view: View, question: q.DumpGateway) -> list[mesh_config.Linked
     ]
 
 
+def _gateway_intentions(
+    caller: Caller, question: q.GatewayIntentions, value: list[ServiceIntentions]
+) -> list[ServiceIntentions]:
+    """Omits unreadable services, whose intentions would reveal that they are linked."""
+    caller.require("service", question.gateway, "read")
+    allows = caller.authorizer.allows
+    seen = [each for each in value if each.name == WILDCARD or allows("service", each.name, "read")]
+    return _intentions(caller, q.ListIntentions(), seen)
+
+
+@query(acl=_gateway_intentions, since_rpc=3)
 def gateway_intentions(view: View, question: q.GatewayIntentions) -> list[ServiceIntentions]:
     """The intentions that concern a gateway's linked services."""
     found = {
@@ -105,11 +200,16 @@ def gateway_intentions(view: View, question: q.GatewayIntentions) -> list[Servic
     return list(found.values())
 
 
+@query(
+    acl=rows_where(lambda caller, name: caller.authorizer.allows("service", name, "read")),
+    since_rpc=3,
+)
 def name_exported(view: View, question: q.NameExported) -> list[str]:
     """The names of the services that are exported to a peer."""
     return mesh_config.exported(view, question.peer)
 
 
+@query(acl=public)
 def read_ca_roots(view: View, _: q.ReadCARoots) -> CARoots:
     """The CA roots and the trust domain."""
     roots = ordered(view.all(view.state.ca_roots), key=lambda root: root.id)
@@ -121,11 +221,18 @@ def read_ca_roots(view: View, _: q.ReadCARoots) -> CARoots:
     )
 
 
+@query(acl=requires("operator", access="write"))
 def read_ca_configuration(view: View, _: q.ReadCAConfiguration) -> CAConfiguration | None:
     """The CA configuration; ``None`` before the CA is initialized."""
     return next(iter(view.all(view.state.ca_config)), None)
 
 
+def _may_read_flow(caller: Caller, flow: Flow) -> bool:
+    allows = caller.authorizer.allows
+    return any(allows("intentions", end, "read") for end in (flow.source, flow.destination))
+
+
+@query(acl=rows_where(_may_read_flow), filter=FLOW_FIELDS)
 def list_flows(view: View, question: q.ListFlows) -> list[Flow]:
     """The recorded flows, optionally of one source or destination."""
     found = (

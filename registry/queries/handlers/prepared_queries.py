@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
+from lictor.registry.acl.permissions import denial
+from lictor.registry.filter import QUERY_FIELDS
 from lictor.registry.limits.budget import ordered
 from lictor.registry.model import questions as q
 from lictor.registry.model.prepared_query import (
@@ -11,10 +15,13 @@ from lictor.registry.model.prepared_query import (
     QueryFailover,
     QueryMatch,
     QueryService,
+    is_named,
 )
 from lictor.registry.model.records import (
     CheckServiceNode,
 )
+from lictor.registry.queries.acl_filter import HIDDEN, Caller, rows_where
+from lictor.registry.queries.declarations import query
 from lictor.registry.queries.prepared.selection import objections
 from lictor.registry.queries.prepared.templates import interpolated
 from lictor.registry.state import prepared_queries
@@ -24,14 +31,70 @@ from .catalog import (
     checks_on,
     instances,
 )
+from .catalog_acl import may_read_instance
 from .coordinates import distance_from
 
 
+def _may_see_query(caller: Caller, query: PreparedQuery) -> bool:
+    """Whether a query is readable: by ACL rule if it is named, otherwise by knowing its ID."""
+    return not is_named(query) or caller.authorizer.allows("query", query.name, "read")
+
+
+def _without_token(caller: Caller, query: PreparedQuery) -> PreparedQuery:
+    if not query.token or caller.authorizer.allows("acl", "", "write"):
+        return query
+    return replace(query, token=HIDDEN)
+
+
+def _queries(caller: Caller, _: q.ListQueries, value: list[PreparedQuery]) -> list[PreparedQuery]:
+    sees_all = caller.authorizer.allows("acl", "", "write")
+    return [
+        _without_token(caller, query)
+        for query in value
+        if sees_all or (is_named(query) and _may_see_query(caller, query))
+    ]
+
+
+def _query(caller: Caller, _: q.ReadQuery, value: list[PreparedQuery]) -> list[PreparedQuery]:
+    if not all(_may_see_query(caller, query) for query in value):
+        raise denial(caller.authorizer, "read", "query")
+    return [_without_token(caller, query) for query in value]
+
+
+def _explained(
+    caller: Caller, _: q.ExplainQuery, query: PreparedQuery | None
+) -> PreparedQuery | None:
+    if query is None:
+        return None
+    if not _may_see_query(caller, query):
+        raise denial(caller.authorizer, "read", "query")
+    return _without_token(caller, query)
+
+
+def _executed(caller: Caller, _: q.ExecuteQuery, match: QueryMatch | None) -> QueryMatch | None:
+    """Filter by the query's own token if it has one, otherwise by the caller's."""
+    if match is None:
+        return None
+    token = match.query.token
+    reader = Caller(caller.view, token, caller.settings) if token else caller
+    reader.granted  # noqa: B018 - rejects an unknown token
+    kept = [place for place, found in enumerate(match.nodes) if may_read_instance(reader, found)]
+    if len(kept) < len(match.nodes):
+        caller.note_filtered()
+    return QueryMatch(
+        query=replace(match.query, token=""),
+        nodes=tuple(match.nodes[place] for place in kept),
+        distances=tuple(match.distances[place] for place in kept) if match.distances else (),
+    )
+
+
+@query(acl=_queries, filter=QUERY_FIELDS)
 def list_queries(view: View, _: q.ListQueries) -> list[PreparedQuery]:
     """All prepared queries, by ID."""
     return ordered(view.all(view.state.queries), key=lambda query: query.id)
 
 
+@query(acl=_query)
 def read_query(view: View, question: q.ReadQuery) -> list[PreparedQuery]:
     """The prepared query with this ID, in a list of at most one."""
     query = view.get(view.state.queries, question.id)
@@ -39,12 +102,14 @@ def read_query(view: View, question: q.ReadQuery) -> list[PreparedQuery]:
     return [] if query is None else [query]
 
 
+@query(acl=_explained)
 def explain_query(view: View, question: q.ExplainQuery) -> PreparedQuery | None:
     """The query that a name resolves to, with its template interpolated."""
     query = prepared_queries.find_query(view, question.name)
     return None if query is None else interpolated(query, question.name)
 
 
+@query(acl=_executed)
 def execute_query(view: View, question: q.ExecuteQuery) -> QueryMatch | None:
     """The instances that a prepared query selects in this datacenter."""
     query = explain_query(view, q.ExplainQuery(question.name))
@@ -59,6 +124,7 @@ def execute_query(view: View, question: q.ExecuteQuery) -> QueryMatch | None:
     return QueryMatch(query=query, nodes=nodes, distances=distances)
 
 
+@query(acl=rows_where(may_read_instance))
 def find_instances(view: View, question: q.FindInstances) -> list[CheckServiceNode]:
     """The instances that an unnamed query selects."""
     wanted = QueryService(

@@ -10,8 +10,11 @@ Invariant
 
 from __future__ import annotations
 
-from functools import cache
+from collections.abc import Iterable
+from functools import cache, partial
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from lictor.connect.discovery.compiler import protocol_of
 from lictor.connect.intentions.jwt_config import JWTRequirement
@@ -21,12 +24,15 @@ from lictor.registry.limits.budget import metered, ordered, spend
 from lictor.registry.model.questions import ReadTopology, ServiceHealth
 from lictor.registry.model.records import NodeService, destination_key
 from lictor.registry.model.responses import Neighbour, Topology
+from lictor.registry.queries.acl_filter import Caller
+from lictor.registry.queries.declarations import query
 from lictor.registry.state import mesh_config
 from lictor.registry.state.store import mesh_names
 from lictor.registry.state.view import View
 
 from . import central_config
 from .catalog import service_health
+from .catalog_acl import may_read_instance
 
 
 class _Rule(NamedTuple):
@@ -41,6 +47,30 @@ class _Rule(NamedTuple):
     jwt: JWTRequirement | None
 
 
+def _readable(caller: Caller, question: ReadTopology, value: Topology) -> Topology:
+    caller.require("service", question.service, "read")
+    caller.require("service", value.service, "read")  # the lookup ignores case
+    seen = replace(
+        value,
+        upstreams=_neighbours(caller, value.upstreams),
+        downstreams=_neighbours(caller, value.downstreams),
+    )
+    return replace(seen, filtered=seen != value)
+
+
+def _neighbours(caller: Caller, found: Iterable[Neighbour]) -> tuple[Neighbour, ...]:
+    return tuple(
+        replace(row, instances=seen)
+        for row in found
+        if caller.authorizer.allows("service", row.name, "read")
+        and (
+            (seen := tuple(filter(partial(may_read_instance, caller), row.instances)))
+            or not row.instances
+        )
+    )
+
+
+@query(acl=_readable, since_rpc=3)
 def read_topology(view: View, question: ReadTopology) -> Topology:
     """See :class:`~.questions.ReadTopology`."""
     calls, name = _Calls(view, question), question.service.lower()

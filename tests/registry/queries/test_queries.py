@@ -5,15 +5,15 @@ import asyncio
 import pytest
 from support.catalog import Log, check, node, service
 
-from lictor.registry import queries
 from lictor.registry.errors import Refused
 from lictor.registry.model import questions as q
 from lictor.registry.model.commands import DeregisterEntity, RegisterEntity, SetKey
 from lictor.registry.model.records import Connect
+from lictor.registry.queries.acl_filter import public
 from lictor.registry.queries.answer_cache import AnswerCache, encode_json
-from lictor.registry.queries.evaluate import ASK
-from lictor.registry.queries.result_types import RESULTS
+from lictor.registry.queries.declarations import query
 from lictor.registry.state import table
+from lictor.registry.state.view import View
 
 
 @pytest.fixture
@@ -35,14 +35,17 @@ def value(log, question):
     return log.answers.get(question).value
 
 
-def test_every_question_has_a_row():
-    declared = {
-        kind
-        for kind in vars(queries).values()
-        if isinstance(kind, type) and issubclass(kind, q.Question) and kind is not q.Question
-    }
-    assert set(ASK) == declared
-    assert set(RESULTS) == declared - {q.At, q.Filtered, q.Near, q.WithToken}
+@pytest.mark.parametrize("arguments", [{}, {"acl": None}])
+def test_a_query_without_an_acl_rule_does_not_load(arguments):
+    with pytest.raises(TypeError):
+        query(**arguments)
+
+
+def test_a_second_handler_for_a_question_does_not_load():
+    def read_key(view: View, question: q.ReadKey) -> None: ...
+
+    with pytest.raises(TypeError):
+        query(acl=public)(read_key)
 
 
 def test_instances_come_by_node_and_id_in_any_letter_case(log):

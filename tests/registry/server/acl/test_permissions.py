@@ -29,8 +29,7 @@ from lictor.registry.model.commands import (
     SetToken,
 )
 from lictor.registry.model.operator import OperatorRequest
-from lictor.registry.queries.acl_filter import ACL_FILTERS, HIDDEN
-from lictor.registry.queries.result_types import RESULTS
+from lictor.registry.queries.acl_filter import HIDDEN
 from lictor.registry.rpc.protocol import AuthenticatableCall
 from lictor.registry.server.acl.permissions import (
     CALLS,
@@ -83,8 +82,7 @@ def world():
     return made
 
 
-def test_every_question_has_an_acl_filter_and_every_operator_request_a_row():
-    assert set(ACL_FILTERS) == set(RESULTS) - {q.ReadRights, q.SearchKeys}
+def test_every_operator_request_has_a_row():
     orders = {
         kind
         for kind in vars(operator).values()

@@ -1,0 +1,113 @@
+"""The declaration of a query: its handler, result type, ACL rule and options, in one place.
+
+``evaluate.py`` loads every module of ``handlers/``, so :data:`QUERIES` is complete once this
+package is imported.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sized
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final, TypeAlias, TypeVar, get_type_hints
+
+from lictor.registry.filter import Fields
+from lictor.registry.model.questions import Question
+from lictor.registry.state.view import View
+
+from .acl_filter import ACLFilter, Caller
+
+Handler = TypeVar("Handler", bound=Callable[..., object])
+
+Matches: TypeAlias = Callable[[Any], bool] | None
+"""A compiled ``?filter=`` expression, if the request has one."""
+
+
+@dataclass(frozen=True, slots=True)
+class During:
+    """An ACL rule that evaluates the question itself, for a caller.
+
+    It is for an answer that is aggregated or truncated, and so cannot be filtered afterwards. The
+    same then holds for ``?filter=``: a handler that supports it takes :data:`Matches` last.
+    """
+
+    evaluate: Callable[[View, Caller, Any, Matches], object]
+
+
+@dataclass(frozen=True, slots=True)
+class Query:
+    """All that is declared of one question type; see :func:`query`."""
+
+    evaluate: Callable[..., object]
+    """Takes a view and the question. No ACLs apply."""
+    evaluate_as: Callable[[View, Caller, Any, Matches], object]
+    """What the caller may see of the answer. Raises ``PermissionDenied`` if it may not ask."""
+    filters_itself: bool
+    """Whether the rule is a :class:`During`."""
+    result: Any
+    filter: Fields | None
+    near: Callable[[Any], str] | None
+    since_rpc: int
+
+
+QUERIES: Final[dict[type[Question], Query]] = {}
+
+
+def query(
+    *,
+    acl: ACLFilter | During,
+    filter: Fields | None = None,  # noqa: A002 - the name of the HTTP parameter
+    near: Callable[[Any], str] | None = None,
+    nested: bool = False,
+    since_rpc: int = 1,
+) -> Callable[[Handler], Handler]:
+    """Declare the handler of a question. Its annotations give the question and the result type.
+
+    Args:
+        acl: What a token may see of the answer; ``public`` if that is all of it.
+        filter: The selectors of ``?filter=``, if it is supported.
+        near: The node of a row, if ``?near=`` can sort the answer.
+        nested: Whether ``acl`` can also omit items inside the rows of the answer.
+        since_rpc: The RPC protocol version that added the question.
+    """
+    if not (isinstance(acl, During) or callable(acl)):
+        raise TypeError("a query needs an ACL rule")
+
+    def declare(handler: Handler) -> Handler:
+        hints = get_type_hints(handler)
+        _view, question, *_ = hints.values()
+        if question in QUERIES:
+            raise TypeError(f"{question.__name__} already has a handler")
+        QUERIES[question] = Query(
+            handler,
+            acl.evaluate if isinstance(acl, During) else partial(_visible, handler, acl, nested),
+            isinstance(acl, During),
+            hints["return"],
+            filter,
+            near,
+            since_rpc,
+        )
+        return handler
+
+    return declare
+
+
+def _visible(
+    handler: Callable[..., object],
+    acl: ACLFilter,
+    nested: bool,  # noqa: FBT001 - bound by partial()
+    view: View,
+    caller: Caller,
+    question: Question,
+    _: Matches,
+) -> object:
+    """Evaluate and then filter, and note if that omitted something."""
+    value = handler(view, question)
+    shown = acl(caller, question, value)
+    if shown is not value and (shown != value if nested else _is_shorter(shown, value)):
+        caller.note_filtered()
+    return shown
+
+
+def _is_shorter(shown: object, value: object) -> bool:
+    return isinstance(value, list | dict) and isinstance(shown, Sized) and len(shown) < len(value)

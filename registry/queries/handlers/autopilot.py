@@ -1,0 +1,16 @@
+"""Reads of the autopilot configuration."""
+
+from __future__ import annotations
+
+from lictor.registry.model import questions as q
+from lictor.registry.model.records import AutopilotSettings
+from lictor.registry.queries.acl_filter import requires
+from lictor.registry.queries.declarations import query
+from lictor.registry.state.autopilot import KEY
+from lictor.registry.state.view import View
+
+
+@query(acl=requires("operator"))
+def read_autopilot(view: View, _: q.ReadAutopilot) -> AutopilotSettings | None:
+    """See :class:`~.questions.ReadAutopilot`."""
+    return view.get(view.state.autopilot, KEY)

@@ -1,0 +1,105 @@
+"""What a token may read of the catalog: the ACL rules of the queries in ``catalog.py``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from lictor.registry.limits.budget import metered
+from lictor.registry.model import questions as q
+from lictor.registry.model.records import CheckServiceNode, HealthCheck, Node, NodeService
+from lictor.registry.model.responses import NodeDump, NodeServiceList, NodeWithServices
+from lictor.registry.queries.acl_filter import Caller
+
+
+def may_read_node(caller: Caller, node: Node) -> bool:
+    """Whether the node is readable."""
+    return caller.authorizer.allows("node", node.name, "read")
+
+
+def may_read_check(caller: Caller, check: HealthCheck) -> bool:
+    """Whether the check's node is readable, and its service if it has one."""
+    allows = caller.authorizer.allows
+    return allows("node", check.node, "read") and (
+        not check.service_name or allows("service", check.service_name, "read")
+    )
+
+
+def may_read_instance(caller: Caller, found: CheckServiceNode) -> bool:
+    """Whether the instance's node and service are readable."""
+    return caller.instance(found.node.name, found.service.name)
+
+
+def address_owner(
+    caller: Caller, _: q.FindAddress, owner: q.AddressOwner | None
+) -> q.AddressOwner | None:
+    """The owner, if its node and service are readable."""
+    if owner is None or not caller.authorizer.allows("node", owner.node, "read"):
+        return None
+    is_seen = not owner.service or caller.authorizer.allows("service", owner.service, "read")
+    return owner if is_seen else None
+
+
+def _services(caller: Caller, services: Iterable[NodeService]) -> tuple[NodeService, ...]:
+    return tuple(
+        each for each in services if caller.authorizer.allows("service", each.name, "read")
+    )
+
+
+def one_node(caller: Caller, _: q.ReadNode, node: Node | None) -> Node | None:
+    """The node, if it is readable."""
+    return node if caller.authorizer.allows("node", node.name if node else "", "read") else None
+
+
+def virtual_address(caller: Caller, question: q.ReadVirtualAddress, address: str) -> str:
+    """The address, if its service is readable."""
+    return address if caller.authorizer.allows("service", question.service.lower(), "read") else ""
+
+
+def node_services(
+    caller: Caller, _: q.NodeServices, value: NodeWithServices | None
+) -> NodeWithServices | None:
+    """The node with its readable services; ``None`` if it is not readable itself."""
+    allows = caller.authorizer.allows
+    if value is None or not may_read_node(caller, value.node):
+        return None
+    kept = {
+        id_: each for id_, each in value.services.items() if allows("service", each.name, "read")
+    }
+    return NodeWithServices(node=value.node, services=kept)
+
+
+def node_service_list(
+    caller: Caller, _: q.ListNodeServices, value: NodeServiceList
+) -> NodeServiceList:
+    """As :func:`node_services`, for the list form."""
+    authorizer = caller.authorizer
+    if value.node is None or not authorizer.allows("node", value.node.name, "read"):
+        return NodeServiceList(node=None, services=None)
+    return NodeServiceList(
+        node=value.node,
+        services=None if value.services is None else _services(caller, value.services),
+    )
+
+
+def _dumped(caller: Caller, dump: NodeDump) -> NodeDump | None:
+    allows = caller.authorizer.allows
+    if not allows("node", dump.node, "read"):
+        return None
+    return replace(
+        dump,
+        services=_services(caller, dump.services),
+        checks=tuple(check for check in dump.checks if may_read_check(caller, check)),
+    )
+
+
+def node_dump(caller: Caller, _: q.DumpNode, value: NodeDump | None) -> NodeDump | None:
+    """The node, if it is readable, with its readable services and checks."""
+    caller.granted  # noqa: B018 - rejects an unknown token
+    return None if value is None else _dumped(caller, value)
+
+
+def node_dumps(caller: Caller, _: q.DumpNodes, value: list[NodeDump]) -> list[NodeDump]:
+    """As :func:`node_dump`, for each node."""
+    return [shown for dump in metered(value) if (shown := _dumped(caller, dump)) is not None]

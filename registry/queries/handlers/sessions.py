@@ -1,0 +1,37 @@
+"""Reads of sessions."""
+
+from __future__ import annotations
+
+from lictor.registry.filter import SESSION_FIELDS
+from lictor.registry.limits.budget import ordered
+from lictor.registry.model import questions as q
+from lictor.registry.model.records import Session
+from lictor.registry.queries.acl_filter import rows_where
+from lictor.registry.queries.declarations import query
+from lictor.registry.state.view import View
+
+_readable = rows_where(lambda caller, row: caller.authorizer.allows("session", row.node, "read"))
+
+
+@query(acl=_readable)
+def read_session(view: View, question: q.ReadSession) -> list[Session]:
+    """See :class:`~.questions.ReadSession`."""
+    session = view.get(view.state.sessions, question.id)
+    if session is None:
+        view.at_least(view.state.sessions.index)
+        return []
+    return [session]
+
+
+@query(acl=_readable, filter=SESSION_FIELDS)
+def node_sessions(view: View, question: q.NodeSessions) -> list[Session]:
+    """See :class:`~.questions.NodeSessions`."""
+    view.at_least(view.state.sessions.index)
+    found = view.by(view.state.sessions, "node", question.node.lower())
+    return ordered(found, key=lambda session: session.id)
+
+
+@query(acl=_readable, filter=SESSION_FIELDS)
+def list_sessions(view: View, _: q.ListSessions) -> list[Session]:
+    """See :class:`~.questions.ListSessions`."""
+    return ordered(view.all(view.state.sessions), key=lambda session: session.id)
