@@ -12,6 +12,7 @@ from typing_extensions import override
 
 from lictor.registry.errors import InvalidRequest
 from lictor.runtime.interfaces import Listener, Runtime
+from lictor.runtime.tasks import cancel_and_wait
 from lictor.runtime.work_queue import Steps, TaskThrottle, WorkQueue
 
 from .backend import Cached, Registry
@@ -172,10 +173,7 @@ class DNSServer:
             transport.close()
         for connection in tuple(self._connections):
             connection.abort()
-        tasks = [*self._waiting, *([self._reaper] if self._reaper else [])]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._waiting, self._reaper)
         self._reaper = None
         self._listeners.clear()
         self._transports.clear()

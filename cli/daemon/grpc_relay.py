@@ -25,6 +25,7 @@ from lictor.runtime.admission import AdmissionControl, AdmittedConnection, close
 from lictor.runtime.descriptors import DescriptorBudget, Priority, ceiling, open_file_limit
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.rejections import Reason, Rejections
+from lictor.runtime.tasks import TaskSet, cancel_and_wait
 from lictor.runtime.tls import SecureStream
 
 log = structlog.get_logger("xds")
@@ -124,7 +125,7 @@ class GRPCRelay:
         self._connecting = asyncio.Semaphore(MAX_CONNECTING)
         self._numbers = itertools.count()
         self._by_peer: dict[str, AdmittedConnection] = {}
-        self._opening: set[asyncio.Task[None]] = set()
+        self._opening = TaskSet()
 
     def plain(self, *, is_unix: bool) -> asyncio.Protocol:
         """The protocol of a new plaintext connection."""
@@ -145,9 +146,7 @@ class GRPCRelay:
 
     async def close(self) -> None:
         """Drop the connections that have not reached the server."""
-        for task in self._opening:
-            task.cancel()
-        await asyncio.gather(*self._opening, return_exceptions=True)
+        await cancel_and_wait(*self._opening)
 
     def _accept(
         self,
@@ -179,9 +178,7 @@ class GRPCRelay:
             protocol = SecureStream(tls, client, server_side=True, failed=failed, ready=ready)
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
-        task = asyncio.get_running_loop().create_task(self._open(transport, client, admitted, name))
-        self._opening.add(task)
-        task.add_done_callback(self._opening.discard)
+        self._opening.start(self._open(transport, client, admitted, name))
 
     async def _open(
         self, transport: asyncio.Transport, client: _End, admitted: AdmittedConnection, name: str

@@ -23,6 +23,7 @@ from lictor.registry.errors import RegistryError
 from lictor.registry.server.server import Server
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import SystemDisk, system_runtime
+from lictor.runtime.tasks import TaskSet
 
 from .agent import RunningAgent
 from .assemble import start_agent
@@ -215,13 +216,11 @@ class Reloads:
     def __init__(self, notifier: Notifier) -> None:
         self._notifier = notifier
         self._agent: asyncio.Future[RunningAgent] = asyncio.get_running_loop().create_future()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
 
     def ask(self) -> None:
         """Request a reload."""
-        task = asyncio.get_running_loop().create_task(self._reload())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(self._reload())
 
     def begin(self, agent: RunningAgent) -> None:
         """Record that ``agent`` has started."""

@@ -31,6 +31,7 @@ from lictor.connect.telemetry import ProxyReport
 from lictor.registry.acl.auth.provider_keys import load_key_set
 from lictor.runtime.interfaces import Clock, Runtime
 from lictor.runtime.system import system_runtime
+from lictor.runtime.tasks import cancel_and_wait
 
 from .logs import LOGS, write_stdout
 from .proxy_access_log import AccessLogFailed, AccessLogger
@@ -129,9 +130,7 @@ async def _serve(address: AgentAddress, plan: Plan, runtime: Runtime, logger: Ac
         try:
             await asyncio.wait([ended, running, *duties], return_when=asyncio.FIRST_COMPLETED)
             write_stdout("==> Lictor Connect proxy shutdown")
-            for duty in registered:  # deregister first, so no new connections arrive
-                duty.cancel()
-            await asyncio.gather(*registered, return_exceptions=True)
+            await cancel_and_wait(*registered)  # deregister first, so no new connections arrive
             supervisor.drain()
             await asyncio.wait([running], timeout=plan.drain_timeout + KILL_AFTER)
             await asyncio.gather(

@@ -18,6 +18,7 @@ from lictor.connect.proxycfg.snapshot import Bounds
 from lictor.connect.proxycfg.watcher import FAIL_CLOSED_AFTER, Status
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import system_runtime
+from lictor.runtime.tasks import cancel_and_wait
 from lictor.runtime.tls_context import HTTP1, client_context
 
 from .agent import HTTPAgent
@@ -85,9 +86,7 @@ class Mesh(Dialer, MeshListener):
         await self._endings.aclose()
 
     async def _stop(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
 
     async def register(self, port: int, *, address: str = "") -> None:
         """Register as a Connect-native service at ``port`` of ``address`` (default: the node's).

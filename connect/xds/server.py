@@ -14,6 +14,7 @@ from envoy.service.discovery.v3 import discovery_pb2
 from prometheus_client import CollectorRegistry
 
 from lictor.runtime.lru import LRUMap
+from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from . import protos
 from .access_log_service import AccessLogService
@@ -100,7 +101,7 @@ class XDSServer:
         self._metrics.streams.set_function(lambda: self._open)
         self._closed: LRUMap[str, tuple[float, StreamStatus]] = LRUMap(MAX_CLOSED)
         self._preloading: asyncio.Future[None] | None = None
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks = TaskSet()
 
     def handlers(self) -> list[Any]:
         """The gRPC services."""
@@ -140,18 +141,13 @@ class XDSServer:
 
     async def close(self) -> None:
         """End the streams and their watches. Stop the gRPC server first."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-
-    def _own(self, task: asyncio.Task[Any] | None) -> None:
-        assert task is not None
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        await cancel_and_wait(*self._tasks)
 
     async def _serve(self, handler: Any, _: object, context: Any) -> bytes | None:
         """Run ``handler`` with the stream's first message and its token."""
-        self._own(asyncio.current_task())
+        task = asyncio.current_task()
+        assert task is not None
+        self._tasks.add(task)
         try:
             first = await self._first_message(context)
             if first is not grpc.aio.EOF:
@@ -231,9 +227,9 @@ class XDSServer:
         feed = self._feeds.get(key)
         if feed is None or feed.error is not None:
             feed = self._feeds[key] = Feed(self._agent, client)
-            self._own(feed.task)
+            self._tasks.add(feed.task)
             reporting = report_proxy(self._agent, feed, partial(self._newest_status, feed))
-            self._own(asyncio.create_task(reporting))
+            self._tasks.start(reporting)
         if len(feed.listeners) >= MAX_STREAMS_PER_CLIENT:
             message = f"this proxy has {MAX_STREAMS_PER_CLIENT} streams"
             raise StreamError("RESOURCE_EXHAUSTED", message)

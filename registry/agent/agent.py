@@ -32,6 +32,7 @@ from lictor.registry.model.records import (
 )
 from lictor.registry.model.responses import listed_check
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.tasks import cancel_and_wait
 
 from .anti_entropy import AntiEntropy
 from .checks.probers import real_probers
@@ -157,9 +158,7 @@ class Agent:
 
     async def close(self) -> None:
         """Stop every check and task, and flush pending files."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         await self._runner.close()
         await self._effects.flush_or_log()
 

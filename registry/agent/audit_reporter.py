@@ -11,6 +11,7 @@ from lictor.registry.backend.interface import Backend
 from lictor.registry.errors import PermissionDenied, RegistryError
 from lictor.registry.model.operator import AuditedRequest, ReportAudit
 from lictor.runtime.interfaces import Clock
+from lictor.runtime.tasks import cancel_and_wait
 
 from .tokens import AgentTokens
 
@@ -49,9 +50,7 @@ class AuditReporter:
 
     async def close(self) -> None:
         """Stop sending."""
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_and_wait(self._task)
 
     async def _send(self) -> None:
         while self._pending:

@@ -27,6 +27,7 @@ from lictor.registry.state.store import State
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.lru import LRUMap
+from lictor.runtime.tasks import cancel_and_wait
 
 log = structlog.get_logger("cache")
 
@@ -137,11 +138,9 @@ class Cache:
 
     async def close(self) -> None:
         """Stop all background refreshes."""
-        tasks = [entry.task for entry in self._entries.values() if entry.task is not None]
+        tasks = [entry.task for entry in self._entries.values()]
         self._entries.clear()
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
 
     # -- refreshed in the background --------------------------------------------------------------
 

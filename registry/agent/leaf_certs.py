@@ -26,6 +26,7 @@ from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.model.questions import ReadCARoots
 from lictor.registry.model.responses import CARoots
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.tasks import cancel_and_wait
 
 from .renewal import Renewal, skew_pause
 from .responses import Leaf
@@ -97,9 +98,7 @@ class LeafCerts:
 
     async def close(self) -> None:
         """Stop renewing."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         self._tasks.clear()
 
     def lifetimes(self) -> list[float]:

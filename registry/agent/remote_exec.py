@@ -27,6 +27,7 @@ from lictor.registry.errors import RegistryError
 from lictor.registry.model.commands import LockKey
 from lictor.registry.model.questions import ReadKey
 from lictor.runtime.interfaces import Clock
+from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 EVENT: Final = "_rexec"
 
@@ -184,22 +185,18 @@ class RemoteExec:
         self._registry = registry
         self._clock = clock
         self._commands = commands
-        self._running: set[asyncio.Task[None]] = set()
+        self._running = TaskSet()
 
     def handle_event(self, payload: bytes) -> None:
         """Start the job that an event's ``payload`` refers to."""
         if len(self._running) >= MAX_JOBS:
             log.warning("exec rejected, too many jobs running", running=MAX_JOBS)
             return
-        task = asyncio.get_running_loop().create_task(self._answer(payload), name="agent exec")
-        self._running.add(task)
-        task.add_done_callback(self._running.discard)
+        self._running.start(self._answer(payload), name="agent exec")
 
     async def close(self) -> None:
         """Stop reporting. Running commands continue: one may be restarting this agent."""
-        for task in self._running:
-            task.cancel()
-        await asyncio.gather(*self._running, return_exceptions=True)
+        await cancel_and_wait(*self._running)
 
     async def _answer(self, payload: bytes) -> None:
         try:

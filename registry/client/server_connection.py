@@ -7,7 +7,7 @@ is as fresh as a read from the leader. Callers that arrive meanwhile share the n
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import structlog
@@ -29,6 +29,7 @@ from lictor.registry.rpc.protocol import (
     Status,
 )
 from lictor.runtime.interfaces import Clock, Runtime
+from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .server_list import ServerList
 from .subscriptions import Subscriptions
@@ -119,7 +120,7 @@ class ServerConnection:
         """Fences in flight."""
         self._next: dict[Mode, _Round] = {}
         self._current: dict[Mode, _Round] = {}
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks = TaskSet()
         self._watch: asyncio.Task[None] | None = None
         self._closed = False
 
@@ -127,10 +128,7 @@ class ServerConnection:
         """Drop every copy and stop the connection's tasks."""
         self._closed = True
         self.copies.end_all()
-        tasks = [*self._tasks, *filter(None, (self._attaching, self._watch))]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks, self._attaching, self._watch)
 
     @property
     def last_contact(self) -> float:
@@ -187,7 +185,7 @@ class ServerConnection:
         round_ = self._next.get(mode)
         if round_ is None:
             round_ = self._next[mode] = _Round()
-            self._spawn(self._run_round(mode, round_))
+            self._tasks.start(self._run_round(mode, round_))
         await round_.done.wait()
         if round_.error is not None:
             raise type(round_.error)(str(round_.error))
@@ -306,7 +304,7 @@ class ServerConnection:
         self.copies.detach()
         self._rotation.failed(self.address)
         if len(self.copies) and not self._closed:
-            self._spawn(self._attach_again())
+            self._tasks.start(self._attach_again())
 
     def leave(self, caller: Caller) -> None:
         """Fail over from the unhealthy server behind ``caller``, if there is another."""
@@ -334,7 +332,7 @@ class ServerConnection:
             if caller is not None and not caller.lost:
                 await self._ping(caller)
             elif self._attaching is None or self._attaching.done():
-                self._spawn(self._attach_again())
+                self._tasks.start(self._attach_again())
             now = clock.now()
             if now - max(self._last_received_at, self._there_at) > MAX_UNCONFIRMED:
                 self.copies.end_all()
@@ -342,7 +340,7 @@ class ServerConnection:
                 self.copies.sweep()
                 sweep_at = now + SWEEP_INTERVAL
             if self._contact > MAX_LAG and now >= search_at and self.is_attached:
-                self._spawn(self._find_current_server())
+                self._tasks.start(self._find_current_server())
                 search_at = now + MAX_LAG
             if now >= move_at:
                 await self.rebalance()
@@ -431,11 +429,6 @@ class ServerConnection:
             if not caller.is_receiving:
                 break
         return False
-
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
 
 
 def unreachable(address: str, error: OSError) -> str:

@@ -20,6 +20,7 @@ from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.rpc.protocol import ServerStatus
 from lictor.registry.server.server import Server
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.tasks import cancel_and_wait
 
 from .autopilot import (
     FAILED,
@@ -193,9 +194,7 @@ class AutopilotLoop:
         try:
             await self._clock.wait(done, until=self._clock.now() + STATS_TIMEOUT)
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_and_wait(*tasks)
         return found
 
     # -- the cluster ID ----------------------------------------------------------------------------

@@ -32,6 +32,7 @@ from lictor.registry.rpc.protocol import Area
 from lictor.registry.server.server import Server
 from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.tasks import cancel_and_wait
 
 from .autopilot import LEFT, ServerMember
 from .autopilot_loop import AutopilotLoop
@@ -213,9 +214,7 @@ class Cluster:
     async def close(self, *, leave: bool = False) -> None:
         """Stop; with ``leave``, announce a graceful leave first."""
         self._is_closed = True
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         if self.federation is not None:
             await self.federation.close(leave=leave)
         if leave:

@@ -21,6 +21,7 @@ from lictor.registry.model.records import NodeCoordinate
 from lictor.registry.model.server_tags import ServerInfo, server_info
 from lictor.registry.rpc.protocol import Area
 from lictor.runtime.interfaces import Clock, Offload
+from lictor.runtime.tasks import cancel_and_wait
 
 from .cloud_join import join_addresses
 
@@ -67,9 +68,7 @@ class WANPool:
 
     async def close(self, *, leave: bool = False) -> None:
         """Stop; with ``leave``, announce a graceful leave first."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         if leave:
             await self.pool.leave()
         await self.pool.close()

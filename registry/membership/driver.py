@@ -11,6 +11,7 @@ import structlog
 from typing_extensions import override
 
 from lictor.runtime.interfaces import Listener, Runtime
+from lictor.runtime.tasks import TaskSet, cancel_and_wait
 from lictor.runtime.work_queue import Steps, WorkQueue
 
 from .addresses import Address
@@ -82,7 +83,7 @@ class Driver:
         self._listeners: list[Listener] = []
         self._changed = asyncio.Event()
         self._sleeping_until: float | None = None
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         self._outbound = 0
         """Outbound streams."""
         self._inbound: dict[StreamConnection, None] = {}
@@ -143,20 +144,11 @@ class Driver:
         """Close the sockets and cancel all tasks, without leaving the pool."""
         self._running = False
         await self._close_listeners()
-        tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Run ``work`` as a task, until :meth:`close`."""
-        self._begin(work)
-
-    def _begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
+        self._tasks.start(work)
 
     async def _run_timers(self) -> None:
         clock = self._runtime.clock
@@ -239,7 +231,7 @@ class Driver:
             self._metrics.streams.labels(self._pool, "too many").inc()
             return
         self._outbound += 1
-        self._begin(work).add_done_callback(self._outbound_done)
+        self._tasks.start(work).add_done_callback(self._outbound_done)
 
     def _outbound_done(self, _: asyncio.Task[None]) -> None:
         self._outbound -= 1
@@ -369,7 +361,7 @@ class Driver:
             oldest.abort()
             self._metrics.streams.labels(self._pool, "too many").inc()
         self._inbound[stream] = None
-        self._begin(self._serve(stream)).add_done_callback(
+        self._tasks.start(self._serve(stream)).add_done_callback(
             lambda _: self._inbound.pop(stream, None)
         )
         return stream

@@ -38,6 +38,7 @@ from lictor.registry.rpc.protocol import (
 )
 from lictor.registry.state.snapshots import StateCopy
 from lictor.runtime.interfaces import Runtime, uuid4
+from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .archive import Peer
 from .losses import LeftOut, LossNotAccepted, counted, report_of
@@ -82,7 +83,7 @@ class Snapshots:
         self._is_restoring = False
         self._open: dict[int, tuple[Export | Upload, float]] = {}
         self._next = 0
-        self._watches: set[asyncio.Task[None]] = set()
+        self._watches = TaskSet()
 
     async def close(self) -> None:
         """Close all open transfers."""
@@ -189,9 +190,7 @@ class Snapshots:
                 await under_way.popleft()
             await self._propose(CompleteRestore(id_, count), origin)
         except BaseException:  # also if the caller has disconnected
-            for task in under_way:
-                task.cancel()
-            await asyncio.gather(*under_way, return_exceptions=True)
+            await cancel_and_wait(*under_way)
             await self._forget(id_)
             raise
 
@@ -252,9 +251,7 @@ class Snapshots:
     def _keep(self, pieces: Export | Upload) -> int:
         self._next += 1
         self._touch(self._next, pieces)
-        watch = asyncio.get_running_loop().create_task(self._watch(self._next))
-        self._watches.add(watch)
-        watch.add_done_callback(self._watches.discard)
+        self._watches.start(self._watch(self._next))
         return self._next
 
     async def _watch(self, number: int) -> None:

@@ -17,6 +17,7 @@ from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import CRITICAL
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.tasks import TaskSet
 
 from . import docker, http, os_service, script
 from .dial import SYSTEM_TLS, CheckTLS, is_wrong_name
@@ -165,7 +166,7 @@ class Runner:
         self._places = asyncio.Semaphore(MAX_CONCURRENT)
         self._command_places = asyncio.Semaphore(MAX_COMMANDS)
         self._tasks: dict[str, tuple[CheckRules, asyncio.Task[None]]] = {}
-        self._turns: set[asyncio.Task[None]] = set()
+        self._turns = TaskSet()
 
     def start(self, check_id: str, kind: str, rules: CheckRules) -> None:
         """Start a check; no effect if it already runs with the same rules."""
@@ -260,9 +261,7 @@ class Runner:
         """One of the :data:`MAX_COMMANDS` slots, held for at most :data:`COMMAND_SLOT_TIMEOUT`."""
         await self._command_places.acquire()
         ended = asyncio.Event()
-        turn = asyncio.get_running_loop().create_task(self._release_slot(ended), name="check turn")
-        self._turns.add(turn)
-        turn.add_done_callback(self._turns.discard)
+        self._turns.start(self._release_slot(ended), name="check turn")
         try:
             yield
         finally:

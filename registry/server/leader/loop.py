@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Final, Protocol
 
 import structlog
 
@@ -33,6 +32,7 @@ from lictor.registry.snapshots.schedule import Schedule, SnapshotScheduler
 from lictor.registry.snapshots.service import Snapshots
 from lictor.registry.state.table import Topic
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .coordinates import CoordinateBatcher, CoordinateLimits
 from .flows import FlowBatcher, Retention
@@ -112,7 +112,7 @@ class LeaderLoop:
         batchers = (self._coordinates, self._flows, self._proxies)
         routines = (self._history, self._sessions, authority, tokens, primary, *batchers)
         self._routines: list[Routine] = [each for each in routines if each is not None]
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = TaskSet()
         machine.listen(self._on_change)
 
     async def start(self) -> None:
@@ -120,47 +120,40 @@ class LeaderLoop:
         self._node.on_leadership(self._leadership)
         await self._node.start()
         if self._scheduler is not None:
-            self._begin(self._scheduler.run())
+            self._tasks.start(self._scheduler.run())
 
     def _leadership(self, leads: bool) -> None:  # noqa: FBT001  # the callback's whole content
         if leads:
             log.info("became leader", term=self._node.term)
             for routine in self._routines:
                 routine.lead()
-            self._begin(self._reconcile())
-            self._begin(self._snapshots.abandon_unfinished())
-            self._begin(self._bootstrap())
+            self._tasks.start(self._reconcile())
+            self._tasks.start(self._snapshots.abandon_unfinished())
+            self._tasks.start(self._bootstrap())
         else:
             log.warning("lost leadership", term=self._node.term)
             for routine in self._routines:
-                self._begin(routine.step_down())
+                self._tasks.start(routine.step_down())
 
     async def close(self) -> None:
         """Stop all routines."""
-        for task in tuple(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         for routine in self._routines:
             await routine.step_down()
 
     def _on_change(self, topics: set[Topic]) -> None:
         """After a restore, write again what a new leader writes."""
         if not topics and self._node.is_leader:
-            self._begin(self._reconcile())
-            self._begin(self._bootstrap())
+            self._tasks.start(self._reconcile())
+            self._tasks.start(self._bootstrap())
             if self._primary is not None:
-                self._begin(self._primary.copy_all())
-
-    def _begin(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+                self._tasks.start(self._primary.copy_all())
 
     def set_bootstrap_entries(self, commands: tuple[AnyCommand, ...]) -> None:
         """Replace the idempotent commands that each new leader writes; a leader writes them now."""
         is_new, self._bootstrap_entries = commands != self._bootstrap_entries, commands
         if is_new and self._node.is_leader:
-            self._begin(self._bootstrap())
+            self._tasks.start(self._bootstrap())
 
     async def _bootstrap(self) -> None:
         for command in self._bootstrap_entries:

@@ -1,0 +1,44 @@
+"""Background tasks that end with their owner."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Iterator
+
+
+async def cancel_and_wait(*tasks: asyncio.Task[object] | None) -> None:
+    """Cancel ``tasks`` and wait for their end, discarding their errors. ``None`` is skipped."""
+    given = [task for task in tasks if task is not None]
+    for task in given:
+        task.cancel()
+    await asyncio.gather(*given, return_exceptions=True)
+
+
+class TaskSet:
+    """The unfinished tasks of one owner; the event loop itself holds only weak references.
+
+    They stay in the order of their start, so that a seeded simulation cancels them in one order.
+    """
+
+    def __init__(self) -> None:
+        self._tasks: dict[asyncio.Task[None], None] = {}
+
+    def __len__(self) -> int:
+        return len(self._tasks)
+
+    def __iter__(self) -> Iterator[asyncio.Task[None]]:
+        return iter(self._tasks)
+
+    def start(
+        self, work: Coroutine[object, None, None], name: str | None = None
+    ) -> asyncio.Task[None]:
+        """Run ``work`` as a task of this set."""
+        task = asyncio.get_running_loop().create_task(work, name=name)
+        self.add(task)
+        return task
+
+    def add(self, task: asyncio.Task[None]) -> None:
+        """Hold ``task`` until it is done."""
+        if task not in self._tasks:
+            self._tasks[task] = None
+            task.add_done_callback(self._tasks.pop)

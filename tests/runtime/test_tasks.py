@@ -1,0 +1,23 @@
+import asyncio
+
+from lictor.runtime.tasks import TaskSet, cancel_and_wait
+
+
+async def test_a_finished_task_leaves_the_set_and_the_others_are_cancelled_in_order():
+    tasks, ended = TaskSet(), []
+
+    async def fails_when_cancelled(number):
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0)
+            ended.append(number)
+            raise OSError
+
+    for number in range(20):
+        tasks.add(tasks.start(fails_when_cancelled(number)))  # adding it again changes nothing
+    await tasks.start(asyncio.sleep(0))
+    assert len(tasks) == 20
+    await cancel_and_wait(*tasks, None)
+    assert ended == list(range(20))
+    assert not tasks
