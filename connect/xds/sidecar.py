@@ -26,7 +26,7 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
     upstreams = [each for each in snapshot.upstreams if each.clusters]
     targets = {each.name: clusters.resolver_cluster(each) for each in upstreams}
     added = extensions.build(snapshot.extensions, "connect-proxy", targets)
-    yield Part("extras", _extras, (added.clusters, [*notes, *added.unsupported]))
+    yield Part("extras", extras, (added.clusters, [*notes, *added.unsupported]))
     yield Part("leaf", tls.leaf_secret, (snapshot.leaf,))
     yield Part("roots", tls.roots_secret, (snapshot.roots_pem,))
     public = snapshot.public
@@ -75,6 +75,7 @@ def context_of(snapshot: Snapshot, client: Client, notes: list[str]) -> Context:
     return context
 
 
-def _extras(static_clusters: list[JSON], unsupported: list[str]) -> Built:
+def extras(static_clusters: list[JSON], unsupported: list[str]) -> Built:
+    """The clusters that extensions add, and the notes on settings that were left out."""
     yield from (Definition(CLUSTER, each) for each in static_clusters)
     yield from map(Unsupported, unsupported)

@@ -22,7 +22,6 @@ from lictor.connect.xds.resource import (
     Built,
     Definition,
     Part,
-    Unsupported,
 )
 from lictor.connect.xds.resources import clusters, extensions, tls
 from lictor.connect.xds.resources.context import Context
@@ -89,12 +88,7 @@ class Gateway:
         for upstream in self.snapshot.upstreams:
             yield from clusters.upstream_parts(self.context, upstream)
         notes = [*self.notes, *self.extensions.unsupported]
-        yield Part("extras", _extras, (self.extensions.clusters, notes))
-
-
-def _extras(static_clusters: list[JSON], notes: list[str]) -> Built:
-    yield from (Definition(CLUSTER, each) for each in static_clusters)
-    yield from map(Unsupported, notes)
+        yield Part("extras", sidecar.extras, (self.extensions.clusters, notes))
 
 
 def _key(config: Config, name: str) -> str:
