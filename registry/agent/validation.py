@@ -14,7 +14,8 @@ from typing import Final
 
 from lictor.connect.records import UpstreamDefinition
 from lictor.registry.compat.error_text import multierror
-from lictor.registry.config_entries.validation_1_9 import MAX_PORT, MODES, log_problems
+from lictor.registry.config_entries.defaults import MODES, log_problems
+from lictor.registry.config_entries.problems import MAX_PORT
 from lictor.registry.errors import InvalidRequest, Refused
 from lictor.registry.model.definitions import (
     CONNECT_PROXY,

@@ -12,16 +12,11 @@ from typing import Any, Final
 import msgspec
 
 from lictor.connect.discovery.config_entries import (
-    GLOBAL,
     KINDS,
-    WILDCARD,
     AnyEntry,
     ExportedServices,
     IngressGateway,
-    IngressListener,
-    IngressService,
     Mesh,
-    MeshSettings,
     ProxyDefaults,
     ServiceDefaults,
     TerminatingGateway,
@@ -43,30 +38,21 @@ from lictor.registry.compat.error_text import multierror
 from lictor.registry.compat.mapstructure import decode
 from lictor.registry.errors import InvalidRequest, Refused
 
-from . import validation_1_9, validation_gateways, validation_mesh
+from . import api_gateway, defaults, gateways, mesh
 from .bodies import IntentionsBody
 from .jwt import check_provider
-from .refusal import refuse, refuse_first
-from .validation_discovery import check_resolver, check_router, check_splitter
+from .resolver import check_resolver
+from .routing import check_router, check_splitter
 
 TYPES: Final[dict[str, type[Any]]] = {**KINDS, "service-intentions": IntentionsBody}
 """The type that each kind is decoded to."""
 
 INDEXES: Final = frozenset({"createindex", "modifyindex", "hash"})
 """Keys that come with an entry that was read, also from Consul, and are ignored in a write."""
-HTTP_LIKE: Final = frozenset({"http", "http2", "grpc"})
 
 MAX_META: Final = 64
 MAX_META_KEY: Final = 128
 MAX_META_VALUE: Final = 512
-
-
-MAX_LABEL: Final = 63
-MAX_HOST: Final = 254
-"""The DNS limit for a host name. The characters of its labels are not checked."""
-
-NAMELESS: Final = "serviceName is required"
-"""The only validation error that Consul reports after the ACL check. Source: observed."""
 
 
 def kind_of(document: Mapping[str, Any]) -> tuple[str, dict[str, Any]]:
@@ -136,167 +122,21 @@ def meta_problems(meta: Mapping[str, str]) -> Iterator[str]:
             yield f'Meta value for key "{key}" exceeds maximum length {MAX_META_VALUE}'
 
 
-def _service_defaults(entry: ServiceDefaults) -> ServiceDefaults:
-    if not entry.name:
-        refuse(NAMELESS)
-    refuse_first(validation_1_9.proxy_problems(entry), validation_1_9.service_problems(entry))
-    return msgspec.structs.replace(entry, protocol=entry.protocol.lower())
-
-
-def _proxy_defaults(entry: ProxyDefaults) -> ProxyDefaults:
-    refuse_first(
-        validation_1_9.proxy_problems(entry),
-        validation_1_9.log_problems(entry.access_logs),
-        validation_1_9.failover_policy_problems(entry.failover_policy, "FailoverPolicy"),
-        validation_1_9.locality_problems(entry.prioritize_by_locality),
-    )
-    return msgspec.structs.replace(entry, name=GLOBAL)
-
-
-def _ingress(entry: IngressGateway) -> IngressGateway:
-    if not entry.name:
-        refuse("failed inserting config entry: object missing primary index")
-    listeners = None
-    if entry.listeners is not None:
-        listeners = tuple(
-            msgspec.structs.replace(listener, protocol=listener.protocol.lower() or "tcp")
-            for listener in entry.listeners
-        )
-    ports: set[int] = set()
-    for listener in listeners or ():
-        if listener.port in ports:
-            refuse(f"port {listener.port} declared on two listeners")
-        ports.add(listener.port)
-        _check_listener(listener, tls=entry.tls.enabled)
-    entry = msgspec.structs.replace(entry, listeners=listeners)
-    refuse_first(validation_gateways.ingress_problems(entry))
-    return entry
-
-
-def _check_listener(listener: IngressListener, *, tls: bool) -> None:
-    where = f"(listener on port {listener.port})"
-    if listener.protocol != "tcp" and listener.protocol not in HTTP_LIKE:
-        refuse(
-            "protocol must be 'tcp', 'http', 'http2', or 'grpc'."
-            f" '{listener.protocol}' is an unsupported protocol"
-        )
-    services = listener.services or ()
-    if not services:
-        refuse(f"No service declared for listener with port {listener.port}")
-    if len(services) > 1 and listener.protocol != "http":
-        refuse(f"Multiple services per listener are only supported for protocol = 'http' {where}")
-    for service in services:
-        if problem := _listener_service_problem(service, listener.protocol):
-            refuse(f"{problem} {where}")
-    hosts = [host for service in services for host in service.hosts or ()]
-    if len(set(hosts)) < len(hosts):
-        refuse(f"Hosts must be unique within a specific listener {where}")
-    for host in hosts:
-        _check_host(host, tls=tls)
-
-
-def _listener_service_problem(service: IngressService, protocol: str) -> str:
-    if service.name == WILDCARD and protocol not in HTTP_LIKE:
-        return "Wildcard service name is only valid for protocol = 'http'"
-    if service.hosts and protocol == "tcp":
-        return "Associating hosts to a service is not supported for the tcp protocol"
-    if not service.name:
-        return "Service name cannot be blank"
-    if service.hosts and service.name == WILDCARD:
-        return "Associating hosts to a wildcard service is not supported"
-    return ""
-
-
-def _check_host(host: str, *, tls: bool) -> None:
-    if host == WILDCARD:
-        if tls:
-            refuse(
-                "Host '*' is not allowed when TLS is enabled, all hosts must be valid DNS"
-                " records to add as a DNSSAN"
-            )
-        return
-    if WILDCARD in host.removeprefix("*."):
-        refuse(
-            f'Host "{host}" is not valid, a wildcard specifier is only allowed as the'
-            " leftmost label"
-        )
-    labels = host.encode().split(b".")
-    if not host or ".." in host or max(map(len, labels)) > MAX_LABEL or len(host) > MAX_HOST:
-        refuse(f'Host "{host}" must be a valid DNS hostname')
-
-
-def _terminating(entry: TerminatingGateway) -> TerminatingGateway:
-    seen: set[str] = set()
-    for service in entry.services or ():
-        if not service.name:
-            refuse("Service name cannot be blank.")
-        if service.name in seen:
-            refuse(f'Service "{service.name}" was specified more than once within a namespace')
-        seen.add(service.name)
-        files = (service.ca_file, service.cert_file, service.key_file)
-        if (service.cert_file or service.key_file) and not all(files):
-            refuse(
-                f'Service "{service.name}" must have a CertFile, CAFile, and KeyFile specified'
-                " for TLS origination"
-            )
-    if not entry.name:
-        refuse(NAMELESS)
-    return entry
-
-
-def _mesh(entry: Mesh) -> Mesh:
-    blocks = {"TLS": entry.tls, "HTTP": entry.http, "Peering": entry.peering}
-    settings = decode(blocks, MeshSettings)
-    refuse_first(validation_mesh.mesh_problems(settings))
-    return msgspec.structs.replace(
-        entry,
-        name="mesh",
-        tls=_plain(settings.tls),
-        http=_plain(settings.http),
-        peering=_plain(settings.peering),
-    )
-
-
-def _plain(block: msgspec.Struct) -> dict[str, Any] | None:
-    """A block of the mesh entry as it is stored: with Consul's spelling of its keys."""
-    return msgspec.json.decode(msgspec.json.encode(block), type=dict[str, Any]) or None
-
-
-def _exported(entry: ExportedServices) -> ExportedServices:
-    if entry.name != "default":
-        refuse(f'invalid name ("{entry.name}"), only "default" is supported: it is the partition')
-    for at, service in enumerate(entry.services or ()):
-        if not service.name:
-            refuse(f"Services[{at}]: service name cannot be empty")
-        if not service.consumers:
-            refuse(f"Services[{at}]: must have at least one consumer")
-        for place, consumer in enumerate(service.consumers):
-            where = f"Services[{at}].Consumers[{place}]"
-            given = (consumer.partition, consumer.peer, consumer.sameness_group)
-            if sum(map(bool, given)) != 1:
-                refuse(f"{where}: must define exactly one of Peer, Partition, or SamenessGroup")
-            if WILDCARD in given:
-                refuse(f"{where}: exporting to all peers or partitions (wildcard) is not supported")
-            if consumer.partition == entry.name:
-                refuse(f"{where}: exporting to the same partition is not supported")
-    return entry
-
-
 CHECKS: Final[dict[type[Any], Callable[[Any], Any]]] = {
-    ServiceDefaults: _service_defaults,
-    ProxyDefaults: _proxy_defaults,
+    ServiceDefaults: defaults.check_service_defaults,
+    ProxyDefaults: defaults.check_proxy_defaults,
     ServiceRouter: check_router,
     ServiceSplitter: check_splitter,
     ServiceResolver: check_resolver,
-    IngressGateway: _ingress,
-    TerminatingGateway: _terminating,
-    Mesh: _mesh,
-    ExportedServices: _exported,
+    IngressGateway: gateways.check_ingress,
+    TerminatingGateway: gateways.check_terminating,
+    Mesh: mesh.check_mesh,
+    ExportedServices: mesh.check_exported,
     JWTProvider: check_provider,
-    APIGateway: validation_gateways.check_gateway,
-    HTTPRoute: validation_gateways.check_http_route,
-    TCPRoute: validation_gateways.check_tcp_route,
-    InlineCertificate: validation_gateways.check_inline_certificate,
-    FileSystemCertificate: validation_gateways.check_file_certificate,
+    APIGateway: api_gateway.check_gateway,
+    HTTPRoute: api_gateway.check_http_route,
+    TCPRoute: api_gateway.check_tcp_route,
+    InlineCertificate: api_gateway.check_inline_certificate,
+    FileSystemCertificate: api_gateway.check_file_certificate,
 }
 """One validator per kind."""

@@ -18,7 +18,8 @@ from lictor.registry.compat.json_syntax import InvalidJson
 from lictor.registry.compat.mapstructure import decode
 from lictor.registry.compat.url import BadNumber, parse_uint, quoted
 from lictor.registry.config_entries.intentions import read_intentions
-from lictor.registry.config_entries.validation import NAMELESS, kind_of, read_entry
+from lictor.registry.config_entries.problems import NAMELESS
+from lictor.registry.config_entries.validation import kind_of, read_entry
 from lictor.registry.errors import InvalidRequest, NotFound, Refused
 from lictor.registry.filter import ENTRY_FIELDS
 from lictor.registry.http.routing.errors import bad_request

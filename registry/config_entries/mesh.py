@@ -1,11 +1,22 @@
-"""Validation of the ``TLS`` and ``HTTP`` blocks of the mesh entry."""
+"""The kinds ``mesh`` and ``exported-services``."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
-from lictor.connect.discovery.config_entries import DirectionalTLS, MeshSettings
+import msgspec
+
+from lictor.connect.discovery.config_entries import (
+    WILDCARD,
+    DirectionalTLS,
+    ExportedServices,
+    Mesh,
+    MeshSettings,
+)
+from lictor.registry.compat.mapstructure import decode
+
+from .problems import refuse, refuse_first
 
 AUTO: Final = ("", "TLS_AUTO")
 VERSIONS: Final = ("TLSv1_0", "TLSv1_1", "TLSv1_2", "TLSv1_3")
@@ -22,6 +33,25 @@ ESCAPED_SLASHES: Final = (
     "UNESCAPE_AND_REDIRECT", "UNESCAPE_AND_FORWARD",
 )  # fmt: skip
 UNDERSCORES: Final = ("ALLOW", "REJECT_REQUEST", "DROP_HEADER")
+
+
+def check_mesh(entry: Mesh) -> Mesh:
+    """``entry``, normalized. Raises Refused."""
+    blocks = {"TLS": entry.tls, "HTTP": entry.http, "Peering": entry.peering}
+    settings = decode(blocks, MeshSettings)
+    refuse_first(mesh_problems(settings))
+    return msgspec.structs.replace(
+        entry,
+        name="mesh",
+        tls=_plain(settings.tls),
+        http=_plain(settings.http),
+        peering=_plain(settings.peering),
+    )
+
+
+def _plain(block: msgspec.Struct) -> dict[str, Any] | None:
+    """A block of the mesh entry as it is stored: with Consul's spelling of its keys."""
+    return msgspec.json.decode(msgspec.json.encode(block), type=dict[str, Any]) or None
 
 
 def mesh_problems(settings: MeshSettings) -> Iterator[str]:
@@ -52,3 +82,24 @@ def tls_problems(tls: DirectionalTLS) -> Iterator[str]:
     for suite in tls.cipher_suites:
         if suite not in CIPHER_SUITES:
             yield f"CipherSuites: {suite!r} is not a supported cipher suite"
+
+
+def check_exported(entry: ExportedServices) -> ExportedServices:
+    """``entry``, normalized. Raises Refused."""
+    if entry.name != "default":
+        refuse(f'invalid name ("{entry.name}"), only "default" is supported: it is the partition')
+    for at, service in enumerate(entry.services or ()):
+        if not service.name:
+            refuse(f"Services[{at}]: service name cannot be empty")
+        if not service.consumers:
+            refuse(f"Services[{at}]: must have at least one consumer")
+        for place, consumer in enumerate(service.consumers):
+            where = f"Services[{at}].Consumers[{place}]"
+            given = (consumer.partition, consumer.peer, consumer.sameness_group)
+            if sum(map(bool, given)) != 1:
+                refuse(f"{where}: must define exactly one of Peer, Partition, or SamenessGroup")
+            if WILDCARD in given:
+                refuse(f"{where}: exporting to all peers or partitions (wildcard) is not supported")
+            if consumer.partition == entry.name:
+                refuse(f"{where}: exporting to the same partition is not supported")
+    return entry

@@ -1,4 +1,4 @@
-"""Validation of config entry fields added in Consul 1.9 and later."""
+"""Validation of the config entry fields that Consul 1.8.7 lacks, and so cannot be compared on."""
 
 import msgspec
 import pytest

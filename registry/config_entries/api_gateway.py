@@ -1,4 +1,4 @@
-"""Normalization and validation of the entries of API gateways, and of newer ingress fields."""
+"""The kinds of API gateways: the gateway, its routes and its certificates."""
 
 from __future__ import annotations
 
@@ -12,11 +12,6 @@ from msgspec.structs import replace
 from lictor.connect.discovery.config_entries import (
     WILDCARD,
     DirectionalTLS,
-    GatewayTLS,
-    IngressGateway,
-    IngressService,
-    ListenerTLS,
-    SDSConfig,
 )
 from lictor.connect.discovery.gateway_entries import (
     API_GATEWAY,
@@ -36,16 +31,22 @@ from lictor.connect.discovery.gateway_entries import (
     RuleMatch,
     TCPRoute,
 )
-from lictor.connect.discovery.route_rules import REWRITE, TOKEN, modifier_problems
-from lictor.connect.discovery.traffic_entries import RouteDestination
+from lictor.connect.discovery.route_rules import (
+    REWRITE,
+    TOKEN,
+    modifier_problems,
+)
+from lictor.connect.discovery.traffic_entries import (
+    RouteDestination,
+)
 from lictor.connect.intentions.permissions import is_pattern
 from lictor.registry.errors import Refused
 
-from .validation_1_9 import MAX_HEADERS_KB, MAX_PORT, MAX_UINT32, RETRY_ON, passive_problems
-from .validation_mesh import tls_problems
+from .mesh import tls_problems
+from .problems import MAX_HEADERS_KB, MAX_PORT, MAX_UINT32, below
+from .routing import RETRY_ON
 
 E = TypeVar("E", APIGateway, HTTPRoute, TCPRoute, InlineCertificate, FileSystemCertificate)
-
 HOSTNAME: Final = re.compile(r"(?=.{1,253}$)(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}")
 LISTENER_NAME: Final = re.compile(r"[A-Za-z0-9._-]{0,253}")
 METHODS: Final = ("CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "TRACE")
@@ -61,10 +62,6 @@ def _checked(entry: E, problems: Iterable[str]) -> E:
     for problem in problems:
         raise Refused(problem)
     return entry
-
-
-def _at(where: str, problems: Iterable[str]) -> Iterator[str]:
-    return (f"{where}.{problem}" for problem in problems)
 
 
 # -- API gateways ----------------------------------------------------------------------------------
@@ -94,7 +91,7 @@ def _gateway_problems(entry: APIGateway) -> Iterator[str]:
     names: set[str] = set()
     by_port: dict[int, list[APIListener]] = {}
     for at, listener in enumerate(entry.listeners):
-        yield from _at(f"Listeners[{at}]", _listener_problems(listener))
+        yield from below(f"Listeners[{at}]", _listener_problems(listener))
         if listener.name and listener.name in names:
             yield f'Listeners[{at}].Name "{listener.name}" is used by another listener'
         names.add(listener.name)
@@ -139,7 +136,7 @@ def _listener_tls_problems(tls: APIListenerTLS) -> Iterator[str]:
         tls_max_version=tls.max_version,
         cipher_suites=tls.cipher_suites,
     )
-    yield from _at("TLS", (each.replace("TLSM", "M") for each in tls_problems(versions)))
+    yield from below("TLS", (each.replace("TLSM", "M") for each in tls_problems(versions)))
     if versions != DirectionalTLS() and not tls.certificates:
         yield "TLS.Certificates is required with TLS versions or cipher suites"
 
@@ -194,17 +191,17 @@ def _http_route_problems(route: HTTPRoute) -> Iterator[str]:
         if host != WILDCARD and not HOSTNAME.fullmatch(host):
             yield f'Hostnames[{at}] "{host}" is not a valid DNS name'
     for at, rule in enumerate(route.rules):
-        yield from _at(f"Rules[{at}]", _rule_problems(rule))
+        yield from below(f"Rules[{at}]", _rule_problems(rule))
 
 
 def _rule_problems(rule: HTTPRule) -> Iterator[str]:
     for at, match in enumerate(rule.matches):
-        yield from _at(f"Matches[{at}]", _match_problems(match))
+        yield from below(f"Matches[{at}]", _match_problems(match))
     yield from _filter_problems(rule, rule)
     for at, service in enumerate(rule.services):
         if not 0 < service.weight <= MAX_UINT32:
             yield f"Services[{at}].Weight must be between 0 and {MAX_UINT32}"
-        yield from _at(f"Services[{at}]", _filter_problems(service, rule))
+        yield from below(f"Services[{at}]", _filter_problems(service, rule))
 
 
 def _match_problems(match: RuleMatch) -> Iterator[str]:
@@ -243,7 +240,7 @@ def _filter_problems(owner: HTTPRule | HTTPService, rule: HTTPRule) -> Iterator[
         for at, each in enumerate(filters.headers):
             for problem in modifier_problems(RouteDestination(request_headers=each)):
                 yield f"{field}.Headers[{at}]{problem.removeprefix('RequestHeaders')}"
-    yield from _at("Filters", _request_filter_problems(owner.filters, rule))
+    yield from below("Filters", _request_filter_problems(owner.filters, rule))
 
 
 def _request_filter_problems(filters: HTTPFilters, rule: HTTPRule) -> Iterator[str]:
@@ -301,53 +298,3 @@ def _pem_problems(entry: InlineCertificate) -> Iterator[str]:
         yield "PrivateKey must be an RSA or ECDSA key"
     elif isinstance(key, rsa.RSAPrivateKey) and key.key_size < MIN_RSA_BITS:
         yield f"PrivateKey: an RSA key must have at least {MIN_RSA_BITS} bits"
-
-
-# -- ingress gateways ------------------------------------------------------------------------------
-
-
-def ingress_problems(entry: IngressGateway) -> Iterator[str]:
-    """Validation errors of the fields that are newer than Consul 1.8."""
-    yield from _at("TLS", _ingress_tls_problems(entry.tls))
-    if entry.defaults and entry.defaults.passive_health_check:
-        yield from _at("Defaults", passive_problems(entry.defaults.passive_health_check))
-    for at, listener in enumerate(entry.listeners or ()):
-        where, sds = f"Listeners[{at}]", entry.sds_of(listener)
-        if listener.tls is not None:
-            yield from _at(f"{where}.TLS", _ingress_tls_problems(listener.tls))
-        if sds.cert_resource and not sds.cluster_name:
-            yield f"{where}.TLS.SDS.ClusterName is required with a CertResource"
-        services = listener.services or ()
-        if sds.cluster_name and not sds.cert_resource and not all(one.sds for one in services):
-            yield f"{where}.TLS.SDS.CertResource is required unless every service has its own"
-        for place, service in enumerate(services):
-            problems = _ingress_service_problems(service, listener.protocol, sds)
-            yield from _at(f"{where}.Services[{place}]", problems)
-
-
-def _ingress_tls_problems(tls: GatewayTLS | ListenerTLS) -> Iterator[str]:
-    return tls_problems(
-        DirectionalTLS(
-            tls_min_version=tls.tls_min_version,
-            tls_max_version=tls.tls_max_version,
-            cipher_suites=tls.cipher_suites,
-        )
-    )
-
-
-def _ingress_service_problems(
-    service: IngressService, protocol: str, inherited: SDSConfig
-) -> Iterator[str]:
-    changes = RouteDestination(
-        request_headers=service.request_headers, response_headers=service.response_headers
-    )
-    yield from modifier_problems(changes)
-    if protocol == "tcp" and changes != RouteDestination():
-        yield "RequestHeaders and ResponseHeaders are not supported for the tcp protocol"
-    if service.passive_health_check:
-        yield from passive_problems(service.passive_health_check)
-    if (sds := service.sds) is not None:
-        if not service.hosts or WILDCARD in service.hosts:
-            yield "TLS.SDS needs Hosts, by which the certificate is chosen"
-        if not sds.cert_resource or not (sds.cluster_name or inherited.cluster_name):
-            yield "TLS.SDS needs a CertResource and a ClusterName"

@@ -1,40 +1,43 @@
-"""Normalization and validation of the discovery chain's entries: routers, splitters, resolvers."""
+"""The kinds ``service-router`` and ``service-splitter``."""
 
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Iterator
 from struct import Struct
 from typing import Final
 
 import msgspec
 
-from lictor.connect.discovery.config_entries import (
-    WILDCARD,
+from lictor.connect.discovery.route_rules import (
+    modifier_problems,
+    route_problems,
 )
-from lictor.connect.discovery.route_rules import route_problems
 from lictor.connect.discovery.traffic_entries import (
+    Fault,
     HTTPMatch,
     Route,
-    ServiceResolver,
+    RouteDestination,
     ServiceRouter,
     ServiceSplitter,
 )
 from lictor.registry.compat.mapstructure import MAX_FLOAT32, MIN_INT64
-from lictor.registry.errors import Refused
-from lictor.registry.filter import HEALTH_FIELDS, compile_filter
 
-from . import validation_1_9
-from .refusal import refuse, refuse_first
+from .problems import refuse, refuse_first
 
+RETRY_ON: Final = frozenset(
+    {
+        "5xx", "gateway-error", "reset", "connect-failure", "envoy-ratelimited", "retriable-4xx",
+        "refused-stream", "cancelled", "deadline-exceeded", "internal", "resource-exhausted",
+        "unavailable",
+    }
+)  # fmt: skip
 SCALE: Final = 100
 """Weights are whole hundredths of a per cent."""
-
 _SINGLE: Final = Struct("f")
 
-SUBSET: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
-MAX_SUBSET: Final = 63
+
+# -- routers ---------------------------------------------------------------------------------------
 
 
 def check_router(entry: ServiceRouter) -> ServiceRouter:
@@ -74,7 +77,7 @@ def _route_problems(route: Route) -> Iterator[str]:
     if rewrites and not (http and (http.path_exact or http.path_prefix)):
         yield "cannot make use of PrefixRewrite without configuring either PathExact or PathPrefix"
     if route.destination is not None:
-        yield from validation_1_9.destination_problems(route.destination)
+        yield from destination_problems(route.destination)
 
 
 def _match_problems(http: HTTPMatch) -> Iterator[str]:
@@ -107,6 +110,38 @@ def _matcher_problems(http: HTTPMatch) -> Iterator[str]:
             yield f"QueryParam[{at}] should only contain one of Present, Exact, or Regex"
 
 
+def destination_problems(destination: RouteDestination) -> Iterator[str]:
+    """Validation errors of a route destination."""
+    for each in destination.retry_on:
+        if each not in RETRY_ON:
+            yield f'contains an invalid retry condition: "{each}"'
+    if destination.mirror is not None:
+        yield from _percent_problems(destination.mirror.percent, "Mirror")
+    if destination.fault is not None:
+        yield from _fault_problems(destination.fault)
+
+
+def _fault_problems(fault: Fault) -> Iterator[str]:
+    if fault.delay is None and fault.abort is None:
+        yield "Fault must have a Delay or an Abort"
+    if fault.delay is not None:
+        if not fault.delay.duration or fault.delay.duration.startswith("-"):
+            yield "Fault.Delay.Duration must be greater than 0"
+        yield from _percent_problems(fault.delay.percent, "Fault.Delay")
+    if fault.abort is not None:
+        if not 400 <= fault.abort.status <= 599:
+            yield "Fault.Abort.Status must be between 400 and 599"
+        yield from _percent_problems(fault.abort.percent, "Fault.Abort")
+
+
+def _percent_problems(percent: float, where: str) -> Iterator[str]:
+    if not 0 <= percent <= 100:
+        yield f"{where}.Percent must be between 0 and 100"
+
+
+# -- splitters -------------------------------------------------------------------------------------
+
+
 def check_splitter(entry: ServiceSplitter) -> ServiceSplitter:
     """The normalized splitter; raises Refused if it is invalid."""
     if not entry.name:
@@ -130,8 +165,14 @@ def check_splitter(entry: ServiceSplitter) -> ServiceSplitter:
     for at, split in enumerate(splits):
         if split.weight < 0:
             refuse(f"Splits[{at}].Weight must not be negative")
-    refuse_first(validation_1_9.splitter_problems(entry))
+    refuse_first(splitter_problems(entry))
     return msgspec.structs.replace(entry, splits=splits)
+
+
+def splitter_problems(entry: ServiceSplitter) -> Iterator[str]:
+    """Validation errors of the newer ``service-splitter`` fields."""
+    for at, split in enumerate(entry.splits or ()):
+        yield from (f"Splits[{at}].{problem}" for problem in modifier_problems(split))
 
 
 def _twice(service: str, subset: str, namespace: str) -> str:
@@ -160,80 +201,3 @@ def _single(number: float) -> float:
     if abs(number) > MAX_FLOAT32:
         return math.copysign(math.inf, number)
     return float(_SINGLE.unpack(_SINGLE.pack(number))[0])
-
-
-def check_resolver(entry: ServiceResolver) -> ServiceResolver:
-    """The normalized resolver; raises Refused if it is invalid."""
-    if not entry.name:
-        refuse("Name is required")
-    for name in entry.subsets:
-        _check_subset(name)
-    if entry.default_subset and entry.default_subset not in entry.subsets:
-        refuse(f'DefaultSubset "{entry.default_subset}" is not a valid subset')
-    if entry.redirect and entry.failover:
-        refuse("Redirect and Failover cannot both be set")
-    _check_redirect(entry)
-    _check_failover(entry)
-    if entry.connect_timeout.startswith("-"):
-        refuse(f"Bad ConnectTimeout '{entry.connect_timeout}', must be >= 0")
-    refuse_first(validation_1_9.resolver_problems(entry))
-    for name, subset in entry.subsets.items():
-        try:
-            compile_filter(subset.filter, HEALTH_FIELDS)
-        except Refused as error:
-            refuse(f'Filter for subset "{name}" is not a valid expression: {error}')
-    return entry
-
-
-def _check_subset(name: str) -> None:
-    if not name:
-        refuse("Subset defined with empty name")
-    if len(name) > MAX_SUBSET:
-        refuse(f'Subset "{name}" is invalid: must be non-empty and 63 characters or fewer')
-    if not SUBSET.fullmatch(name):
-        refuse(
-            f'Subset "{name}" is invalid: must be 63 characters or fewer, begin or end with lower'
-            " case alphanumeric characters, and contain lower case alphanumeric characters or"
-            " '-' in between"
-        )
-
-
-def _check_redirect(entry: ServiceResolver) -> None:
-    redirect = entry.redirect
-    if redirect is None:
-        return
-    if not (
-        redirect.service or redirect.service_subset or redirect.namespace or redirect.datacenter
-    ):
-        refuse("Redirect is empty")
-    if not redirect.service:
-        for field, value in (
-            ("ServiceSubset", redirect.service_subset),
-            ("Namespace", redirect.namespace),
-        ):
-            if value:
-                refuse(f"Redirect.{field} defined without Redirect.Service")
-        return
-    wanted = redirect.service_subset
-    if redirect.service == entry.name and wanted and wanted not in entry.subsets:
-        refuse(f'Redirect.ServiceSubset "{wanted}" is not a valid subset of "{entry.name}"')
-
-
-def _check_failover(entry: ServiceResolver) -> None:
-    for subset, failover in sorted(entry.failover.items()):
-        name = f'Bad Failover["{subset}"]'
-        if subset != WILDCARD and subset not in entry.subsets:
-            refuse(f"{name}: not a valid subset")
-        if not (
-            failover.service
-            or failover.service_subset
-            or failover.namespace
-            or failover.datacenters
-            or failover.targets
-        ):
-            refuse(f"{name} one of Service, ServiceSubset, Namespace, or Datacenters is required")
-        wanted = failover.service_subset
-        if wanted and failover.service in {"", entry.name} and wanted not in entry.subsets:
-            refuse(f'{name}.ServiceSubset "{wanted}" is not a valid subset of "{failover.service}"')
-        if "" in failover.datacenters:
-            refuse(f"{name}.Datacenters: found empty datacenter")

@@ -1,0 +1,187 @@
+"""The kinds ``service-defaults`` and ``proxy-defaults``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from lictor.connect.discovery.config_entries import (
+    GLOBAL,
+    AccessLogs,
+    ExternalDestination,
+    InstanceRateLimits,
+    PassiveHealthCheck,
+    ProxyDefaults,
+    RouteRateLimit,
+    ServiceDefaults,
+    UpstreamConfig,
+    UpstreamSettings,
+)
+from lictor.connect.discovery.hosts import canonical_host
+from lictor.connect.intentions.permissions import is_pattern
+
+from .problems import MAX_HEADERS_KB, MAX_PORT, MAX_UINT32, NAMELESS, refuse, refuse_first
+from .resolver import failover_policy_problems, locality_problems
+
+MODES: Final = frozenset({"", "transparent", "direct"})
+MUTUAL_TLS: Final = frozenset({"", "strict", "permissive"})
+BALANCES: Final = frozenset({"", "exact_balance"})
+LOG_TYPES: Final = frozenset({"", "stdout", "stderr", "file"})
+
+
+def check_service_defaults(entry: ServiceDefaults) -> ServiceDefaults:
+    """``entry``, normalized. Raises Refused."""
+    if not entry.name:
+        refuse(NAMELESS)
+    refuse_first(proxy_problems(entry), service_problems(entry))
+    return msgspec.structs.replace(entry, protocol=entry.protocol.lower())
+
+
+def check_proxy_defaults(entry: ProxyDefaults) -> ProxyDefaults:
+    """``entry``, normalized. Raises Refused."""
+    refuse_first(
+        proxy_problems(entry),
+        log_problems(entry.access_logs),
+        failover_policy_problems(entry.failover_policy, "FailoverPolicy"),
+        locality_problems(entry.prioritize_by_locality),
+    )
+    return msgspec.structs.replace(entry, name=GLOBAL)
+
+
+def proxy_problems(entry: ServiceDefaults | ProxyDefaults) -> Iterator[str]:
+    """Validation errors of the proxy settings that service and proxy defaults share."""
+    if entry.mode not in MODES:
+        yield f'invalid proxy mode: "{entry.mode}"'
+    if entry.mutual_tls_mode not in MUTUAL_TLS:
+        yield (
+            f'Invalid MutualTLSMode "{entry.mutual_tls_mode}".'
+            ' Must be one of "", "strict", or "permissive".'
+        )
+    for at, extension in enumerate(entry.envoy_extensions):
+        if not extension.name:
+            yield f"invalid EnvoyExtensions[{at}]: Name is required"
+
+
+def service_problems(entry: ServiceDefaults) -> Iterator[str]:
+    """Validation errors of the newer ``service-defaults`` fields."""
+    for name, value in (
+        ("MaxInboundConnections", entry.max_inbound_connections),
+        ("LocalConnectTimeoutMs", entry.local_connect_timeout_ms),
+        ("LocalRequestTimeoutMs", entry.local_request_timeout_ms),
+    ):
+        if value < 0:
+            yield f"{name} must be greater than or equal to 0"
+    if entry.balance_inbound_connections not in BALANCES:
+        yield f"invalid value for balance_inbound_connections: {entry.balance_inbound_connections}"
+    if entry.destination is not None:
+        if entry.upstream_config is not None:
+            yield "UpstreamConfig and Destination are mutually exclusive"
+        yield from _external_problems(entry.destination)
+    if entry.upstream_config is not None:
+        yield from _upstream_problems(entry.upstream_config)
+    if entry.max_request_headers_kb is not None and entry.max_request_headers_kb > MAX_HEADERS_KB:
+        yield f"MaxRequestHeadersKB must be at most {MAX_HEADERS_KB}"
+    if entry.rate_limits is not None:
+        for problem in _rate_limit_problems(entry.rate_limits.instance_level):
+            yield f"RateLimits.InstanceLevel.{problem}"
+
+
+def _rate_limit_problems(limits: InstanceRateLimits) -> Iterator[str]:
+    yield from _bucket_problems(limits)
+    for at, route in enumerate(limits.routes):
+        where = f"Routes[{at}]"
+        if sum(map(bool, (route.path_exact, route.path_prefix, route.path_regex))) != 1:
+            yield f"{where} must have exactly one of PathExact, PathPrefix, or PathRegex"
+        for field, path in (("PathExact", route.path_exact), ("PathPrefix", route.path_prefix)):
+            if path and not path.startswith("/"):
+                yield f"{where}.{field} must start with '/'"
+        if route.path_regex and not is_pattern(route.path_regex):
+            yield f"{where}.PathRegex is not a valid regular expression"
+        if not route.requests_per_second:
+            yield f"{where}.RequestsPerSecond must be greater than 0"
+        yield from (f"{where}.{problem}" for problem in _bucket_problems(route))
+
+
+def _bucket_problems(limit: InstanceRateLimits | RouteRateLimit) -> Iterator[str]:
+    rate, burst = limit.requests_per_second, limit.requests_max_burst
+    for name, value in (("RequestsPerSecond", rate), ("RequestsMaxBurst", burst)):
+        if not 0 <= value <= MAX_UINT32:
+            yield f"{name} must be between 0 and {MAX_UINT32}"
+    if burst and not rate:
+        yield "RequestsPerSecond must be greater than 0 if RequestsMaxBurst is set"
+
+
+def _external_problems(destination: ExternalDestination) -> Iterator[str]:
+    if not destination.addresses:
+        yield "Destination.Addresses: at least one address is required"
+    for address in destination.addresses:
+        if not canonical_host(address):
+            yield f"Destination address '{address}' must be a hostname or an IP address"
+    if not 1 <= destination.port <= MAX_PORT:
+        yield f"Invalid Port number {destination.port}"
+
+
+def _upstream_problems(config: UpstreamConfig) -> Iterator[str]:
+    for at, override in enumerate(config.overrides):
+        if not override.name:
+            yield f"error in upstream override at index {at}: Name is required"
+        if override.name == "*":
+            yield f"error in upstream override at index {at}: Wildcard name is not supported"
+        for problem in _settings_problems(override):
+            yield f"error in upstream override for {override.name}: {problem}"
+    if config.defaults is not None:
+        if config.defaults.name:
+            yield "error in upstream defaults: Name must be empty"
+        for problem in _settings_problems(config.defaults):
+            yield f"error in upstream defaults: {problem}"
+
+
+def _settings_problems(settings: UpstreamSettings) -> Iterator[str]:
+    if settings.balance_outbound_connections not in BALANCES:
+        yield (
+            "invalid value for balance_outbound_connections: "
+            f"{settings.balance_outbound_connections}"
+        )
+    if settings.connect_timeout_ms < 0:
+        yield "ConnectTimeoutMs must be greater than or equal to 0"
+    limits = settings.limits
+    for name, value in (
+        ("max_connections", limits.max_connections if limits else None),
+        ("max_pending_requests", limits.max_pending_requests if limits else None),
+        ("max_concurrent_requests", limits.max_concurrent_requests if limits else None),
+    ):
+        if value is not None and value < 0:
+            yield f"{name} must be at least 0"
+    if settings.passive_health_check is not None:
+        yield from passive_problems(settings.passive_health_check)
+
+
+def passive_problems(check: PassiveHealthCheck) -> Iterator[str]:
+    """Validation errors of a passive health check."""
+    if check.interval.startswith("-"):
+        yield "passive health check interval cannot be negative"
+    for name, value in (
+        ("enforcing_consecutive_5xx", check.enforcing_consecutive_5xx),
+        ("max_ejection_percent", check.max_ejection_percent),
+    ):
+        if value is not None and not 0 <= value <= 100:
+            yield f"passive health check {name} must be a percentage (between 0 and 100)"
+
+
+def log_problems(logs: AccessLogs) -> Iterator[str]:
+    """Validation errors of access log settings."""
+    if logs.type not in LOG_TYPES:
+        yield f"invalid access log type: {logs.type}"
+    if logs.type == "file" and not logs.path:
+        yield "path must be specified when using file type access logs"
+    if logs.type != "file" and logs.path:
+        yield "path is only valid for file type access logs"
+    if logs.json_format and logs.text_format:
+        yield "only one of JSONFormat and TextFormat can be set"
+    if logs.json_format:
+        try:
+            msgspec.json.decode(logs.json_format, type=dict[str, object])
+        except (ValueError, RecursionError):
+            yield "invalid access log json for JSONFormat: it must be a JSON object"

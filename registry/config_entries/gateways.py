@@ -1,0 +1,175 @@
+"""The kinds ``ingress-gateway`` and ``terminating-gateway``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from lictor.connect.discovery.config_entries import (
+    WILDCARD,
+    DirectionalTLS,
+    GatewayTLS,
+    IngressGateway,
+    IngressListener,
+    IngressService,
+    ListenerTLS,
+    SDSConfig,
+    TerminatingGateway,
+)
+from lictor.connect.discovery.route_rules import (
+    modifier_problems,
+)
+from lictor.connect.discovery.traffic_entries import (
+    RouteDestination,
+)
+
+from .defaults import passive_problems
+from .mesh import tls_problems
+from .problems import NAMELESS, below, refuse, refuse_first
+
+HTTP_LIKE: Final = frozenset({"http", "http2", "grpc"})
+MAX_LABEL: Final = 63
+MAX_HOST: Final = 254
+"""The DNS limit for a host name. The characters of its labels are not checked."""
+
+
+def check_ingress(entry: IngressGateway) -> IngressGateway:
+    """``entry``, normalized. Raises Refused."""
+    if not entry.name:
+        refuse("failed inserting config entry: object missing primary index")
+    listeners = None
+    if entry.listeners is not None:
+        listeners = tuple(
+            msgspec.structs.replace(listener, protocol=listener.protocol.lower() or "tcp")
+            for listener in entry.listeners
+        )
+    ports: set[int] = set()
+    for listener in listeners or ():
+        if listener.port in ports:
+            refuse(f"port {listener.port} declared on two listeners")
+        ports.add(listener.port)
+        _check_listener(listener, tls=entry.tls.enabled)
+    entry = msgspec.structs.replace(entry, listeners=listeners)
+    refuse_first(ingress_problems(entry))
+    return entry
+
+
+def _check_listener(listener: IngressListener, *, tls: bool) -> None:
+    where = f"(listener on port {listener.port})"
+    if listener.protocol != "tcp" and listener.protocol not in HTTP_LIKE:
+        refuse(
+            "protocol must be 'tcp', 'http', 'http2', or 'grpc'."
+            f" '{listener.protocol}' is an unsupported protocol"
+        )
+    services = listener.services or ()
+    if not services:
+        refuse(f"No service declared for listener with port {listener.port}")
+    if len(services) > 1 and listener.protocol != "http":
+        refuse(f"Multiple services per listener are only supported for protocol = 'http' {where}")
+    for service in services:
+        if problem := _listener_service_problem(service, listener.protocol):
+            refuse(f"{problem} {where}")
+    hosts = [host for service in services for host in service.hosts or ()]
+    if len(set(hosts)) < len(hosts):
+        refuse(f"Hosts must be unique within a specific listener {where}")
+    for host in hosts:
+        _check_host(host, tls=tls)
+
+
+def _listener_service_problem(service: IngressService, protocol: str) -> str:
+    if service.name == WILDCARD and protocol not in HTTP_LIKE:
+        return "Wildcard service name is only valid for protocol = 'http'"
+    if service.hosts and protocol == "tcp":
+        return "Associating hosts to a service is not supported for the tcp protocol"
+    if not service.name:
+        return "Service name cannot be blank"
+    if service.hosts and service.name == WILDCARD:
+        return "Associating hosts to a wildcard service is not supported"
+    return ""
+
+
+def _check_host(host: str, *, tls: bool) -> None:
+    if host == WILDCARD:
+        if tls:
+            refuse(
+                "Host '*' is not allowed when TLS is enabled, all hosts must be valid DNS"
+                " records to add as a DNSSAN"
+            )
+        return
+    if WILDCARD in host.removeprefix("*."):
+        refuse(
+            f'Host "{host}" is not valid, a wildcard specifier is only allowed as the'
+            " leftmost label"
+        )
+    labels = host.encode().split(b".")
+    if not host or ".." in host or max(map(len, labels)) > MAX_LABEL or len(host) > MAX_HOST:
+        refuse(f'Host "{host}" must be a valid DNS hostname')
+
+
+def ingress_problems(entry: IngressGateway) -> Iterator[str]:
+    """Validation errors of the fields that are newer than Consul 1.8."""
+    yield from below("TLS", _ingress_tls_problems(entry.tls))
+    if entry.defaults and entry.defaults.passive_health_check:
+        yield from below("Defaults", passive_problems(entry.defaults.passive_health_check))
+    for at, listener in enumerate(entry.listeners or ()):
+        where, sds = f"Listeners[{at}]", entry.sds_of(listener)
+        if listener.tls is not None:
+            yield from below(f"{where}.TLS", _ingress_tls_problems(listener.tls))
+        if sds.cert_resource and not sds.cluster_name:
+            yield f"{where}.TLS.SDS.ClusterName is required with a CertResource"
+        services = listener.services or ()
+        if sds.cluster_name and not sds.cert_resource and not all(one.sds for one in services):
+            yield f"{where}.TLS.SDS.CertResource is required unless every service has its own"
+        for place, service in enumerate(services):
+            problems = _ingress_service_problems(service, listener.protocol, sds)
+            yield from below(f"{where}.Services[{place}]", problems)
+
+
+def _ingress_tls_problems(tls: GatewayTLS | ListenerTLS) -> Iterator[str]:
+    return tls_problems(
+        DirectionalTLS(
+            tls_min_version=tls.tls_min_version,
+            tls_max_version=tls.tls_max_version,
+            cipher_suites=tls.cipher_suites,
+        )
+    )
+
+
+def _ingress_service_problems(
+    service: IngressService, protocol: str, inherited: SDSConfig
+) -> Iterator[str]:
+    changes = RouteDestination(
+        request_headers=service.request_headers, response_headers=service.response_headers
+    )
+    yield from modifier_problems(changes)
+    if protocol == "tcp" and changes != RouteDestination():
+        yield "RequestHeaders and ResponseHeaders are not supported for the tcp protocol"
+    if service.passive_health_check:
+        yield from passive_problems(service.passive_health_check)
+    if (sds := service.sds) is not None:
+        if not service.hosts or WILDCARD in service.hosts:
+            yield "TLS.SDS needs Hosts, by which the certificate is chosen"
+        if not sds.cert_resource or not (sds.cluster_name or inherited.cluster_name):
+            yield "TLS.SDS needs a CertResource and a ClusterName"
+
+
+def check_terminating(entry: TerminatingGateway) -> TerminatingGateway:
+    """``entry``, normalized. Raises Refused."""
+    seen: set[str] = set()
+    for service in entry.services or ():
+        if not service.name:
+            refuse("Service name cannot be blank.")
+        if service.name in seen:
+            refuse(f'Service "{service.name}" was specified more than once within a namespace')
+        seen.add(service.name)
+        files = (service.ca_file, service.cert_file, service.key_file)
+        if (service.cert_file or service.key_file) and not all(files):
+            refuse(
+                f'Service "{service.name}" must have a CertFile, CAFile, and KeyFile specified'
+                " for TLS origination"
+            )
+    if not entry.name:
+        refuse(NAMELESS)
+    return entry

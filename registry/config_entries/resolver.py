@@ -1,0 +1,206 @@
+"""The kind ``service-resolver``."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from lictor.connect.discovery.config_entries import (
+    WILDCARD,
+)
+from lictor.connect.discovery.route_rules import (
+    COOKIE_PATH,
+    TOKEN,
+)
+from lictor.connect.discovery.traffic_entries import (
+    FailoverPolicy,
+    FailoverTarget,
+    HashPolicy,
+    LoadBalancer,
+    PrioritizeByLocality,
+    ServiceResolver,
+)
+from lictor.registry.errors import Refused
+from lictor.registry.filter import HEALTH_FIELDS, compile_filter
+
+from .problems import MAX_UINT32, refuse, refuse_first
+
+SUBSET: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
+MAX_SUBSET: Final = 63
+POLICIES: Final = frozenset(
+    {"", "random", "round_robin", "least_request", "peak_ewma", "ring_hash", "maglev"}
+)
+HASHING: Final = frozenset({"ring_hash", "maglev"})
+HASHED: Final = frozenset({"header", "cookie", "query_parameter"})
+MAX_RING_SIZE: Final = 8 * 1024 * 1024
+"""Envoy's limit."""
+
+
+def check_resolver(entry: ServiceResolver) -> ServiceResolver:
+    """The normalized resolver; raises Refused if it is invalid."""
+    if not entry.name:
+        refuse("Name is required")
+    for name in entry.subsets:
+        _check_subset(name)
+    if entry.default_subset and entry.default_subset not in entry.subsets:
+        refuse(f'DefaultSubset "{entry.default_subset}" is not a valid subset')
+    if entry.redirect and entry.failover:
+        refuse("Redirect and Failover cannot both be set")
+    _check_redirect(entry)
+    _check_failover(entry)
+    if entry.connect_timeout.startswith("-"):
+        refuse(f"Bad ConnectTimeout '{entry.connect_timeout}', must be >= 0")
+    refuse_first(resolver_problems(entry))
+    for name, subset in entry.subsets.items():
+        try:
+            compile_filter(subset.filter, HEALTH_FIELDS)
+        except Refused as error:
+            refuse(f'Filter for subset "{name}" is not a valid expression: {error}')
+    return entry
+
+
+def _check_subset(name: str) -> None:
+    if not name:
+        refuse("Subset defined with empty name")
+    if len(name) > MAX_SUBSET:
+        refuse(f'Subset "{name}" is invalid: must be non-empty and 63 characters or fewer')
+    if not SUBSET.fullmatch(name):
+        refuse(
+            f'Subset "{name}" is invalid: must be 63 characters or fewer, begin or end with lower'
+            " case alphanumeric characters, and contain lower case alphanumeric characters or"
+            " '-' in between"
+        )
+
+
+def _check_redirect(entry: ServiceResolver) -> None:
+    redirect = entry.redirect
+    if redirect is None:
+        return
+    if not (
+        redirect.service or redirect.service_subset or redirect.namespace or redirect.datacenter
+    ):
+        refuse("Redirect is empty")
+    if not redirect.service:
+        for field, value in (
+            ("ServiceSubset", redirect.service_subset),
+            ("Namespace", redirect.namespace),
+        ):
+            if value:
+                refuse(f"Redirect.{field} defined without Redirect.Service")
+        return
+    wanted = redirect.service_subset
+    if redirect.service == entry.name and wanted and wanted not in entry.subsets:
+        refuse(f'Redirect.ServiceSubset "{wanted}" is not a valid subset of "{entry.name}"')
+
+
+def _check_failover(entry: ServiceResolver) -> None:
+    for subset, failover in sorted(entry.failover.items()):
+        name = f'Bad Failover["{subset}"]'
+        if subset != WILDCARD and subset not in entry.subsets:
+            refuse(f"{name}: not a valid subset")
+        if not (
+            failover.service
+            or failover.service_subset
+            or failover.namespace
+            or failover.datacenters
+            or failover.targets
+        ):
+            refuse(f"{name} one of Service, ServiceSubset, Namespace, or Datacenters is required")
+        wanted = failover.service_subset
+        if wanted and failover.service in {"", entry.name} and wanted not in entry.subsets:
+            refuse(f'{name}.ServiceSubset "{wanted}" is not a valid subset of "{failover.service}"')
+        if "" in failover.datacenters:
+            refuse(f"{name}.Datacenters: found empty datacenter")
+
+
+def resolver_problems(entry: ServiceResolver) -> Iterator[str]:
+    """Validation errors of the newer ``service-resolver`` fields."""
+    if entry.request_timeout.startswith("-"):
+        yield f"Bad RequestTimeout '{entry.request_timeout}', must be >= 0"
+    yield from locality_problems(entry.prioritize_by_locality)
+    for subset, failover in sorted(entry.failover.items()):
+        name = f'Bad Failover["{subset}"]'
+        yield from failover_policy_problems(failover.policy, f"{name}.Policy")
+        given = failover.service or failover.service_subset or failover.namespace
+        if failover.targets and (given or failover.datacenters):
+            yield (
+                f"{name}: Targets cannot be set with"
+                " Service, ServiceSubset, Namespace, or Datacenters"
+            )
+        for at, target in enumerate(failover.targets):
+            if target == FailoverTarget():
+                yield f"{name}.Targets[{at}]: a target must not be empty"
+            wanted = target.service_subset
+            if wanted and target.service in {"", entry.name} and wanted not in entry.subsets:
+                yield (
+                    f'{name}.Targets[{at}].ServiceSubset "{wanted}" is not a valid subset of'
+                    f' "{target.service or entry.name}"'
+                )
+    if entry.load_balancer is not None:
+        for problem in _balancer_problems(entry.load_balancer):
+            yield f"Bad LoadBalancer: {problem}"
+
+
+def failover_policy_problems(policy: FailoverPolicy | None, where: str) -> Iterator[str]:
+    """Validation errors of the failover policy in the field ``where``."""
+    if policy is not None and policy.mode not in {"", "sequential", "order-by-locality"}:
+        yield f'{where}.Mode must be one of "", "sequential", or "order-by-locality"'
+
+
+def locality_problems(given: PrioritizeByLocality | None) -> Iterator[str]:
+    """Validation errors of ``PrioritizeByLocality``."""
+    if given is not None and given.mode not in {"", "none", "failover"}:
+        yield 'PrioritizeByLocality.Mode must be one of "", "none", or "failover"'
+
+
+def _balancer_problems(balancer: LoadBalancer) -> Iterator[str]:
+    policy = balancer.policy
+    if policy not in POLICIES:
+        yield f'"{policy}" is not a supported load balancing policy'
+    if policy != "ring_hash" and balancer.ring_hash_config is not None:
+        yield f'RingHashConfig specified for incompatible load balancing policy "{policy}"'
+    if policy != "least_request" and balancer.least_request_config is not None:
+        yield f'LeastRequestConfig specified for incompatible load balancing policy "{policy}"'
+    yield from _size_problems(balancer)
+    if policy not in HASHING and balancer.hash_policies:
+        yield f'HashPolicies specified for non-hash-based Policy: "{policy}"'
+    for at, hashed in enumerate(balancer.hash_policies):
+        for problem in _hash_problems(hashed):
+            yield f"HashPolicies[{at}]: {problem}"
+
+
+def _size_problems(balancer: LoadBalancer) -> Iterator[str]:
+    if (ring := balancer.ring_hash_config) is not None:
+        least, most = ring.minimum_ring_size, ring.maximum_ring_size
+        for name, size in (("MinimumRingSize", least), ("MaximumRingSize", most)):
+            if not 0 <= size <= MAX_RING_SIZE:
+                yield f"RingHashConfig.{name} must be between 0 and {MAX_RING_SIZE}"
+        if most and least > most:
+            yield "RingHashConfig.MinimumRingSize must not exceed MaximumRingSize"
+    choices = balancer.least_request_config.choice_count if balancer.least_request_config else 0
+    if choices and not 2 <= choices <= MAX_UINT32:
+        yield f"LeastRequestConfig.ChoiceCount must be between 2 and {MAX_UINT32}"
+
+
+def _hash_problems(hashed: HashPolicy) -> Iterator[str]:
+    field = f'"{hashed.field}"'
+    if hashed.field and hashed.field not in HASHED:
+        yield f"{field} is not a supported field"
+    if hashed.source_ip and hashed.field:
+        yield f"a single hash policy cannot hash both a source address and a {field}"
+    if not hashed.source_ip and not hashed.field:
+        yield "one of Field or SourceIP is required"
+    if hashed.field and not hashed.field_value:
+        yield f"Field {field} was specified without a FieldValue"
+    cookie = hashed.cookie_config
+    if cookie is not None and hashed.field != "cookie":
+        yield f"CookieConfig provided for {field}"
+    if cookie is not None and cookie.session and cookie.ttl:
+        yield "a session cookie cannot have an associated TTL"
+    if cookie is not None and cookie.ttl.startswith("-"):
+        yield "CookieConfig.TTL must be >= 0"
+    if cookie is not None and not COOKIE_PATH.fullmatch(cookie.path):
+        yield "CookieConfig.Path must be printable ASCII without ';'"
+    if hashed.field in {"header", "cookie"} and not TOKEN.fullmatch(hashed.field_value.lstrip(":")):
+        yield f"FieldValue {hashed.field_value!r} is not a valid {hashed.field} name"
