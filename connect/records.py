@@ -63,6 +63,10 @@ class Entry(
 ):
     """Base class of config entries. Subclasses declare their fields after ``name``."""
 
+    def linked_services(self) -> list[str]:
+        """The services that it affects: its own name, if a service, and those it refers to."""
+        return []
+
 
 class MeshGateway(Record, frozen=True, kw_only=True):
     """How upstream traffic leaves the datacenter; ``mode`` is empty when unset."""

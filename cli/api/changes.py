@@ -5,16 +5,11 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Final
+
+from lictor.registry.config_entries.kind import LAST
+from lictor.registry.config_entries.kinds import KINDS
 
 from .folder import KV, Item
-
-WRITE_ORDER: Final = (
-    "mesh", "proxy-defaults", "jwt-provider", "service-defaults", "service-resolver",
-    "service-splitter", "service-router", "inline-certificate", "file-system-certificate",
-    "api-gateway",
-)  # fmt: skip
-"""The kinds that others depend on. The rest follows them; deletions come last, in reverse."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +56,7 @@ def changes_between(desired: Mapping[str, Item], live: Mapping[str, Item]) -> li
 def orphans(
     desired: Mapping[str, Item], live: Mapping[str, Item], owned: Mapping[str, int]
 ) -> list[Change]:
-    """The deletions of what an apply created and the folder no longer has.
+    """The deletions of what an apply created and the folder no longer has, dependents first.
 
     ``owned`` has create indexes: an item that someone else has made again since is not ours.
     """
@@ -73,9 +68,10 @@ def orphans(
 
 
 def _ordered(changes: Iterable[Change]) -> list[Change]:
+    """Entries in the write order of their kinds, then keys."""
+
     def rank(change: Change) -> tuple[int, str]:
         kind = change.item.kind
-        last = len(WRITE_ORDER) + (kind == KV)
-        return WRITE_ORDER.index(kind) if kind in WRITE_ORDER else last, change.id
+        return LAST + 1 if kind == KV else KINDS[kind].write_order, change.id
 
     return sorted(changes, key=rank)

@@ -12,13 +12,12 @@ import msgspec
 from lictor.cli.console.documents import parse_entries
 from lictor.cli.console.errors import Failure, open_error
 from lictor.cli.console.formats import read_file, read_text_file, to_json
-from lictor.registry.config_entries.intentions import read_intentions
+from lictor.connect.discovery.config_entries import INTENTIONS
 from lictor.registry.config_entries.validation import kind_of, read_entry
 from lictor.registry.errors import RegistryError
 
 KV: Final = "kv"
 """The subfolder that holds keys, and the kind of a key."""
-INTENTIONS: Final = "service-intentions"
 ENTRY_SUFFIXES: Final = frozenset({".hcl", ".json"})
 MAX_DEPTH: Final = 64
 
@@ -51,7 +50,7 @@ def entry_item(document: object) -> Item:
         ValueError: it is not an object.
     """
     kind, rest = kind_of(written := msgspec.convert(document, dict[str, Any]))
-    entry = read_intentions(rest) if kind == INTENTIONS else read_entry(kind, rest)
+    entry = read_entry(kind, rest)
     fields = _without_empty(msgspec.to_builtins(entry))
     for source in fields.get("Sources", ()):
         source.pop("Precedence", None)

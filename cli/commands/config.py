@@ -98,11 +98,11 @@ def _warnings(agent: Client, document: dict[str, Any]) -> list[str]:
     """The settings of a written entry that a data plane lacks."""
     # imported here, so that the other commands start faster
     from lictor.connect.discovery import support
-    from lictor.connect.discovery.config_entries import KINDS
+    from lictor.connect.discovery.config_entries import TYPE_OF
     from lictor.connect.proxycfg.agent_responses import ChainResponse
     from lictor.registry.compat import mapstructure
 
-    kind = KINDS.get(document.get("Kind") or document.get("kind", ""))
+    kind = TYPE_OF.get(document.get("Kind") or document.get("kind", ""))
     if kind is None:
         return []
     try:

@@ -11,7 +11,7 @@ import msgspec
 
 from lictor.cli.api.changes import Change, changes_between, orphans
 from lictor.cli.api.client import Client
-from lictor.cli.api.folder import INTENTIONS, KV, read_folder
+from lictor.cli.api.folder import KV, read_folder
 from lictor.cli.api.live_state import INVENTORY_PREFIX, Inventory, Stale, read_items, write_changes
 from lictor.cli.api.settings import Http
 from lictor.cli.console.diff import diff_lines, echo_diff
@@ -19,6 +19,7 @@ from lictor.cli.console.errors import Failure, error_prefix, open_error
 from lictor.cli.console.flags import BOOL, TEXT, flag
 from lictor.cli.console.formats import format_flag, read_file, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data, echo_styled
+from lictor.connect.discovery.config_entries import INTENTIONS
 
 from .base import command
 from .intention_plan import PLAN, Plan

@@ -8,9 +8,10 @@ Source: fields and their order as Consul 1.8.7 prints them; newer ones are marke
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, get_args
 
 import msgspec
+from typing_extensions import override
 
 from lictor.connect.intentions.jwt_config import JWTProvider
 from lictor.connect.records import Entry, Expose, GoDuration, MeshGateway, Record, Uint32
@@ -33,6 +34,7 @@ from .traffic_entries import (
 
 GLOBAL: Final = "global"
 WILDCARD: Final = "*"
+INTENTIONS: Final = "service-intentions"
 
 
 # fields newer than 1.8 all have a default, so that they are printed only when set
@@ -166,6 +168,10 @@ class ServiceDefaults(Entry, frozen=True, kw_only=True, tag="service-defaults"):
     create_index: int
     modify_index: int
 
+    @override
+    def linked_services(self) -> list[str]:
+        return [self.name]
+
 
 class ProxyDefaults(Entry, frozen=True, kw_only=True, tag="proxy-defaults"):
     """Defaults for every proxy. Its name is always ``global``."""
@@ -272,6 +278,10 @@ class IngressGateway(Entry, frozen=True, kw_only=True, tag="ingress-gateway"):
     create_index: int
     modify_index: int
 
+    @override
+    def linked_services(self) -> list[str]:
+        return [each.name for listener in self.listeners or () for each in listener.services or ()]
+
     def sds_of(self, listener: IngressListener) -> SDSConfig:
         """The SDS settings of ``listener``, with the gateway's for those that it lacks."""
         usual = self.tls.sds or SDSConfig()
@@ -313,6 +323,10 @@ class TerminatingGateway(Entry, frozen=True, kw_only=True, tag="terminating-gate
     meta: dict[str, str] | None = None
     create_index: int
     modify_index: int
+
+    @override
+    def linked_services(self) -> list[str]:
+        return [each.name for each in self.services or ()]
 
 
 # -- newer than 1.8 --------------------------------------------------------------------------------
@@ -441,49 +455,14 @@ AnyEntry: TypeAlias = (
     | InlineCertificate
     | FileSystemCertificate
 )
-
-KINDS: Final[dict[str, type[Any]]] = {
-    "api-gateway": APIGateway,
-    "exported-services": ExportedServices,
-    "file-system-certificate": FileSystemCertificate,
-    "http-route": HTTPRoute,
-    "ingress-gateway": IngressGateway,
-    "inline-certificate": InlineCertificate,
-    "jwt-provider": JWTProvider,
-    "mesh": Mesh,
-    "proxy-defaults": ProxyDefaults,
-    "service-defaults": ServiceDefaults,
-    "service-resolver": ServiceResolver,
-    "service-router": ServiceRouter,
-    "service-splitter": ServiceSplitter,
-    "tcp-route": TCPRoute,
-    "terminating-gateway": TerminatingGateway,
-}
 """Every kind except ``service-intentions``, which is stored with the intentions."""
 
-KIND_OF: Final[dict[type[Any], str]] = {type_: kind for kind, type_ in KINDS.items()}
+TYPE_OF: Final[dict[str, type[AnyEntry]]] = {
+    type_.__struct_config__.tag: type_ for type_ in get_args(AnyEntry)
+}
+KIND_OF: Final = {type_: kind for kind, type_ in TYPE_OF.items()}
 
 
 def links(entry: AnyEntry) -> tuple[str, ...]:
-    """The services that ``entry`` affects: its own name, if a service, and those it references."""
-    own = entry.name
-    named: list[str] = []
-    if isinstance(entry, ServiceRouter):
-        destinations = [route.destination for route in entry.routes or () if route.destination]
-        named = [own, *(each.service for each in destinations)]
-        named += [each.mirror.service for each in destinations if each.mirror]
-    elif isinstance(entry, ServiceSplitter):
-        named = [own, *(split.service for split in entry.splits or ())]
-    elif isinstance(entry, ServiceResolver):
-        failovers = entry.failover.values()
-        named = [own, entry.redirect.service if entry.redirect else ""]
-        named += [over.service for over in failovers]
-        named += [target.service for over in failovers for target in over.targets]
-    elif isinstance(entry, IngressGateway):
-        listeners = entry.listeners or ()
-        named = [service.name for listener in listeners for service in listener.services or ()]
-    elif isinstance(entry, TerminatingGateway):
-        named = [service.name for service in entry.services or ()]
-    elif isinstance(entry, ServiceDefaults):
-        named = [own]
-    return tuple(dict.fromkeys(name for name in named if name))
+    """The services that ``entry`` affects, each once."""
+    return tuple(dict.fromkeys(filter(None, entry.linked_services())))

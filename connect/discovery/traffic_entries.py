@@ -6,6 +6,7 @@ Source: fields and their order as Consul 1.8.7 prints them; newer ones are marke
 from __future__ import annotations
 
 import msgspec
+from typing_extensions import override
 
 from lictor.connect.records import Entry, GoDuration, Record, Uint32
 
@@ -125,6 +126,12 @@ class ServiceRouter(Entry, frozen=True, kw_only=True, tag="service-router"):
     create_index: int
     modify_index: int
 
+    @override
+    def linked_services(self) -> list[str]:
+        destinations = [route.destination for route in self.routes or () if route.destination]
+        mirrors = [each.mirror.service for each in destinations if each.mirror]
+        return [self.name, *(each.service for each in destinations), *mirrors]
+
 
 # -- splitters -------------------------------------------------------------------------------------
 
@@ -149,6 +156,10 @@ class ServiceSplitter(Entry, frozen=True, kw_only=True, tag="service-splitter"):
     meta: dict[str, str] | None = None
     create_index: int
     modify_index: int
+
+    @override
+    def linked_services(self) -> list[str]:
+        return [self.name, *(split.service for split in self.splits or ())]
 
 
 # -- resolvers -------------------------------------------------------------------------------------
@@ -260,3 +271,10 @@ class ServiceResolver(Entry, frozen=True, kw_only=True, tag="service-resolver"):
     meta: dict[str, str] | None = None
     create_index: int
     modify_index: int
+
+    @override
+    def linked_services(self) -> list[str]:
+        failovers = self.failover.values()
+        named = [self.name, self.redirect.service if self.redirect else ""]
+        named += [each.service for each in failovers]
+        return named + [target.service for each in failovers for target in each.targets]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import combinations
 from typing import Final, TypeVar
 
@@ -40,10 +40,10 @@ from lictor.connect.discovery.traffic_entries import (
     RouteDestination,
 )
 from lictor.connect.intentions.permissions import is_pattern
-from lictor.registry.errors import Refused
 
+from .kind import MESH_READ, SERVICE_READ, Kind
 from .mesh import tls_problems
-from .problems import MAX_HEADERS_KB, MAX_PORT, MAX_UINT32, below
+from .problems import MAX_HEADERS_KB, MAX_PORT, MAX_UINT32, below, refuse, refuse_first
 from .routing import RETRY_ON
 
 E = TypeVar("E", APIGateway, HTTPRoute, TCPRoute, InlineCertificate, FileSystemCertificate)
@@ -56,11 +56,10 @@ MIN_RSA_BITS: Final = 2048
 """Envoy refuses shorter keys."""
 
 
-def _checked(entry: E, problems: Iterable[str]) -> E:
+def _checked(entry: E, problems: Iterator[str]) -> E:
     if not entry.name:
-        raise Refused("Name is required")
-    for problem in problems:
-        raise Refused(problem)
+        refuse("Name is required")
+    refuse_first(problems)
     return entry
 
 
@@ -148,7 +147,7 @@ def check_tcp_route(entry: TCPRoute) -> TCPRoute:
     """``entry``, normalized. Raises Refused."""
     entry = replace(entry, parents=_normal_parents(entry))
     if len(entry.services) > 1:
-        raise Refused("Services: a tcp-route supports only one service")
+        refuse("Services: a tcp-route supports only one service")
     return _checked(entry, _route_problems(entry))
 
 
@@ -298,3 +297,14 @@ def _pem_problems(entry: InlineCertificate) -> Iterator[str]:
         yield "PrivateKey must be an RSA or ECDSA key"
     elif isinstance(key, rsa.RSAPrivateKey) and key.key_size < MIN_RSA_BITS:
         yield f"PrivateKey: an RSA key must have at least {MIN_RSA_BITS} bits"
+
+
+KINDS: Final = (
+    Kind(InlineCertificate, check_inline_certificate, read=MESH_READ, write="mesh", write_order=80),
+    Kind(
+        FileSystemCertificate, check_file_certificate, read=MESH_READ, write="mesh", write_order=90
+    ),
+    Kind(APIGateway, check_gateway, read=SERVICE_READ, write="mesh", write_order=100),
+    Kind(HTTPRoute, check_http_route, read=MESH_READ, write="mesh"),
+    Kind(TCPRoute, check_tcp_route, read=MESH_READ, write="mesh"),
+)

@@ -7,9 +7,8 @@ from typing import Any
 
 from lictor.registry.errors import InvalidConfig, RegistryError
 from lictor.registry.model.commands import AnyCommand, SetConfigEntry, SetServiceIntentions
-from lictor.registry.state.mesh_config import INTENTIONS
+from lictor.registry.model.records import ServiceIntentions
 
-from .intentions import read_intentions
 from .validation import kind_of, read_entry
 
 
@@ -24,9 +23,9 @@ def founding_entries(documents: Iterable[Mapping[str, Any]]) -> tuple[AnyCommand
 
 def _command(at: int, document: Mapping[str, Any]) -> AnyCommand:
     try:
-        kind, rest = kind_of(document)
-        if kind == INTENTIONS:
-            return SetServiceIntentions(read_intentions(rest), cas=0)
-        return SetConfigEntry(read_entry(kind, rest), cas=0)
+        entry = read_entry(*kind_of(document))
     except RegistryError as error:
         raise InvalidConfig(f"config_entries.bootstrap[{at}]: {error}") from error
+    if isinstance(entry, ServiceIntentions):
+        return SetServiceIntentions(entry, cas=0)
+    return SetConfigEntry(entry, cas=0)

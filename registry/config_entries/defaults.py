@@ -22,7 +22,8 @@ from lictor.connect.discovery.config_entries import (
 from lictor.connect.discovery.hosts import canonical_host
 from lictor.connect.intentions.permissions import is_pattern
 
-from .problems import MAX_HEADERS_KB, MAX_PORT, MAX_UINT32, NAMELESS, refuse, refuse_first
+from .kind import ANY_TOKEN, SERVICE_READ, Kind
+from .problems import MAX_HEADERS_KB, MAX_PORT, MAX_UINT32, NAMELESS, below, refuse, refuse_first
 from .resolver import failover_policy_problems, locality_problems
 
 MODES: Final = frozenset({"", "transparent", "direct"})
@@ -35,14 +36,14 @@ def check_service_defaults(entry: ServiceDefaults) -> ServiceDefaults:
     """``entry``, normalized. Raises Refused."""
     if not entry.name:
         refuse(NAMELESS)
-    refuse_first(proxy_problems(entry), service_problems(entry))
+    refuse_first(_proxy_problems(entry), _service_problems(entry))
     return msgspec.structs.replace(entry, protocol=entry.protocol.lower())
 
 
 def check_proxy_defaults(entry: ProxyDefaults) -> ProxyDefaults:
     """``entry``, normalized. Raises Refused."""
     refuse_first(
-        proxy_problems(entry),
+        _proxy_problems(entry),
         log_problems(entry.access_logs),
         failover_policy_problems(entry.failover_policy, "FailoverPolicy"),
         locality_problems(entry.prioritize_by_locality),
@@ -50,7 +51,7 @@ def check_proxy_defaults(entry: ProxyDefaults) -> ProxyDefaults:
     return msgspec.structs.replace(entry, name=GLOBAL)
 
 
-def proxy_problems(entry: ServiceDefaults | ProxyDefaults) -> Iterator[str]:
+def _proxy_problems(entry: ServiceDefaults | ProxyDefaults) -> Iterator[str]:
     """Validation errors of the proxy settings that service and proxy defaults share."""
     if entry.mode not in MODES:
         yield f'invalid proxy mode: "{entry.mode}"'
@@ -64,8 +65,8 @@ def proxy_problems(entry: ServiceDefaults | ProxyDefaults) -> Iterator[str]:
             yield f"invalid EnvoyExtensions[{at}]: Name is required"
 
 
-def service_problems(entry: ServiceDefaults) -> Iterator[str]:
-    """Validation errors of the newer ``service-defaults`` fields."""
+def _service_problems(entry: ServiceDefaults) -> Iterator[str]:
+    """Validation errors of the fields that are newer than Consul 1.8."""
     for name, value in (
         ("MaxInboundConnections", entry.max_inbound_connections),
         ("LocalConnectTimeoutMs", entry.local_connect_timeout_ms),
@@ -84,8 +85,8 @@ def service_problems(entry: ServiceDefaults) -> Iterator[str]:
     if entry.max_request_headers_kb is not None and entry.max_request_headers_kb > MAX_HEADERS_KB:
         yield f"MaxRequestHeadersKB must be at most {MAX_HEADERS_KB}"
     if entry.rate_limits is not None:
-        for problem in _rate_limit_problems(entry.rate_limits.instance_level):
-            yield f"RateLimits.InstanceLevel.{problem}"
+        limits = entry.rate_limits.instance_level
+        yield from below("RateLimits.InstanceLevel", _rate_limit_problems(limits))
 
 
 def _rate_limit_problems(limits: InstanceRateLimits) -> Iterator[str]:
@@ -101,7 +102,7 @@ def _rate_limit_problems(limits: InstanceRateLimits) -> Iterator[str]:
             yield f"{where}.PathRegex is not a valid regular expression"
         if not route.requests_per_second:
             yield f"{where}.RequestsPerSecond must be greater than 0"
-        yield from (f"{where}.{problem}" for problem in _bucket_problems(route))
+        yield from below(where, _bucket_problems(route))
 
 
 def _bucket_problems(limit: InstanceRateLimits | RouteRateLimit) -> Iterator[str]:
@@ -185,3 +186,11 @@ def log_problems(logs: AccessLogs) -> Iterator[str]:
             msgspec.json.decode(logs.json_format, type=dict[str, object])
         except (ValueError, RecursionError):
             yield "invalid access log json for JSONFormat: it must be a JSON object"
+
+
+KINDS: Final = (
+    Kind(ProxyDefaults, check_proxy_defaults, read=ANY_TOKEN, write="mesh", write_order=20),
+    Kind(
+        ServiceDefaults, check_service_defaults, read=SERVICE_READ, write="service", write_order=40
+    ),
+)

@@ -9,12 +9,9 @@ import msgspec
 
 from lictor.connect.discovery.config_entries import (
     WILDCARD,
-    DirectionalTLS,
-    GatewayTLS,
     IngressGateway,
     IngressListener,
     IngressService,
-    ListenerTLS,
     SDSConfig,
     TerminatingGateway,
 )
@@ -26,6 +23,7 @@ from lictor.connect.discovery.traffic_entries import (
 )
 
 from .defaults import passive_problems
+from .kind import SERVICE_READ, Kind
 from .mesh import tls_problems
 from .problems import NAMELESS, below, refuse, refuse_first
 
@@ -52,7 +50,7 @@ def check_ingress(entry: IngressGateway) -> IngressGateway:
         ports.add(listener.port)
         _check_listener(listener, tls=entry.tls.enabled)
     entry = msgspec.structs.replace(entry, listeners=listeners)
-    refuse_first(ingress_problems(entry))
+    refuse_first(_ingress_problems(entry))
     return entry
 
 
@@ -108,15 +106,15 @@ def _check_host(host: str, *, tls: bool) -> None:
         refuse(f'Host "{host}" must be a valid DNS hostname')
 
 
-def ingress_problems(entry: IngressGateway) -> Iterator[str]:
+def _ingress_problems(entry: IngressGateway) -> Iterator[str]:
     """Validation errors of the fields that are newer than Consul 1.8."""
-    yield from below("TLS", _ingress_tls_problems(entry.tls))
+    yield from below("TLS", tls_problems(entry.tls))
     if entry.defaults and entry.defaults.passive_health_check:
         yield from below("Defaults", passive_problems(entry.defaults.passive_health_check))
     for at, listener in enumerate(entry.listeners or ()):
         where, sds = f"Listeners[{at}]", entry.sds_of(listener)
         if listener.tls is not None:
-            yield from below(f"{where}.TLS", _ingress_tls_problems(listener.tls))
+            yield from below(f"{where}.TLS", tls_problems(listener.tls))
         if sds.cert_resource and not sds.cluster_name:
             yield f"{where}.TLS.SDS.ClusterName is required with a CertResource"
         services = listener.services or ()
@@ -125,16 +123,6 @@ def ingress_problems(entry: IngressGateway) -> Iterator[str]:
         for place, service in enumerate(services):
             problems = _ingress_service_problems(service, listener.protocol, sds)
             yield from below(f"{where}.Services[{place}]", problems)
-
-
-def _ingress_tls_problems(tls: GatewayTLS | ListenerTLS) -> Iterator[str]:
-    return tls_problems(
-        DirectionalTLS(
-            tls_min_version=tls.tls_min_version,
-            tls_max_version=tls.tls_max_version,
-            cipher_suites=tls.cipher_suites,
-        )
-    )
 
 
 def _ingress_service_problems(
@@ -173,3 +161,9 @@ def check_terminating(entry: TerminatingGateway) -> TerminatingGateway:
     if not entry.name:
         refuse(NAMELESS)
     return entry
+
+
+KINDS: Final = (
+    Kind(IngressGateway, check_ingress, read=SERVICE_READ, write="mesh"),
+    Kind(TerminatingGateway, check_terminating, read=SERVICE_READ, write="mesh"),
+)

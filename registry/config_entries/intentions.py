@@ -1,56 +1,52 @@
-"""Decoding and validation of ``service-intentions`` config entries.
+"""The kind ``service-intentions``.
 
 Source: rules and error texts of Consul 1.9 and later.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import Any, Final, NoReturn
+from collections.abc import Iterator
+from typing import Final
 
 import msgspec
 
 from lictor.connect.discovery.config_entries import WILDCARD
 from lictor.connect.intentions.match import DEFAULT_NS, precedence
 from lictor.connect.intentions.permissions import METHODS, HTTPPermission, Permission, is_pattern
-from lictor.registry.compat.mapstructure import decode
-from lictor.registry.errors import Refused
 from lictor.registry.model.records import ServiceIntentions, SourceIntention
 
 from .bodies import IntentionsBody, SourceBody
 from .jwt import check_requirement
-from .validation import INDEXES, check_meta
+from .kind import Kind, ReadRule
+from .problems import refuse
 
 ACTIONS: Final = frozenset({"allow", "deny"})
 CONSUL: Final = "consul"
 MAX_DESCRIPTION: Final = 512
 
 
-def read_intentions(document: Mapping[str, Any]) -> ServiceIntentions:
-    """Decode and normalize ``document``. Sources inherit the IDs of those they replace.
+def check_intentions(body: IntentionsBody) -> ServiceIntentions:
+    """The entry that ``body`` describes. Sources inherit the IDs of those they replace.
 
     Raises:
-        InvalidRequest: the document cannot be decoded.
         Refused: the entry is invalid.
     """
-    body = decode(document, IntentionsBody, ignored=INDEXES)
-    check_meta(body.meta)
     if not body.name:
-        _refuse("Name is required")
+        refuse("Name is required")
     _check_wildcard("Name", body.name)
     if not body.sources:
-        _refuse("At least one source is required")
+        refuse("At least one source is required")
     check_requirement(body.jwt, "JWT")
     sources = [_source(at, source, body.name) for at, source in enumerate(body.sources)]
     seen: set[tuple[str, str]] = set()
     for at, source in enumerate(sources):
         if _key(source) in seen:
-            _refuse(f'Sources[{at}] defines "{source.name}" more than once')
+            refuse(f'Sources[{at}] defines "{source.name}" more than once')
         seen.add(_key(source))
     sources.sort(key=lambda source: -source.precedence)
     return ServiceIntentions(
         name=body.name,
-        meta=body.meta or None,
+        meta=body.meta,
         sources=tuple(sources),
         create_index=0,
         modify_index=0,
@@ -65,15 +61,15 @@ def _key(source: SourceIntention) -> tuple[str, str]:
 def _source(at: int, source: SourceBody, destination: str) -> SourceIntention:
     where = f"Sources[{at}]"
     if not source.name:
-        _refuse(f"{where}.Name is required")
+        refuse(f"{where}.Name is required")
     _check_wildcard(f"{where}.Name", source.name)
     _check_wildcard(f"{where}.Namespace", source.namespace)
     if source.namespace == WILDCARD and source.name != WILDCARD:
-        _refuse(f"{where}.Name: exact value cannot follow wildcard namespace")
+        refuse(f"{where}.Name: exact value cannot follow wildcard namespace")
     if source.type not in {"", CONSUL}:
-        _refuse(f"{where}.Type must be set to 'consul'")
+        refuse(f"{where}.Type must be set to 'consul'")
     if len(source.description) > MAX_DESCRIPTION:
-        _refuse(f"{where}.Description exceeds maximum length {MAX_DESCRIPTION}")
+        refuse(f"{where}.Description exceeds maximum length {MAX_DESCRIPTION}")
     permissions = check_permissions(
         source.permissions, action=source.action, destination=destination, where=where
     )
@@ -99,26 +95,26 @@ def check_permissions(
     """
     if not permissions:
         if action not in ACTIONS:
-            _refuse(f"{where}.Action must be set to 'allow' or 'deny'")
+            refuse(f"{where}.Action must be set to 'allow' or 'deny'")
         return None
     if action:
-        _refuse(f"{where}.Action must be omitted if Permissions are specified")
+        refuse(f"{where}.Action must be omitted if Permissions are specified")
     if destination == WILDCARD:
-        _refuse(
+        refuse(
             f"{where}.Permissions cannot be specified on intentions with wildcarded destinations"
         )
     checked = []
     for place, permission in enumerate(permissions):
         here = f"{where}.Permissions[{place}]"
         if permission.action not in ACTIONS:
-            _refuse(f"{here}.Action must be set to 'allow' or 'deny'")
+            refuse(f"{here}.Action must be set to 'allow' or 'deny'")
         if permission.http is None or permission.http == HTTPPermission():
-            _refuse(f"{here}.HTTP is required")
+            refuse(f"{here}.HTTP is required")
         http = msgspec.structs.replace(
             permission.http, methods=tuple(method.upper() for method in permission.http.methods)
         )
         for problem in _http_problems(http):
-            _refuse(f"{here}.HTTP.{problem}" if problem[0].isupper() else f"{here}.HTTP {problem}")
+            refuse(f"{here}.HTTP.{problem}" if problem[0].isupper() else f"{here}.HTTP {problem}")
         check_requirement(permission.jwt, f"{here}.JWT")
         checked.append(msgspec.structs.replace(permission, http=http))
     return tuple(checked)
@@ -155,8 +151,9 @@ def _header_problems(http: HTTPPermission) -> Iterator[str]:
 
 def _check_wildcard(field: str, name: str) -> None:
     if WILDCARD in name and name != WILDCARD:
-        _refuse(f"{field}: wildcard character '*' cannot be used with partial values")
+        refuse(f"{field}: wildcard character '*' cannot be used with partial values")
 
 
-def _refuse(text: str) -> NoReturn:
-    raise Refused(text)
+_READ: Final = ReadRule(lambda acl, name: acl.allows("intentions", name, "read"), "intentions")
+
+KINDS: Final = (Kind(IntentionsBody, check_intentions, read=_READ, write="intentions"),)

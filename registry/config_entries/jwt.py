@@ -1,4 +1,4 @@
-"""Validation of ``jwt-provider`` entries, and of ``JWT`` in intentions."""
+"""The kind ``jwt-provider``, and the validation of ``JWT`` in intentions."""
 
 from __future__ import annotations
 
@@ -23,6 +23,9 @@ from lictor.connect.intentions.jwt_config import (
 from lictor.registry.compat.durations import parse
 from lictor.registry.errors import Refused
 
+from .kind import MESH_READ, Kind, ReadRule
+from .problems import refuse_first
+
 DISCOVERY_TYPES: Final = ("STATIC", "STRICT_DNS", "LOGICAL_DNS", "EDS", "ORIGINAL_DST")
 HEADER_NAME: Final = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 FRAMING_HEADERS: Final = frozenset({"host", "content-length", "transfer-encoding", "connection"})
@@ -35,8 +38,7 @@ def check_provider(entry: JWTProvider) -> JWTProvider:
     Raises:
         Refused: it is invalid.
     """
-    for problem in _provider_problems(entry):
-        raise Refused(problem)
+    refuse_first(_provider_problems(entry))
     skew = entry.clock_skew_seconds or DEFAULT_CLOCK_SKEW
     return msgspec.structs.replace(entry, clock_skew_seconds=skew)
 
@@ -159,3 +161,11 @@ def _is_url(text: str) -> bool:
         return url.scheme in {"http", "https"} and bool(url.hostname) and url.port != 0
     except ValueError:
         return False
+
+
+_ANY_PROXY: Final = ReadRule(
+    lambda acl, name: MESH_READ.allows(acl, name) or acl.allows_any("service", "write"), "mesh"
+)
+"""Any proxy may need a JWT provider, and a proxy's token can write its service."""
+
+KINDS: Final = (Kind(JWTProvider, check_provider, read=_ANY_PROXY, write="mesh", write_order=30),)

@@ -3,10 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Final, Literal
+from dataclasses import KW_ONLY, dataclass
+from typing import Final, Generic, Literal, TypeVar
 
+import msgspec
+
+from lictor.connect.discovery.config_entries import INTENTIONS
 from lictor.registry.acl.authorizer import Authorizer, Resource
+from lictor.registry.model.records import AnyConfigEntry
+
+E = TypeVar("E", bound=msgspec.Struct)
+
+LAST: Final = 1000
+"""The write order of a kind that no other depends on."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,10 +34,22 @@ SERVICE_READ: Final = ReadRule(lambda acl, name: acl.allows("service", name, "re
 """For a kind whose entries are named after services."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Kind:
+@dataclass(frozen=True, slots=True)
+class Kind(Generic[E]):
     """One config entry kind. The ACL rules have no default, so none can be forgotten."""
 
+    body: type[E]
+    """The struct that a document is decoded to. Its tag is the name of the kind."""
+    check: Callable[[E], AnyConfigEntry]
+    """Returns the normalized entry, or raises ``Refused``."""
+    _: KW_ONLY
     read: ReadRule
     write: Literal["mesh", "service", "intentions"]
     """The resource to write. ``service`` also needs read on the services that the entry links."""
+    write_order: int = LAST
+    """``lictor apply`` writes lower ones first, since others depend on them."""
+
+    @property
+    def name(self) -> str:
+        """The ``Kind`` of its entries. Only the body of intentions has no tag."""
+        return str(self.body.__struct_config__.tag or INTENTIONS)

@@ -2,54 +2,37 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Sequence
+from typing import Any, Final
 
+from lictor.connect.discovery.config_entries import INTENTIONS, TYPE_OF
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.acl.permissions import denial
 from lictor.registry.model.records import AnyConfigEntry
-from lictor.registry.state.mesh_config import kind_of
 
-from .kind import ANY_TOKEN, MESH_READ, SERVICE_READ, Kind, ReadRule
+from . import api_gateway, defaults, gateways, intentions, jwt, mesh, resolver, routing
+from .kind import SERVICE_READ, Kind
 
-KINDS: Final = {
-    "api-gateway": Kind(read=SERVICE_READ, write="mesh"),
-    "exported-services": Kind(
-        read=ReadRule(
-            lambda acl, name: acl.allows("mesh", "", "read") or acl.allows("service", name, "read"),
-            "mesh",
-        ),
-        write="mesh",
-    ),
-    "file-system-certificate": Kind(read=MESH_READ, write="mesh"),
-    "http-route": Kind(read=MESH_READ, write="mesh"),
-    "ingress-gateway": Kind(read=SERVICE_READ, write="mesh"),
-    "inline-certificate": Kind(read=MESH_READ, write="mesh"),
-    "jwt-provider": Kind(
-        # any proxy may need a provider, and a proxy's token can write its service
-        read=ReadRule(
-            lambda acl, _name: acl.allows("mesh", "", "read") or acl.allows_any("service", "write"),
-            "mesh",
-        ),
-        write="mesh",
-    ),
-    "mesh": Kind(read=ANY_TOKEN, write="mesh"),
-    "proxy-defaults": Kind(read=ANY_TOKEN, write="mesh"),
-    "service-defaults": Kind(read=SERVICE_READ, write="service"),
-    "service-intentions": Kind(
-        read=ReadRule(lambda acl, name: acl.allows("intentions", name, "read"), "intentions"),
-        write="intentions",
-    ),
-    "service-resolver": Kind(read=SERVICE_READ, write="service"),
-    "service-router": Kind(read=SERVICE_READ, write="service"),
-    "service-splitter": Kind(read=SERVICE_READ, write="service"),
-    "tcp-route": Kind(read=MESH_READ, write="mesh"),
-    "terminating-gateway": Kind(read=SERVICE_READ, write="mesh"),
-}
+
+def by_name(rows: Sequence[Kind[Any]]) -> dict[str, Kind[Any]]:
+    """``rows`` as a table.
+
+    Raises:
+        TypeError: a kind that can be stored has no row or several, or a row has no such kind.
+    """
+    declared, stored = sorted(row.name for row in rows), sorted([*TYPE_OF, INTENTIONS])
+    if declared != stored:
+        raise TypeError(f"the config entry kinds are {stored}, but the rows are for {declared}")
+    return {row.name: row for row in rows}
+
+
+_FAMILIES: Final = (api_gateway, defaults, gateways, intentions, jwt, mesh, resolver, routing)
+KINDS: Final = by_name([row for family in _FAMILIES for row in family.KINDS])
 
 
 def may_read_entry(authorizer: Authorizer, entry: AnyConfigEntry) -> bool:
     """Whether a list shows ``entry``."""
-    return KINDS[kind_of(entry)].read.allows(authorizer, entry.name)
+    return KINDS[str(entry.__struct_config__.tag)].read.allows(authorizer, entry.name)
 
 
 def require_entry_read(authorizer: Authorizer, kind: str, name: str) -> None:

@@ -11,12 +11,15 @@ from lictor.connect.discovery.config_entries import (
     WILDCARD,
     DirectionalTLS,
     ExportedServices,
+    GatewayTLS,
+    ListenerTLS,
     Mesh,
     MeshSettings,
 )
 from lictor.registry.compat.mapstructure import decode
 
-from .problems import refuse, refuse_first
+from .kind import ANY_TOKEN, MESH_READ, SERVICE_READ, Kind, ReadRule
+from .problems import below, refuse, refuse_first
 
 AUTO: Final = ("", "TLS_AUTO")
 VERSIONS: Final = ("TLSv1_0", "TLSv1_1", "TLSv1_2", "TLSv1_3")
@@ -39,7 +42,7 @@ def check_mesh(entry: Mesh) -> Mesh:
     """``entry``, normalized. Raises Refused."""
     blocks = {"TLS": entry.tls, "HTTP": entry.http, "Peering": entry.peering}
     settings = decode(blocks, MeshSettings)
-    refuse_first(mesh_problems(settings))
+    refuse_first(_mesh_problems(settings))
     return msgspec.structs.replace(
         entry,
         name="mesh",
@@ -54,10 +57,10 @@ def _plain(block: msgspec.Struct) -> dict[str, Any] | None:
     return msgspec.json.decode(msgspec.json.encode(block), type=dict[str, Any]) or None
 
 
-def mesh_problems(settings: MeshSettings) -> Iterator[str]:
+def _mesh_problems(settings: MeshSettings) -> Iterator[str]:
     """Validation errors of the mesh entry."""
     for name, tls in (("Incoming", settings.tls.incoming), ("Outgoing", settings.tls.outgoing)):
-        yield from (f"TLS.{name}.{problem}" for problem in tls_problems(tls))
+        yield from below(f"TLS.{name}", tls_problems(tls))
     given = settings.http.incoming.request_normalization
     if given is None:
         return
@@ -69,7 +72,7 @@ def mesh_problems(settings: MeshSettings) -> Iterator[str]:
             yield f"HTTP.Incoming.RequestNormalization.{name} must be one of {', '.join(known)}"
 
 
-def tls_problems(tls: DirectionalTLS) -> Iterator[str]:
+def tls_problems(tls: DirectionalTLS | GatewayTLS | ListenerTLS) -> Iterator[str]:
     """Validation errors of TLS versions and cipher suites."""
     least, most = tls.tls_min_version, tls.tls_max_version
     for name, version in (("TLSMinVersion", least), ("TLSMaxVersion", most)):
@@ -103,3 +106,13 @@ def check_exported(entry: ExportedServices) -> ExportedServices:
             if consumer.partition == entry.name:
                 refuse(f"{where}: exporting to the same partition is not supported")
     return entry
+
+
+_MESH_OR_SERVICE_READ: Final = ReadRule(
+    lambda acl, name: MESH_READ.allows(acl, name) or SERVICE_READ.allows(acl, name), "mesh"
+)
+
+KINDS: Final = (
+    Kind(Mesh, check_mesh, read=ANY_TOKEN, write="mesh", write_order=10),
+    Kind(ExportedServices, check_exported, read=_MESH_OR_SERVICE_READ, write="mesh"),
+)

@@ -24,6 +24,7 @@ from lictor.connect.discovery.traffic_entries import (
 from lictor.registry.errors import Refused
 from lictor.registry.filter import HEALTH_FIELDS, compile_filter
 
+from .kind import SERVICE_READ, Kind
 from .problems import MAX_UINT32, refuse, refuse_first
 
 SUBSET: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
@@ -51,7 +52,7 @@ def check_resolver(entry: ServiceResolver) -> ServiceResolver:
     _check_failover(entry)
     if entry.connect_timeout.startswith("-"):
         refuse(f"Bad ConnectTimeout '{entry.connect_timeout}', must be >= 0")
-    refuse_first(resolver_problems(entry))
+    refuse_first(_resolver_problems(entry))
     for name, subset in entry.subsets.items():
         try:
             compile_filter(subset.filter, HEALTH_FIELDS)
@@ -114,8 +115,8 @@ def _check_failover(entry: ServiceResolver) -> None:
             refuse(f"{name}.Datacenters: found empty datacenter")
 
 
-def resolver_problems(entry: ServiceResolver) -> Iterator[str]:
-    """Validation errors of the newer ``service-resolver`` fields."""
+def _resolver_problems(entry: ServiceResolver) -> Iterator[str]:
+    """Validation errors of the fields that are newer than Consul 1.8."""
     if entry.request_timeout.startswith("-"):
         yield f"Bad RequestTimeout '{entry.request_timeout}', must be >= 0"
     yield from locality_problems(entry.prioritize_by_locality)
@@ -204,3 +205,8 @@ def _hash_problems(hashed: HashPolicy) -> Iterator[str]:
         yield "CookieConfig.Path must be printable ASCII without ';'"
     if hashed.field in {"header", "cookie"} and not TOKEN.fullmatch(hashed.field_value.lstrip(":")):
         yield f"FieldValue {hashed.field_value!r} is not a valid {hashed.field} name"
+
+
+KINDS: Final = (
+    Kind(ServiceResolver, check_resolver, read=SERVICE_READ, write="service", write_order=50),
+)

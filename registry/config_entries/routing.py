@@ -23,7 +23,8 @@ from lictor.connect.discovery.traffic_entries import (
 )
 from lictor.registry.compat.mapstructure import MAX_FLOAT32, MIN_INT64
 
-from .problems import refuse, refuse_first
+from .kind import SERVICE_READ, Kind
+from .problems import below, refuse, refuse_first
 
 RETRY_ON: Final = frozenset(
     {
@@ -46,9 +47,7 @@ def check_router(entry: ServiceRouter) -> ServiceRouter:
         refuse("Name is required")
     routes = None if entry.routes is None else tuple(map(_normal_route, entry.routes))
     for at, route in enumerate(routes or ()):
-        problem = next(_route_problems(route), None)
-        if problem:
-            refuse(f"Route[{at}] {problem}")
+        refuse_first(f"Route[{at}] {problem}" for problem in _route_problems(route))
     for at, route in enumerate(routes or ()):  # last, because Consul does not check these
         refuse_first(f"Route[{at}] {problem}" for problem in route_problems(route))
     return msgspec.structs.replace(entry, routes=routes)
@@ -77,7 +76,7 @@ def _route_problems(route: Route) -> Iterator[str]:
     if rewrites and not (http and (http.path_exact or http.path_prefix)):
         yield "cannot make use of PrefixRewrite without configuring either PathExact or PathPrefix"
     if route.destination is not None:
-        yield from destination_problems(route.destination)
+        yield from _destination_problems(route.destination)
 
 
 def _match_problems(http: HTTPMatch) -> Iterator[str]:
@@ -110,7 +109,7 @@ def _matcher_problems(http: HTTPMatch) -> Iterator[str]:
             yield f"QueryParam[{at}] should only contain one of Present, Exact, or Regex"
 
 
-def destination_problems(destination: RouteDestination) -> Iterator[str]:
+def _destination_problems(destination: RouteDestination) -> Iterator[str]:
     """Validation errors of a route destination."""
     for each in destination.retry_on:
         if each not in RETRY_ON:
@@ -165,14 +164,9 @@ def check_splitter(entry: ServiceSplitter) -> ServiceSplitter:
     for at, split in enumerate(splits):
         if split.weight < 0:
             refuse(f"Splits[{at}].Weight must not be negative")
-    refuse_first(splitter_problems(entry))
+    for at, split in enumerate(splits):
+        refuse_first(below(f"Splits[{at}]", modifier_problems(split)))
     return msgspec.structs.replace(entry, splits=splits)
-
-
-def splitter_problems(entry: ServiceSplitter) -> Iterator[str]:
-    """Validation errors of the newer ``service-splitter`` fields."""
-    for at, split in enumerate(entry.splits or ()):
-        yield from (f"Splits[{at}].{problem}" for problem in modifier_problems(split))
 
 
 def _twice(service: str, subset: str, namespace: str) -> str:
@@ -201,3 +195,9 @@ def _single(number: float) -> float:
     if abs(number) > MAX_FLOAT32:
         return math.copysign(math.inf, number)
     return float(_SINGLE.unpack(_SINGLE.pack(number))[0])
+
+
+KINDS: Final = (
+    Kind(ServiceSplitter, check_splitter, read=SERVICE_READ, write="service", write_order=60),
+    Kind(ServiceRouter, check_router, read=SERVICE_READ, write="service", write_order=70),
+)

@@ -1,4 +1,4 @@
-"""Normalization and validation of a single config entry.
+"""Decoding, normalization and validation of a single config entry, by the row of its kind.
 
 Error texts are those of Consul 1.8.7, or of a later version for newer fields. Checks that involve
 other entries are in ``registry/state/config_entries.py``.
@@ -6,46 +6,20 @@ other entries are in ``registry/state/config_entries.py``.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 import msgspec
 
-from lictor.connect.discovery.config_entries import (
-    KINDS,
-    AnyEntry,
-    ExportedServices,
-    IngressGateway,
-    Mesh,
-    ProxyDefaults,
-    ServiceDefaults,
-    TerminatingGateway,
-)
-from lictor.connect.discovery.gateway_entries import (
-    APIGateway,
-    FileSystemCertificate,
-    HTTPRoute,
-    InlineCertificate,
-    TCPRoute,
-)
-from lictor.connect.discovery.traffic_entries import (
-    ServiceResolver,
-    ServiceRouter,
-    ServiceSplitter,
-)
-from lictor.connect.intentions.jwt_config import JWTProvider
+from lictor.connect.discovery.config_entries import INTENTIONS, AnyEntry
+from lictor.connect.discovery.traffic_entries import ServiceSplitter
 from lictor.registry.compat.error_text import multierror
 from lictor.registry.compat.mapstructure import decode
 from lictor.registry.errors import InvalidRequest, Refused
+from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 
-from . import api_gateway, defaults, gateways, mesh
 from .bodies import IntentionsBody
-from .jwt import check_provider
-from .resolver import check_resolver
-from .routing import check_router, check_splitter
-
-TYPES: Final[dict[str, type[Any]]] = {**KINDS, "service-intentions": IntentionsBody}
-"""The type that each kind is decoded to."""
+from .kinds import KINDS
 
 INDEXES: Final = frozenset({"createindex", "modifyindex", "hash"})
 """Keys that come with an entry that was read, also from Consul, and are ignored in a write."""
@@ -77,28 +51,32 @@ def decode_entry(kind: str, document: Mapping[str, Any]) -> AnyEntry | Intention
     Raises:
         InvalidRequest: the kind is unknown, or the document cannot be decoded.
     """
-    type_ = TYPES.get(kind)
-    if type_ is None:
+    if kind not in KINDS:
         raise InvalidRequest(f"invalid config entry kind: {kind}")
+    type_ = KINDS[kind].body
     ignored = INDEXES | {"status"} if "status" in type_.__struct_fields__ else INDEXES
     entry: AnyEntry | IntentionsBody = decode(document, type_, ignored=ignored)
     return entry
 
 
-def read_entry(kind: str, document: Mapping[str, Any]) -> AnyEntry:
-    """Decode, normalize and validate an entry of any kind but ``service-intentions``.
+def read_entry(kind: str, document: Mapping[str, Any]) -> AnyConfigEntry:
+    """Decode, normalize and validate ``document`` as an entry of ``kind``.
 
     Raises:
         InvalidRequest: the kind is unknown, or the document cannot be decoded.
         Refused: the entry is invalid.
     """
     entry = decode_entry(kind, document)
-    assert not isinstance(entry, IntentionsBody)
     if not isinstance(entry, ServiceSplitter) or entry.splits:  # missing splits are reported first
         check_meta(entry.meta)
-    entry = msgspec.structs.replace(entry, meta=entry.meta or None)
-    checked: AnyEntry = CHECKS[type(entry)](entry)
-    return checked
+    return KINDS[kind].check(msgspec.structs.replace(entry, meta=entry.meta or None))
+
+
+def read_intentions(document: Mapping[str, Any]) -> ServiceIntentions:
+    """:func:`read_entry` for ``service-intentions``."""
+    entry = read_entry(INTENTIONS, document)
+    assert isinstance(entry, ServiceIntentions)
+    return entry
 
 
 def check_meta(meta: Mapping[str, str] | None) -> None:
@@ -120,23 +98,3 @@ def meta_problems(meta: Mapping[str, str]) -> Iterator[str]:
             yield f'Meta key "{key}" exceeds maximum length {MAX_META_KEY}'
         if len(value) > MAX_META_VALUE:
             yield f'Meta value for key "{key}" exceeds maximum length {MAX_META_VALUE}'
-
-
-CHECKS: Final[dict[type[Any], Callable[[Any], Any]]] = {
-    ServiceDefaults: defaults.check_service_defaults,
-    ProxyDefaults: defaults.check_proxy_defaults,
-    ServiceRouter: check_router,
-    ServiceSplitter: check_splitter,
-    ServiceResolver: check_resolver,
-    IngressGateway: gateways.check_ingress,
-    TerminatingGateway: gateways.check_terminating,
-    Mesh: mesh.check_mesh,
-    ExportedServices: mesh.check_exported,
-    JWTProvider: check_provider,
-    APIGateway: api_gateway.check_gateway,
-    HTTPRoute: api_gateway.check_http_route,
-    TCPRoute: api_gateway.check_tcp_route,
-    InlineCertificate: api_gateway.check_inline_certificate,
-    FileSystemCertificate: api_gateway.check_file_certificate,
-}
-"""One validator per kind."""

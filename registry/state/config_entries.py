@@ -7,6 +7,7 @@ from functools import cache
 from msgspec.structs import replace
 
 from lictor.connect.discovery.config_entries import (
+    INTENTIONS,
     KIND_OF,
     WILDCARD,
     IngressGateway,
@@ -23,7 +24,7 @@ from lictor.registry.model.commands import (
 from lictor.registry.model.records import AnyConfigEntry, SourceIntention
 
 from . import jwt_providers, virtual_ips
-from .mesh_config import INGRESS, INTENTIONS, TERMINATING, chain_of
+from .mesh_config import INGRESS, TERMINATING, chain_of
 from .store import Transaction
 from .view import View
 

@@ -14,8 +14,8 @@ from lictor.connect.discovery.chain import Chain, Overrides
 from lictor.connect.discovery.compiler import NoChain, compile_chain, protocol_of
 from lictor.connect.discovery.config_entries import (
     GLOBAL,
+    INTENTIONS,
     KIND_OF,
-    KINDS,
     WILDCARD,
     AnyEntry,
     ExportedServices,
@@ -38,10 +38,8 @@ from lictor.registry.model.records import (
 
 from .view import View
 
-INTENTIONS: Final = "service-intentions"
 INGRESS: Final = "ingress-gateway"
 TERMINATING: Final = "terminating-gateway"
-ALL_KINDS: Final = frozenset({*KINDS, INTENTIONS})
 
 
 def kind_of(entry: AnyConfigEntry) -> str:

@@ -10,16 +10,25 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from lictor.connect.discovery.chain import Overrides
-from lictor.connect.discovery.config_entries import GLOBAL, KIND_OF, ProxyDefaults
+from lictor.connect.discovery.config_entries import (
+    GLOBAL,
+    INTENTIONS,
+    KIND_OF,
+    AnyEntry,
+    ProxyDefaults,
+)
 from lictor.connect.discovery.traffic_entries import ServiceResolver
 from lictor.connect.records import GoDuration, MeshGateway, Record
 from lictor.registry.compat import durations, json_decode
 from lictor.registry.compat.json_syntax import InvalidJson
 from lictor.registry.compat.mapstructure import decode
 from lictor.registry.compat.url import BadNumber, parse_uint, quoted
-from lictor.registry.config_entries.intentions import read_intentions
+from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.config_entries.problems import NAMELESS
-from lictor.registry.config_entries.validation import kind_of, read_entry
+from lictor.registry.config_entries.validation import (
+    kind_of,
+    read_entry,
+)
 from lictor.registry.errors import InvalidRequest, NotFound, Refused
 from lictor.registry.filter import ENTRY_FIELDS
 from lictor.registry.http.routing.errors import bad_request
@@ -36,9 +45,8 @@ from lictor.registry.model.commands import (
     SetServiceIntentions,
 )
 from lictor.registry.model.questions import CompileChain, ListConfigEntries, ReadConfigEntry
-from lictor.registry.model.records import AnyConfigEntry
+from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 from lictor.registry.queries.answer_cache import Answer, encode_json
-from lictor.registry.state.mesh_config import ALL_KINDS, INTENTIONS
 
 from . import entry_durations
 from .connect import require_connect
@@ -69,7 +77,7 @@ async def write_entry(request: Request) -> Reply:
     return Reply.of(await request.server.write(command, request.origin))
 
 
-async def _check_permissive(request: Request, entry: AnyConfigEntry) -> None:
+async def _check_permissive(request: Request, entry: AnyEntry) -> None:
     """Refuse to switch permissive mode on unless the mesh entry allows it. Proxies check it too."""
     if getattr(entry, "mutual_tls_mode", "") != "permissive":
         return
@@ -87,20 +95,19 @@ async def _check_permissive(request: Request, entry: AnyConfigEntry) -> None:
 def _write_command(request: Request) -> AnyCommand:
     with decoding_entries():
         kind, document = kind_of(as_entry(json_decode.decode_any(request.body)))
-        if kind == INTENTIONS:
-            entry = read_intentions(document)
-            refuse_namespace(request.query, request.headers)
-            return SetServiceIntentions(entry, _cas(request))
         try:
-            checked = read_entry(kind, document)
+            entry = read_entry(kind, document)
         except Refused as error:  # decode errors precede the namespace check; rule errors follow
-            refuse_namespace(request.query, request.headers)
-            request.defer_token_check()
+            if kind != INTENTIONS:
+                refuse_namespace(request.query, request.headers)
+                request.defer_token_check()
             if str(error) == NAMELESS:
-                request.defer_authorization("service" if kind == "service-defaults" else "mesh", "")
+                request.defer_authorization(KINDS[kind].write, "")
             raise
         refuse_namespace(request.query, request.headers)
-        return SetConfigEntry(checked, _cas(request))
+        if isinstance(entry, ServiceIntentions):
+            return SetServiceIntentions(entry, _cas(request))
+        return SetConfigEntry(entry, _cas(request))
 
 
 @route(
@@ -113,7 +120,7 @@ def read_entries(request: Request) -> Ask:
     kind, slash, name = request.rest.partition("/")
     check_datacenter(request.query, request.config.datacenter)
     request.defer_token_check()
-    if kind and kind not in ALL_KINDS:
+    if kind and kind not in KINDS:
         raise Refused(f"invalid config entry kind: {kind}")
     as_text = entry_durations.wants_text(request)
 
@@ -156,7 +163,7 @@ def delete_entry(request: Request) -> Propose:
     kind, slash, name = request.rest.partition("/")
     if not slash:
         raise NotFound("Must provide both a kind and name to delete")
-    if kind not in ALL_KINDS:
+    if kind not in KINDS:
         raise bad_request(f"invalid config entry kind: {kind}")
     refuse_namespace(request.query, request.headers)
     cas = _cas(request)

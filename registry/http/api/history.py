@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from lictor.connect.discovery.config_entries import KINDS
+from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
 from lictor.registry.http.routing.past import moment
@@ -15,7 +15,6 @@ from lictor.registry.model.audit import AuditPage
 from lictor.registry.model.commands import PurgeHistory, RollBackKeys
 from lictor.registry.queries.answer_cache import Answer
 from lictor.registry.queries.handlers.history import KV, MAX_LIMIT
-from lictor.registry.state.mesh_config import INTENTIONS
 
 DEFAULT_LIMIT: Final = 100
 MISSING_KEY: Final = "Missing key name"
@@ -50,7 +49,7 @@ def purge_key(request: Request) -> PurgeHistory:
 def list_entry_revisions(request: Request) -> q.Question:
     """List the revisions of the config entry ``kind/name``, newest first."""
     kind, _, name = request.rest.partition("/")
-    if not name or (kind not in KINDS and kind != INTENTIONS):
+    if not name or kind not in KINDS:
         raise bad_request("Must provide the kind and the name of a config entry")
     return q.ListRevisions(kind, name, _limit(request))
 

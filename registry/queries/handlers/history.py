@@ -8,6 +8,7 @@ from itertools import islice
 from operator import attrgetter
 from typing import Any, Final
 
+from lictor.connect.discovery.config_entries import INTENTIONS
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.config_entries.kinds import require_entry_read
 from lictor.registry.limits.budget import metered, spend
@@ -25,7 +26,6 @@ from lictor.registry.queries.acl_filter import Caller, public
 from lictor.registry.queries.declarations import query
 from lictor.registry.state import audit_log, history
 from lictor.registry.state.history import Version
-from lictor.registry.state.mesh_config import INTENTIONS
 from lictor.registry.state.rollback import key_changes, resolve
 from lictor.registry.state.table import Table
 from lictor.registry.state.view import View

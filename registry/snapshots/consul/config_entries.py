@@ -14,7 +14,8 @@ import msgpack
 from msgspec.structs import replace
 
 from lictor.connect.discovery.config_entries import (
-    KINDS,
+    INTENTIONS,
+    TYPE_OF,
     AnyEntry,
     IngressGateway,
     MeshSettings,
@@ -25,9 +26,10 @@ from lictor.registry.compat import unsupported
 from lictor.registry.compat.url import quoted
 from lictor.registry.config_entries.validation import read_entry
 from lictor.registry.errors import Refused, RegistryError
+from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
 from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state.config_entries import LOCAL, check_gateway
-from lictor.registry.state.mesh_config import INGRESS, INTENTIONS, chain_of
+from lictor.registry.state.mesh_config import INGRESS, chain_of
 from lictor.registry.state.store import State
 from lictor.registry.state.view import View
 
@@ -81,7 +83,7 @@ class ConfigEntryImporter:
             (content,) = _unpacked(content, 1)
         if kind == INTENTIONS:
             self._intentions(content)
-        elif kind in KINDS:
+        elif kind in TYPE_OF:
             self._known(kind, texts(content))
         elif kind not in _DERIVED_KINDS:
             problem, widens = _NOT_BUILT.get(kind, ("its kind is unknown", True))
@@ -93,7 +95,7 @@ class ConfigEntryImporter:
             self._lose(kind, name, left_out(elsewhere), widens=kind == "mesh")
             self._note_gateways(kind, stored, is_elsewhere=True)
             return
-        struct = _StoredMesh if kind == "mesh" else KINDS[kind]
+        struct = _StoredMesh if kind == "mesh" else TYPE_OF[kind]
         fields, foreign, removed, unknown = fit(
             _as_body(kind, stored), struct, ignored=_BOOKKEEPING
         )
@@ -114,6 +116,7 @@ class ConfigEntryImporter:
             return
         if problems or removed:
             self._lose(kind, name, incomplete(problems + removed), widens=bool(problems))
+        assert not isinstance(entry, ServiceIntentions)
         key = (kind, entry.name.lower())
         if key in self._entries:
             raise ValueError(f"the snapshot has the config entry {quoted(f'{kind}/{name}')} twice")
@@ -191,7 +194,7 @@ def _remove_emptied(fields: Fields) -> None:
         fields["Listeners"] = [each for each in fields["Listeners"] if each.get("Services") != []]
 
 
-def _valid_settings(kind: str, fields: Fields) -> tuple[AnyEntry | None, list[str]]:
+def _valid_settings(kind: str, fields: Fields) -> tuple[AnyConfigEntry | None, list[str]]:
     """The entry with those of its settings that are valid, and the errors of the others."""
     with suppress(RegistryError):
         return read_entry(kind, fields), []

@@ -14,7 +14,8 @@ from msgspec.structs import replace
 
 from lictor.connect.intentions.match import DEFAULT_NS, WILDCARD, precedence, qualified
 from lictor.registry.config_entries.bodies import IntentionsBody, SourceBody
-from lictor.registry.config_entries.intentions import CONSUL, read_intentions
+from lictor.registry.config_entries.intentions import CONSUL
+from lictor.registry.config_entries.validation import read_intentions
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.records import ServiceIntentions, SourceIntention, destination_key
 from lictor.registry.snapshots.losses import Loss

@@ -12,8 +12,7 @@ from lictor.connect.intentions.jwt_authn import Authenticator
 from lictor.connect.intentions.match import decide
 from lictor.connect.intentions.permissions import Request
 from lictor.connect.intentions.plan import changes
-from lictor.registry.config_entries.intentions import read_intentions
-from lictor.registry.config_entries.validation import kind_of, read_entry
+from lictor.registry.config_entries.validation import kind_of, read_entry, read_intentions
 from lictor.registry.errors import Refused
 from lictor.registry.http.api.intentions.responses import intentions
 

@@ -6,15 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lictor.connect.discovery.config_entries import KINDS, IngressGateway, ServiceDefaults
+from lictor.connect.discovery.config_entries import IngressGateway, ServiceDefaults
 from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceRouter, ServiceSplitter
 from lictor.registry.compat.mapstructure import Undecodable, decode
-from lictor.registry.config_entries.validation import CHECKS, read_entry
+from lictor.registry.config_entries.kinds import KINDS
+from lictor.registry.config_entries.validation import read_entry
 from lictor.registry.errors import Refused, RegistryError
-
-
-def test_every_kind_has_its_check():
-    assert set(CHECKS) == set(KINDS.values())
 
 
 def test_keys_match_in_any_spelling():

@@ -4,8 +4,7 @@ import pytest
 
 from lictor.connect.discovery.config_entries import links
 from lictor.registry.config_entries.bootstrap import founding_entries
-from lictor.registry.config_entries.intentions import read_intentions
-from lictor.registry.config_entries.validation import kind_of, read_entry
+from lictor.registry.config_entries.validation import kind_of, read_entry, read_intentions
 from lictor.registry.errors import InvalidConfig, Refused
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands import (

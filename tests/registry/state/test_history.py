@@ -9,8 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from support.catalog import SECOND, Log, check, node, service, session
 
-from lictor.registry.config_entries.intentions import read_intentions
-from lictor.registry.config_entries.validation import read_entry
+from lictor.registry.config_entries.validation import read_entry, read_intentions
 from lictor.registry.errors import Gone, InvalidRequest, Refused
 from lictor.registry.fsm.apply import apply
 from lictor.registry.model import commands as c

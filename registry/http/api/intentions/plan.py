@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from lictor.connect.discovery.config_entries import INTENTIONS
 from lictor.connect.intentions.flows import Flow
 from lictor.connect.intentions.match import WILDCARD
 from lictor.connect.intentions.plan import Change, changes, in_order, together
 from lictor.registry.compat import durations, json_decode
 from lictor.registry.config_entries.bodies import IntentionsBody
-from lictor.registry.config_entries.intentions import read_intentions
-from lictor.registry.config_entries.validation import kind_of
+from lictor.registry.config_entries.validation import kind_of, read_intentions
 from lictor.registry.errors import InvalidRequest
 from lictor.registry.http.api.config import as_entry, decoding_entries
 from lictor.registry.http.routing.errors import bad_request
@@ -22,7 +22,6 @@ from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
 from lictor.registry.model.questions import ListFlows, ListIntentions
 from lictor.registry.model.records import Record, ServiceIntentions
-from lictor.registry.state.mesh_config import INTENTIONS
 
 from .responses import intentions
 

@@ -3,7 +3,7 @@
 import pytest
 from support.consul_snapshots import DEFAULT_SCOPE, RESOLVER, entry, named, pack, read, record
 
-from lictor.connect.discovery.config_entries import KINDS
+from lictor.connect.discovery.config_entries import TYPE_OF
 
 HTTP = {
     "Kind": "proxy-defaults",
@@ -78,7 +78,7 @@ def test_a_bound_gateway_is_derived_and_no_loss():
     assert (losses, state.config_entries.rows) == ([], {})
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", TYPE_OF)
 def test_an_entry_of_another_partition_is_left_out(kind):
     losses, found = imported({"Kind": kind, "Name": "x", "Partition": "west"})
     assert (list(losses), found) == ([f"config entry {kind}/x"], {})
