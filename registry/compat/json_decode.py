@@ -10,9 +10,8 @@ from __future__ import annotations
 
 import base64
 import re
-import types
 import typing
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable
 from datetime import datetime
 from functools import cache
 from math import isinf
@@ -26,6 +25,7 @@ from lictor.registry.limits.input_limits import Limit
 from . import durations, json_fast, unsupported
 from .durations import Duration
 from .json_syntax import InvalidJson, Number, Object, Value, check_structure, parse
+from .struct_types import build, fields, is_optional, without_none, zero_factory
 
 T = TypeVar("T")
 
@@ -109,9 +109,10 @@ def decode(body: bytes, type_: type[T], *, strict: bool = True, empty_is_null: b
 
 def decode_value(value: Value, type_: type[T], *, strict: bool = True) -> T:
     """Converts a parsed ``value`` to a struct or a tuple of structs; raises like :func:`decode`."""
-    plan: _Plan = _plan(typing.cast("Any", type_))
+    hint = typing.cast("Hashable", type_)
+    convert, zero = _converter(hint), zero_factory(hint)
     try:
-        return typing.cast("T", plan.zero() if value is None else plan.convert(value, strict))
+        return typing.cast("T", zero() if value is None else convert(value, strict))
     except _Mismatch as error:
         where = f"{error.path.removeprefix('.')}: " if error.path else ""
         raise InvalidJson(f"json: {where}{error}") from error
@@ -131,29 +132,19 @@ _Convert = Callable[[Any, bool], Any]
 """Converts a non-null value; the second argument is ``strict``."""
 
 
-class _Plan(msgspec.Struct, frozen=True):
-    """How to decode one Python type."""
-
-    zero: Callable[[], Any]
-    convert: _Convert
-
-
 @cache
-def _plan(type_: Hashable) -> _Plan:
+def _converter(type_: Hashable) -> _Convert:
+    type_ = without_none(type_)
     if type_ in _SCALARS:
-        zero, read = _SCALARS[type_]
-        return _Plan(zero, lambda value, _: read(value))
+        read = _SCALARS[type_]
+        return lambda value, _: read(value)
     origin = typing.get_origin(type_)
-    if origin in {typing.Union, types.UnionType}:
-        inner = _plan(next(part for part in typing.get_args(type_) if part is not type(None)))
-        return _Plan(lambda: None, inner.convert)
     if origin in {tuple, list}:
-        return _sequence_plan(origin, _plan(typing.get_args(type_)[0]))
+        return _sequence_converter(origin, typing.get_args(type_)[0])
     if origin is dict:
-        return _map_plan(_plan(typing.get_args(type_)[1]))
+        return _map_converter(typing.get_args(type_)[1])
     if isinstance(type_, type) and issubclass(type_, msgspec.Struct):
-        reader = _StructReader(type_)
-        return _Plan(reader.zero, reader.convert)
+        return _StructReader(type_).convert
     message = f"no plan for {type_!r}"
     raise AssertionError(message)
 
@@ -261,61 +252,64 @@ def _instant(value: Value) -> int:
     return max(nanoseconds, 0)
 
 
-_SCALARS: Final[dict[Any, tuple[Callable[[], Any], Callable[[Value], Any]]]] = {
-    str: (str, _string),
-    bool: (bool, _bool),
-    int: (int, _integer(*_INT)),
-    Uint: (int, _integer(*_UINT)),
-    float: (float, _float),
-    bytes: (bytes, _base64),
-    Duration: (int, _duration),
-    ReadableDuration: (int, _readable_duration),
-    LockDelay: (int, _lock_delay),
-    Instant: (int, _instant),
-    Any: (lambda: None, _plain),
+_SCALARS: Final[dict[Any, Callable[[Value], Any]]] = {
+    str: _string,
+    bool: _bool,
+    int: _integer(*_INT),
+    Uint: _integer(*_UINT),
+    float: _float,
+    bytes: _base64,
+    Duration: _duration,
+    ReadableDuration: _readable_duration,
+    LockDelay: _lock_delay,
+    Instant: _instant,
+    Any: _plain,
 }
-"""By type: its zero value and its converter."""
 
 
 # -- containers -----------------------------------------------------------------------------------
 
 
-def _sequence_plan(origin: type[Any], item: _Plan) -> _Plan:
+def _sequence_converter(origin: type[Any], item: Hashable) -> _Convert:
+    read, zero = _converter(item), zero_factory(item)
+
     def convert(value: Value, strict: bool) -> Any:  # noqa: FBT001 - see _Convert
         if not isinstance(value, list):
             raise _expected("an array", value)
         items: list[Any] = []
         try:
             for part in value:
-                items.append(item.zero() if part is None else item.convert(part, strict))  # noqa: PERF401 - its length is the error's index
+                items.append(zero() if part is None else read(part, strict))  # noqa: PERF401 - its length is the error's index
         except _Mismatch as error:
             error.path = f"[{len(items)}]{error.path}"
             raise
         return origin(items)
 
-    return _Plan(origin, convert)
+    return convert
 
 
-def _map_plan(item: _Plan) -> _Plan:
+def _map_converter(item: Hashable) -> _Convert:
+    read, zero = _converter(item), zero_factory(item)
+
     def convert(value: Value, strict: bool) -> Any:  # noqa: FBT001 - see _Convert
         if not isinstance(value, Object):
             raise _expected("an object", value)
         result: dict[str, Any] = {}
         for key, part in value.members:
             try:
-                result[key] = item.zero() if part is None else item.convert(part, strict)
+                result[key] = zero() if part is None else read(part, strict)
             except _Mismatch as error:
                 error.path = f".{key}{error.path}"
                 raise
         return result
 
-    return _Plan(dict, convert)
+    return convert
 
 
 class _Member(msgspec.Struct, frozen=True):
     field: str
     hint: Any
-    """Its plan is looked up on each use, because types may be recursive."""
+    """Its converter is looked up on each use, because types may be recursive."""
     nullable: bool
     """Whether ``null`` is a distinct value, as for Go's maps, slices and pointers."""
     limit: Limit | None
@@ -328,7 +322,7 @@ class _Member(msgspec.Struct, frozen=True):
         if self.limit is not None and isinstance(sized, list | str):
             self.limit.check(len(sized), key)
         try:
-            return _plan(self.hint).convert(value, strict)
+            return _converter(self.hint)(value, strict)
         except _Mismatch as error:
             error.path = f".{key}{error.path}"
             raise
@@ -340,25 +334,14 @@ class _StructReader:
     def __init__(self, type_: type[msgspec.Struct]) -> None:
         self._type = type_
         self._shape = shape = _SHAPES.get(type_, Shape())
-        hints = typing.get_type_hints(type_)
-        self._required: dict[str, Any] = {}
-        """The types of the fields that have no default."""
         self._members: dict[str, _Member] = {}
-        aliases: dict[str, _Member] = {}
-        for field in msgspec.structs.fields(type_):
-            hint = hints[field.name]
-            nullable = type(None) in typing.get_args(hint)
+        self._aliases: dict[str, _Member] = {}
+        for field in fields(typing.cast("Hashable", type_)):
+            hint, nullable = field.type, is_optional(field.type)
             member = _Member(field.name, hint, nullable, json_fast.limit_of(field.name, hint))
             self._members[field.encode_name.lower()] = member
             if field.name in shape.aliases or (shape.snake and field.name not in shape.not_snake):
-                aliases[field.name] = member
-            if field.required:
-                self._required[field.name] = hint
-        self._aliases: Mapping[str, _Member] = aliases
-
-    def zero(self) -> Any:
-        """The struct's zero value."""
-        return self._made({})
+                self._aliases[field.name] = member
 
     def convert(self, value: Value, strict: bool) -> Any:  # noqa: FBT001 - see _Convert
         """Converts ``value`` to the struct."""
@@ -381,7 +364,7 @@ class _StructReader:
         for field, aliased_value in aliased.items():
             if not found.get(field):  # a member's own spelling wins, unless it says nothing
                 found[field] = aliased_value
-        return self._made(found)
+        return build(self._type, found)
 
     def _check_unknown(self, key: str, value: Value, *, strict: bool) -> None:
         feature = unsupported.feature_of(key, self._type.__name__)
@@ -390,9 +373,3 @@ class _StructReader:
         if feature is None and strict:
             quoted = key.replace("\\", "\\\\").replace('"', '\\"')
             raise InvalidJson(f'json: unknown field "{quoted}"')
-
-    def _made(self, found: dict[str, Any]) -> Any:
-        for field, hint in self._required.items():
-            if field not in found:
-                found[field] = _plan(hint).zero()
-        return self._type(**found)

@@ -19,6 +19,7 @@ import msgspec
 from lictor.registry.limits import input_limits
 
 from .json_syntax import ESCAPED_SURROGATE
+from .struct_types import fields, is_optional, without_none, zero_factory
 
 REFUSED: Final = object()
 """The result for a body that needs the slow path."""
@@ -63,21 +64,16 @@ def _decoder(type_: Hashable) -> msgspec.json.Decoder[Any] | None:
 
 def limit_of(field: str, hint: Any) -> input_limits.Limit | None:
     """The length limit of ``field``, which has the type ``hint``; both decoders apply it."""
-    if type(None) in typing.get_args(hint):
-        hint = _without_none(hint)
+    hint = without_none(hint)
     if typing.get_origin(hint) in {tuple, list, dict}:
         return input_limits.of_collection(field)
     return input_limits.of_text(field) if hint is str else None
 
 
-def _without_none(hint: Any) -> Any:
-    return next(part for part in typing.get_args(hint) if part is not type(None))
-
-
 def _wire_type(hint: Any, limit: input_limits.Limit | None = None) -> Any:
     """The msgspec type that decodes ``hint`` as ``json_decode`` does."""
-    if typing.get_origin(hint) in {typing.Union, types.UnionType}:
-        return _wire_type(_without_none(hint), limit) | None
+    if is_optional(hint):
+        return _wire_type(without_none(hint), limit) | None
     fitting = _unbounded(hint)
     if limit is None or fitting is _NEVER:
         return fitting
@@ -105,15 +101,13 @@ def _unbounded(hint: Any) -> Any:
 @cache
 def _strict_type(type_: type[msgspec.Struct]) -> type[msgspec.Struct]:
     """A subclass that rejects unknown members and makes all members optional."""
-    hints = typing.get_type_hints(type_)
-    members = [
-        (
-            field.name,
-            _wire_type(hints[field.name], limit_of(field.name, hints[field.name])),
-            msgspec.field(name=field.encode_name, default=_missing(field, hints[field.name])),
-        )
-        for field in msgspec.structs.fields(type_)
-    ]
+    members = []
+    for field in fields(typing.cast("Hashable", type_)):
+        hint = _wire_type(field.type, limit_of(field.name, field.type))
+        default = field.default
+        if default is msgspec.NODEFAULT:
+            default = zero_factory(field.type)()
+        members.append((field.name, hint, msgspec.field(name=field.encode_name, default=default)))
     return msgspec.defstruct(
         type_.__name__,
         members,
@@ -122,16 +116,3 @@ def _strict_type(type_: type[msgspec.Struct]) -> type[msgspec.Struct]:
         kw_only=True,
         forbid_unknown_fields=True,
     )
-
-
-def _missing(field: msgspec.structs.FieldInfo, hint: Any) -> Any:
-    """The value of a missing member: its default, or Go's zero value."""
-    if field.default is not msgspec.NODEFAULT:
-        return field.default
-    if type(None) in typing.get_args(hint):
-        return None
-    if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
-        hints = typing.get_type_hints(hint)
-        fields = msgspec.structs.fields(hint)
-        return hint(**{each.name: _missing(each, hints[each.name]) for each in fields})
-    return (typing.get_origin(hint) or getattr(hint, "__supertype__", hint))()

@@ -9,13 +9,12 @@ from __future__ import annotations
 
 import math
 import re
-import types
 import typing
 from collections.abc import Callable, Hashable, Mapping
 from functools import cache
 from typing import Any, Final, TypeVar
 
-import msgspec
+from msgspec.structs import FieldInfo
 
 from lictor.connect.records import GoDuration, Uint32
 from lictor.registry.errors import InvalidRequest
@@ -24,6 +23,7 @@ from . import unsupported
 from .durations import InvalidDuration, format_ns, parse_ns
 from .error_text import decode_errors, multierror
 from .strconv import boolean
+from .struct_types import build, fields, without_none, zero_factory
 
 T = TypeVar("T")
 
@@ -64,53 +64,14 @@ def decode(
     return typing.cast("T", result)
 
 
-class _Field(msgspec.Struct, frozen=True):
-    name: str
-    shown: str
-    hint: Any
-    zero: Callable[[], Any]
-
-
 @cache
-def _fields(type_: Hashable) -> dict[str, _Field]:
+def _fields(struct: Hashable) -> dict[str, FieldInfo]:
     """The fields of a struct by normalized name."""
-    struct = typing.cast("type[msgspec.Struct]", type_)
-    hints = typing.get_type_hints(struct)
-    found = {}
-    for field in msgspec.structs.fields(struct):
-        hint = hints[field.name]
-        shown = field.encode_name
-        found[_plain(shown)] = _Field(field.name, shown, hint, _zero_of(field, hint))
-    return found
+    return {_plain(field.encode_name): field for field in fields(struct)}
 
 
 def _plain(key: str) -> str:
     return key.replace("_", "").lower()
-
-
-def _zero_of(field: msgspec.structs.FieldInfo, hint: Any) -> Callable[[], Any]:
-    if field.default_factory is not msgspec.NODEFAULT:
-        return typing.cast("Callable[[], Any]", field.default_factory)
-    if field.default is not msgspec.NODEFAULT:
-        default = field.default
-        return lambda: default
-    return lambda: zero(hint)
-
-
-def zero(hint: Any) -> Any:
-    """The zero value of type ``hint``."""
-    if hint in {str, GoDuration}:
-        return ""
-    if hint in {int, float, bool}:
-        return hint()
-    if hint in {Uint32, int | float}:
-        return 0
-    origin = typing.get_origin(hint)
-    if hint is Any or origin in {typing.Union, types.UnionType}:
-        return None
-    if origin in {tuple, dict}:
-        return origin()
-    return hint(**{field.name: field.zero() for field in _fields(hint).values()})
 
 
 class _Decoder:
@@ -125,18 +86,16 @@ class _Decoder:
         self, value: Any, type_: type[Any], path: str, ignored: frozenset[str] = frozenset()
     ) -> Any:
         """``value`` as a struct."""
-        if isinstance(value, list) and len(value) == 1:
-            (value,) = value  # an HCL block
-        if not isinstance(value, Mapping):
-            self.mismatches.append(f"'{path}' must be an object")
+        members = self._object(value, path)
+        if members is None:
             return None
-        fields = _fields(typing.cast("Hashable", type_))
+        known = _fields(typing.cast("Hashable", type_))
         found: dict[str, Any] = {}
         unknown: list[str] = []
-        for key, part in value.items():
+        for key, part in members.items():
             if _plain(key) in ignored:
                 continue
-            field = fields.get(_plain(key))
+            field = known.get(_plain(key))
             if field is None or field.name in found:
                 place = f"{path}.{key}" if path else key
                 message = f'invalid config key "{place}"'
@@ -146,60 +105,45 @@ class _Decoder:
                 elif feature is None and self._strict:
                     unknown.append(message)
                 continue
-            inside = f"{path}.{field.shown}" if path else field.shown
-            read = self.value(part, field.hint, inside) if part is not None else None
-            found[field.name] = field.zero() if read is None else read
+            inside = f"{path}.{field.encode_name}" if path else field.encode_name
+            found[field.name] = None if part is None else self.value(part, field.type, inside)
         self.unknown += unknown
         if self.mismatches:
             return None
-        return type_(
-            **{
-                field.name: found[field.name] if field.name in found else field.zero()
-                for field in fields.values()
-            }
-        )
+        return build(type_, {name: read for name, read in found.items() if read is not None})
 
     def value(self, value: Any, hint: Any, path: str) -> Any:
         """Converts ``value`` to type ``hint``; ``None`` means unset."""
         if hint is Any:
             return plain(value)
-        if hint not in _SCALARS and typing.get_origin(hint) in {typing.Union, types.UnionType}:
-            hint = next(part for part in typing.get_args(hint) if part is not type(None))
+        hint = without_none(hint)
         origin = typing.get_origin(hint)
         if origin is tuple:
             return self._list(value, typing.get_args(hint)[0], path)
         if origin is dict:
             return self._map(value, typing.get_args(hint)[1], path)
         if hint in _SCALARS:
-            if isinstance(value, list) and len(value) == 1:
-                (value,) = value
+            value = _unwrapped(value)
             return None if value is None else self._scalar(value, hint, path)
         return self.struct(value, hint, path)
 
+    def _object(self, value: Any, path: str) -> Mapping[str, Any] | None:
+        value = _unwrapped(value)
+        if isinstance(value, Mapping):
+            return value
+        self.mismatches.append(f"'{path}' must be an object")
+        return None
+
     def _list(self, value: Any, item: Any, path: str) -> tuple[Any, ...]:
         items = value if isinstance(value, list) else [] if value == {} else [value]
-        read = (
-            zero(item) if part is None else self.value(part, item, f"{path}[{at}]")
-            for at, part in enumerate(items)
-        )
-        return tuple(read)
+        return tuple(self._item(part, item, f"{path}[{at}]") for at, part in enumerate(items))
 
-    def _map(self, value: Any, item: Any, path: str) -> Any:
-        if isinstance(value, list) and len(value) == 1:
-            (value,) = value
-        if not isinstance(value, Mapping):
-            if value == []:
-                return {}
-            self.mismatches.append(f"'{path}' must be an object")
-            return None
-        return {
-            str(key): plain(part)
-            if item is Any
-            else zero(item)
-            if part is None
-            else self.value(part, item, f"{path}[{key}]")
-            for key, part in value.items()
-        }
+    def _map(self, value: Any, item: Any, path: str) -> dict[str, Any]:
+        members = {} if _unwrapped(value) == [] else self._object(value, path) or {}
+        return {str(key): self._item(part, item, f"{path}[{key}]") for key, part in members.items()}
+
+    def _item(self, value: Any, hint: Any, path: str) -> Any:
+        return zero_factory(hint)() if value is None else self.value(value, hint, path)
 
     def _scalar(self, value: Any, hint: Any, path: str) -> Any:
         expected, read = _SCALARS[hint]
@@ -213,6 +157,11 @@ class _Decoder:
             problem += f', not "{value}"'
         self.mismatches.append(problem)
         return None
+
+
+def _unwrapped(value: Any) -> Any:
+    """The item of a list of one, such as an HCL block; any other value as it is."""
+    return value[0] if isinstance(value, list) and len(value) == 1 else value
 
 
 def plain(value: Any, depth: int = 0) -> Any:

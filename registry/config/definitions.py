@@ -10,12 +10,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Any, Final, get_args, get_origin
 
-import msgspec
-
 from lictor.connect.records import Expose, ExposePath, Record, UpstreamDefinition
 from lictor.registry.compat import unsupported
 from lictor.registry.compat.durations import Duration
-from lictor.registry.compat.struct_types import without_none
+from lictor.registry.compat.struct_types import fields, without_none
 from lictor.registry.model.definitions import (
     CheckDefinition,
     ConnectDefinition,
@@ -42,7 +40,7 @@ def _shape(
     them. ``kinds`` replace those that the fields' types imply.
     """
     shape = Shape(dict.fromkeys(keys or (), "string") | kinds, camel=True, keys=keys or {})
-    for field in msgspec.structs.fields(struct):
+    for field in fields(struct):
         if field.name not in api_only:
             shape.fields[field.name] = kinds.get(field.name) or _kind(without_none(field.type))
             if field.name not in shape.keys:
