@@ -9,22 +9,19 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import json
 import logging
 import time
 from collections.abc import Callable
-from typing import Any, NoReturn
+from typing import Any
 
 import msgspec
 import structlog
-from soak.agents import Exchange
+from support.simulated_cluster import SimulatedCluster
 
-from lictor.cli.daemon.assemble import RunningAgent, start_agent
 from lictor.raft.simulation.world import World
-from lictor.registry.config import load
 from lictor.registry.model.definitions import ServiceDefinition
 
-SERVER, OUTSIDE = "server", "outside"
+SERVER = "s0"
 PATIENCE = 120.0
 """Seconds that each step may take."""
 
@@ -47,51 +44,25 @@ class Outcome(msgspec.Struct):
     cpu: float
 
 
-def nothing(path: object) -> NoReturn:
-    raise FileNotFoundError(path)
-
-
 class Fleet:
     """The agents of one world."""
 
     def __init__(self, world: World, agents: int) -> None:
         self.world = world
         self.names = [f"c{number:03}" for number in range(agents)]
-        for name in (OUTSIDE, SERVER, *self.names):
-            world.host(name)
-
-    async def start(self, name: str, **more: object) -> RunningAgent:
-        host = self.world.host(name)
-        flags = {
-            "data_dir": "/data",
-            "bind_addr": host.address,
-            "client_addr": host.address,
-            "retry_join": [SERVER],
-            "retry_interval": "1s",
-            **more,
-        }
-        config = load(
-            flags=flags, read=nothing, names=nothing, hostname=name, rng=host.runtime.rng
-        ).config
-        starting = start_agent(config, host.runtime, storage=lambda _: host.disk.storage())
-        return await host.spawn(starting)
-
-    async def ask(self, path: str) -> Any:
-        """The JSON that the server answers."""
-        network = self.world.host(OUTSIDE).runtime.network
-        address = self.world.host(SERVER).address
-        transport, exchange = await network.connect_stream(Exchange, address, 8500, timeout=5.0)
-        transport.write(f"GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n".encode())
-        await exchange.ended
-        transport.abort()
-        return json.loads(exchange.received.partition(b"\r\n\r\n")[2])
+        self.cluster = SimulatedCluster(world)
 
     async def critical(self) -> set[str]:
         """The nodes that are called so."""
-        return {check["Node"] for check in await self.ask("/v1/health/state/critical")}
+        return {
+            check["Node"] for check in await self.cluster.get(SERVER, "/v1/health/state/critical")
+        }
 
     async def is_complete(self, services: int) -> bool:
-        found = [await self.ask(f"/v1/catalog/service/s{number}") for number in range(services)]
+        found = [
+            await self.cluster.get(SERVER, f"/v1/catalog/service/s{number}")
+            for number in range(services)
+        ]
         return all(len(instances) == len(self.names) for instances in found)
 
     async def until(self, holds: Callable[[], Any]) -> float:
@@ -107,10 +78,10 @@ async def measure(world: World, agents: int, services: int, ended: int, hold: fl
     """One run."""
     cpu = time.process_time()
     fleet = Fleet(world, agents)
-    await fleet.start(SERVER, server=True, bootstrap_expect=1)
+    await fleet.cluster.form(1)
     began = world.now
     for name in fleet.names:
-        agent = await fleet.start(name)
+        agent = await fleet.cluster.start_client(name)
         for number in range(services):
             definition = ServiceDefinition(id=f"{name}-{number}", name=f"s{number}")
             await agent.host.register_service(definition)

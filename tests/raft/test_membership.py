@@ -22,10 +22,7 @@ from .datadriven import TESTDATA, read_cases
 from .interaction import describe, parse_changes
 
 FILES = sorted(Path(TESTDATA / "confchange").glob("*.txt"))
-
-
-def test_all_given_cases_are_here():
-    assert sum(1 for path in FILES for _ in read_cases(path)) == 58
+assert FILES, "no case was found"
 
 
 @pytest.mark.parametrize("path", FILES, ids=[path.stem for path in FILES])

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+from functools import partial
 
 import pytest
-from aiohttp import ClientSession
 from support.polling import eventually
 from support.prepared_queries import query
 from support.simulated_acl import (
@@ -15,10 +15,11 @@ from support.simulated_acl import (
     RULES,
     WRITER,
     accessor,
-    play,
+    form_with_tokens,
     policy,
+    with_tokens,
 )
-from support.simulated_http import Connector
+from support.simulated_cluster import simulated
 
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.model.commands import (
@@ -38,257 +39,226 @@ EVERYWHERE = ("leader", "follower", "client")
 async def place(cluster, where):
     if where == "client":
         return "c"
-    leader = await cluster.leader()
-    return leader if where == "leader" else next(n for n in cluster.names if n != leader)
+    return await (cluster.leader() if where == "leader" else cluster.follower())
 
 
 @pytest.mark.parametrize("where", EVERYWHERE)
-def test_a_token_allows_what_its_policy_says_wherever_it_is_sent(where):
-    async def story(cluster, _):
-        at = await place(cluster, where)
-        assert await cluster.request_as(WRITER, at, "PUT", "/v1/kv/a/x", b"1") == (200, b"true")
-        assert await cluster.request_as(WRITER, at, "PUT", "/v1/kv/b", b"1") == (200, b"true")
-        assert (await cluster.request_as(READER, at, "GET", "/v1/kv/a/x?raw"))[1] == b"1"
-        denied = await cluster.request_as(READER, at, "GET", "/v1/kv/b?raw")
-        assert denied[0] == 403
-        assert b"Permission denied: " in denied[1]
-        assert denied[1].endswith(b"lacks permission 'key:read' on \"b\"")
-        assert (await cluster.request_as(READER, at, "PUT", "/v1/kv/a/x", b"2"))[0] == 403
-        assert (await cluster.ask(at, "GET", "/v1/kv/a/x"))[0] == 403
-        unknown = await cluster.request_as(READER[:-1] + "e", at, "GET", "/v1/kv/a/x")
-        assert unknown[0] == 403
-        assert unknown[1].endswith(b"ACL not found")
-
-    play(story)
+@with_tokens(3)
+async def test_a_token_allows_what_its_policy_says_wherever_it_is_sent(cluster, where):
+    at = await place(cluster, where)
+    assert await cluster.request(at, "PUT", "/v1/kv/a/x", b"1", token=WRITER) == (200, b"true")
+    assert await cluster.request(at, "PUT", "/v1/kv/b", b"1", token=WRITER) == (200, b"true")
+    assert (await cluster.request(at, "GET", "/v1/kv/a/x?raw", token=READER))[1] == b"1"
+    denied = await cluster.request(at, "GET", "/v1/kv/b?raw", token=READER)
+    assert denied[0] == 403
+    assert b"Permission denied: " in denied[1]
+    assert denied[1].endswith(b"lacks permission 'key:read' on \"b\"")
+    assert (await cluster.request(at, "PUT", "/v1/kv/a/x", b"2", token=READER))[0] == 403
+    assert (await cluster.request(at, "GET", "/v1/kv/a/x"))[0] == 403
+    unknown = await cluster.request(at, "GET", "/v1/kv/a/x", token=READER[:-1] + "e")
+    assert unknown[0] == 403
+    assert unknown[1].endswith(b"ACL not found")
 
 
 @pytest.mark.parametrize("where", EVERYWHERE)
-def test_what_a_token_may_no_longer_do_is_denied_at_once(where):
-    async def story(cluster, _):
-        at = await place(cluster, where)
-        await cluster.request_as(WRITER, at, "PUT", "/v1/kv/a/x", b"1")
-        for _ in range(4):  # kept as bytes, and as a copy
-            assert (await cluster.request_as(READER, at, "GET", "/v1/kv/a/x"))[0] == 200
-        await cluster.change(policy(READER, ""))
-        assert (await cluster.request_as(READER, at, "GET", "/v1/kv/a/x"))[0] == 403
-        await cluster.change(policy(READER, RULES[READER]))
-        assert (await cluster.request_as(READER, at, "GET", "/v1/kv/a/x"))[0] == 200
-        await cluster.change(DeleteToken(accessor(READER)))
-        assert (await cluster.request_as(READER, at, "GET", "/v1/kv/a/x"))[0] == 403
-        await cluster.change(DeleteToken(accessor(WRITER)))
-        assert (await cluster.request_as(WRITER, at, "PUT", "/v1/kv/a/x", b"2"))[0] == 403
-
-    play(story)
+@with_tokens(3)
+async def test_what_a_token_may_no_longer_do_is_denied_at_once(cluster, where):
+    at = await place(cluster, where)
+    await cluster.request(at, "PUT", "/v1/kv/a/x", b"1", token=WRITER)
+    for _ in range(4):  # kept as bytes, and as a copy
+        assert (await cluster.request(at, "GET", "/v1/kv/a/x", token=READER))[0] == 200
+    await cluster.apply(policy(READER, ""))
+    assert (await cluster.request(at, "GET", "/v1/kv/a/x", token=READER))[0] == 403
+    await cluster.apply(policy(READER, RULES[READER]))
+    assert (await cluster.request(at, "GET", "/v1/kv/a/x", token=READER))[0] == 200
+    await cluster.apply(DeleteToken(accessor(READER)))
+    assert (await cluster.request(at, "GET", "/v1/kv/a/x", token=READER))[0] == 403
+    await cluster.apply(DeleteToken(accessor(WRITER)))
+    assert (await cluster.request(at, "PUT", "/v1/kv/a/x", b"2", token=WRITER))[0] == 403
 
 
 @pytest.mark.parametrize("where", EVERYWHERE)
-def test_a_blocking_query_fails_when_its_token_is_deleted(where):
-    async def story(cluster, world):
-        at = await place(cluster, where)
-        await cluster.request_as(WRITER, at, "PUT", "/v1/kv/a/x", b"1")
-        path = "/v1/kv/a/x?index=1000000&wait=60s"
-        waiting = asyncio.ensure_future(cluster.request_as(READER, at, "GET", path))
-        await asyncio.sleep(2.0)
-        assert not waiting.done()
+@with_tokens(3)
+async def test_a_blocking_query_fails_when_its_token_is_deleted(cluster, world, where):
+    at = await place(cluster, where)
+    await cluster.request(at, "PUT", "/v1/kv/a/x", b"1", token=WRITER)
+    path = "/v1/kv/a/x?index=1000000&wait=60s"
+    waiting = asyncio.ensure_future(cluster.request(at, "GET", path, token=READER))
+    await asyncio.sleep(2.0)
+    assert not waiting.done()
+    began = world.now
+    await cluster.apply(DeleteToken(accessor(READER)))
+    assert (await waiting)[0] == 403
+    assert world.now - began < 5.0
+
+
+@with_tokens(1)
+async def test_other_changes_of_rights_do_not_move_an_index(cluster):
+    await cluster.request("c", "PUT", "/v1/kv/a/x", b"1", token=WRITER)
+    for at in (await cluster.leader(), "c"):
+        before = await cluster.request(at, "GET", f"/v1/kv/a/x?token={READER}")
+        await cluster.apply(policy(READER, RULES[READER] + ' key "q" { policy = "read" }'))
+        assert await cluster.request(at, "GET", f"/v1/kv/a/x?token={READER}") == before
+
+
+@with_tokens(1)
+async def test_lists_show_what_may_be_seen_on_every_kind_of_agent(cluster):
+    for at in (await cluster.leader(), "c"):
+        nodes = await cluster.request(at, "GET", "/v1/catalog/nodes", token=READER)
+        assert len(json.loads(nodes[1])) == 2
+        assert (await cluster.request(at, "GET", "/v1/catalog/nodes"))[1] == b"[]"
+        assert (await cluster.request(at, "GET", "/v1/agent/members"))[1] == b"[]"
+        assert (await cluster.request(at, "GET", "/v1/agent/self"))[0] == 403
+        assert (await cluster.request(at, "GET", "/v1/agent/self", token=READER))[0] == 200
+
+
+@with_tokens(1)
+async def test_services_are_registered_in_the_name_of_who_brought_them(cluster):
+    body = {"Name": "web", "Check": {"TTL": "1h"}}
+    path = "/v1/agent/service/register"
+    denied = await cluster.request("c", "PUT", path, body, token=READER)
+    assert denied[0] == 403
+    assert denied[1].endswith(b"lacks permission 'service:write' on \"web\"")
+    assert (await cluster.request("c", "PUT", path, body, token=WRITER))[0] == 200
+
+    async def is_there():
+        found = await cluster.request("c", "GET", "/v1/health/service/web", token=READER)
+        return len(json.loads(found[1])) == 1
+
+    await eventually(is_there)
+    gone = await cluster.request("c", "PUT", "/v1/agent/service/deregister/web", token=WRITER)
+    assert gone[0] == 200
+
+    async def is_gone():
+        return not await is_there()
+
+    await eventually(is_gone)
+
+
+@with_tokens(1)
+async def test_without_servers_what_was_known_of_a_token_stays_in_force(cluster, world):
+    assert (await cluster.request("c", "GET", "/v1/agent/self", token=READER))[0] == 200
+    cluster.crash("s0")
+    for _ in range(20):
         began = world.now
-        await cluster.change(DeleteToken(accessor(READER)))
-        assert (await waiting)[0] == 403
-        assert world.now - began < 5.0
-
-    play(story)
-
-
-def test_other_changes_of_rights_do_not_move_an_index():
-    async def story(cluster, _):
-        await cluster.request_as(WRITER, "c", "PUT", "/v1/kv/a/x", b"1")
-        for at in (await place(cluster, "leader"), "c"):
-            before = await cluster.client(at).http("GET", f"/v1/kv/a/x?token={READER}")
-            await cluster.change(policy(READER, RULES[READER] + ' key "q" { policy = "read" }'))
-            assert await cluster.client(at).http("GET", f"/v1/kv/a/x?token={READER}") == before
-
-    play(story, size=1)
+        assert (await cluster.request("c", "GET", "/v1/agent/self", token=READER))[0] == 200
+        assert world.now - began < 2.0  # a check update does not wait longer
+        await asyncio.sleep(1.0)
+    assert (await cluster.request("c", "GET", "/v1/agent/self", token=WRITER))[0] == 403
+    assert (await cluster.request("c", "GET", "/v1/agent/self", token=RECOVERY))[0] == 200
 
 
-def test_lists_show_what_may_be_seen_on_every_kind_of_agent():
-    async def story(cluster, _):
-        for at in (await place(cluster, "leader"), "c"):
-            nodes = await cluster.request_as(READER, at, "GET", "/v1/catalog/nodes")
-            assert len(json.loads(nodes[1])) == 2
-            assert (await cluster.ask(at, "GET", "/v1/catalog/nodes"))[1] == b"[]"
-            assert (await cluster.ask(at, "GET", "/v1/agent/members"))[1] == b"[]"
-            assert (await cluster.ask(at, "GET", "/v1/agent/self"))[0] == 403
-            assert (await cluster.request_as(READER, at, "GET", "/v1/agent/self"))[0] == 200
-
-    play(story, size=1)
-
-
-def test_services_are_registered_in_the_name_of_who_brought_them():
-    async def story(cluster, _):
-        body = json.dumps({"Name": "web", "Check": {"TTL": "1h"}}).encode()
-        path = "/v1/agent/service/register"
-        denied = await cluster.request_as(READER, "c", "PUT", path, body)
-        assert denied[0] == 403
-        assert denied[1].endswith(b"lacks permission 'service:write' on \"web\"")
-        assert (await cluster.request_as(WRITER, "c", "PUT", path, body))[0] == 200
-
-        async def is_there():
-            found = await cluster.request_as(READER, "c", "GET", "/v1/health/service/web")
-            return len(json.loads(found[1])) == 1
-
-        await eventually(is_there)
-        gone = await cluster.request_as(WRITER, "c", "PUT", "/v1/agent/service/deregister/web")
-        assert gone[0] == 200
-
-        async def is_gone():
-            return not await is_there()
-
-        await eventually(is_gone)
-
-    play(story, size=1)
+@with_tokens(1)
+async def test_the_default_token_is_for_requests_that_bring_none(cluster):
+    for at in (await cluster.leader(), "c"):
+        await cluster.request(at, "PUT", "/v1/kv/a/x", b"1", token=WRITER)
+        assert (await cluster.request(at, "GET", "/v1/kv/a/x"))[0] == 403
+        body = {"Token": READER}
+        path = "/v1/agent/token/default"
+        assert (await cluster.request(at, "PUT", path, body, token=READER))[0] == 403
+        assert (await cluster.request(at, "PUT", path, body, token=RECOVERY))[0] == 200
+        for _ in range(3):
+            assert (await cluster.request(at, "GET", "/v1/kv/a/x"))[0] == 200
+        empty = {"Token": ""}
+        assert (await cluster.request(at, "PUT", path, empty, token=RECOVERY))[0] == 200
+        assert (await cluster.request(at, "GET", "/v1/kv/a/x"))[0] == 403
 
 
-def test_without_servers_what_was_known_of_a_token_stays_in_force():
-    async def story(cluster, world):
-        assert (await cluster.request_as(READER, "c", "GET", "/v1/agent/self"))[0] == 200
-        cluster.crash("s0")
-        for _ in range(20):
-            began = world.now
-            assert (await cluster.request_as(READER, "c", "GET", "/v1/agent/self"))[0] == 200
-            assert world.now - began < 2.0  # a check update does not wait longer
-            await asyncio.sleep(1.0)
-        assert (await cluster.request_as(WRITER, "c", "GET", "/v1/agent/self"))[0] == 403
-        assert (await cluster.request_as(RECOVERY, "c", "GET", "/v1/agent/self"))[0] == 200
+@with_tokens(1)
+async def test_an_answer_under_way_is_not_kept_for_the_next_default_token(cluster):
+    async def use(secret):
+        path, body = "/v1/agent/token/default", json.dumps({"Token": secret}).encode()
+        assert (await cluster.request("c", "PUT", path, body, token=RECOVERY))[0] == 200
 
-    play(story, size=1)
+    async def read(query=""):
+        async with session.get(f"/v1/kv/a/x{query}") as response:
+            return response.status
 
+    session = cluster.session("c")
+    await cluster.request("c", "PUT", "/v1/kv/a/x", b"1", token=WRITER)
+    await use(READER)
+    assert [await read() for _ in range(3)] == [200] * 3
+    uplink = cluster.agents["c"].server.uplink
+    confirm = uplink.confirm
 
-def test_the_default_token_is_for_requests_that_bring_none():
-    async def story(cluster, _):
-        for at in (await place(cluster, "leader"), "c"):
-            await cluster.request_as(WRITER, at, "PUT", "/v1/kv/a/x", b"1")
-            assert (await cluster.ask(at, "GET", "/v1/kv/a/x"))[0] == 403
-            body = json.dumps({"Token": READER}).encode()
-            path = "/v1/agent/token/default"
-            assert (await cluster.request_as(READER, at, "PUT", path, body))[0] == 403
-            assert (await cluster.request_as(RECOVERY, at, "PUT", path, body))[0] == 200
-            for _ in range(3):
-                assert (await cluster.ask(at, "GET", "/v1/kv/a/x"))[0] == 200
-            empty = json.dumps({"Token": ""}).encode()
-            assert (await cluster.request_as(RECOVERY, at, "PUT", path, empty))[0] == 200
-            assert (await cluster.ask(at, "GET", "/v1/kv/a/x"))[0] == 403
+    async def change_meanwhile(mode):
+        uplink.confirm = confirm
+        await use("")
+        await confirm(mode)
 
-    play(story, size=1)
-
-
-def test_an_answer_under_way_is_not_kept_for_the_next_default_token():
-    async def story(cluster, _):
-        async def use(secret):
-            path, body = "/v1/agent/token/default", json.dumps({"Token": secret}).encode()
-            assert (await cluster.request_as(RECOVERY, "c", "PUT", path, body))[0] == 200
-
-        async def read(query=""):
-            async with session.get(f"http://{client.address}:8500/v1/kv/a/x{query}") as response:
-                return response.status
-
-        client = cluster.client("c")
-        session = ClientSession(connector=Connector(client.network))
-        await cluster.request_as(WRITER, "c", "PUT", "/v1/kv/a/x", b"1")
-        await use(READER)
-        assert [await read() for _ in range(3)] == [200] * 3
-        uplink = cluster.agents["c"].server.uplink
-        confirm = uplink.confirm
-
-        async def change_meanwhile(mode):
-            uplink.confirm = confirm
-            await use("")
-            await confirm(mode)
-
-        uplink.confirm = change_meanwhile
-        assert await read("?raw") == 200  # its answer is watched, but its response is not cached
-        assert await read("?raw") == 403
-        await session.close()
-
-    play(story, size=1)
+    uplink.confirm = change_meanwhile
+    assert await read("?raw") == 200  # its answer is watched, but its response is not cached
+    assert await read("?raw") == 403
+    await session.close()
 
 
 @pytest.mark.parametrize(("policy", "status"), [("deny", 403), ("allow", 200)])
-def test_the_down_policy_applies_without_servers(policy, status):
-    async def story(cluster, _):
-        assert (await cluster.request_as(READER, "c", "GET", "/v1/agent/self"))[0] == 200
-        cluster.crash("s0")
-        await asyncio.sleep(20.0)
-        assert (await cluster.request_as(READER, "c", "GET", "/v1/agent/self"))[0] == status
-
-    play(story, size=1, **{"acl.down_policy": policy})
-
-
-def test_what_a_cached_query_found_is_for_who_may_still_see_it():
-    async def story(cluster, _):
-        await cluster.change(SetQuery(query(1, "q")))
-        for at in (await place(cluster, "leader"), "c"):
-            for _ in range(2):
-                found = await cluster.request_as(READER, at, "GET", "/v1/query/q/execute?cached")
-                assert found[0] == 200
-        await cluster.change(DeleteToken(accessor(READER)))
-        for at in (await place(cluster, "leader"), "c"):
-            found = await cluster.request_as(READER, at, "GET", "/v1/query/q/execute?cached")
-            assert found[0] == 403
-
-    play(story, size=1)
+@simulated()
+async def test_the_down_policy_applies_without_servers(cluster, policy, status):
+    await form_with_tokens(cluster, 1, **{"acl.down_policy": policy})
+    assert (await cluster.request("c", "GET", "/v1/agent/self", token=READER))[0] == 200
+    cluster.crash("s0")
+    await asyncio.sleep(20.0)
+    assert (await cluster.request("c", "GET", "/v1/agent/self", token=READER))[0] == status
 
 
-def test_members_are_seen_by_who_may_see_their_nodes():
-    async def story(cluster, _):
-        await cluster.change(policy(READER, 'node "c" { policy = "read" }'))
-        found = await cluster.request_as(READER, "c", "GET", "/v1/agent/members")
-        assert [member["Name"] for member in json.loads(found[1])] == ["c"]
-        assert (await cluster.ask("c", "GET", "/v1/agent/members")) == (200, b"[]")
-
-    play(story, size=1)
-
-
-def test_a_sidecar_takes_a_right_of_its_own():
-    async def story(cluster, _):
-        at, path = await place(cluster, "leader"), "/v1/agent/service/register"
-        await cluster.change(policy(READER, 'service "web" { policy = "write" }'))
-        sidecar = {"Name": "db"}
-        body = {"Name": "web", "Port": 1, "Connect": {"SidecarService": sidecar}}
-        asked = json.dumps(body).encode()
-        denied = await cluster.request_as(READER, at, "PUT", path, asked)
-        assert denied[0] == 403
-        assert denied[1].endswith(b"lacks permission 'service:write' on \"db\"")
-        assert (await cluster.request_as(WRITER, at, "PUT", path, asked))[0] == 200
-
-    play(story, size=1)
+@with_tokens(1)
+async def test_what_a_cached_query_found_is_for_who_may_still_see_it(cluster):
+    await cluster.apply(SetQuery(query(1, "q")))
+    for at in (await cluster.leader(), "c"):
+        for _ in range(2):
+            found = await cluster.request(at, "GET", "/v1/query/q/execute?cached", token=READER)
+            assert found[0] == 200
+    await cluster.apply(DeleteToken(accessor(READER)))
+    for at in (await cluster.leader(), "c"):
+        found = await cluster.request(at, "GET", "/v1/query/q/execute?cached", token=READER)
+        assert found[0] == 403
 
 
-def test_tokens_of_before_1_4_allow_what_they_say():
-    async def story(cluster, _):
-        at = await place(cluster, "leader")
-        await cluster.change(policy(READER, 'acl = "write"'))
-
-        async def made(**body):
-            path = "/v1/acl/create"
-            answer = await cluster.request_as(READER, at, "PUT", path, json.dumps(body).encode())
-            return json.loads(answer[1])["ID"]
-
-        client = await made(Rules='key "a/" { policy = "write" }')
-        manager = await made(Type="management")
-        for secret, key, status in ((client, "a/x", 200), (client, "b", 403), (manager, "b", 200)):
-            put = await cluster.request_as(secret, at, "PUT", f"/v1/kv/{key}", b"1")
-            assert put[0] == status
-
-    play(story, size=1)
+@with_tokens(1)
+async def test_members_are_seen_by_who_may_see_their_nodes(cluster):
+    await cluster.apply(policy(READER, 'node "c" { policy = "read" }'))
+    found = await cluster.request("c", "GET", "/v1/agent/members", token=READER)
+    assert [member["Name"] for member in json.loads(found[1])] == ["c"]
+    assert (await cluster.request("c", "GET", "/v1/agent/members")) == (200, b"[]")
 
 
-def test_rules_are_translated_for_who_may_read_them():
-    async def story(cluster, _):
-        at, path = await place(cluster, "leader"), "/v1/acl/rules/translate"
-        assert (await cluster.ask(at, "POST", path, b'key "" {}'))[0] == 403
-        await cluster.change(policy(READER, 'acl = "read"'))
-        assert (await cluster.request_as(READER, at, "POST", path, b'key "" {}'))[0] == 200
+@with_tokens(1)
+async def test_a_sidecar_takes_a_right_of_its_own(cluster):
+    at, path = await cluster.leader(), "/v1/agent/service/register"
+    await cluster.apply(policy(READER, 'service "web" { policy = "write" }'))
+    sidecar = {"Name": "db"}
+    body = {"Name": "web", "Port": 1, "Connect": {"SidecarService": sidecar}}
+    asked = body
+    denied = await cluster.request(at, "PUT", path, asked, token=READER)
+    assert denied[0] == 403
+    assert denied[1].endswith(b"lacks permission 'service:write' on \"db\"")
+    assert (await cluster.request(at, "PUT", path, asked, token=WRITER))[0] == 200
 
-    play(story, size=1)
+
+@with_tokens(1)
+async def test_tokens_of_before_1_4_allow_what_they_say(cluster):
+    at = await cluster.leader()
+    await cluster.apply(policy(READER, 'acl = "write"'))
+
+    async def made(**body):
+        path = "/v1/acl/create"
+        answer = await cluster.request(at, "PUT", path, body, token=READER)
+        return json.loads(answer[1])["ID"]
+
+    client = await made(Rules='key "a/" { policy = "write" }')
+    manager = await made(Type="management")
+    for secret, key, status in ((client, "a/x", 200), (client, "b", 403), (manager, "b", 200)):
+        put = await cluster.request(at, "PUT", f"/v1/kv/{key}", b"1", token=secret)
+        assert put[0] == status
+
+
+@with_tokens(1)
+async def test_rules_are_translated_for_who_may_read_them(cluster):
+    at, path = await cluster.leader(), "/v1/acl/rules/translate"
+    assert (await cluster.request(at, "POST", path, b'key "" {}'))[0] == 403
+    await cluster.apply(policy(READER, 'acl = "read"'))
+    assert (await cluster.request(at, "POST", path, b'key "" {}', token=READER))[0] == 200
 
 
 NOBODY = "aaaaaaaa-0000-0000-0000-00000000000f"
@@ -315,121 +285,101 @@ WRONG = [
 
 
 @pytest.mark.parametrize("where", ["leader", "client"])
-def test_authorization_precedes_validation_errors(where):
-    async def story(cluster, _):
-        at = await place(cluster, where)
-        all_ = 'acl = "write" query_prefix "" { policy = "write" } '
-        all_ += 'session_prefix "" { policy = "write" } '
-        all_ += 'service_prefix "" { policy = "write" intentions = "write" }'
-        await cluster.change(policy(WRITER, all_))
-        for request, body, of_reader in WRONG:
-            observed = [
-                (await cluster.request_as(secret, at, *request.split(), body))[0]
-                for secret in (NOBODY, READER, WRITER)
-            ]
-            assert observed == [403, of_reader, 500], request
-        nowhere = await cluster.request_as(WRITER, at, "POST", "/v1/connect/intentions", b"{}")
-        assert nowhere[0] == 403, "nobody has a right to no destination"
-
-    play(story, size=1)
+@with_tokens(1)
+async def test_authorization_precedes_validation_errors(cluster, where):
+    at = await place(cluster, where)
+    all_ = 'acl = "write" query_prefix "" { policy = "write" } '
+    all_ += 'session_prefix "" { policy = "write" } '
+    all_ += 'service_prefix "" { policy = "write" intentions = "write" }'
+    await cluster.apply(policy(WRITER, all_))
+    for request, body, of_reader in WRONG:
+        observed = [
+            (await cluster.request(at, *request.split(), body, token=secret))[0]
+            for secret in (NOBODY, READER, WRITER)
+        ]
+        assert observed == [403, of_reader, 500], request
+    nowhere = await cluster.request(at, "POST", "/v1/connect/intentions", b"{}", token=WRITER)
+    assert nowhere[0] == 403, "nobody has a right to no destination"
 
 
-def test_an_agent_says_which_rule_decides():
-    async def story(cluster, _):
-        path = "/v1/lictor/acl/explain?resource=key&access=read&name="
-        for at in (await place(cluster, "leader"), "c"):
-            allowed = json.loads((await cluster.request_as(READER, at, "GET", path + "a/x"))[1])
-            assert (allowed["Allowed"], allowed["Policy"]) == (True, "pa")
-            assert allowed["Rule"] == 'key_prefix "a/" read'
-            denied = json.loads((await cluster.request_as(READER, at, "GET", path + "b"))[1])
-            assert (denied["Allowed"], denied["Rule"]) == (False, "default deny")
-            other = f"{path}b&accessor={accessor(WRITER)}"
-            assert (await cluster.request_as(READER, at, "GET", other))[0] == 403
-
-    play(story, size=1)
+@with_tokens(1)
+async def test_an_agent_says_which_rule_decides(cluster):
+    path = "/v1/lictor/acl/explain?resource=key&access=read&name="
+    for at in (await cluster.leader(), "c"):
+        allowed = json.loads((await cluster.request(at, "GET", path + "a/x", token=READER))[1])
+        assert (allowed["Allowed"], allowed["Policy"]) == (True, "pa")
+        assert allowed["Rule"] == 'key_prefix "a/" read'
+        denied = json.loads((await cluster.request(at, "GET", path + "b", token=READER))[1])
+        assert (denied["Allowed"], denied["Rule"]) == (False, "default deny")
+        other = f"{path}b&accessor={accessor(WRITER)}"
+        assert (await cluster.request(at, "GET", other, token=READER))[0] == 403
 
 
-def test_a_change_is_noted_with_who_asked_for_it():
-    async def story(cluster, _):
-        leader = await cluster.leader()
-        for name in ("c", "c", leader):
-            await cluster.request_as(WRITER, name, "PUT", "/v1/kv/a/noted", b"1")
-        log = cluster.agents[leader].server.raft._driver.core.log._entries
-        noted = [decode(entry.data).origin.accessor for entry in log if b"a/noted" in entry.data]
-        assert noted == [accessor(WRITER)] * 3
-
-    play(story, size=1)
+@with_tokens(1)
+async def test_a_change_is_noted_with_who_asked_for_it(cluster):
+    leader = await cluster.leader()
+    for name in ("c", "c", leader):
+        await cluster.request(name, "PUT", "/v1/kv/a/noted", b"1", token=WRITER)
+    log = cluster.agents[leader].server.raft._driver.core.log._entries
+    noted = [decode(entry.data).origin.accessor for entry in log if b"a/noted" in entry.data]
+    assert noted == [accessor(WRITER)] * 3
 
 
-def test_an_rpc_without_a_token_is_anonymous():
-    async def story(cluster, _):
-        await cluster.request_as(WRITER, "c", "PUT", "/v1/kv/a/x", b"1")
-        servers = cluster.agents["c"].server
-        wanted = Write(SetKey("a/x", b"2"), SERVER)
-        calls = (
-            servers.write(wanted.command),
-            servers.send_call(Forward("dc1", wanted)),
-            servers.send_call(Forward("dc1", AuthenticatedCall("", wanted))),
-            servers.read(ReadKey("a/x")),
-            servers.operate(ListPeers()),
-            servers.open_snapshot(),
-            servers.restore_snapshot(nothing(), SERVER),
-        )
-        for call in calls:
-            with pytest.raises(PermissionDenied):
-                await call
-        assert (await cluster.request_as(READER, "c", "GET", "/v1/kv/a/x?raw"))[1] == b"1"
-
-    play(story)
+@with_tokens(3)
+async def test_an_rpc_without_a_token_is_anonymous(cluster):
+    await cluster.request("c", "PUT", "/v1/kv/a/x", b"1", token=WRITER)
+    servers = cluster.agents["c"].server
+    wanted = Write(SetKey("a/x", b"2"), SERVER)
+    calls = (
+        servers.write(wanted.command),
+        servers.send_call(Forward("dc1", wanted)),
+        servers.send_call(Forward("dc1", AuthenticatedCall("", wanted))),
+        servers.read(ReadKey("a/x")),
+        servers.operate(ListPeers()),
+        servers.open_snapshot(),
+        servers.restore_snapshot(nothing(), SERVER),
+    )
+    for call in calls:
+        with pytest.raises(PermissionDenied):
+            await call
+    assert (await cluster.request("c", "GET", "/v1/kv/a/x?raw", token=READER))[1] == b"1"
 
 
 async def nothing():
     yield b""
 
 
-def test_dns_names_no_servers_that_its_token_may_not_see():
-    async def story(cluster, _):
-        at = await place(cluster, "leader")
-        reply = await cluster.client(at).dns("consul", "NS")
-        assert (reply.header.rcode, reply.rr, len(reply.auth), reply.ar) == (0, [], 1, [])
-        body = json.dumps({"Token": READER}).encode()
-        assert (await cluster.request_as(RECOVERY, at, "PUT", "/v1/agent/token/dns", body))[
-            0
-        ] == 200
-        assert len((await cluster.client(at).dns("consul", "NS")).rr) == 1
-
-    play(story, size=1)
+@with_tokens(1)
+async def test_dns_names_no_servers_that_its_token_may_not_see(cluster):
+    at = await cluster.leader()
+    reply = await cluster.dns(at, "consul", "NS")
+    assert (reply.header.rcode, reply.rr, len(reply.auth), reply.ar) == (0, [], 1, [])
+    body = {"Token": READER}
+    await cluster.call(at, "PUT", "/v1/agent/token/dns", body, token=RECOVERY)
+    assert len((await cluster.dns(at, "consul", "NS")).rr) == 1
 
 
-def test_dns_answers_what_its_token_may_see():
-    async def story(cluster, _):
-        at = await place(cluster, "leader")
-        client = cluster.client(at)
-        client_dns = client.dns
-        assert (await client_dns("c.node.consul")).header.rcode == 3
-        body = json.dumps({"Token": READER}).encode()
-        assert (await cluster.request_as(RECOVERY, at, "PUT", "/v1/agent/token/dns", body))[
-            0
-        ] == 200
-        assert (await client_dns("c.node.consul")).header.rcode == 0
-
-    play(story, size=1)
+@with_tokens(1)
+async def test_dns_answers_what_its_token_may_see(cluster):
+    at = await cluster.leader()
+    assert (await cluster.dns(at, "c.node.consul")).header.rcode == 3
+    body = {"Token": READER}
+    await cluster.call(at, "PUT", "/v1/agent/token/dns", body, token=RECOVERY)
+    assert (await cluster.dns(at, "c.node.consul")).header.rcode == 0
 
 
 @pytest.mark.parametrize("where", ["leader", "client"])
-def test_dns_finds_a_new_service_after_many_missing_names(where):
-    async def story(cluster, _):
-        at = await place(cluster, where)
-        body = json.dumps({"Token": READER}).encode()
-        await cluster.request_as(RECOVERY, at, "PUT", "/v1/agent/token/dns", body)
-        dns = cluster.client(at).dns
-        for batch in range(8):
-            names = (f"s{batch}{number:02}.service.consul" for number in range(100))
-            assert {it.header.rcode for it in await asyncio.gather(*map(dns, names))} == {3}
-        new = json.dumps({"Name": "fine"})
-        leader = await cluster.leader()
-        await cluster.request_as(WRITER, leader, "PUT", "/v1/agent/service/register", new.encode())
-        await asyncio.sleep(0.3)
-        assert len((await dns("fine.service.consul")).rr) == 1
-
-    play(story, size=1)
+@with_tokens(1)
+async def test_dns_finds_a_new_service_after_many_missing_names(cluster, where):
+    at = await place(cluster, where)
+    body = {"Token": READER}
+    await cluster.request(at, "PUT", "/v1/agent/token/dns", body, token=RECOVERY)
+    dns = partial(cluster.dns, at)
+    for batch in range(8):
+        names = (f"s{batch}{number:02}.service.consul" for number in range(100))
+        assert {it.header.rcode for it in await asyncio.gather(*map(dns, names))} == {3}
+    new = json.dumps({"Name": "fine"})
+    leader = await cluster.leader()
+    await cluster.request(leader, "PUT", "/v1/agent/service/register", new.encode(), token=WRITER)
+    await asyncio.sleep(0.3)
+    assert len((await dns("fine.service.consul")).rr) == 1

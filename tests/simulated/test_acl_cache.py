@@ -6,9 +6,8 @@ import asyncio
 import json
 
 import pytest
-from support.acl_cluster import ROOT, SETTINGS, ACLCluster
-
-from lictor.raft.simulation.world import World
+from support.simulated_acl import ROOT, form_with_acls
+from support.simulated_cluster import simulated
 
 READS_A = 'key_prefix "a" { policy = "read" }'
 READS_B = 'key_prefix "b" { policy = "read" }'
@@ -23,8 +22,8 @@ class Place:
         self.cache = cluster.agents[name]._http.response_cache
 
     async def get(self, token, path):
-        client = self.cluster.client(self.name)
-        status, body = await client.http("GET", path, headers={"X-Consul-Token": token})
+        headers = {"X-Consul-Token": token}
+        status, body = await self.cluster.request(self.name, "GET", path, headers=headers)
         return json.loads(body) if status == 200 else status
 
     async def cached(self, token, path):
@@ -37,14 +36,14 @@ class Place:
         raise AssertionError(f"{path} is not cached at {self.name}")
 
     async def write(self, path, body=b"", method="PUT"):
-        return await self.cluster.do(ROOT, path, body, method=method, at="s0")
+        return await self.cluster.manage(method, path, body)
 
     async def token(self, **fields):
         return await self.write("/v1/acl/token", fields)
 
 
 async def no_answer_crosses_between_tokens(at):
-    a, b = await at.cluster.token(READS_A), await at.cluster.token(READS_B)
+    a, b = await at.cluster.create_token(READS_A), await at.cluster.create_token(READS_B)
     assert await at.cached(ROOT, KEYS) == ["a", "b"]
     assert await at.cached(a, KEYS) == ["a"]
     assert await at.cached(b, KEYS) == ["b"]
@@ -97,17 +96,19 @@ async def a_change_of_policy_role_or_token_applies_at_once(at):
 
 async def a_new_default_token_applies_at_once(at):
     for rules, keys in ((READS_A, ["a"]), (READS_B, ["b"])):
-        token = await at.cluster.token(rules)
-        await at.cluster.do(ROOT, "/v1/agent/token/default", {"Token": token}, at=at.name)
+        token = await at.cluster.create_token(rules)
+        await at.cluster.call(
+            at.name, "PUT", "/v1/agent/token/default", {"Token": token}, token=ROOT
+        )
         assert await at.get("", KEYS) == keys
         assert await at.cached("", KEYS) == keys
 
 
 async def a_revoked_token_cannot_write(at):
-    token = await at.cluster.token('key "w" { policy = "write" }')
-    await at.cluster.do(token, "/v1/kv/w", b"1", at=at.name)
-    await at.cluster.revoke(token)
-    assert (await at.cluster.call(token, "PUT", "/v1/kv/w", b"2", at=at.name))[0] == 403
+    token = await at.cluster.create_token('key "w" { policy = "write" }')
+    await at.cluster.call(at.name, "PUT", "/v1/kv/w", b"1", token=token)
+    await at.cluster.revoke_token(token)
+    assert (await at.cluster.request(at.name, "PUT", "/v1/kv/w", b"2", token=token))[0] == 403
 
 
 async def one_off_reads_leave_nothing_behind(at):
@@ -124,20 +125,15 @@ async def one_off_reads_leave_nothing_behind(at):
 
 
 @pytest.mark.parametrize("where", ["leader", "follower", "client"])
-def test_cached_responses_follow_the_permissions_of_each_token(where):
-    async def story(world):
-        cluster = ACLCluster(world, 3 if where == "follower" else 1, **SETTINGS)
-        await cluster.form()
-        at = Place(cluster, "c" if where == "client" else await getattr(cluster, where)())
-        for key in "ab":
-            await at.write(f"/v1/kv/{key}", b"x")
-        await one_off_reads_leave_nothing_behind(at)
-        await no_answer_crosses_between_tokens(at)
-        await equal_tokens_share_answers_but_not_their_fate(at)
-        await a_change_of_policy_role_or_token_applies_at_once(at)
-        await a_new_default_token_applies_at_once(at)
-        await a_revoked_token_cannot_write(at)
-        await cluster.close()
-
-    with World(seed=1) as world:
-        world.run(story(world))
+@simulated()
+async def test_cached_responses_follow_the_permissions_of_each_token(cluster, where):
+    await form_with_acls(cluster, 3 if where == "follower" else 1)
+    at = Place(cluster, "c" if where == "client" else await getattr(cluster, where)())
+    for key in "ab":
+        await at.write(f"/v1/kv/{key}", b"x")
+    await one_off_reads_leave_nothing_behind(at)
+    await no_answer_crosses_between_tokens(at)
+    await equal_tokens_share_answers_but_not_their_fate(at)
+    await a_change_of_policy_role_or_token_applies_at_once(at)
+    await a_new_default_token_applies_at_once(at)
+    await a_revoked_token_cannot_write(at)

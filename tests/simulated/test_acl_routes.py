@@ -7,7 +7,8 @@ import re
 import sys
 
 import pytest
-from support.acl_cluster import ROOT, with_acls
+from support.simulated_acl import ROOT, form_with_acls, with_acls
+from support.simulated_cluster import simulated
 
 from lictor.registry.acl.authorizer import Grant, compile_rights
 from lictor.registry.http.api.table import GROUPS
@@ -87,23 +88,29 @@ PARAMETERS = (
 async def create_objects(cluster):
     """One object of each kind; returns what names it, by the start of its routes."""
     check = {"CheckID": NAME, "TTL": "1h"}
-    await cluster.do(ROOT, "/v1/agent/service/register", {"Name": NAME, "Check": check})
-    await cluster.do(ROOT, "/v1/agent/service/register", {"Name": NAME, "Check": check}, at="s0")
-    await cluster.do(ROOT, f"/v1/kv/{NAME}", NAME.encode())
-    await cluster.do(ROOT, f"/v1/event/fire/{NAME}")
-    await cluster.do(ROOT, "/v1/config", {"Kind": "service-defaults", "Name": NAME})
-    await cluster.do(ROOT, "/v1/acl/create", {"ID": LEGACY, "Name": NAME})
-    await cluster.do(ROOT, "/v1/acl/role", {"Name": NAME})
+    await cluster.call(
+        "c", "PUT", "/v1/agent/service/register", {"Name": NAME, "Check": check}, token=ROOT
+    )
+    await cluster.manage("PUT", "/v1/agent/service/register", {"Name": NAME, "Check": check})
+    await cluster.call("c", "PUT", f"/v1/kv/{NAME}", NAME.encode(), token=ROOT)
+    await cluster.call("c", "PUT", f"/v1/event/fire/{NAME}", token=ROOT)
+    await cluster.call(
+        "c", "PUT", "/v1/config", {"Kind": "service-defaults", "Name": NAME}, token=ROOT
+    )
+    await cluster.call("c", "PUT", "/v1/acl/create", {"ID": LEGACY, "Name": NAME}, token=ROOT)
+    await cluster.call("c", "PUT", "/v1/acl/role", {"Name": NAME}, token=ROOT)
 
     async def id_of(path, body, method="PUT"):
-        return (await cluster.do(ROOT, path, body, method=method))["ID"]
+        return (await cluster.call("c", method, path, body, token=ROOT))["ID"]
 
     return {
         "/v1/session/": await id_of("/v1/session/create", {"Name": NAME, "Node": "c"}),
         "/v1/connect/intentions/": await id_of("/v1/connect/intentions", INTENTION, "POST"),
         "/v1/query/": await id_of("/v1/query", QUERY, "POST"),
         "/v1/acl/policy/{": await id_of("/v1/acl/policy", {"Name": NAME}),
-        "/v1/acl/token/": (await cluster.do(ROOT, "/v1/acl/token", {}))["AccessorID"],
+        "/v1/acl/token/": (await cluster.call("c", "PUT", "/v1/acl/token", {}, token=ROOT))[
+            "AccessorID"
+        ],
         "/v1/acl/": LEGACY,
     }
 
@@ -120,7 +127,9 @@ async def request(cluster, token, route, ids, *, exists, at):
     path = re.sub(r"\{(\w+)\}", lambda found: special.get(found[1], part), route.path)
     body = b"" if route.method == "GET" else json.dumps(BODIES.get(route.path, {})).encode()
     path = f"{path}?{PARAMETERS.replace('@', name)}"
-    return await cluster.call(token, route.method, path, body.replace(b"@", name.encode()), at=at)
+    return await cluster.request(
+        at, route.method, path, body.replace(b"@", name.encode()), token=token
+    )
 
 
 def is_empty(value):
@@ -148,62 +157,60 @@ def test_every_route_names_its_permission_or_is_public():
 
 @pytest.mark.parametrize("at", ["s0", "c"])
 @pytest.mark.slow
-def test_without_a_token_no_route_shows_or_changes_anything_or_says_what_exists(at):
-    async def story(cluster):
-        ids = await create_objects(cluster)
-        raft = cluster.agents["s0"].server.raft
-        for agent in cluster.agents.values():
-            await agent.host.retire()  # anti-entropy writes to the log, too
-        wrong = []
-        for route in ROUTES:
-            if not route.acl or route.path == STREAM:
-                continue
-            label, before = f"{route.method} {route.path}", raft.last_index
-            status, body = await request(cluster, "", route, ids, exists=True, at=at)
-            if raft.last_index != before:
-                wrong.append(f"{label} wrote to the log")
-            if route.path.endswith("/execute"):  # anybody may; the instances are filtered
-                assert json.loads(body)["Nodes"] == []
-                continue
-            is_filtered = route.method == "GET" and shows_nothing(status, body)
-            if not is_denied(route, status, body) and not is_filtered:
-                wrong.append(f"{label} answered {status} {body[:100]}")
-            if route.path.startswith("/v1/query/"):  # knowing the id of a query is a permission
-                continue
-            other, _ = await request(cluster, "", route, ids, exists=False, at=at)
-            if other != status or raft.last_index != before:
-                wrong.append(f"{label} answered {status} for what exists, and {other} otherwise")
-        assert not wrong, "\n".join(wrong)
-
-    with_acls(story, **FLAGS, **{"history.audit_max_bytes": 0})  # denials would be log entries
+@with_acls(1, **FLAGS, **{"history.audit_max_bytes": 0})
+async def test_without_a_token_no_route_shows_or_changes_anything_or_says_what_exists(cluster, at):
+    ids = await create_objects(cluster)
+    raft = cluster.agents["s0"].server.raft
+    for agent in cluster.agents.values():
+        await agent.host.retire()  # anti-entropy writes to the log, too
+    wrong = []
+    for route in ROUTES:
+        if not route.acl or route.path == STREAM:
+            continue
+        label, before = f"{route.method} {route.path}", raft.last_index
+        status, body = await request(cluster, "", route, ids, exists=True, at=at)
+        if raft.last_index != before:
+            wrong.append(f"{label} wrote to the log")
+        if route.path.endswith("/execute"):  # anybody may; the instances are filtered
+            assert json.loads(body)["Nodes"] == []
+            continue
+        is_filtered = route.method == "GET" and shows_nothing(status, body)
+        if not is_denied(route, status, body) and not is_filtered:
+            wrong.append(f"{label} answered {status} {body[:100]}")
+        if route.path.startswith("/v1/query/"):  # knowing the id of a query is a permission
+            continue
+        other, _ = await request(cluster, "", route, ids, exists=False, at=at)
+        if other != status or raft.last_index != before:
+            wrong.append(f"{label} answered {status} for what exists, and {other} otherwise")
+    assert not wrong, "\n".join(wrong)
 
 
-def test_a_token_that_reads_everything_finds_no_secret_and_writes_nothing(monkeypatch):
+@simulated()
+async def test_a_token_that_reads_everything_finds_no_secret_and_writes_nothing(
+    cluster, monkeypatch
+):
     hcl = f'acl {{ tokens {{ initial_management = "{ROOT}" }} }}'
     argv = ["lictor", f"-encrypt={GOSSIP_KEY}", "--encrypt", GOSSIP_KEY, "-hcl", hcl, "-node=s0"]
     monkeypatch.setattr(sys, "argv", argv)
     prefixes = ("agent", "event", "key", "node", "query", "service", "session")
     rules = "".join(f'{kind}_prefix "" {{ policy = "read" }}\n' for kind in prefixes)
     endless = {"/v1/agent/monitor", "/v1/agent/metrics/stream", STREAM}
-
-    async def story(cluster):
-        ids = await create_objects(cluster)
-        token = await cluster.token(f'{rules}operator = "read"\nacl = "read"')
-        wrong = []
-        for route in ROUTES:
-            if not route.acl or route.path in endless:
-                continue
-            status, body = await request(cluster, token, route, ids, exists=True, at="s0")
-            is_write = route.acl.endswith(":write") and route.path != "/v1/txn"
-            leaks = any(secret.encode() in body for secret in (ROOT, LEGACY, GOSSIP_KEY))
-            if leaks or (is_write and not is_denied(route, status, body)):
-                wrong.append(f"{route.method} {route.path} answered {status} {body[:100]}")
-        assert not wrong, "\n".join(wrong)
-        _, shown = await cluster.call(token, "GET", "/debug/pprof/cmdline", at="s0")
-        assert shown == b"lictor\0-encrypt=hidden\0--encrypt\0hidden\0-hcl\0hidden\0-node=s0"
-
     service = {"name": "own", "token": ROOT, "check": {"ttl": "1h", "token": ROOT}}
-    with_acls(story, **FLAGS, services=[service], **{"acl.tokens.agent": ROOT})
+    await form_with_acls(cluster, 1, **FLAGS, services=[service], **{"acl.tokens.agent": ROOT})
+    ids = await create_objects(cluster)
+    token = await cluster.create_token(f'{rules}operator = "read"\nacl = "read"')
+    wrong = []
+    for route in ROUTES:
+        if not route.acl or route.path in endless:
+            continue
+        status, body = await request(cluster, token, route, ids, exists=True, at="s0")
+        is_write = route.acl.endswith(":write") and route.path != "/v1/txn"
+        leaks = any(secret.encode() in body for secret in (ROOT, LEGACY, GOSSIP_KEY))
+        if leaks or (is_write and not is_denied(route, status, body)):
+            wrong.append(f"{route.method} {route.path} answered {status} {body[:100]}")
+    assert not wrong, "\n".join(wrong)
+    _, shown = await cluster.request("s0", "GET", "/debug/pprof/cmdline", token=token)
+    assert shown == b"lictor\0-encrypt=hidden\0--encrypt\0hidden\0-hcl\0hidden\0-node=s0"
 
 
 @pytest.mark.parametrize(
@@ -218,23 +225,23 @@ def test_a_token_that_reads_everything_finds_no_secret_and_writes_nothing(monkey
         ('mesh = "deny"', ("global-management",), False),
     ],
 )
-def test_the_mesh_rule_decides_for_mesh_entries_and_every_explanation_agrees(
-    rules, policies, allowed
+@with_acls(1)
+async def test_the_mesh_rule_decides_for_mesh_entries_and_every_explanation_agrees(
+    cluster, rules, policies, allowed
 ):
-    async def story(cluster):
-        token = await cluster.token(rules, *policies)
-        expected = 200 if allowed else 403
-        for kind, name in (("proxy-defaults", "global"), ("terminating-gateway", "out")):
-            entry = {"Kind": kind, "Name": name}
-            assert (await cluster.call(token, "PUT", "/v1/config", entry))[0] == expected
-            assert (await cluster.call(token, "DELETE", f"/v1/config/{kind}/{name}"))[0] == expected
-        asked = [{"Resource": "mesh", "Access": "write"}]
-        (answer,) = await cluster.do(token, "/v1/internal/acl/authorize", asked, method="POST")
-        path = "/v1/lictor/acl/explain?resource=mesh&access=write"
-        explained = await cluster.do(token, path, method="GET")
-        assert answer["Allow"] is explained["Allowed"] is allowed
-
-    with_acls(story)
+    token = await cluster.create_token(rules, *policies)
+    expected = 200 if allowed else 403
+    for kind, name in (("proxy-defaults", "global"), ("terminating-gateway", "out")):
+        entry = {"Kind": kind, "Name": name}
+        assert (await cluster.request("c", "PUT", "/v1/config", entry, token=token))[0] == expected
+        assert (await cluster.request("c", "DELETE", f"/v1/config/{kind}/{name}", token=token))[
+            0
+        ] == expected
+    asked = [{"Resource": "mesh", "Access": "write"}]
+    (answer,) = await cluster.call("c", "POST", "/v1/internal/acl/authorize", asked, token=token)
+    path = "/v1/lictor/acl/explain?resource=mesh&access=write"
+    explained = await cluster.call("c", "GET", path, token=token)
+    assert answer["Allow"] is explained["Allowed"] is allowed
 
 
 @pytest.mark.parametrize("resource", ["mesh", "peering"])
@@ -256,10 +263,8 @@ def test_mesh_and_peering_fall_back_to_operator_when_unset(resource, texts, defa
     assert decision.allowed == ("deny" not in rule)
 
 
-def test_a_policy_with_an_invalid_mesh_level_is_refused():
-    async def story(cluster):
-        body = {"Name": "p", "Rules": 'mesh = "list"'}
-        status, text = await cluster.call(ROOT, "PUT", "/v1/acl/policy", body, at="s0")
-        assert (status, text) == (500, b'Invalid mesh policy: "list"')
-
-    with_acls(story)
+@with_acls(1)
+async def test_a_policy_with_an_invalid_mesh_level_is_refused(cluster):
+    body = {"Name": "p", "Rules": 'mesh = "list"'}
+    status, text = await cluster.request("s0", "PUT", "/v1/acl/policy", body, token=ROOT)
+    assert (status, text) == (500, b'Invalid mesh policy: "list"')

@@ -5,13 +5,20 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import Counter
-from functools import partial
 
 import pytest
-from support.acl_cluster import with_acls
-from support.operated_cluster import run_on_cluster
-from support.simulated_acl import READER, WRITER, Guarded, accessor, play, policy, token
-from support.simulated_snapshots import unchunked
+from support.simulated_acl import (
+    READER,
+    ROOT,
+    WRITER,
+    accessor,
+    grant,
+    policy,
+    token,
+    with_acls,
+    with_tokens,
+)
+from support.simulated_cluster import simulated
 
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.fsm.audit import NOT_AUDITED
@@ -20,7 +27,6 @@ from lictor.registry.model.operator import AuditedRequest, ReportAudit
 
 pytestmark = pytest.mark.slow
 
-ROOT = "aaaaaaaa-0000-0000-0000-00000000000f"
 KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
 OTHER_KEY = {"Key": "HS5lJ+XuTlYKWaeGYyG+/A=="}
 NODE = {"Node": "n", "Address": "10.9.0.1"}
@@ -123,50 +129,8 @@ def test_every_mutating_route_has_a_request_here():
     assert len(NOT_AUDITED) == 6, "a command that is not audited needs a reason in docs/history.md"
 
 
-def test_every_mutating_route_leaves_a_record_without_a_value_or_a_secret():
-    async def story(cluster, world):
-        ask = partial(Guarded.request_as, cluster)
-
-        async def records(after=0):
-            path = f"/v1/lictor/audit?after={after}&limit=1000&token={ROOT}"
-            return await cluster.get("s1", path)
-
-        await asyncio.sleep(5)
-        known = login_bodies(world.host("s0").runtime.clock.wall())
-        known["index"] = (await records())[-1]["Index"]
-        known["peer"] = f"{world.host('s2').address}:8300"
-        known["snapshot"] = unchunked((await ask(ROOT, "s0", "GET", "/v1/snapshot"))[1])
-        for route, rest, body in REQUESTS:
-            last = (await records())[-1]["Seq"]
-            method, path = route.split()
-            for name, value in known.items():
-                rest = rest.replace(f"${name}", str(value))
-            start, brace, end = path.partition("{")
-            path = start + rest + (end.partition("}")[2] if brace else "")
-            body = known[body[1:]] if isinstance(body, str) and body[0] == "$" else body
-            sent = (
-                body
-                if isinstance(body, bytes)
-                else b""
-                if body is None
-                else json.dumps(body).encode()
-            )
-            secret = known["SecretID"] if "logout" in path else ROOT
-            status, text = await ask(secret, "s0", method, path, sent)
-            assert status == (403 if "bootstrap" in path else 200), (route, text)
-            known |= json.loads(text) if text.startswith(b"{") else {}
-            await asyncio.sleep(3)
-            new = await records(last)
-            by_caller = [each for each in new if each["Address"] == world.host("client").address]
-            assert by_caller or (new and "/agent/check/" in path), route
-            assert all(each["Accessor"] for each in by_caller if status == 200), route
-        everything = json.dumps(await records())
-        assert [
-            each
-            for each in ("hunter2", "aHVudGVyMg", ROOT, known["SecretID"])
-            if each in everything
-        ] == []
-
+@simulated()
+async def test_every_mutating_route_leaves_a_record_without_a_value_or_a_secret(cluster, world):
     flags = {
         "acl.enabled": True,
         "acl.default_policy": "allow",
@@ -174,121 +138,138 @@ def test_every_mutating_route_leaves_a_record_without_a_value_or_a_secret():
         "encrypt": KEY,
     }
     tokens = {"acl.tokens.initial_management": ROOT, "acl.tokens.agent": ROOT}
+    await cluster.form(3, **flags, **tokens)
+    await cluster.start_client("s9")
+    await asyncio.sleep(3)
+    cluster.crash("s9")
 
-    async def with_failed_member(cluster, world):
-        await cluster.start("s9", server=None, bootstrap_expect=None)
+    async def records(after=0):
+        path = f"/v1/lictor/audit?after={after}&limit=1000&token={ROOT}"
+        return await cluster.get("s1", path)
+
+    await asyncio.sleep(5)
+    known = login_bodies(world.host("s0").runtime.clock.wall())
+    known["index"] = (await records())[-1]["Index"]
+    known["peer"] = f"{world.host('s2').address}:8300"
+    known["snapshot"] = await cluster.snapshot("s0", token=ROOT)
+    for route, rest, body in REQUESTS:
+        last = (await records())[-1]["Seq"]
+        method, path = route.split()
+        for name, value in known.items():
+            rest = rest.replace(f"${name}", str(value))
+        start, brace, end = path.partition("{")
+        path = start + rest + (end.partition("}")[2] if brace else "")
+        body = known[body[1:]] if isinstance(body, str) and body[0] == "$" else body
+        secret = known["SecretID"] if "logout" in path else ROOT
+        status, text = await cluster.request(
+            "s0", method, path, b"" if body is None else body, token=secret
+        )
+        assert status == (403 if "bootstrap" in path else 200), (route, text)
+        known |= json.loads(text) if text.startswith(b"{") else {}
         await asyncio.sleep(3)
-        cluster.crash("s9")
-        await story(cluster, world)
-
-    run_on_cluster(3, with_failed_member, **flags, **tokens)
-
-
-def test_denied_writes_are_recorded_at_a_bounded_rate():
-    async def story(cluster, world):
-        await cluster.change(policy(ROOT, 'acl = "read" operator = "read"'))
-        await cluster.change(token(ROOT, ROOT))
-        assert (await cluster.request_as(WRITER, "c", "GET", "/v1/lictor/audit"))[0] == 403
-        for _ in range(300):
-            assert (await cluster.request_as(READER, "c", "PUT", "/v1/kv/a/x", b"1"))[0] == 403
-        await asyncio.sleep(15)
-        found = await cluster.get("c", f"/v1/lictor/audit?limit=1000&token={ROOT}")
-        denied = [each for each in found if each["Operation"] == "PUT /v1/kv/{key}"]
-        assert {(e["Accessor"], e["Outcome"], e["Objects"][1]) for e in denied} == {
-            (accessor(READER), "denied", "a/x")
-        }
-        left_out = sum(int(each["Objects"][0]) for each in found if each["Operation"] == "left-out")
-        assert (100 <= len(denied) < 120, len(denied) + left_out) == (True, 300)
-
-    play(story, size=1)
+        new = await records(last)
+        by_caller = [each for each in new if each["Address"] == world.host("client").address]
+        assert by_caller or (new and "/agent/check/" in path), route
+        assert all(each["Accessor"] for each in by_caller if status == 200), route
+    everything = json.dumps(await records())
+    assert [
+        each for each in ("hunter2", "aHVudGVyMg", ROOT, known["SecretID"]) if each in everything
+    ] == []
 
 
-def test_audit_reports_need_node_write_and_are_rationed_by_sender():
+@with_tokens(1)
+async def test_denied_writes_are_recorded_at_a_bounded_rate(cluster):
+    await grant(cluster, ROOT, 'acl = "read" operator = "read"')
+    assert (await cluster.request("c", "GET", "/v1/lictor/audit", token=WRITER))[0] == 403
+    for _ in range(300):
+        assert (await cluster.request("c", "PUT", "/v1/kv/a/x", b"1", token=READER))[0] == 403
+    await asyncio.sleep(15)
+    found = await cluster.get("c", f"/v1/lictor/audit?limit=1000&token={ROOT}")
+    denied = [each for each in found if each["Operation"] == "PUT /v1/kv/{key}"]
+    assert {(e["Accessor"], e["Outcome"], e["Objects"][1]) for e in denied} == {
+        (accessor(READER), "denied", "a/x")
+    }
+    left_out = sum(int(each["Objects"][0]) for each in found if each["Operation"] == "left-out")
+    assert (100 <= len(denied) < 120, len(denied) + left_out) == (True, 300)
+
+
+@with_tokens(1)
+async def test_audit_reports_need_node_write_and_are_rationed_by_sender(cluster):
     node_token = "aaaaaaaa-0000-0000-0000-00000000000e"
+    await cluster.apply(policy(ROOT, 'acl = "read" operator = "read"'))
+    await cluster.apply(policy(node_token, 'node_prefix "x" { policy = "write" }'))
+    for secret in (ROOT, node_token):
+        await cluster.apply(token(secret, secret))
+    anonymous = cluster.agents["c"].server
 
-    async def story(cluster, world):
-        await cluster.change(policy(ROOT, 'acl = "read" operator = "read"'))
-        await cluster.change(policy(node_token, 'node_prefix "x" { policy = "write" }'))
-        for secret in (ROOT, node_token):
-            await cluster.change(token(secret, secret))
-        anonymous = cluster.agents["c"].server
+    async def send(servers, operation, *, nodes=("c",), secret="", denied=False):
+        requests = (AuditedRequest(secret, "", operation, (f"agents/{n}",), denied) for n in nodes)
+        await servers.operate(ReportAudit(tuple(requests)))
 
-        async def send(servers, operation, *, nodes=("c",), secret="", denied=False):
-            requests = (
-                AuditedRequest(secret, "", operation, (f"agents/{n}",), denied) for n in nodes
-            )
-            await servers.operate(ReportAudit(tuple(requests)))
+    for servers, secret in (
+        (anonymous, ""),
+        (anonymous, "anonymous"),
+        (anonymous, "no such token"),
+        (anonymous.with_token(WRITER), WRITER),
+        (anonymous.with_token(node_token), ""),
+    ):
+        with pytest.raises(PermissionDenied):
+            await send(servers, "forged", secret=secret)
+    for batch in range(8):
+        made_up = [f"x{batch}-{number}" for number in range(256)]
+        await send(anonymous.with_token(node_token), "flood", nodes=made_up)
+        await send(anonymous.with_token(node_token), "denials", nodes=made_up, denied=True)
+        await send(anonymous, "older agent", nodes=made_up, secret=READER)
+    await cluster.request("c", "PUT", "/v1/agent/service/register", b'{"Name":"a"}', token=WRITER)
+    await cluster.request("c", "PUT", "/v1/kv/a")
+    await asyncio.sleep(1)
+    found = Counter()
+    for after in (0, 1000):
+        page = await cluster.get("c", f"/v1/lictor/audit?limit=1000&after={after}&token={ROOT}")
+        found.update(each["Operation"] for each in page)
+    assert found["forged"] == 0
+    for operation, burst in (("flood", 1024), ("denials", 100), ("older agent", 100)):
+        assert burst <= found[operation] < burst + 20
+    assert found["PUT /v1/agent/service/register"] == found["PUT /v1/kv/{key}"] == 1
 
-        for servers, secret in (
-            (anonymous, ""),
-            (anonymous, "anonymous"),
-            (anonymous, "no such token"),
-            (anonymous.with_token(WRITER), WRITER),
-            (anonymous.with_token(node_token), ""),
+
+@with_acls(1)
+async def test_an_agent_without_a_token_reports_the_requests_of_known_tokens(cluster):
+    await cluster.request("c", "PUT", "/v1/kv/a")
+    await asyncio.sleep(1)
+    secret = await cluster.create_token('service "a" { policy = "write" }')
+    await cluster.call("c", "PUT", "/v1/agent/service/register", {"Name": "a"}, token=secret)
+    await asyncio.sleep(15)
+    found = {each["Operation"]: each for each in await cluster.manage("GET", "/v1/lictor/audit")}
+    assert found["PUT /v1/agent/service/register"]["Accessor"] == cluster.accessors[secret]
+    assert (found["left-out"]["Objects"], "PUT /v1/kv/{key}" in found) == (["1"], False)
+
+
+@with_tokens(3)
+async def test_todays_permissions_apply_to_the_past_at_every_agent(cluster):
+    for key, value in (("a/x", b"1"), ("b", b"1"), ("a/x", b"2")):
+        await cluster.request("c", "PUT", f"/v1/kv/{key}", value, token=WRITER)
+    revisions = await cluster.get("c", f"/v1/lictor/history/kv/a/x?token={READER}")
+    assert [each["Accessor"] for each in revisions] == [accessor(WRITER)] * 2
+    then = revisions[0]["Index"] - 1
+    for name in cluster.agents:
+        for moment in (then, revisions[1]["Time"]):
+            assert await cluster.request(
+                name, "GET", f"/v1/kv/a/x?raw&at={moment}", token=READER
+            ) == (200, b"1")
+        assert await cluster.get(name, f"/v1/kv/?keys&at={then}&token={READER}") == ["a/x"]
+        for method, path, status in (
+            ("GET", f"/v1/kv/b?at={then}", 403),
+            ("GET", "/v1/lictor/history/kv/b", 403),
+            ("DELETE", "/v1/lictor/history/kv/a/x", 403),
+            ("PUT", f"/v1/lictor/rollback/kv/a/x?to={then}&cas=999", 403),
+            ("GET", "/v1/kv/a/x?at=1", 410),
+            ("GET", "/v1/kv/a/x?at=2001-01-01T00:00:00+01:00", 410),
+            ("GET", "/v1/kv/a/x?at=yesterday", 400),
+            ("GET", "/v1/kv/a/x?at=99999", 400),
+            ("GET", f"/v1/session/list?at={then}", 400),
+            ("GET", f"/v1/connect/intentions?at={then}", 200),
         ):
-            with pytest.raises(PermissionDenied):
-                await send(servers, "forged", secret=secret)
-        for batch in range(8):
-            made_up = [f"x{batch}-{number}" for number in range(256)]
-            await send(anonymous.with_token(node_token), "flood", nodes=made_up)
-            await send(anonymous.with_token(node_token), "denials", nodes=made_up, denied=True)
-            await send(anonymous, "older agent", nodes=made_up, secret=READER)
-        await cluster.request_as(WRITER, "c", "PUT", "/v1/agent/service/register", b'{"Name":"a"}')
-        await cluster.request_as("", "c", "PUT", "/v1/kv/a")
-        await asyncio.sleep(1)
-        found = Counter()
-        for after in (0, 1000):
-            page = await cluster.get("c", f"/v1/lictor/audit?limit=1000&after={after}&token={ROOT}")
-            found.update(each["Operation"] for each in page)
-        assert found["forged"] == 0
-        for operation, burst in (("flood", 1024), ("denials", 100), ("older agent", 100)):
-            assert burst <= found[operation] < burst + 20
-        assert found["PUT /v1/agent/service/register"] == found["PUT /v1/kv/{key}"] == 1
-
-    play(story, size=1)
-
-
-def test_an_agent_without_a_token_reports_the_requests_of_known_tokens():
-    async def story(cluster):
-        await cluster.call("", "PUT", "/v1/kv/a")
-        await asyncio.sleep(1)
-        secret = await cluster.token('service "a" { policy = "write" }')
-        await cluster.do(secret, "/v1/agent/service/register", {"Name": "a"})
-        await asyncio.sleep(15)
-        found = {each["Operation"]: each for each in await cluster.read("/v1/lictor/audit")}
-        assert found["PUT /v1/agent/service/register"]["Accessor"] == cluster.accessors[secret]
-        assert (found["left-out"]["Objects"], "PUT /v1/kv/{key}" in found) == (["1"], False)
-
-    with_acls(story)
-
-
-def test_todays_permissions_apply_to_the_past_at_every_agent():
-    async def story(cluster, world):
-        for key, value in (("a/x", b"1"), ("b", b"1"), ("a/x", b"2")):
-            await cluster.request_as(WRITER, "c", "PUT", f"/v1/kv/{key}", value)
-        revisions = await cluster.get("c", f"/v1/lictor/history/kv/a/x?token={READER}")
-        assert [each["Accessor"] for each in revisions] == [accessor(WRITER)] * 2
-        then = revisions[0]["Index"] - 1
-        for name in cluster.agents:
-            for moment in (then, revisions[1]["Time"]):
-                assert await cluster.request_as(
-                    READER, name, "GET", f"/v1/kv/a/x?raw&at={moment}"
-                ) == (200, b"1")
-            assert await cluster.get(name, f"/v1/kv/?keys&at={then}&token={READER}") == ["a/x"]
-            for method, path, status in (
-                ("GET", f"/v1/kv/b?at={then}", 403),
-                ("GET", "/v1/lictor/history/kv/b", 403),
-                ("DELETE", "/v1/lictor/history/kv/a/x", 403),
-                ("PUT", f"/v1/lictor/rollback/kv/a/x?to={then}&cas=999", 403),
-                ("GET", "/v1/kv/a/x?at=1", 410),
-                ("GET", "/v1/kv/a/x?at=2001-01-01T00:00:00+01:00", 410),
-                ("GET", "/v1/kv/a/x?at=yesterday", 400),
-                ("GET", "/v1/kv/a/x?at=99999", 400),
-                ("GET", f"/v1/session/list?at={then}", 400),
-                ("GET", f"/v1/connect/intentions?at={then}", 200),
-            ):
-                assert (await cluster.request_as(READER, name, method, path))[0] == status, path
-        await cluster.change(policy(READER, ""))
-        assert (await cluster.request_as(READER, "c", "GET", f"/v1/kv/a/x?raw&at={then}"))[0] == 403
-
-    play(story)
+            assert (await cluster.request(name, method, path, token=READER))[0] == status, path
+    await cluster.apply(policy(READER, ""))
+    assert (await cluster.request("c", "GET", f"/v1/kv/a/x?raw&at={then}", token=READER))[0] == 403

@@ -3,8 +3,8 @@
 import asyncio
 
 import pytest
-from support.operated_cluster import run_on_cluster
-from support.simulated_acl import READER, WRITER, play
+from support.simulated_acl import READER, WRITER, with_tokens
+from support.simulated_cluster import simulated
 
 from lictor.raft.config import RaftConfig
 from lictor.registry.model.commands import SetKey
@@ -27,63 +27,57 @@ async def far_behind(cluster, world):
 
 
 @pytest.mark.slow
-def test_reads_and_watches_are_answered_at_once_and_with_what_is_newest():
-    async def scenario(cluster, world):
-        name = await far_behind(cluster, world)
-        began = world.now
-        (entry,) = await cluster.get(name, "/v1/kv/a/2000?consistent")
-        watching = asyncio.ensure_future(
-            cluster.ask(name, "GET", f"/v1/kv/a/2000?raw&index={entry['ModifyIndex']}")
-        )
-        await asyncio.sleep(0.1)
-        assert not watching.done()
-        assert await cluster.put(name, "a/2000", b"newer") == (200, b"true")
-        assert await watching == (200, b"newer")
-        assert (await cluster.ask(name, "GET", "/v1/kv/a/2000?stale"))[0] == 404
-        assert world.now - began < 0.5
-
-    run_on_cluster(3, scenario)
+@simulated(3)
+async def test_reads_and_watches_are_answered_at_once_and_with_what_is_newest(cluster, world):
+    name = await far_behind(cluster, world)
+    began = world.now
+    (entry,) = await cluster.get(name, "/v1/kv/a/2000?consistent")
+    watching = asyncio.ensure_future(
+        cluster.request(name, "GET", f"/v1/kv/a/2000?raw&index={entry['ModifyIndex']}")
+    )
+    await asyncio.sleep(0.1)
+    assert not watching.done()
+    assert await cluster.put(name, "a/2000", b"newer") == (200, b"true")
+    assert await watching == (200, b"newer")
+    assert (await cluster.request(name, "GET", "/v1/kv/a/2000?stale"))[0] == 404
+    assert world.now - began < 0.5
 
 
 @pytest.mark.slow
-def test_a_token_sees_no_more_and_no_less_for_it():
-    async def story(cluster, world):
-        await cluster.request_as(WRITER, await cluster.leader(), "PUT", "/v1/kv/b", b"1")
-        name = await far_behind(cluster, world)
-        began = world.now
-        assert await cluster.request_as(READER, name, "GET", "/v1/kv/a/2000?raw") == (200, b"new")
-        assert (await cluster.request_as(READER, name, "GET", "/v1/kv/b"))[0] == 403
-        assert (await cluster.ask(name, "GET", "/v1/kv/a/2000"))[0] == 403
-        assert world.now - began < 0.5
-
-    play(story)
+@with_tokens(3)
+async def test_a_token_sees_no_more_and_no_less_for_it(cluster, world):
+    await cluster.request(await cluster.leader(), "PUT", "/v1/kv/b", b"1", token=WRITER)
+    name = await far_behind(cluster, world)
+    began = world.now
+    assert await cluster.request(name, "GET", "/v1/kv/a/2000?raw", token=READER) == (200, b"new")
+    assert (await cluster.request(name, "GET", "/v1/kv/b", token=READER))[0] == 403
+    assert (await cluster.request(name, "GET", "/v1/kv/a/2000"))[0] == 403
+    assert world.now - began < 0.5
 
 
 @pytest.mark.slow
-def test_more_watchers_than_the_leader_takes_wait_here_and_none_stays_with_the_leader(monkeypatch):
+@simulated()
+async def test_more_watchers_than_the_leader_takes_wait_here_and_none_stays_with_the_leader(
+    cluster, world, monkeypatch
+):
     monkeypatch.setattr(connection, "MAX_CALLS", 16)
-
-    async def scenario(cluster, world):
-        name = await far_behind(cluster, world)
-        (entry,) = await cluster.get(name, "/v1/kv/a/2000")
-        path = f"/v1/kv/a/2000?raw&index={entry['ModifyIndex']}"
-        watching = asyncio.gather(*(cluster.ask(name, "GET", path) for _ in range(20)))
-        world.host(name).disk.delay = (0.001, 0.001)
-        await asyncio.sleep(10.0)
-        assert cluster.agents[name].server.answers.get(ReadKey("a/2000")).watchers == 20
-        assert await cluster.put(name, "a/2000", b"newer") == (200, b"true")
-        assert await watching == [(200, b"newer")] * 20
-
-    run_on_cluster(3, scenario)
+    await cluster.form(3)
+    name = await far_behind(cluster, world)
+    (entry,) = await cluster.get(name, "/v1/kv/a/2000")
+    path = f"/v1/kv/a/2000?raw&index={entry['ModifyIndex']}"
+    watching = asyncio.gather(*(cluster.request(name, "GET", path) for _ in range(20)))
+    world.host(name).disk.delay = (0.001, 0.001)
+    await asyncio.sleep(10.0)
+    assert cluster.agents[name].server.answers.get(ReadKey("a/2000")).watchers == 20
+    assert await cluster.put(name, "a/2000", b"newer") == (200, b"true")
+    assert await watching == [(200, b"newer")] * 20
 
 
 @pytest.mark.slow
-def test_a_watcher_without_news_is_answered_when_its_time_is_up():
-    async def scenario(cluster, world):
-        name = await far_behind(cluster, world)
-        (entry,) = await cluster.get(name, "/v1/kv/a/2000")
-        began, path = world.now, f"/v1/kv/a/2000?raw&index={entry['ModifyIndex']}&wait=1500ms"
-        assert await cluster.ask(name, "GET", path) == (200, b"new")
-        assert 1.5 <= world.now - began < 1.7
-
-    run_on_cluster(3, scenario)
+@simulated(3)
+async def test_a_watcher_without_news_is_answered_when_its_time_is_up(cluster, world):
+    name = await far_behind(cluster, world)
+    (entry,) = await cluster.get(name, "/v1/kv/a/2000")
+    began, path = world.now, f"/v1/kv/a/2000?raw&index={entry['ModifyIndex']}&wait=1500ms"
+    assert await cluster.request(name, "GET", path) == (200, b"new")
+    assert 1.5 <= world.now - began < 1.7

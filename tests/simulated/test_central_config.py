@@ -2,7 +2,7 @@
 
 import msgspec
 import pytest
-from support.newer_api import NODES, play, reading
+from support.newer_api import NODES, as_user, reading
 
 from lictor.connect.proxycfg import settings
 from lictor.connect.proxycfg.agent_responses import ProxyDefaultsEntry, ServiceDefaultsEntry
@@ -18,81 +18,70 @@ PROXY_IN = {
 
 
 @pytest.mark.parametrize(("path", "proxy_in"), PROXY_IN.items(), ids=list(PROXY_IN))
-def test_a_blocking_query_wakes_when_defaults_change(path, proxy_in):
-    async def story(user):
-        await user.proxy("web", "db")
-        plain = await user.get(path)
-        assert await user.get(path + MERGED) == plain
-        found = await user.woken(
-            path + MERGED, user.entry("proxy-defaults", "global", Mode="direct")
-        )
-        assert proxy_in(found)["Mode"] == "direct"
-        assert await user.get(f"{path}{MERGED}&cached") == found
-        assert await user.get(f"{path}?cached") == plain
-        assert "direct" not in str(
-            await user.get(path + MERGED, token=await user.guest(NODES + reading("web")))
-        )
-        gone = user.ask("DELETE", "/config/proxy-defaults/global")
-        assert await user.woken(path + MERGED, gone) == plain
-
-    play(story)
+@as_user()
+async def test_a_blocking_query_wakes_when_defaults_change(user, path, proxy_in):
+    await user.proxy("web", "db")
+    plain = await user.get(path)
+    assert await user.get(path + MERGED) == plain
+    found = await user.woken(path + MERGED, user.entry("proxy-defaults", "global", Mode="direct"))
+    assert proxy_in(found)["Mode"] == "direct"
+    assert await user.get(f"{path}{MERGED}&cached") == found
+    assert await user.get(f"{path}?cached") == plain
+    assert "direct" not in str(
+        await user.get(path + MERGED, token=await user.guest(NODES + reading("web")))
+    )
+    gone = user.ask("DELETE", "/config/proxy-defaults/global")
+    assert await user.woken(path + MERGED, gone) == plain
 
 
-def test_what_is_nearer_wins_as_in_the_sidecar():
-    async def story(user):
-        own, of_db = {"a": 1}, {"connect_timeout_ms": 1}
-        await user.proxy(
-            "web",
-            {"DestinationName": "db", "Config": of_db},
-            "api",
-            Config=own,
-            TransparentProxy={"DialedDirectly": True},
-        )
-        await user.entry(
-            "proxy-defaults",
-            "global",
-            Config={"a": 3, "b": 3, "max_inbound_connections": 3, "protocol": "http"},
-            Mode="direct",
-            MeshGateway={"Mode": "local"},
-            TransparentProxy={"OutboundListenerPort": 3},
-            Expose={"Checks": True},
-        )
-        calling = {
-            "Defaults": {"ConnectTimeoutMs": 3, "Limits": {"MaxConnections": 3}},
-            "Overrides": [
-                {"Name": "db", "Limits": {"MaxConnections": 0}, "MeshGateway": {"Mode": "none"}}
-            ],
-        }
-        await user.entry(
-            "service-defaults",
-            "web",
-            Protocol="grpc",
-            Mode="transparent",
-            MaxInboundConnections=2,
-            UpstreamConfig=calling,
-        )
-        await user.entry("service-defaults", "db", Protocol="tcp")
-        (found,) = await user.get(
-            f"/catalog/connect/web{MERGED}&filter=ServiceProxy.Mode==transparent"
-        )
-        proxy = found["ServiceProxy"]
-        db, api = proxy["Upstreams"]
-        assert proxy["TransparentProxy"] == {"OutboundListenerPort": 3, "DialedDirectly": True}
-        assert proxy["Expose"] == {"Checks": True}
-        assert [
-            (each["Config"].pop("protocol"), each["MeshGateway"]["Mode"])
-            for each in (proxy, db, api)
-        ] == [("grpc", "local"), ("tcp", "none"), ("http", "local")]
-        assert proxy["Config"] == {"a": 1, "b": 3, "max_inbound_connections": 2}
-        assert db["Config"] == {"connect_timeout_ms": 1, "limits": {"max_connections": 0}}
-        assert await user.get(f"/catalog/service/web{MERGED}") == await user.get(
-            "/catalog/service/web"
-        )
+@as_user()
+async def test_what_is_nearer_wins_as_in_the_sidecar(user):
+    own, of_db = {"a": 1}, {"connect_timeout_ms": 1}
+    await user.proxy(
+        "web",
+        {"DestinationName": "db", "Config": of_db},
+        "api",
+        Config=own,
+        TransparentProxy={"DialedDirectly": True},
+    )
+    await user.entry(
+        "proxy-defaults",
+        "global",
+        Config={"a": 3, "b": 3, "max_inbound_connections": 3, "protocol": "http"},
+        Mode="direct",
+        MeshGateway={"Mode": "local"},
+        TransparentProxy={"OutboundListenerPort": 3},
+        Expose={"Checks": True},
+    )
+    calling = {
+        "Defaults": {"ConnectTimeoutMs": 3, "Limits": {"MaxConnections": 3}},
+        "Overrides": [
+            {"Name": "db", "Limits": {"MaxConnections": 0}, "MeshGateway": {"Mode": "none"}}
+        ],
+    }
+    await user.entry(
+        "service-defaults",
+        "web",
+        Protocol="grpc",
+        Mode="transparent",
+        MaxInboundConnections=2,
+        UpstreamConfig=calling,
+    )
+    await user.entry("service-defaults", "db", Protocol="tcp")
+    (found,) = await user.get(f"/catalog/connect/web{MERGED}&filter=ServiceProxy.Mode==transparent")
+    proxy = found["ServiceProxy"]
+    db, api = proxy["Upstreams"]
+    assert proxy["TransparentProxy"] == {"OutboundListenerPort": 3, "DialedDirectly": True}
+    assert proxy["Expose"] == {"Checks": True}
+    assert [
+        (each["Config"].pop("protocol"), each["MeshGateway"]["Mode"]) for each in (proxy, db, api)
+    ] == [("grpc", "local"), ("tcp", "none"), ("http", "local")]
+    assert proxy["Config"] == {"a": 1, "b": 3, "max_inbound_connections": 2}
+    assert db["Config"] == {"connect_timeout_ms": 1, "limits": {"max_connections": 0}}
+    assert await user.get(f"/catalog/service/web{MERGED}") == await user.get("/catalog/service/web")
 
-        web = msgspec.convert(await user.get("/config/service-defaults/web"), ServiceDefaultsEntry)
-        usual = msgspec.convert(await user.get("/config/proxy-defaults/global"), ProxyDefaultsEntry)
-        assert proxy["Config"] == settings.of_proxy(own, web, usual)
-        assert api["Config"] == settings.of_upstream("api", {}, web)
-        assert db["Config"].items() <= settings.of_upstream("db", of_db, web).items()
-
-    play(story)
+    web = msgspec.convert(await user.get("/config/service-defaults/web"), ServiceDefaultsEntry)
+    usual = msgspec.convert(await user.get("/config/proxy-defaults/global"), ProxyDefaultsEntry)
+    assert proxy["Config"] == settings.of_proxy(own, web, usual)
+    assert api["Config"] == settings.of_upstream("api", {}, web)
+    assert db["Config"].items() <= settings.of_upstream("db", of_db, web).items()

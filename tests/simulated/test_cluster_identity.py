@@ -7,8 +7,8 @@ import json
 from pathlib import Path
 
 import pytest
-from support.operated_cluster import Operated, run_on_cluster
 from support.polling import eventually
+from support.simulated_cluster import SimulatedCluster, simulated
 from support.soak import SOAK
 
 from lictor.registry.cluster import tags
@@ -17,13 +17,10 @@ from lictor.registry.rpc.protocol import ServerStatus, Status
 
 pytestmark = pytest.mark.slow
 
-CLIENT = {"server": None, "bootstrap_expect": None}
 
-
-async def other_cluster(world, size=3, prefix="b"):
-    other = Operated(world, size)
-    other.names = [f"{prefix}{number}" for number in range(size)]
-    await other.form()
+async def other_cluster(world, size=3):
+    other = SimulatedCluster(world, prefix="b")
+    await other.form(size)
     return other
 
 
@@ -33,7 +30,7 @@ async def fill(cluster, prefix, count):
 
 
 async def keys(cluster, name):
-    status, body = await cluster.ask(name, "GET", "/v1/kv/?keys&consistent")
+    status, body = await cluster.request(name, "GET", "/v1/kv/?keys&consistent")
     return {key.partition("/")[0] for key in json.loads(body)} if status == 200 else status
 
 
@@ -66,319 +63,283 @@ def cluster_id(cluster, name):
     return cluster.agents[name].cluster.identity.cluster_id
 
 
-def wipe(cluster, name):
-    if name in cluster.agents:
-        cluster.crash(name)
-    disk = cluster.world.host(name).disk
-    disk._files.clear()
-    disk._storages.clear()
-
-
 @pytest.mark.parametrize("size", [1, 3])
-def test_a_join_between_two_clusters_is_refused_and_both_keep_their_data(size):
-    async def scenario(a, world):
-        b = await other_cluster(world, size)
-        await fill(a, "a", 20)
-        await fill(b, "b", 40)
-        status, _ = await a.ask("s0", "PUT", f"/v1/agent/join/{world.host('b0').address}")
-        assert status == 500
-        await asyncio.sleep(35)
-        await assert_apart(a, "a")
-        await assert_apart(b, "b")
-        assert await findings(a, "s1", "foreign-cluster")
-        assert await findings(b, "b0", "foreign-cluster")
-        await b.close()
-
-    run_on_cluster(3, scenario)
+@simulated(3)
+async def test_a_join_between_two_clusters_is_refused_and_both_keep_their_data(a, world, size):
+    b = await other_cluster(world, size)
+    await fill(a, "a", 20)
+    await fill(b, "b", 40)
+    status, _ = await a.request("s0", "PUT", f"/v1/agent/join/{world.host('b0').address}")
+    assert status == 500
+    await asyncio.sleep(35)
+    await assert_apart(a, "a")
+    await assert_apart(b, "b")
+    assert await findings(a, "s1", "foreign-cluster")
+    assert await findings(b, "b0", "foreign-cluster")
+    await b.close()
 
 
-def test_a_client_that_names_two_clusters_stays_with_the_first_also_while_it_is_down():
-    async def scenario(a, world):
-        b = await other_cluster(world)
-        await fill(a, "a", 1)
-        await fill(b, "b", 1)
-        await a.start("c", **CLIENT, retry_join=["s0", "b0"])
-        await asyncio.sleep(40)
-        await assert_apart(a, "a", "c")
-        for name in (*a.names, "c"):
-            a.crash(name)
-        await a.start("c", **CLIENT, retry_join=["b0", "s0"])
-        await asyncio.sleep(40)
-        assert await keys(a, "c") == 500
-        for name in a.names:
-            await a.start(name)
-        await until_keys(a, "c", {"a"})
-        await assert_apart(b, "b")
-        await b.close()
-
-    run_on_cluster(3, scenario)
-
-
-def test_a_client_changes_its_cluster_only_after_a_leave():
-    async def scenario(a, world):
-        b = await other_cluster(world, 1)
-        await fill(a, "a", 1)
-        await fill(b, "b", 1)
-        await a.start("c", **CLIENT)
-        await until_keys(a, "c", {"a"})
-        await a.agents["c"].leave()  # as on SIGTERM
-        a.crash("c")
-        await a.start("c", **CLIENT, retry_join=["b0"])
-        await until_keys(a, "c", {"a"})
-        await assert_apart(b, "b")
-        assert (await a.ask("c", "PUT", "/v1/agent/leave"))[0] == 200
-        a.crash("c")
-        await a.start("c", **CLIENT, retry_join=["b0"])
-        await until_keys(a, "c", {"b"})
-        await b.close()
-
-    run_on_cluster(1, scenario)
+@simulated(3)
+async def test_a_client_that_names_two_clusters_stays_with_the_first_also_while_it_is_down(
+    a, world
+):
+    b = await other_cluster(world)
+    await fill(a, "a", 1)
+    await fill(b, "b", 1)
+    await a.start_client(retry_join=["s0", "b0"])
+    await asyncio.sleep(40)
+    await assert_apart(a, "a", "c")
+    a.crash(*a.names, "c")
+    await a.start_client(retry_join=["b0", "s0"])
+    await asyncio.sleep(40)
+    assert await keys(a, "c") == 500
+    for name in a.names:
+        await a.start(name)
+    await until_keys(a, "c", {"a"})
+    await assert_apart(b, "b")
+    await b.close()
 
 
-def test_a_new_server_that_names_two_clusters_joins_one():
-    async def scenario(a, world):
-        b = await other_cluster(world)
-        await fill(a, "a", 1)
-        await fill(b, "b", 1)
-        await a.start("s3", retry_join=["s0", "b0"])
-        await asyncio.sleep(35)
-        a.names.append("s3")
-        await assert_apart(a, "a")
-        assert await b.peers() == [(name, True) for name in b.names]
-        assert await keys(b, "b0") == {"b"}
-        await b.close()
+@simulated(1)
+async def test_a_client_changes_its_cluster_only_after_a_leave(a, world):
+    b = await other_cluster(world, 1)
+    await fill(a, "a", 1)
+    await fill(b, "b", 1)
+    await a.start_client()
+    await until_keys(a, "c", {"a"})
+    await a.agents["c"].leave()  # as on SIGTERM
+    a.crash("c")
+    await a.start_client(retry_join=["b0"])
+    await until_keys(a, "c", {"a"})
+    await assert_apart(b, "b")
+    assert (await a.request("c", "PUT", "/v1/agent/leave"))[0] == 200
+    a.crash("c")
+    await a.start_client(retry_join=["b0"])
+    await until_keys(a, "c", {"b"})
+    await b.close()
 
-    run_on_cluster(3, scenario)
+
+@simulated(3)
+async def test_a_new_server_that_names_two_clusters_joins_one(a, world):
+    b = await other_cluster(world)
+    await fill(a, "a", 1)
+    await fill(b, "b", 1)
+    await a.start("s3", retry_join=["s0", "b0"])
+    await asyncio.sleep(35)
+    a.names.append("s3")
+    await assert_apart(a, "a")
+    assert await b.peers() == [(name, True) for name in b.names]
+    assert await keys(b, "b0") == {"b"}
+    await b.close()
 
 
 @pytest.mark.parametrize("seed", range(8 if SOAK else 1))
-def test_new_servers_do_not_bootstrap_beside_a_cluster_without_a_leader(seed):
-    async def scenario(a, world):
-        a.crash("s1")
-        a.crash("s2")
-        for name in ("n0", "n1", "n2", "n3"):
-            await a.start(name)
-        await asyncio.sleep(15)
-        assert not any(agent.server.raft.is_leader for agent in a.agents.values())
-
-    run_on_cluster(3, scenario, seed=seed)
+@simulated(3)
+async def test_new_servers_do_not_bootstrap_beside_a_cluster_without_a_leader(a, seed):
+    a.crash("s1")
+    a.crash("s2")
+    for name in ("n0", "n1", "n2", "n3"):
+        await a.start(name)
+    await asyncio.sleep(15)
+    assert not any(agent.server.raft.is_leader for agent in a.agents.values())
 
 
 @pytest.mark.parametrize("version", [3, 4])
-def test_an_old_server_is_kept_out_of_a_rebuilt_cluster(version, monkeypatch):
-    async def scenario(old, world):
-        monkeypatch.undo()
-        await fill(old, "old", 20)
-        for name in old.names:
-            old.crash(name)
-        new = await other_cluster(world)
-        await fill(new, "new", 40)
-        await old.start("s0", retry_join=["b0"])
-        await asyncio.sleep(40)
-        assert await new.peers() == [(name, True) for name in new.names]
-        assert await keys(old, "s0") == 500
-        assert await findings(new, "b0", "foreign-cluster")
-        await new.start("c", **CLIENT, retry_join=["b0"])
-        await until_keys(new, "c", {"new"})
-        assert {each.name for each in new.agents["c"].servers()} == set(new.names)
-        await new.close()
-
+@simulated()
+async def test_an_old_server_is_kept_out_of_a_rebuilt_cluster(old, world, version, monkeypatch):
     monkeypatch.setattr(tags, "FORMAT_VERSION", version)
-    run_on_cluster(3, scenario)
+    await old.form(3)
+    monkeypatch.undo()
+    await fill(old, "old", 20)
+    old.crash(*old.names)
+    new = await other_cluster(world)
+    await fill(new, "new", 40)
+    await old.start("s0", retry_join=["b0"])
+    await asyncio.sleep(40)
+    assert await new.peers() == [(name, True) for name in new.names]
+    assert await keys(old, "s0") == 500
+    assert await findings(new, "b0", "foreign-cluster")
+    await new.start_client(retry_join=["b0"])
+    await until_keys(new, "c", {"new"})
+    assert {each.name for each in new.agents["c"].servers()} == set(new.names)
+    await new.close()
 
 
 @pytest.mark.parametrize("outage", [0, 40])
 @pytest.mark.parametrize("size", [1, 3])
-def test_clients_follow_servers_that_were_rebuilt_in_place(size, outage):
-    async def scenario(cluster, world):
-        await fill(cluster, "old", 1)
-        await cluster.start("c0", **CLIENT)
-        await cluster.start("c1", **CLIENT, retry_join=None)
-        await cluster.ask("c1", "PUT", f"/v1/agent/join/{world.host('c0').address}")
-        await cluster.ask("c1", "PUT", "/v1/agent/service/register", b'{"Name": "web"}')
-        await asyncio.sleep(3)
-        before = cluster_id(cluster, "c0")
-        for name in cluster.names:
-            wipe(cluster, name)
-        await asyncio.sleep(outage)
-        await cluster.form()
-        await fill(cluster, "new", 1)
-        for name in ("c0", "c1"):
-            await until_keys(cluster, name, {"new"})
-            assert before != cluster_id(cluster, name) == cluster_id(cluster, "s0")
+@simulated()
+async def test_clients_follow_servers_that_were_rebuilt_in_place(cluster, world, size, outage):
+    await cluster.form(size)
+    await fill(cluster, "old", 1)
+    await cluster.start_client("c0")
+    await cluster.start_client("c1", retry_join=None)
+    await cluster.request("c1", "PUT", f"/v1/agent/join/{world.host('c0').address}")
+    await cluster.request("c1", "PUT", "/v1/agent/service/register", b'{"Name": "web"}')
+    await asyncio.sleep(3)
+    before = cluster_id(cluster, "c0")
+    cluster.wipe(*cluster.names)
+    await asyncio.sleep(outage)
+    await cluster.form(size)
+    await fill(cluster, "new", 1)
+    for name in ("c0", "c1"):
+        await until_keys(cluster, name, {"new"})
+        assert before != cluster_id(cluster, name) == cluster_id(cluster, "s0")
 
-        async def is_registered():
-            return await cluster.get("s0", "/v1/catalog/service/web")
+    async def is_registered():
+        return await cluster.get("s0", "/v1/catalog/service/web")
 
-        await eventually(is_registered, within=20)
-
-    run_on_cluster(size, scenario)
+    await eventually(is_registered, within=20)
 
 
 @pytest.mark.parametrize("setting", ["retry_join", "start_join"])
-def test_a_client_follows_its_join_addresses_once_its_servers_are_gone(setting):
-    async def scenario(old, world):
-        await old.start("c", **CLIENT)
-        await asyncio.sleep(3)
-        for name in (*old.names, "c"):
-            old.crash(name)
-        new = await other_cluster(world)
-        await fill(new, "new", 1)
-        await new.start("c", **CLIENT, **{"retry_join": None, setting: ["b0", "b1"]})
-        await until_keys(new, "c", {"new"})
-        await new.close()
-
-    run_on_cluster(3, scenario)
+@simulated(3)
+async def test_a_client_follows_its_join_addresses_once_its_servers_are_gone(old, world, setting):
+    await old.start_client()
+    await asyncio.sleep(3)
+    old.crash(*old.names, "c")
+    new = await other_cluster(world)
+    await fill(new, "new", 1)
+    await new.start_client(**{"retry_join": None, setting: ["b0", "b1"]})
+    await until_keys(new, "c", {"new"})
+    await new.close()
 
 
-def test_clients_follow_a_recovery_and_the_servers_left_out_stay_out():
-    async def scenario(cluster, world):
-        await fill(cluster, "kept", 1)
-        await cluster.start("c", **CLIENT)
-        await asyncio.sleep(3)
-        for name in cluster.names:
-            cluster.crash(name)
-        peers = json.dumps([f"{world.host('s0').address}:8300"]).encode()
-        world.host("s0").disk.write_atomic(Path("/data/raft/peers.json"), peers)
-        await cluster.start("s0")
-        await fill(cluster, "recovered", 1)
-        await until_keys(cluster, "c", {"kept", "recovered"})
-        await cluster.start("s1")
-        await cluster.start("s2")
-        await asyncio.sleep(35)
-        assert await cluster.peers("s0") == [("s0", True)]
-        assert await keys(cluster, "s0") == await keys(cluster, "c") == {"kept", "recovered"}
-        assert await keys(cluster, "s1") == {"kept"}
-
-    run_on_cluster(3, scenario)
+@simulated(3)
+async def test_clients_follow_a_recovery_and_the_servers_left_out_stay_out(cluster, world):
+    await fill(cluster, "kept", 1)
+    await cluster.start_client()
+    await asyncio.sleep(3)
+    cluster.crash(*cluster.names)
+    peers = json.dumps([f"{world.host('s0').address}:8300"]).encode()
+    world.host("s0").disk.write_atomic(Path("/data/raft/peers.json"), peers)
+    await cluster.start("s0")
+    await fill(cluster, "recovered", 1)
+    await until_keys(cluster, "c", {"kept", "recovered"})
+    await cluster.start("s1")
+    await cluster.start("s2")
+    await asyncio.sleep(35)
+    assert await cluster.peers("s0") == [("s0", True)]
+    assert await keys(cluster, "s0") == await keys(cluster, "c") == {"kept", "recovered"}
+    assert await keys(cluster, "s1") == {"kept"}
 
 
 @pytest.mark.parametrize("join", [["s0"], ["s0", "s1", "s2"]])
-def test_a_client_does_not_follow_one_wiped_server_while_the_others_restart(join):
-    async def scenario(cluster, world):
-        await fill(cluster, "a", 1)
-        await cluster.start("c", **CLIENT, retry_join=join)
-        await asyncio.sleep(3)
-        wipe(cluster, "s0")
-        await cluster.start("s0", bootstrap_expect=1, retry_join=None)
-        for name in ("s1", "s2"):
-            cluster.crash(name)
-        await asyncio.sleep(20)
-        assert await keys(cluster, "c") == 500
-        for name in ("s1", "s2"):
-            await cluster.start(name)
-        await until_keys(cluster, "c", {"a"})
-
-    run_on_cluster(3, scenario)
+@simulated(3)
+async def test_a_client_does_not_follow_one_wiped_server_while_the_others_restart(cluster, join):
+    await fill(cluster, "a", 1)
+    await cluster.start_client(retry_join=join)
+    await asyncio.sleep(3)
+    cluster.wipe("s0")
+    await cluster.start("s0", bootstrap_expect=1, retry_join=None)
+    cluster.crash("s1", "s2")
+    await asyncio.sleep(20)
+    assert await keys(cluster, "c") == 500
+    for name in ("s1", "s2"):
+        await cluster.start(name)
+    await until_keys(cluster, "c", {"a"})
 
 
 @pytest.mark.parametrize("seed", range(8 if SOAK else 1))
 @pytest.mark.parametrize("others", ["running", "down"])
-def test_a_server_rolled_back_to_when_it_was_alone_yields_to_the_others(others, seed):
-    async def scenario(cluster, world):
-        await fill(cluster, "a", 3)
-        disk = world.host("s0").disk.storage()
-        image = disk.image()
-        for name in ("s1", "s2"):
-            await cluster.start(name, bootstrap_expect=None, retry_join=["s0", "s1", "s2"])
-        await cluster.until_voters(3)
-        await fill(cluster, "b", 20)
-        await asyncio.sleep(2)
-        for name in ("s0",) if others == "running" else ("s0", "s1", "s2"):
-            cluster.crash(name)
-        await asyncio.sleep(3)
-        disk.roll_back(image)
-        disk._durable.summary = disk._live.summary = image.summary
-        for name in ("s0",) if others == "running" else ("s0", "s1", "s2"):
-            await cluster.start(name, bootstrap_expect=None, retry_join=["s0", "s1", "s2"])
-            await asyncio.sleep(8)
-        for name in ("s0", "s1", "s2"):
-            await until_keys(cluster, name, {"a", "b"})
-
-    run_on_cluster(1, scenario, seed=seed)
-
-
-def test_a_blocking_query_ends_when_its_server_sets_its_log_aside():
-    async def scenario(cluster, world):
-        first = await cluster.leader()
-        rolled, lagging = (name for name in cluster.names if name != first)
-        await asyncio.sleep(1)
-        disk = world.host(rolled).disk.storage()
-        image = disk.image()
-        cluster.crash(lagging)
-        for number in range(100):
-            await cluster.put(first, f"lost/{number}")
-        index = (await cluster.get(first, "/v1/kv/lost/99"))[0]["ModifyIndex"]
-        path = f"/v1/kv/lost/99?index={index}&wait=5m"
-        watch = asyncio.ensure_future(cluster.ask(first, "GET", path))
-        await asyncio.sleep(0.1)
-        world.pause(first)
-        cluster.crash(rolled)
-        disk.roll_back(image)
-        disk._durable.summary = disk._live.summary = image.summary
-        for name in (rolled, lagging):
-            await cluster.start(name)
-        await asyncio.sleep(5)
-        world.resume(first)
-        assert (await asyncio.wait_for(watch, 15))[0] == 404
-
-    run_on_cluster(3, scenario)
+@simulated(1)
+async def test_a_server_rolled_back_to_when_it_was_alone_yields_to_the_others(
+    cluster, world, others, seed
+):
+    await fill(cluster, "a", 3)
+    disk = world.host("s0").disk.storage()
+    image = disk.image()
+    for name in ("s1", "s2"):
+        await cluster.start(name, bootstrap_expect=None, retry_join=["s0", "s1", "s2"])
+    await cluster.until_voters(3)
+    await fill(cluster, "b", 20)
+    await asyncio.sleep(2)
+    restarted = ("s0",) if others == "running" else ("s0", "s1", "s2")
+    cluster.crash(*restarted)
+    await asyncio.sleep(3)
+    disk.roll_back(image)
+    disk._durable.summary = disk._live.summary = image.summary
+    for name in restarted:
+        await cluster.start(name, bootstrap_expect=None, retry_join=["s0", "s1", "s2"])
+        await asyncio.sleep(8)
+    for name in ("s0", "s1", "s2"):
+        await until_keys(cluster, name, {"a", "b"})
 
 
-def test_an_older_leader_of_another_cluster_is_not_told_that_a_server_is_healthy():
-    async def scenario(cluster, world):
-        await asyncio.sleep(3)
-        asking, address = cluster.agents["s0"].server, f"{world.host('s1').address}:8300"
-        assert not (await asking.status_of(address)).storage_fault
-        assert result_of(await asking._pool.call(address, Status()), ServerStatus).storage_fault
+@simulated(3)
+async def test_a_blocking_query_ends_when_its_server_sets_its_log_aside(cluster, world):
+    first = await cluster.leader()
+    rolled, lagging = (name for name in cluster.names if name != first)
+    await asyncio.sleep(1)
+    disk = world.host(rolled).disk.storage()
+    image = disk.image()
+    cluster.crash(lagging)
+    for number in range(100):
+        await cluster.put(first, f"lost/{number}")
+    index = (await cluster.get(first, "/v1/kv/lost/99"))[0]["ModifyIndex"]
+    path = f"/v1/kv/lost/99?index={index}&wait=5m"
+    watch = asyncio.ensure_future(cluster.request(first, "GET", path))
+    await asyncio.sleep(0.1)
+    world.pause(first)
+    cluster.crash(rolled)
+    disk.roll_back(image)
+    disk._durable.summary = disk._live.summary = image.summary
+    for name in (rolled, lagging):
+        await cluster.start(name)
+    await asyncio.sleep(5)
+    world.resume(first)
+    assert (await asyncio.wait_for(watch, 15))[0] == 404
 
-    run_on_cluster(3, scenario)
+
+@simulated(3)
+async def test_an_older_leader_of_another_cluster_is_not_told_that_a_server_is_healthy(
+    cluster, world
+):
+    await asyncio.sleep(3)
+    asking, address = cluster.agents["s0"].server, f"{world.host('s1').address}:8300"
+    assert not (await asking.status_of(address)).storage_fault
+    assert result_of(await asking._pool.call(address, Status()), ServerStatus).storage_fault
 
 
-def test_a_client_that_missed_the_leaders_id_in_gossip_reaches_it_through_a_follower():
-    async def scenario(cluster, world):
-        client = await cluster.start("c", **CLIENT)
-        await asyncio.sleep(3)
-        leader, known = await cluster.leader(), client.cluster.servers()
-        client.cluster.servers = lambda: [each for each in known if each.name != leader]
-        assert await cluster.put("c", "k") == (200, b"true")
-
-    run_on_cluster(3, scenario)
+@simulated(3)
+async def test_a_client_that_missed_the_leaders_id_in_gossip_reaches_it_through_a_follower(cluster):
+    client = await cluster.start_client()
+    await asyncio.sleep(3)
+    leader, known = await cluster.leader(), client.cluster.servers()
+    client.cluster.servers = lambda: [each for each in known if each.name != leader]
+    assert await cluster.put("c", "k") == (200, b"true")
 
 
-def test_a_cluster_gets_its_id_when_the_last_server_is_upgraded(monkeypatch):
-    async def scenario(cluster, world):
-        monkeypatch.undo()
-        await cluster.start("c", **CLIENT)
-        for name in cluster.names:
-            assert {cluster_id(cluster, each) for each in cluster.agents} == {0}
-            cluster.crash(name)
-            await cluster.start(name)
-            await asyncio.sleep(10)
-        [found] = {cluster_id(cluster, each) for each in cluster.agents}
-        assert found
-        await fill(cluster, "a", 1)
-        await assert_apart(cluster, "a", "c")
-
+@simulated()
+async def test_a_cluster_gets_its_id_when_the_last_server_is_upgraded(cluster, monkeypatch):
     monkeypatch.setattr(tags, "FORMAT_VERSION", 3)
-    run_on_cluster(3, scenario)
-
-
-def test_a_server_that_was_removed_before_the_cluster_had_an_id_may_return(monkeypatch):
-    async def scenario(cluster, world):
-        monkeypatch.undo()
-        cluster.crash("s2")
+    await cluster.form(3)
+    monkeypatch.undo()
+    await cluster.start_client()
+    for name in cluster.names:
+        assert {cluster_id(cluster, each) for each in cluster.agents} == {0}
+        await cluster.restart(name)
         await asyncio.sleep(10)
-        await cluster.ask("s0", "PUT", "/v1/agent/force-leave/s2")
-        await cluster.until_voters(2)
-        for name in ("s0", "s1"):
-            cluster.crash(name)
-            await cluster.start(name)
-            await asyncio.sleep(10)
-        assert cluster_id(cluster, "s0")
-        await cluster.start("s2")
-        await cluster.until_voters(3)
-        assert cluster_id(cluster, "s2") == cluster_id(cluster, "s0")
+    [found] = {cluster_id(cluster, each) for each in cluster.agents}
+    assert found
+    await fill(cluster, "a", 1)
+    await assert_apart(cluster, "a", "c")
 
+
+@simulated()
+async def test_a_server_that_was_removed_before_the_cluster_had_an_id_may_return(
+    cluster, monkeypatch
+):
     monkeypatch.setattr(tags, "FORMAT_VERSION", 3)
-    run_on_cluster(3, scenario)
+    await cluster.form(3)
+    monkeypatch.undo()
+    cluster.crash("s2")
+    await asyncio.sleep(10)
+    await cluster.request("s0", "PUT", "/v1/agent/force-leave/s2")
+    await cluster.until_voters(2)
+    for name in ("s0", "s1"):
+        await cluster.restart(name)
+        await asyncio.sleep(10)
+    assert cluster_id(cluster, "s0")
+    await cluster.start("s2")
+    await cluster.until_voters(3)
+    assert cluster_id(cluster, "s2") == cluster_id(cluster, "s0")

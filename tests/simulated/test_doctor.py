@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 import trustme
-from support.operated_cluster import run_on_cluster
 from support.polling import eventually
-from support.simulated_acl import READER, WRITER, play
+from support.simulated_acl import READER, WRITER, with_tokens
+from support.simulated_cluster import simulated
 
 from lictor.registry.cluster import tags
 from lictor.registry.doctor.checks import CHECKS
@@ -24,7 +24,6 @@ SAFE = {
     "connect.enabled": True,
     "autopilot.cleanup_dead_servers": False,
 }
-CLIENT = {"server": None, "bootstrap_expect": None}
 DAY = 86_400
 
 
@@ -51,8 +50,7 @@ async def finds(cluster, *codes, at="s0"):
 
 
 async def put(cluster, path, body):
-    status, text = await cluster.ask("s0", "PUT", f"/v1/{path}", json.dumps(body).encode())
-    assert status == 200, text
+    await cluster.call("s0", "PUT", f"/v1/{path}", body)
 
 
 async def register(cluster, name, *upstreams, status="passing"):
@@ -78,99 +76,90 @@ async def report(cluster, **fields):
     await put(cluster, "lictor/proxies", proxy | fields)
 
 
-def test_faults_of_services_and_proxies():
-    async def story(cluster, world):
-        await register(cluster, "api")
-        await register(cluster, "web", "api")
-        await report(cluster)
-        await finds(cluster)
+@simulated(1, **SAFE)
+async def test_faults_of_services_and_proxies(cluster, world):
+    await register(cluster, "api")
+    await register(cluster, "web", "api")
+    await report(cluster)
+    await finds(cluster)
 
-        await register(cluster, "api", status="critical")
-        (found,) = await finds(cluster, "service-no-healthy-instance")
-        assert (found["Subject"], found["Severity"]) == ("api", "error")
-        await register(cluster, "api")
+    await register(cluster, "api", status="critical")
+    (found,) = await finds(cluster, "service-no-healthy-instance")
+    assert (found["Subject"], found["Severity"]) == ("api", "error")
+    await register(cluster, "api")
 
-        await intend(cluster, "*", "*", "deny")
-        (found,) = await finds(cluster, "upstream-denied")
-        assert found["Subject"] == "web => api"
-        await intend(cluster, "web", "api", "deny")
-        assert "web => api (deny" in (await finds(cluster, "upstream-denied"))[0]["Cause"]
-        await intend(cluster, "web", "api", "allow")
-        await intend(cluster, "*", "*", "allow")
+    await intend(cluster, "*", "*", "deny")
+    (found,) = await finds(cluster, "upstream-denied")
+    assert found["Subject"] == "web => api"
+    await intend(cluster, "web", "api", "deny")
+    assert "web => api (deny" in (await finds(cluster, "upstream-denied"))[0]["Cause"]
+    await intend(cluster, "web", "api", "allow")
+    await intend(cluster, "*", "*", "allow")
 
-        await register(cluster, "web", "api", "alias")
-        await finds(cluster, "upstream-not-found")
-        redirect = {"Kind": "service-resolver", "Name": "alias", "Redirect": {"Service": "api"}}
-        await put(cluster, "config", redirect)
-        await finds(cluster)
+    await register(cluster, "web", "api", "alias")
+    await finds(cluster, "upstream-not-found")
+    redirect = {"Kind": "service-resolver", "Name": "alias", "Redirect": {"Service": "api"}}
+    await put(cluster, "config", redirect)
+    await finds(cluster)
 
-        await report(cluster, Unsupported=["EnvoyExtensions"], DataPlane="builtin")
-        await finds(cluster, "proxy-unsupported-setting")
-        await report(cluster, Rejected=["listener public: bad address"])
-        await finds(cluster, "proxy-rejected-config")
-        await report(cluster, CertificateExpiry=int(world.host("s0").runtime.clock.wall()) + 60)
-        await finds(cluster, "proxy-certificate-expiring")
-        await report(cluster, Stopped=True)
-        await finds(cluster)
-
-    run_on_cluster(1, story, **SAFE)
+    await report(cluster, Unsupported=["EnvoyExtensions"], DataPlane="builtin")
+    await finds(cluster, "proxy-unsupported-setting")
+    await report(cluster, Rejected=["listener public: bad address"])
+    await finds(cluster, "proxy-rejected-config")
+    await report(cluster, CertificateExpiry=int(world.host("s0").runtime.clock.wall()) + 60)
+    await finds(cluster, "proxy-certificate-expiring")
+    await report(cluster, Stopped=True)
+    await finds(cluster)
 
 
-def test_faults_of_servers():
-    async def story(cluster, world):
-        await finds(cluster)
-        leader, follower = await cluster.leader(), await cluster.follower()
-        disk = world.host(follower).disk
+@simulated(3, **SAFE, **{"autopilot.max_trailing_logs": 10})
+async def test_faults_of_servers(cluster, world):
+    await finds(cluster)
+    leader, follower = await cluster.leader(), await cluster.follower()
+    disk = world.host(follower).disk
 
-        usual, disk.delay = disk.delay, (20.0, 20.0)
-        await asyncio.gather(*(cluster.put(leader, f"k{number}") for number in range(30)))
-        (found,) = await finds(cluster, "server-lagging", "raft-quorum-margin", at=leader)
-        assert found["Subject"] == follower
-        disk.delay = usual
-        await finds(cluster, at=leader)
+    usual, disk.delay = disk.delay, (20.0, 20.0)
+    await asyncio.gather(*(cluster.put(leader, f"k{number}") for number in range(30)))
+    (found,) = await finds(cluster, "server-lagging", "raft-quorum-margin", at=leader)
+    assert found["Subject"] == follower
+    disk.delay = usual
+    await finds(cluster, at=leader)
 
-        capacity = disk.capacity
-        disk.fill()
-        await cluster.put(leader, "k")
-        await finds(cluster, "server-storage-fault", "raft-quorum-margin", at=leader)
-        disk.capacity = capacity
-        await finds(cluster, at=leader)
+    capacity = disk.capacity
+    disk.fill()
+    await cluster.put(leader, "k")
+    await finds(cluster, "server-storage-fault", "raft-quorum-margin", at=leader)
+    disk.capacity = capacity
+    await finds(cluster, at=leader)
 
-        cluster.crash(follower)
-        (found,) = await finds(cluster, "server-unreachable", "raft-quorum-margin", at=leader)
-        assert found["Subject"] == follower
-        cluster.crash(await cluster.follower())
-        await finds(cluster, "raft-no-leader", at=leader)
-
-    run_on_cluster(3, story, **SAFE, **{"autopilot.max_trailing_logs": 10})
+    cluster.crash(follower)
+    (found,) = await finds(cluster, "server-unreachable", "raft-quorum-margin", at=leader)
+    assert found["Subject"] == follower
+    cluster.crash(await cluster.follower())
+    await finds(cluster, "raft-no-leader", at=leader)
 
 
 @pytest.mark.parametrize(("size", "code"), [(2, "raft-quorum-margin"), (4, "raft-even-voters")])
-def test_an_even_number_of_voters(size, code):
-    async def story(cluster, world):
-        assert (await finds(cluster, code))[0]["Severity"] == "warning"
-
-    run_on_cluster(size, story, **SAFE)
-
-
-def test_faults_of_client_agents():
-    async def story(cluster, world):
-        await cluster.start("old", **CLIENT, version="1.20.0")
-        assert "1.20.0 on old" in (await finds(cluster, "version-skew"))[0]["Cause"]
-        cluster.crash("old")
-        assert (await finds(cluster, "member-failed"))[0]["Subject"] == "old"
-
-    run_on_cluster(1, story, **SAFE)
+@simulated()
+async def test_an_even_number_of_voters(cluster, size, code):
+    await cluster.form(size, **SAFE)
+    assert (await finds(cluster, code))[0]["Severity"] == "warning"
 
 
-def test_a_server_of_an_older_format_is_version_skew(monkeypatch):
-    async def story(cluster, world):
-        cluster.crash("s2")
-        monkeypatch.setattr(tags, "FORMAT_VERSION", 2)
-        await cluster.start("s2")
-        assert (await finds(cluster, "version-skew"))[0]["Subject"] == "s2"
+@simulated(1, **SAFE)
+async def test_faults_of_client_agents(cluster):
+    await cluster.start_client("old", version="1.20.0")
+    assert "1.20.0 on old" in (await finds(cluster, "version-skew"))[0]["Cause"]
+    cluster.crash("old")
+    assert (await finds(cluster, "member-failed"))[0]["Subject"] == "old"
 
-    run_on_cluster(3, story, **SAFE)
+
+@simulated(3, **SAFE)
+async def test_a_server_of_an_older_format_is_version_skew(cluster, monkeypatch):
+    cluster.crash("s2")
+    monkeypatch.setattr(tags, "FORMAT_VERSION", 2)
+    await cluster.start("s2")
+    assert (await finds(cluster, "version-skew"))[0]["Subject"] == "s2"
 
 
 @pytest.mark.parametrize(
@@ -190,12 +179,11 @@ def test_a_server_of_an_older_format_is_version_skew(monkeypatch):
         ({"connect.ca_config": {"private_key": "none"}}, ["ca-not-initialized"]),
     ],
 )
-def test_a_servers_configuration_is_diagnosed_through_a_client_agent(flags, codes):
-    async def story(cluster, world):
-        await cluster.start("c", **CLIENT)
-        assert await finds(cluster, *codes, at="c")
-
-    run_on_cluster(1, story, **SAFE | flags)
+@simulated()
+async def test_a_servers_configuration_is_diagnosed_through_a_client_agent(cluster, flags, codes):
+    await cluster.form(1, **SAFE | flags)
+    await cluster.start_client()
+    assert await finds(cluster, *codes, at="c")
 
 
 @pytest.mark.parametrize(
@@ -206,70 +194,62 @@ def test_a_servers_configuration_is_diagnosed_through_a_client_agent(flags, code
         (101, "certificate-not-yet-valid", "error"),
     ],
 )
-def test_an_agent_certificate_at_either_end_of_its_validity(tmp_path, days, code, severity):
-    async def story(cluster, world):
-        host = world.host("c")
-        end = datetime.fromtimestamp(host.runtime.clock.wall() + days * DAY, UTC)
-        issued = trustme.CA().issue_cert("c", not_before=end - timedelta(days=100), not_after=end)
-        files = {"cert_file": issued.cert_chain_pems[0], "key_file": issued.private_key_pem}
-        for name, pem in files.items():
-            pem.write_to_path(tmp_path / name)
-            host.disk.write_atomic(Path(tmp_path / name), pem.bytes())
-        await cluster.start("c", **CLIENT, **{f"tls.https.{n}": str(tmp_path / n) for n in files})
-        (found,) = await finds(cluster, code, at="c")
-        assert found["Severity"] == severity
-
-    run_on_cluster(1, story, **SAFE)
-
-
-def test_a_leaf_from_a_leader_whose_clock_is_ahead():
-    async def story(cluster, world):
-        await cluster.start("c", **CLIENT)
-        await finds(cluster, at="c")
-        world.host("s0").clock.wall_error = 3600
-        await cluster.get("c", "/v1/agent/connect/ca/leaf/web")
-        (found,) = await finds(cluster, "certificate-not-yet-valid", at="c")
-        assert (found["Subject"], found["Severity"]) == ("c: leaf of web", "error")
-        proxy = {"ProxyID": "web-proxy", "Service": "web", "DataPlane": "builtin"}
-        await cluster.start("other", **CLIENT)
-        await cluster.ask("c", "PUT", "/v1/lictor/proxies", json.dumps(proxy).encode())
-        (found,) = await finds(cluster, "certificate-not-yet-valid", at="other")
-        assert found["Subject"] == "c/web-proxy"
-        world.host("s0").clock.wall_error = 0
-        await asyncio.sleep(6)
-        await cluster.ask("c", "PUT", "/v1/lictor/proxies", json.dumps(proxy).encode())
-        assert not await findings(cluster, "c")
-
-        world.host("c").clock.wall_error = -DAY
-        subjects = [
-            it["Subject"] for it in (await findings(cluster, "c"))["certificate-not-yet-valid"]
-        ]
-        assert subjects == ["c: leaf of web", "Consul CA Root Cert"]
-
-    run_on_cluster(1, story, **SAFE)
+@simulated(1, **SAFE)
+async def test_an_agent_certificate_at_either_end_of_its_validity(
+    cluster, world, tmp_path, days, code, severity
+):
+    host = world.host("c")
+    end = datetime.fromtimestamp(host.runtime.clock.wall() + days * DAY, UTC)
+    issued = trustme.CA().issue_cert("c", not_before=end - timedelta(days=100), not_after=end)
+    files = {"cert_file": issued.cert_chain_pems[0], "key_file": issued.private_key_pem}
+    for name, pem in files.items():
+        pem.write_to_path(tmp_path / name)
+        host.disk.write_atomic(Path(tmp_path / name), pem.bytes())
+    await cluster.start_client(**{f"tls.https.{n}": str(tmp_path / n) for n in files})
+    (found,) = await finds(cluster, code, at="c")
+    assert found["Severity"] == severity
 
 
-def test_a_log_that_was_set_aside_is_reported_until_it_is_deleted():
-    async def story(cluster, world):
-        disk, path = world.host("s2").disk, Path("/data/raft/diverged-1")
-        disk.write_atomic(path, b"")
-        assert (await finds(cluster, "server-log-diverged"))[0]["Subject"] == "s2"
-        disk.remove(path)
-        await finds(cluster)
+@simulated(1, **SAFE)
+async def test_a_leaf_from_a_leader_whose_clock_is_ahead(cluster, world):
+    await cluster.start_client()
+    await finds(cluster, at="c")
+    world.host("s0").clock.wall_error = 3600
+    await cluster.get("c", "/v1/agent/connect/ca/leaf/web")
+    (found,) = await finds(cluster, "certificate-not-yet-valid", at="c")
+    assert (found["Subject"], found["Severity"]) == ("c: leaf of web", "error")
+    proxy = {"ProxyID": "web-proxy", "Service": "web", "DataPlane": "builtin"}
+    await cluster.start_client("other")
+    await cluster.request("c", "PUT", "/v1/lictor/proxies", proxy)
+    (found,) = await finds(cluster, "certificate-not-yet-valid", at="other")
+    assert found["Subject"] == "c/web-proxy"
+    world.host("s0").clock.wall_error = 0
+    await asyncio.sleep(6)
+    await cluster.request("c", "PUT", "/v1/lictor/proxies", proxy)
+    assert not await findings(cluster, "c")
 
-    run_on_cluster(3, story, **SAFE)
+    world.host("c").clock.wall_error = -DAY
+    subjects = [it["Subject"] for it in (await findings(cluster, "c"))["certificate-not-yet-valid"]]
+    assert subjects == ["c: leaf of web", "Consul CA Root Cert"]
 
 
-def test_an_agent_of_another_cluster_is_reported_for_a_while():
-    async def story(cluster, world):
-        await cluster.start("other", bootstrap_expect=1, retry_join=None)
-        await cluster.ask("other", "PUT", f"/v1/agent/join/{world.host('s0').address}")
-        assert "other" in (await finds(cluster, "foreign-cluster"))[0]["Cause"]
-        cluster.crash("other")
-        await asyncio.sleep(15 * 60)
-        await finds(cluster)
+@simulated(3, **SAFE)
+async def test_a_log_that_was_set_aside_is_reported_until_it_is_deleted(cluster, world):
+    disk, path = world.host("s2").disk, Path("/data/raft/diverged-1")
+    disk.write_atomic(path, b"")
+    assert (await finds(cluster, "server-log-diverged"))[0]["Subject"] == "s2"
+    disk.remove(path)
+    await finds(cluster)
 
-    run_on_cluster(1, story, **SAFE)
+
+@simulated(1, **SAFE)
+async def test_an_agent_of_another_cluster_is_reported_for_a_while(cluster, world):
+    await cluster.start("other", bootstrap_expect=1, retry_join=None)
+    await cluster.request("other", "PUT", f"/v1/agent/join/{world.host('s0').address}")
+    assert "other" in (await finds(cluster, "foreign-cluster"))[0]["Cause"]
+    cluster.crash("other")
+    await asyncio.sleep(15 * 60)
+    await finds(cluster)
 
 
 def test_every_code_has_a_planted_fault():
@@ -277,19 +257,17 @@ def test_every_code_has_a_planted_fault():
     assert [code for group in CHECKS.values() for code in group if f'"{code}"' not in source] == []
 
 
-def test_a_token_learns_only_what_it_may_read():
-    async def story(cluster, world):
-        check = {"Name": "secret", "TTL": "1h"}
-        service = json.dumps({"Name": "hidden", "Check": check}).encode()
-        await cluster.request_as(WRITER, "c", "PUT", "/v1/agent/service/register", service)
-        await asyncio.sleep(2)
+@with_tokens(1)
+async def test_a_token_learns_only_what_it_may_read(cluster):
+    check = {"Name": "secret", "TTL": "1h"}
+    service = {"Name": "hidden", "Check": check}
+    await cluster.request("c", "PUT", "/v1/agent/service/register", service, token=WRITER)
+    await asyncio.sleep(2)
 
-        status, anonymous = await cluster.request_as("", "c", "GET", "/v1/lictor/doctor")
-        assert status == 200
-        assert [check for check in json.loads(anonymous)["Checks"] if check["Findings"]] == []
-        _, body = await cluster.request_as(READER, "c", "GET", "/v1/lictor/doctor")
-        statuses = {check["Code"]: check["Status"] for check in json.loads(body)["Checks"]}
-        assert statuses["service-no-healthy-instance"] == "error"
-        assert statuses["server-unreachable"] == "skipped"
-
-    play(story, size=1)
+    status, anonymous = await cluster.request("c", "GET", "/v1/lictor/doctor")
+    assert status == 200
+    assert [check for check in json.loads(anonymous)["Checks"] if check["Findings"]] == []
+    _, body = await cluster.request("c", "GET", "/v1/lictor/doctor", token=READER)
+    statuses = {check["Code"]: check["Status"] for check in json.loads(body)["Checks"]}
+    assert statuses["service-no-healthy-instance"] == "error"
+    assert statuses["server-unreachable"] == "skipped"

@@ -4,26 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import json
+from functools import partial
 
-import msgspec
 import pytest
-from support import simulated_cluster
 from support.polling import eventually
-from support.simulated_agent import Client
-from support.simulated_cluster import config_of, formed, start
+from support.simulated_cluster import simulate, simulated
 
 from lictor.raft.simulation.linearizability import Act, Operation, find_violation
-from lictor.raft.simulation.world import World
 
 CLIENTS = ("c1", "c2", "c3")
 KEYS = 4
 
 
 class Users:
-    """They read and write a few keys through client agents, and note what they see."""
+    """Processes beside the client agents, which read and write a few keys and keep a history."""
 
-    def __init__(self, world):
-        self.world = world
+    def __init__(self, cluster):
+        self.cluster = cluster
+        self.world = cluster.world
         self.history = []
         self.done = False
 
@@ -32,9 +30,7 @@ class Users:
         count = 0
         while not self.done:
             count += 1
-            name = rng.choice(CLIENTS)
-            agent = Client(self.world, self.world.host(name).address)
-            agent.network = self.world.host(name).runtime.network  # a process beside its agent
+            agent = rng.choice(CLIENTS)
             key = f"k{rng.randrange(KEYS)}"
             if rng.random() < 0.2:
                 await self.write(agent, key, f"{number}.{count}")
@@ -49,66 +45,62 @@ class Users:
 
     async def write(self, agent, key, value):
         invoked = self.world.now
-        try:
-            status, _ = await agent.http("PUT", f"/v1/kv/{key}", value.encode())
-        except (OSError, AssertionError):
-            status = 0
-        returned = self.world.now if status == 200 else None
+        is_written = await self.cluster.writes(agent, key, value.encode(), source=agent)
+        returned = self.world.now if is_written else None
         self.note(Act.WRITE, key, value, invoked, returned=returned)
 
     async def read(self, agent, key):
-        invoked = self.world.now
+        invoked, path = self.world.now, f"/v1/kv/{key}?raw"
         try:
-            status, body = await agent.http("GET", f"/v1/kv/{key}?raw")
-        except (OSError, AssertionError):
+            status, body = await self.cluster.request(agent, "GET", path, source=agent)
+        except OSError:
             return
         if status in {200, 404}:
             value = body.decode() if status == 200 else None
             self.note(Act.READ, key, value, invoked, returned=self.world.now)
 
 
-async def trouble(world, agents, rounds):
+async def trouble(cluster, rounds):
     """Servers crash and come back, and are cut off from the others; the clients see some of it."""
-    rng = world.rng
-    servers = ["s0", "s1", "s2"]
+    world, rng, servers = cluster.world, cluster.world.rng, cluster.names
     for _ in range(rounds):
         await asyncio.sleep(rng.uniform(0.5, 2.0))
-        leading = [name for name in servers if agents[name].server.raft.is_leader]
+        leading = [name for name in servers if cluster.servers[name].raft.is_leader]
         name = rng.choice(leading or servers)
         if rng.random() < 0.5:
-            world.crash(name)
+            cluster.crash(name)
             await asyncio.sleep(rng.uniform(0.5, 3.0))
-            agents[name] = await start(world, name)
+            await cluster.start(name)
         else:
             # with the clients that have their copies from it, which must not go on believing it
             address = world.host(name).address
-            mine = [each for each in CLIENTS if address in agents[each].server.uplink.address]
+            mine = [
+                each for each in CLIENTS if address in cluster.agents[each].server.uplink.address
+            ]
             world.partition([name, *mine])
             await asyncio.sleep(rng.uniform(0.5, 5.0))
             world.heal()
 
 
-async def a_life(world, rounds):
-    agents = await formed(world)
+async def run_users(cluster, rounds):
+    await cluster.form(3)
     for name in CLIENTS:
-        agents[name] = await start(world, name, server=False)
+        await cluster.start_client(name)
     await asyncio.sleep(5.0)
-    users = Users(world)
+    users = Users(cluster)
     running = [asyncio.ensure_future(users.run(number)) for number in range(6)]
-    await trouble(world, agents, rounds)
+    await trouble(cluster, rounds)
     await asyncio.sleep(5.0)
     users.done = True
     await asyncio.gather(*running)
-    kept = sum(agents[name].server.copies.changes for name in CLIENTS)
-    fences = sum(agents[name].server.uplink.fences for name in CLIENTS)
-    for agent in agents.values():
-        await agent.close()
+    kept = sum(cluster.agents[name].server.copies.changes for name in CLIENTS)
+    fences = sum(cluster.agents[name].server.uplink.fences for name in CLIENTS)
     return users.history, kept, fences
 
 
 def check(seed, rounds):
-    with World(seed=seed, latency=(0.001, 0.03)) as world:
-        history, kept, fences = world.run(a_life(world, rounds))
+    scenario = partial(run_users, rounds=rounds)
+    history, kept, fences = simulate(scenario, seed=seed, latency=(0.001, 0.03))
     reads = sum(each.act is Act.READ for each in history)
     assert reads > 100
     assert kept > 20  # many reads were answered from copies
@@ -128,48 +120,34 @@ def test_what_is_read_through_client_agents_is_linearizable_whatever_fails(seed)
 
 
 @pytest.mark.slow
-def test_a_service_whose_agent_is_gone_for_good_does_not_stay_for_ever(monkeypatch):
+@simulated()
+async def test_a_service_whose_agent_is_gone_for_good_does_not_stay_for_ever(cluster, world):
     patience = 90.0  # of gossip, for members that failed
 
-    def impatient(host, *, server=True):
-        config = config_of(host, server=server)
-        return msgspec.structs.replace(config, reconnect_timeout=patience)
+    await cluster.form(3, reconnect_timeout=f"{patience}s")
+    await cluster.start_client("c1")
+    service = b'{"Name": "web", "Port": 80}'
 
-    monkeypatch.setattr(simulated_cluster, "config_of", impatient)
+    async def instances():
+        return json.loads((await cluster.request("s0", "GET", "/v1/health/service/web"))[1])
 
-    async def story(world):
-        agents = await formed(world)
-        agents["c1"] = await start(world, "c1", server=False)
-        agent = Client(world, world.host("c1").address)
-        server = Client(world, world.host("s0").address)
-        service = b'{"Name": "web", "Port": 80}'
+    async def is_there():
+        status, _ = await cluster.request("c1", "PUT", "/v1/agent/service/register", service)
+        return status == 200 and len(await instances()) == 1
 
-        async def instances():
-            return json.loads((await server.http("GET", "/v1/health/service/web"))[1])
+    await eventually(is_there)
+    cluster.crash("c1")
 
-        async def is_there():
-            status, _ = await agent.http("PUT", "/v1/agent/service/register", service)
-            return status == 200 and len(await instances()) == 1
+    async def is_critical():
+        return "critical" in {c["Status"] for each in await instances() for c in each["Checks"]}
 
-        await eventually(is_there)
-        world.crash("c1")
-        del agents["c1"]
+    async def is_gone():
+        nodes = json.loads((await cluster.request("s0", "GET", "/v1/catalog/nodes"))[1])
+        return not await instances() and "c1" not in {node["Node"] for node in nodes}
 
-        async def is_critical():
-            return "critical" in {c["Status"] for each in await instances() for c in each["Checks"]}
-
-        async def is_gone():
-            nodes = json.loads((await server.http("GET", "/v1/catalog/nodes"))[1])
-            return not await instances() and "c1" not in {node["Node"] for node in nodes}
-
-        await eventually(is_critical)
-        began = world.now
-        await asyncio.sleep(patience / 2)
-        assert len(await instances()) == 1  # it may come back
-        await eventually(is_gone, within=2 * patience)
-        assert world.now - began <= patience + 60.0
-        for each in agents.values():
-            await each.close()
-
-    with World(seed=1) as world:
-        world.run(story(world))
+    await eventually(is_critical)
+    began = world.now
+    await asyncio.sleep(patience / 2)
+    assert len(await instances()) == 1  # it may come back
+    await eventually(is_gone, within=2 * patience)
+    assert world.now - began <= patience + 60.0

@@ -8,9 +8,7 @@ from urllib.parse import quote
 
 import pytest
 from acceptance.acl_login_cases import method
-from aiohttp import ClientSession
-from support.newer_api import ROOT, play
-from support.simulated_http import Connector
+from support.newer_api import ROOT, as_user
 
 from lictor.registry.filter import selectors_of
 from lictor.registry.filter.fields import Members, Scalar
@@ -68,12 +66,7 @@ async def asking(user, at="c", token=ROOT):
             is_json = response.content_type == "application/json"
             return response.status, response.headers, json.loads(body) if is_json else body
 
-    cluster = user.cluster
-    async with ClientSession(
-        f"http://{cluster.world.host(at).address}:8500",
-        connector=Connector(cluster.client(at).network),
-        headers={"X-Consul-Token": token},
-    ) as session:
+    async with user.cluster.session(at, token) as session:
         yield get
 
 
@@ -87,22 +80,20 @@ async def walk(get, path, limit=1):
     return found
 
 
-def test_keys_that_may_not_be_seen_neither_shorten_a_part_nor_answer_a_filter():
-    async def story(user):
-        for key in ("a", "b/open", "b/shut?flags=7", "c", "d", "e", "f", "g"):
-            await user.put(f"/kv/{key}", b"")
-        shut = " ".join(f'key "{key}" {{ policy = "deny" }}' for key in ("b/shut", "c", "d", "g"))
-        guest = await user.guest(f'key_prefix "" {{ policy = "read" }} {shut}')
-        async with asking(user, token=guest) as get:
-            assert await walk(get, "/v1/kv/?keys", 2) == [["a", "b/open"], ["e", "f"]]
-            assert await walk(get, "/v1/kv/?keys&separator=/", 3) == [["a", "b/", "e"], ["f"]]
-            parts = await walk(get, "/v1/kv/?recurse&filter=Key!=a", 2)
-            assert [[row["Key"] for row in part] for part in parts] == [["b/open", "e"], ["f"]]
-            assert (await get("/v1/kv/?keys&separator=/", filter="Flags == 7"))[2] == []
-        async with asking(user) as get:
-            assert (await get("/v1/kv/?keys&separator=/", filter="Flags == 7"))[2] == ["b/"]
-
-    play(story)
+@as_user()
+async def test_keys_that_may_not_be_seen_neither_shorten_a_part_nor_answer_a_filter(user):
+    for key in ("a", "b/open", "b/shut?flags=7", "c", "d", "e", "f", "g"):
+        await user.put(f"/kv/{key}", b"")
+    shut = " ".join(f'key "{key}" {{ policy = "deny" }}' for key in ("b/shut", "c", "d", "g"))
+    guest = await user.guest(f'key_prefix "" {{ policy = "read" }} {shut}')
+    async with asking(user, token=guest) as get:
+        assert await walk(get, "/v1/kv/?keys", 2) == [["a", "b/open"], ["e", "f"]]
+        assert await walk(get, "/v1/kv/?keys&separator=/", 3) == [["a", "b/", "e"], ["f"]]
+        parts = await walk(get, "/v1/kv/?recurse&filter=Key!=a", 2)
+        assert [[row["Key"] for row in part] for part in parts] == [["b/open", "e"], ["f"]]
+        assert (await get("/v1/kv/?keys&separator=/", filter="Flags == 7"))[2] == []
+    async with asking(user) as get:
+        assert (await get("/v1/kv/?keys&separator=/", filter="Flags == 7"))[2] == ["b/"]
 
 
 async def fill(user):
@@ -194,58 +185,52 @@ async def is_no_list(get, path):
 
 
 @pytest.mark.slow
-def test_every_list_has_parts_and_a_filter_and_the_table_knows_every_list():
-    async def story(user):
-        await fill(user)
-        async with asking(user) as get, asking(user, "s0") as of_server:
-            for path in sorted(READS.keys() - NOT_SIMULATED - UNPAGED):
-                listing = READS[path].listing
-                ask = of_server if path == "/v1/operator/keyring" else get
-                if listing is None:
-                    await is_no_list(ask, path)
-                    continue
-                await filters(ask, path, listing)
-                if listing.order is not None:
-                    await pages(ask, path, listing)
-
-    play(story, encrypt=KEY)
+@as_user(encrypt=KEY)
+async def test_every_list_has_parts_and_a_filter_and_the_table_knows_every_list(user):
+    await fill(user)
+    async with asking(user) as get, asking(user, "s0") as of_server:
+        for path in sorted(READS.keys() - NOT_SIMULATED - UNPAGED):
+            listing = READS[path].listing
+            ask = of_server if path == "/v1/operator/keyring" else get
+            if listing is None:
+                await is_no_list(ask, path)
+                continue
+            await filters(ask, path, listing)
+            if listing.order is not None:
+                await pages(ask, path, listing)
 
 
 @pytest.mark.slow
-def test_exactly_the_blocking_routes_are_documented_as_blocking():
-    async def story(user):
-        await fill(user)
-        clock, waited = asyncio.get_running_loop(), {}
-        async with asking(user) as get:
-            for path in sorted(READS.keys() - NOT_SIMULATED):
-                more = {"by": "destination", "name": "web"} if path.endswith("/match") else {}
-                status, headers, _ = await get(filled(path), index=0, **more)
-                if status != 200:
-                    continue
-                begun, index = clock.time(), headers.get("X-Consul-Index", 1)
-                await get(filled(path), index=index, wait="200ms", **more)
-                waited[path] = clock.time() - begun >= 0.2
-        assert len(waited) > 60
-        assert [path for path in waited if waited[path] != READS[path].waits] == []
-
-    play(story, encrypt=KEY)
+@as_user(encrypt=KEY)
+async def test_exactly_the_blocking_routes_are_documented_as_blocking(user):
+    await fill(user)
+    clock, waited = asyncio.get_running_loop(), {}
+    async with asking(user) as get:
+        for path in sorted(READS.keys() - NOT_SIMULATED):
+            more = {"by": "destination", "name": "web"} if path.endswith("/match") else {}
+            status, headers, _ = await get(filled(path), index=0, **more)
+            if status != 200:
+                continue
+            begun, index = clock.time(), headers.get("X-Consul-Index", 1)
+            await get(filled(path), index=index, wait="200ms", **more)
+            waited[path] = clock.time() - begun >= 0.2
+    assert len(waited) > 60
+    assert [path for path in waited if waited[path] != READS[path].waits] == []
 
 
-def test_the_health_of_proxies_is_filtered_by_what_they_are_set_up_with():
-    async def story(user):
-        for port in (1, 2):
-            proxy = {
-                "DestinationServiceName": "web",
-                "Config": {"any": [1, {"thing": None}]},
-                "Upstreams": [{"DestinationName": "db", "LocalBindPort": port + 10}],
-                "Expose": {"Paths": [{"Path": "/a", "LocalPathPort": 5, "ListenerPort": 6}]},
-            }
-            service = {"ID": f"p{port}", "Name": "p", "Kind": "connect-proxy", "Port": port}
-            check = {"TTL": "1h"}
-            await user.put("/agent/service/register", {**service, "Proxy": proxy, "Check": check})
-        async with asking(user) as get:
-            wanted = "Service.Proxy.Upstreams.LocalBindPort == 12"
-            status, _, found = await get("/v1/agent/health/service/name/p", filter=wanted)
-        assert (status, [row["Service"]["ID"] for row in found]) == (503, ["p2"])
-
-    play(story)
+@as_user()
+async def test_the_health_of_proxies_is_filtered_by_what_they_are_set_up_with(user):
+    for port in (1, 2):
+        proxy = {
+            "DestinationServiceName": "web",
+            "Config": {"any": [1, {"thing": None}]},
+            "Upstreams": [{"DestinationName": "db", "LocalBindPort": port + 10}],
+            "Expose": {"Paths": [{"Path": "/a", "LocalPathPort": 5, "ListenerPort": 6}]},
+        }
+        service = {"ID": f"p{port}", "Name": "p", "Kind": "connect-proxy", "Port": port}
+        check = {"TTL": "1h"}
+        await user.put("/agent/service/register", {**service, "Proxy": proxy, "Check": check})
+    async with asking(user) as get:
+        wanted = "Service.Proxy.Upstreams.LocalBindPort == 12"
+        status, _, found = await get("/v1/agent/health/service/name/p", filter=wanted)
+    assert (status, [row["Service"]["ID"] for row in found]) == (503, ["p2"])

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from support.newer_api import NODE, ROOT, play
+from support.newer_api import NODE, ROOT, as_user
 from support.polling import eventually
 
 HERE = {"Region": "eu", "Zone": "a"}
@@ -12,28 +12,27 @@ CATCHING = {"Mode": "transparent", "TransparentProxy": {"OutboundListenerPort": 
 REGISTER = "/agent/service/register"
 
 
-def test_an_agent_keeps_and_syncs_what_a_registration_says():
-    async def story(user):
-        sidecar = {"SidecarService": {"Proxy": CATCHING}}
-        await user.put(REGISTER, {"Name": "web", "Port": 1, "Locality": HERE, "Connect": sidecar})
-        user.cluster.crash("c")
-        await user.cluster.start("c", server=None, bootstrap_expect=None)
-        await asyncio.sleep(10.0)
-        (found,) = await user.get("/health/connect/web")
-        assert "Locality" not in found["Node"]
-        for shown in (found["Service"], await user.get("/agent/service/web-sidecar-proxy")):
-            assert shown["Locality"] == HERE
-            assert shown["Proxy"].items() >= CATCHING.items()
-        chosen = await user.get(
-            "/agent/services?filter=Proxy.TransparentProxy.OutboundListenerPort==15001"
-        )
-        assert list(chosen) == ["web-sidecar-proxy"]
-
-    play(story)
+@as_user()
+async def test_an_agent_keeps_and_syncs_what_a_registration_says(user):
+    sidecar = {"SidecarService": {"Proxy": CATCHING}}
+    await user.put(REGISTER, {"Name": "web", "Port": 1, "Locality": HERE, "Connect": sidecar})
+    user.cluster.crash("c")
+    await user.cluster.start_client()
+    await asyncio.sleep(10.0)
+    (found,) = await user.get("/health/connect/web")
+    assert "Locality" not in found["Node"]
+    for shown in (found["Service"], await user.get("/agent/service/web-sidecar-proxy")):
+        assert shown["Locality"] == HERE
+        assert shown["Proxy"].items() >= CATCHING.items()
+    chosen = await user.get(
+        "/agent/services?filter=Proxy.TransparentProxy.OutboundListenerPort==15001"
+    )
+    assert list(chosen) == ["web-sidecar-proxy"]
 
 
 @pytest.mark.slow
-def test_locality_comes_from_the_configuration_and_may_change():
+@as_user(**{"locality.region": "eu", "locality.zone": "a"})
+async def test_locality_comes_from_the_configuration_and_may_change(user):
     async def story(user):
         assert (await user.get("/catalog/node/s0"))["Node"]["Locality"] == HERE
         proxy = {"mode": "transparent", "transparent_proxy": {"outbound_listener_port": 15001}}
@@ -43,79 +42,67 @@ def test_locality_comes_from_the_configuration_and_may_change():
             "locality": {"region": "us"},
             "connect": {"sidecar_service": {"proxy": proxy}},
         }
-        await user.cluster.start("d", server=None, bootstrap_expect=None, services=[web])
+        await user.cluster.start_client("d", services=[web])
         await asyncio.sleep(10.0)
         user.cluster.crash("d")
-        await user.cluster.start(
-            "d", server=None, bootstrap_expect=None, services=[web], **{"locality.zone": "b"}
-        )
+        await user.cluster.start_client("d", services=[web], **{"locality.zone": "b"})
         await asyncio.sleep(10.0)
         (found,) = await user.get("/health/connect/web")
         assert found["Node"]["Locality"] == {**HERE, "Zone": "b"}
         assert found["Service"]["Locality"] == THERE
         assert found["Service"]["Proxy"].items() >= CATCHING.items()
 
-    async def settled(user):
-        async def is_synced():
-            return "Locality" in (await user.get("/catalog/node/s0"))["Node"]
+    async def is_synced():
+        return "Locality" in (await user.get("/catalog/node/s0"))["Node"]
 
-        await eventually(is_synced, within=10.0, interval=1.0)
-        await story(user)
-
-    play(settled, **{"locality.region": "eu", "locality.zone": "a"})
+    await eventually(is_synced, within=10.0, interval=1.0)
+    await story(user)
 
 
 @pytest.mark.parametrize("path", ["/catalog/register", "/txn"])
-def test_the_catalog_wakes_for_a_locality_and_a_snapshot_has_it(path):
+@as_user()
+async def test_the_catalog_wakes_for_a_locality_and_a_snapshot_has_it(user, path):
     node, service = {**NODE, "Locality": HERE}, {"Service": "web", "Locality": THERE}
     steps = [
         {"Node": {"Verb": "set", "Node": node}},
         {"Service": {"Verb": "set", "Node": "n", "Service": service}},
     ]
-
-    async def story(user):
-        await user.register("web", Port=0)
-        moving = user.put(path, steps if path == "/txn" else {**node, "Service": service})
-        (found,) = await user.woken("/health/service/web", moving)
-        assert (found["Node"]["Locality"], found["Service"]["Locality"]) == (HERE, THERE)
-        await user.undone(user.register("web"))
-        assert (await user.get("/catalog/service/web"))[0]["ServiceLocality"] == THERE
-        assert (await user.get("/internal/ui/node/n"))["Locality"] == HERE
-        assert len(await user.get("/catalog/nodes?filter=Locality.Zone==a")) == 1
-
-    play(story)
+    await user.register("web", Port=0)
+    moving = user.put(path, steps if path == "/txn" else {**node, "Service": service})
+    (found,) = await user.woken("/health/service/web", moving)
+    assert (found["Node"]["Locality"], found["Service"]["Locality"]) == (HERE, THERE)
+    await user.undone(user.register("web"))
+    assert (await user.get("/catalog/service/web"))[0]["ServiceLocality"] == THERE
+    assert (await user.get("/internal/ui/node/n"))["Locality"] == HERE
+    assert len(await user.get("/catalog/nodes?filter=Locality.Zone==a")) == 1
 
 
-def test_to_move_a_node_takes_the_right_to_write_it():
-    async def story(user):
-        await user.register("web")
-        token = await user.guest('service "web" { policy = "write" }')
-        body = {**NODE, "Service": {"Service": "web", "Locality": HERE}}
-        await user.put("/catalog/register", body, token=token)
-        moved = {**body, "Locality": HERE}
-        assert (await user.send("PUT", "/catalog/register", moved, token=token))[0] == 403
-
-    play(story)
+@as_user()
+async def test_to_move_a_node_takes_the_right_to_write_it(user):
+    await user.register("web")
+    token = await user.guest('service "web" { policy = "write" }')
+    body = {**NODE, "Service": {"Service": "web", "Locality": HERE}}
+    await user.put("/catalog/register", body, token=token)
+    moved = {**body, "Locality": HERE}
+    assert (await user.send("PUT", "/catalog/register", moved, token=token))[0] == 403
 
 
-def test_only_set_fields_are_shown_and_hashed():
-    async def story(user):
-        async def shown(locality=None, **more):
-            proxy = {"DestinationServiceName": "web", **more}
-            body = {"Name": "p", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
-            await user.put(REGISTER, {**body, "Locality": locality})
-            return await user.get("/agent/service/p")
+@as_user()
+async def test_only_set_fields_are_shown_and_hashed(user):
+    async def shown(locality=None, **more):
+        proxy = {"DestinationServiceName": "web", **more}
+        body = {"Name": "p", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
+        await user.put(REGISTER, {**body, "Locality": locality})
+        return await user.get("/agent/service/p")
 
-        plain = await shown()
-        assert await shown({}, Mode="", TransparentProxy={}) == plain
-        others = [
-            await shown(HERE),
-            await shown(Mode="direct"),
-            await shown(transparent_proxy={"dialed_directly": True}),
-        ]
-        assert len({each["ContentHash"] for each in (plain, *others)}) == 4
-
-    play(story)
+    plain = await shown()
+    assert await shown({}, Mode="", TransparentProxy={}) == plain
+    others = [
+        await shown(HERE),
+        await shown(Mode="direct"),
+        await shown(transparent_proxy={"dialed_directly": True}),
+    ]
+    assert len({each["ContentHash"] for each in (plain, *others)}) == 4
 
 
 @pytest.mark.parametrize(
@@ -127,31 +114,27 @@ def test_only_set_fields_are_shown_and_hashed():
         ({"Locality": {"Town": "x"}}, b'unknown field "Town"'),
     ],
 )
-def test_nonsense_is_refused(fields, words):
-    async def story(user):
-        for path, body in (
-            (REGISTER, {"Name": "web", **fields}),
-            (REGISTER, {"Name": "web", "Connect": {"SidecarService": fields}}),
-            ("/catalog/register", {**NODE, "Service": {"Service": "web", **fields}}),
-        ):
-            assert words in (await user.send("PUT", path, body))[1]
-        assert await user.get("/catalog/service/web") == []
-
-    play(story)
+@as_user()
+async def test_nonsense_is_refused(user, fields, words):
+    for path, body in (
+        (REGISTER, {"Name": "web", **fields}),
+        (REGISTER, {"Name": "web", "Connect": {"SidecarService": fields}}),
+        ("/catalog/register", {**NODE, "Service": {"Service": "web", **fields}}),
+    ):
+        assert words in (await user.send("PUT", path, body))[1]
+    assert await user.get("/catalog/service/web") == []
 
 
-def test_a_service_has_a_virtual_address_while_one_of_its_proxies_is_transparent():
-    async def story(user):
-        async def has_one():
-            return bool((await user.cluster.client("s0").dns("web.virtual.consul")).rr)
+@as_user(**{"acl.tokens.default": ROOT})
+async def test_a_service_has_a_virtual_address_while_one_of_its_proxies_is_transparent(user):
+    async def has_one():
+        return bool((await user.cluster.dns("s0", "web.virtual.consul")).rr)
 
-        await user.proxy("web", **CATCHING)
-        await user.register("more", Kind="connect-proxy", Proxy={"DestinationServiceName": "web"})
-        await user.entry("service-defaults", "web", Protocol="http")
-        assert await has_one()
-        await user.undone(user.proxy("web"))
-        assert await has_one()
-        await user.proxy("web", Mode="direct")
-        assert not await has_one()
-
-    play(story, **{"acl.tokens.default": ROOT})
+    await user.proxy("web", **CATCHING)
+    await user.register("more", Kind="connect-proxy", Proxy={"DestinationServiceName": "web"})
+    await user.entry("service-defaults", "web", Protocol="http")
+    assert await has_one()
+    await user.undone(user.proxy("web"))
+    assert await has_one()
+    await user.proxy("web", Mode="direct")
+    assert not await has_one()

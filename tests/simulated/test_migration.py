@@ -5,9 +5,8 @@ import json
 import pytest
 from cryptography import x509
 from support.consul_snapshots import INDEXES, INTENTION, KEY, archive, entry, intentions, record
-from support.operated_cluster import run_on_cluster
 from support.polling import eventually
-from support.simulated_snapshots import save
+from support.simulated_cluster import simulated
 
 from lictor.connect.ca import authority, certificates
 from lictor.registry.model.commands import SERVER
@@ -28,65 +27,59 @@ def lossy(count):
     )
 
 
-def test_a_loss_that_could_widen_access_needs_the_flag_at_every_agent():
-    async def scenario(cluster, world):
-        await cluster.start("c", server=False, bootstrap_expect=None)
-        leader = await cluster.leader()
-        state, snapshot = cluster.agents[leader].server.machine.state, lossy(3)
-        for name in (leader, await cluster.follower(), "c"):
+@simulated(3)
+async def test_a_loss_that_could_widen_access_needs_the_flag_at_every_agent(cluster):
+    await cluster.start_client()
+    leader = await cluster.leader()
+    state, snapshot = cluster.agents[leader].server.machine.state, lossy(3)
+    for name in (leader, await cluster.follower(), "c"):
 
-            async def written(name=name):
-                return await cluster.put(name, "ours") == (200, b"true")
+        async def written(name=name):
+            return await cluster.put(name, "ours") == (200, b"true")
 
-            await eventually(written)
-            restored_at, own = state.restored_at, await save(cluster.client(name))
-            status, text = await cluster.ask(name, "PUT", "/v1/snapshot", snapshot)
-            assert (status, text.count(b"\n"), b"accept-loss" in text) == (409, 4, True)
-            assert b"\x1b" not in text
-            for query, status in (("accept-loss=0", 409), ("accept-loss=x", 400), ("dry-run", 400)):
-                assert (await cluster.ask(name, "PUT", f"/v1/snapshot?{query}", snapshot))[
-                    0
-                ] == status
-            assert (await cluster.ask(name, "PUT", DRY_RUN, snapshot[:-9]))[0] == 500
-            refused, accepted, clean = [
-                json.loads((await cluster.ask(name, "PUT", DRY_RUN + query, body))[1])
-                for query, body in (("", snapshot), ("?accept-loss", snapshot), ("", own))
-            ]
-            assert refused == {**accepted, "Refused": True}
-            assert clean == {"Refused": False, "Losses": []}
-            assert (state.restored_at, list(state.kv.rows)[-1]) == (restored_at, "ours")
+        await eventually(written)
+        restored_at, own = state.restored_at, await cluster.snapshot(name)
+        status, text = await cluster.request(name, "PUT", "/v1/snapshot", snapshot)
+        assert (status, text.count(b"\n"), b"accept-loss" in text) == (409, 4, True)
+        assert b"\x1b" not in text
+        for query, status in (("accept-loss=0", 409), ("accept-loss=x", 400), ("dry-run", 400)):
+            assert (await cluster.request(name, "PUT", f"/v1/snapshot?{query}", snapshot))[
+                0
+            ] == status
+        assert (await cluster.request(name, "PUT", DRY_RUN, snapshot[:-9]))[0] == 500
+        refused, accepted, clean = [
+            json.loads((await cluster.request(name, "PUT", DRY_RUN + query, body))[1])
+            for query, body in (("", snapshot), ("?accept-loss", snapshot), ("", own))
+        ]
+        assert refused == {**accepted, "Refused": True}
+        assert clean == {"Refused": False, "Losses": []}
+        assert (state.restored_at, list(state.kv.rows)[-1]) == (restored_at, "ours")
 
-            status, body = await cluster.ask(name, "PUT", "/v1/snapshot?accept-loss", snapshot)
-            assert (status, json.loads(body)) == (200, accepted)
-            assert await cluster.get(name, "/v1/kv/?keys") == ["b/c"]
-            assert await cluster.get(name, CHECK) == {"Allowed": False}
-
-    run_on_cluster(3, scenario)
+        status, body = await cluster.request(name, "PUT", "/v1/snapshot?accept-loss", snapshot)
+        assert (status, json.loads(body)) == (200, accepted)
+        assert await cluster.get(name, "/v1/kv/?keys") == ["b/c"]
+        assert await cluster.get(name, CHECK) == {"Allowed": False}
 
 
-def test_the_leader_refuses_what_an_older_agent_forwards_unconverted():
-    async def scenario(cluster, world):
-        async def pieces(content):
-            yield content
+@simulated(1)
+async def test_the_leader_refuses_what_an_older_agent_forwards_unconverted(cluster):
+    async def pieces(content):
+        yield content
 
-        server = cluster.agents["s0"].server
-        with pytest.raises(LossNotAccepted, match="r0"):
-            await server.restore_snapshot(pieces(lossy(1)), SERVER)
-        assert not server.machine.state.restored_at
-        assert await server.restore_snapshot(pieces(lossy(0)), SERVER) == {"key": 1}
-
-    run_on_cluster(1, scenario)
+    server = cluster.agents["s0"].server
+    with pytest.raises(LossNotAccepted, match="r0"):
+        await server.restore_snapshot(pieces(lossy(1)), SERVER)
+    assert not server.machine.state.restored_at
+    assert await server.restore_snapshot(pieces(lossy(0)), SERVER) == {"key": 1}
 
 
-def test_a_dry_run_needs_the_token_of_a_restore():
-    async def scenario(cluster, world):
-        async def is_allowed():
-            return (await cluster.ask("s0", "PUT", f"{DRY_RUN}?token=root", lossy(1)))[0] == 200
+@simulated(1, **{"acl.enabled": True, "acl.tokens.initial_management": "root"})
+async def test_a_dry_run_needs_the_token_of_a_restore(cluster):
+    async def is_allowed():
+        return (await cluster.request("s0", "PUT", f"{DRY_RUN}?token=root", lossy(1)))[0] == 200
 
-        await eventually(is_allowed)
-        assert (await cluster.ask("s0", "PUT", DRY_RUN, lossy(1)))[0] == 403
-
-    run_on_cluster(1, scenario, **{"acl.enabled": True, "acl.tokens.initial_management": "root"})
+    await eventually(is_allowed)
+    assert (await cluster.request("s0", "PUT", DRY_RUN, lossy(1)))[0] == 403
 
 
 # -- the CA ----------------------------------------------------------------------------------------
@@ -119,7 +112,7 @@ def ca_archive(*roots, keys=(), provider="consul", **config):
 
 async def migrated(cluster, snapshot):
     """The kinds of the losses, the roots, and the chain of a new leaf."""
-    status, body = await cluster.ask("s0", "PUT", "/v1/snapshot", snapshot)
+    status, body = await cluster.request("s0", "PUT", "/v1/snapshot", snapshot)
     assert status == 200, body
     assert b"PRIVATE" not in body
     assert b"vault-secret" not in body
@@ -147,55 +140,52 @@ def leads_to(chain, root):
     return False
 
 
-def with_ca(scenario):
-    async def timed(cluster, world):
-        await scenario(cluster, int(world.host("s0").runtime.clock.wall()))
+with_ca = simulated(1, **{"connect.enabled": True})
 
-    run_on_cluster(1, timed, **{"connect.enabled": True})
+
+def wall_time(cluster):
+    return int(cluster.world.host("s0").clock.wall())
 
 
 @pytest.mark.parametrize("key", [{}, {"key_type": "rsa", "key_bits": 2048}])
-def test_a_rotated_root_goes_on_signing_for_peers_of_both_roots(key):
-    async def scenario(cluster, now):
-        old, new, unused = new_root(now - 9), new_root(now, **key), new_root(now - 1)
-        rotated_out = b"\x01" + (62135596800 + now).to_bytes(8, "big") + INTENTION["CreatedAt"][9:]
-        snapshot = ca_archive(
-            root_record(old, Active=False, RotatedOutAt=rotated_out),
-            root_record(new, signed_by(old, new, now), signed_by(new, unused, now)),
-            keys=[old, unused, new],
-            LeafCertTTL="2h",
-        )
-        losses, roots, chain = await migrated(cluster, snapshot)
-        assert (losses, roots["ActiveRootID"], len(roots["Roots"])) == ([], new.id, 2)
-        assert (leads_to(chain, new), leads_to(chain, old), len(chain)) == (True, True, 2)
-        assert certificates.validity_of(chain[0]).length == 7200
-        signers = cluster.agents["s0"].server.machine.state.ca_signers.rows
-        assert (signers[old.id].private_key, signers[old.id].rotated_out_at // 10**9) == ("", now)
+@with_ca
+async def test_a_rotated_root_goes_on_signing_for_peers_of_both_roots(cluster, key):
+    now = wall_time(cluster)
+    old, new, unused = new_root(now - 9), new_root(now, **key), new_root(now - 1)
+    rotated_out = b"\x01" + (62135596800 + now).to_bytes(8, "big") + INTENTION["CreatedAt"][9:]
+    snapshot = ca_archive(
+        root_record(old, Active=False, RotatedOutAt=rotated_out),
+        root_record(new, signed_by(old, new, now), signed_by(new, unused, now)),
+        keys=[old, unused, new],
+        LeafCertTTL="2h",
+    )
+    losses, roots, chain = await migrated(cluster, snapshot)
+    assert (losses, roots["ActiveRootID"], len(roots["Roots"])) == ([], new.id, 2)
+    assert (leads_to(chain, new), leads_to(chain, old), len(chain)) == (True, True, 2)
+    assert certificates.validity_of(chain[0]).length == 7200
+    signers = cluster.agents["s0"].server.machine.state.ca_signers.rows
+    assert (signers[old.id].private_key, signers[old.id].rotated_out_at // 10**9) == ("", now)
 
-    with_ca(scenario)
 
-
-def test_a_secondary_goes_on_signing_with_its_intermediate():
-    async def scenario(cluster, now):
-        primary, own = new_root(now - 9), new_root(now)
-        snapshot = ca_archive(root_record(primary, signed_by(primary, own, now)), keys=[own])
-        losses, roots, chain = await migrated(cluster, snapshot)
-        assert losses == ["CA root key"]
-        assert primary.id in [root["ID"] for root in roots["Roots"]]
-        assert leads_to(chain, primary)
-
-    with_ca(scenario)
+@with_ca
+async def test_a_secondary_goes_on_signing_with_its_intermediate(cluster):
+    now = wall_time(cluster)
+    primary, own = new_root(now - 9), new_root(now)
+    snapshot = ca_archive(root_record(primary, signed_by(primary, own, now)), keys=[own])
+    losses, roots, chain = await migrated(cluster, snapshot)
+    assert losses == ["CA root key"]
+    assert primary.id in [root["ID"] for root in roots["Roots"]]
+    assert leads_to(chain, primary)
 
 
 @pytest.mark.parametrize("provider", ["vault", "aws-pca", "consul"])
-def test_without_the_key_the_old_root_stays_trusted_beside_a_new_one(provider):
-    async def scenario(cluster, now):
-        theirs = new_root(now)
-        snapshot = ca_archive(root_record(theirs), provider=provider, Token="vault-secret")
-        losses, roots, chain = await migrated(cluster, snapshot)
-        by_activity = {root["Active"]: root["RootCert"] for root in roots["Roots"]}
-        assert (losses, by_activity[False]) == (["CA provider"], theirs.certificate)
-        assert leads_to(chain, authority.Root(by_activity[True], ""))
-        assert cluster.agents["s0"].server.machine.state.ca_signers.rows[theirs.id].rotated_out_at
-
-    with_ca(scenario)
+@with_ca
+async def test_without_the_key_the_old_root_stays_trusted_beside_a_new_one(cluster, provider):
+    now = wall_time(cluster)
+    theirs = new_root(now)
+    snapshot = ca_archive(root_record(theirs), provider=provider, Token="vault-secret")
+    losses, roots, chain = await migrated(cluster, snapshot)
+    by_activity = {root["Active"]: root["RootCert"] for root in roots["Roots"]}
+    assert (losses, by_activity[False]) == (["CA provider"], theirs.certificate)
+    assert leads_to(chain, authority.Root(by_activity[True], ""))
+    assert cluster.agents["s0"].server.machine.state.ca_signers.rows[theirs.id].rotated_out_at

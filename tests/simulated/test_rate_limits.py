@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import re
 from collections import Counter
 
 import pytest
 from msgspec.structs import replace
 from structlog.testing import capture_logs
-from support.acl_cluster import ROOT, with_acls
-from support.operated_cluster import run_on_cluster
+from support.polling import eventually
+from support.simulated_acl import ROOT, form_with_acls, with_acls
+from support.simulated_cluster import simulated
 
 from lictor.registry.limits.rate_limits import Limit, TokenBucket
 
@@ -46,9 +46,7 @@ class Connection(asyncio.Protocol):
 
 
 async def connect(cluster, name):
-    network = cluster.world.host("client").runtime.network
-    address = cluster.world.host(name).address
-    return (await network.connect_stream(Connection, address, 8500, timeout=5.0))[1]
+    return (await cluster.connect(name, Connection))[1]
 
 
 async def flood(cluster, name, method, path, body=b"", *, connections=1, count=40):
@@ -86,13 +84,13 @@ async def reload(cluster, name, **request_limits):
 
 
 async def with_client(cluster, **flags):
-    await cluster.start("c", server=None, bootstrap_expect=None, **flags)
+    await cluster.start_client(**flags)
     await asyncio.sleep(10.0)
     assert await cluster.put("c", "k") == (200, b"true")
 
 
 async def exceeded(cluster, name):
-    _, text = await cluster.ask(name, "GET", "/v1/agent/metrics?format=prometheus")
+    _, text = await cluster.request(name, "GET", "/v1/agent/metrics?format=prometheus")
     found = re.findall(rb'rate_limit_exceeded_total\{mode="(\w+)",op="(\w+)"\} (\d+)', text)
     return {(op.decode(), mode.decode()): int(count) for mode, op, count in found}
 
@@ -111,103 +109,95 @@ def test_a_bucket_refills_at_its_rate_up_to_its_burst():
 
 
 @pytest.mark.slow
-def test_servers_limit_what_arrives_at_them_and_at_client_agents():
-    async def story(cluster, _):
-        await with_client(cluster)
-        leader, follower = await cluster.leader(), await cluster.follower()
-        for name in (leader, follower, "c"):
-            await assert_limited(cluster, name, "PUT", "/v1/kv/k", b"1")
-            await assert_limited(cluster, name, "PUT", "/v1/kv/k?flags=1", b"1")
-        for name in (leader, follower):
-            for query in ("", "?stale", "?consistent"):
-                await assert_limited(cluster, name, "GET", f"/v1/kv/k{query}")
-            await assert_limited(cluster, name, "GET", "/v1/kv/k", connections=4)
-            await assert_limited(cluster, name, "GET", "/v1/health/service/consul?cached")
-        served, most = await flood(cluster, "c", "GET", "/v1/kv/k", count=60)
-        assert RATE <= served <= 2 * most < 60  # a refused read is tried at a second server
-
-    run_on_cluster(3, story, **request_limits())
+@simulated(3, **request_limits())
+async def test_servers_limit_what_arrives_at_them_and_at_client_agents(cluster):
+    await with_client(cluster)
+    leader, follower = await cluster.leader(), await cluster.follower()
+    for name in (leader, follower, "c"):
+        await assert_limited(cluster, name, "PUT", "/v1/kv/k", b"1")
+        await assert_limited(cluster, name, "PUT", "/v1/kv/k?flags=1", b"1")
+    for name in (leader, follower):
+        for query in ("", "?stale", "?consistent"):
+            await assert_limited(cluster, name, "GET", f"/v1/kv/k{query}")
+        await assert_limited(cluster, name, "GET", "/v1/kv/k", connections=4)
+        await assert_limited(cluster, name, "GET", "/v1/health/service/consul?cached")
+    served, most = await flood(cluster, "c", "GET", "/v1/kv/k", count=60)
+    assert RATE <= served <= 2 * most < 60  # a refused read is tried at a second server
 
 
-def test_at_a_rate_of_zero_operators_see_the_cluster_and_a_reload_lifts_the_limit():
-    async def story(cluster, _):
-        await with_client(cluster)
-        await reload(cluster, "s0", mode="enforcing", read_rate=0.0, write_rate=0.0)
-        for name in ("s0", "c"):
-            status, head = await (await connect(cluster, name)).request("PUT", "/v1/kv/k", b"1")
-            assert status == 429
-            assert b"Retry-After: 60" in head
-            for path in ("status/leader", "operator/raft/configuration", "agent/members",
-                         "operator/autopilot/health", "agent/metrics"):  # fmt: skip
-                assert (await cluster.ask(name, "GET", f"/v1/{path}"))[0] == 200, path
-        await reload(cluster, "s0", read_rate=-1.0)
-        for verb, status in (("get", 200), ("delete", 429)):
-            body = json.dumps([{"KV": {"Verb": verb, "Key": "k"}}]).encode()
-            assert (await cluster.ask("s0", "PUT", "/v1/txn", body))[0] == status
-        await reload(cluster, "s0", mode="disabled")
-        await assert_unlimited(cluster, "s0", "PUT", "/v1/kv/k", b"1")
-
-    run_on_cluster(1, story)
+@simulated(1)
+async def test_at_a_rate_of_zero_operators_see_the_cluster_and_a_reload_lifts_the_limit(cluster):
+    await with_client(cluster)
+    await reload(cluster, "s0", mode="enforcing", read_rate=0.0, write_rate=0.0)
+    for name in ("s0", "c"):
+        status, head = await (await connect(cluster, name)).request("PUT", "/v1/kv/k", b"1")
+        assert status == 429
+        assert b"Retry-After: 60" in head
+        for path in ("status/leader", "operator/raft/configuration", "agent/members",
+                     "operator/autopilot/health", "agent/metrics"):  # fmt: skip
+            assert (await cluster.request(name, "GET", f"/v1/{path}"))[0] == 200, path
+    await reload(cluster, "s0", read_rate=-1.0)
+    for verb, status in (("get", 200), ("delete", 429)):
+        body = [{"KV": {"Verb": verb, "Key": "k"}}]
+        assert (await cluster.request("s0", "PUT", "/v1/txn", body))[0] == status
+    await reload(cluster, "s0", mode="disabled")
+    await assert_unlimited(cluster, "s0", "PUT", "/v1/kv/k", b"1")
 
 
 @pytest.mark.parametrize("mode", ["permissive", "enforcing"])
-def test_each_request_over_the_limit_is_counted_once_and_few_are_logged(mode):
-    async def story(cluster, _):
-        await cluster.put("s0", "k")
-        await reload(cluster, "s0", mode=mode, read_rate=0.0, write_rate=0.0)
-        with capture_logs() as lines:
-            for method, body in (("PUT", b"1"), ("GET", b"")):
-                served, _ = await flood(cluster, "s0", method, "/v1/kv/k", body)
-                assert served == (40 if mode == "permissive" else 0)
-        logged = [line["op"] for line in lines if line["event"] == "rate limit exceeded"]
-        assert logged == ["write", "read"]
-        assert await exceeded(cluster, "s0") == {("read", mode): 40, ("write", mode): 40}
-
-    run_on_cluster(1, story, **{"telemetry.prometheus_retention_time": "1m"})
+@simulated(1, **{"telemetry.prometheus_retention_time": "1m"})
+async def test_each_request_over_the_limit_is_counted_once_and_few_are_logged(cluster, mode):
+    await cluster.put("s0", "k")
+    await reload(cluster, "s0", mode=mode, read_rate=0.0, write_rate=0.0)
+    with capture_logs() as lines:
+        for method, body in (("PUT", b"1"), ("GET", b"")):
+            served, _ = await flood(cluster, "s0", method, "/v1/kv/k", body)
+            assert served == (40 if mode == "permissive" else 0)
+    logged = [line["op"] for line in lines if line["event"] == "rate limit exceeded"]
+    assert logged == ["write", "read"]
+    assert await exceeded(cluster, "s0") == {("read", mode): 40, ("write", mode): 40}
 
 
-def test_a_client_agent_limits_its_calls_and_its_cached_responses():
-    async def story(cluster, _):
-        await with_client(cluster, **{"limits.rpc_rate": RATE, "limits.rpc_max_burst": RATE})
-        await assert_limited(cluster, "c", "PUT", "/v1/kv/k", b"1")
-        for path in ("kv/k", "kv/k?stale", "health/service/consul?cached"):
-            await assert_limited(cluster, "c", "GET", f"/v1/{path}")
-        await assert_unlimited(cluster, "c", "GET", "/v1/agent/services")
-        await assert_unlimited(cluster, "s0", "PUT", "/v1/kv/k", b"1")
-
-    run_on_cluster(1, story)
+@simulated(1)
+async def test_a_client_agent_limits_its_calls_and_its_cached_responses(cluster):
+    await with_client(cluster, **{"limits.rpc_rate": RATE, "limits.rpc_max_burst": RATE})
+    await assert_limited(cluster, "c", "PUT", "/v1/kv/k", b"1")
+    for path in ("kv/k", "kv/k?stale", "health/service/consul?cached"):
+        await assert_limited(cluster, "c", "GET", f"/v1/{path}")
+    await assert_unlimited(cluster, "c", "GET", "/v1/agent/services")
+    await assert_unlimited(cluster, "s0", "PUT", "/v1/kv/k", b"1")
 
 
 @pytest.mark.parametrize(
     "flags", [request_limits(read=-1, write=1), {"limits.rpc_rate": 1.0, "limits.rpc_max_burst": 1}]
 )
-def test_anti_entropy_gets_every_registration_through_a_limit(flags):
-    async def story(cluster):
-        for number in range(15):
-            await cluster.do(ROOT, "/v1/agent/service/register", {"Name": f"web{number}"})
+@simulated()
+async def test_anti_entropy_gets_every_registration_through_a_limit(cluster, flags):
+    await form_with_acls(cluster, 1, **flags)
+    for number in range(15):
+        await cluster.call(
+            "c", "PUT", "/v1/agent/service/register", {"Name": f"web{number}"}, token=ROOT
+        )
 
-        async def all_are_there():
-            return len((await cluster.read("/v1/catalog/node/c"))["Services"]) == 15
+    async def all_are_there():
+        return len((await cluster.manage("GET", "/v1/catalog/node/c"))["Services"]) == 15
 
-        await cluster.until(all_are_there, within=20.0)
-
-    with_acls(story, **flags)
+    await eventually(all_are_there, within=20.0)
 
 
-def test_a_rate_limit_is_not_taken_for_an_outage_by_the_down_policy():
-    async def story(cluster):
-        await reload(cluster, "s0", mode="enforcing", read_rate=0.0)
-        for _ in range(3):
-            assert (await cluster.call("", "GET", "/v1/agent/self"))[0] == 403
-            assert (await cluster.call(ROOT, "GET", "/v1/agent/self"))[0] == 200
-
+@simulated()
+async def test_a_rate_limit_is_not_taken_for_an_outage_by_the_down_policy(cluster):
     flags = {"limits.rpc_rate": 1.0, "limits.rpc_max_burst": 1, "acl.down_policy": "allow"}
-    with_acls(story, **flags)
+    await form_with_acls(cluster, 1, **flags)
+    await reload(cluster, "s0", mode="enforcing", read_rate=0.0)
+    for _ in range(3):
+        assert (await cluster.request("c", "GET", "/v1/agent/self"))[0] == 403
+        assert (await cluster.request("c", "GET", "/v1/agent/self", token=ROOT))[0] == 200
 
 
-def test_a_write_that_was_made_is_not_answered_with_429_for_reading_it_back():
-    async def story(cluster):
-        await asyncio.sleep(5.0)
-        assert (await cluster.do(ROOT, "/v1/acl/policy", {"Name": "p"}))["Name"] == "p"
-
-    with_acls(story, **{"limits.rpc_rate": 1.0, "limits.rpc_max_burst": 1})
+@with_acls(1, **{"limits.rpc_rate": 1.0, "limits.rpc_max_burst": 1})
+async def test_a_write_that_was_made_is_not_answered_with_429_for_reading_it_back(cluster):
+    await asyncio.sleep(5.0)
+    assert (await cluster.call("c", "PUT", "/v1/acl/policy", {"Name": "p"}, token=ROOT))[
+        "Name"
+    ] == "p"

@@ -3,24 +3,22 @@
 import asyncio
 import json
 
-from support.operated_cluster import run_on_cluster
+from support.simulated_cluster import simulated
 
 ACLS = {"acl.enabled": True, "acl.default_policy": "deny"}
 ROOT = {"acl.tokens.initial_management": "root", "acl.tokens.default": "root"}
 
 
-def test_a_token_expires_on_an_idle_cluster_whose_clock_was_ahead():
-    async def story(cluster, world):
-        clock = world.host("s0").clock
-        clock.wall_error = 4 * 86_400
-        assert (await cluster.ask("s0", "PUT", "/v1/kv/a", b"1"))[0] == 200
-        clock.wall_error = 0
-        _, made = await cluster.ask("s0", "PUT", "/v1/acl/token", b'{"ExpirationTTL": "1m"}')
-        accessor = json.loads(made)["AccessorID"]
-        listed = []
-        for pause in (58, 4):
-            await asyncio.sleep(pause)
-            listed.append(accessor in str(await cluster.get("s0", "/v1/acl/tokens")))
-        assert listed == [True, False]
-
-    run_on_cluster(1, story, **ACLS | ROOT)
+@simulated(1, **ACLS | ROOT)
+async def test_a_token_expires_on_an_idle_cluster_whose_clock_was_ahead(cluster, world):
+    clock = world.host("s0").clock
+    clock.wall_error = 4 * 86_400
+    assert (await cluster.request("s0", "PUT", "/v1/kv/a", b"1"))[0] == 200
+    clock.wall_error = 0
+    _, made = await cluster.request("s0", "PUT", "/v1/acl/token", b'{"ExpirationTTL": "1m"}')
+    accessor = json.loads(made)["AccessorID"]
+    listed = []
+    for pause in (58, 4):
+        await asyncio.sleep(pause)
+        listed.append(accessor in str(await cluster.get("s0", "/v1/acl/tokens")))
+    assert listed == [True, False]

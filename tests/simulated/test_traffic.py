@@ -6,8 +6,8 @@ import asyncio
 import json
 
 import pytest
-from support.operated_cluster import run_on_cluster
-from support.simulated_acl import READER, WRITER, play, policy, token
+from support.simulated_acl import READER, WRITER, form_with_tokens, grant, with_tokens
+from support.simulated_cluster import simulated
 
 from lictor.connect.telemetry import LATENCY_BOUNDS
 from lictor.registry.model.operator import ListProxies, ReadTraffic
@@ -36,124 +36,112 @@ def edge(direction, requests, *, source="web", destination="api", **fields):
     } | fields
 
 
-def test_both_ends_of_an_edge_count_once_and_stay_out_of_the_log():
-    async def story(cluster, world):
-        leader, follower = await cluster.leader(), await cluster.follower()
-        written = cluster.agents[leader].server.raft.last_index
-        for _ in range(4):
-            await asyncio.sleep(5)
-            sent = report("web", edge("outbound", 100, Failures=5))
-            assert await cluster.ask(follower, "PUT", PROXIES, sent) == (200, b"true")
-            await cluster.ask(leader, "PUT", PROXIES, report("api", edge("inbound", 110, Denied=5)))
-        (found,) = (await cluster.get(follower, TRAFFIC))["Edges"]
-        assert [found[key] for key in ("Requests", "Total", "Failures", "Denied")] == [
-            400,
-            400,
-            20,
-            20,
-        ]
-        assert (found["Rate"], found["SuccessRate"]) == (pytest.approx(20, rel=0.01), 0.9)
-        assert 0.005 < found["P50"] < found["P99"] <= 0.01
-        assert (await cluster.get(follower, f"{TRAFFIC}?service=db"))["Edges"] == []
-        listed = await cluster.get(leader, PROXIES)
-        assert {(each["Node"], each["Service"]) for each in listed} == {
-            (follower, "web"),
-            (leader, "api"),
-        }
-        assert cluster.agents[leader].server.raft.last_index - written < 8  # coordinates
+@simulated(3)
+async def test_both_ends_of_an_edge_count_once_and_stay_out_of_the_log(cluster):
+    leader, follower = await cluster.leader(), await cluster.follower()
+    written = cluster.agents[leader].server.raft.last_index
+    for _ in range(4):
+        await asyncio.sleep(5)
+        sent = report("web", edge("outbound", 100, Failures=5))
+        assert await cluster.request(follower, "PUT", PROXIES, sent) == (200, b"true")
+        await cluster.request(leader, "PUT", PROXIES, report("api", edge("inbound", 110, Denied=5)))
+    (found,) = (await cluster.get(follower, TRAFFIC))["Edges"]
+    assert [found[key] for key in ("Requests", "Total", "Failures", "Denied")] == [
+        400,
+        400,
+        20,
+        20,
+    ]
+    assert (found["Rate"], found["SuccessRate"]) == (pytest.approx(20, rel=0.01), 0.9)
+    assert 0.005 < found["P50"] < found["P99"] <= 0.01
+    assert (await cluster.get(follower, f"{TRAFFIC}?service=db"))["Edges"] == []
+    listed = await cluster.get(leader, PROXIES)
+    assert {(each["Node"], each["Service"]) for each in listed} == {
+        (follower, "web"),
+        (leader, "api"),
+    }
+    assert cluster.agents[leader].server.raft.last_index - written < 8  # coordinates
 
-        await asyncio.sleep(70)
-        assert (await cluster.get(follower, TRAFFIC))["Edges"] == []
-        assert await cluster.get(follower, PROXIES) == []
-
-    run_on_cluster(3, story)
+    await asyncio.sleep(70)
+    assert (await cluster.get(follower, TRAFFIC))["Edges"] == []
+    assert await cluster.get(follower, PROXIES) == []
 
 
-def test_a_blocking_query_ends_with_a_change_or_its_wait():
-    async def story(cluster, world):
-        index = (await cluster.agents["s0"].server.operate(ReadTraffic())).index
-        began = world.now
-        assert (await cluster.get("s0", f"{TRAFFIC}?index={index}&wait=7s"))["Edges"] == []
-        assert 7 <= world.now - began < 8
-        waiting = asyncio.ensure_future(cluster.get("s0", f"{TRAFFIC}?index={index}"))
-        await asyncio.sleep(10)
-        assert not waiting.done()
-        await cluster.ask("s0", "PUT", PROXIES, report("web", edge("outbound", 1)))
-        assert len((await asyncio.wait_for(waiting, 4))["Edges"]) == 1
-
-    run_on_cluster(1, story)
+@simulated(1)
+async def test_a_blocking_query_ends_with_a_change_or_its_wait(cluster, world):
+    index = (await cluster.agents["s0"].server.operate(ReadTraffic())).index
+    began = world.now
+    assert (await cluster.get("s0", f"{TRAFFIC}?index={index}&wait=7s"))["Edges"] == []
+    assert 7 <= world.now - began < 8
+    waiting = asyncio.ensure_future(cluster.get("s0", f"{TRAFFIC}?index={index}"))
+    await asyncio.sleep(10)
+    assert not waiting.done()
+    await cluster.request("s0", "PUT", PROXIES, report("web", edge("outbound", 1)))
+    assert len((await asyncio.wait_for(waiting, 4))["Edges"]) == 1
 
 
 @pytest.mark.parametrize("path", [TRAFFIC, PROXIES])
-def test_blocking_queries_do_not_time_out_together(path):
-    async def story(cluster, world):
-        order = ReadTraffic() if path == TRAFFIC else ListProxies()
-        index = (await cluster.agents["s0"].server.operate(order)).index
-        began = world.now
+@simulated(1)
+async def test_blocking_queries_do_not_time_out_together(cluster, world, path):
+    order = ReadTraffic() if path == TRAFFIC else ListProxies()
+    index = (await cluster.agents["s0"].server.operate(order)).index
+    began = world.now
 
-        async def waited():
-            await cluster.get("s0", f"{path}?index={index}&wait=32s")
-            return world.now - began
+    async def waited():
+        await cluster.get("s0", f"{path}?index={index}&wait=32s")
+        return world.now - began
 
-        waits = await asyncio.gather(*(waited() for _ in range(8)))
-        assert all(32 <= each < 34.1 for each in waits)
-        assert max(waits) - min(waits) > 0.5
-
-    run_on_cluster(1, story)
+    waits = await asyncio.gather(*(waited() for _ in range(8)))
+    assert all(32 <= each < 34.1 for each in waits)
+    assert max(waits) - min(waits) > 0.5
 
 
-def test_a_token_reports_and_reads_only_its_services():
-    async def story(cluster, world):
-        await cluster.change(policy(WEB_ONLY, 'service "web" { policy = "write" }'))
-        await cluster.change(token(WEB_ONLY, WEB_ONLY))
-        for body, status in (
-            (report("web", edge("outbound", 1)), 200),
-            (report("web", edge("inbound", 1)), 403),
-            (report("api"), 403),
-            (report("web", edge("outbound", -1)), 400),
-            (report("web", edge("outbound", 1, Latencies=[1])), 400),
-        ):
-            assert (await cluster.request_as(WEB_ONLY, "c", "PUT", PROXIES, body))[0] == status
-        assert (await cluster.request_as(WRITER, "c", "PUT", PROXIES, report("api")))[0] == 200
-        impostor = report("web", ProxyID="api-proxy")
-        assert (await cluster.request_as(WEB_ONLY, "c", "PUT", PROXIES, impostor))[0] == 200
-        assert (await cluster.request_as(WRITER, "c", "PUT", PROXIES, report("api")))[0] == 200
-        for secret, edges, proxies in ((READER, 1, 3), (WEB_ONLY, 0, 0), ("", 0, 0)):
-            _, body = await cluster.request_as(secret, "c", "GET", TRAFFIC)
-            assert len(json.loads(body)["Edges"]) == edges
-            _, body = await cluster.request_as(secret, "c", "GET", PROXIES)
-            assert len(json.loads(body)) == proxies
-
-    play(story, size=1)
+@with_tokens(1)
+async def test_a_token_reports_and_reads_only_its_services(cluster):
+    await grant(cluster, WEB_ONLY, 'service "web" { policy = "write" }')
+    for body, status in (
+        (report("web", edge("outbound", 1)), 200),
+        (report("web", edge("inbound", 1)), 403),
+        (report("api"), 403),
+        (report("web", edge("outbound", -1)), 400),
+        (report("web", edge("outbound", 1, Latencies=[1])), 400),
+    ):
+        assert (await cluster.request("c", "PUT", PROXIES, body, token=WEB_ONLY))[0] == status
+    assert (await cluster.request("c", "PUT", PROXIES, report("api"), token=WRITER))[0] == 200
+    impostor = report("web", ProxyID="api-proxy")
+    assert (await cluster.request("c", "PUT", PROXIES, impostor, token=WEB_ONLY))[0] == 200
+    assert (await cluster.request("c", "PUT", PROXIES, report("api"), token=WRITER))[0] == 200
+    for secret, edges, proxies in ((READER, 1, 3), (WEB_ONLY, 0, 0), ("", 0, 0)):
+        _, body = await cluster.request("c", "GET", TRAFFIC, token=secret)
+        assert len(json.loads(body)["Edges"]) == edges
+        _, body = await cluster.request("c", "GET", PROXIES, token=secret)
+        assert len(json.loads(body)) == proxies
 
 
 @pytest.mark.parametrize("flood", ["one service", "many services", "one shared token"])
-def test_a_full_table_costs_the_owner_that_filled_it(flood, monkeypatch):
+@simulated()
+async def test_a_full_table_costs_the_owner_that_filled_it(cluster, flood, monkeypatch):
     monkeypatch.setattr("lictor.registry.server.leader.traffic.MAX_SERIES", 10)
     monkeypatch.setattr("lictor.registry.server.leader.proxy_reports.MAX_PROXIES", 10)
+    await form_with_tokens(cluster, 1)
+    await grant(cluster, WEB_ONLY, 'service_prefix "web" { policy = "write" }')
 
-    async def story(cluster, world):
-        await cluster.change(policy(WEB_ONLY, 'service_prefix "web" { policy = "write" }'))
-        await cluster.change(token(WEB_ONLY, WEB_ONLY))
+    async def send(secret, service, count):
+        for number in range(count):
+            name = f"web{number}" if (service, flood) == ("web", "many services") else service
+            sent = edge("outbound", 1, source=name, destination=f"d{number}")
+            body = report(name, sent, ProxyID=f"p{number}")
+            status, _ = await cluster.request("c", "PUT", PROXIES, body, token=secret)
+        return status
 
-        async def send(secret, service, count):
-            for number in range(count):
-                name = f"web{number}" if (service, flood) == ("web", "many services") else service
-                sent = edge("outbound", 1, source=name, destination=f"d{number}")
-                body = report(name, sent, ProxyID=f"p{number}")
-                status, _ = await cluster.request_as(secret, "c", "PUT", PROXIES, body)
-            return status
-
-        flooder = WRITER if flood == "one shared token" else WEB_ONLY
-        assert await send(flooder, "web", 12) == 429
-        assert await send(WRITER, "api", 4) == 200
-        assert await send(flooder, "web", 12) == 429
-        traffic = await cluster.get("c", f"{TRAFFIC}?token={READER}")
-        proxies = await cluster.get("c", f"{PROXIES}?token={READER}")
-        for names in ([e["Source"] for e in traffic["Edges"]], [p["Service"] for p in proxies]):
-            assert (names.count("api"), len(names)) == (4, 10)
-        assert traffic["Truncated"]
-        await asyncio.sleep(90)
-        assert await send(flooder, "web", 10) == 200
-
-    play(story, size=1)
+    flooder = WRITER if flood == "one shared token" else WEB_ONLY
+    assert await send(flooder, "web", 12) == 429
+    assert await send(WRITER, "api", 4) == 200
+    assert await send(flooder, "web", 12) == 429
+    traffic = await cluster.get("c", f"{TRAFFIC}?token={READER}")
+    proxies = await cluster.get("c", f"{PROXIES}?token={READER}")
+    for names in ([e["Source"] for e in traffic["Edges"]], [p["Service"] for p in proxies]):
+        assert (names.count("api"), len(names)) == (4, 10)
+    assert traffic["Truncated"]
+    await asyncio.sleep(90)
+    assert await send(flooder, "web", 10) == 200

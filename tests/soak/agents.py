@@ -11,42 +11,22 @@ import base64
 import json
 from collections.abc import Awaitable, Callable
 from random import Random
-from typing import Any, NoReturn
+from typing import Any
 
-from lictor.cli.daemon.assemble import start_agent
+from support.simulated_cluster import SimulatedCluster
+
 from lictor.raft.simulation.linearizability import Act, Operation, Undecided, find_violation
 from lictor.raft.simulation.world import World
 from lictor.raft.storage.memory import PLENTY_BYTES
-from lictor.registry.config import load
 from soak.invariants import Broken, hold
 from soak.node_simulation import CALM, Story, forget
 
 SERVERS = ("s0", "s1", "s2")
 CLIENTS_PER_SERVER = 2
-HTTP = 8500
 KEYS = 4
 KEYS_CHANGE_EVERY = 4.0
 SECONDS = 15.0
 PATIENCE = 4.0
-
-
-def nothing(path: object) -> NoReturn:
-    raise FileNotFoundError(path)
-
-
-class Exchange(asyncio.Protocol):
-    """One request and its whole response."""
-
-    def __init__(self) -> None:
-        self.received = b""
-        self.ended = asyncio.get_running_loop().create_future()
-
-    def data_received(self, data: bytes) -> None:
-        self.received += data
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        if not self.ended.done():
-            self.ended.set_result(exc)
 
 
 class Life:
@@ -55,7 +35,7 @@ class Life:
     def __init__(self, world: World, seed: int) -> None:
         self.world = world
         self.rng = Random(f"agents {seed}")
-        self.agents: dict[str, Any] = {}
+        self.cluster = SimulatedCluster(world)
         self.story = Story(seed, len(SERVERS))
         self.history: list[Operation] = []
         self.promised: dict[str, str] = {}
@@ -68,34 +48,14 @@ class Life:
         world.wire.reordering = self.rng.choice((0.0, 0.1))
         for number, name in enumerate((*SERVERS, "client")):
             world.host(name, skew=50.0 * number, rate=self.rng.uniform(0.98, 1.02))
-
-    async def start(self, name: str) -> None:
-        host = self.world.host(name)
-        flags = {
-            "server": True,
-            "bootstrap_expect": len(SERVERS),
-            "data_dir": "/data",
-            "bind_addr": host.address,
-            "client_addr": host.address,
-            "retry_join": list(SERVERS),
-            "retry_interval": "1s",
-            "raft_snapshot_threshold": 60,
-            "raft_trailing_logs": 20,
-            "autopilot.server_stabilization_time": "1s",
-        }
-        config = load(
-            flags=flags, read=nothing, names=nothing, hostname=name, rng=host.runtime.rng
-        ).config
-        starting = start_agent(config, host.runtime, storage=lambda _: host.disk.storage())
-        self.agents[name] = await host.spawn(starting)
+        self.cluster.expect(len(SERVERS), raft_snapshot_threshold=60, raft_trailing_logs=20)
 
     async def revive(self, name: str, after: float) -> None:
         async with self.reviving[name]:
-            self.agents.pop(name, None)
-            self.world.crash(name)
+            self.cluster.crash(name)
             await asyncio.sleep(after)
             self.world.host(name).disk.capacity = PLENTY_BYTES
-            await self.start(name)
+            await self.cluster.start(name)
 
     # -- clients -------------------------------------------------------------------------------
 
@@ -105,19 +65,8 @@ class Life:
         Raises:
             OSError: it was cut short, or took too long.
         """
-        network = self.world.host("client").runtime.network
-        address = self.world.host(name).address
-        transport, exchange = await network.connect_stream(Exchange, address, HTTP, timeout=1.0)
-        head = f"{method} {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n"
-        transport.write(f"{head}Content-Length: {len(body)}\r\n\r\n{body}".encode())
-        try:
-            error = await asyncio.wait_for(exchange.ended, PATIENCE)
-        finally:
-            transport.abort()
-        head, _, payload = exchange.received.partition(b"\r\n\r\n")
-        if error is not None or not head:
-            raise ConnectionResetError("the exchange was cut short")
-        return int(head.split()[1]), payload
+        limits = {"timeout": PATIENCE, "connect_timeout": 1.0}
+        return await self.cluster.request(name, method, path, body.encode(), **limits)
 
     async def live(self, name: str, client: int) -> None:
         rng = Random(f"client {self.story.seed} {name} {client}")
@@ -189,7 +138,7 @@ class Life:
     # -- weather -------------------------------------------------------------------------------
 
     def victim(self) -> str:
-        leaders = [name for name, agent in self.agents.items() if agent.server.raft.is_leader]
+        leaders = [name for name, server in self.cluster.servers.items() if server.raft.is_leader]
         if leaders and self.rng.random() < 0.6:
             return self.rng.choice(leaders)
         return self.rng.choice(SERVERS)
@@ -198,9 +147,7 @@ class Life:
         await self.revive(self.victim(), self.rng.uniform(0.0, 3.0))
 
     async def black_out(self) -> None:
-        for name in SERVERS:
-            self.agents.pop(name, None)
-            self.world.crash(name)
+        self.cluster.crash(*SERVERS)
         for name in SERVERS:
             await self.revive(name, self.rng.uniform(0.0, 0.5))
 
@@ -262,7 +209,7 @@ class Life:
             await task
         self.world.heal()
         for name in SERVERS:
-            if name not in self.agents:
+            if name not in self.cluster.agents:
                 await self.revive(name, 0.0)
 
     # -- the end -------------------------------------------------------------------------------
@@ -286,7 +233,7 @@ class Life:
 
     async def play(self) -> None:
         for name in SERVERS:
-            await self.start(name)
+            await self.cluster.start(name)
         await self.settle()
         clients = [
             asyncio.ensure_future(self.live(name, number))

@@ -40,7 +40,9 @@ class _ResponseParts:
         self.is_complete = True
 
 
-async def fetch(network, address, method, path, body=b"", *, headers=None, timeout=15.0):
+async def fetch(
+    network, address, method, path, body=b"", *, headers=None, timeout=15.0, connect_timeout=None
+):
     """One HTTP request on a connection of its own.
 
     Raises:
@@ -49,7 +51,9 @@ async def fetch(network, address, method, path, body=b"", *, headers=None, timeo
     fields = {"Host": "localhost", "Connection": "close", "Content-Length": len(body)}
     lines = "".join(f"{name}: {value}\r\n" for name, value in (fields | (headers or {})).items())
     async with asyncio.timeout(timeout):
-        transport, exchange = await network.connect_stream(Exchange, *address, timeout=timeout)
+        transport, exchange = await network.connect_stream(
+            Exchange, *address, timeout=connect_timeout or timeout
+        )
         try:
             transport.write(f"{method} {path} HTTP/1.1\r\n{lines}\r\n".encode() + body)
             error = await exchange.closed

@@ -1,14 +1,11 @@
 """A server with ACLs and a client agent, for tests of what is newer than Consul 1.8."""
 
 import asyncio
-import json
+from functools import partial
 
-from aiohttp import ClientSession
+from support.simulated_acl import ROOT, form_with_tokens, policy, token
+from support.simulated_cluster import simulated
 
-from support import simulated_acl as acl
-from support.simulated_http import Connector
-
-ROOT = "aaaaaaaa-0000-0000-0000-00000000000e"
 GUEST = "aaaaaaaa-0000-0000-0000-00000000000f"
 NODES = 'node_prefix "" { policy = "read" } '
 NODE = {"Node": "n", "Address": "10.1.1.1"}
@@ -26,13 +23,10 @@ class User:
         self.has_guest = False
 
     async def send(self, method, path, body=b"", *, token=ROOT, at="c"):
-        sent = body if isinstance(body, bytes) else json.dumps(body).encode()
-        return await self.cluster.request_as(token, at, method, f"/v1{path}", sent)
+        return await self.cluster.request(at, method, f"/v1{path}", body, token=token)
 
-    async def ask(self, method, path, body=b"", **how):
-        status, text = await self.send(method, path, body, **how)
-        assert status == 200, text
-        return json.loads(text or b"null")
+    async def ask(self, method, path, body=b"", *, token=ROOT, at="c"):
+        return await self.cluster.call(at, method, f"/v1{path}", body, token=token)
 
     async def get(self, path, **how):
         return await self.ask("GET", path, **how)
@@ -60,9 +54,9 @@ class User:
 
     async def guest(self, rules):
         """A token with a policy of ``rules``."""
-        await self.cluster.change(acl.policy(GUEST, rules))
+        await self.cluster.apply(policy(GUEST, rules))
         if not self.has_guest:
-            await self.cluster.change(acl.token(GUEST, GUEST))
+            await self.cluster.apply(token(GUEST, GUEST))
             self.has_guest = True
         await asyncio.sleep(1.0)
         return GUEST
@@ -83,22 +77,15 @@ class User:
 
     async def undone(self, change):
         """Save a snapshot, await ``change``, and restore it."""
-        async with self.session() as session:
-            async with session.get("/v1/snapshot") as response:
-                archive = await response.read()
-            await change
-            async with session.put("/v1/snapshot", data=archive) as response:
-                assert response.status == 200
-
-    def session(self):
-        world = self.cluster.world
-        return ClientSession(
-            f"http://{world.host('s0').address}:8500",
-            connector=Connector(self.cluster.client("s0").network),
-            headers={"X-Consul-Token": ROOT},
-        )
+        archive = await self.cluster.snapshot("s0", token=ROOT)
+        await change
+        await self.put("/snapshot", archive, at="s0")
 
 
-def play(story, **flags):
-    settings = {"acl.tokens.initial_management": ROOT, "connect.enabled": True, **flags}
-    acl.play(lambda cluster, _: story(User(cluster)), size=1, **settings)
+async def form_for_user(cluster, servers, **settings):
+    usual = {"acl.tokens.initial_management": ROOT, "connect.enabled": True}
+    await form_with_tokens(cluster, servers, **usual | settings)
+    return User(cluster)
+
+
+as_user = partial(simulated, 1, form=form_for_user)

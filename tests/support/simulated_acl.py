@@ -1,23 +1,25 @@
-"""A simulated cluster with ACLs, and the policies and tokens that it starts with."""
+"""Simulated clusters under default deny, each with a client agent ``c``.
 
-from __future__ import annotations
+``@with_acls`` has only the management token ``ROOT``, and no agent has a token of its own.
+``@with_tokens`` has the tokens of ``RULES``, and the agents use ``AGENT``.
+"""
 
-from lictor.raft.simulation.world import World
+import asyncio
+from functools import partial
+
 from lictor.registry.model.acl import ACLPolicy, ACLToken, Link
 from lictor.registry.model.commands import SetPolicy, SetToken
-from support.operated_cluster import Operated
 from support.polling import eventually
+from support.simulated_cluster import simulated
 
+ROOT = "aaaaaaaa-0000-0000-0000-000000000001"
 READER = "aaaaaaaa-0000-0000-0000-00000000000a"
 WRITER = "aaaaaaaa-0000-0000-0000-00000000000b"
 AGENT = "aaaaaaaa-0000-0000-0000-00000000000c"
 RECOVERY = "aaaaaaaa-0000-0000-0000-00000000000d"
-SERVERS = {
-    "acl.enabled": True,
-    "acl.default_policy": "deny",
-    "acl.tokens.agent": AGENT,
-    "acl.tokens.agent_recovery": RECOVERY,
-}
+DEFAULT_DENY = {"acl.enabled": True, "acl.default_policy": "deny"}
+MANAGED = DEFAULT_DENY | {"acl.tokens.initial_management": ROOT}
+NODE_IDENTITY = 'node "c" { policy = "write" } service_prefix "" { policy = "read" }'
 RULES = {
     READER: 'key_prefix "a/" { policy = "read" } service_prefix "" { policy = "read" } '
     'node_prefix "" { policy = "read" } agent_prefix "" { policy = "read" }',
@@ -54,39 +56,36 @@ def accessor(secret):
     return secret[:-3] + "1" + secret[-2:]
 
 
-class Guarded(Operated):
-    """Servers with ACLs, and a client agent ``c``."""
-
-    async def form(self):
-        for name in self.names:
-            self.world.host(name)
-        for name in reversed(self.names):
-            await self.start(name)
-        await self.leader()
-        for secret, rules in RULES.items():
-            await self.change(policy(secret, rules))
-            await self.change(token(secret, secret))
-        await self.start("c", server=None, bootstrap_expect=None)
-
-        async def found():
-            return (await self.request_as(READER, "c", "GET", "/v1/status/leader"))[1] != b'""'
-
-        await eventually(found)
-
-    async def change(self, command):
-        return await self.agents[await self.leader()].server.write(command)
-
-    async def request_as(self, secret, name, method, path, body=b""):
-        mark = "&" if "?" in path else "?"
-        return await self.ask(name, method, f"{path}{mark}token={secret}", body)
+async def grant(cluster, secret, rules):
+    """Create a token with a policy of its own; ``policy(secret, ...)`` replaces that."""
+    await cluster.apply(policy(secret, rules))
+    await cluster.apply(token(secret, secret))
 
 
-def play(story, *, size=3, seed=1, **flags):
-    async def whole(world):
-        cluster = Guarded(world, size, **{**SERVERS, **flags})
-        await cluster.form()
-        await story(cluster, world)
-        await cluster.close()
+async def form_with_acls(cluster, servers, **settings):
+    await cluster.form(servers, **MANAGED | settings)
+    await cluster.start_client()
 
-    with World(seed=seed) as world:
-        world.run(whole(world))
+    async def is_registered():
+        status, node = await cluster.request("s0", "GET", "/v1/catalog/node/c", token=ROOT)
+        return status == 200 and node != b"null"
+
+    await eventually(is_registered)
+    await asyncio.sleep(5.0)  # its first sync found no server, and is repeated
+
+
+async def form_with_tokens(cluster, servers, **settings):
+    own = {"acl.tokens.agent": AGENT, "acl.tokens.agent_recovery": RECOVERY}
+    await cluster.form(servers, **DEFAULT_DENY | own | settings)
+    for secret, rules in RULES.items():
+        await grant(cluster, secret, rules)
+    await cluster.start_client()
+
+    async def knows_the_leader():
+        return (await cluster.request("c", "GET", "/v1/status/leader", token=READER))[1] != b'""'
+
+    await eventually(knows_the_leader)
+
+
+with_acls = partial(simulated, form=form_with_acls)
+with_tokens = partial(simulated, form=form_with_tokens)

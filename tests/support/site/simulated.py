@@ -1,8 +1,6 @@
 """The reference site in virtual time."""
 
-from lictor.cli.daemon.assemble import start_agent
-from lictor.registry.config import load
-from support.simulated_agent import DNS, HTTP, nothing
+from support.simulated_cluster import DNS, HTTP, SimulatedCluster
 
 from . import layout
 from .base import Site
@@ -20,10 +18,10 @@ class SimulatedSite(Site):
     """
 
     def __init__(self, world, directory=None, **names):
-        super().__init__(world.host("client").runtime.network, world.child_rng("site"), **names)
+        self.cluster = SimulatedCluster(world)
+        super().__init__(self.cluster.network, world.child_rng("site"), **names)
         self.world = world
-        self.agents = {}
-        """The ``RunningAgent`` of each agent that is up."""
+        self.agents = self.cluster.agents
         self._directory = directory
         self._ports = {}
 
@@ -38,26 +36,14 @@ class SimulatedSite(Site):
 
     async def launch(self, name):
         assert name not in self.agents, f"{name} is running"
-        host = self.world.host(name)
-        settings = {"data_dir": "/data", "bind_addr": host.address, "client_addr": host.address}
+        settings = {"server": None}
         if self._directory:
             settings |= self.write_certificates(name, self._directory / name)
-            for path in sorted((self._directory / name).iterdir()):
-                host.disk.write_atomic(path, path.read_bytes())
-        config = load(
-            flags=settings | self.settings(name),
-            read=nothing,
-            names=nothing,
-            hostname=name,
-            rng=host.runtime.rng,
-        ).config
-        self.agents[name] = await host.spawn(
-            start_agent(config, host.runtime, storage=lambda _: host.disk.storage())
-        )
+            self.cluster.install(name, (self._directory / name).iterdir())
+        await self.cluster.start(name, **settings | self.settings(name))
 
     def kill(self, name):
-        self.agents.pop(name, None)
-        self.world.crash(name)
+        self.cluster.crash(name)
 
     async def start_workloads(self):
         """There are none."""
