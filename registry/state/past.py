@@ -13,17 +13,18 @@ from typing_extensions import override
 from lictor.registry.limits.budget import metered, ordered, spend
 
 from .history import History
-from .store import TRACKED, State
+from .store import State
 from .table import Table
 
 R = TypeVar("R")
 
 
 def state_at(state: State, index: int) -> State:
-    """A read-only view of ``state`` at ``index``. Untracked tables, such as ACLs, are current."""
+    """A read-only view of ``state`` at ``index``. A table without a history is current."""
     past = copy(state)
-    for name in TRACKED:
-        setattr(past, name, PastTable(getattr(state, name), state.history, index))
+    for name, table in vars(state).items():
+        if isinstance(table, Table) and table.has_history:
+            setattr(past, name, PastTable(table, state.history, index))
     return past
 
 

@@ -57,17 +57,6 @@ R = TypeVar("R")
 ONLY: Final = ""
 """The key of a singleton table's record."""
 
-TRACKED: Final = (
-    "nodes",
-    "services",
-    "checks",
-    "kv",
-    "intentions",
-    "config_entries",
-    "virtual_addresses",
-)
-"""The tables that have a history, as attributes of :class:`State`. None holds a token."""
-
 
 def _instance(record: ServiceInstance, create_index: int, modify_index: int) -> ServiceInstance:
     return ServiceInstance(
@@ -89,7 +78,10 @@ class Staged:
 
 
 class State:
-    """The replicated state, as of ``index``."""
+    """The replicated state, as of ``index``.
+
+    An attribute that is a :class:`Table` is all that snapshots, forks and the history need of one.
+    """
 
     def __init__(self) -> None:
         self.index = 0
@@ -106,6 +98,7 @@ class State:
             record=Node,
             key_of=lambda node: node.name.lower(),
             indexes={"id": lambda node: (node.id,) if node.id else ()},
+            has_history=True,
         )
         self.services: Table[ServiceInstance] = Table(
             "services",
@@ -120,6 +113,7 @@ class State:
                 "connect": mesh_names,
                 "kind": lambda row: (row.service.kind,) if row.service.kind else (),
             },
+            has_history=True,
         )
         self.checks: Table[HealthCheck] = Table(
             "checks",
@@ -133,6 +127,7 @@ class State:
                 ),
                 "state": lambda check: (check.status,),
             },
+            has_history=True,
         )
         self.kv: Table[KVEntry] = Table(
             "kv",
@@ -142,6 +137,7 @@ class State:
             private={"session"},
             ordered=True,
             bulk=_value_units,
+            has_history=True,
         )
         self.sessions: Table[Session] = Table(
             "sessions",
@@ -157,6 +153,7 @@ class State:
             record=ServiceIntentions,
             key_of=lambda entry: destination_key(entry.name, entry.ns),
             bulk=lambda entries: 2 * sum(len(entry.sources) for entry in entries),
+            has_history=True,
         )
         self.queries: Table[PreparedQuery] = Table(
             "queries",
@@ -175,12 +172,6 @@ class State:
             key_of=lambda row: (row.node.lower(), row.segment),
             indexes={"node": lambda row: (row.node.lower(),)},
         )
-        self.flows: Table[Flow] = Table(
-            "flows",
-            record=Flow,
-            key_of=attrgetter("key"),
-            indexes={"pair": lambda flow: (flow.pair,)},
-        )
         self.autopilot: Table[AutopilotSettings] = Table(
             "autopilot",
             record=AutopilotSettings,
@@ -194,6 +185,7 @@ class State:
                 "kind": lambda entry: (KIND_OF[type(entry)],),
                 "link": lambda entry: tuple(name.lower() for name in links(entry)),
             },
+            has_history=True,
         )
         self.ca_roots: Table[CARoot] = Table("ca-roots", record=CARoot, key_of=lambda root: root.id)
         self.ca_signers: Table[CASigner] = Table(
@@ -203,6 +195,12 @@ class State:
             "ca-config", record=CAConfiguration, key_of=lambda _: ONLY
         )
         self.ca_trust: Table[CATrust] = Table("ca-trust", record=CATrust, key_of=lambda _: ONLY)
+        self.flows: Table[Flow] = Table(
+            "flows",
+            record=Flow,
+            key_of=attrgetter("key"),
+            indexes={"pair": lambda flow: (flow.pair,)},
+        )
         self.tokens: Table[ACLToken] = Table(
             "acl-tokens",
             record=ACLToken,
@@ -250,40 +248,18 @@ class State:
             key_of=attrgetter("service"),
             indexes={"address": lambda row: (row.address, *row.manual)},
             private={"address"},
+            has_history=True,
         )
         self.lock_delays: dict[str, int] = {}
         """The end of each key's lock delay, in log time (nanoseconds)."""
         self.retention = Retention()
-        self.history = History(getattr(self, name) for name in TRACKED)
+        self.history = History(table for table in self.tables if table.has_history)
         self.audit = AuditLog()
 
     @property
     def tables(self) -> tuple[Table[Any], ...]:
-        """Every table, in snapshot order."""
-        return (
-            self.nodes,
-            self.services,
-            self.checks,
-            self.kv,
-            self.sessions,
-            self.intentions,
-            self.queries,
-            self.coordinates,
-            self.autopilot,
-            self.config_entries,
-            self.ca_roots,
-            self.ca_signers,
-            self.ca_config,
-            self.ca_trust,
-            self.flows,
-            self.tokens,
-            self.policies,
-            self.roles,
-            self.auth_methods,
-            self.binding_rules,
-            self.bootstrap,
-            self.virtual_addresses,
-        )
+        """Every table, in the order of its declaration above, which is that of a snapshot."""
+        return tuple(each for each in vars(self).values() if isinstance(each, Table))
 
     # -- copy on write ----------------------------------------------------------------------------
 

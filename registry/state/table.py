@@ -55,6 +55,7 @@ class Table(Generic[R]):
     ``indexes`` its entries in each secondary index. An ``ordered`` table has string keys and can be
     read by prefix. ``private`` indexes serve only transactions: their entries are unbounded, so
     changes are not tracked and cannot be watched. ``bulk`` gives the work units of large records.
+    ``has_history`` keeps past versions of the records, so never set it for tokens or private keys.
     ``since`` is the format version that added the table; only its commands may write to it.
     """
 
@@ -71,9 +72,11 @@ class Table(Generic[R]):
         private: Collection[str] = (),
         ordered: bool = False,
         bulk: Callable[[list[R]], int] | None = None,
+        has_history: bool = False,
         since: int = 1,
     ) -> None:
         self.name = name
+        self.has_history = has_history
         self.since = since
         self._topic: Topic = (name,)
         self.record = record
