@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from functools import reduce
 from types import GenericAlias
-from typing import Any, Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, Union, cast
 
 import msgspec
 
@@ -530,60 +530,10 @@ class DeleteBindingRule(Command, frozen=True, tag="acl-binding-delete"):
     id: str
 
 
-AnyCommand: TypeAlias = (
-    RegisterEntity
-    | DeregisterEntity
-    | SetKey
-    | CompareAndSetKey
-    | LockKey
-    | UnlockKey
-    | DeleteKey
-    | CompareAndDeleteKey
-    | DeleteTree
-    | DeleteKeys
-    | CreateSession
-    | DestroySession
-    | SetIntention
-    | DeleteIntention
-    | ReplaceIntention
-    | ApplyOperations
-    | SetQuery
-    | DeleteQuery
-    | UpdateCoordinates
-    | RecordFlows
-    | SetAutopilot
-    | SetManualVirtualIPs
-    | SetRetention
-    | RollBackKeys
-    | PurgeHistory
-    | RecordAudit
-    | BeginRestore
-    | StageRestore
-    | CompleteRestore
-    | AbandonRestore
-    | SetConfigEntry
-    | DeleteConfigEntry
-    | SetServiceIntentions
-    | TakeSerial
-    | SetAuthority
-    | PruneRoot
-    | InitializeACL
-    | BootstrapACL
-    | SetToken
-    | DeleteToken
-    | ExpireTokens
-    | SetPolicy
-    | DeletePolicy
-    | SetRole
-    | DeleteRole
-    | CopyPolicies
-    | CopyRoles
-    | CopyTokens
-    | SetAuthMethod
-    | DeleteAuthMethod
-    | SetBindingRule
-    | DeleteBindingRule
-)
+if TYPE_CHECKING:
+    AnyCommand: TypeAlias = Command
+else:  # a decoder needs the union
+    AnyCommand = Union[tuple(Command.__subclasses__())]  # noqa: UP007 - not a literal union
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):

@@ -101,9 +101,11 @@ def _at(view: View, question: q.At) -> object:
 
 
 def _with_token(view: View, question: q.WithToken) -> object:
-    inner, matches = question.question, None
+    inner = question.question
+    matches = None
     if isinstance(inner, q.Filtered) and _filters_itself(inner.question):
-        inner, matches = inner.question, _compiled(inner)
+        matches = _compiled(inner)
+        inner = inner.question
     elif isinstance(inner, q.Filtered | q.Near | q.At):  # unreadable records must not affect these
         return ask(view, replace(inner, question=replace(question, question=inner.question)))
     caller = Caller(view, question.secret, question.manner)

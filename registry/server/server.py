@@ -91,7 +91,7 @@ from lictor.registry.snapshots.save import Pieces
 from lictor.registry.snapshots.service import Snapshots
 
 from .acl.enforcer import ACLEnforcer, Authorized
-from .acl.permissions import CALLS, visible_results
+from .acl.permissions import visible_results
 from .acl.replication import ACLReplicator
 from .datacenters import RemoteDatacenters
 from .forwarding import Forwarder
@@ -375,9 +375,9 @@ class Server(WriteAPI):
 
     def _authenticated(self, call: Call) -> Call:
         """``call`` with the anonymous token, if it needs a token and has none."""
-        if self._acl is None or type(call) not in CALLS:
+        if self._acl is None or not isinstance(call, AuthenticatableCall):
             return call
-        return AuthenticatedCall("", cast(AuthenticatableCall, call))
+        return AuthenticatedCall("", call)
 
     async def _dispatch(self, call: Call) -> Outcome:
         """Serve ``call`` and encode the outcome. A call without a token is trusted here."""

@@ -9,20 +9,25 @@ from typing import Any
 
 from lictor.registry.model.commands import CopyPolicies, CopyRoles, CopyTokens
 
+from .declarations import command
+from .permissions.check import management
 from .store import Transaction
 from .table import Table
 
 
+@command(acl=management)
 def copy_policies(tx: Transaction, command: CopyPolicies) -> bool:
     """Write and delete replicated policies; return whether anything changed."""
     return _copy(tx, tx.state.policies, command)
 
 
+@command(acl=management)
 def copy_roles(tx: Transaction, command: CopyRoles) -> bool:
     """Write and delete replicated roles; return whether anything changed."""
     return _copy(tx, tx.state.roles, command)
 
 
+@command(acl=management)
 def copy_tokens(tx: Transaction, command: CopyTokens) -> bool:
     """Write and delete replicated tokens; return whether anything changed."""
     return _copy(tx, tx.state.tokens, command)

@@ -17,7 +17,9 @@ from lictor.registry.model.commands import (
     SetBindingRule,
 )
 
-from .store import Transaction
+from .declarations import command
+from .permissions.check import management
+from .store import State, Transaction
 from .tokens import MIN_TOKEN_TTL, max_ttl
 
 TYPES: Final = ("jwt", "kubernetes")
@@ -26,6 +28,7 @@ BIND_TYPES: Final = ("service", "node", "role", "templated-policy")
 _NAME: Final = re.compile(r"[A-Za-z0-9\-_]{1,128}")
 
 
+@command(acl=management)
 def set_method(tx: Transaction, command: SetAuthMethod) -> str:
     """Write the auth method and return its name.
 
@@ -71,6 +74,15 @@ def _check_life(life: int, longest: int) -> None:
             )
 
 
+def _deletion_weight(state: State, write: DeleteAuthMethod) -> int:
+    method = state.auth_methods.rows.get(write.name.lower())
+    if method is None:
+        return 0
+    rules = state.binding_rules.count("method", write.name.lower())
+    return rules + 2 * state.tokens.count("method", method.name)
+
+
+@command(acl=management, weight=_deletion_weight)
 def delete_method(tx: Transaction, command: DeleteAuthMethod) -> bool:
     """Delete the auth method, its binding rules, and the tokens that it created."""
     state, key = tx.state, command.name.lower()
@@ -83,6 +95,7 @@ def delete_method(tx: Transaction, command: DeleteAuthMethod) -> bool:
     return True
 
 
+@command(acl=management)
 def set_rule(tx: Transaction, command: SetBindingRule) -> str:
     """Write the binding rule and return its ID.
 
@@ -117,6 +130,7 @@ def _rule_problem(rule: BindingRule, *, binds_policy: bool) -> str:
     return "" if rule.bind_name else "no BindName is set"
 
 
+@command(acl=management)
 def delete_rule(tx: Transaction, command: DeleteBindingRule) -> bool:
     """Delete the binding rule if it exists."""
     tx.delete(tx.state.binding_rules, command.id)

@@ -6,11 +6,14 @@ from typing import Final
 
 from lictor.registry.model.commands import SetAutopilot
 
+from .declarations import command
+from .permissions.check import requires
 from .store import Transaction
 
 KEY: Final = "settings"
 
 
+@command(acl=requires("operator"))
 def set_autopilot(tx: Transaction, command: SetAutopilot) -> bool:
     """Replace the configuration, unless the command's CAS index does not match."""
     table = tx.state.autopilot

@@ -7,9 +7,12 @@ import msgspec
 from lictor.registry.model.commands import PruneRoot, SetAuthority, TakeSerial
 from lictor.registry.model.records import CATrust
 
+from .declarations import command
+from .permissions.check import management
 from .store import ONLY, Transaction
 
 
+@command(acl=management, audit=None)
 def take_serial(tx: Transaction, command: TakeSerial) -> tuple[str, int, int]:
     """Allocate the next serial number; return (cluster ID, serial, index).
 
@@ -28,6 +31,7 @@ def take_serial(tx: Transaction, command: TakeSerial) -> tuple[str, int, int]:
     return trust.cluster_id, trust.serial, tx.index
 
 
+@command(acl=management)
 def set_authority(tx: Transaction, command: SetAuthority) -> bool:
     """Change the configuration and optionally the root; return whether the CAS succeeded."""
     state = tx.state
@@ -49,6 +53,7 @@ def set_authority(tx: Transaction, command: SetAuthority) -> bool:
     return True
 
 
+@command(acl=management)
 def forget_root(tx: Transaction, command: PruneRoot) -> bool:
     """Remove a root, unless it is the active one."""
     root = tx.state.ca_roots.rows.get(command.id)

@@ -18,11 +18,20 @@ from lictor.registry.model.records import (
     ServiceInstance,
 )
 
-from . import coordinates, virtual_ips
+from . import coordinates, virtual_ips, weights
+from .declarations import Audit, command
+from .permissions import catalog as permissions
+from .permissions import claims
 from .sessions import invalidate
 from .store import Transaction, mesh_names
 
 
+@command(
+    acl=permissions.register,
+    claims=claims.registration,
+    weight=weights.of_registration,
+    audit=Audit(targets=lambda write: [f"nodes/{write.node.name}"]),
+)
 def register(tx: Transaction, command: RegisterEntity) -> bool:
     """Atomically register a node, its service instance and its checks.
 
@@ -37,6 +46,12 @@ def register(tx: Transaction, command: RegisterEntity) -> bool:
     return True
 
 
+@command(
+    acl=permissions.deregister,
+    claims=claims.deregistration,
+    weight=weights.of_deregistration,
+    audit=Audit(targets=lambda write: [f"nodes/{write.node}"]),
+)
 def deregister(tx: Transaction, command: DeregisterEntity) -> bool:
     """Deregister a check, an instance or a node, if it exists."""
     node = command.node.lower()

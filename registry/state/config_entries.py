@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import cache
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -24,8 +25,12 @@ from lictor.registry.model.commands import (
 from lictor.registry.model.records import AnyConfigEntry, SourceIntention
 
 from . import jwt_providers, virtual_ips
+from .declarations import Audit, command
+from .intentions import intention_claims
 from .mesh_config import INGRESS, TERMINATING, chain_of
-from .store import Transaction
+from .permissions.entries import require_entry_write
+from .permissions.in_flight import Claim, InFlight
+from .store import State, Transaction
 from .view import View
 
 ROUTED = frozenset(
@@ -39,6 +44,39 @@ LOCAL = "dc1"
 """The datacenter in which chains are validated; the choice does not affect validity."""
 
 
+CHAIN: Final = 8
+"""Changes that take as long as checking one discovery chain."""
+
+
+def _named(write: SetConfigEntry | DeleteConfigEntry) -> tuple[str, str]:
+    """The kind and name of the entry."""
+    if isinstance(write, SetConfigEntry):
+        return KIND_OF[type(write.entry)], write.entry.name
+    return write.kind, write.name
+
+
+def _claims(_state: State, _: InFlight, write: SetConfigEntry | DeleteConfigEntry) -> list[Claim]:
+    kind, name = _named(write)
+    entry = write.entry if isinstance(write, SetConfigEntry) else None
+    return [(("entry", (kind, name.lower())), entry)]
+
+
+def _weight(state: State, write: SetConfigEntry | DeleteConfigEntry) -> int:
+    (kind, name), entries = _named(write), state.config_entries
+    if kind == "proxy-defaults":
+        return CHAIN * len(entries.rows) + len(state.services.rows)
+    return CHAIN * entries.count("link", name.lower())
+
+
+_entry_write: Final = command(
+    acl=require_entry_write,
+    claims=_claims,
+    weight=_weight,
+    audit=Audit(targets=lambda write: ["/".join(("config-entries", *_named(write)))]),
+)
+
+
+@_entry_write
 def set_entry(tx: Transaction, command: SetConfigEntry) -> bool:
     """Write an entry; return whether the CAS index matched.
 
@@ -56,6 +94,7 @@ def set_entry(tx: Transaction, command: SetConfigEntry) -> bool:
     return True
 
 
+@_entry_write
 def delete_entry(tx: Transaction, command: DeleteConfigEntry) -> bool:
     """Delete an entry; return whether the CAS index matched.
 
@@ -80,6 +119,13 @@ def delete_entry(tx: Transaction, command: DeleteConfigEntry) -> bool:
     return True
 
 
+@command(
+    acl=lambda acl, write: acl.require_intentions(write.entry.name, write.entry.ns),
+    claims=lambda _state, _, write: intention_claims(
+        write.entry.name, write.entry.ns, write.entry.sources
+    ),
+    audit=Audit(targets=lambda write: [f"intentions/{write.entry.name}"]),
+)
 def set_intentions(tx: Transaction, command: SetServiceIntentions) -> bool:
     """Replace all intentions of one destination; return whether the CAS index matched.
 

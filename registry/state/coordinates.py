@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from lictor.registry.model.commands import UpdateCoordinates
 
+from .declarations import command
+from .permissions.check import management
 from .store import Transaction
 
 
+@command(acl=management, audit=None)
 def update(tx: Transaction, command: UpdateCoordinates) -> None:
     """Write the coordinates of registered nodes, under their registered names."""
     state = tx.state

@@ -9,9 +9,15 @@ import msgspec
 from lictor.connect.intentions.flows import Bounds, Flow, bounded, merged
 from lictor.registry.model.commands import RecordFlows
 
+from .declarations import command
+from .permissions.check import management
 from .store import Transaction
+from .weights import SCANNED_PER_CHANGE
 
 
+@command(
+    acl=management, audit=None, weight=lambda state, _: len(state.flows.rows) // SCANNED_PER_CHANGE
+)
 def record(tx: Transaction, command: RecordFlows) -> None:
     """Add the command's counts and prune to its bounds."""
     bounds = Bounds(flows=command.kept, patterns=command.patterns)

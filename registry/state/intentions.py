@@ -2,17 +2,39 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import msgspec
 
 from lictor.connect.intentions.match import DEFAULT_NS
+from lictor.registry.acl.permissions import require_any
 from lictor.registry.errors import Refused
 from lictor.registry.model.commands import DeleteIntention, Ends, ReplaceIntention, SetIntention
 from lictor.registry.model.records import ServiceIntentions, SourceIntention, destination_key
 
+from .declarations import command
 from .jwt_providers import check_references
-from .store import Transaction
+from .permissions.check import PermissionCheck
+from .permissions.in_flight import Claim, InFlight
+from .store import State, Transaction
 
 
+def intention_claims(
+    destination: str, namespace: str, sources: tuple[SourceIntention, ...]
+) -> Iterator[Claim]:
+    """What a command claims that writes ``sources`` to the intentions of ``destination``."""
+    yield ("destination", destination_key(destination, namespace)), destination
+    for source in sources:
+        if source.legacy_id:
+            yield ("intention-id", source.legacy_id), (destination, namespace)
+
+
+@command(
+    acl=lambda acl, write: acl.require_intentions(write.destination),
+    claims=lambda _state, _, write: intention_claims(
+        write.destination, DEFAULT_NS, (write.source,)
+    ),
+)
 def set_intention(tx: Transaction, command: SetIntention) -> bool:
     """Write the intention for one source and destination.
 
@@ -23,12 +45,34 @@ def set_intention(tx: Transaction, command: SetIntention) -> bool:
     return True
 
 
+@command(acl=lambda acl, write: acl.require_intentions(write.destination))
 def delete_intention(tx: Transaction, command: DeleteIntention) -> bool:
     """Delete one intention, and the destination's record if it was the last."""
     _remove(tx, Ends(command.source, command.destination))
     return True
 
 
+def _require_both(acl: PermissionCheck, write: ReplaceIntention) -> None:
+    if write.source is not None:
+        acl.require_intentions(write.destination, write.destination_ns)
+    if write.old is not None:
+        acl.require_intentions(write.old.destination, write.old.destination_ns)
+    if write.old_id:
+        require_any(acl.authorizer, "write", "intentions")
+        holders = acl.in_flight.versions("intention-id", write.old_id)
+        for entry in acl.state.intentions.rows.values():
+            if any(source.legacy_id == write.old_id for source in entry.sources):
+                holders.append((entry.name, entry.ns))
+        for destination, namespace in holders:
+            acl.require_stored_intentions(destination, namespace)
+
+
+def _replacement_claims(_state: State, _: InFlight, write: ReplaceIntention) -> Iterator[Claim]:
+    if write.source is not None:
+        yield from intention_claims(write.destination, write.destination_ns, (write.source,))
+
+
+@command(acl=_require_both, claims=_replacement_claims)
 def replace_intention(tx: Transaction, command: ReplaceIntention) -> bool:
     """Write one intention, then delete another, so that a shared record survives.
 

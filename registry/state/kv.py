@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from itertools import takewhile
+from operator import attrgetter
 from typing import Final
 
+from lictor.registry.acl.permissions import require_all
 from lictor.registry.errors import Refused
 from lictor.registry.limits.budget import metered
+from lictor.registry.model.audit import MAX_TEXT
 from lictor.registry.model.commands import (
     CompareAndDeleteKey,
     CompareAndSetKey,
@@ -20,12 +24,22 @@ from lictor.registry.model.commands import (
 )
 from lictor.registry.model.records import UUID_TEXT, KVEntry
 
+from .declarations import Audit, command
+from .permissions.check import PermissionCheck, requires
 from .store import Transaction
 
 BULK_DELETE: Final = 16_384
 """Above this many keys, a tree delete updates the sorted lists once instead of per key."""
 
 
+_one_key: Final = command(
+    acl=requires("key", attrgetter("key")),
+    audit=Audit(summary=lambda write: f"kv/{write.key[:MAX_TEXT]}"),
+)
+_TREE: Final = Audit(summary=lambda write: f"kv/{write.prefix[:MAX_TEXT]}*")
+
+
+@_one_key
 def set_key(tx: Transaction, command: SetKey | KeyOperation) -> bool:
     """Write the key. A session keeps its lock, but ``LockIndex`` resets to 0.
 
@@ -36,6 +50,7 @@ def set_key(tx: Transaction, command: SetKey | KeyOperation) -> bool:
     return True
 
 
+@_one_key
 def compare_and_set(tx: Transaction, command: CompareAndSetKey | KeyOperation) -> bool:
     """Write the key if its modify index matches."""
     old = tx.state.kv.rows.get(command.key)
@@ -45,6 +60,7 @@ def compare_and_set(tx: Transaction, command: CompareAndSetKey | KeyOperation) -
     return True
 
 
+@_one_key
 def lock_key(tx: Transaction, command: LockKey | KeyOperation) -> bool:
     """Write the key and acquire its lock, unless it is held or in a lock delay.
 
@@ -68,6 +84,7 @@ def lock_key(tx: Transaction, command: LockKey | KeyOperation) -> bool:
     return True
 
 
+@_one_key
 def unlock_key(tx: Transaction, command: UnlockKey | KeyOperation) -> bool:
     """Write the key and release its lock, if the session holds it."""
     old = tx.state.kv.rows.get(command.key)
@@ -77,12 +94,14 @@ def unlock_key(tx: Transaction, command: UnlockKey | KeyOperation) -> bool:
     return True
 
 
+@_one_key
 def delete_key(tx: Transaction, command: DeleteKey | KeyOperation) -> bool:
     """Delete the key if it exists."""
     tx.delete(tx.state.kv, command.key)
     return True
 
 
+@_one_key
 def compare_and_delete(tx: Transaction, command: CompareAndDeleteKey | KeyOperation) -> bool:
     """Delete the key if its modify index matches; a missing key counts as success."""
     old = tx.state.kv.rows.get(command.key)
@@ -94,6 +113,11 @@ def compare_and_delete(tx: Transaction, command: CompareAndDeleteKey | KeyOperat
     return True
 
 
+@command(
+    acl=lambda acl, write: require_all(acl.authorizer, "key", write.prefix, "write"),
+    weight=lambda state, write: state.kv.count_prefix(write.prefix),
+    audit=_TREE,
+)
 def delete_tree(tx: Transaction, command: DeleteTree) -> bool:
     """Delete every key that begins with the prefix."""
     kv = tx.state.kv
@@ -104,6 +128,20 @@ def delete_tree(tx: Transaction, command: DeleteTree) -> bool:
     return True
 
 
+def _require_range(acl: PermissionCheck, write: DeleteKeys) -> None:
+    """The range decides what is deleted, also where it reaches beyond the prefix."""
+    bounds = (write.prefix, write.first, write.prefix if write.end is None else write.end)
+    shared = takewhile(lambda column: len(set(column)) == 1, zip(*bounds, strict=False))
+    require_all(acl.authorizer, "key", "".join(column[0] for column in shared), "write")
+
+
+@command(
+    acl=_require_range,
+    weight=lambda state, write: state.kv.count_prefix(
+        write.prefix, first=write.first, end=write.end
+    ),
+    audit=_TREE,
+)
 def delete_keys(tx: Transaction, command: DeleteKeys) -> bool:
     """Delete a range of the keys under the prefix."""
     kv = tx.state.kv

@@ -10,6 +10,8 @@ from lictor.registry.model.acl import MANAGEMENT_ID
 from lictor.registry.model.commands import DeletePolicy, DeleteRole, SetPolicy, SetRole
 
 from .acl_links import linked_role
+from .declarations import command
+from .permissions.check import management
 from .store import Transaction
 
 _POLICY_NAME: Final = re.compile(r"[A-Za-z0-9\-_]{1,128}")
@@ -17,6 +19,7 @@ _SLASHED_POLICY_NAME: Final = re.compile(r"(?=.{1,128}\Z)[A-Za-z0-9\-_]+/[A-Za-z
 _ROLE_NAME: Final = re.compile(r"[A-Za-z0-9\-_]{1,256}")
 
 
+@command(acl=management)
 def set_policy(tx: Transaction, command: SetPolicy) -> str:
     """Write the policy and return its ID.
 
@@ -54,6 +57,7 @@ def _check_name(what: str, name: str, wanted: re.Pattern[str]) -> None:
         )
 
 
+@command(acl=management)
 def delete_policy(tx: Transaction, command: DeletePolicy) -> bool:
     """Delete the policy; linked tokens and roles lose its permissions.
 
@@ -66,6 +70,7 @@ def delete_policy(tx: Transaction, command: DeletePolicy) -> bool:
     return True
 
 
+@command(acl=management)
 def set_role(tx: Transaction, command: SetRole) -> str:
     """Write the role and return its ID.
 
@@ -82,6 +87,7 @@ def set_role(tx: Transaction, command: SetRole) -> str:
     return tx.put(roles, linked_role(tx.state, role), anew=True).id
 
 
+@command(acl=management)
 def delete_role(tx: Transaction, command: DeleteRole) -> bool:
     """Delete the role; linked tokens lose its permissions."""
     tx.delete(tx.state.roles, command.id)

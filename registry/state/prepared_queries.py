@@ -5,13 +5,31 @@ from __future__ import annotations
 from lictor.registry.compat.uuids import uuid_problem
 from lictor.registry.errors import Refused
 from lictor.registry.model.commands import DeleteQuery, SetQuery
-from lictor.registry.model.prepared_query import PreparedQuery, is_template
+from lictor.registry.model.prepared_query import PreparedQuery, is_named, is_template
 from lictor.registry.model.records import UUID_TEXT
 
+from .declarations import command
+from .permissions.check import PermissionCheck
 from .store import Transaction
 from .view import View
 
 
+def _require_query(acl: PermissionCheck, write: SetQuery) -> None:
+    if is_named(write.query):
+        acl.require("query", write.query.name)
+    _require_stored(acl, write.query.id)
+
+
+def _require_stored(acl: PermissionCheck, id_: str) -> None:
+    """An unnamed query needs no permission: knowing its ID is enough."""
+    for query in acl.versions("query", acl.state.queries, id_):
+        if query is not None and is_named(query):
+            acl.require_stored("query", query.name)
+
+
+@command(
+    acl=_require_query, claims=lambda _state, _, write: [(("query", write.query.id), write.query)]
+)
 def set_query(tx: Transaction, command: SetQuery) -> str:
     """Write the query and return its ID.
 
@@ -42,6 +60,7 @@ def set_query(tx: Transaction, command: SetQuery) -> str:
     return tx.put(queries, query, anew=True).id
 
 
+@command(acl=lambda acl, write: _require_stored(acl, write.id))
 def delete_query(tx: Transaction, command: DeleteQuery) -> bool:
     """Delete the query.
 

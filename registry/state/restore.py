@@ -13,15 +13,19 @@ from lictor.registry.model.commands import (
     StageRestore,
 )
 
+from .declarations import Audit, command
+from .permissions.check import management
 from .store import Staged, Transaction
 
 
+@command(acl=management, audit=None)
 def begin(tx: Transaction, command: BeginRestore) -> bool:
     """Begin a restore, discarding any that is in progress."""
     tx.state.stage(command.id)
     return True
 
 
+@command(acl=management, audit=None)
 def stage(tx: Transaction, command: StageRestore) -> bool:
     """Stage one part.
 
@@ -38,6 +42,7 @@ def stage(tx: Transaction, command: StageRestore) -> bool:
     return True
 
 
+@command(acl=management, audit=Audit(without_records=True))
 def complete(tx: Transaction, command: CompleteRestore) -> bool:
     """Swap in the staged state.
 
@@ -54,6 +59,7 @@ def complete(tx: Transaction, command: CompleteRestore) -> bool:
     return True
 
 
+@command(acl=management)
 def abandon(tx: Transaction, command: AbandonRestore) -> bool:
     """Discard the staged parts of a restore."""
     staged = tx.state.staged

@@ -5,17 +5,23 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import cast
 
+from lictor.registry.acl.permissions import require_all
 from lictor.registry.errors import Refused
 from lictor.registry.limits.budget import metered
+from lictor.registry.model.audit import MAX_TEXT
 from lictor.registry.model.commands import PurgeHistory, RollBackKeys, SetKey, SetRetention
 from lictor.registry.model.history import KeyChange
 
 from . import history, kv
+from .declarations import Audit, command
 from .past import PastTable
+from .permissions.check import PermissionCheck, management
 from .store import State, Transaction
 from .view import View
+from .weights import SCANNED_PER_CHANGE
 
 
+@command(acl=management, audit=Audit(without_records=True))
 def set_retention(tx: Transaction, command: SetRetention) -> bool:
     """Set the limits. The history begins with the first that allow one."""
     state = tx.state
@@ -56,6 +62,24 @@ def key_changes(view: View, key: str, *, recurse: bool, to: int) -> Iterator[Key
             yield KeyChange(key=name, current=current, restored=restored)
 
 
+def _require_keys(acl: PermissionCheck, write: RollBackKeys | PurgeHistory) -> None:
+    if write.recurse:
+        require_all(acl.authorizer, "key", write.key, "write")
+    else:
+        acl.require("key", write.key)
+
+
+def _audited_keys(write: RollBackKeys | PurgeHistory) -> str:
+    return f"kv/{write.key[:MAX_TEXT]}{'*' * write.recurse}"
+
+
+def _rollback_weight(state: State, write: RollBackKeys) -> int:
+    if not write.recurse:
+        return 0
+    return state.kv.count_prefix(write.key) + len(state.history.versions[state.kv.name])
+
+
+@command(acl=_require_keys, weight=_rollback_weight, audit=Audit(summary=_audited_keys))
 def roll_back(tx: Transaction, command: RollBackKeys) -> bool:
     """Restore values and flags; return false, changing nothing, if a key is newer than expected.
 
@@ -75,6 +99,11 @@ def roll_back(tx: Transaction, command: RollBackKeys) -> bool:
     return True
 
 
+@command(
+    acl=_require_keys,
+    weight=lambda state, _: len(state.history.commits) // SCANNED_PER_CHANGE,
+    audit=Audit(summary=_audited_keys, without_records=True),
+)
 def purge(tx: Transaction, command: PurgeHistory) -> int:
     """Erase the past values of a key, or of the keys below it; return their number."""
     state, keys = tx.state, [command.key]

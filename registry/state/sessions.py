@@ -6,17 +6,38 @@ from typing import Final
 
 import msgspec
 
+from lictor.registry.acl.permissions import require_any
 from lictor.registry.compat.durations import NANOSECONDS
 from lictor.registry.errors import Refused
 from lictor.registry.model.commands import CreateSession, DestroySession
 from lictor.registry.model.records import CRITICAL, PASSING, HealthCheck, Session
 
+from . import weights
+from .declarations import command
+from .permissions.check import PermissionCheck
 from .store import Transaction
 
 MAX_LOCK_DELAY: Final = 60 * NANOSECONDS
 """Longer lock delays are capped to this. Source: observed."""
 
 
+def require_session(acl: PermissionCheck, id_: str) -> None:
+    """Require session write on the node of a session, if there is one of that ID."""
+    require_any(acl.authorizer, "write", "session")
+    for session in filter(None, acl.versions("session", acl.state.sessions, id_)):
+        acl.require_stored("session", session.node)
+
+
+def _require_creation(acl: PermissionCheck, write: CreateSession) -> None:
+    """Require session write on its node, and on that of a session that it would replace."""
+    acl.require_node(write.session.node, "session")
+    require_session(acl, write.session.id)
+
+
+@command(
+    acl=_require_creation,
+    claims=lambda _state, _, write: [(("session", write.session.id), write.session)],
+)
 def create(tx: Transaction, command: CreateSession) -> str:
     """Create the session, pass the checks that follow its name, and return its ID.
 
@@ -42,6 +63,7 @@ def create(tx: Transaction, command: CreateSession) -> str:
     return session.id
 
 
+@command(acl=lambda acl, write: require_session(acl, write.id), weight=weights.of_session)
 def destroy(tx: Transaction, command: DestroySession) -> bool:
     """Invalidate the session if it exists."""
     session = tx.state.sessions.rows.get(command.id)

@@ -30,7 +30,9 @@ from lictor.registry.model.commands import (
 from lictor.registry.model.records import UUID_TEXT
 
 from .acl_links import linked_token
-from .store import ONLY, Transaction
+from .declarations import command
+from .permissions.check import management
+from .store import ONLY, State, Transaction
 
 RESERVED: Final = "00000000-0000-0000-0000-0000000000"
 """The prefix of reserved IDs."""
@@ -46,6 +48,7 @@ def max_ttl(command: SetToken | SetAuthMethod) -> int:
     return MAX_LONG_TOKEN_TTL if command.long_lived else MAX_TOKEN_TTL
 
 
+@command(acl=management)
 def found(tx: Transaction, command: InitializeACL) -> bool:
     """Create global-management, the anonymous token and the initial management token."""
     state = tx.state
@@ -80,6 +83,7 @@ def found(tx: Transaction, command: InitializeACL) -> bool:
     return tx.has_changed
 
 
+@command(acl=management)
 def bootstrap(tx: Transaction, command: BootstrapACL) -> str:
     """Create the bootstrap token and return its accessor ID.
 
@@ -112,6 +116,7 @@ def _make_first(tx: Transaction, token: ACLToken) -> str:
     return tx.put(tx.state.tokens, everything).accessor_id
 
 
+@command(acl=management)
 def set_token(tx: Transaction, command: SetToken) -> str:
     """Write the token and return its accessor ID.
 
@@ -196,6 +201,7 @@ def _holders(tx: Transaction, secret: str) -> list[ACLToken]:
     return list(tx.state.tokens.by("secret", secret_digest(secret)))
 
 
+@command(acl=management)
 def delete_token(tx: Transaction, command: DeleteToken) -> bool:
     """Delete the token if it exists.
 
@@ -208,6 +214,12 @@ def delete_token(tx: Transaction, command: DeleteToken) -> bool:
     return True
 
 
+def _expiry_weight(state: State, _: ExpireTokens) -> int:
+    """All tokens with an expiration time, as any may be due by the time of the entry."""
+    return state.tokens.count("expiring", ONLY)
+
+
+@command(acl=management, weight=_expiry_weight)
 def expire(tx: Transaction, _: ExpireTokens) -> int:
     """Delete the expired tokens and return their number."""
     tokens = tx.state.tokens

@@ -5,6 +5,9 @@ Source: error texts observed on Consul 1.8.
 
 from __future__ import annotations
 
+from typing import Final
+
+from lictor.registry.acl.txn import denied, require_key
 from lictor.registry.errors import Refused
 from lictor.registry.model.commands import (
     ApplyOperations,
@@ -21,12 +24,43 @@ from lictor.registry.model.commands import (
 )
 from lictor.registry.model.responses import OperationFailed, Settled
 
-from . import catalog, kv
+from . import catalog, kv, weights
+from .declarations import Audit, command
+from .permissions import catalog as permissions
+from .permissions import claims
+from .permissions.check import PermissionCheck, Requirement
 from .store import Transaction
 from .txn_reads import KEY_WRITES, Found, bare, check_lookup, read, settle
 from .view import View
 
 
+def _per_operation(_acl: PermissionCheck, _: ApplyOperations) -> None:
+    """Never denied as a whole: the result of :func:`denied_steps` lists the denied operations."""
+
+
+STEPS: Final[dict[type[Operation], Requirement]] = {
+    KeyOperation: lambda acl, step: require_key(acl.authorizer, step),
+    NodeOperation: permissions.node_step,
+    ServiceOperation: permissions.service_step,
+    CheckOperation: permissions.check_step,
+}
+
+
+def denied_steps(acl: PermissionCheck, command: ApplyOperations) -> Settled | None:
+    """The result of a transaction with denied operations; ``None`` if all are allowed."""
+    return denied(command.operations, lambda step: STEPS[type(step)](acl, step))
+
+
+def _keys(write: ApplyOperations) -> list[str]:
+    return [f"kv/{step.key}" for step in write.operations if isinstance(step, KeyOperation)]
+
+
+@command(
+    acl=_per_operation,
+    claims=claims.operations,
+    weight=weights.of_operations,
+    audit=Audit(targets=_keys),
+)
 def apply_operations(tx: Transaction, command: ApplyOperations) -> Settled:
     """Apply every operation; any failure leaves the state unchanged.
 

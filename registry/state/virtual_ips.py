@@ -19,6 +19,8 @@ from lictor.connect.discovery.config_entries import ProxyDefaults, ServiceDefaul
 from lictor.registry.model.commands import SetManualVirtualIPs
 from lictor.registry.model.records import VirtualAddress
 
+from .declarations import command
+from .permissions.check import requires
 from .store import State, Transaction
 
 NETWORK: Final = IPv4Network("240.0.0.0/4")
@@ -53,6 +55,7 @@ def follow_entry(tx: Transaction, entry: object) -> None:
         follow(tx, [entry.name.lower()])
 
 
+@command(acl=requires("mesh"))
 def set_manual(tx: Transaction, command: SetManualVirtualIPs) -> list[str] | None:
     """Give the addresses to the service, and take them from any other; see the command."""
     table = tx.state.virtual_addresses

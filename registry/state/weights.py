@@ -1,20 +1,19 @@
 """How many records a command will touch, estimated before it is applied.
 
-Only commands whose cost depends on the state, and not on their own size, are listed. The estimate
+Only a command whose cost depends on the state, and not on its own size, has a weight. The estimate
 decides where a command is applied, never what it does.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Any, Final
+from collections.abc import Iterable
+from typing import Final
 
-from lictor.connect.discovery.config_entries import ProxyDefaults
 from lictor.registry.errors import TooLarge
 from lictor.registry.model import commands
 from lictor.registry.model.records import CRITICAL, HealthCheck, Node, Session
 
-from .store import ONLY, State
+from .store import State
 
 LOOP_RECORDS: Final = 2_048
 """Records that commands may change on the event loop in one go: 15 to 40 ms."""
@@ -22,8 +21,6 @@ LOOP_RECORDS: Final = 2_048
 SCANNED_PER_CHANGE: Final = 32
 """Records that are scanned in the time of one change."""
 
-CHAIN: Final = 8
-"""Changes that take as long as checking one discovery chain."""
 
 MAX_REPEATED_KEYS: Final = 100_000
 """Keys that the ``get-tree`` operations of a transaction may return beyond the number stored."""
@@ -90,13 +87,15 @@ def _failed(state: State, node: str, checks: Iterable[HealthCheck]) -> int:
     return sum(_check(state, node, it.check_id) for it in checks if it.status == CRITICAL)
 
 
-def _register(state: State, command: commands.RegisterEntity) -> int:
+def of_registration(state: State, command: commands.RegisterEntity) -> int:
+    """A registration can rename a node, and end sessions by a critical check."""
     node = command.node
     renamed = _renamed(state, node) if node.id else 0
     return renamed + _failed(state, node.name, command.checks) if state.sessions.rows else renamed
 
 
-def _deregister(state: State, command: commands.DeregisterEntity) -> int:
+def of_deregistration(state: State, command: commands.DeregisterEntity) -> int:
+    """The checks, instances and sessions that go with it."""
     if command.service_id:
         return _service(state, command.node, command.service_id)
     if command.check_id:
@@ -104,7 +103,8 @@ def _deregister(state: State, command: commands.DeregisterEntity) -> int:
     return _node(state, command.node)
 
 
-def _destroy(state: State, command: commands.DestroySession) -> int:
+def of_session(state: State, command: commands.DestroySession) -> int:
+    """The locks and queries of the session."""
     session = state.sessions.rows.get(command.id)
     return _sessions(state, [session] if session else [])
 
@@ -121,51 +121,6 @@ def _operation(state: State, step: commands.Operation) -> int:
     return _check(state, step.check.node, step.check.check_id) if ends_sessions else 0
 
 
-def _operations(state: State, command: commands.ApplyOperations) -> int:
+def of_operations(state: State, command: commands.ApplyOperations) -> int:
+    """The sum over a transaction's operations."""
     return sum(_operation(state, step) for step in command.operations)
-
-
-def _auth_method(state: State, command: commands.DeleteAuthMethod) -> int:
-    method = state.auth_methods.rows.get(command.name.lower())
-    if method is None:
-        return 0
-    rules = state.binding_rules.count("method", command.name.lower())
-    return rules + 2 * state.tokens.count("method", method.name)
-
-
-def _expire(state: State, _: commands.ExpireTokens) -> int:
-    """All tokens with an expiration time, as any may be due by the time of the entry."""
-    return state.tokens.count("expiring", ONLY)
-
-
-def _config_entry(state: State, name: str, *, is_global: bool) -> int:
-    entries = state.config_entries
-    if is_global:
-        return CHAIN * len(entries.rows) + len(state.services.rows)
-    return CHAIN * entries.count("link", name.lower())
-
-
-WEIGHTS: Final[dict[type[commands.Command], Callable[[State, Any], int]]] = {
-    commands.RegisterEntity: _register,
-    commands.DeregisterEntity: _deregister,
-    commands.DeleteTree: lambda state, command: state.kv.count_prefix(command.prefix),
-    commands.DeleteKeys: lambda state, command: state.kv.count_prefix(
-        command.prefix, first=command.first, end=command.end
-    ),
-    commands.RollBackKeys: lambda state, command: (
-        command.recurse
-        * (state.kv.count_prefix(command.key) + len(state.history.versions[state.kv.name]))
-    ),
-    commands.PurgeHistory: lambda state, _: len(state.history.commits) // SCANNED_PER_CHANGE,
-    commands.DestroySession: _destroy,
-    commands.ApplyOperations: _operations,
-    commands.DeleteAuthMethod: _auth_method,
-    commands.ExpireTokens: _expire,
-    commands.SetConfigEntry: lambda state, command: _config_entry(
-        state, command.entry.name, is_global=isinstance(command.entry, ProxyDefaults)
-    ),
-    commands.DeleteConfigEntry: lambda state, command: _config_entry(
-        state, command.name, is_global=command.kind == "proxy-defaults"
-    ),
-    commands.RecordFlows: lambda state, _: len(state.flows.rows) // SCANNED_PER_CHANGE,
-}

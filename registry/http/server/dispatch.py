@@ -11,7 +11,7 @@ from collections.abc import Awaitable
 from dataclasses import replace
 from functools import lru_cache, partial
 from inspect import isawaitable
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
 
 from lictor.raft.errors import NotLeader
@@ -26,7 +26,7 @@ from lictor.registry.http.routing.response import Wire
 from lictor.registry.http.routing.routes import Match, Router
 from lictor.registry.limits import input_limits
 from lictor.registry.limits.rate_limits import RateLimiter
-from lictor.registry.model.commands import AnyCommand, Command
+from lictor.registry.model.commands import Command
 from lictor.registry.model.questions import Question
 
 from . import large_bodies
@@ -194,7 +194,7 @@ class Dispatcher:
                 outcome = self.reads.paginated(exchange, outcome, listing)
             return self.reads.begin(exchange, outcome)
         if isinstance(outcome, Command):
-            outcome = Propose(cast(AnyCommand, outcome))
+            outcome = Propose(outcome)
         if isinstance(outcome, Propose):
             return self._propose(exchange, outcome)
         if isawaitable(outcome):

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
+from functools import partial
 
 import msgspec
 from msgspec.structs import replace
@@ -11,7 +13,7 @@ from lictor.raft.errors import NotLeader
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.errors import NoLeader, PermissionDenied
 from lictor.registry.model.acl_settings import ACLSettings
-from lictor.registry.model.commands import ApplyOperations
+from lictor.registry.model.commands import AnyCommand, ApplyOperations
 from lictor.registry.model.operator import (
     BootstrapToken,
     ChangeRings,
@@ -37,10 +39,13 @@ from lictor.registry.rpc.protocol import (
     WriteChunk,
 )
 from lictor.registry.server.replica import Replica
+from lictor.registry.state.declarations import COMMANDS
+from lictor.registry.state.permissions.check import PermissionCheck
+from lictor.registry.state.permissions.in_flight import InFlight
+from lictor.registry.state.store import State
+from lictor.registry.state.txn import denied_steps
 
-from .check import PermissionCheck
-from .in_flight import InFlight
-from .permissions import CALLS, authorized_command, denied_steps, proven_audit
+from .permissions import CALLS, authorized_command, proven_audit
 
 
 def needs_leader(call: AuthenticatableCall) -> bool:
@@ -53,6 +58,20 @@ def needs_leader(call: AuthenticatableCall) -> bool:
     if isinstance(call, OpenSnapshot):
         return not call.stale
     return not isinstance(call, FireEvent | ReadChunk | WriteChunk | FinishRestore | AbortTransfer)
+
+
+def track(
+    in_flight: InFlight, state: State, command: AnyCommand, applied: asyncio.Future[object]
+) -> asyncio.Future[object]:
+    """Hold the claims of ``command`` until ``applied`` is done; return the future to await.
+
+    A caller that gives up cancels only that one: its command is still in the log.
+    """
+    claims = COMMANDS[type(command)].claims
+    if claims is None or not (held := in_flight.hold(claims(state, in_flight, command))):
+        return applied
+    applied.add_done_callback(lambda _: in_flight.release(held))
+    return asyncio.shield(applied)
 
 
 class Authorized(msgspec.Struct, frozen=True):
@@ -76,7 +95,7 @@ class ACLEnforcer:
         self._replica = replica
         self._node = replica.node
         self._in_flight = InFlight()
-        replica.on_propose = self._in_flight.track
+        replica.on_propose = partial(track, self._in_flight)
 
     async def authorize(self, secret: str, call: AuthenticatableCall) -> Authorized:
         """Authorize ``call`` for the token ``secret``, first bringing the state up to date.

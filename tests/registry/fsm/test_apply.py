@@ -1,6 +1,8 @@
 """Commands applied to a state: what they store, refuse and touch."""
 
-import typing
+import dataclasses
+import subprocess
+import sys
 from contextlib import suppress
 from functools import reduce
 
@@ -13,7 +15,7 @@ from support.catalog import OTHER, SECOND, SESSION, Log, check, node, service, s
 from lictor.registry.cluster.autopilot import settings_of
 from lictor.registry.config.sections import Autopilot
 from lictor.registry.errors import Refused
-from lictor.registry.fsm.apply import APPLY, apply
+from lictor.registry.fsm.apply import apply
 from lictor.registry.model import commands
 from lictor.registry.model import questions as q
 from lictor.registry.model.commands import (
@@ -43,6 +45,7 @@ from lictor.registry.model.records import (
     SourceIntention,
 )
 from lictor.registry.queries.answer_cache import AnswerCache
+from lictor.registry.state import declarations
 from lictor.registry.state.store import State
 
 
@@ -58,15 +61,31 @@ def live(log):
     return log
 
 
-def test_every_command_has_a_row():
-    assert set(APPLY) == set(typing.get_args(commands.AnyCommand))
+@pytest.mark.parametrize("arguments", [{}, {"acl": None}])
+def test_a_command_without_an_acl_rule_does_not_load(arguments):
+    with pytest.raises(TypeError):
+        declarations.command(**arguments)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("module", "base"), [("commands", "Command"), ("questions", "Question")])
+def test_a_command_or_question_without_a_handler_does_not_load(module, base):
+    code = f"""
+from lictor.registry.model.{module} import {base}
+class Forgotten({base}, frozen=True, tag="forgotten"): pass
+import lictor.registry.fsm.fsm
+"""
+    done = subprocess.run([sys.executable, "-Pc", code], capture_output=True, check=False)
+    assert done.returncode == 1
+    assert b"Forgotten" in done.stderr
 
 
 def test_a_local_apply_failure_stops_the_server(log, monkeypatch):
     def starve(tx, command):
         raise MemoryError
 
-    monkeypatch.setitem(APPLY, SetKey, starve)
+    starved = dataclasses.replace(declarations.COMMANDS[SetKey], apply=starve)
+    monkeypatch.setitem(declarations.COMMANDS, SetKey, starved)
     with pytest.raises(MemoryError):
         log.do(SetKey("k", b"1"))
 
@@ -89,11 +108,6 @@ def test_a_too_deeply_nested_command_is_not_proposed():
             depth += step
     assert msgspec.msgpack.decode(b"\x91" * 20 + data)  # as within a snapshot, or an answer
     assert deeper(20, lambda: decode(data)).command.service.id == "web"
-
-
-def test_tags_are_unique():
-    tags = [command.__struct_config__.tag for command in APPLY]
-    assert len(set(tags)) == len(tags)
 
 
 def test_a_write_of_the_same_content_moves_nothing(log):

@@ -256,10 +256,6 @@ class LaterState(State):
         super().__init__()
         self.later = Table("later", record=KVEntry, key_of=lambda entry: entry.key, since=5)
 
-    @property
-    def tables(self):
-        return (*super().tables, self.later)
-
 
 def test_an_older_server_reads_a_snapshot_until_a_new_table_is_used():
     state = LaterState()

@@ -33,11 +33,11 @@ from lictor.registry.queries.acl_filter import HIDDEN
 from lictor.registry.rpc.protocol import AuthenticatableCall
 from lictor.registry.server.acl.permissions import (
     CALLS,
-    COMMANDS,
     ORDERS,
-    PermissionCheck,
-    denied_steps,
 )
+from lictor.registry.state.declarations import COMMANDS
+from lictor.registry.state.permissions.check import PermissionCheck
+from lictor.registry.state.txn import denied_steps
 
 SECRET = "11111111-1111-1111-1111-111111111111"
 POLICY = "22222222-2222-2222-2222-222222222222"
@@ -233,7 +233,7 @@ def permission_check(world, rules):
 
 def allowed(permission_check, command):
     try:
-        COMMANDS[type(command)](permission_check, command)
+        COMMANDS[type(command)].acl(permission_check, command)
     except PermissionDenied:
         return False
     return True

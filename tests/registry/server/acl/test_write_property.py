@@ -26,9 +26,11 @@ from lictor.registry.model import commands as c
 from lictor.registry.model import records as r
 from lictor.registry.model.acl import NodeIdentity, ServiceIdentity
 from lictor.registry.rpc.protocol import Write
-from lictor.registry.server.acl.check import PermissionCheck
-from lictor.registry.server.acl.in_flight import InFlight
-from lictor.registry.server.acl.permissions import COMMANDS, authorized_command, denied_steps
+from lictor.registry.server.acl.enforcer import track
+from lictor.registry.server.acl.permissions import authorized_command
+from lictor.registry.state.permissions.check import PermissionCheck
+from lictor.registry.state.permissions.in_flight import InFlight
+from lictor.registry.state.txn import denied_steps
 
 NODES = ("n1", "safe", "n1", "safe", "SAFE", "N1", "n2")
 SERVICES = ("web", "db", "web", "db", "DB", "Web", "web-sidecar-proxy")
@@ -477,7 +479,6 @@ class Change:
 def test_every_command_and_step_has_a_generator_or_is_for_management_only():
     assert set(GENERATORS) | MANAGEMENT_ONLY == set(get_args(c.AnyCommand))
     assert set(STEPS) == set(get_args(c.Operation))
-    assert not MANAGEMENT_ONLY & set(COMMANDS)
 
 
 @pytest.mark.parametrize("kind", sorted(MANAGEMENT_ONLY, key=lambda kind: kind.__name__))
@@ -517,7 +518,7 @@ async def play(seed, changed):
                 write = Write(matched(log.state, GENERATORS[rng.choice(BUSY)](rng)), origin)
                 if (command := authorize(log, in_flight, token, write)) is not None:
                     applied = asyncio.get_running_loop().create_future()
-                    in_flight.track(log.state, command, applied)
+                    track(in_flight, log.state, command, applied)
                     proposed.append((token, command, origin, applied))
             for token, command, origin, applied in proposed:
                 before = records(log.state)

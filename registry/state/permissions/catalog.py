@@ -32,7 +32,7 @@ from lictor.registry.model.records import (
 )
 
 from .check import PermissionCheck
-from .in_flight import DELETES, id_holders
+from .claims import DELETES, id_holders
 
 log = structlog.get_logger("acl")
 

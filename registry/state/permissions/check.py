@@ -7,8 +7,8 @@ command is applied: the stored one, and those of the commands in flight.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator
-from typing import Any
+from collections.abc import Callable, Hashable, Iterator
+from typing import Any, TypeAlias
 
 from lictor.connect.intentions.match import DEFAULT_NS
 from lictor.registry.acl.authorizer import Access, Authorizer, Resource
@@ -111,3 +111,19 @@ class PermissionCheck:
             self.require_stored("intentions", entry.name)
         for name in self.in_flight.versions("destination", key):
             self.require_stored("intentions", name)
+
+
+Requirement: TypeAlias = Callable[[PermissionCheck, Any], None]
+"""Raises ``PermissionDenied`` if the token does not allow the request."""
+
+
+def requires(
+    resource: Resource, name: Callable[[Any], str] = lambda _: "", access: Access = "write"
+) -> Requirement:
+    """Require ``access`` to the resource that the request names."""
+    return lambda acl, request: acl.require(resource, name(request), access)
+
+
+def management(acl: PermissionCheck, _: object) -> None:
+    """Require ``acl:write``."""
+    acl.require("acl", "")

@@ -1,0 +1,80 @@
+"""The declaration of a command: how it is applied, authorized, weighed and audited, in one place.
+
+``registry/fsm/apply.py`` loads every module of this package, and then :data:`COMMANDS` is complete.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar, get_args, get_type_hints
+
+from lictor.registry.model.commands import Command
+
+from .permissions.check import Requirement
+from .permissions.in_flight import Claim, InFlight
+from .store import State, Transaction
+
+Handler = TypeVar("Handler", bound=Callable[..., object])
+
+
+@dataclass(frozen=True, slots=True)
+class Audit:
+    """What the audit log says of a command. By default it names the records that changed.
+
+    Every server must write the same lines, so this never changes for a released command.
+    """
+
+    summary: Callable[[Any], str] | None = None
+    """One name that stands for all the records."""
+    targets: Callable[[Any], Iterable[str]] = lambda _: ()
+    """What it was aimed at, for when no record changed."""
+    without_records: bool = False
+    """Whether it changes the state, but no record of a table."""
+
+
+@dataclass(frozen=True, slots=True)
+class Declaration:
+    """All that is declared of one command type; see :func:`command`."""
+
+    apply: Callable[[Transaction, Any], object]
+    acl: Requirement
+    claims: Callable[[State, InFlight, Any], Iterable[Claim]] | None
+    weight: Callable[[State, Any], int] | None
+    audit: Audit | None
+
+
+COMMANDS: Final[dict[type[Command], Declaration]] = {}
+
+_CHANGED_RECORDS: Final = Audit()
+
+
+def command(
+    *,
+    acl: Requirement,
+    claims: Callable[[State, InFlight, Any], Iterable[Claim]] | None = None,
+    weight: Callable[[State, Any], int] | None = None,
+    audit: Audit | None = _CHANGED_RECORDS,
+) -> Callable[[Handler], Handler]:
+    """Declare the function that applies a command. Its second annotation gives the command type.
+
+    Args:
+        acl: What a token needs to propose it; ``management`` if only the servers do, or if it
+            changes ACLs. The leader checks that before the log, never while applying.
+        claims: What it writes, if it succeeds, that the ``acl`` of a command depends on.
+        weight: How many records it will touch, if that depends on the state (``weights.py``).
+        audit: ``None`` for a measurement, or a step that only prepares a change.
+    """
+    if not callable(acl):
+        raise TypeError("a command needs an ACL rule")
+
+    def declare(handler: Handler) -> Handler:
+        _tx, accepted, *_ = get_type_hints(handler).values()
+        # some also apply the matching operation of a transaction
+        [kind] = (each for each in get_args(accepted) or (accepted,) if issubclass(each, Command))
+        if kind in COMMANDS:
+            raise TypeError(f"{kind.__name__} already has a handler")
+        COMMANDS[kind] = Declaration(handler, acl, claims, weight, audit)
+        return handler
+
+    return declare
