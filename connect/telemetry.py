@@ -10,6 +10,8 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Final, Literal, TypeAlias
 
+import msgspec
+
 from .records import Record
 
 LATENCY_BOUNDS: Final = (
@@ -156,6 +158,46 @@ def percentile(latencies: Sequence[int], share: float) -> float | None:
 def success_rate(requests: int, failures: int, denied: int) -> float | None:
     """The share of ``requests`` that succeeded; ``None`` without requests."""
     return round(max(0, requests - failures - denied) / requests, 6) if requests else None
+
+
+class RejectedResource(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """A resource that an xDS client rejected with a NACK."""
+
+    name: str
+    version: str
+    error: str
+
+
+class TypeStatus(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """The state of one resource type of an xDS stream."""
+
+    state: str
+    accepted: dict[str, str]
+    """The acknowledged versions, by resource name."""
+    rejected: list[RejectedResource]
+
+
+class StreamStatus(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
+    """One xDS stream, open or recently closed."""
+
+    proxy_id: str = msgspec.field(name="ProxyID")
+    service: str
+    kind: str
+    data_plane: str
+    """``envoy`` or ``grpc``."""
+    version: str
+    protocol: str
+    """``delta`` or ``sotw``."""
+    state: str
+    connected_at: str
+    types: dict[str, TypeStatus]
+    """By discovery service: ``CDS`` and so on."""
+    unsupported: list[str]
+    """Settings that could not be followed."""
+    errors: list[str]
+    """Failing watches, and why the stream was closed."""
+    stale_nonces: int
+    unknown_types: list[str]
 
 
 class EdgeCounters:

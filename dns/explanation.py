@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import msgspec
 
+from lictor.registry.model.dns_explanation import ConsideredInstance, DNSExplanation
 from lictor.registry.model.records import CheckServiceNode
-from lictor.registry.model.records import Record as Shown
 from lictor.registry.queries.handlers.catalog import worst
 
 from .instances import node_address, service_address
@@ -18,55 +18,6 @@ from .trace import RecordingTrace
 from .wire import Query
 
 RCODES = {0: "NOERROR", 1: "FORMERR", 2: "SERVFAIL", 3: "NXDOMAIN", 4: "NOTIMP", 5: "REFUSED"}
-
-
-class Considered(Shown, frozen=True, kw_only=True):
-    """An instance that the resolver considered, and the outcome."""
-
-    node: str
-    id: str = msgspec.field(name="ServiceID")
-    service: str
-    address: str
-    port: int
-    status: str
-    """The worst of its checks."""
-    answered: bool
-    reason: str = ""
-    """Why it is left out."""
-    record: str = ""
-    """Its record in the answer section."""
-
-
-class Explanation(Shown, frozen=True, kw_only=True):
-    """A question, how it was parsed, and its reply."""
-
-    name: str
-    type: str
-    transport: str
-    """``udp`` or ``tcp``."""
-    kind: str
-    """The kind of lookup that the name was parsed as."""
-    lookup: dict[str, str]
-    """The parsed parts of the name."""
-    rcode: str
-    reason: str
-    notes: tuple[str, ...]
-    """Other decisions of the resolver."""
-    ttl: int | None = msgspec.field(name="TTL")
-    """Seconds; ``None`` if there are no answers."""
-    ttl_rule: str = msgspec.field(name="TTLRule")
-    size: int
-    """Bytes of the reply."""
-    max_size: int
-    """Size limit of the reply in bytes."""
-    truncated: bool
-    """Whether TC is set, so that the client retries over TCP."""
-    index: int
-    """The highest index of the state that was read."""
-    considered: tuple[Considered, ...]
-    answers: tuple[str, ...]
-    authority: tuple[str, ...]
-    additional: tuple[str, ...]
 
 
 class Evidence(msgspec.Struct, frozen=True):
@@ -84,12 +35,12 @@ class Evidence(msgspec.Struct, frozen=True):
     max_size: int
 
 
-def explain(evidence: Evidence) -> Explanation:
+def explain(evidence: Evidence) -> DNSExplanation:
     """Build the explanation from ``evidence``."""
     trace, reply, query = evidence.trace, evidence.reply, evidence.query
     lookup, ttl = trace.lookup, trace.ttl
     parts = msgspec.structs.asdict(lookup) if lookup is not None else {}
-    return Explanation(
+    return DNSExplanation(
         name=name_text(query.name),
         type=type_name(query.qtype),
         transport="tcp" if evidence.tcp else "udp",
@@ -111,7 +62,7 @@ def explain(evidence: Evidence) -> Explanation:
     )
 
 
-def _given(evidence: Evidence) -> list[Considered]:
+def _given(evidence: Evidence) -> list[ConsideredInstance]:
     """The instances that had a record, including truncated ones."""
     places = {id(record): place for place, record in enumerate(evidence.answers)}
     found = []
@@ -122,7 +73,7 @@ def _given(evidence: Evidence) -> list[Considered]:
     return sorted(found, key=lambda one: not one.answered)
 
 
-def _left_out(evidence: Evidence) -> list[Considered]:
+def _left_out(evidence: Evidence) -> list[ConsideredInstance]:
     return [_shown(evidence, *each) for each in evidence.trace.left_out]
 
 
@@ -133,9 +84,9 @@ def cut_at(place: int, cuts: Sequence[Cut]) -> Cut | None:
 
 def _shown(
     evidence: Evidence, instance: CheckServiceNode, reason: str, record: str = ""
-) -> Considered:
+) -> ConsideredInstance:
     node, service, qtype = instance.node, instance.service, evidence.query.qtype
-    return Considered(
+    return ConsideredInstance(
         node=node.name,
         id=service.id,
         service=service.name,

@@ -12,6 +12,7 @@ from typing import Final, TypeAlias
 import structlog
 
 from lictor.registry.errors import RegistryError
+from lictor.registry.model.dns_explanation import DNSExplanation
 from lictor.registry.model.questions import Question
 from lictor.runtime.interfaces import Runtime
 
@@ -20,7 +21,7 @@ from .async_query import AsyncQuery
 from .backend import Cached, DNSBackend, Registry
 from .context import Context
 from .errors import NeedsFetch
-from .explanation import Evidence, Explanation, explain
+from .explanation import Evidence, explain
 from .metrics import DNSMetrics
 from .negative_cache import Listing
 from .options import DNSOptions
@@ -134,7 +135,7 @@ class Responder:
         self._metrics.resolved[wire.SERVFAIL] += 1
         return self._encode(query, Reply(rcode=wire.SERVFAIL, authoritative=False), tcp=False)[0]
 
-    async def explain(self, packet: bytes, *, tcp: bool) -> Explanation:
+    async def explain(self, packet: bytes, *, tcp: bool) -> DNSExplanation:
         """Explain how the query ``packet`` would be answered now. Recursors are not contacted."""
         query = wire.parse_query(packet)
         assert isinstance(query, wire.Query), "the caller builds a valid query"

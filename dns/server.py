@@ -11,13 +11,13 @@ import structlog
 from typing_extensions import override
 
 from lictor.registry.errors import InvalidRequest
+from lictor.registry.model.dns_explanation import DNSExplanation
 from lictor.runtime.interfaces import Listener, Runtime
 from lictor.runtime.tasks import cancel_and_wait
 from lictor.runtime.work_queue import Steps, TaskThrottle, WorkQueue
 
 from .backend import Cached, Registry
 from .errors import BadName
-from .explanation import Explanation
 from .metrics import DNSMetrics
 from .names import from_text
 from .options import DNSOptions
@@ -152,7 +152,7 @@ class DNSServer:
         """Clear the response caches, because the identity that reads the registry changed."""
         self._responder.forget()
 
-    async def explain(self, name: str, qtype: str, *, tcp: bool, size: int) -> Explanation:
+    async def explain(self, name: str, qtype: str, *, tcp: bool, size: int) -> DNSExplanation:
         """Explain the answer to a question; ``size`` is its EDNS size in bytes, 0 for no EDNS.
 
         Raises:

@@ -12,8 +12,9 @@ from lictor.cli.console.columns import columns
 from lictor.cli.console.errors import Failure, error_prefix
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data
+from lictor.connect.telemetry import StreamStatus
 from lictor.connect.xds.resource import SERVICES
-from lictor.connect.xds.status import CLOSED, REJECTED, StreamStatus
+from lictor.connect.xds.status import CLOSED, REJECTED
 
 from .base import at_most, command
 

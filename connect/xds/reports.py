@@ -8,13 +8,19 @@ from typing import Final
 
 import structlog
 
-from lictor.connect.telemetry import MAX_PROBLEM_LENGTH, MAX_PROBLEMS, REPORT_INTERVAL, ProxyReport
+from lictor.connect.telemetry import (
+    MAX_PROBLEM_LENGTH,
+    MAX_PROBLEMS,
+    REPORT_INTERVAL,
+    ProxyReport,
+    StreamStatus,
+)
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.operator import ReportProxy
 
 from .feed import Feed
 from .local_agent import LocalAgent
-from .status import StreamStatus, shortened
+from .status import shortened
 
 log = structlog.get_logger("xds")
 

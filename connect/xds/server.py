@@ -13,6 +13,7 @@ import structlog
 from envoy.service.discovery.v3 import discovery_pb2
 from prometheus_client import CollectorRegistry
 
+from lictor.connect.telemetry import StreamStatus
 from lictor.runtime.lru import LRUMap
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
@@ -33,7 +34,7 @@ from .metrics import XDSMetrics
 from .reports import report_proxy
 from .session import Session
 from .shares import Budget
-from .status import TESTED_ENVOY_VERSIONS, StreamStatus
+from .status import TESTED_ENVOY_VERSIONS
 
 log = structlog.get_logger("xds")
 

@@ -10,6 +10,7 @@ import grpc
 import structlog
 from envoy.service.discovery.v3 import discovery_pb2
 
+from lictor.connect.telemetry import RejectedResource, StreamStatus, TypeStatus
 from lictor.runtime.interfaces import Clock
 
 from . import status
@@ -148,7 +149,7 @@ class Session:
                 self._unknown_types.append(name)
                 log.warning("proxy asked for an unknown resource type", proxy=proxy, type=name)
 
-    def status(self, closed: str = "") -> status.StreamStatus:
+    def status(self, closed: str = "") -> StreamStatus:
         """The stream's state; ``closed`` is the reason if it has ended."""
         feed, subscriptions = self._feed, self._stream.subscriptions
         types = {
@@ -160,7 +161,7 @@ class Session:
         if feed is None or feed.resources is None:
             states.add(status.PENDING)
         worst = next((each for each in (status.REJECTED, status.PENDING) if each in states), None)
-        return status.StreamStatus(
+        return StreamStatus(
             proxy_id=self.client.node_id,
             service=feed.service if feed else "",
             kind=feed.kind if feed else "",
@@ -177,11 +178,11 @@ class Session:
         )
 
 
-def _type_status(subscription: Subscription) -> status.TypeStatus:
+def _type_status(subscription: Subscription) -> TypeStatus:
     unsure = {each.name for _, sent in subscription.pending.values() for each in sent}
     unsure |= subscription.rejected.keys()
     state = status.PENDING if subscription.pending or subscription.suspects else status.SYNCED
-    return status.TypeStatus(
+    return TypeStatus(
         state=status.REJECTED if subscription.rejected else state,
         accepted={
             name: version
@@ -189,7 +190,7 @@ def _type_status(subscription: Subscription) -> status.TypeStatus:
             if version and name not in unsure
         },
         rejected=[
-            status.Rejected(name=name, version=each.version, error=each.error)
+            RejectedResource(name=name, version=each.version, error=each.error)
             for name, each in sorted(subscription.rejected.items())
         ],
     )

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
-
 TESTED_ENVOY_VERSIONS: Final = ("1.40.0",)
 """The versions that the tests run against, newest first."""
 
@@ -22,43 +20,3 @@ def shortened(error: str, limit: int) -> str:
     return (
         text if len(text) <= limit else f"{text[: limit // 3]} ... {text[-(limit * 2 // 3 - 5) :]}"
     )
-
-
-class Rejected(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
-    """A resource that the client rejected with a NACK."""
-
-    name: str
-    version: str
-    error: str
-
-
-class TypeStatus(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
-    """The state of one resource type."""
-
-    state: str
-    accepted: dict[str, str]
-    """The acknowledged versions, by resource name."""
-    rejected: list[Rejected]
-
-
-class StreamStatus(msgspec.Struct, frozen=True, kw_only=True, rename="pascal"):
-    """One stream, open or recently closed."""
-
-    proxy_id: str = msgspec.field(name="ProxyID")
-    service: str
-    kind: str
-    data_plane: str
-    """``envoy`` or ``grpc``."""
-    version: str
-    protocol: str
-    """``delta`` or ``sotw``."""
-    state: str
-    connected_at: str
-    types: dict[str, TypeStatus]
-    """By discovery service: ``CDS`` and so on."""
-    unsupported: list[str]
-    """Settings that could not be followed."""
-    errors: list[str]
-    """Failing watches, and why the stream was closed."""
-    stale_nonces: int
-    unknown_types: list[str]

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Protocol
+from typing import Protocol
+
+from lictor.connect.telemetry import StreamStatus
 
 
 class XDSAccess(Protocol):
@@ -13,5 +15,5 @@ class XDSAccess(Protocol):
     def envoy_versions(self) -> Sequence[str]:
         """The Envoy versions that were tested, newest first."""
 
-    def streams(self) -> Sequence[Any]:
-        """The status of each stream, ready to encode."""
+    def streams(self) -> Sequence[StreamStatus]:
+        """The status of each stream."""
