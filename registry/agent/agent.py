@@ -42,7 +42,7 @@ from .content_hash import fingerprint
 from .definitions import service_checks
 from .effects import Effects
 from .events import Event
-from .exposed_checks import ExposedChecks
+from .exposed_checks import ExposedChecks, ExposedPaths
 from .identity import AgentIdentity
 from .local_state import LocalCheck, LocalService, LocalState
 from .persistence import PersistedState, Persistence
@@ -372,7 +372,7 @@ class Agent:
             if (port := self._exposed.port(name))
         }
 
-    def exposed_checks(self, proxy_id: str, *, central: bool) -> dict[str, object]:
+    def exposed_checks(self, proxy_id: str, *, central: bool) -> ExposedPaths:
         """``GET /v1/lictor/exposed-checks/:id``; ``central`` if a config entry exposes checks."""
         self._exposed.update(proxy_id, central=central)
         return {"Paths": self._exposed.paths(proxy_id), "AgentAddress": self.identity.address}

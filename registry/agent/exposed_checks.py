@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
-from typing import Final
+from typing import Final, TypedDict
 from urllib.parse import urlsplit
 
 import structlog
@@ -24,6 +24,13 @@ CENTRAL_LEASE: Final = 30.0
 """Seconds for which ``Expose.Checks`` of a config entry counts after the proxy last asked."""
 
 log = structlog.get_logger("agent")
+
+
+class ExposedPaths(TypedDict):
+    """The check paths that a proxy must expose, and the address from which they are called."""
+
+    AgentAddress: str
+    Paths: list[ExposePath]
 
 
 class ExposedChecks:

@@ -2,29 +2,32 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final, TypedDict, TypeVar
 
-from lictor.registry.agent.responses import LocalHealth
+from lictor.registry.agent.responses import AgentService, LocalHealth, ShownMember
 from lictor.registry.agent.sidecar import with_sidecar
+from lictor.registry.compat.encoding import encode_json
 from lictor.registry.compat.url import quoted
 from lictor.registry.errors import Refused
 from lictor.registry.filter import CHECK_FIELDS, SERVICE_SELECTORS
 from lictor.registry.http.routing import audited
 from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.options import refuse_namespace, waiting
-from lictor.registry.http.routing.outcomes import Render, Reply
+from lictor.registry.http.routing.outcomes import JSON, Empty, Render, Reply, Text
 from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
 from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
-from lictor.registry.model.records import CRITICAL, PASSING, WARNING
+from lictor.registry.model.records import CRITICAL, PASSING, WARNING, HealthCheck
 
 from . import agent_acl
-from .agent_bodies import CheckUpdate, TokenBody
+from .agent_bodies import AgentTokenBody, CheckUpdate
 from .agent_responses import (
     NO_HEALTH,
     AgentSelf,
+    NoHealth,
     SelfConfig,
 )
 from .coordinate import shown_coordinate
@@ -32,11 +35,13 @@ from .filters import AGENT_SERVICE_FIELDS, MEMBER_FIELDS, agent_checks, agent_se
 from .lists import by, itself, records
 from .xds import xds_self
 
+T = TypeVar("T")
+
 STATUSES: Final = frozenset({PASSING, WARNING, CRITICAL})
 HEALTH_STATUS: Final = {PASSING: 200, WARNING: 429, CRITICAL: 503, "maintenance": 503}
 SEVERITY: Final = (PASSING, WARNING, CRITICAL, "maintenance")
 NO_DATE: Final = "0001-01-01T00:00:00Z"
-DONE: Final = Reply()
+DONE: Final[Reply[Empty]] = Reply()
 """An empty 200."""
 
 route = RouteTable(
@@ -56,7 +61,7 @@ route = RouteTable(
 
 
 @route("GET", "/v1/agent/self", acl="agent:read", namespaced=False)
-def read_self(request: Request) -> Reply:
+def read_self(request: Request) -> Reply[AgentSelf]:
     """Read this agent's identity, configuration and statistics."""
     agent_acl.require_agent(request, "read")
     config = request.config
@@ -83,8 +88,17 @@ def read_self(request: Request) -> Reply:
     )
 
 
+class Build(TypedDict):
+    """The version that this agent reports."""
+
+    BuildDate: str
+    FIPS: str
+    HumanVersion: str
+    SHA: str
+
+
 @route("GET", "/v1/agent/version", acl="public", namespaced=False, since="1.16", local_acl=False)
-def read_build(request: Request) -> Reply:
+def read_build(request: Request) -> Reply[Build]:
     """Read the Consul version that this agent reports."""
     return Reply.of(
         {"SHA": "", "BuildDate": "", "HumanVersion": request.config.version, "FIPS": ""}
@@ -95,7 +109,7 @@ def read_build(request: Request) -> Reply:
     "GET", "/v1/agent/members", acl="node:read", namespaced=False, query=("wan",),
     listing=Listing(by("Name"), MEMBER_FIELDS),
 )  # fmt: skip
-def list_members(request: Request) -> Reply | Render:
+def list_members(request: Request) -> Reply[None] | Render[list[ShownMember]]:
     """List the LAN gossip members known to this agent, or with ``?wan`` the WAN members."""
     if request.query.get("segment") not in {"", "_all"}:
         if request.query.get("wan"):
@@ -112,7 +126,7 @@ def list_members(request: Request) -> Reply | Render:
 
 
 @route("PUT", "/v1/agent/join/{address}", acl="agent:write", namespaced=False, query=("wan",))
-async def join(request: Request) -> Reply:
+async def join(request: Request) -> Reply[Empty]:
     """Join a cluster through one of its members."""
     agent_acl.require_agent(request, "write")
     await request.agent.join(request.rest, wan=bool(request.query.get("wan")))
@@ -120,7 +134,7 @@ async def join(request: Request) -> Reply:
 
 
 @route("PUT", "/v1/agent/leave", acl="agent:write", namespaced=False, audit="denied")
-async def leave(request: Request) -> Reply:
+async def leave(request: Request) -> Reply[Empty]:
     """Leave the cluster and stop."""
     agent_acl.require_agent(request, "write")
     audited.report_request(request, request.path, denied=False)  # later it reaches no server
@@ -132,7 +146,7 @@ async def leave(request: Request) -> Reply:
     "PUT", "/v1/agent/force-leave/{node}", acl="operator:write", namespaced=False,
     query=("prune", "wan"),
 )  # fmt: skip
-async def force_leave(request: Request) -> Reply:
+async def force_leave(request: Request) -> Reply[Empty]:
     """Force a failed member to leave; ``?prune`` removes it at once."""
     request.require("operator", "", "write")
     await request.agent.force_leave(
@@ -142,7 +156,7 @@ async def force_leave(request: Request) -> Reply:
 
 
 @route("PUT", "/v1/agent/reload", acl="agent:write", namespaced=False)
-async def reload(request: Request) -> Reply:
+async def reload(request: Request) -> Reply[Empty]:
     """Reload the configuration."""
     agent_acl.require_agent(request, "write")
     await request.agent.reload_config()
@@ -152,7 +166,7 @@ async def reload(request: Request) -> Reply:
 @route(
     "PUT", "/v1/agent/maintenance", acl="node:write", namespaced=False, query=("enable", "reason")
 )
-async def maintain_node(request: Request) -> Reply:
+async def maintain_node(request: Request) -> Reply[Empty]:
     """Enable or disable maintenance mode for the node."""
     enable = _enable(request)
     request.require("node", request.config.node_name, "write")
@@ -161,14 +175,14 @@ async def maintain_node(request: Request) -> Reply:
     return DONE
 
 
-@route("PUT", "/v1/agent/token/{kind}", acl="agent:write", namespaced=False)
-async def set_token(request: Request) -> Reply:
+@route("PUT", "/v1/agent/token/{kind}", acl="agent:write", namespaced=False, body=AgentTokenBody)
+async def set_token(request: Request) -> Reply[Empty]:
     """Set one of the agent's own tokens; 401 if ACLs are disabled."""
     tokens = request.context.tokens
     if tokens is None:
         raise StatusError(401, "ACL support disabled")
     agent_acl.require_agent(request, "write")
-    body = await request.process_body(request.decode, TokenBody)
+    body = await request.process_body(request.decode, AgentTokenBody)
     await tokens.change(request.rest, body.token)
     return DONE
 
@@ -180,7 +194,7 @@ async def set_token(request: Request) -> Reply:
     "GET", "/v1/agent/services", acl="service:read",
     listing=Listing(itself, AGENT_SERVICE_FIELDS, is_map=True),
 )  # fmt: skip
-def list_services(request: Request) -> Render:
+def list_services(request: Request) -> Render[dict[str, AgentService]]:
     """List this agent's services, keyed by ID."""
     found = request.agent.services()
     seen = dict(agent_acl.services(request, found))
@@ -192,7 +206,7 @@ def list_services(request: Request) -> Render:
     "GET", "/v1/agent/service/{service}", acl="service:read", namespaced=False,
     query=("hash", "wait"),
 )  # fmt: skip
-async def read_service(request: Request) -> Reply:
+async def read_service(request: Request) -> Reply[AgentService]:
     """Read a local service; ``?hash`` blocks until its content hash changes."""
     wait, _ = waiting(request.query)
     refuse_namespace(request.query, request.headers)
@@ -205,7 +219,7 @@ async def read_service(request: Request) -> Reply:
     "PUT", "/v1/agent/service/register", acl="service:write", query=("replace-existing-checks",),
     body=ServiceDefinition,
 )  # fmt: skip
-async def register_service(request: Request) -> Reply:
+async def register_service(request: Request) -> Reply[Empty]:
     """Register or replace a service, with its checks."""
     definition = await request.process_body(request.decode, ServiceDefinition)
     for service in with_sidecar(definition):
@@ -221,7 +235,7 @@ async def register_service(request: Request) -> Reply:
 
 
 @route("PUT", "/v1/agent/service/deregister/{service}", acl="service:write")
-async def deregister_service(request: Request) -> Reply:
+async def deregister_service(request: Request) -> Reply[Empty]:
     """Deregister a service, its checks and its sidecar."""
     if not request.rest:
         raise Refused("ServiceID missing")
@@ -234,7 +248,7 @@ async def deregister_service(request: Request) -> Reply:
     "PUT", "/v1/agent/service/maintenance/{service}", acl="service:write", namespaced=False,
     query=("enable", "reason"),
 )  # fmt: skip
-async def maintain_service(request: Request) -> Reply:
+async def maintain_service(request: Request) -> Reply[Empty]:
     """Enable or disable maintenance mode for a service."""
     service = request.required("Missing service ID")
     enable = _enable(request)
@@ -253,7 +267,7 @@ async def maintain_service(request: Request) -> Reply:
 @route(
     "GET", "/v1/agent/checks", acl="node:read", listing=Listing(itself, CHECK_FIELDS, is_map=True)
 )
-def list_checks(request: Request) -> Render:
+def list_checks(request: Request) -> Render[dict[str, HealthCheck]]:
     """List this agent's checks, keyed by ID."""
     found = request.agent.checks()
     seen = dict(agent_acl.checks(request, found))
@@ -262,7 +276,7 @@ def list_checks(request: Request) -> Render:
 
 
 @route("PUT", "/v1/agent/check/register", acl="node:write", body=CheckDefinition)
-async def register_check(request: Request) -> Reply:
+async def register_check(request: Request) -> Reply[Empty]:
     """Register or replace a check."""
     definition = await request.process_body(request.decode, CheckDefinition)
     agent_acl.require_new_check(request, definition)
@@ -271,7 +285,7 @@ async def register_check(request: Request) -> Reply:
 
 
 @route("PUT", "/v1/agent/check/deregister/{check}", acl="node:write")
-async def deregister_check(request: Request) -> Reply:
+async def deregister_check(request: Request) -> Reply[Empty]:
     """Deregister a check."""
     if not request.rest:
         raise Refused("CheckID missing")
@@ -281,19 +295,19 @@ async def deregister_check(request: Request) -> Reply:
 
 
 @route("PUT", "/v1/agent/check/pass/{check}", acl="node:write", audit="denied", query=("note",))
-async def pass_check(request: Request) -> Reply:
+async def pass_check(request: Request) -> Reply[Empty]:
     """Set a TTL check to passing."""
     return await _report(request, PASSING, request.query.get("note"))
 
 
 @route("PUT", "/v1/agent/check/warn/{check}", acl="node:write", audit="denied", query=("note",))
-async def warn_check(request: Request) -> Reply:
+async def warn_check(request: Request) -> Reply[Empty]:
     """Set a TTL check to warning."""
     return await _report(request, WARNING, request.query.get("note"))
 
 
 @route("PUT", "/v1/agent/check/fail/{check}", acl="node:write", audit="denied", query=("note",))
-async def fail_check(request: Request) -> Reply:
+async def fail_check(request: Request) -> Reply[Empty]:
     """Set a TTL check to critical."""
     return await _report(request, CRITICAL, request.query.get("note"))
 
@@ -302,7 +316,7 @@ async def fail_check(request: Request) -> Reply:
     "PUT", "/v1/agent/check/update/{check}", acl="node:write", namespaced=False, audit="denied",
     body=CheckUpdate,
 )  # fmt: skip
-async def update_check(request: Request) -> Reply:
+async def update_check(request: Request) -> Reply[Empty]:
     """Set a TTL check's status and output."""
     update = await request.process_body(request.decode, CheckUpdate)
     if update.status not in STATUSES:
@@ -311,7 +325,7 @@ async def update_check(request: Request) -> Reply:
     return await _report(request, update.status, update.output)
 
 
-async def _report(request: Request, status: str, output: str) -> Reply:
+async def _report(request: Request, status: str, output: str) -> Reply[Empty]:
     agent_acl.require_check(request, request.rest)
     await request.agent.update_ttl(request.rest, status, output, token=request.token)
     return DONE
@@ -321,10 +335,11 @@ async def _report(request: Request, status: str, output: str) -> Reply:
 
 
 @route(
-    "GET", "/v1/agent/health/service/id/{service}", acl="service:read", namespaced=False,
+    "GET", "/v1/agent/health/service/id/{service}", acl="service:read",
+    errors={404: NoHealth | str} | dict.fromkeys((429, 503), LocalHealth), namespaced=False,
     query=("format",),
 )  # fmt: skip
-def read_health(request: Request) -> Reply:
+def read_health(request: Request) -> Reply[LocalHealth | Text]:
     """Read the local health of a service instance."""
     if not request.rest:
         # a quirk of Consul 1.8: this bad request is a 500
@@ -335,9 +350,7 @@ def read_health(request: Request) -> Reply:
     if health is None:
         reason = f"ServiceId {request.rest} not found"
         headers = {"X-Consul-Reason": reason}
-        if _wants_text(request):
-            return Reply.of(reason, status=404, headers=headers)
-        return Reply.of(NO_HEALTH, status=404, headers=headers)
+        return Reply(404, encode_json(reason if _wants_text(request) else NO_HEALTH), JSON, headers)
     return _health(request, health.aggregated_status, health)
 
 
@@ -348,10 +361,11 @@ _HEALTH: Final = records(
 
 
 @route(
-    "GET", "/v1/agent/health/service/name/{service}", acl="service:read", namespaced=False,
-    query=("format",), listing=_HEALTH,
+    "GET", "/v1/agent/health/service/name/{service}", acl="service:read",
+    errors=dict.fromkeys((404, 429, 503), list[LocalHealth]), namespaced=False, query=("format",),
+    listing=_HEALTH,
 )  # fmt: skip
-def list_health(request: Request) -> Reply:
+def list_health(request: Request) -> Reply[Sequence[LocalHealth] | Text]:
     """List the local health of a service's instances; the worst sets the status code."""
     if not request.rest:
         raise Refused("Bad request: Missing service Name")
@@ -368,7 +382,7 @@ def list_health(request: Request) -> Reply:
     return _health(request, worst, found)
 
 
-def _health(request: Request, status: str, value: Any) -> Reply:
+def _health(request: Request, status: str, value: T) -> Reply[T]:
     headers = {"X-Consul-Reason": status}
     code = HEALTH_STATUS[status]
     if _wants_text(request):

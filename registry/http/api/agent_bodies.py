@@ -24,7 +24,7 @@ class CheckUpdate(Record, frozen=True, kw_only=True):
     output: str = ""
 
 
-class TokenBody(Record, frozen=True, kw_only=True):
+class AgentTokenBody(Record, frozen=True, kw_only=True):
     """The body of ``/v1/agent/token``."""
 
     token: str = ""

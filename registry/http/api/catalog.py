@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final, Never, TypeVar
 
 from lictor.registry.compat.encoding import indent_json
 from lictor.registry.filter import CATALOG_SERVICE_FIELDS, NODE_FIELDS, SERVICE_FIELDS
@@ -69,7 +69,7 @@ def _body(request: Request, type_: type[T]) -> T:
     "GET", "/v1/catalog/datacenters", acl="public", namespaced=False, query=("dc",),
     listing=texts("Name", by_distance=True), forward="none", history=False,
 )  # fmt: skip
-async def list_datacenters(request: Request) -> Reply:
+async def list_datacenters(request: Request) -> Reply[list[str]]:
     """List the known datacenters, nearest first."""
 
     async def fetch() -> list[str]:
@@ -88,7 +88,7 @@ async def list_datacenters(request: Request) -> Reply:
 
 async def _both(
     request: Request, error: StatusError, fetch: Callable[[], Awaitable[list[str]]]
-) -> Reply:
+) -> Reply[Never]:
     """The error and the result in one body, as in Consul 1.8, which continues after the error."""
     body = encode_json(await fetch())
     if request.config.pretty or "pretty" in request.query:
@@ -100,7 +100,7 @@ async def _both(
     "GET", "/v1/catalog/nodes", acl="node:read", blocking=True, namespaced=False,
     query=("near", "node-meta"), listing=Listing(caseless("Node"), NODE_FIELDS),
 )  # fmt: skip
-def list_nodes(request: Request) -> q.Question:
+def list_nodes(request: Request) -> q.ListNodes:
     """List nodes."""
     return q.ListNodes(node_meta(request.query))
 
@@ -109,7 +109,7 @@ def list_nodes(request: Request) -> q.Question:
     "GET", "/v1/catalog/services", acl="service:read", blocking=True, cacheable=True,
     query=("node-meta",), listing=Listing(itself, CATALOG_SERVICE_FIELDS, is_map=True),
 )  # fmt: skip
-def name_services(request: Request) -> q.Question:
+def name_services(request: Request) -> q.NameServices:
     """List service names, each with its tags."""
     return q.NameServices(node_meta(request.query))
 
@@ -121,7 +121,7 @@ _INSTANCES: Final = Listing(caseless("Node", "ServiceID"), CATALOG_SERVICE_FIELD
     "GET", "/v1/catalog/service/{service}", acl="service:read", blocking=True, cacheable=True,
     query=("near", "node-meta", "tag", "merge-central-config"), listing=_INSTANCES,
 )  # fmt: skip
-def list_instances(request: Request) -> q.Question:
+def list_instances(request: Request) -> q.ServiceInstances:
     """List a service's instances, regardless of health."""
     return _instances(request, connect=False)
 
@@ -130,12 +130,12 @@ def list_instances(request: Request) -> q.Question:
     "GET", "/v1/catalog/connect/{service}", acl="service:read", blocking=True, cacheable=True,
     query=("near", "node-meta", "merge-central-config"), listing=_INSTANCES,
 )  # fmt: skip
-def list_connect_instances(request: Request) -> q.Question:
+def list_connect_instances(request: Request) -> q.ServiceInstances:
     """List a service's mesh-capable instances."""
     return _instances(request, connect=True)
 
 
-def _instances(request: Request, *, connect: bool) -> q.Question:
+def _instances(request: Request, *, connect: bool) -> q.ServiceInstances:
     return q.ServiceInstances(
         request.required(MISSING_SERVICE),
         tags=() if connect else tuple(request.query.all("tag")),  # Consul ignores them too
@@ -149,7 +149,7 @@ _SERVICES_BY_ID: Final = Listing(itself, SERVICE_FIELDS, within="Services", is_m
 
 
 @route("GET", "/v1/catalog/node/{node}", acl="node:read", blocking=True, listing=_SERVICES_BY_ID)
-def read_node(request: Request) -> q.Question:
+def read_node(request: Request) -> q.NodeServices:
     """Read a node, by name or UUID, with its service instances keyed by ID."""
     return q.NodeServices(request.required(MISSING_NODE))
 
@@ -161,7 +161,7 @@ _SERVICES: Final = Listing(caseless("ID"), SERVICE_FIELDS, within="Services")
     "GET", "/v1/catalog/node-services/{node}", acl="node:read", blocking=True,
     query=("merge-central-config",), listing=_SERVICES,
 )  # fmt: skip
-def list_node_services(request: Request) -> q.Question:
+def list_node_services(request: Request) -> q.ListNodeServices:
     """Read a node, by name or UUID, with its service instances as a list."""
     return q.ListNodeServices(
         request.required(MISSING_NODE), merged="merge-central-config" in request.query
@@ -178,7 +178,7 @@ _GATEWAY_SERVICES: Final = records(
     "GET", "/v1/catalog/gateway-services/{gateway}", acl="service:read", blocking=True,
     listing=_GATEWAY_SERVICES,
 )  # fmt: skip
-def list_gateway_services(request: Request) -> Ask:
+def list_gateway_services(request: Request) -> Ask[list[GatewayService] | None]:
     """List the services of an ingress or terminating gateway."""
     gateway = request.required("Missing gateway name")
     nothing = b"null" if request.context.tokens is None else b"[]"  # as after ACL filtering

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Any, Final, TypedDict, cast
 
 from msgspec import Raw
 from msgspec.structs import replace
 
-from lictor.connect.discovery.chain import Overrides
+from lictor.connect.discovery.chain import Chain, Overrides
 from lictor.connect.discovery.config_entries import (
     GLOBAL,
     INTENTIONS,
@@ -67,14 +67,14 @@ chains = RouteTable(
 
 
 @route("PUT", "/v1/config", acl="service:write", query=("cas", "dc"), body=dict[str, Any])
-async def write_entry(request: Request) -> Reply:
+async def write_entry(request: Request) -> Reply[bool]:
     """Write a config entry; with ``?cas``, only if its modify index matches."""
     # offloaded at any size: the entry may have regular expressions to compile
     command = await request.offload(_write_command, request)
     if isinstance(command, SetConfigEntry):
         await _check_permissive(request, command.entry)
     # ?dc is ignored: config entries are written in the primary datacenter
-    return Reply.of(await request.server.write(command, request.origin))
+    return Reply.of(cast(bool, await request.server.write(command, request.origin)))
 
 
 async def _check_permissive(request: Request, entry: AnyEntry) -> None:
@@ -114,7 +114,7 @@ def _write_command(request: Request) -> AnyCommand:
     "GET", "/v1/config/{entry}", acl="service:read", blocking=True, history=True,
     query=("durations",), listing=Listing(caseless("Kind", "Namespace", "Name"), ENTRY_FIELDS),
 )  # fmt: skip
-def read_entries(request: Request) -> Ask:
+def read_entries(request: Request) -> Ask[AnyConfigEntry | list[AnyConfigEntry]]:
     """Read a config entry by kind and name, or list the entries of a kind."""
     refuse_namespace(request.query, request.headers)  # unusually, after the read options
     kind, slash, name = request.rest.partition("/")
@@ -124,16 +124,16 @@ def read_entries(request: Request) -> Ask:
         raise Refused(f"invalid config entry kind: {kind}")
     as_text = entry_durations.wants_text(request)
 
-    def present_all(answer: Answer) -> Reply:
+    def present_all(answer: Answer) -> Reply[list[AnyConfigEntry]]:
         entries = _shown(answer, as_text=as_text)
         if entries is answer.value and kind not in {"", RESOLVER}:
             return Reply(200, answer.body, JSON)
-        return Reply.of([_printed(entry) for entry in entries])
+        return Reply(200, encode_json([_printed(entry) for entry in entries]), JSON)
 
     if not slash:
         return Ask(ListConfigEntries(kind), present_all)
 
-    def present(answer: Answer) -> Reply:
+    def present(answer: Answer) -> Reply[AnyConfigEntry]:
         if answer.value is None:
             missing = f"Config entry not found for {quoted(kind)} / {quoted(name)}"
             return Reply(404, missing.encode())
@@ -158,7 +158,7 @@ def _printed(entry: AnyConfigEntry) -> object:
 
 
 @route("DELETE", "/v1/config/{entry}", acl="service:write", query=("cas", "dc"))
-def delete_entry(request: Request) -> Propose:
+def delete_entry(request: Request) -> Propose[bool | dict[str, object]]:
     """Delete a config entry; with ``?cas``, only if its modify index matches."""
     kind, slash, name = request.rest.partition("/")
     if not slash:
@@ -171,7 +171,7 @@ def delete_entry(request: Request) -> Propose:
         name = GLOBAL  # it is stored under this name, whatever name was given
     command = DeleteConfigEntry(kind, name, cas)
     # without ?cas Consul returns no result; with it, newer versions return a boolean
-    return Propose(command, lambda done: Reply.of({} if cas is None else done))
+    return Propose(command, lambda done: Reply.of({} if cas is None else cast(bool, done)))
 
 
 # -- chains ---------------------------------------------------------------------------------------
@@ -189,11 +189,17 @@ MAX_PROTOCOL: Final = 256
 """The longest protocol override; it is hashed byte by byte, which blocks the event loop."""
 
 
+class CompiledChain(TypedDict):
+    """A service's discovery chain."""
+
+    Chain: Chain
+
+
 @chains(
     "GET", "/v1/discovery-chain/{service}", acl="service:read", blocking=True, cacheable=True,
     history=True, query=("compile-dc", "durations"),
 )  # fmt: skip
-def read_chain(request: Request) -> Ask:
+def read_chain(request: Request) -> Ask[CompiledChain]:
     """Read a service's compiled discovery chain."""
     return _chain(request, Overrides())
 
@@ -202,7 +208,7 @@ def read_chain(request: Request) -> Ask:
     "POST", "/v1/discovery-chain/{service}", acl="service:read", blocking=True, cacheable=True,
     read_only=True, query=("compile-dc", "durations"), body=OverridesBody,
 )  # fmt: skip
-def compile_chain(request: Request) -> Ask:
+def compile_chain(request: Request) -> Ask[CompiledChain]:
     """Compile a discovery chain with a protocol, timeout or mesh gateway override."""
     if not request.rest:
         return _chain(request, Overrides())
@@ -227,7 +233,7 @@ def compile_chain(request: Request) -> Ask:
     return _chain(request, overrides)
 
 
-def _chain(request: Request, overrides: Overrides) -> Ask:
+def _chain(request: Request, overrides: Overrides) -> Ask[CompiledChain]:
     service = request.required("Bad request: Missing chain name")
     refuse_namespace(request.query, request.headers)
     require_connect(request)
@@ -236,7 +242,7 @@ def _chain(request: Request, overrides: Overrides) -> Ask:
     input_limits.NAME.check(len(datacenter), "compile-dc")
     as_text = entry_durations.wants_text(request)
 
-    def present(answer: Answer) -> Reply:
+    def present(answer: Answer) -> Reply[CompiledChain]:
         body = answer.body
         if not as_text and entry_durations.has_any(body):
             body = encode_json(entry_durations.with_numbers(answer.value))

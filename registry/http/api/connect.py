@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Annotated, Any, Final, TypedDict
 
 import msgspec
 
 from lictor.connect.ca import spiffe
 from lictor.connect.intentions import match as rules
+from lictor.registry.agent.responses import Leaf
 from lictor.registry.compat.json_decode import Shape, Uint, declare
 from lictor.registry.errors import Refused
 from lictor.registry.http.routing.errors import BAD_BODY, bad_request
 from lictor.registry.http.routing.options import check_datacenter
-from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
+from lictor.registry.http.routing.outcomes import JSON, Ask, Empty, Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import cache_headers
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.questions import MatchIntentions, ReadCAConfiguration, ReadCARoots
 from lictor.registry.model.records import CAConfiguration, Record
+from lictor.registry.model.responses import CARoots
 from lictor.registry.queries.answer_cache import Answer
 
 from .intentions.responses import Intention, intentions_from
@@ -60,8 +62,15 @@ class AuthorizeBody(Record, frozen=True, kw_only=True):
 declare(AuthorizeBody, Shape(strict=True))
 
 
+class Authorization(TypedDict):
+    """The decision on a connection."""
+
+    Authorized: bool
+    Reason: str
+
+
 @route("GET", "/v1/connect/ca/roots", acl="public", blocking=True, namespaced=False, query=("pem",))
-async def read_roots(request: Request) -> Ask | Reply:
+async def read_roots(request: Request) -> Ask[CARoots] | Reply[Annotated[bytes, PEM_CHAIN]]:
     """List the trusted CA roots; with ``?pem=true``, as a PEM chain."""
     check_datacenter(request.query, request.config.datacenter)
     require_connect(request)
@@ -82,7 +91,7 @@ async def read_roots(request: Request) -> Ask | Reply:
     "GET", "/v1/connect/ca/configuration", acl="operator:write", reads_options=True,
     namespaced=False,
 )  # fmt: skip
-async def read_configuration(request: Request) -> Reply:
+async def read_configuration(request: Request) -> Reply[CAConfiguration]:
     """Read the CA configuration, which may contain a private key."""
     require_connect(request)
     check_datacenter(request.query, request.config.datacenter)
@@ -96,7 +105,7 @@ async def read_configuration(request: Request) -> Reply:
     "PUT", "/v1/connect/ca/configuration", acl="operator:write", namespaced=False, audit="denied",
     query=("dc",), body=ConfigurationBody,
 )  # fmt: skip
-async def set_configuration(request: Request) -> Reply:
+async def set_configuration(request: Request) -> Reply[Empty]:
     """Update the CA configuration; a new key or certificate rotates the root."""
     body = await request.process_body(request.decode, ConfigurationBody, prefix=BAD_BODY)
     require_connect(request)
@@ -114,7 +123,7 @@ async def set_configuration(request: Request) -> Reply:
 
 
 @local("GET", "/v1/agent/connect/ca/roots", acl="public", blocking=True, namespaced=False)
-def read_agent_roots(request: Request) -> Ask:
+def read_agent_roots(request: Request) -> Ask[CARoots]:
     """List the trusted CA roots, as known to this agent."""
     check_datacenter(request.query, request.config.datacenter)
     require_connect(request)
@@ -127,7 +136,7 @@ def read_agent_roots(request: Request) -> Ask:
     "GET", "/v1/agent/connect/ca/leaf/{service}", acl="service:write", local_acl=True, waits=True,
     rate_limited=False, forward="none",
 )  # fmt: skip
-async def read_leaf(request: Request) -> Reply:
+async def read_leaf(request: Request) -> Reply[Leaf]:
     """Read a service's leaf certificate and key; issued on first use, renewed before expiry."""
     read = request.read_options
     require_connect(request)
@@ -150,7 +159,7 @@ async def read_leaf(request: Request) -> Reply:
     "POST", "/v1/agent/connect/authorize", acl="service:write", local_acl=True, rate_limited=False,
     read_only=True, body=AuthorizeBody,
 )  # fmt: skip
-async def authorize(request: Request) -> Reply:
+async def authorize(request: Request) -> Reply[Authorization]:
     """Authorize a connection from a client certificate's identity to a service."""
     body = await request.process_body(request.decode, AuthorizeBody, prefix=BAD_BODY)
     if not body.target:
@@ -171,7 +180,7 @@ async def authorize(request: Request) -> Reply:
         index=answer.index,
         source_ns=identity.namespace,
     )
-    reply = {"Authorized": verdict.allowed, "Reason": _reason(request, verdict)}
+    reply = Authorization(Authorized=verdict.allowed, Reason=_reason(request, verdict))
     return Reply.of(reply, headers=request.context.asked.headers(("authorize", body.target)))
 
 
@@ -184,7 +193,7 @@ def require_connect(request: Request) -> None:
         raise Refused(CONNECT_DISABLED)
 
 
-def _present_pem(answer: Answer) -> Reply:
+def _present_pem(answer: Answer) -> Reply[Annotated[bytes, PEM_CHAIN]]:
     """Every root, followed by its cross-signed intermediates."""
     parts = [
         pem

@@ -9,7 +9,7 @@ import msgspec
 from lictor.registry.compat.json_encode import go_float
 from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.options import check_datacenter
-from lictor.registry.http.routing.outcomes import Ask, Reply
+from lictor.registry.http.routing.outcomes import Ask, Empty, Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.membership.coordinates import Coordinate
@@ -87,7 +87,7 @@ def _shown(place: NodeCoordinate, name: str = "") -> ShownPlace:
     "GET", "/v1/coordinate/datacenters", acl="public", query=("dc",),
     listing=records(by("Datacenter"), ShownArea, "Datacenter", "AreaID"), forward="none",
 )  # fmt: skip
-async def list_datacenters(request: Request) -> Reply:
+async def list_datacenters(request: Request) -> Reply[list[ShownArea]]:
     """List the WAN coordinates of the servers, by datacenter."""
     _check_enabled(request)
     areas = await request.server.areas()
@@ -107,32 +107,32 @@ async def list_datacenters(request: Request) -> Reply:
     "GET", "/v1/coordinate/nodes", acl="node:read", blocking=True,
     listing=records(caseless("Node", "Segment"), ShownPlace, "Node", "Segment"),
 )  # fmt: skip
-def list_nodes(request: Request) -> Ask:
+def list_nodes(request: Request) -> Ask[list[ShownPlace]]:
     """List the LAN coordinates of all nodes."""
     _check_enabled(request)
     return Ask(ListCoordinates(request.query.get("segment")), _present_all)
 
 
-def _present_all(answer: Answer) -> Reply:
+def _present_all(answer: Answer) -> Reply[list[ShownPlace]]:
     return Reply.of([_shown(place) for place in answer.value])
 
 
 @route("GET", "/v1/coordinate/node/{node}", acl="node:read", blocking=True)
-def read_node(request: Request) -> Ask:
+def read_node(request: Request) -> Ask[list[ShownPlace]]:
     """Read a node's LAN coordinate."""
     _check_enabled(request)
     question = ReadCoordinates(request.rest, request.query.get("segment"))
     return Ask(question, partial(_present_node, name=request.rest))
 
 
-def _present_node(answer: Answer, *, name: str) -> Reply:
+def _present_node(answer: Answer, *, name: str) -> Reply[list[ShownPlace]]:
     if not answer.value:
         raise StatusError(404, "")  # without index headers
     return Reply.of([_shown(place, name) for place in answer.value])
 
 
 @route("PUT", "/v1/coordinate/update", acl="node:write", audit="none", body=UpdateBody)
-async def update(request: Request) -> Reply:
+async def update(request: Request) -> Reply[Empty]:
     """Update a node's coordinate; written within seconds, and dropped if the node is unknown."""
     _check_enabled(request)
     body = await request.process_body(request.decode, UpdateBody)

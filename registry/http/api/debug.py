@@ -13,7 +13,7 @@ from lictor.registry.compat.url import BadNumber, parse_uint
 from lictor.registry.config.debug_groups import HIDDEN
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.http.routing.errors import StatusError
-from lictor.registry.http.routing.outcomes import TEXT, Reply
+from lictor.registry.http.routing.outcomes import TEXT, Reply, Text
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.rpc.protocol import Call
@@ -37,7 +37,7 @@ route = RouteTable(
 
 
 @route("GET", "/debug/pprof/{profile}", acl="operator:read", namespaced=False, query=("seconds",))
-async def read_profile(request: Request) -> Reply:
+async def read_profile(request: Request) -> Reply[Text]:
     """Read a profile of the process; without a name, list the profiles."""
     if request.context.tokens is None:
         if not request.config.enable_debug:
@@ -59,7 +59,7 @@ async def read_profile(request: Request) -> Reply:
     "GET", "/v1/internal/rpc/methods", acl="operator:read", since="2.0", query=("dc",),
     listing=texts("Name"),
 )  # fmt: skip
-def list_rpc_methods(request: Request) -> Reply:
+def list_rpc_methods(request: Request) -> Reply[list[str]]:
     """List the names of Lictor's RPC calls."""
     request.require("operator", "", "read")
     return Reply.of(sorted(call.__name__ for call in get_args(Call)))

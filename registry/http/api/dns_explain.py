@@ -9,6 +9,7 @@ from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
+from lictor.registry.model.dns_explanation import DNSExplanation
 
 from .agent_acl import require_agent
 
@@ -30,7 +31,7 @@ route = RouteTable(
     "GET", "/v1/lictor/dns/explain", acl="agent:read", local_acl=True, namespaced=False,
     since="lictor", query=("name", "type", "transport", "bufsize"),
 )  # fmt: skip
-async def explain_name(request: Request) -> Reply:
+async def explain_name(request: Request) -> Reply[DNSExplanation]:
     """Explain the DNS answer for ``name`` and ``type``: the lookup, exclusions and reasons."""
     names = request.context.names
     if names is None:

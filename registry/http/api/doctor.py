@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypedDict, TypeVar
 
 from lictor.connect.intentions.match import WILDCARD
 from lictor.registry.acl.authorizer import Authorizer
@@ -32,8 +32,14 @@ ROUTING_KINDS: Final = frozenset({"service-router", "service-splitter", "service
 route = RouteTable("lictor")
 
 
+class Diagnosis(TypedDict):
+    """The results of all checks."""
+
+    Checks: list[CheckResult]
+
+
 @route("GET", "/v1/lictor/doctor", acl="public", local_acl=True, since="lictor")
-async def diagnose(request: Request) -> Reply:
+async def diagnose(request: Request) -> Reply[Diagnosis]:
     """Check the servers, certificates, services and proxies, as far as the token can read them."""
     authorizer, server, config = request.authorizer, request.server, request.config
 

@@ -36,7 +36,7 @@ route = RouteTable(
 @route(
     "PUT", "/v1/event/fire/{name}", acl="event:write", query=("node", "service", "tag"), body=bytes
 )
-async def fire(request: Request) -> Reply:
+async def fire(request: Request) -> Reply[ShownEvent]:
     """Fire a user event at all agents, or those matching ``?node``, ``?service`` and ``?tag``."""
     query = request.query
     event = UserEvent(
@@ -67,7 +67,7 @@ _EVENTS: Final = records(
     "GET", "/v1/event/list", acl="event:read", waits=True, query=("name", "dc"), listing=_EVENTS,
     forward="none",
 )  # fmt: skip
-async def list_events(request: Request) -> Reply:
+async def list_events(request: Request) -> Reply[list[ShownEvent]]:
     """List the recent events that matched this agent, optionally by ``?name``."""
     wait, index = waiting(request.query)
     name = request.query.get("name")

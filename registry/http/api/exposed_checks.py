@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from lictor.connect.discovery.config_entries import GLOBAL
+from lictor.registry.agent.exposed_checks import ExposedPaths
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
@@ -17,7 +18,7 @@ route = RouteTable("lictor")
     "GET", "/v1/lictor/exposed-checks/{proxy}", acl="service:write", local_acl=True,
     namespaced=False, since="lictor",
 )  # fmt: skip
-async def read_exposed_checks(request: Request) -> Reply:
+async def read_exposed_checks(request: Request) -> Reply[ExposedPaths]:
     """List the check paths that a local proxy must expose, by its registration and the defaults."""
     agent_acl.require_known(request, request.rest)
     proxy = (await request.agent.service(request.rest)).proxy

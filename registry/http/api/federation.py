@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Final
+from typing import Final, TypeVar
 
 from lictor.registry.backend.interface import Backend
 from lictor.registry.errors import RegistryError
@@ -23,6 +23,8 @@ from lictor.registry.queries.blocking import deadline
 
 from .intentions.responses import go_time
 from .lists import by, records, texts
+
+T = TypeVar("T")
 
 GATEWAYS: Final = KindInstances("mesh-gateway")
 DATACENTER_REFRESH_INTERVAL: Final = 15.0
@@ -68,7 +70,7 @@ class OneState(Record, frozen=True, kw_only=True):
     "GET", "/v1/internal/federation-states", acl="operator:read", blocking=True,
     listing=records(by("Datacenter"), FederationState, "Datacenter"),
 )  # fmt: skip
-async def list_states(request: Request) -> Ask:
+async def list_states(request: Request) -> Ask[list[FederationState]]:
     """List the federation state of every datacenter."""
     return await _ask(request, list)
 
@@ -77,7 +79,7 @@ async def list_states(request: Request) -> Ask:
     "GET", "/v1/internal/federation-states/mesh-gateways", acl="operator:read", blocking=True,
     listing=texts("Datacenter", is_map=True),
 )  # fmt: skip
-async def list_gateways(request: Request) -> Ask:
+async def list_gateways(request: Request) -> Ask[dict[str, tuple[GatewayInstance, ...]]]:
     """List mesh gateways by datacenter, omitting datacenters that have none."""
     return await _ask(
         request,
@@ -86,7 +88,7 @@ async def list_gateways(request: Request) -> Ask:
 
 
 @route("GET", "/v1/internal/federation-state/{datacenter}", acl="operator:read", blocking=True)
-async def read_state(request: Request) -> Ask:
+async def read_state(request: Request) -> Ask[OneState]:
     """Read a datacenter's federation state."""
     if not request.rest:
         raise bad_request("Bad request: Missing datacenter name")
@@ -102,7 +104,7 @@ async def read_state(request: Request) -> Ask:
     return Ask(GATEWAYS, lambda _: _one(request, found), once=True)
 
 
-def _one(request: Request, state: FederationState | None) -> Reply:
+def _one(request: Request, state: FederationState | None) -> Reply[OneState]:
     if state is None:
         raise StatusError(404, "")
     server = request.server
@@ -117,13 +119,13 @@ def _one(request: Request, state: FederationState | None) -> Reply:
     )
 
 
-async def _ask(request: Request, shown: Callable[[list[FederationState]], object]) -> Ask:
+async def _ask(request: Request, shown: Callable[[list[FederationState]], T]) -> Ask[T]:
     """Query the gateways of every datacenter; with ``?index``, block until they change."""
     request.require("operator", "", "read")
     own = request.config.datacenter
     others = await _others(request)
 
-    def present(answer: Answer) -> Reply:
+    def present(answer: Answer) -> Reply[T]:
         states = [_state(request, own, answer), *others]
         headers = {"X-Consul-Index": str(_index(request))}
         return Reply.of(shown(sorted(states, key=lambda one: one.datacenter)), headers=headers)

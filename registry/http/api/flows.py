@@ -12,7 +12,7 @@ from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits import input_limits
-from lictor.registry.model.questions import ListFlows, Question
+from lictor.registry.model.questions import ListFlows
 
 from .lists import by
 
@@ -30,13 +30,13 @@ _FLOWS: Final = Listing(
     "GET", "/v1/lictor/flows", acl="intentions:read", blocking=True,
     query=("source", "destination"), listing=_FLOWS,
 )  # fmt: skip
-def list_flows(request: Request) -> Question:
+def list_flows(request: Request) -> ListFlows:
     """List observed flows between services, with their counts and authorization decisions."""
     return ListFlows(request.query.get("source"), request.query.get("destination"))
 
 
 @route("PUT", "/v1/lictor/flows", acl="service:write", audit="none", body=list[Flow])
-async def report_flows(request: Request) -> Reply:
+async def report_flows(request: Request) -> Reply[bool]:
     """Report a proxy's flow counts; they are written within seconds."""
     flows = await request.process_body(request.decode, tuple[Flow, ...])
     if len(flows) > MAX_REPORT:

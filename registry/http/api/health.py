@@ -26,7 +26,7 @@ _CHECKS: Final = Listing(caseless("Node", "CheckID"), CHECK_FIELDS)
 
 
 @route("GET", "/v1/health/node/{node}", acl="node:read", blocking=True, listing=_CHECKS)
-def list_node_checks(request: Request) -> q.Question:
+def list_node_checks(request: Request) -> q.NodeChecks:
     """List a node's checks."""
     return q.NodeChecks(request.required("Missing node name"))
 
@@ -35,7 +35,7 @@ def list_node_checks(request: Request) -> q.Question:
     "GET", "/v1/health/checks/{service}", acl="service:read", blocking=True,
     query=("near", "node-meta"), listing=_CHECKS,
 )  # fmt: skip
-def list_service_checks(request: Request) -> q.Question:
+def list_service_checks(request: Request) -> q.ServiceChecks:
     """List the checks of a service's instances."""
     return q.ServiceChecks(request.required(MISSING_SERVICE), node_meta(request.query))
 
@@ -44,7 +44,7 @@ def list_service_checks(request: Request) -> q.Question:
     "GET", "/v1/health/state/{state}", acl="node:read", blocking=True, query=("near", "node-meta"),
     listing=_CHECKS,
 )  # fmt: skip
-def list_checks_in_state(request: Request) -> q.Question:
+def list_checks_in_state(request: Request) -> q.ChecksInState:
     """List the checks with a status; ``any`` lists all."""
     return q.ChecksInState(request.required("Missing check state"), node_meta(request.query))
 
@@ -56,7 +56,7 @@ _HEALTH: Final = Listing(caseless("Node.Node", "Service.ID"), HEALTH_FIELDS)
     "GET", "/v1/health/service/{service}", acl="service:read", blocking=True, cacheable=True,
     query=("near", "node-meta", "tag", "passing", "merge-central-config"), listing=_HEALTH,
 )  # fmt: skip
-def list_service_health(request: Request) -> q.Question:
+def list_service_health(request: Request) -> q.ServiceHealth:
     """List a service's instances with their checks."""
     return _service_health(request, connect=False)
 
@@ -65,7 +65,7 @@ def list_service_health(request: Request) -> q.Question:
     "GET", "/v1/health/connect/{service}", acl="service:read", blocking=True, cacheable=True,
     query=("near", "node-meta", "passing", "merge-central-config"), listing=_HEALTH,
 )  # fmt: skip
-def list_connect_health(request: Request) -> q.Question:
+def list_connect_health(request: Request) -> q.ServiceHealth:
     """List a service's mesh-capable instances with their checks."""
     return _service_health(request, connect=True)
 
@@ -74,7 +74,7 @@ def list_connect_health(request: Request) -> q.Question:
     "GET", "/v1/health/ingress/{service}", acl="service:read", blocking=True, cacheable=True,
     query=("near", "node-meta", "tag", "passing", "merge-central-config"), listing=_HEALTH,
 )  # fmt: skip
-def list_ingress_health(request: Request) -> q.Question:
+def list_ingress_health(request: Request) -> q.ServiceHealth:
     """List the ingress gateways for a service with their checks."""
     return _service_health(request, connect=False, ingress=True)
 

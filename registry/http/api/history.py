@@ -6,12 +6,12 @@ from typing import Final
 
 from lictor.registry.config_entries.kinds import KINDS
 from lictor.registry.http.routing.errors import bad_request
-from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
+from lictor.registry.http.routing.outcomes import JSON, Ask, Propose, Reply
 from lictor.registry.http.routing.past import moment
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model import questions as q
-from lictor.registry.model.audit import AuditPage
+from lictor.registry.model.audit import AuditPage, AuditRecord
 from lictor.registry.model.commands import PurgeHistory, RollBackKeys
 from lictor.registry.queries.answer_cache import Answer
 from lictor.registry.queries.handlers.history import KV, MAX_LIMIT
@@ -26,27 +26,27 @@ route = RouteTable(
 
 
 @route("GET", "/v1/lictor/history", acl="public", blocking=True)
-def read_status(request: Request) -> q.Question:
+def read_status(request: Request) -> q.ReadHistoryStatus:
     """Read the oldest index and time of the history, and its size."""
     return q.ReadHistoryStatus()
 
 
 @route("GET", "/v1/lictor/history/kv/{key}", acl="key:read", blocking=True, query=("limit",))
-def list_key_revisions(request: Request) -> q.Question:
+def list_key_revisions(request: Request) -> q.ListRevisions:
     """List a key's revisions, newest first."""
     return q.ListRevisions(KV, request.required(MISSING_KEY), _limit(request))
 
 
 @route("DELETE", "/v1/lictor/history/kv/{key}", acl="key:write", query=("recurse",))
-def purge_key(request: Request) -> PurgeHistory:
+def purge_key(request: Request) -> Propose[int]:
     """Erase the past values of a key, or with ``?recurse`` of a prefix; return their number."""
-    return PurgeHistory(*_keys(request))
+    return Propose(PurgeHistory(*_keys(request)))
 
 
 @route(
     "GET", "/v1/lictor/history/config/{entry}", acl="service:read", blocking=True, query=("limit",)
 )
-def list_entry_revisions(request: Request) -> q.Question:
+def list_entry_revisions(request: Request) -> q.ListRevisions:
     """List the revisions of the config entry ``kind/name``, newest first."""
     kind, _, name = request.rest.partition("/")
     if not name or kind not in KINDS:
@@ -58,7 +58,7 @@ def list_entry_revisions(request: Request) -> q.Question:
     "GET", "/v1/lictor/history/health/{service}", acl="node:read,service:read", blocking=True,
     query=("limit",),
 )  # fmt: skip
-def read_timeline(request: Request) -> q.Question:
+def read_timeline(request: Request) -> q.ReadTimeline:
     """List the status changes of a service's checks and those of its nodes, newest first."""
     return q.ReadTimeline(request.required("Missing service name"), _limit(request))
 
@@ -66,7 +66,7 @@ def read_timeline(request: Request) -> q.Question:
 @route(
     "GET", "/v1/lictor/rollback/kv/{key}", acl="key:read", blocking=True, query=("to", "recurse")
 )
-def plan_rollback(request: Request) -> q.Question:
+def plan_rollback(request: Request) -> q.PlanRollback:
     """List how a key, or with ``?recurse`` a prefix, differs from what it was at ``?to``."""
     return q.PlanRollback(*_keys(request), *moment(request.query.get("to"), "to"))
 
@@ -81,10 +81,16 @@ def roll_back(request: Request) -> RollBackKeys:
     return RollBackKeys(*_keys(request), to=to, expected=cas)
 
 
+class HashedAuditRecord(AuditRecord, frozen=True):
+    """An audit record as a line of the log has it."""
+
+    hash: str
+
+
 @route(
     "GET", "/v1/lictor/audit", acl="acl:read,operator:read", blocking=True, query=("after", "limit")
 )
-def read_audit(request: Request) -> Ask:
+def read_audit(request: Request) -> Ask[list[HashedAuditRecord]]:
     """Read the newest audit records, or those after the number ``?after``, oldest first."""
     after = None
     if "after" in request.query:
@@ -92,7 +98,7 @@ def read_audit(request: Request) -> Ask:
         if time:
             raise bad_request("Invalid after: it must be the Seq of a record")
 
-    def present(answer: Answer) -> Reply:
+    def present(answer: Answer) -> Reply[list[HashedAuditRecord]]:
         page: AuditPage = answer.value
         # the charset turns off pretty-printing: the hashes cover these very bytes
         return Reply(200, b"[%b]" % b",\n".join(page.lines), f"{JSON}; charset=utf-8")

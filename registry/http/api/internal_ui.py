@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
 import msgspec
 
@@ -12,7 +12,7 @@ from lictor.registry.acl.permissions import require_all
 from lictor.registry.filter import DUMP_FIELDS, HEALTH_FIELDS
 from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.options import refuse_namespace
-from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
+from lictor.registry.http.routing.outcomes import JSON, Ask, Reply, Text
 from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
@@ -63,20 +63,20 @@ class ServiceSummary(Record, frozen=True, kw_only=True):
     "GET", "/v1/internal/ui/nodes", acl="node:read", blocking=True, namespaced=False,
     listing=Listing(caseless("Node"), DUMP_FIELDS),
 )  # fmt: skip
-def list_nodes(request: Request) -> q.Question:
+def list_nodes(request: Request) -> q.DumpNodes:
     """List nodes with their service instances and checks."""
     refuse_namespace(request.query, request.headers)  # unusually, after the read options
     return q.DumpNodes()
 
 
 @route("GET", "/v1/internal/ui/node/{node}", acl="node:read", blocking=True, namespaced=False)
-def read_node(request: Request) -> Ask:
+def read_node(request: Request) -> Ask[NodeDump]:
     """Read a node with its service instances and checks."""
     refuse_namespace(request.query, request.headers)
     return Ask(q.DumpNode(request.required("Missing node name")), _present_node)
 
 
-def _present_node(answer: Answer) -> Reply:
+def _present_node(answer: Answer) -> Reply[NodeDump]:
     if answer.value is None:
         raise StatusError(404, "")
     return Reply(200, answer.body, JSON)
@@ -86,7 +86,7 @@ def _present_node(answer: Answer) -> Reply:
     "GET", "/v1/internal/ui/services", acl="service:read", blocking=True, namespaced=False,
     listing=Listing(by("Name"), HEALTH_FIELDS),
 )  # fmt: skip
-def list_services(request: Request) -> Ask:
+def list_services(request: Request) -> Ask[list[ServiceSummary]]:
     """Summarize each service: its instances, their nodes and its check counts."""
     refuse_namespace(request.query, request.headers)
     return Ask(q.DumpServices(), lambda answer: Reply.of(summaries(answer.value)))
@@ -140,12 +140,12 @@ _SUMMARIES: Final = records(
     "GET", "/v1/internal/ui/gateway-services-nodes/{gateway}", acl="service:read", blocking=True,
     listing=_SUMMARIES,
 )  # fmt: skip
-def list_gateway_services(request: Request) -> Ask:
+def list_gateway_services(request: Request) -> Ask[list[ServiceSummary]]:
     """Summarize each service behind a gateway, with its addresses there."""
     gateway = request.required("Missing gateway name")
     config = request.config
 
-    def present(answer: Answer) -> Reply:
+    def present(answer: Answer) -> Reply[list[ServiceSummary]]:
         linked: dict[str, list[LinkedInstances]] = {}
         for each in answer.value:
             linked.setdefault(each.link.service.name, []).append(each)
@@ -207,11 +207,29 @@ class HealthSummary(Record, frozen=True, kw_only=True):
     critical: int
 
 
+class ServiceTopology(TypedDict):
+    """A service's upstreams and downstreams."""
+
+    Downstreams: list[NeighbourSummary]
+    FilteredByACLs: bool
+    Protocol: str
+    TransparentProxy: bool
+    Upstreams: list[NeighbourSummary]
+
+
+class CatalogOverview(TypedDict):
+    """Counts by health status; of services and checks, by name."""
+
+    Checks: list[HealthSummary]
+    Nodes: list[HealthSummary]
+    Services: list[HealthSummary]
+
+
 @route(
     "GET", "/v1/internal/ui/gateway-intentions/{gateway}", acl="service:read", blocking=True,
     since="1.9", listing=records(most_specific, Intention, *INTENTION_FIELDS.named),
 )  # fmt: skip
-def list_gateway_intentions(request: Request) -> Ask:
+def list_gateway_intentions(request: Request) -> Ask[list[Intention]]:
     """List the intentions that match a gateway's services, in order of precedence."""
     question = q.GatewayIntentions(request.required("Missing gateway name"))
     return Ask(question, lambda answer: Reply.of(intentions(answer.value)))
@@ -221,7 +239,7 @@ def list_gateway_intentions(request: Request) -> Ask:
     "GET", "/v1/internal/ui/service-topology/{service}", acl="service:read", blocking=True,
     since="1.9",
 )  # fmt: skip
-def read_topology(request: Request) -> Ask:
+def read_topology(request: Request) -> Ask[ServiceTopology]:
     """Read a service's upstreams and downstreams, with the intention decision for each."""
     name, config = request.required("Missing service name"), request.config
 
@@ -239,7 +257,7 @@ def read_topology(request: Request) -> Ask:
             ),
         )
 
-    def present(answer: Answer) -> Reply:
+    def present(answer: Answer) -> Reply[ServiceTopology]:
         found: Topology = answer.value
         return Reply.of(
             {
@@ -258,12 +276,12 @@ def read_topology(request: Request) -> Ask:
     "GET", "/v1/internal/ui/catalog-overview", acl="node:read", blocking=True, since="1.12",
     listing=Listing(None, DUMP_FIELDS),
 )  # fmt: skip
-def read_overview(_: Request) -> Ask:
+def read_overview(_: Request) -> Ask[CatalogOverview]:
     """Count nodes, service instances and checks by health status."""
     return Ask(q.DumpNodes(), lambda answer: Reply.of(_overview(answer.value)))
 
 
-def _overview(dumps: Iterable[NodeDump]) -> dict[str, list[HealthSummary]]:
+def _overview(dumps: Iterable[NodeDump]) -> CatalogOverview:
     """A node's health is that of its node checks; an instance's also includes its own checks."""
     nodes: Counter[str] = Counter()
     services: dict[str, Counter[str]] = defaultdict(Counter)
@@ -300,7 +318,7 @@ def _counted(by_name: dict[str, Counter[str]]) -> list[HealthSummary]:
     "GET", "/v1/internal/ui/exported-services", acl="service:read", blocking=True, since="1.13",
     query=("peer",), listing=records(by("Name"), ExportedName, "Name"),
 )  # fmt: skip
-def list_exported(request: Request) -> Ask:
+def list_exported(request: Request) -> Ask[list[ExportedName]]:
     """List the services in the ``exported-services`` config entry."""
     question = q.NameExported(request.query.get("peer"))
     return Ask(
@@ -312,7 +330,7 @@ def list_exported(request: Request) -> Ask:
     "GET", "/v1/internal/ui/metrics-proxy/{path}", acl="service:read", local_acl=True,
     namespaced=False, since="1.9", forward="none",
 )  # fmt: skip
-async def fetch_metrics(request: Request) -> Reply:
+async def fetch_metrics(request: Request) -> Reply[object | Text]:
     """Proxy a request to the metrics server; needs read access to all nodes and services."""
     server = request.config.metrics_server
     if server is None:

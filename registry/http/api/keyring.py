@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import Any, Final
 
 from lictor.registry.acl.authorizer import Access
 from lictor.registry.compat.url import parse_bool, quoted
 from lictor.registry.errors import Refused
 from lictor.registry.http.routing.errors import BAD_BODY, bad_request
-from lictor.registry.http.routing.outcomes import Reply
+from lictor.registry.http.routing.outcomes import Empty, Reply
 from lictor.registry.http.routing.pagination import Key
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
@@ -50,7 +51,7 @@ def _wan_first(ring: Any) -> Key:
     "GET", "/v1/operator/keyring", acl="keyring:read", query=("relay-factor", "local-only", "dc"),
     listing=records(_wan_first, Ring, "Datacenter", "WAN", "Segment", "NumNodes"),
 )  # fmt: skip
-async def list_keys(request: Request) -> Reply:
+async def list_keys(request: Request) -> Reply[Sequence[Ring]]:
     """List the keys of each gossip pool, and how many members have each."""
     relay_factor = _relay_factor(request)
     local_only = _local_only(request)
@@ -64,7 +65,7 @@ async def list_keys(request: Request) -> Reply:
 @route(
     "POST", "/v1/operator/keyring", acl="keyring:write", query=("relay-factor", "dc"), body=KeyBody
 )
-async def install_key(request: Request) -> Reply:
+async def install_key(request: Request) -> Reply[Empty]:
     """Install a gossip key on every member."""
     return await _change(request, "install")
 
@@ -72,7 +73,7 @@ async def install_key(request: Request) -> Reply:
 @route(
     "PUT", "/v1/operator/keyring", acl="keyring:write", query=("relay-factor", "dc"), body=KeyBody
 )
-async def use_key(request: Request) -> Reply:
+async def use_key(request: Request) -> Reply[Empty]:
     """Make an installed key the primary key on every member."""
     return await _change(request, "use")
 
@@ -81,12 +82,12 @@ async def use_key(request: Request) -> Reply:
     "DELETE", "/v1/operator/keyring", acl="keyring:write", query=("relay-factor", "dc"),
     body=KeyBody,
 )  # fmt: skip
-async def remove_key(request: Request) -> Reply:
+async def remove_key(request: Request) -> Reply[Empty]:
     """Remove a gossip key from every member."""
     return await _change(request, "remove")
 
 
-async def _change(request: Request, operation: str) -> Reply:
+async def _change(request: Request, operation: str) -> Reply[Empty]:
     body = await request.process_body(request.decode, KeyBody, prefix=BAD_BODY)
     relay_factor = _relay_factor(request)
     if _local_only(request):

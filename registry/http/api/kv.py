@@ -15,7 +15,7 @@ from lictor.registry.filter import KEY_FIELDS
 from lictor.registry.http.routing import pagination
 from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.options import check_datacenter, refuse_namespace
-from lictor.registry.http.routing.outcomes import JSON, Ask, Reply
+from lictor.registry.http.routing.outcomes import JSON, Ask, Reply, Text
 from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
@@ -32,6 +32,7 @@ from lictor.registry.model.commands import (
 )
 from lictor.registry.model.questions import ListKeys, NameKeys, ReadKey, SearchKeys
 from lictor.registry.model.records import KVEntry
+from lictor.registry.model.responses import KeySearch
 from lictor.registry.queries.answer_cache import Answer
 
 from .lists import by
@@ -63,7 +64,7 @@ route = RouteTable(
     query=("recurse", "keys", "separator", "raw"),
     listing=Listing(by("Key"), KEY_FIELDS, cut_by_servers=True),
 )  # fmt: skip
-def read_key(request: Request) -> Ask:
+def read_key(request: Request) -> Ask[list[KVEntry] | list[str] | Text]:
     """Read a key; ``?recurse`` reads all keys with the prefix, ``?keys`` only their names."""
     query = request.query
     is_list = query.any("keys", "recurse")
@@ -85,7 +86,9 @@ def read_key(request: Request) -> Ask:
     return Ask(question, partial(_present_list, limit, after, found_when_empty=found_when_empty))
 
 
-def _present_list(limit: int, after: str, answer: Answer, *, found_when_empty: bool) -> Reply:
+def _present_list(
+    limit: int, after: str, answer: Answer, *, found_when_empty: bool
+) -> Reply[list[KVEntry] | list[str]]:
     rows = answer.value
     if not rows and not found_when_empty:
         return Reply(404)
@@ -103,13 +106,13 @@ def _name(row: KVEntry | str) -> str:
     return row if isinstance(row, str) else row.key
 
 
-def _present_entry(answer: Answer) -> Reply:
+def _present_entry(answer: Answer) -> Reply[list[KVEntry]]:
     if answer.value is None:
         return Reply(404)
     return Reply(200, b"[" + answer.body + b"]", JSON)
 
 
-def _present_raw(answer: Answer) -> Reply:
+def _present_raw(answer: Answer) -> Reply[Text]:
     if answer.value is None:
         return Reply(404)
     return Reply(200, answer.value.value or b"", "text/plain", RAW_HEADERS)
@@ -119,7 +122,7 @@ def _present_raw(answer: Answer) -> Reply:
     "GET", "/v1/lictor/kv/search", acl="key:read", reads_options=True, since="lictor",
     query=("text", "prefix", "from"),
 )  # fmt: skip
-def search_keys(request: Request) -> Ask:
+def search_keys(request: Request) -> Ask[KeySearch]:
     """Search the keys and values below `prefix` for `text`; continue with `Next` as `from`."""
     query = request.query
     input_limits.NAME.check(len(query.get("text")), "text")

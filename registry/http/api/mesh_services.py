@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from ipaddress import ip_address
-from typing import Final
+from typing import Final, TypedDict
 
 import msgspec
 
@@ -45,7 +45,7 @@ class ResolvedExport(Record, frozen=True, kw_only=True):
     "GET", "/v1/exported-services", acl="mesh:read", blocking=True, since="1.17",
     listing=records(by("Service"), ResolvedExport, "Service", "Consumers.Peers"),
 )  # fmt: skip
-async def list_exported_services(request: Request) -> Reply:
+async def list_exported_services(request: Request) -> Reply[list[ResolvedExport]]:
     """List the services in the ``exported-services`` entry, each with its peers."""
     server, read = request.server, request.read_options
     check_datacenter(request.query, request.config.datacenter)
@@ -78,11 +78,25 @@ class ManualVirtualIPsBody(Record, frozen=True, kw_only=True):
     manual_vips: tuple[str, ...] = msgspec.field(name="ManualVIPs", default=())
 
 
+class FormerOwner(TypedDict):
+    """A service that lost a manual virtual IP."""
+
+    Peer: str
+    ServiceName: dict[str, str]
+
+
+class AssignedVirtualIPs(TypedDict):
+    """Whether the service has a virtual IP, and which services had the manual ones."""
+
+    Found: bool
+    UnassignedFrom: list[FormerOwner]
+
+
 @internal(
     "PUT", "/v1/internal/service-virtual-ip", acl="mesh:write", local_acl=True, since="1.16",
     audit="denied", query=("dc",), body=ManualVirtualIPsBody,
 )  # fmt: skip
-def assign_virtual_ips(request: Request) -> Propose:
+def assign_virtual_ips(request: Request) -> Propose[AssignedVirtualIPs]:
     """Replace the manual virtual IPs of a service that has an automatic one."""
     request.require("mesh", "", "write")
     body = request.decode(ManualVirtualIPsBody)
@@ -93,9 +107,9 @@ def assign_virtual_ips(request: Request) -> Propose:
         raise bad_request(f"A service can have at most {MAX_MANUAL_IPS} ManualVIPs")
     addresses = tuple(sorted({_manual_ip(text) for text in body.manual_vips}))
 
-    def present(former_owners: object) -> Reply:
+    def present(former_owners: object) -> Reply[AssignedVirtualIPs]:
         names = former_owners if isinstance(former_owners, list) else ()
-        unassigned = [{"ServiceName": {"Name": name}, "Peer": ""} for name in names]
+        unassigned = [FormerOwner(ServiceName={"Name": name}, Peer="") for name in names]
         return Reply.of({"Found": former_owners is not None, "UnassignedFrom": unassigned})
 
     return Propose(SetManualVirtualIPs(body.service_name.lower(), addresses), present)

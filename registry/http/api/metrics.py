@@ -11,7 +11,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from lictor.registry.compat.encoding import indent_json
 from lictor.registry.compat.json_encode import go_float
 from lictor.registry.http.routing.errors import StatusError
-from lictor.registry.http.routing.outcomes import JSON, Reply, Stream
+from lictor.registry.http.routing.outcomes import JSON, Reply, Stream, Text
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.queries.answer_cache import encode_json
@@ -33,7 +33,7 @@ route = RouteTable(
 
 
 @route("GET", "/v1/agent/metrics", acl="agent:read", query=("format",))
-def read_metrics(request: Request) -> Reply:
+def read_metrics(request: Request) -> Reply[Metrics | Text]:
     """Read the agent's metrics; ``?format=prometheus`` selects the Prometheus format."""
     require_agent(request, "read")
     accepted = request.headers.get("Accept", "")
@@ -49,7 +49,7 @@ def read_metrics(request: Request) -> Reply:
 
 
 @route("GET", "/v1/agent/metrics/stream", acl="agent:read", since="1.11", endless=True)
-def follow_metrics(request: Request) -> Stream:
+def follow_metrics(request: Request) -> Stream[Metrics]:
     """Stream the metrics: one indented JSON object per interval."""
     require_agent(request, "read")
     return Stream(Repeated(request), JSON, {})

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Final, TypeAlias
 
 from lictor.registry.http.routing.errors import bad_request
-from lictor.registry.http.routing.outcomes import Stream
+from lictor.registry.http.routing.outcomes import Stream, Text
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 
@@ -70,7 +70,7 @@ class Tail:
     "GET", "/v1/agent/monitor", acl="agent:read", local_acl=True, namespaced=False, endless=True,
     query=("loglevel", "logjson"),
 )  # fmt: skip
-def follow_log(request: Request) -> Stream:
+def follow_log(request: Request) -> Stream[Text]:
     """Stream the agent's log at ``?loglevel``; with ``?logjson``, one JSON object per line."""
     require_agent(request, "read")
     level = request.query.get("loglevel") or "INFO"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TypedDict
+
 from lictor.registry.cluster.autopilot import DEFAULTS
 from lictor.registry.compat import durations
 from lictor.registry.compat.json_decode import ReadableDuration, Uint
@@ -9,19 +11,23 @@ from lictor.registry.compat.url import BadNumber
 from lictor.registry.errors import Refused
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.options import check_datacenter
-from lictor.registry.http.routing.outcomes import Ask, Propose, Reply
+from lictor.registry.http.routing.outcomes import Ask, Empty, Propose, Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.commands import SetAutopilot
 from lictor.registry.model.operator import (
+    HealthReport,
     ListPeers,
+    Peers,
     ReadHealth,
     ReadState,
     RemovePeer,
+    StateReport,
     TransferLeader,
 )
 from lictor.registry.model.questions import ReadAutopilot, ReadUsage
 from lictor.registry.model.records import AutopilotSettings, Record
+from lictor.registry.model.responses import Usage
 from lictor.registry.queries.answer_cache import Answer, encode_json
 
 route = RouteTable(
@@ -69,17 +75,18 @@ class AutopilotConfiguration(Record, frozen=True, kw_only=True):
     "GET", "/v1/operator/raft/configuration", acl="operator:read", reads_options=True,
     rate_limited=False,
 )  # fmt: skip
-async def read_raft_configuration(request: Request) -> Reply:
+async def read_raft_configuration(request: Request) -> Reply[Peers]:
     """Read the Raft configuration from the leader, or with ``?stale`` from this server."""
     stale = request.read_options.mode == "stale"
-    return await _ordered(request, ListPeers(stale=stale))
+    check_datacenter(request.query, request.config.datacenter)
+    return Reply.of(await request.server.operate(ListPeers(stale=stale)))
 
 
 @route(
     "DELETE", "/v1/operator/raft/peer", acl="operator:write", query=("id", "address"),
     rate_limited=False,
 )  # fmt: skip
-async def remove_raft_peer(request: Request) -> Reply:
+async def remove_raft_peer(request: Request) -> Reply[Empty]:
     """Remove a Raft peer by ``?id`` or ``?address``."""
     query = request.query
     given = {name: query.get(name) for name in ("id", "address") if name in query}
@@ -105,7 +112,7 @@ class Success(Record, frozen=True, kw_only=True):
     "POST", "/v1/operator/raft/transfer-leader", acl="operator:write", since="1.15", query=("id",),
     rate_limited=False,
 )  # fmt: skip
-async def transfer_leader(request: Request) -> Reply:
+async def transfer_leader(request: Request) -> Reply[Success]:
     """Transfer leadership to the server ``?id``, or to the most up-to-date one."""
     check_datacenter(request.query, request.config.datacenter)
     await request.server.operate(TransferLeader(request.query.get("id") or ""))
@@ -113,16 +120,16 @@ async def transfer_leader(request: Request) -> Reply:
 
 
 @route(
-    "PUT", "/v1/operator/raft/transfer-leader", acl="operator:write", since="1.15",
+    "PUT", "/v1/operator/raft/transfer-leader", acl="operator:write", since="1.15", query=("id",),
     rate_limited=False,
 )  # fmt: skip
-async def put_transfer_leader(request: Request) -> Reply:
+async def put_transfer_leader(request: Request) -> Reply[Success]:
     """Transfer leadership, for clients that use PUT."""
     return await transfer_leader(request)
 
 
 @route("GET", "/v1/operator/autopilot/configuration", acl="operator:read", reads_options=True)
-async def read_autopilot_configuration(request: Request) -> Reply:
+async def read_autopilot_configuration(request: Request) -> Reply[AutopilotConfiguration]:
     """Read the autopilot configuration."""
     check_datacenter(request.query, request.config.datacenter)
     answer = await request.server.read(ReadAutopilot(), mode=request.read_options.mode)
@@ -147,7 +154,7 @@ async def read_autopilot_configuration(request: Request) -> Reply:
     "PUT", "/v1/operator/autopilot/configuration", acl="operator:write", audit="denied",
     query=("cas",), body=AutopilotBody,
 )  # fmt: skip
-def set_autopilot_configuration(request: Request) -> Propose:
+def set_autopilot_configuration(request: Request) -> Propose[bool]:
     """Update the autopilot configuration; with ``?cas``, only if its modify index matches."""
     body = request.decode(AutopilotBody, prefix="Bad request: Error parsing autopilot config")
     index = None
@@ -176,7 +183,7 @@ def set_autopilot_configuration(request: Request) -> Propose:
     "GET", "/v1/operator/autopilot/health", acl="operator:read", reads_options=True,
     rate_limited=False,
 )  # fmt: skip
-async def read_autopilot_health(request: Request) -> Reply:
+async def read_autopilot_health(request: Request) -> Reply[HealthReport]:
     """Read the servers' health; 429 if any is unhealthy."""
     check_datacenter(request.query, request.config.datacenter)
     report = await request.server.operate(ReadHealth())
@@ -189,15 +196,24 @@ async def read_autopilot_health(request: Request) -> Reply:
     "GET", "/v1/operator/autopilot/state", acl="operator:read", reads_options=True, since="1.9",
     rate_limited=False,
 )  # fmt: skip
-async def read_autopilot_state(request: Request) -> Reply:
+async def read_autopilot_state(request: Request) -> Reply[StateReport]:
     """Read the servers' health in the format of later Consul versions; always 200."""
-    return await _ordered(request, ReadState())
+    check_datacenter(request.query, request.config.datacenter)
+    return Reply.of(await request.server.operate(ReadState()))
+
+
+class UsageReport(TypedDict):
+    """The usage counts, by datacenter."""
+
+    Index: int
+    KnownLeader: bool
+    Usage: dict[str, Usage]
 
 
 @route(
     "GET", "/v1/operator/usage", acl="operator:read", blocking=True, since="1.15", query=("global",)
 )
-async def read_usage(request: Request) -> Ask:
+async def read_usage(request: Request) -> Ask[UsageReport]:
     """Count nodes, services and instances; with ``?global``, in every datacenter."""
     here, server = request.config.datacenter, request.server
     others = {}
@@ -208,13 +224,8 @@ async def read_usage(request: Request) -> Ask:
                 raise Refused("No path to datacenter")
             others[area.datacenter] = (await there.read(ReadUsage())).value
 
-    def present(answer: Answer) -> Reply:
+    def present(answer: Answer) -> Reply[UsageReport]:
         usage = {here: answer.value, **others}
         return Reply.of({"Usage": usage, "Index": answer.index, "KnownLeader": server.known_leader})
 
     return Ask(ReadUsage(), present, kept=False)
-
-
-async def _ordered(request: Request, order: ListPeers | ReadState) -> Reply:
-    check_datacenter(request.query, request.config.datacenter)
-    return Reply.of(await request.server.operate(order))

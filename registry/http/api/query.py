@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Sequence
 from dataclasses import replace
 from functools import partial
 from random import Random
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 import structlog
 
@@ -20,7 +20,7 @@ from lictor.registry.filter import HEALTH_FIELDS, QUERY_FIELDS, compile_filter
 from lictor.registry.http.routing.datacenter import RPC_ERROR_PREFIX
 from lictor.registry.http.routing.errors import StatusError, checked_uuid
 from lictor.registry.http.routing.options import check_datacenter
-from lictor.registry.http.routing.outcomes import Ask, Propose, Reply
+from lictor.registry.http.routing.outcomes import Ask, Empty, Propose, Reply, Written
 from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import cache_headers, index_headers
@@ -34,7 +34,7 @@ from lictor.registry.model.prepared_query import (
     QueryService,
     QueryTemplate,
 )
-from lictor.registry.model.questions import ExplainQuery, ListQueries, Question, ReadQuery
+from lictor.registry.model.questions import ExplainQuery, ListQueries, ReadQuery
 from lictor.registry.model.records import CheckServiceNode, Record
 from lictor.registry.queries.answer_cache import Answer
 from lictor.registry.queries.prepared.execute import Execution
@@ -44,6 +44,8 @@ from lictor.runtime.interfaces import uuid4
 
 from . import query_execute
 from .lists import by
+
+T = TypeVar("T")
 
 log = structlog.get_logger("http")
 
@@ -107,13 +109,13 @@ class Executed(Record, frozen=True, kw_only=True):
 
 
 @route("GET", "/v1/query", acl="query:read", blocking=True, listing=Listing(by("ID"), QUERY_FIELDS))
-def list_queries(_: Request) -> Question:
+def list_queries(_: Request) -> ListQueries:
     """List prepared queries."""
     return ListQueries()
 
 
 @route("POST", "/v1/query", acl="query:write", audit="denied", acl_optional=True, body=QueryBody)
-def create_query(request: Request) -> Propose:
+def create_query(request: Request) -> Propose[Written]:
     """Create a prepared query and return its ID."""
     body = _body(request)
     check_datacenter(request.query, request.config.datacenter)
@@ -122,11 +124,11 @@ def create_query(request: Request) -> Propose:
     _defer_write_check(request, body)
     query = _query(body, uuid4(request.context.runtime.rng))
     command = SetQuery(query, problem=problem(query))
-    return Propose(command, lambda made: Reply.of({"ID": made}))
+    return Propose(command, lambda made: Reply.of({"ID": str(made)}))
 
 
 @one("GET", "/v1/query/{query}", acl="query:read", blocking=True)
-def read_query(request: Request) -> Ask:
+def read_query(request: Request) -> Ask[list[PreparedQuery]]:
     """Read a prepared query by ID, as a list."""
     check_datacenter(request.query, request.config.datacenter)
     id_ = checked_uuid(request.rest, "failed prepared query lookup")
@@ -138,7 +140,7 @@ def _body(request: Request, *, empty_is_null: bool = False) -> QueryBody:
     return request.decode(QueryBody, empty_is_null=empty_is_null)
 
 
-def _present_found(request: Request, answer: Answer) -> Reply:
+def _present_found(request: Request, answer: Answer) -> Reply[list[PreparedQuery]]:
     if not answer.value:
         raise _unknown(request)
     return Reply.of(answer.value)
@@ -155,7 +157,7 @@ def _unknown(request: Request) -> StatusError:
     "PUT", "/v1/query/{query}", acl="query:write", secret_in_path=True, acl_optional=True,
     body=QueryBody,
 )  # fmt: skip
-async def replace_query(request: Request) -> Reply:
+async def replace_query(request: Request) -> Reply[Empty]:
     """Update a prepared query."""
     body = await request.process_body(_body, request, empty_is_null=True)
     _defer_write_check(request, body)
@@ -167,7 +169,7 @@ async def replace_query(request: Request) -> Reply:
 
 
 @one("DELETE", "/v1/query/{query}", acl="query:write", secret_in_path=True, acl_optional=True)
-def delete_query(request: Request) -> Propose:
+def delete_query(request: Request) -> Propose[Empty]:
     """Delete a prepared query."""
     check_datacenter(request.query, request.config.datacenter)
     request.defer_token_check()
@@ -178,7 +180,7 @@ def delete_query(request: Request) -> Propose:
     "GET", "/v1/query/{query}/execute", acl="service:read", local_acl=True, cacheable=True,
     reads_options=True, query=("near", "limit", "connect"),
 )  # fmt: skip
-def execute_query(request: Request) -> Reply | Awaitable[Reply]:
+def execute_query(request: Request) -> Reply[Executed] | Awaitable[Reply[Executed]]:
     """Execute a prepared query by ID or name."""
     input_limits.NAME.check(len(request.rest), "query")
     limit = _limit(request)
@@ -193,7 +195,7 @@ def execute_query(request: Request) -> Reply | Awaitable[Reply]:
     )
 
 
-async def _execute_cached(request: Request, *, connect: bool, limit: int) -> Reply:
+async def _execute_cached(request: Request, *, connect: bool, limit: int) -> Reply[Executed]:
     """Execute through the agent's cache, which serves a result that is fresh enough."""
 
     async def fetch() -> Found:
@@ -214,13 +216,13 @@ async def _execute_cached(request: Request, *, connect: bool, limit: int) -> Rep
 
 
 @one("GET", "/v1/query/{query}/explain", acl="query:read", reads_options=True)
-def explain_query(request: Request) -> Ask:
+def explain_query(request: Request) -> Ask[Explained]:
     """Show a prepared query, by ID or name, with its template rendered."""
     input_limits.NAME.check(len(request.rest), "query")
     return Ask(ExplainQuery(request.rest), partial(_present_explained, request), once=True)
 
 
-def _present_explained(request: Request, answer: Answer) -> Reply:
+def _present_explained(request: Request, answer: Answer) -> Reply[Explained]:
     if answer.value is None:
         raise _unknown(request)
     return _reply(Explained(query=answer.value, **_freshness(request)))
@@ -234,7 +236,7 @@ def _picked(request: Request, found: Execution | None, limit: int) -> Found:
     return Found(found, nodes[:limit] if limit > 0 else nodes)
 
 
-def _present_executed(request: Request, found: Found) -> Reply:
+def _present_executed(request: Request, found: Found) -> Reply[Executed]:
     execution = found.execution
     reply = _reply(
         Executed(
@@ -276,7 +278,7 @@ def _freshness(request: Request) -> dict[str, Any]:
     }
 
 
-def _reply(result: Explained | Executed) -> Reply:
+def _reply(result: T) -> Reply[T]:
     return Reply.of(result, headers={"X-Consul-Index": "1"})
 
 

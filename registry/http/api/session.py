@@ -11,12 +11,12 @@ from lictor.registry.filter import SESSION_FIELDS
 from lictor.registry.http.routing.datacenter import RPC_ERROR_PREFIX
 from lictor.registry.http.routing.errors import StatusError, checked_uuid
 from lictor.registry.http.routing.options import check_datacenter, refuse_namespace
-from lictor.registry.http.routing.outcomes import Propose, Reply
+from lictor.registry.http.routing.outcomes import Propose, Reply, Written
 from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.commands import Command, CreateSession, DestroySession
-from lictor.registry.model.questions import ListSessions, NodeSessions, Question, ReadSession
+from lictor.registry.model.questions import ListSessions, NodeSessions, ReadSession
 from lictor.registry.model.records import (
     SERF_HEALTH,
     Record,
@@ -61,7 +61,7 @@ class SessionBody(Record, frozen=True, kw_only=True):
 
 
 @route("PUT", "/v1/session/create", acl="session:write", body=SessionBody)
-def create_session(request: Request) -> Propose:
+def create_session(request: Request) -> Propose[Written]:
     """Create a session; without a body, for this agent's node."""
     body = request.decode(SessionBody, strict=False, empty_is_null=True)
     check_datacenter(request.query, request.config.datacenter)
@@ -90,7 +90,7 @@ def create_session(request: Request) -> Propose:
         create_index=0,
         modify_index=0,
     )
-    return Propose(CreateSession(session), lambda created: Reply.of({"ID": created}))
+    return Propose(CreateSession(session), lambda created: Reply.of({"ID": str(created)}))
 
 
 def _older_checks(body: SessionBody) -> tuple[str, ...] | None:
@@ -125,7 +125,7 @@ def destroy_session(request: Request) -> Command:
     "PUT", "/v1/session/renew/{session}", acl="session:write", reads_options=True, namespaced=False,
     audit="none",
 )  # fmt: skip
-async def renew_session(request: Request) -> Reply:
+async def renew_session(request: Request) -> Reply[list[Session]]:
     """Renew a session's TTL."""
     refuse_namespace(request.query, request.headers)  # unusually, after the read options
     try:
@@ -135,7 +135,7 @@ async def renew_session(request: Request) -> Reply:
 
 
 @route("GET", "/v1/session/info/{session}", acl="session:read", blocking=True, namespaced=False)
-def read_session(request: Request) -> Question:
+def read_session(request: Request) -> ReadSession:
     """Read a session, as a list."""
     refuse_namespace(request.query, request.headers)  # unusually, after the read options
     return ReadSession(_session_id(request))
@@ -148,7 +148,7 @@ _SESSIONS: Final = Listing(by("ID"), SESSION_FIELDS)
     "GET", "/v1/session/node/{node}", acl="session:read", blocking=True, namespaced=False,
     listing=_SESSIONS,
 )  # fmt: skip
-def list_node_sessions(request: Request) -> Question:
+def list_node_sessions(request: Request) -> NodeSessions:
     """List a node's sessions."""
     refuse_namespace(request.query, request.headers)  # unusually, after the read options
     return NodeSessions(request.required("Missing node name"))
@@ -158,7 +158,7 @@ def list_node_sessions(request: Request) -> Question:
     "GET", "/v1/session/list", acl="session:read", blocking=True, namespaced=False,
     listing=_SESSIONS,
 )  # fmt: skip
-def list_sessions(request: Request) -> Question:
+def list_sessions(request: Request) -> ListSessions:
     """List sessions."""
     refuse_namespace(request.query, request.headers)  # unusually, after the read options
     return ListSessions()

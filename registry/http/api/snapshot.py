@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final
+from typing import Annotated, Final
 
 from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.options import check_datacenter
-from lictor.registry.http.routing.outcomes import Reply, Stream
+from lictor.registry.http.routing.outcomes import Empty, Reply, Stream
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import index_headers
 from lictor.registry.http.routing.routes import RouteTable
@@ -16,6 +16,8 @@ from lictor.registry.snapshots.migration import Restore
 
 LEFT_OUT: Final = "X-Lictor-Left-Out"
 """The header that counts the losses of a Consul snapshot by kind. The body names them."""
+
+ARCHIVE: Final = "application/x-gzip"
 
 DRY_RUN: Final = "/v1/lictor/snapshot/dry-run"
 
@@ -29,21 +31,21 @@ route = RouteTable(
 
 
 @route("GET", "/v1/snapshot", acl="acl:write", query=("stale",))
-async def save(request: Request) -> Stream:
+async def save(request: Request) -> Stream[Annotated[bytes, ARCHIVE]]:
     """Save a snapshot archive; with ``?stale``, of this server's own state."""
     check_datacenter(request.query, request.config.datacenter)
     pieces = await request.server.open_snapshot(stale="stale" in request.query)
     headers = index_headers(
         pieces.index, known_leader=pieces.known_leader, last_contact=pieces.last_contact
     )
-    return Stream(pieces, "application/x-gzip", headers)
+    return Stream(pieces, ARCHIVE, headers)
 
 
 @route(
     "PUT", "/v1/snapshot", acl="acl:write", streams_body=True, audit="denied",
     query=("accept-loss",), body=bytes,
 )  # fmt: skip
-async def restore(request: Request) -> Reply:
+async def restore(request: Request) -> Reply[Report | Empty]:
     """Restore a snapshot archive, replacing the state on every server."""
     if "dry-run" in request.query:  # an older agent would ignore it, and restore
         raise bad_request(f"Nothing was restored: a dry run is PUT {DRY_RUN}")
@@ -58,7 +60,7 @@ async def restore(request: Request) -> Reply:
     "PUT", DRY_RUN, acl="acl:write", streams_body=True, since="lictor", audit="none",
     query=("accept-loss",), body=bytes,
 )  # fmt: skip
-async def dry_run(request: Request) -> Reply:
+async def dry_run(request: Request) -> Reply[Report]:
     """Verify a snapshot archive and report what a restore would leave out; change nothing."""
     report, headers = await _restore(request, dry_run=True)
     return Reply.of(report, headers=headers)

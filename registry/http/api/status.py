@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from lictor.registry.http.routing.options import check_datacenter
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
@@ -13,7 +15,7 @@ route = RouteTable("status", namespaced=False, forward="all", rate_limited=False
 
 
 @route("GET", "/v1/status/leader", acl="public", reads_options=True)
-async def read_leader(request: Request) -> Reply:
+async def read_leader(request: Request) -> Reply[str]:
     """Read the Raft leader's address; empty if there is no leader."""
     check_datacenter(request.query, request.config.datacenter)
     await request.server.refresh()
@@ -21,7 +23,7 @@ async def read_leader(request: Request) -> Reply:
 
 
 @route("GET", "/v1/status/peers", acl="public", reads_options=True, listing=texts("Address"))
-async def list_peers(request: Request) -> Reply:
+async def list_peers(request: Request) -> Reply[Sequence[str]]:
     """List the addresses of the Raft voters."""
     check_datacenter(request.query, request.config.datacenter)
     await request.server.refresh()

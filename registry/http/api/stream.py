@@ -6,7 +6,7 @@ no queue: the history is its buffer, and an index is all that a client needs to 
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Annotated, Final
 
 from msgspec.structs import replace
 
@@ -30,6 +30,7 @@ RETRY_INTERVAL: Final = 0.5
 WRITE_TIMEOUT: Final = 15.0
 """Seconds for which a client may read nothing, while data waits, before it is disconnected."""
 
+EVENT_STREAM: Final = "text/event-stream"
 HEARTBEAT: Final = b":\n\n"
 
 route = RouteTable(
@@ -45,7 +46,7 @@ route = RouteTable(
     "GET", "/v1/lictor/stream", acl="key:read,service:read", since="lictor", endless=True,
     query=("kv", "service", "after"),
 )  # fmt: skip
-async def stream_changes(request: Request) -> Stream:
+async def stream_changes(request: Request) -> Stream[Annotated[bytes, EVENT_STREAM]]:
     """Stream the changes below ``?kv`` and of ``?service`` after the index ``?after``."""
     prefixes, services = request.query.all("kv"), request.query.all("service")
     if not 0 < len(prefixes) + len(services) <= MAX_SELECTORS or "" in services:
@@ -58,7 +59,7 @@ async def stream_changes(request: Request) -> Stream:
     question = ReadChanges(tuple(sorted(set(prefixes))), tuple(sorted(set(services))), after)
     events = _Events(request, question, await request.server.read(question))
     headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-    return Stream(events, "text/event-stream", headers, write_timeout=WRITE_TIMEOUT)
+    return Stream(events, EVENT_STREAM, headers, write_timeout=WRITE_TIMEOUT)
 
 
 class _Events:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from typing import Any, Final, TypedDict
 
 import msgspec
 from msgspec.structs import replace
 
-from lictor.connect.telemetry import ProxyReport, report_error
+from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus, report_error
 from lictor.registry.http.routing.errors import bad_request
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
@@ -24,8 +24,16 @@ route = RouteTable(
 )
 
 
+class TrafficReport(TypedDict):
+    """The traffic between services within the last ``Window`` seconds."""
+
+    Edges: tuple[Edge, ...]
+    Truncated: bool
+    Window: float
+
+
 @route("PUT", "/v1/lictor/proxies", acl="service:write", audit="none", body=dict[str, Any])
-async def report_proxy(request: Request) -> Reply:
+async def report_proxy(request: Request) -> Reply[bool]:
     """Report a proxy's status, and its traffic since its last report."""
     report = await request.process_body(_decode_report, request.body)
     start = request.agent.leaf_postdated_to(report.service)
@@ -35,18 +43,18 @@ async def report_proxy(request: Request) -> Reply:
 
 
 @route("GET", "/v1/lictor/proxies", acl="node:read,service:read", waits=True)
-async def list_proxies(request: Request) -> Reply:
+async def list_proxies(request: Request) -> Reply[Sequence[ProxyStatus]]:
     """List the running proxies, with the settings they cannot follow and what they rejected."""
     found: Proxies = await _read(request, ListProxies)
     return Reply.of(found.proxies, headers={"X-Consul-Index": str(found.index)})
 
 
 @route("GET", "/v1/lictor/traffic", acl="service:read", waits=True, query=("service",))
-async def read_traffic(request: Request) -> Reply:
+async def read_traffic(request: Request) -> Reply[TrafficReport]:
     """Read rate, success and latency between services over the last minute, or for ``?service``."""
     service = request.query.get("service")
     found: Traffic = await _read(request, lambda index: ReadTraffic(index, service))
-    body = {"Window": found.window, "Truncated": found.truncated, "Edges": found.edges}
+    body = TrafficReport(Edges=found.edges, Truncated=found.truncated, Window=found.window)
     return Reply.of(body, headers={"X-Consul-Index": str(found.index)})
 
 

@@ -125,6 +125,18 @@ class StepBody(Record, frozen=True, kw_only=True):
     check: CheckStep | None = None
 
 
+class SettledRead(Record, frozen=True, kw_only=True):
+    """The response to a read-only transaction."""
+
+    results: Results
+    errors: tuple[OperationFailed, ...] | None
+    index: int
+    last_contact: int
+    """Nanoseconds."""
+    known_leader: bool
+    consistency_level: str
+
+
 enable_fast_path(
     KeyBody,
     NodeBody,
@@ -138,9 +150,10 @@ enable_fast_path(
 
 @route(
     "PUT", "/v1/txn", acl="key:write", body_limit="txn_max_req_len", audit="denied",
-    acl_optional=True, transaction=True, body=list[dict[str, Any]],
+    acl_optional=True, transaction=True, errors={409: Settled | SettledRead},
+    body=list[dict[str, Any]],
 )  # fmt: skip
-async def apply_transaction(request: Request) -> Reply | Render:
+async def apply_transaction(request: Request) -> Reply[Settled] | Render[Settled | SettledRead]:
     """Apply up to 128 KV, node, service and check operations atomically."""
     steps = await request.process_body(_steps, request)
     if request.config.validate_keys:
@@ -177,12 +190,12 @@ async def apply_transaction(request: Request) -> Reply | Render:
     return await _write(request, operations)
 
 
-async def _write(request: Request, operations: Sequence[Operation]) -> Render:
+async def _write(request: Request, operations: Sequence[Operation]) -> Render[Settled]:
     result = await request.server.write(ApplyOperations(tuple(operations)), request.origin)
     return Render(partial(_written, result))
 
 
-def _written(result: Any) -> Reply:
+def _written(result: Any) -> Reply[Settled]:
     if isinstance(result, msgspec.Raw):
         spend(LOOP_BUDGET)
         result = unpack(result, Settled)
@@ -209,19 +222,7 @@ def _recorded(results: Results) -> Results:
     )
 
 
-class _Read(Record, frozen=True, kw_only=True):
-    """The response to a read-only transaction."""
-
-    results: Results
-    errors: tuple[OperationFailed, ...] | None
-    index: int
-    last_contact: int
-    """Nanoseconds."""
-    known_leader: bool
-    consistency_level: str
-
-
-def _read(request: Request, outcome: Callable[[], Settled]) -> Render:
+def _read(request: Request, outcome: Callable[[], Settled]) -> Render[SettledRead]:
     server = request.server
     # no lag: a client agent has just asked, and a server either leads or has asked the leader
     contact = round(server.last_contact * 1000) if request.config.server else 0
@@ -231,9 +232,9 @@ def _read(request: Request, outcome: Callable[[], Settled]) -> Render:
         "X-Consul-Lastcontact": str(contact),
     }
 
-    def reply() -> Reply:
+    def reply() -> Reply[SettledRead]:
         settled = outcome()
-        body = _Read(
+        body = SettledRead(
             results=_recorded(settled.results),
             errors=settled.errors,
             index=0,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from importlib.metadata import PackageNotFoundError, version
+from typing import TypedDict
 
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
@@ -19,9 +20,16 @@ def own_version() -> str:
         return "0"
 
 
+class Versions(TypedDict):
+    """Lictor's version, and the Consul version that it reports."""
+
+    Compatible: str
+    Version: str
+
+
 @route(
     "GET", "/v1/lictor/version", acl="public", namespaced=False, since="lictor", rate_limited=False
 )
-def read_version(request: Request) -> Reply:
+def read_version(request: Request) -> Reply[Versions]:
     """Read Lictor's version and the Consul version that it reports to clients."""
     return Reply.of({"Version": own_version(), "Compatible": request.config.version})

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
+from lictor.connect.telemetry import StreamStatus
 from lictor.registry.http.routing.interfaces import AgentAccess
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
@@ -25,7 +27,7 @@ def xds_self(agent: AgentAccess) -> dict[str, Any] | None:
 
 
 @route("GET", "/v1/lictor/xds", acl="agent:read", local_acl=True, namespaced=False, since="lictor")
-def list_xds_streams(request: Request) -> Reply:
+def list_xds_streams(request: Request) -> Reply[Sequence[StreamStatus]]:
     """List this agent's xDS streams, with the resources that each accepted or rejected.
 
     A rejection may quote configuration, so ``agent:read`` or ``service:write`` is needed.

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import re
-import types
-import typing
-from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from collections.abc import Sequence
+from http import HTTPStatus
+from typing import Annotated, Any, Final, get_args, get_origin
 
-import msgspec
-
-from lictor.registry.compat.durations import Duration
-from lictor.registry.compat.json_decode import LockDelay, ReadableDuration, Uint
 from lictor.registry.filter import selectors_of
+from lictor.registry.http.routing.outcomes import JSON, Empty, Text
+from lictor.registry.http.routing.response_types import alternatives
 from lictor.registry.http.routing.routes import Route
 
+from .schemas import Schemas
+
 VERSION: Final = "3.1.0"
-_TEXT: Final = ("/v1/agent/monitor", "/debug/pprof/", "/v1/lictor/stream", "/v1/acl/rules/")
+
+_BINARY: Final = {"type": "string", "format": "binary"}
 
 
 def parameters(row: Route) -> list[str]:
@@ -37,9 +37,9 @@ def parameters(row: Route) -> list[str]:
     return list(dict.fromkeys(names))
 
 
-def document(rows: Iterable[Route], *, version: str) -> dict[str, Any]:
+def document(rows: Sequence[Route], *, version: str) -> dict[str, Any]:
     """The OpenAPI document of ``rows``."""
-    schemas = _Schemas()
+    schemas = Schemas(row.body for row in rows if row.body is not None)
     paths: dict[str, dict[str, Any]] = {}
     for row in rows:
         paths.setdefault(row.path, {})[row.method.lower()] = _operation(row, schemas)
@@ -62,19 +62,15 @@ def document(rows: Iterable[Route], *, version: str) -> dict[str, Any]:
     }
 
 
-def _operation(row: Route, schemas: _Schemas) -> dict[str, Any]:
+def _operation(row: Route, schemas: Schemas) -> dict[str, Any]:
     given = [_path_parameter(name) for name in re.findall(r"{(\w+)}", row.path)]
     given += [_parameter(row, name) for name in [*parameters(row), "pretty"]]
-    kind = "text/plain" if row.path.startswith(_TEXT) else "application/json"
     operation: dict[str, Any] = {
         "operationId": _identifier(row),
         "summary": row.summary,
         "tags": [row.group.name],
         "parameters": given,
-        "responses": {
-            "200": {"description": "Success.", "content": {kind: {}}},
-            "default": {"description": "An error, as plain text.", "content": {"text/plain": {}}},
-        },
+        "responses": _responses(row, schemas),
         "x-since": row.since,
         "x-blocking": row.waits,
     }
@@ -83,11 +79,36 @@ def _operation(row: Route, schemas: _Schemas) -> dict[str, Any]:
     if row.acl:
         operation["x-permission"] = row.acl
     if row.body is bytes:
-        operation["requestBody"] = {"content": {"application/octet-stream": {}}}
+        operation["requestBody"] = {"content": {"application/octet-stream": {"schema": _BINARY}}}
     elif row.body is not None:
-        content = {"application/json": {"schema": schemas.of(row.body)}}
+        content = {JSON: {"schema": schemas.of(row.body)}}
         operation["requestBody"] = {"content": content}
     return operation
+
+
+def _responses(row: Route, schemas: Schemas) -> dict[str, object]:
+    success = "Success; the body may be empty." if Empty in row.returns else "Success."
+    if row.returns == (Empty,):
+        success = "Success, with an empty body."
+    elif row.endless:
+        success = "Success: a stream that continues until the client leaves."
+    responses = {"200": _response(success, row.returns, schemas)}
+    for status, body in row.errors.items():
+        bodies = (*alternatives(body), Text)
+        responses[str(status)] = _response(f"{HTTPStatus(status).phrase}.", bodies, schemas)
+    return {**responses, "default": _response("An error, as plain text.", (Text,), schemas)}
+
+
+def _response(description: str, bodies: Sequence[object], schemas: Schemas) -> dict[str, object]:
+    """A response whose body has one of the types ``bodies``."""
+    raw = [body for body in bodies if get_origin(body) is Annotated]
+    content: dict[str, object] = {}
+    if encoded := [body for body in bodies if body not in raw]:
+        content[JSON] = {"schema": schemas.any_of(encoded)}
+    for _, media_type in (get_args(body) for body in raw if body != Empty):
+        is_text = media_type.startswith("text/")
+        content[media_type] = {"schema": {"type": "string"} if is_text else _BINARY}
+    return {"description": description, **({"content": content} if content else {})}
 
 
 def _identifier(row: Route) -> str:
@@ -106,49 +127,3 @@ def _parameter(row: Route, name: str) -> dict[str, Any]:
     if kind == "flag":
         found["allowEmptyValue"] = True
     return found
-
-
-_PLAIN: Final[Mapping[Any, dict[str, Any]]] = {
-    str: {"type": "string"},
-    bool: {"type": "boolean"},
-    int: {"type": "integer"},
-    float: {"type": "number"},
-    bytes: {"type": "string", "contentEncoding": "base64"},
-    Uint: {"type": "integer", "minimum": 0},
-    Duration: {"type": ["string", "integer"], "description": "`10s`, or nanoseconds."},
-    ReadableDuration: {"type": ["string", "integer"], "description": "`10s`, or nanoseconds."},
-    LockDelay: {"type": ["string", "integer"], "description": "`15s`, or seconds."},
-    Any: {},
-}
-
-
-class _Schemas:
-    """Builds the JSON schemas of request bodies; structs become named components."""
-
-    def __init__(self) -> None:
-        self.named: dict[str, Any] = {}
-
-    def of(self, hint: Any) -> dict[str, Any]:
-        """The schema of one type."""
-        if hint in _PLAIN:
-            return _PLAIN[hint]
-        if isinstance(hint, typing.NewType):
-            return self.of(hint.__supertype__)
-        origin, inner = typing.get_origin(hint), typing.get_args(hint)
-        if origin in {typing.Union, types.UnionType}:
-            return {"anyOf": [*(self.of(one) for one in inner if one is not type(None)),
-                              {"type": "null"}]}  # fmt: skip
-        if origin in {tuple, list}:
-            return {"type": "array", "items": self.of(inner[0])}
-        if origin is dict:
-            return {"type": "object", "additionalProperties": self.of(inner[1])}
-        name = hint.__name__
-        if name not in self.named:
-            self.named[name] = {}  # the type may be recursive
-            hints = typing.get_type_hints(hint)
-            members = {
-                field.encode_name: self.of(hints[field.name])
-                for field in msgspec.structs.fields(hint)
-            }
-            self.named[name] = {"type": "object", "properties": members}
-        return {"$ref": f"#/components/schemas/{name}"}

@@ -8,12 +8,15 @@ from typing import Any, Protocol
 import msgspec
 from msgspec import field
 
-from lictor.registry.agent.responses import Leaf, ShownMember
+from lictor.registry.agent.exposed_checks import ExposedPaths
+from lictor.registry.agent.responses import AgentService, Leaf, LocalHealth, ShownMember
 from lictor.registry.agent.user_events import UserEvent
 from lictor.registry.agent.xds import XDSAccess
 from lictor.registry.limits import input_limits
 from lictor.registry.membership.coordinates import Coordinate
-from lictor.registry.model.operator import SelfCheck
+from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
+from lictor.registry.model.dns_explanation import DNSExplanation
+from lictor.registry.model.operator import Ring, SelfCheck
 from lictor.registry.model.questions import Mode
 from lictor.registry.model.records import HealthCheck, NodeService
 from lictor.registry.model.server_tags import COMPATIBLE_VERSION
@@ -31,14 +34,18 @@ class AgentAccess(Protocol):
         """The xDS server; ``None`` if no gRPC port is on."""
 
     async def register_service(
-        self, definition: Any, *, replace_existing_checks: bool = False, token: str = ""
+        self,
+        definition: ServiceDefinition,
+        *,
+        replace_existing_checks: bool = False,
+        token: str = "",
     ) -> None:
         """Validate, store and sync a service with its checks."""
 
     async def deregister_service(self, service_id: str, *, token: str = "") -> None:
         """Remove a service, its checks and its sidecar; an unknown ID is not an error."""
 
-    async def register_check(self, definition: Any, *, token: str = "") -> None:
+    async def register_check(self, definition: CheckDefinition, *, token: str = "") -> None:
         """Validate, store and sync a check."""
 
     async def deregister_check(self, check_id: str, *, token: str = "") -> None:
@@ -47,11 +54,11 @@ class AgentAccess(Protocol):
     async def update_ttl(self, check_id: str, status: str, output: str, *, token: str = "") -> None:
         """Set the status of a TTL check and reset its TTL."""
 
-    def services(self) -> Mapping[str, Any]:
-        """Local services by id, ready to encode."""
+    def services(self) -> Mapping[str, AgentService]:
+        """Local services by id."""
 
-    def checks(self) -> Mapping[str, Any]:
-        """Local checks by id, ready to encode."""
+    def checks(self) -> Mapping[str, HealthCheck]:
+        """Local checks by id."""
 
     def record_of(self, service_id: str) -> NodeService | None:
         """The record of a local service; ``None`` when there is none."""
@@ -62,14 +69,14 @@ class AgentAccess(Protocol):
     def owner_of(self, check_id: str) -> str | None:
         """The service name of a local check: empty for a node check, ``None`` if it is unknown."""
 
-    async def service(self, service_id: str, *, hash_: str = "", wait: float = 0.0) -> Any:
+    async def service(self, service_id: str, *, hash_: str = "", wait: float = 0.0) -> AgentService:
         """One service with its ``content_hash``; blocks while that equals ``hash_``.
 
         Raises:
             NotFound: there is no such service.
         """
 
-    def exposed_checks(self, proxy_id: str, *, central: bool) -> Any:
+    def exposed_checks(self, proxy_id: str, *, central: bool) -> ExposedPaths:
         """The check paths that a proxy must expose; ``central`` if a config entry asks for them."""
 
     async def service_maintenance(
@@ -80,11 +87,11 @@ class AgentAccess(Protocol):
     async def node_maintenance(self, *, enable: bool, reason: str, token: str = "") -> None:
         """Enable or disable maintenance mode for the node."""
 
-    def local_health(self, service_id: str) -> Any | None:
-        """``LocalHealth`` of a service, ready to encode; ``None`` when there is none."""
+    def local_health(self, service_id: str) -> LocalHealth | None:
+        """The health of a local service; ``None`` when there is none."""
 
-    def local_health_by_name(self, name: str) -> Sequence[Any]:
-        """``LocalHealth`` of every local instance of a service."""
+    def local_health_by_name(self, name: str) -> Sequence[LocalHealth]:
+        """The health of every local instance of a service."""
 
     async def leaf(
         self,
@@ -121,8 +128,8 @@ class AgentAccess(Protocol):
         Blocks for at most ``wait`` seconds (0: ten minutes) while that index equals ``index``.
         """
 
-    async def keys(self, *, local_only: bool, relay_factor: int, token: str = "") -> Sequence[Any]:
-        """The gossip keys of each pool, ready to encode; with ``local_only``, of the LAN pool.
+    async def keys(self, *, local_only: bool, relay_factor: int, token: str = "") -> Sequence[Ring]:
+        """The gossip keys of each pool; with ``local_only``, of the LAN pool.
 
         ``token`` is sent with the requests to other datacenters.
 
@@ -176,8 +183,8 @@ class AgentAccess(Protocol):
 class DNSExplainer(Protocol):
     """Explains how the DNS server resolves a name."""
 
-    async def explain(self, name: str, qtype: str, *, tcp: bool, size: int) -> Any:
-        """The answer to a DNS question and the reasons for it, ready to encode.
+    async def explain(self, name: str, qtype: str, *, tcp: bool, size: int) -> DNSExplanation:
+        """The answer to a DNS question and the reasons for it.
 
         ``size`` is the EDNS buffer size in bytes; 0 without EDNS.
 

@@ -1,6 +1,9 @@
 """Handler results: a query to run, a command to propose, or the reply itself.
 
 None is modified after it is made. The common ones are not ``frozen``, which is slow to construct.
+
+The type argument, as in ``Reply[list[Node]]``, is the body of a successful response. mypy checks it
+against :meth:`Reply.of`, and the OpenAPI document publishes it.
 """
 
 from __future__ import annotations
@@ -8,7 +11,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from math import inf
-from typing import Protocol, TypeAlias
+from typing import Annotated, Generic, Protocol, TypeAlias, TypedDict
+
+from typing_extensions import TypeVar
 
 from lictor.registry.model.commands import AnyCommand, Command
 from lictor.registry.model.questions import Question
@@ -17,9 +22,22 @@ from lictor.registry.queries.answer_cache import Answer, encode_json
 JSON = "application/json"
 TEXT = "text/plain; charset=utf-8"
 
+Text: TypeAlias = Annotated[bytes, "text/plain"]
+"""A response body that is not JSON is ``bytes`` with its media type."""
+Empty: TypeAlias = Annotated[bytes, ""]
+
+T = TypeVar("T")
+Body = TypeVar("Body", covariant=True, default=object)
+
+
+class Written(TypedDict):
+    """The response to a write that returns the ID of its record."""
+
+    ID: str
+
 
 @dataclass(slots=True)
-class Reply:
+class Reply(Generic[Body]):
     """A complete reply, before HTTP encoding."""
 
     status: int = 200
@@ -28,20 +46,18 @@ class Reply:
     """If empty, it is sniffed as Go does: plain text when there is a body."""
     headers: Mapping[str, str] = field(default_factory=dict)
 
-    @classmethod
-    def of(
-        cls, value: object, *, status: int = 200, headers: Mapping[str, str] | None = None
-    ) -> Reply:
+    @staticmethod
+    def of(value: T, *, status: int = 200, headers: Mapping[str, str] | None = None) -> Reply[T]:
         """``value`` as JSON."""
-        return cls(status, encode_json(value), JSON, headers or {})
+        return Reply(status, encode_json(value), JSON, headers or {})
 
 
 @dataclass(slots=True)
-class Ask:
+class Ask(Generic[Body]):
     """Run the query ``question`` and reply with ``present``; by default, 200 with the value."""
 
     question: Question
-    present: Callable[[Answer], Reply] | None = None
+    present: Callable[[Answer], Reply[Body]] | None = None
     """The index headers are added to its reply."""
     kept: bool = True
     """Whether the reply depends only on the query result, and so can be cached with it."""
@@ -50,22 +66,22 @@ class Ask:
 
 
 @dataclass(slots=True)
-class Propose:
+class Propose(Generic[Body]):
     """Propose ``command`` and reply with ``present`` of its result; by default, as JSON."""
 
     command: AnyCommand
-    present: Callable[[object], Reply] | None = None
+    present: Callable[[object], Reply[Body]] | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Render:
+class Render(Generic[Body]):
     """Reply with the result of ``reply``, which is run again in a worker thread if it is slow.
 
     It must therefore be pure, use nothing that the event loop mutates, and report its work
     (:mod:`~lictor.registry.limits.budget`). The same holds for the ``present`` of an :class:`Ask`.
     """
 
-    reply: Callable[[], Reply]
+    reply: Callable[[], Reply[Body]]
 
 
 class Parts(Protocol):
@@ -79,7 +95,7 @@ class Parts(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Stream:
+class Stream(Generic[Body]):
     """A streamed response, produced as fast as the client reads it."""
 
     pieces: Parts

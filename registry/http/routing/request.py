@@ -89,7 +89,7 @@ class ServerContext:
     names: DNSExplainer | None = None
     """``None`` if DNS is disabled."""
     openapi: Callable[[], Mapping[str, object]] = dict
-    """Builds the OpenAPI document of this server's routes."""
+    """The OpenAPI document of this server's routes; the first call builds it, which is slow."""
     gateways: dict[str, GatewayState] = field(default_factory=dict)
     """By datacenter."""
     is_remote: bool = False

@@ -20,6 +20,7 @@ import msgspec
 from lictor.registry.acl.authorizer import Resource
 
 from .parameters import COMMON, Parameter
+from .response_types import response_types
 
 if TYPE_CHECKING:
     from .outcomes import Outcome
@@ -46,6 +47,10 @@ class Route:
     path: str
     handler: Handler
     group: RouteTable
+    returns: tuple[object, ...]
+    """The types of a successful response, from the handler's return annotation."""
+    errors: Mapping[int, object] = field(default_factory=dict)
+    """By status, the types of the error responses that are not always plain text."""
     since: str = "1.8"
     """The Consul version that introduced it; ``lictor`` for a Lictor extension."""
 
@@ -137,6 +142,7 @@ class Route:
 class Options(TypedDict, total=False):
     """The optional fields of :class:`Route`, as keyword arguments."""
 
+    errors: Mapping[int, object]
     since: str
     local_acl: bool
     acl_optional: bool
@@ -191,6 +197,7 @@ class RouteTable:
 
         Raises:
             ValueError: ``acl`` is neither permissions nor ``public``, or a parameter is unknown.
+            TypeError: the handler's return annotation does not give the response type.
         """
         options = self._defaults | own
         if options.get("blocking"):
@@ -202,7 +209,10 @@ class RouteTable:
         permissions = "" if acl == PUBLIC else acl
 
         def add(handler: HandlerT) -> HandlerT:
-            self.rows.append(Route(method, path, handler, self, acl=permissions, **options))
+            returns = response_types(handler)
+            self.rows.append(
+                Route(method, path, handler, self, returns, acl=permissions, **options)
+            )
             return handler
 
         return add

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Callable, Iterable
-from functools import partial
+from functools import lru_cache, partial
 
 from prometheus_client.registry import CollectorRegistry
 
@@ -93,7 +93,7 @@ class HTTPServer:
             intervals=Intervals(runtime.clock.now()),
             process=process,
             names=names,
-            openapi=lambda: document(self.router.rows, version=own_version()),
+            openapi=lru_cache(lambda: document(self.router.rows, version=own_version())),
             cache=self.cache,
             tokens=tokens,
             acl_cache=acl_cache,

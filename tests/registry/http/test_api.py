@@ -7,6 +7,7 @@ import gzip
 import json
 import socket
 import struct
+from collections.abc import Awaitable
 from types import SimpleNamespace
 
 import pytest
@@ -17,9 +18,10 @@ from support.polling import until
 from lictor.raft.errors import NotLeader
 from lictor.registry.errors import Overloaded
 from lictor.registry.http.api.table import GROUPS
-from lictor.registry.http.routing.outcomes import Reply
+from lictor.registry.http.routing.outcomes import Ask, Empty, Reply
 from lictor.registry.http.routing.response import GzipCache
 from lictor.registry.http.routing.routes import Router, RouteTable
+from lictor.registry.model.questions import Question
 from lictor.registry.telemetry.collector import MetricNames
 
 clock, runtime = manual_clock.clock, manual_clock.runtime  # fixtures
@@ -169,7 +171,7 @@ async def test_an_unexpected_error_is_500_without_details(runtime):
     group = RouteTable("test")
 
     @group("GET", "/v1/broken", acl="public", namespaced=False)
-    def broken(_):
+    def broken(_) -> Reply[bool]:
         """Break."""
         raise ZeroDivisionError("a secret")
 
@@ -602,10 +604,23 @@ def test_a_route_with_an_undescribed_parameter_does_not_load():
         RouteTable("test")("GET", "/v1/a", acl="public", query=("recurse", "depth"))
 
 
+def succeed(_) -> Reply[Empty]:
+    return Reply()
+
+
+@pytest.mark.parametrize("outcome", [None, Reply, Question, Ask[bool] | Reply, Awaitable[Reply]])
+def test_a_route_without_a_response_type_does_not_load(outcome):
+    def read_thing(_): ...
+
+    read_thing.__annotations__ = {"return": outcome} if outcome else {}
+    with pytest.raises(TypeError, match="read_thing"):
+        RouteTable("test")("GET", "/v1/a", acl="public")(read_thing)
+
+
 def test_a_route_may_end_in_a_fixed_segment():
     group = RouteTable("test")
     for path in ("/v1/q/{name}", "/v1/q/{name}/run"):
-        group("GET", path, acl="public")(lambda _: Reply())
+        group("GET", path, acl="public")(succeed)
     router = Router([group])
     found = {path: router.find(path) for path in ("/v1/q/a", "/v1/q/a/b/run", "/v1/q/run")}
     assert {path: (match.endpoint.suffix, match.rest) for path, match in found.items()} == {
@@ -618,7 +633,7 @@ def test_a_route_may_end_in_a_fixed_segment():
 def test_the_longest_route_wins():
     group = RouteTable("test")
     for path in ("/v1/a/{x}", "/v1/a/b/{y}", "/v1/a/exact"):
-        group("GET", path, acl="public")(lambda _: Reply())
+        group("GET", path, acl="public")(succeed)
     router = Router([group])
     found = [router.find(path) for path in ("/v1/a/b/c/d", "/v1/a/bc", "/v1/a/exact", "/v1/a/")]
     assert [(match.endpoint.path, match.rest) for match in found] == [
@@ -633,8 +648,8 @@ def test_the_longest_route_wins():
 
 def test_duplicate_routes_are_an_error():
     group = RouteTable("test")
-    group("GET", "/v1/a", acl="public")(lambda _: Reply())
-    group("GET", "/v1/a", acl="public")(lambda _: Reply())
+    group("GET", "/v1/a", acl="public")(succeed)
+    group("GET", "/v1/a", acl="public")(succeed)
     with pytest.raises(AssertionError, match="two rows"):
         Router([group])
 

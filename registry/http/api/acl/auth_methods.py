@@ -26,7 +26,7 @@ from lictor.registry.state.tokens import MAX_TOKEN_TTL
 from lictor.runtime.interfaces import uuid4
 
 from .bodies import AuthMethodBody, BindingRuleBody, LoginBody, read_body, variables
-from .responses import ListedMethod, auth_method, listed_method, token
+from .responses import ListedMethod, ShownMethod, Token, auth_method, listed_method, token
 from .routes import looked_up, one_or_none, route, several, written
 
 NO_NAME: Final = "Bad request: Missing auth method name"
@@ -39,20 +39,20 @@ _METHODS: Final = records(
 
 
 @route("GET", "/v1/acl/auth-methods", acl="acl:read", blocking=True, listing=_METHODS)
-def list_auth_methods(_: Request) -> Ask:
+def list_auth_methods(_: Request) -> Ask[list[ListedMethod]]:
     """List auth methods, without their configuration."""
     return several(q.ListAuthMethods(), listed_method)
 
 
 @route("GET", "/v1/acl/auth-method/{name}", acl="acl:read", blocking=True)
-def read_auth_method(request: Request) -> Ask:
+def read_auth_method(request: Request) -> Ask[ShownMethod]:
     """Read an auth method."""
     return one_or_none(q.ReadAuthMethod(request.required(NO_NAME)), auth_method)
 
 
 @route("PUT", "/v1/acl/auth-method", acl="acl:write", body=AuthMethodBody)
 @route("PUT", "/v1/acl/auth-method/{name}", acl="acl:write", body=AuthMethodBody)
-async def write_auth_method(request: Request) -> Reply:
+async def write_auth_method(request: Request) -> Reply[ShownMethod]:
     """Create or update an auth method."""
     from lictor.registry.acl.auth.methods import settings_problem  # lazy: it loads OpenSSL
 
@@ -99,13 +99,13 @@ _RULES: Final = records(
     "GET", "/v1/acl/binding-rules", acl="acl:read", blocking=True, query=("authmethod",),
     listing=_RULES,
 )  # fmt: skip
-def list_binding_rules(request: Request) -> Ask:
+def list_binding_rules(request: Request) -> Ask[list[BindingRule]]:
     """List binding rules, optionally those of one ``?authmethod``."""
     return several(q.ListBindingRules(request.query.get("authmethod") or ""), lambda rule: rule)
 
 
 @route("GET", "/v1/acl/binding-rule/{id}", acl="acl:read", blocking=True)
-def read_binding_rule(request: Request) -> Ask:
+def read_binding_rule(request: Request) -> Ask[BindingRule]:
     """Read a binding rule."""
     id_ = looked_up("binding rule", request.required(NO_RULE))
     return one_or_none(q.ReadBindingRule(id_), lambda rule: rule)
@@ -113,7 +113,7 @@ def read_binding_rule(request: Request) -> Ask:
 
 @route("PUT", "/v1/acl/binding-rule", acl="acl:write", body=BindingRuleBody)
 @route("PUT", "/v1/acl/binding-rule/{id}", acl="acl:write", body=BindingRuleBody)
-async def write_binding_rule(request: Request) -> Reply:
+async def write_binding_rule(request: Request) -> Reply[BindingRule]:
     """Create a binding rule, or update the one with the given ID."""
     id_, failing = request.rest, "BindingRule decoding failed"
     body = await request.process_body(read_body, request, BindingRuleBody, failing)
@@ -151,7 +151,7 @@ def delete_binding_rule(request: Request) -> Command:
 
 
 @route("POST", "/v1/acl/login", acl="public", body=LoginBody)
-async def log_in(request: Request) -> Reply:
+async def log_in(request: Request) -> Reply[Token]:
     """Exchange an auth method's bearer token for an ACL token."""
     body = await request.process_body(
         read_body, request, LoginBody, "Failed to decode request body"
@@ -161,6 +161,6 @@ async def log_in(request: Request) -> Reply:
 
 
 @route("POST", "/v1/acl/logout", acl="public")
-async def log_out(request: Request) -> Reply:
+async def log_out(request: Request) -> Reply[bool]:
     """Delete the request's own token, if it was issued by a login."""
     return Reply.of(await request.server.operate(LogOut(request.secret, request.origin)))

@@ -24,7 +24,7 @@ from .responses import ExpandedToken, policy, role, token
 from .routes import NOT_FOUND
 
 
-async def read_expanded(request: Request, question: ReadToken) -> Reply:
+async def read_expanded(request: Request, question: ReadToken) -> Reply[ExpandedToken]:
     """Read a token, then what it links. A blocking query waits for the token itself to change."""
     server, read, config = request.server, request.read_options, request.config
     check_datacenter(request.query, config.datacenter)

@@ -25,7 +25,7 @@ route = RouteTable(
 )
 
 
-class Explanation(Record, frozen=True, kw_only=True):
+class ACLExplanation(Record, frozen=True, kw_only=True):
     """A decision with its reason."""
 
     accessor: str = ""
@@ -43,7 +43,7 @@ class Explanation(Record, frozen=True, kw_only=True):
     "GET", "/v1/lictor/acl/explain", acl="public", namespaced=False, since="lictor",
     query=("resource", "name", "access", "accessor"),
 )  # fmt: skip
-async def explain_access(request: Request) -> Reply:
+async def explain_access(request: Request) -> Reply[ACLExplanation]:
     """Explain whether the request's token, or ``accessor``, has ``access`` to a ``resource``."""
     if request.context.tokens is None:
         raise StatusError(401, "ACL support disabled")
@@ -57,7 +57,7 @@ async def explain_access(request: Request) -> Reply:
     if decision.allowed:
         decision = granted.authorizer.denied_spelling(*asked) or decision
     return Reply.of(
-        Explanation(
+        ACLExplanation(
             accessor=granted.accessor,
             resource=resource,
             name=name,

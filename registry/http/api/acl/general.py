@@ -50,7 +50,7 @@ RESOURCES: Final[dict[str, Resource]] = {
 
 
 @route("GET", "/v1/acl/replication", acl="public", rate_limited=False)
-async def read_replication(request: Request) -> Reply:
+async def read_replication(request: Request) -> Reply[ReplicationStatus]:
     """Read the status of token, policy and role replication from the primary datacenter."""
     check_datacenter(request.query, request.config.datacenter)
     anybody = request.server.with_token("")
@@ -71,7 +71,7 @@ async def read_replication(request: Request) -> Reply:
     )
 
 
-class Asked(Record, frozen=True, kw_only=True):
+class PermissionCheck(Record, frozen=True, kw_only=True):
     """A permission to check."""
 
     resource: str = ""
@@ -79,7 +79,7 @@ class Asked(Record, frozen=True, kw_only=True):
     access: str = ""
 
 
-class Answered(Asked, frozen=True, kw_only=True):
+class PermissionDecision(PermissionCheck, frozen=True, kw_only=True):
     """A permission with its decision."""
 
     allow: bool
@@ -87,25 +87,27 @@ class Answered(Asked, frozen=True, kw_only=True):
 
 @route(
     "POST", "/v1/internal/acl/authorize", acl="public", local_acl=True, read_only=True,
-    query=("dc",),
+    query=("dc",), body=list[PermissionCheck],
 )  # fmt: skip
-def authorize(request: Request) -> Reply:
+def authorize(request: Request) -> Reply[list[PermissionDecision]]:
     """Check a list of permissions against the request's token."""
-    asked = request.decode(tuple[Asked, ...], prefix="Bad request: Failed to decode request body")
+    asked = request.decode(
+        tuple[PermissionCheck, ...], prefix="Bad request: Failed to decode request body"
+    )
     if len(asked) > MAX_CHECKS:
         message = f"Bad request: Refusing to process more than {MAX_CHECKS} authorizations at once"
         raise bad_request(message)
     return Reply.of([_answered(request, one) for one in asked])
 
 
-def _answered(request: Request, asked: Asked) -> Answered:
+def _answered(request: Request, asked: PermissionCheck) -> PermissionDecision:
     if asked.resource not in RESOURCES:
         raise bad_request(f'Bad request: Invalid ACL resource requested: "{asked.resource}"')
     if asked.access not in {"read", "write"} and (asked.resource, asked.access) != LISTING:
         wrong = f"Invalid access level for {asked.resource} resource: {asked.access}"
         raise bad_request(f"Bad request: {wrong}")
     resource, access = RESOURCES[asked.resource], cast(Access, asked.access)
-    return Answered(
+    return PermissionDecision(
         resource=asked.resource,
         segment=asked.segment,
         access=asked.access,

@@ -13,7 +13,7 @@ from lictor.registry.errors import PermissionDenied, Refused
 from lictor.registry.http.api.lists import records, sortable
 from lictor.registry.http.routing.acl_precedence import require_acl_at_servers
 from lictor.registry.http.routing.errors import bad_request
-from lictor.registry.http.routing.outcomes import Ask, Reply
+from lictor.registry.http.routing.outcomes import Ask, Reply, Text, Written
 from lictor.registry.http.routing.pagination import Key
 from lictor.registry.http.routing.request import Request
 from lictor.registry.limits import input_limits
@@ -44,12 +44,6 @@ class OldToken(Record, frozen=True, kw_only=True):
     modify_index: int
 
 
-class Made(Record, frozen=True, kw_only=True):
-    """The ID of the token that was written."""
-
-    id: str
-
-
 def _old(record: ACLToken) -> OldToken:
     return OldToken(
         id=record.secret_id,
@@ -62,14 +56,14 @@ def _old(record: ACLToken) -> OldToken:
 
 
 @route("PUT", "/v1/acl/create", acl="acl:write", body=OldTokenBody)
-async def create_old_token(request: Request) -> Reply:
+async def create_old_token(request: Request) -> Reply[Written]:
     """Create a legacy token."""
     body = await request.process_body(request.decode, OldTokenBody, empty_is_null=True)
     return await _write(request, body, body.id or secret_uuid())
 
 
 @route("PUT", "/v1/acl/update", acl="acl:write", body=OldTokenBody)
-async def update_old_token(request: Request) -> Reply:
+async def update_old_token(request: Request) -> Reply[Written]:
     """Update a legacy token, or create it."""
     body = await request.process_body(request.decode, OldTokenBody)
     if not body.id:
@@ -77,7 +71,7 @@ async def update_old_token(request: Request) -> Reply:
     return await _write(request, body, body.id)
 
 
-async def _write(request: Request, body: OldTokenBody, secret: str) -> Reply:
+async def _write(request: Request, body: OldTokenBody, secret: str) -> Reply[Written]:
     await require_acl_at_servers(request, "write")
     kind = body.type or CLIENT
     if kind not in {CLIENT, MANAGEMENT}:
@@ -97,7 +91,7 @@ async def _write(request: Request, body: OldTokenBody, secret: str) -> Reply:
         modify_index=0,
     )
     await request.server.write(SetToken(record, exists=old is not None), request.origin)
-    return Reply.of(Made(id=secret))
+    return Reply.of(Written(ID=secret))
 
 
 def _legacy_problem(rules: str) -> str:
@@ -118,7 +112,7 @@ async def _found(request: Request, secret: str) -> ACLToken | None:
 
 
 @route("PUT", "/v1/acl/destroy/{id}", acl="acl:write", secret_in_path=True)
-async def destroy_old_token(request: Request) -> Reply:
+async def destroy_old_token(request: Request) -> Reply[bool]:
     """Delete a token by its secret; an unknown secret is not an error."""
     secret = request.required(MISSING)
     await require_acl_at_servers(request, "write")
@@ -131,10 +125,10 @@ async def destroy_old_token(request: Request) -> Reply:
 
 
 @route("GET", "/v1/acl/info/{id}", acl="public", blocking=True)
-def read_old_token(request: Request) -> Ask:
+def read_old_token(request: Request) -> Ask[list[OldToken]]:
     """Read a legacy token by its secret, as a list."""
 
-    def present(answer: Answer) -> Reply:
+    def present(answer: Answer) -> Reply[list[OldToken]]:
         found = answer.value
         return Reply.of([_old(found)] if found is not None and found.type else [])
 
@@ -142,7 +136,7 @@ def read_old_token(request: Request) -> Ask:
 
 
 @route("PUT", "/v1/acl/clone/{id}", acl="acl:write", secret_in_path=True)
-async def clone_old_token(request: Request) -> Reply:
+async def clone_old_token(request: Request) -> Reply[Written]:
     """Clone a token, identified by its secret."""
     secret = request.required(MISSING)
     await require_acl_at_servers(request, "write")
@@ -152,7 +146,7 @@ async def clone_old_token(request: Request) -> Reply:
     accessor = uuid4(request.context.runtime.rng)
     copy = msgspec.structs.replace(found, accessor_id=accessor, secret_id=secret_uuid())
     await request.server.write(SetToken(copy), request.origin)
-    return Reply.of(Made(id=copy.secret_id))
+    return Reply.of(Written(ID=copy.secret_id))
 
 
 def _oldest(token: Any) -> Key:
@@ -164,7 +158,7 @@ def _oldest(token: Any) -> Key:
     "GET", "/v1/acl/list", acl="acl:write", blocking=True,
     listing=records(_oldest, OldToken, "Name", "Type", "Rules"),
 )  # fmt: skip
-async def list_old_tokens(request: Request) -> Ask:
+async def list_old_tokens(request: Request) -> Ask[list[OldToken]]:
     """List legacy tokens, including their secrets."""
     await require_acl_at_servers(request, "write")
     return Ask(
@@ -176,7 +170,7 @@ async def list_old_tokens(request: Request) -> Ask:
 @route(
     "POST", "/v1/acl/rules/translate", acl="acl:read", local_acl=True, read_only=True, body=bytes
 )
-def translate_rules(request: Request) -> Reply:
+def translate_rules(request: Request) -> Reply[Text]:
     """Translate legacy rules to the current syntax."""
     request.require("acl", "", "read")  # translating costs CPU time
     text = request.body.decode("utf-8", "replace")
@@ -188,10 +182,10 @@ def translate_rules(request: Request) -> Reply:
 
 
 @route("GET", "/v1/acl/rules/translate/{accessor}", acl="acl:read", blocking=True)
-def translate_rules_of(request: Request) -> Ask:
+def translate_rules_of(request: Request) -> Ask[Text]:
     """Translate a legacy token's rules to the current syntax."""
 
-    def present(answer: Answer) -> Reply:
+    def present(answer: Answer) -> Reply[Text]:
         if answer.value is None:
             return Reply(403, NOT_FOUND.encode())
         if not answer.value.rules:

@@ -28,7 +28,7 @@ from .bodies import (
     service_identities,
     templated_policies,
 )
-from .responses import GRANT_SELECTORS, ListedPolicy, Role, listed_policy, policy, role
+from .responses import GRANT_SELECTORS, ListedPolicy, Policy, Role, listed_policy, policy, role
 from .routes import looked_up, one, one_or_none, route, several, written
 
 NO_POLICY_ID = "Bad request: Missing policy ID"
@@ -41,13 +41,13 @@ _POLICIES: Final = records(
 
 
 @route("GET", "/v1/acl/policies", acl="acl:read", blocking=True, listing=_POLICIES)
-def list_policies(_: Request) -> Ask:
+def list_policies(_: Request) -> Ask[list[ListedPolicy]]:
     """List policies, without their rules."""
     return several(ListPolicies(), listed_policy)
 
 
 @route("PUT", "/v1/acl/policy", acl="acl:write", body=PolicyBody)
-def create_policy(request: Request) -> Awaitable[Reply]:
+def create_policy(request: Request) -> Awaitable[Reply[Policy]]:
     """Create a policy."""
     body = read_body(request, PolicyBody, "Policy decoding failed")
     if body.id:
@@ -56,14 +56,14 @@ def create_policy(request: Request) -> Awaitable[Reply]:
 
 
 @route("GET", "/v1/acl/policy/{id}", acl="acl:read", blocking=True)
-def read_policy(request: Request) -> Ask:
+def read_policy(request: Request) -> Ask[Policy]:
     """Read a policy."""
     id_ = request.required(NO_POLICY_ID)
     return one(ReadPolicy(looked_up("policy", id_)), policy)
 
 
 @route("PUT", "/v1/acl/policy/{id}", acl="acl:write", body=PolicyBody)
-def change_policy(request: Request) -> Awaitable[Reply]:
+def change_policy(request: Request) -> Awaitable[Reply[Policy]]:
     """Update a policy."""
     body = read_body(request, PolicyBody, "Policy decoding failed")
     if body.id and body.id != request.rest:
@@ -83,12 +83,12 @@ def delete_policy(request: Request) -> Command:
 
 
 @route("GET", "/v1/acl/policy/name/{name}", acl="acl:read", blocking=True)
-def read_named_policy(request: Request) -> Ask:
+def read_named_policy(request: Request) -> Ask[Policy]:
     """Read a policy by name."""
     return one(ReadPolicy(name=request.required("Bad request: Missing policy Name")), policy)
 
 
-async def _write_policy(request: Request, body: PolicyBody, id_: str) -> Reply:
+async def _write_policy(request: Request, body: PolicyBody, id_: str) -> Reply[Policy]:
     """Update the policy ``id_``, or create one if that is empty."""
     await require_acl_at_servers(request, "write")
     record = ACLPolicy(
@@ -134,20 +134,20 @@ def rules_problem(rules: str) -> str:
     "GET", "/v1/acl/roles", acl="acl:read", blocking=True, query=("policy",),
     listing=records(caseless("Name"), Role, "ID", "Name", "Description", *GRANT_SELECTORS),
 )  # fmt: skip
-def list_roles(request: Request) -> Ask:
+def list_roles(request: Request) -> Ask[list[Role]]:
     """List roles, optionally those linked to ``?policy``."""
     return several(ListRoles(request.query.get("policy") or ""), role)
 
 
 @route("GET", "/v1/acl/role/{id}", acl="acl:read", blocking=True)
-def read_role(request: Request) -> Ask:
+def read_role(request: Request) -> Ask[Role]:
     """Read a role."""
     return one_or_none(ReadRole(looked_up("role", request.required(NO_ROLE_ID))), role)
 
 
 @route("PUT", "/v1/acl/role", acl="acl:write", body=RoleBody)
 @route("PUT", "/v1/acl/role/{id}", acl="acl:write", body=RoleBody)
-def write_role(request: Request) -> Awaitable[Reply]:
+def write_role(request: Request) -> Awaitable[Reply[Role]]:
     """Create a role, or update the one with the given ID."""
     body, id_ = read_body(request, RoleBody, "Role decoding failed"), request.rest
     if body.id and body.id != id_:
@@ -175,6 +175,6 @@ def delete_role(request: Request) -> Command:
 
 
 @route("GET", "/v1/acl/role/name/{name}", acl="acl:read", blocking=True)
-def read_named_role(request: Request) -> Ask:
+def read_named_role(request: Request) -> Ask[Role]:
     """Read a role by name."""
     return one_or_none(ReadRole(name=request.required("Bad request: Missing role Name")), role)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from lictor.registry.errors import Overloaded, PermissionDenied, Unavailable
 from lictor.registry.http.routing.errors import StatusError, checked_uuid
@@ -15,6 +15,8 @@ from lictor.registry.limits.rate_limits import retry_overloaded
 from lictor.registry.model.commands import AnyCommand
 from lictor.registry.model.questions import Question
 from lictor.registry.queries.answer_cache import Answer
+
+T = TypeVar("T")
 
 DISABLED: Final = "ACL support disabled"
 NOT_FOUND: Final = "ACL not found"
@@ -48,10 +50,10 @@ def looked_up(what: str, text: str) -> str:
     return checked_uuid(text, f"failed acl {what} lookup")
 
 
-def one(question: Question, show: Callable[[Any], object]) -> Ask:
+def one(question: Question, show: Callable[[Any], T]) -> Ask[T]:
     """Query one record; a missing one is a 403 ``ACL not found``."""
 
-    def present(answer: Answer) -> Reply:
+    def present(answer: Answer) -> Reply[T]:
         if answer.value is None:
             return Reply(403, NOT_FOUND.encode())
         return Reply.of(show(answer.value))
@@ -59,10 +61,10 @@ def one(question: Question, show: Callable[[Any], object]) -> Ask:
     return Ask(question, present)
 
 
-def one_or_none(question: Question, show: Callable[[Any], object]) -> Ask:
+def one_or_none(question: Question, show: Callable[[Any], T]) -> Ask[T]:
     """Query one record; a missing one is a 404."""
 
-    def present(answer: Answer) -> Reply:
+    def present(answer: Answer) -> Reply[T]:
         if answer.value is None:
             raise StatusError(404, "")
         return Reply.of(show(answer.value))
@@ -70,7 +72,7 @@ def one_or_none(question: Question, show: Callable[[Any], object]) -> Ask:
     return Ask(question, present)
 
 
-def several(question: Question, show: Callable[[Any], object]) -> Ask:
+def several(question: Question, show: Callable[[Any], T]) -> Ask[list[T]]:
     """Query a list of records."""
     return Ask(question, lambda answer: Reply.of([show(row) for row in answer.value]))
 
@@ -79,8 +81,8 @@ async def written(
     request: Request,
     command: AnyCommand,
     question: Callable[[str], Question],
-    show: Callable[[Any], object],
-) -> Reply:
+    show: Callable[[Any], T],
+) -> Reply[T]:
     """Propose ``command``, then read the record back with ``question`` and return it."""
     key = await request.server.write(command, request.origin)
     read = partial(request.server.read, question(str(key)))

@@ -12,7 +12,7 @@ from lictor.registry.model.acl import TemplatedPolicy
 from lictor.registry.model.records import Record
 
 from .bodies import VariablesBody, read_body, variables
-from .responses import policy
+from .responses import Policy, policy
 from .routes import route
 
 NAME_SCHEMA: Final = (
@@ -32,14 +32,14 @@ class ShownTemplate(Record, frozen=True, kw_only=True):
 
 
 @route("GET", "/v1/acl/templated-policies", acl="acl:read", local_acl=True, since="1.17")
-def list_templates(request: Request) -> Reply:
+def list_templates(request: Request) -> Reply[dict[str, ShownTemplate]]:
     """List templated policies, keyed by name."""
     request.require("acl", "", "read")
     return Reply.of({name: _shown(name) for name in TEMPLATES})
 
 
 @route("GET", "/v1/acl/templated-policy/name/{name}", acl="acl:read", local_acl=True, since="1.17")
-def read_template(request: Request) -> Reply:
+def read_template(request: Request) -> Reply[ShownTemplate]:
     """Read a templated policy."""
     request.require("acl", "", "read")
     return Reply.of(_shown(_named(request)))
@@ -49,7 +49,7 @@ def read_template(request: Request) -> Reply:
     "POST", "/v1/acl/templated-policy/preview/{name}", acl="acl:read", local_acl=True, since="1.17",
     read_only=True, body=VariablesBody,
 )  # fmt: skip
-def preview_template(request: Request) -> Reply:
+def preview_template(request: Request) -> Reply[Policy]:
     """Render a templated policy with the variables in the body."""
     request.require("acl", "", "read")
     name = _named(request)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 
@@ -31,7 +31,7 @@ from .bodies import (
     templated_policies,
 )
 from .expanded import read_expanded
-from .responses import GRANT_SELECTORS, Token, listed_token, token
+from .responses import GRANT_SELECTORS, ExpandedToken, Token, listed_token, token
 from .routes import NOT_FOUND, looked_up, one, route, several, written
 
 NO_ID: Final = "Bad request: Missing token ID"
@@ -41,7 +41,7 @@ MAX_INSTANT: Final = 2**63 - 1
 
 
 @route("PUT", "/v1/acl/bootstrap", acl="public", body=BootstrapBody)
-async def make_first_token(request: Request) -> Reply:
+async def make_first_token(request: Request) -> Reply[Token]:
     """Bootstrap ACLs: create the initial management token. Succeeds only once."""
     body = BootstrapBody()
     if b"bootstrapsecret" in request.body.lower():  # Consul 1.8 ignores the body
@@ -62,7 +62,7 @@ _TOKENS: Final = records(
     "GET", "/v1/acl/tokens", acl="acl:read", blocking=True,
     query=("policy", "role", "authmethod", "servicename"), listing=_TOKENS,
 )  # fmt: skip
-def list_tokens(request: Request) -> Ask:
+def list_tokens(request: Request) -> Ask[list[Token]]:
     """List tokens, optionally by ``?policy``, ``?role``, ``?authmethod`` or ``?servicename``."""
     wanted = [request.query.get(name) or "" for name in ("policy", "role", "authmethod")]
     if sum(map(bool, wanted)) > 1:
@@ -73,19 +73,19 @@ def list_tokens(request: Request) -> Ask:
 
 
 @route("PUT", "/v1/acl/token", acl="acl:write", body=TokenBody)
-def create_token(request: Request) -> Awaitable[Reply]:
+def create_token(request: Request) -> Awaitable[Reply[Token]]:
     """Create a token."""
     return _create(request, read_body(request, TokenBody, DECODING))
 
 
 @route("GET", "/v1/acl/token/self", acl="public", blocking=True)
-def read_own_token(request: Request) -> Ask:
+def read_own_token(request: Request) -> Ask[Token]:
     """Read the request's own token."""
     return one(ReadOwnToken(request.secret), token)
 
 
 @route("GET", "/v1/acl/token/{accessor}", acl="acl:read", blocking=True, query=("expanded",))
-def read_token(request: Request) -> Ask | Awaitable[Reply]:
+def read_token(request: Request) -> Ask[Token] | Awaitable[Reply[ExpandedToken]]:
     """Read a token by accessor ID; with ``?expanded``, also its policies and roles."""
     question = ReadToken(looked_up("token", request.required(NO_ID)))
     if "expanded" in request.query and request.flag("expanded") is not False:
@@ -94,7 +94,7 @@ def read_token(request: Request) -> Ask | Awaitable[Reply]:
 
 
 @route("PUT", "/v1/acl/token/{accessor}", acl="acl:write", body=TokenBody)
-def change_token(request: Request) -> Awaitable[Reply]:
+def change_token(request: Request) -> Awaitable[Reply[Token]]:
     """Update a token."""
     body = read_body(request, TokenBody, DECODING)
     if body.accessor_id and body.accessor_id != request.rest:
@@ -105,7 +105,7 @@ def change_token(request: Request) -> Awaitable[Reply]:
 
 
 @route("DELETE", "/v1/acl/token/{accessor}", acl="acl:write")
-async def delete_token(request: Request) -> Reply:
+async def delete_token(request: Request) -> Reply[bool]:
     """Delete a token; an unknown ID is not an error."""
     if uuid_problem(request.required(NO_ID)):
         raise Refused("Accessor ID is missing or an invalid UUID")
@@ -113,11 +113,11 @@ async def delete_token(request: Request) -> Reply:
     own = (await request.server.read(ReadOwnToken(request.secret))).value
     if own is not None and own.accessor_id == accessor:
         raise Refused("Deletion of the request's authorization token is not permitted")
-    return Reply.of(await request.server.write(DeleteToken(accessor), request.origin))
+    return Reply.of(cast(bool, await request.server.write(DeleteToken(accessor), request.origin)))
 
 
 @route("PUT", "/v1/acl/token/{accessor}/clone", acl="acl:write", body=TokenBody)
-async def clone_token(request: Request) -> Reply:
+async def clone_token(request: Request) -> Reply[Token]:
     """Clone a token."""
     body = await request.process_body(read_body, request, TokenBody, DECODING)
     accessor = looked_up("token", request.rest)
@@ -143,7 +143,7 @@ def _is_long_lived(request: Request, record: ACLToken, ttl: int) -> bool:
     return max(ttl, record.expires_at - now) > MAX_TOKEN_TTL
 
 
-def _create(request: Request, body: TokenBody) -> Awaitable[Reply]:
+def _create(request: Request, body: TokenBody) -> Awaitable[Reply[Token]]:
     new = uuid4(request.context.runtime.rng)
     accessor = _accessor(body.accessor_id) if body.accessor_id else new
     record = _record(body, accessor, body.secret_id or secret_uuid())
@@ -176,7 +176,9 @@ def _record(body: TokenBody, accessor: str, secret: str) -> ACLToken:
     )
 
 
-def _write(request: Request, record: ACLToken, body: TokenBody, *, old: bool) -> Awaitable[Reply]:
+def _write(
+    request: Request, record: ACLToken, body: TokenBody, *, old: bool
+) -> Awaitable[Reply[Token]]:
     if body.rules:
         raise Refused("Rules cannot be specified for this token")
     ttl = body.expiration_ttl

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from typing import Final
+from typing import Final, TypedDict, cast
 
 import msgspec
 
@@ -26,7 +26,7 @@ from lictor.registry.http.routing.errors import (
     checked_uuid,
 )
 from lictor.registry.http.routing.options import check_datacenter
-from lictor.registry.http.routing.outcomes import Ask, Propose, Reply
+from lictor.registry.http.routing.outcomes import Ask, Propose, Reply, Written
 from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.past import at
 from lictor.registry.http.routing.request import Request
@@ -70,7 +70,7 @@ route = RouteTable(
     "GET", PATH, acl="intentions:read", blocking=True,
     listing=Listing(most_specific, INTENTION_FIELDS),
 )  # fmt: skip
-def list_intentions(request: Request) -> Ask:
+def list_intentions(request: Request) -> Ask[list[Intention]]:
     """List intentions in order of precedence."""
     return Ask(
         ListIntentions(),
@@ -79,7 +79,7 @@ def list_intentions(request: Request) -> Ask:
 
 
 @route("POST", PATH, acl="intentions:write", body=IntentionBody)
-async def create_intention(request: Request) -> Propose:
+async def create_intention(request: Request) -> Propose[Written]:
     """Create an intention and return its ID."""
     body = await request.process_body(_decode, request, "Failed to decode request body", 500)
     check_datacenter(request.query, request.config.datacenter)
@@ -94,7 +94,7 @@ async def create_intention(request: Request) -> Propose:
 
 
 @route("GET", PATH + "/{id}", acl="intentions:read", reads_options=True)
-async def read_intention(request: Request) -> Reply:
+async def read_intention(request: Request) -> Reply[Intention]:
     """Read an intention by ID."""
     check_datacenter(request.query, request.config.datacenter)
     if problem := uuid_problem(request.rest):
@@ -107,7 +107,7 @@ async def read_intention(request: Request) -> Reply:
 
 
 @route("PUT", PATH + "/{id}", acl="intentions:write", body=IntentionBody)
-async def replace_intention(request: Request) -> Reply:
+async def replace_intention(request: Request) -> Reply[Written]:
     """Update an intention by ID; its source and destination may change."""
     body = await request.process_body(_decode, request, BAD_BODY)
     _defer_write_check(request, body)
@@ -127,7 +127,7 @@ async def replace_intention(request: Request) -> Reply:
 
 
 @route("DELETE", PATH + "/{id}", acl="intentions:write")
-async def delete_intention(request: Request) -> Reply:
+async def delete_intention(request: Request) -> Reply[bool]:
     """Delete an intention by ID."""
     request.defer_token_check()
     old: Intention | None = await _existing(request, "delete")
@@ -138,7 +138,7 @@ async def delete_intention(request: Request) -> Reply:
 
 
 @route("GET", PATH + "/exact", acl="intentions:read", since="1.9", query=("source", "destination"))
-async def read_exact(request: Request) -> Reply:
+async def read_exact(request: Request) -> Reply[Intention]:
     """Read the intention with exactly this source and destination."""
     wanted = ends(request)
     for rule in await _from(request, wanted.source):
@@ -151,7 +151,7 @@ async def read_exact(request: Request) -> Reply:
     "PUT", PATH + "/exact", acl="intentions:write", since="1.9", query=("source", "destination"),
     body=IntentionBody,
 )  # fmt: skip
-async def write_exact(request: Request) -> Reply:
+async def write_exact(request: Request) -> Reply[bool]:
     """Create or update the intention with this source and destination; its ID is preserved."""
     wanted = ends(request)
     body = await request.process_body(_decode, request, DECODE_FAILED)
@@ -170,7 +170,7 @@ async def write_exact(request: Request) -> Reply:
         if rule.id and _is_for(rule, wanted):
             id_, created = rule.id, await _created(request, rule)
     made = _source(merged, id_=id_, created=created, updated=now)
-    return Reply.of(await _write(request, _set(merged, made)))
+    return Reply.of(cast(bool, await _write(request, _set(merged, made))))
 
 
 @route(
@@ -187,7 +187,7 @@ def delete_exact(request: Request) -> Command:
     "GET", PATH + "/match", acl="intentions:read", local_acl=True, reads_options=True, waits=True,
     query=("by", "name"),
 )  # fmt: skip
-async def match_intentions(request: Request) -> Reply:
+async def match_intentions(request: Request) -> Reply[dict[str, list[Intention] | None]]:
     """List the intentions that match each named service, in evaluation order.
 
     For a single destination, ``?index`` makes it a blocking query; Consul returns no index here.
@@ -212,11 +212,17 @@ async def match_intentions(request: Request) -> Reply:
     return Reply.of({text: found or None for text, found in matched.items()})
 
 
+class IntentionCheck(TypedDict):
+    """Whether the connection is allowed."""
+
+    Allowed: bool
+
+
 @route(
     "GET", PATH + "/check", acl="service:read", local_acl=True, reads_options=True,
     query=("source", "destination"),
 )  # fmt: skip
-async def check_intention(request: Request) -> Reply:
+async def check_intention(request: Request) -> Reply[IntentionCheck]:
     """Check whether one service may connect to another."""
     asked = ends(request)
     check_datacenter(request.query, request.config.datacenter)
@@ -363,7 +369,9 @@ async def _answer(request: Request) -> Answer:
     return await request.server.read(at(request, ListIntentions()), mode=mode)
 
 
-async def _watched(request: Request, text: str, namespace: str, name: str) -> Reply:
+async def _watched(
+    request: Request, text: str, namespace: str, name: str
+) -> Reply[dict[str, list[Intention] | None]]:
     """A blocking query for the intentions that match one destination."""
     check_datacenter(request.query, request.config.datacenter)
     read = request.read_options

@@ -42,7 +42,7 @@ class Considered(Record, frozen=True, kw_only=True):
     decides: bool
 
 
-class Explanation(Record, frozen=True, kw_only=True):
+class IntentionExplanation(Record, frozen=True, kw_only=True):
     """A decision with its reason."""
 
     source: str
@@ -64,7 +64,7 @@ class Explanation(Record, frozen=True, kw_only=True):
     "GET", "/v1/lictor/intentions/explain", acl="intentions:read", local_acl=True, namespaced=False,
     since="lictor", history=True, query=("source", "destination", "path", "method", "header"),
 )  # fmt: skip
-async def explain_intention(request: Request) -> Reply:
+async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
     """Explain the decision on a connection, or on a request (``path``, ``method``, ``header``)."""
     about = ends(request)
     request.require("intentions", about.destination, "read")
@@ -95,7 +95,7 @@ async def explain_intention(request: Request) -> Reply:
         for rule in found
     ]
     return Reply.of(
-        Explanation(
+        IntentionExplanation(
             source=rules.qualified(about.source, about.source_ns),
             destination=rules.qualified(about.destination, about.destination_ns),
             request=asked,

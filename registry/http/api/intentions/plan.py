@@ -52,7 +52,7 @@ class Plan(Record, frozen=True, kw_only=True):
     namespaced=False, since="lictor", read_only=True, query=("since", "delete"),
     body=list[IntentionsBody],
 )  # fmt: skip
-async def plan_intentions(request: Request) -> Reply:
+async def plan_intentions(request: Request) -> Reply[Plan]:
     """Dry run: list the observed flows that the given entries would deny or allow."""
     check_datacenter(request.query, request.config.datacenter)
     mode = request.read_options.mode

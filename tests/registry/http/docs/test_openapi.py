@@ -4,6 +4,7 @@ import json
 import re
 from pathlib import Path
 
+import msgspec
 import pytest
 from acceptance.memory_server import MemoryAgent
 
@@ -11,8 +12,10 @@ from lictor.registry.compat import unsupported
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.docs import openapi
 from lictor.registry.http.docs.openapi import document, parameters
+from lictor.registry.http.docs.schemas import Schemas
 from lictor.registry.http.routing.parameters import UNLISTED
 from lictor.registry.http.routing.routes import Router
+from lictor.registry.model.records import Node
 
 ROWS = Router(GROUPS).rows
 DOCUMENT = document(ROWS, version="1")
@@ -58,6 +61,19 @@ def test_every_operation_has_a_name_of_its_own_and_its_path_parameters():
     for path, _, operation in operations():
         given = {one["name"] for one in operation["parameters"] if one["in"] == "path"}
         assert given == set(re.findall(r"{(\w+)}", path))
+
+
+@pytest.mark.slow
+def test_the_document_is_valid_openapi():
+    import schemathesis
+
+    schemathesis.openapi.from_dict(DOCUMENT).validate()
+
+
+def test_two_classes_cannot_share_a_schema_name():
+    schemas = Schemas([msgspec.defstruct("Node", [("name", str)])])
+    with pytest.raises(TypeError, match="different names"):
+        schemas.of(Node)
 
 
 def test_every_reference_leads_somewhere():
