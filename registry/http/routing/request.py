@@ -113,7 +113,7 @@ def token_of(headers: Mapping[str, str], query: Query | None = None) -> str:
 class Request:
     """An HTTP request. ``rest`` is the part of the path that matched the route's ``{name}``."""
 
-    resolved: Authorizer | RegistryError = MANAGEMENT
+    resolved: Authorizer | RegistryError | None = None
     """The caller's authorizer, or the error from resolving its token; see :attr:`authorizer`."""
 
     deferred_check: Callable[[Authorizer], None] | None = None
@@ -216,6 +216,10 @@ class Request:
         Raises:
             PermissionDenied: the token does not exist, or cannot be resolved now.
         """
+        if self.resolved is None:
+            if self.context.tokens is not None:
+                raise AssertionError("a route that authorizes locally needs local_acl=True")
+            return MANAGEMENT
         if isinstance(self.resolved, RegistryError):
             raise self.resolved
         return self.resolved

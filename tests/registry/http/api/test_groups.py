@@ -11,7 +11,9 @@ from acceptance.memory_server import NODE, MemoryAgent, MemoryServer
 from lictor.registry.agent.agent import Agent
 from lictor.registry.agent.cache import Cache
 from lictor.registry.agent.identity import AgentIdentity
+from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.compat.url import parse_query
+from lictor.registry.config.security import ACLTokens
 from lictor.registry.http.routing.interfaces import HTTPConfig
 from lictor.registry.http.routing.request import Request, ServerContext
 from lictor.runtime.interfaces import Runtime
@@ -102,6 +104,17 @@ async def test_a_moved_intention_leaves_nothing_behind(agent):
     ],
 )
 def test_a_token_is_taken_from_query_then_header_then_bearer(query, headers, token):
+    assert request_with(query, headers).token == token
+
+
+def test_with_acls_a_route_without_local_acl_cannot_authorize_locally():
+    request_with("", {}).require("operator", "", "write")
+    request = request_with("", {}, tokens=AgentTokens(ACLTokens(), system_runtime().disk))
+    with pytest.raises(AssertionError, match="local_acl"):
+        request.require("operator", "", "write")
+
+
+def request_with(query, headers, tokens=None):
     runtime = system_runtime()
     server = MemoryServer(runtime)
     around = ServerContext(
@@ -112,8 +125,9 @@ def test_a_token_is_taken_from_query_then_header_then_bearer(query, headers, tok
         metrics=None,
         intervals=None,
         cache=Cache(server, runtime),
+        tokens=tokens,
     )
-    request = Request(
+    return Request(
         method="GET",
         path="/v1/kv/a",
         rest="a",
@@ -123,7 +137,6 @@ def test_a_token_is_taken_from_query_then_header_then_bearer(query, headers, tok
         remote="",
         context=around,
     )
-    assert request.token == token
 
 
 # -- sessions -------------------------------------------------------------------------------------
