@@ -69,7 +69,7 @@ def assemble(
             default_allow=responses.default_allow,
             index=responses.rules_index,
             closed=closed,
-            jwt_providers=tuple(filter(None, responses.jwt_providers.values())),
+            jwt_providers=responses.jwt_providers,
             key_sets=dict(responses.key_sets),
         ),
         public=_public(spec, service.protocol or usual, service),

@@ -33,7 +33,6 @@ from .watches import (
     addresses_question,
     chain_question,
     instances_questions,
-    query_question,
 )
 
 VIRTUAL_TAGS: Final = ("consul-virtual", "virtual")
@@ -74,7 +73,7 @@ def upstream_of(spec: UpstreamSpec, responses: AgentResponses, caller: Caller) -
             whole, spec.external, datacenter=caller.datacenter, trust_domain=caller.trust_domain
         )
     if responses.transparent and responses.is_local(spec):
-        instances = responses.instances.get(addresses_question(spec.name, caller.datacenter), ())
+        instances = responses.instances(addresses_question(spec.name, caller.datacenter))
         chain = responses.chains.get(chain_question(spec.name, spec.datacenter))
         shared = _with_addresses(shared, chain, instances, caller)
     return _chain_upstream(shared, spec, responses, caller)
@@ -109,7 +108,7 @@ def _with_addresses(
 def _query_upstream(
     shared: Upstream, spec: UpstreamSpec, responses: AgentResponses, caller: Caller
 ) -> Upstream:
-    found = responses.queries.get(query_question(spec.name))
+    found = responses.query_result(spec.name)
     nodes = (found.nodes or ()) if found else ()
     datacenter = spec.datacenter or caller.datacenter
     cluster = Cluster(
@@ -139,7 +138,7 @@ def _chain_upstream(
     clusters = {}
     for name, question in instances_questions(chain, transparent=responses.transparent).items():
         target = chain.targets[name]
-        instances = responses.instances.get(question, ())
+        instances = responses.instances(question)
         reached = (caller.trust_domain, target.datacenter, target.service, target.sni)
         endpoints, mode = endpoints_of(instances, *reached), _mesh_gateway(spec, target, caller)
         via = caller.datacenter if mode == "local" else target.datacenter

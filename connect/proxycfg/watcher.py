@@ -1,17 +1,14 @@
 """The config watcher: keeps a proxy's snapshot current with blocking queries to the agent.
 
-The set of watches (:func:`~.agent_api.watch`) follows from the registration and the discovery
-chains. While the agent is down the last policy applies; after ``fail_closed_after`` seconds new
-connections are denied.
+It watches what it and the builder read (:mod:`.watch_set`). While the agent is down the last policy
+applies; after ``fail_closed_after`` seconds new connections are denied.
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
-from functools import partial
 from random import Random
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 import structlog
@@ -25,7 +22,7 @@ from lictor.registry.compat import mapstructure
 from lictor.runtime.interfaces import Clock, uuid4
 
 from . import agent_responses as api
-from . import external, mesh_gateways
+from . import external
 from .agent_api import (
     GRACE,
     MAX_BACKOFF,
@@ -35,7 +32,6 @@ from .agent_api import (
     AgentRefusal,
     Question,
     Reply,
-    watch,
 )
 from .builder import assemble
 from .chain_updates import ChainUpdates
@@ -43,22 +39,17 @@ from .key_sets import KeySets, LoadKeys
 from .snapshot import Bounds, Snapshot
 from .spec import QUERY, ProxySpec, spec_of
 from .unsupported import restricted, unreadable
+from .watch_set import COALESCE, WatchSet
 from .watches import (
     AgentResponses,
     addresses_question,
     chain_question,
     defaults_question,
-    gateway_datacenters,
     instances_questions,
-    query_question,
 )
-
-OnReply: TypeAlias = Callable[[Reply], None]
 
 FAIL_CLOSED_AFTER: Final = 3600.0
 """Seconds; long enough to repair an agent, far shorter than a leaf's lifetime."""
-COALESCE: Final = 0.01
-"""Seconds within which updates are coalesced into one snapshot."""
 DEFAULT_POLICY_INTERVAL: Final = 60.0
 """Seconds between polls of the default policy, which changes only when the agent restarts."""
 JWT_WAIT: Final = 3.0
@@ -125,19 +116,19 @@ class ConfigWatcher:
         self._fail_closed_after = fail_closed_after
         self._on_status = on_status
         """Called when a watch starts failing, and with ``None`` when it recovers."""
-        self._responses = AgentResponses(spec=None if isinstance(proxy, str) else proxy)
+        self._watches = WatchSet(agent, clock, rng, self._on_watch_status)
+        self._responses = AgentResponses(
+            self._watches, spec=None if isinstance(proxy, str) else proxy
+        )
         self._responses.default_allow = default_allow
         self._data_plane = DataPlane.BUILT_IN if built_in else DataPlane.ENVOY
-        self._chains = ChainUpdates(self._responses)
-        self._failing: dict[Question, AgentFailure] = {}
-        self._unanswered: set[Question] = set()
+        self._chains: dict[Question, ChainUpdates] = {}
         self._settled = False
         self._rules: Question | None = None
         self._stale_since: float | None = None
-        self._changed = asyncio.Event()
-        self._watches: dict[Question, asyncio.Task[None]] = {}
         self._key_sets = KeySets(load_keys, clock, self._on_keys) if load_keys else None
         self._keys_failing: dict[str, str] = {}
+        self._awaits_provider = False
         self._jwt_due: float | None = None
         """While JWT providers or their keys are awaited: until when."""
         self._version = 0
@@ -161,8 +152,7 @@ class ConfigWatcher:
         return Status(
             version=self._version,
             ready=self._last is not None,
-            failing={each.path: str(why) for each, why in self._failing.items()}
-            | self._keys_failing,
+            failing=self._watches.errors | self._keys_failing,
             stale=0.0 if self._stale_since is None else now - self._stale_since,
             closed=self._closed(now) or (self._last.policy.closed if self._last else ""),
             unsupported=self._unsupported,
@@ -173,175 +163,134 @@ class ConfigWatcher:
         """Replace the proxy definition. Only for a watcher that was given a fixed one."""
         self._responses.spec = wanted
         self._settled = False
-        self._changed.set()
+        self._watches.changed.set()
 
     async def run(self) -> None:
         """Watch the agent until cancelled."""
-        async with asyncio.TaskGroup() as group:
+        watches = self._watches
+        async with watches.group:
             if self._responses.default_allow is None:
-                group.create_task(self._learn_default())
+                watches.group.create_task(self._learn_default())
             while True:
-                self._changed.clear()
+                watches.begin_pass()
                 # read once, or a deadline could fall between two readings
                 now = self._clock.now()
-                self._chains.promote(self._failing, now)
-                self._follow(group)
+                self._read(now)
                 until = self._jwt_awaited_until(now)
+                made = assemble(  # also while it is held back, to keep its watches
+                    self._responses,
+                    version=self._version,
+                    closed=self._closed(now),
+                    bounds=self._bounds,
+                )
+                watches.sweep()
                 if until is None:
-                    self._refresh(now)
-                    if self._gateway_questions().keys() - self._watches.keys():
-                        self._follow(group)
-                self._settled = until is None and not self._unanswered
-                deadlines = (until or self._closes_at(now), self._chains.deadline)
-                until = min(filter(None, deadlines), default=None)
-                if await self._clock.wait(self._changed, until=until):
+                    self._refresh(made)
+                self._settled = until is None and watches.answered
+                deadlines = [each.deadline for each in self._chains.values()]
+                until = min(filter(None, (until or self._closes_at(now), *deadlines)), default=None)
+                if await self._clock.wait(watches.changed, until=until):
                     await self._clock.sleep(COALESCE)
-
-    # -- watches -----------------------------------------------------------------------------------
-
-    def _follow(self, group: asyncio.TaskGroup) -> None:
-        """Start and cancel watches to match the current set."""
-        questions = self._questions()
-        for question in [one for one in self._watches if one not in questions]:
-            self._watches.pop(question).cancel()
-            self._failing.pop(question, None)
-            self._unanswered.discard(question)
-            self._responses.forget(question)
-            self._chains.forget(question)
-        for question, on_reply in questions.items():
-            if question not in self._watches:
-                self._unanswered.add(question)
-                self._watches[question] = group.create_task(self._watch(question, on_reply))
-        if self._key_sets is not None:
-            self._key_sets.follow(group, filter(None, self._responses.jwt_providers.values()))
-            self._responses.key_sets = self._key_sets.keys
-
-    def _questions(self) -> dict[Question, OnReply]:
-        responses = self._responses
-        questions: dict[Question, OnReply] = {ROOTS: self._on_roots}
-        if isinstance(self._proxy, str):
-            path = f"/v1/agent/service/{self._proxy}"
-            questions[Question(path, by_hash=True)] = self._on_registration
-        wanted = responses.spec
-        if wanted is None:
-            return questions
-        service = wanted.service
-        questions[Question(f"/v1/agent/connect/ca/leaf/{service}")] = self._on_leaf
-        self._rules = Question(
-            "/v1/connect/intentions/match", (("by", "destination"), ("name", service))
-        )
-        questions[self._rules] = self._on_rules
-        questions[defaults_question(service)] = self._on_service_defaults
-        questions[PROXY_DEFAULTS] = self._on_proxy_defaults
-        questions[MESH] = self._on_mesh
-        own = chain_question(service)
-        questions[own] = partial(self._on_chain, own)
-        for question in self._provider_questions():
-            questions[question] = partial(self._on_provider, question)
-        # also once it is switched off, until the agent has stopped using the listeners
-        exposing = responses.settings.expose.checks or responses.exposed_checks.paths
-        if exposing and isinstance(self._proxy, str):
-            path = f"/v1/lictor/exposed-checks/{self._proxy}"
-            questions[Question(path, every=EXPOSED_CHECKS_INTERVAL, optional=True)] = (
-                self._on_exposed_checks
-            )
-        if responses.transparent and isinstance(self._proxy, str):
-            questions[Question(f"/v1/internal/ui/service-topology/{service}")] = self._on_topology
-            for each in responses.callable_services:
-                if not each.instance_count:
-                    question = defaults_question(each.name)
-                    questions.setdefault(question, partial(self._on_destination, question))
-        return questions | self._upstream_questions() | self._gateway_questions()
-
-    def _gateway_questions(self) -> dict[Question, OnReply]:
-        questions: dict[Question, OnReply] = {}
-        for datacenter in gateway_datacenters(self._last) if self._last else ():
-            names = mesh_gateways.names_question(datacenter)
-            questions[names] = partial(self._on_gateway_names, names)
-            for name in self._responses.gateway_names.get(names, ()):
-                one = mesh_gateways.instances_question(name, datacenter)
-                questions[one] = partial(self._on_instances, one)
-        return questions
-
-    def _provider_questions(self) -> list[Question]:
-        rules = self._responses.rules or ()
-        names = {name.lower() for one in rules for name in providers_in(one.jwt, one.permissions)}
-        return [
-            Question(f"/v1/config/jwt-provider/{name}", (("durations", "text"),), optional=True)
-            for name in sorted(names)
-        ]
-
-    def _upstream_questions(self) -> dict[Question, OnReply]:
-        responses, transparent = self._responses, self._responses.transparent
-        questions: dict[Question, OnReply] = {}
-        for upstream in responses.upstreams:
-            if upstream.kind == QUERY:
-                question = query_question(upstream.name)
-                questions[question] = partial(self._on_query, question)
-                continue
-            question = chain_question(upstream.name, upstream.datacenter)
-            questions[question] = partial(self._on_chain, question)
-            for chain in self._chains.watched(question):
-                for one in instances_questions(chain, transparent=transparent).values():
-                    questions[one] = partial(self._on_instances, one)
-            if transparent and responses.datacenter and responses.is_local(upstream):
-                one = addresses_question(upstream.name, responses.datacenter)
-                questions[one] = partial(self._on_instances, one)
-        return questions
-
-    async def _watch(self, question: Question, on_reply: OnReply) -> None:
-        def received(reply: Reply) -> None:
-            on_reply(reply)
-            self._unanswered.discard(question)
-            if self._failing.pop(question, None) is not None:
-                self._on_status(question.path, None)
-            if question == self._rules:
-                self._stale_since = None
-            self._changed.set()
-
-        def failed(failure: AgentFailure) -> None:
-            if question not in self._failing:
-                self._on_status(question.path, failure)
-                self._changed.set()
-            self._failing[question] = failure
-            if question == self._rules and self._stale_since is None:
-                self._stale_since = self._clock.now()
-                self._changed.set()
-
-        await watch(self._agent, self._clock, self._rng, question, received, failed)
 
     # -- responses ---------------------------------------------------------------------------------
 
-    def _on_registration(self, reply: Reply) -> None:
-        self._responses.spec = spec_of(reply.decode(api.AgentService))
+    def _read(self, now: float) -> None:
+        """Read what the snapshot needs, all at once, so that the requests run in parallel.
 
-    def _on_roots(self, reply: Reply) -> None:
-        self._responses.roots = reply.decode(api.CARoots)
+        If the proxy's service changes, the responses for the old one apply until they are replaced.
+        """
+        known, watches = self._responses, self._watches
+        known.roots = watches.read(ROOTS, api.CARoots)
+        if isinstance(self._proxy, str):
+            registration = Question(f"/v1/agent/service/{self._proxy}", by_hash=True)
+            known.spec = watches.read_with(registration, _spec)
+        if known.spec is None:
+            return
+        service = known.spec.service
+        leaf = Question(f"/v1/agent/connect/ca/leaf/{service}")
+        known.leaf = watches.read(leaf, api.LeafCert) or known.leaf
+        self._read_policy(service)
+        known.service_defaults = self._defaults_of(service) or known.service_defaults
+        known.proxy_defaults = watches.read(PROXY_DEFAULTS, api.ProxyDefaultsEntry)
+        known.mesh = watches.read_with(MESH, _mesh_settings)
+        own = chain_question(service)  # only its protocol counts
+        response = watches.read(own, api.ChainResponse)
+        known.chains = {own: response.chain} if response else {}
+        if isinstance(self._proxy, str):
+            self._read_exposed_checks(self._proxy)
+            self._read_callable_services(service)
+        self._read_upstreams(now)
 
-    def _on_leaf(self, reply: Reply) -> None:
-        self._responses.leaf = reply.decode(api.LeafCert)
+    def _defaults_of(self, service: str) -> api.ServiceDefaultsEntry | None:
+        return self._watches.read(defaults_question(service), api.ServiceDefaultsEntry)
 
-    def _on_service_defaults(self, reply: Reply) -> None:
-        self._responses.service_defaults = reply.decode(api.ServiceDefaultsEntry)
+    def _read_policy(self, service: str) -> None:
+        """The intentions, and the JWT providers that they name, with their keys."""
+        known, watches = self._responses, self._watches
+        self._rules = Question(
+            "/v1/connect/intentions/match", (("by", "destination"), ("name", service))
+        )
+        if (rules := watches.read_with(self._rules, _rules_and_index)) is not None:
+            known.rules, known.rules_index = rules
+            if self._rules not in watches.failing:  # it may have replaced a watch that failed
+                self._stale_since = None
+        used = (providers_in(each.jwt, each.permissions) for each in known.rules or ())
+        names = sorted({name.lower() for each in used for name in each})
+        providers = [watches.entry("jwt-provider", name, JWTProvider) for name in names]
+        known.jwt_providers = tuple(each for found in providers for each in found or ())
+        self._awaits_provider = None in providers
+        if self._key_sets is not None:
+            self._key_sets.follow(watches.group, known.jwt_providers)
+            known.key_sets = self._key_sets.keys
 
-    def _on_proxy_defaults(self, reply: Reply) -> None:
-        self._responses.proxy_defaults = reply.decode(api.ProxyDefaultsEntry)
+    def _read_exposed_checks(self, proxy_id: str) -> None:
+        known = self._responses
+        path = f"/v1/lictor/exposed-checks/{proxy_id}"
+        question = Question(path, every=EXPOSED_CHECKS_INTERVAL, optional=True)
+        known.exposed_checks = self._watches.responses.get(question, known.exposed_checks)
+        # also once it is switched off, until the agent has stopped using the listeners
+        if known.settings.expose.checks or known.exposed_checks.paths:
+            self._watches.read(question, api.ExposedChecks)
 
-    def _on_mesh(self, reply: Reply) -> None:
-        entry = reply.decode(dict[str, Any])
-        try:  # earlier releases stored its blocks as they were written, in any letter case
-            self._responses.mesh = mapstructure.decode(entry, MeshSettings, strict=False)
-        except mapstructure.Undecodable as error:
-            raise AgentFailure(f"the mesh entry is invalid: {error}") from error
+    def _read_callable_services(self, service: str) -> None:
+        known = self._responses
+        if not known.transparent:
+            return
+        question = Question(f"/v1/internal/ui/service-topology/{service}")
+        if topology := self._watches.read(question, api.Topology):
+            known.callable_services = topology.upstreams or ()
+        known.destinations = {
+            each.name: external.addresses(entry.destination)
+            for each in known.callable_services
+            if not each.instance_count and (entry := self._defaults_of(each.name))
+        }
 
-    def _on_rules(self, reply: Reply) -> None:
-        found = reply.decode(dict[str, tuple[api.IntentionEntry, ...] | None])
-        self._responses.rules = tuple(rule for rules in found.values() for rule in rules or ())
-        self._responses.rules_index = int(reply.index or 0)
+    def _read_upstreams(self, now: float) -> None:
+        known, watches, transparent = self._responses, self._watches, self._responses.transparent
+        before, self._chains = self._chains, {}
+        for upstream in known.upstreams:
+            if upstream.kind == QUERY:
+                known.query_result(upstream.name)
+                continue
+            question = chain_question(upstream.name, upstream.datacenter)
+            if response := watches.read(question, api.ChainResponse):
+                chains = self._chains[question] = before.get(question) or ChainUpdates(
+                    response.chain
+                )
+                chains.update(response.chain, watches, now, transparent=transparent)
+                known.chains[question] = chains.current
+                for chain in filter(None, (chains.current, chains.warming)):
+                    for each in instances_questions(chain, transparent=transparent).values():
+                        known.instances(each)
+            if transparent and known.datacenter and known.is_local(upstream):
+                known.instances(addresses_question(upstream.name, known.datacenter))
 
-    def _on_provider(self, question: Question, reply: Reply) -> None:
-        missing = reply.body == b"{}"
-        self._responses.jwt_providers[question] = None if missing else reply.decode(JWTProvider)
+    def _on_watch_status(self, question: Question, failure: AgentFailure | None) -> None:
+        self._on_status(question.path, failure)
+        if question == self._rules and failure is None:
+            self._stale_since = None
+        elif question == self._rules and self._stale_since is None:
+            self._stale_since = self._clock.now()
 
     def _on_keys(self) -> None:
         assert self._key_sets is not None
@@ -350,34 +299,7 @@ class ConfigWatcher:
         self._keys_failing = now
         for what in sorted(before.keys() ^ now.keys()):
             self._on_status(what, AgentFailure(now[what]) if what in now else None)
-        self._changed.set()
-
-    def _on_topology(self, reply: Reply) -> None:
-        self._responses.callable_services = reply.decode(api.Topology).upstreams or ()
-
-    def _on_destination(self, question: Question, reply: Reply) -> None:
-        entry = reply.decode(api.ServiceDefaultsEntry)
-        self._responses.destinations[question] = external.addresses(entry.destination)
-
-    def _on_exposed_checks(self, reply: Reply) -> None:
-        self._responses.exposed_checks = reply.decode(api.ExposedChecks)
-
-    def _on_chain(self, question: Question, reply: Reply) -> None:
-        chain, responses = reply.decode(api.ChainResponse).chain, self._responses
-        upstreams = (each for each in responses.upstreams if each.kind != QUERY)
-        if any(question == chain_question(one.name, one.datacenter) for one in upstreams):
-            self._chains.offer(question, chain, self._clock.now())
-        else:  # the proxy's own chain, of which only the protocol counts
-            responses.chains[question] = chain
-
-    def _on_instances(self, question: Question, reply: Reply) -> None:
-        self._responses.instances[question] = reply.decode(tuple[api.ServiceEntry, ...])
-
-    def _on_gateway_names(self, question: Question, reply: Reply) -> None:
-        self._responses.gateway_names[question] = tuple(reply.decode(dict[str, Any]))
-
-    def _on_query(self, question: Question, reply: Reply) -> None:
-        self._responses.queries[question] = reply.decode(api.QueryResult)
+        self._watches.changed.set()
 
     # -- the default policy ------------------------------------------------------------------------
 
@@ -401,7 +323,7 @@ class ConfigWatcher:
             failing = False
             if allow is not None and allow != self._responses.default_allow:
                 self._responses.default_allow = allow
-                self._changed.set()
+                self._watches.changed.set()
             await self._clock.sleep(POLL_INTERVAL if allow is None else DEFAULT_POLICY_INTERVAL)
 
     async def _default_allow(self) -> bool | None:
@@ -436,8 +358,9 @@ class ConfigWatcher:
     def _report(self, made: Snapshot | None, unsupported: tuple[str, ...]) -> None:
         """Update the lists for :class:`Status`, and log what is new in them."""
         # the subclasses are failures of the request, not of its response
-        invalid = (str(why) for why in self._failing.values() if type(why) is AgentFailure)
-        rejected = (*self._chains.rejected, *invalid, *(unreadable(made) if made else ()))
+        invalid = (str(why) for why in self._watches.failing.values() if type(why) is AgentFailure)
+        of_chains = (problem for each in self._chains.values() for problem in each.rejected)
+        rejected = (*of_chains, *invalid, *(unreadable(made) if made else ()))
         for what in (each for each in unsupported if each not in self._unsupported):
             log.warning("unsupported setting", setting=what)
         for what in (each for each in rejected if each not in self._rejected):
@@ -446,10 +369,8 @@ class ConfigWatcher:
 
     # -- the snapshot ------------------------------------------------------------------------------
 
-    def _refresh(self, now: float) -> None:
-        """Publish a snapshot if there is a new one."""
-        closed = self._closed(now)
-        made = assemble(self._responses, version=self._version, closed=closed, bounds=self._bounds)
+    def _refresh(self, made: Snapshot | None) -> None:
+        """Publish ``made`` if it is new."""
         made, unsupported = restricted(made, self._data_plane) if made else (None, ())
         self._report(made, unsupported)
         if made is None or made == self._last:
@@ -460,10 +381,7 @@ class ConfigWatcher:
 
     def _jwt_awaited_until(self, now: float) -> float | None:
         """Until when the next snapshot waits for JWT providers or keys; ``None`` if it does not."""
-        known = self._responses.jwt_providers
-        if all(each in known for each in self._provider_questions()) and not (
-            self._key_sets and self._key_sets.pending
-        ):
+        if not self._awaits_provider and not (self._key_sets and self._key_sets.pending):
             self._jwt_due = None
         elif self._jwt_due is None:
             self._jwt_due = now + JWT_WAIT
@@ -481,3 +399,19 @@ class ConfigWatcher:
         if since is None or not self._fail_closed_after or now < since + self._fail_closed_after:
             return ""
         return f"the agent has confirmed no intention for {self._fail_closed_after:g} seconds"
+
+
+def _spec(reply: Reply) -> ProxySpec:
+    return spec_of(reply.decode(api.AgentService))
+
+
+def _rules_and_index(reply: Reply) -> tuple[tuple[api.IntentionEntry, ...], int]:
+    found = reply.decode(dict[str, tuple[api.IntentionEntry, ...] | None])
+    return tuple(rule for rules in found.values() for rule in rules or ()), int(reply.index or 0)
+
+
+def _mesh_settings(reply: Reply) -> MeshSettings:
+    try:  # earlier releases stored its blocks as they were written, in any letter case
+        return mapstructure.decode(reply.decode(dict[str, Any]), MeshSettings, strict=False)
+    except mapstructure.Undecodable as error:
+        raise AgentFailure(f"the mesh entry is invalid: {error}") from error

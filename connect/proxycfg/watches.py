@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Final
+from typing import Final, Protocol, TypeVar
 
 import msgspec
 
 from lictor.connect.discovery.chain import Chain
-from lictor.connect.discovery.config_entries import (
-    MeshSettings,
-)
+from lictor.connect.discovery.config_entries import MeshSettings
 from lictor.connect.discovery.traffic_entries import Subset
 from lictor.connect.intentions.jwt_config import JWTProvider
 
@@ -19,12 +17,10 @@ from . import agent_responses as api
 from . import mesh_gateways
 from .agent_api import Question
 from .settings import merged
-from .snapshot import (
-    TRANSPARENT,
-    Address,
-    Snapshot,
-)
+from .snapshot import TRANSPARENT, Address
 from .spec import QUERY, ProxySpec, UpstreamSpec
+
+T = TypeVar("T")
 
 QUERY_INTERVAL: Final = 10.0
 """Seconds between executions of a prepared query, which cannot block."""
@@ -33,10 +29,18 @@ MERGED: Final = ("merge-central-config", "true")
 TERMINATING: Final = "terminating-gateway"
 
 
+class Reader(Protocol):
+    """The latest responses of the agent. Reading a resource keeps it watched."""
+
+    def read(self, question: Question, shape: type[T]) -> T | None:
+        """The latest response to ``question``; ``None`` while there is none."""
+
+
 @dataclass(slots=True)
 class AgentResponses:
-    """The latest response to each watch. Owned by the config watcher."""
+    """What a snapshot is built from. The watcher sets the fields; the methods read on demand."""
 
+    reader: Reader
     spec: ProxySpec | None = None
     roots: api.CARoots | None = None
     leaf: api.LeafCert | None = None
@@ -47,16 +51,11 @@ class AgentResponses:
     proxy_defaults: api.ProxyDefaultsEntry | None = None
     mesh: MeshSettings | None = None
     chains: dict[Question, Chain] = field(default_factory=dict)
-    instances: dict[Question, tuple[api.ServiceEntry, ...]] = field(default_factory=dict)
-    queries: dict[Question, api.QueryResult] = field(default_factory=dict)
-    gateway_names: dict[Question, tuple[str, ...]] = field(default_factory=dict)
-    """Of the mesh gateways in a datacenter."""
-    jwt_providers: dict[Question, JWTProvider | None] = field(default_factory=dict)
-    """``None`` for one that does not exist."""
+    jwt_providers: tuple[JWTProvider, ...] = ()
     key_sets: Mapping[str, str] = field(default_factory=dict)
     callable_services: tuple[api.TopologyUpstream, ...] = ()
     """The services that intentions let a transparent proxy call."""
-    destinations: dict[Question, list[Address]] = field(default_factory=dict)
+    destinations: dict[str, list[Address]] = field(default_factory=dict)
     """The external addresses of those of them that have no instance."""
     exposed_checks: api.ExposedChecks = field(default_factory=api.ExposedChecks)
 
@@ -86,8 +85,8 @@ class AgentResponses:
         implicit = []
         for service in self.callable_services:
             spec = UpstreamSpec(service.name, Address(host="", port=0), implicit=True)
-            outside = self.destinations.get(defaults_question(service.name), ())
-            if outside and not service.instance_count:
+            outside = self.destinations.get(service.name, ())
+            if outside:
                 implicit += [replace(spec, external=address) for address in outside]
             elif service.name.lower() not in names:
                 implicit.append(spec)
@@ -97,20 +96,23 @@ class AgentResponses:
         """Whether ``upstream`` is a service of the proxy's datacenter."""
         return upstream.kind != QUERY and upstream.datacenter in {"", self.datacenter}
 
-    def forget(self, question: Question) -> None:
-        """Drop the response of a cancelled watch."""
-        for answers in (self.chains, self.instances, self.queries, self.jwt_providers):
-            answers.pop(question, None)
-        self.gateway_names.pop(question, None)
-        self.destinations.pop(question, None)
+    def instances(self, question: Question) -> tuple[api.ServiceEntry, ...]:
+        """The result of a health query; empty while there is none."""
+        return self.reader.read(question, tuple[api.ServiceEntry, ...]) or ()
+
+    def query_result(self, name: str) -> api.QueryResult | None:
+        """The result of a prepared query."""
+        query = (("connect", "true"), ("limit", QUERY_LIMIT))
+        question = Question(f"/v1/query/{name}/execute", query, every=QUERY_INTERVAL)
+        return self.reader.read(question, api.QueryResult)
 
     def mesh_gateways(self, datacenter: str) -> list[api.ServiceEntry] | None:
         """The instances of the mesh gateways in ``datacenter``; ``None`` if it has none."""
-        names = self.gateway_names.get(mesh_gateways.names_question(datacenter))
-        if names == ():
+        names = self.reader.read(mesh_gateways.names_question(datacenter), dict[str, object])
+        if names == {}:
             return None
         questions = (mesh_gateways.instances_question(name, datacenter) for name in names or ())
-        return [each for question in questions for each in self.instances.get(question, ())]
+        return [each for question in questions for each in self.instances(question)]
 
 
 def chain_question(service: str, datacenter: str = "") -> Question:
@@ -122,12 +124,6 @@ def chain_question(service: str, datacenter: str = "") -> Question:
 def defaults_question(service: str) -> Question:
     """The watch for the ``service-defaults`` of ``service``."""
     return Question(f"/v1/config/service-defaults/{service}", optional=True)
-
-
-def query_question(name: str) -> Question:
-    """The watch for the result of a prepared query."""
-    query = (("connect", "true"), ("limit", QUERY_LIMIT))
-    return Question(f"/v1/query/{name}/execute", query, every=QUERY_INTERVAL)
 
 
 def addresses_question(service: str, datacenter: str) -> Question:
@@ -161,13 +157,3 @@ def subset_query(subset: Subset) -> tuple[tuple[str, str], ...]:
     """The parameters of a health query that select ``subset``."""
     given = (("filter", subset.filter), ("passing", "1" if subset.only_passing else ""))
     return tuple(each for each in given if each[1])
-
-
-def gateway_datacenters(snapshot: Snapshot) -> set[str]:
-    """The datacenters whose mesh gateways the upstreams of ``snapshot`` go through."""
-    return {
-        snapshot.datacenter if each.mesh_gateway == "local" else one.chain.targets[name].datacenter
-        for one in snapshot.upstreams
-        for name, each in one.clusters.items()
-        if each.mesh_gateway and one.chain
-    }

@@ -6,20 +6,20 @@ own instances, in plaintext. Source: gRFC A27 to A29, A37 and A44.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Iterator, Set
-from functools import partial
+from collections.abc import Iterator, Set
 from typing import Final
 
 from msgspec.structs import replace
+from typing_extensions import override
 
 from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.proxycfg import agent_responses as api
-from lictor.connect.proxycfg.agent_api import AgentFailure, Question, Reply, watch
+from lictor.connect.proxycfg.agent_api import Question
 from lictor.connect.proxycfg.snapshot import Address, Locality, Upstream
 from lictor.connect.proxycfg.spec import UpstreamSpec
 from lictor.connect.proxycfg.upstreams import Caller, upstream_of
-from lictor.connect.proxycfg.watcher import COALESCE, ROOTS
+from lictor.connect.proxycfg.watch_set import COALESCE, WatchSet
+from lictor.connect.proxycfg.watcher import ROOTS
 from lictor.connect.proxycfg.watches import AgentResponses, chain_question, instances_questions
 
 from .client import CERTIFICATE_PROVIDER, Client, Publish
@@ -38,6 +38,23 @@ ENVOY_ONLY: Final = ("prefix_rewrite", "request_mirror_policies", "request_heade
 """Members of a route that gRPC ignores."""
 
 
+class _MeshResponses(AgentResponses):
+    """Those for a client with a certificate. It cannot use a mesh gateway, so none is watched."""
+
+    @override
+    def mesh_gateways(self, datacenter: str) -> list[api.ServiceEntry]:
+        return []
+
+
+class _PlaintextResponses(_MeshResponses):
+    """Those for a client without one."""
+
+    @override
+    def instances(self, question: Question) -> tuple[api.ServiceEntry, ...]:
+        path = question.path.replace("/v1/health/connect/", "/v1/health/service/", 1)
+        return super().instances(replace(question, path=path))
+
+
 class ProxylessSource:
     """Watches the services that one gRPC client asks for; a :class:`~.client.Source`."""
 
@@ -46,23 +63,22 @@ class ProxylessSource:
         self._client = client
         self._publish = publish
         self._share = agent.share(client.token)
-        self._api = PacedAPI(agent.api(client.token), self._share)
+        paced = PacedAPI(agent.api(client.token), self._share)
+        self._watches = WatchSet(paced, agent.runtime.clock, agent.runtime.rng)
+        self._responses = (_MeshResponses if client.identity else _PlaintextResponses)(
+            self._watches
+        )
         self._services: list[str] = []
-        self._responses = AgentResponses()
-        self._watches: dict[Question, asyncio.Task[None]] = {}
-        self._answered: set[Question] = set()
-        self._failing: dict[Question, AgentFailure] = {}
-        self._changed = asyncio.Event()
 
     def subscribe(self, listeners: Set[str]) -> None:
         """Each listener is a service."""
         if (services := sorted(listeners)[:MAX_SERVICES]) != self._services:
             self._services = services
-            self._changed.set()
+            self._watches.changed.set()
 
     def errors(self) -> list[str]:
         """The watches that fail at present."""
-        return [f"{question.path}: {error}" for question, error in self._failing.items()]
+        return [f"{question.path}: {error}" for question, error in self._watches.failing.items()]
 
     def unsupported(self) -> list[str]:
         """None: the parts name them."""
@@ -70,19 +86,28 @@ class ProxylessSource:
 
     async def run(self) -> None:
         """Watch until cancelled."""
-        clock, until = self._agent.runtime.clock, None
-        async with asyncio.TaskGroup() as group:
+        clock, watches, until = self._agent.runtime.clock, self._watches, None
+        async with watches.group:
             while True:
                 await self._share.take_turn()
-                self._changed.clear()
-                self._follow(group)
-                if self._answered < self._watches.keys():
-                    until = until or clock.now() + HOLD
-                if self._answered >= self._watches.keys() or clock.now() >= (until or 0.0):
+                watches.begin_pass()
+                self._read()
+                watches.sweep()
+                until = None if watches.answered else until or clock.now() + HOLD
+                if until is None or clock.now() >= until:
                     until = None
                     self._refresh()
-                await clock.wait(self._changed, until=until)
+                await clock.wait(watches.changed, until=until)
                 await clock.sleep(COALESCE)
+
+    def _read(self) -> None:
+        responses = self._responses
+        responses.roots, responses.chains = self._watches.read(ROOTS, api.CARoots), {}
+        for question in map(chain_question, self._services):
+            if response := self._watches.read(question, api.ChainResponse):
+                responses.chains[question] = response.chain
+                for each in instances_questions(response.chain).values():
+                    responses.instances(each)
 
     def _refresh(self) -> None:
         """Publish, unless that would tell a reconnecting client that its service is gone."""
@@ -95,50 +120,6 @@ class ProxylessSource:
         upstreams = [upstream_of(each, responses, caller) for each in specs]
         secure = bool(self._client.identity)
         self._publish(part for each in upstreams for part in parts(each, secure=secure))
-
-    def _questions(self) -> dict[Question, Callable[[Reply], None]]:
-        responses = self._responses
-
-        def on_roots(reply: Reply) -> None:
-            responses.roots = reply.decode(api.CARoots)
-
-        def on_chain(question: Question, reply: Reply) -> None:
-            responses.chains[question] = reply.decode(api.ChainResponse).chain
-
-        def on_instances(question: Question, reply: Reply) -> None:
-            responses.instances[question] = reply.decode(tuple[api.ServiceEntry, ...])
-
-        questions: dict[Question, Callable[[Reply], None]] = {ROOTS: on_roots}
-        for question in map(chain_question, self._services):
-            questions[question] = partial(on_chain, question)
-            if (chain := responses.chains.get(question)) is not None:
-                for each in instances_questions(chain).values():
-                    questions[each] = partial(on_instances, each)
-        return questions
-
-    def _follow(self, group: asyncio.TaskGroup) -> None:
-        questions = self._questions()
-        for question in self._watches.keys() - questions.keys():
-            self._watches.pop(question).cancel()
-            self._answered.discard(question)
-            self._failing.pop(question, None)
-            self._responses.forget(question)
-        for question in questions.keys() - self._watches.keys():
-            self._watches[question] = group.create_task(self._watch(question, questions[question]))
-
-    async def _watch(self, question: Question, on_reply: Callable[[Reply], None]) -> None:
-        def received(reply: Reply) -> None:
-            on_reply(reply)
-            self._answered.add(question)
-            self._failing.pop(question, None)
-            self._changed.set()
-
-        asked, runtime = question, self._agent.runtime
-        if not self._client.identity:
-            path = question.path.replace("/v1/health/connect/", "/v1/health/service/", 1)
-            asked = replace(question, path=path)
-        failed = partial(self._failing.__setitem__, question)
-        await watch(self._api, runtime.clock, runtime.rng, asked, received, failed)
 
 
 def parts(upstream: Upstream, *, secure: bool) -> Iterator[Part]:

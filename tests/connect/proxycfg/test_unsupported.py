@@ -7,7 +7,7 @@ from structlog.testing import capture_logs
 from support.mesh.agent import in_virtual_time
 from support.mesh.watching import Following, agent_of_web, chain, instance, registration
 
-from lictor.connect.proxycfg.agent_api import AgentRefusal
+from lictor.connect.proxycfg.agent_api import WAIT, AgentRefusal
 from lictor.connect.proxycfg.chain_updates import BAD_FILTER, WARMING_TIMEOUT
 from lictor.registry.filter import PREFIX
 
@@ -132,6 +132,15 @@ def test_an_invalid_subset_filter_leaves_the_last_good_chain_in_place():
     _, (snapshot, status) = after(refusal, (CHAIN, chain("other")))
     assert snapshot.upstreams[0].order == ("db.default.dc1",)
     assert "Filter" in status.rejected[0]
+
+
+def test_a_rejected_filter_is_tried_again():
+    refusal = ("/v1/health/connect/other", AgentRefusal(500, PREFIX))
+    accepted = [("/v1/health/connect/other", [])] * (int(WAIT) + 1)
+    _, (_, rejected), *_, (snapshot, status) = after(refusal, (CHAIN, chain("other")), *accepted)
+    assert rejected.rejected
+    assert not rejected.failing
+    assert (snapshot.upstreams[0].order, status.rejected) == (("other.default.dc1",), ())
 
 
 @pytest.mark.parametrize("delay", [1.0, 50.0])

@@ -231,6 +231,19 @@ def test_the_last_policy_holds_until_the_agent_is_away_for_too_long():
     in_virtual_time(main)
 
 
+def test_the_policy_closes_if_the_intentions_of_a_new_service_cannot_be_read():
+    async def main():
+        async with Following(agent_of_web(), fail_closed_after=60.0) as following:
+            moved = registration()
+            moved["Proxy"]["DestinationServiceName"] = "shop"
+            following.agent.set("/v1/agent/service/web-sidecar-proxy", moved)
+            following.agent.set(MATCH, AgentRefusal(403, "Permission denied"))
+            await asyncio.sleep(70)
+            assert following.newest.policy.closed
+
+    in_virtual_time(main)
+
+
 @pytest.mark.parametrize(
     ("verdict", "allow"),
     [

@@ -186,7 +186,7 @@ async def test_streams_are_bounded_and_leave_nothing_behind(agent, monkeypatch):
         client.call.cancel()
 
     def watching():
-        return [each for each in asyncio.all_tasks() if "ConfigWatcher" in repr(each)]
+        return [each for each in asyncio.all_tasks() if "/proxycfg/" in repr(each)]
 
     assert watching()
     await eventually(lambda: not watching(), interval=0.02, within=10)

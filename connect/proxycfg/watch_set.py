@@ -1,0 +1,106 @@
+"""The watches of a proxy: whatever its last pass has read.
+
+The owner runs a pass whenever :attr:`WatchSet.changed` is set. Reading a resource starts its watch,
+and :meth:`WatchSet.sweep` cancels the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from random import Random
+from typing import Any, Final, TypeVar
+
+from lictor.runtime.interfaces import Clock
+
+from .agent_api import Agent, AgentFailure, Question, Reply, watch
+
+T = TypeVar("T")
+
+COALESCE: Final = 0.01
+"""Seconds within which updates are coalesced into one pass."""
+
+
+class WatchSet:
+    """The latest response to each watch. Passes run inside ``async with`` its ``group``.
+
+    ``on_status`` is called when a watch starts failing, and with ``None`` when it recovers.
+    """
+
+    def __init__(
+        self,
+        agent: Agent,
+        clock: Clock,
+        rng: Random,
+        on_status: Callable[[Question, AgentFailure | None], None] = lambda _, __: None,
+    ) -> None:
+        self._agent = agent
+        self._clock = clock
+        self._rng = rng
+        self._on_status = on_status
+        self._tasks: dict[Question, asyncio.Task[None]] = {}
+        self._used: set[Question] = set()
+        self.group = asyncio.TaskGroup()
+        self.changed = asyncio.Event()
+        """Set when a response differs from the last, or a watch fails in a new way or recovers."""
+        self.responses: dict[Question, Any] = {}
+        """A failing watch keeps its last one."""
+        self.failing: dict[Question, AgentFailure] = {}
+
+    @property
+    def answered(self) -> bool:
+        """Whether every watch has a response."""
+        return len(self.responses) == len(self._tasks)
+
+    @property
+    def errors(self) -> dict[str, str]:
+        """The error of each failing watch, by path."""
+        return {question.path: str(why) for question, why in self.failing.items()}
+
+    def begin_pass(self) -> None:
+        """Forget what was read, and that something has changed."""
+        self._used.clear()
+        self.changed.clear()
+
+    def read(self, question: Question, shape: type[T]) -> T | None:
+        """The latest response to ``question``; ``None`` while there is none."""
+        return self.read_with(question, lambda reply: reply.decode(shape))
+
+    def entry(self, kind: str, name: str, shape: type[T]) -> list[T] | None:
+        """A config entry in a list, which is empty if it does not exist."""
+        question = Question(f"/v1/config/{kind}/{name}", (("durations", "text"),), optional=True)
+        return self.read_with(
+            question, lambda reply: [] if reply.body == b"{}" else [reply.decode(shape)]
+        )
+
+    def read_with(self, question: Question, decode: Callable[[Reply], T]) -> T | None:
+        """:meth:`read` with a decoder, which may raise AgentFailure. A watch keeps its first."""
+        self._used.add(question)
+        if question not in self._tasks:
+            self._tasks[question] = self.group.create_task(self._watch(question, decode))
+        return self.responses.get(question)
+
+    def sweep(self) -> None:
+        """Cancel the watches that this pass has not read."""
+        for question in [each for each in self._tasks if each not in self._used]:
+            self._tasks.pop(question).cancel()
+            self.responses.pop(question, None)
+            self.failing.pop(question, None)
+
+    async def _watch(self, question: Question, decode: Callable[[Reply], object]) -> None:
+        def received(reply: Reply) -> None:
+            if (value := decode(reply)) != self.responses.get(question):
+                self.responses[question] = value
+                self.changed.set()
+            if self.failing.pop(question, None) is not None:
+                self._on_status(question, None)
+                self.changed.set()
+
+        def failed(failure: AgentFailure) -> None:
+            before, self.failing[question] = self.failing.get(question), failure
+            if before is None:
+                self._on_status(question, failure)
+            if type(before) is not type(failure):
+                self.changed.set()
+
+        await watch(self._agent, self._clock, self._rng, question, received, failed)
