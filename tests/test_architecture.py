@@ -109,15 +109,21 @@ def module_of(path: Path) -> str:
     return "lictor." + name_of(path).removeprefix("src/lictor/")[:-3].replace("/", ".")
 
 
+def calls_and_imports(source: str) -> list[ast.AST]:
+    kinds = (ast.Call, ast.Import, ast.ImportFrom)
+    return [node for node in ast.walk(ast.parse(source)) if isinstance(node, kinds)]
+
+
 @functools.cache
-def tree_of(path: Path) -> ast.Module:
-    return ast.parse(path.read_text(encoding="utf-8"), filename=str(path))
+def nodes_of(path: Path) -> list[ast.AST]:
+    """Each module is parsed and walked once, for all tests."""
+    return calls_and_imports(path.read_text(encoding="utf-8"))
 
 
-def origins(tree: ast.Module) -> dict[str, str]:
+def origins(nodes: list[ast.AST]) -> dict[str, str]:
     """What each imported name stands for: ``{"now_in": "datetime.now"}`` and so on."""
     known: dict[str, str] = {}
-    for node in ast.walk(tree):
+    for node in nodes:
         if isinstance(node, ast.Import):
             for each in node.names:
                 known[each.asname or each.name.split(".")[0]] = (
@@ -129,10 +135,10 @@ def origins(tree: ast.Module) -> dict[str, str]:
     return known
 
 
-def calls(tree: ast.Module) -> Iterator[tuple[int, str]]:
+def calls(nodes: list[ast.AST]) -> Iterator[tuple[int, str]]:
     """Line and full name of every call whose target is a plain dotted name."""
-    known = origins(tree)
-    for node in ast.walk(tree):
+    known = origins(nodes)
+    for node in nodes:
         if not isinstance(node, ast.Call):
             continue
         parts: list[str] = []
@@ -148,7 +154,7 @@ def calls(tree: ast.Module) -> Iterator[tuple[int, str]]:
 def violations(path: Path, banned: set[str]) -> list[str]:
     return [
         f"{name_of(path)}:{line}: {name}; use {BANNED_CALLS[name]}"
-        for line, name in calls(tree_of(path))
+        for line, name in calls(nodes_of(path))
         if name in banned
     ]
 
@@ -168,10 +174,10 @@ def test_nothing_is_unpickled_evaluated_or_given_to_a_shell():
     assert [
         f"{name_of(path)}:{node.lineno}: shell="
         for path in MODULES
-        for node in ast.walk(tree_of(path))
+        for node in nodes_of(path)
         if isinstance(node, ast.Call)
-        and "subprocess" in ast.unparse(node.func)
         and any(keyword.arg == "shell" for keyword in node.keywords)
+        and "subprocess" in ast.unparse(node.func)
     ] == []
 
 
@@ -192,12 +198,12 @@ MAKES_A_TLS_CONTEXT = {
 def test_every_tls_context_is_made_by_one_function():
     wrong = []
     for path in MODULES:
-        tree = tree_of(path)
-        for line, name in calls(tree):
+        nodes = nodes_of(path)
+        for line, name in calls(nodes):
             if name in MAKES_A_TLS_CONTEXT:
                 given = {
                     f"{keyword.arg}="
-                    for node in ast.walk(tree)
+                    for node in nodes
                     if isinstance(node, ast.Call) and node.lineno == line
                     for keyword in node.keywords
                 }
@@ -208,23 +214,29 @@ def test_every_tls_context_is_made_by_one_function():
 
 def test_the_search_for_banned_calls_finds_them():
     code = "import time as t\nfrom time import sleep as nap\nt.time()\nnap(1)\nopen('x')\n"
-    assert [name for _, name in calls(ast.parse(code))] == ["time.time", "time.sleep", "open"]
+    assert [name for _, name in calls(calls_and_imports(code))] == [
+        "time.time",
+        "time.sleep",
+        "open",
+    ]
 
 
-def imported(path: Path) -> Iterator[tuple[int, str]]:
-    for node in ast.walk(tree_of(path)):
-        if isinstance(node, ast.Import):
-            yield from ((node.lineno, each.name) for each in node.names)
-        elif isinstance(node, ast.ImportFrom) and not node.level and node.module:
-            yield node.lineno, node.module
+IMPORT = re.compile(r"^ *(?:from (\S+) )?import (\([^)]*\)|.*)", re.MULTILINE)
+
+
+def imported(path: Path) -> Iterator[str]:
+    """The dotted name of everything that a file imports. Parsing every test takes seconds."""
+    for origin, members in IMPORT.findall(path.read_text(encoding="utf-8")):
+        for member in re.findall(r"(?:^|[(,])\s*([\w.]+)", members):
+            yield f"{origin}.{member}" if origin else member
 
 
 def test_packages_are_imported_by_their_full_name():
     tests = sorted((ROOT / "tests").rglob("*.py"))
     wrong = [
-        f"{name_of(path)}:{line}: import {name}; say lictor.{name}"
+        f"{name_of(path)}: import {name}; say lictor.{name}"
         for path in [*MODULES, *tests]
-        for line, name in imported(path)
+        for name in imported(path)
         if name.split(".")[0] in PACKAGES
     ]
     assert wrong == []
@@ -241,13 +253,12 @@ def test_no_test_module_is_imported():
     """What tests share is in ``tests/support``."""
     paths = sorted((ROOT / "tests").rglob("*.py"))
     test_modules = {path.stem for path in paths if path.stem.startswith("test_")} | {"conftest"}
-    wrong = []
-    for path in paths:
-        for node in ast.walk(tree_of(path)):
-            if isinstance(node, ast.Import | ast.ImportFrom):
-                names = [getattr(node, "module", None) or "", *(each.name for each in node.names)]
-                if test_modules & set(".".join(names).split(".")):
-                    wrong.append(f"{name_of(path)}:{node.lineno}")
+    wrong = [
+        f"{name_of(path)}: {name}"
+        for path in paths
+        for name in imported(path)
+        if test_modules & set(name.split("."))
+    ]
     assert wrong == []
 
 
@@ -268,13 +279,14 @@ def canonical(name: str) -> str:
     return re.sub(r"[-_.]+", "-", name).lower()
 
 
+@functools.cache
 def import_graph() -> dict[str, set[str]]:
     """What each module imports, also inside functions and under ``TYPE_CHECKING``."""
     paths = {module_of(path).removesuffix(".__init__"): path for path in MODULES}
     graph: dict[str, set[str]] = {name: set() for name in paths}
     for name, path in paths.items():
         package = module_of(path).rpartition(".")[0]
-        for node in ast.walk(tree_of(path)):
+        for node in nodes_of(path):
             if isinstance(node, ast.Import):
                 graph[name] |= {each.name for each in node.names} & paths.keys()
             elif isinstance(node, ast.ImportFrom):
@@ -304,7 +316,7 @@ def test_compatibility_import_paths_are_not_used_inside_the_project():
     kept = {
         module_of(path)
         for path in MODULES
-        if (ast.get_docstring(tree_of(path)) or "").startswith("Compatibility import path")
+        if path.read_text(encoding="utf-8").startswith('"""Compatibility import path')
     }
     assert kept
     assert {name for name, imports in import_graph().items() if imports & kept} == set()

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 from support.raft_cluster import PORT, RaftGroup, story
+from support.soak import SOAK
 
 from lictor.raft.errors import (
     ChangeRefused,
@@ -556,7 +557,7 @@ async def random_faults(cluster, world):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(2) if SOAK else [1])
 def test_nothing_acknowledged_is_lost_under_random_faults(seed):
     members = 3 + 2 * (seed % 2)
     story(seed, random_faults, members=members, drift=0.04, snapshot_threshold=40, trailing_logs=10)
@@ -592,5 +593,6 @@ def test_a_slow_disk_delays_writes_but_not_heartbeats():
 
 
 @pytest.mark.slow
+@pytest.mark.soak  # the gate has the same for the node simulation
 def test_a_seed_determines_the_run():
     assert story(11, random_faults) == story(11, random_faults)

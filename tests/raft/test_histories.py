@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 from support.raft_cluster import story
+from support.soak import SOAK
 
 from lictor.raft.errors import OutcomeUnknown, RaftError
 from lictor.raft.simulation.linearizability import Act, Operation, find_violation
@@ -101,6 +102,6 @@ async def play(cluster, world):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(20, 24))
+@pytest.mark.parametrize("seed", range(20, 24 if SOAK else 21))
 def test_what_clients_see_is_linearizable(seed):
     story(seed, play, drift=0.04, snapshot_threshold=40, trailing_logs=10)

@@ -3,6 +3,7 @@
 import pytest
 from soak.__main__ import play
 from soak.node_simulation import simulate_nodes
+from support.soak import SOAK
 
 from lictor.raft.node.thrifty import ThriftyReplication
 
@@ -14,7 +15,7 @@ FOUND = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [*FOUND, 0, 1, 2, 3])
+@pytest.mark.parametrize("seed", [*FOUND, *range(4 if SOAK else 1)])
 def test_random_faults_break_no_invariant(seed):
     run = play("nodes", seed)
     assert not run.failure, f"{run.failure}\nagain: {run.command}"
@@ -22,7 +23,7 @@ def test_random_faults_break_no_invariant(seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, 1])
+@pytest.mark.parametrize("seed", range(2 if SOAK else 1))
 def test_random_faults_with_thrifty_replication_break_no_invariant(seed, monkeypatch):
     for name, value in {"driver.LOAD": 1, "driver.BEAT": 0.1, "thrifty.BUSY": 0.0}.items():
         monkeypatch.setattr(f"lictor.raft.node.{name}", value)
@@ -40,7 +41,8 @@ def test_random_faults_with_thrifty_replication_break_no_invariant(seed, monkeyp
 
 @pytest.mark.slow
 def test_a_seed_determines_the_run():
-    assert simulate_nodes(14, seconds=5.0) == simulate_nodes(14, seconds=5.0)
+    seconds = 5.0 if SOAK else 2.0
+    assert simulate_nodes(14, seconds=seconds) == simulate_nodes(14, seconds=seconds)
 
 
 def test_a_failure_prints_how_to_reproduce_it(monkeypatch):

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 from support.raft_cluster import story
+from support.soak import SOAK
 
 from lictor.raft.core.raft import Core
 from lictor.raft.errors import RaftError
@@ -89,7 +90,7 @@ def test_the_member_sets_its_log_aside_and_follows_the_leader(how, lost, later, 
     story(1, scenario, **config)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(4 if SOAK else 1))
 @pytest.mark.parametrize("how", ["crash", "pause"])
 def test_logs_that_differ_within_one_term_are_never_mixed(how, seed):
     async def scenario(cluster, world):

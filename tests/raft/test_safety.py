@@ -2,11 +2,12 @@
 
 import pytest
 from soak.core_simulation import CoreSimulation
+from support.soak import SOAK
 
 QUIET = {"crash": 0, "cut": 0, "change": 0, "transfer": 0}
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(12 if SOAK else 4))
 def test_promises_hold_under_faults(seed):
     cores = CoreSimulation(seed, size=3 + 2 * (seed % 2))
     cores.run(3_000)
@@ -14,7 +15,7 @@ def test_promises_hold_under_faults(seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(100, 140))
+@pytest.mark.parametrize("seed", range(100, 140 if SOAK else 108))
 def test_promises_hold_for_long(seed):
     cores = CoreSimulation(seed, size=3 + 2 * (seed % 2), rates={"change": seed % 30})
     cores.run(10_000)

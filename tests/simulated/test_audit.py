@@ -71,7 +71,7 @@ async def test_every_mutating_route_leaves_a_record_without_a_value_or_a_secret(
         )
         assert status == (403 if "bootstrap" in path else 200), (route, text)
         known |= json.loads(text) if text.startswith(b"{") else {}
-        await asyncio.sleep(3)
+        await asyncio.sleep(3 if "/raft/" in path or "leave" in path else 0.3)
         new = await records(last)
         by_caller = [each for each in new if each["Address"] == world.host("client").address]
         assert by_caller or (new and "/agent/check/" in path), route

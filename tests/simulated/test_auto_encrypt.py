@@ -9,7 +9,7 @@ import trustme
 from cryptography import x509
 from support.polling import eventually
 from support.simulated_acl import DEFAULT_DENY, MANAGED, ROOT
-from support.simulated_cluster import simulated
+from support.simulated_cluster import FEW, simulated
 
 from lictor.connect.ca import certificates, spiffe
 from lictor.registry.client.client import RemoteServers
@@ -37,7 +37,7 @@ def verifying(pems):
     return {"tls.defaults.ca_file": ca_file, "tls.defaults.verify_server_hostname": True}
 
 
-async def start_servers(cluster, pems, **more):
+async def start_servers(cluster, pems, count=FEW, **more):
     settings = verifying(pems) | {
         "tls.defaults.cert_file": str(pems / "server.pem"),
         "tls.defaults.key_file": str(pems / "server.pem"),
@@ -45,7 +45,7 @@ async def start_servers(cluster, pems, **more):
         "auto_encrypt.allow_tls": True,
         "connect.ca_config": {"leaf_cert_ttl": "1h"},
     }
-    cluster.expect(3)
+    cluster.expect(count)
     for name in cluster.names:
         cluster.install(name, pems.iterdir())
         await cluster.start(name, **settings | more)
@@ -65,7 +65,7 @@ def certificate_of(agent):
 
 @simulated(seed=5)
 async def test_a_client_gets_a_certificate_with_its_names_and_uses_it(cluster, pems):
-    await start_servers(cluster, pems)
+    await start_servers(cluster, pems, 3)
     names = {"auto_encrypt.dns_san": ["c.example"], "auto_encrypt.ip_san": ["10.9.8.7"]}
     agent = await start_client(cluster, pems, "c", **names)
     assert await cluster.writes("c")
@@ -142,7 +142,7 @@ async def test_the_connect_ca_admits_only_agents_and_only_to_rpc(cluster, pems, 
     assert not await asks(cluster, agent, port.auto_encrypt_callers())
 
     streams = []
-    for name in ("s0", "s1", "s2"):
+    for name in cluster.names:
         security = cluster.agents[name].port.security
         admits = security.is_agent
         monkeypatch.setattr(
@@ -163,12 +163,12 @@ async def test_the_connect_ca_admits_only_agents_and_only_to_rpc(cluster, pems, 
         assert not certificate_of(forger)
 
 
-@pytest.mark.parametrize("wrong", [("s0", "s1", "s2", "c"), ("s0", "s1", "s2")])
+@pytest.mark.parametrize("clients", [["c"], []])
 @simulated(seed=5)
-async def test_a_certificate_from_a_clock_that_was_ahead_is_replaced(cluster, pems, wrong):
+async def test_a_certificate_from_a_clock_that_was_ahead_is_replaced(cluster, pems, clients):
     await start_servers(cluster, pems)
     await start_client(cluster, pems, "first")  # the CA is initialized
-    clocks = [cluster.world.host(name).clock for name in wrong]
+    clocks = [cluster.world.host(name).clock for name in cluster.names + clients]
     for clock in clocks:
         clock.wall_error = 4 * 86_400
     agent = await start_client(cluster, pems, "c")

@@ -10,7 +10,8 @@ from itertools import pairwise
 import pytest
 from soak.__main__ import play
 from support.polling import eventually
-from support.simulated_cluster import CALLER, simulated
+from support.simulated_cluster import CALLER, FEW, simulated
+from support.soak import SOAK
 
 from lictor.raft.transport.handshake import Handshake
 from lictor.registry.fsm import chunking
@@ -103,7 +104,7 @@ async def test_a_server_that_met_one_other_waits_for_the_third_however_few_attem
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(1))
+@pytest.mark.parametrize("seed", range(4 if SOAK else 1))
 @simulated(3)
 async def test_no_acknowledged_write_is_lost_when_leaders_crash(cluster, world, seed):
     acknowledged = {}
@@ -185,7 +186,7 @@ async def test_one_key_guards_gossip_raft_and_calls_and_is_rotated_for_all_of_th
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, 1, 37])
+@pytest.mark.parametrize("seed", [0, 1, 37] if SOAK else [37])
 def test_what_clients_of_whole_agents_see_is_linearizable(seed):
     run = play("agents", seed)
     assert not run.failure, f"{run.failure}\nagain: {run.command}"
@@ -317,7 +318,7 @@ async def test_a_server_with_a_full_disk_answers_what_the_leader_does(cluster, w
 
 
 @pytest.mark.slow
-@simulated(3, seed=21, reconnect_timeout="120s")
+@simulated(FEW, seed=21, reconnect_timeout="120s")
 async def test_a_failed_agent_turns_critical_and_is_forgotten_with_its_timeout(cluster, world):
     await cluster.start_client("c0")
 
@@ -335,7 +336,7 @@ async def test_a_failed_agent_turns_critical_and_is_forgotten_with_its_timeout(c
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(3 if SOAK else 1))
 @simulated()
 async def test_an_agent_that_was_alone_for_long_syncs_as_soon_as_there_are_servers(
     cluster, world, seed
@@ -351,7 +352,7 @@ async def test_an_agent_that_was_alone_for_long_syncs_as_soon_as_there_are_serve
 
 
 @pytest.mark.slow
-@simulated(3, seed=25)
+@simulated(FEW, seed=25)
 async def test_an_agent_that_has_the_name_of_another_leaves_its_services_alone(cluster):
 
     async def ports():

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from support.polling import eventually
-from support.simulated_cluster import SimulatedCluster, simulated
+from support.simulated_cluster import FEW, SimulatedCluster, simulated
 from support.soak import SOAK
 
 from lictor.registry.cluster import tags
@@ -83,7 +83,7 @@ async def test_a_join_between_two_clusters_is_refused_and_both_keep_their_data(a
 async def test_a_client_that_names_two_clusters_stays_with_the_first_also_while_it_is_down(
     a, world
 ):
-    b = await other_cluster(world)
+    b = await other_cluster(world, FEW)
     await fill(a, "a", 1)
     await fill(b, "b", 1)
     await a.start_client(retry_join=["s0", "b0"])
@@ -121,7 +121,7 @@ async def test_a_client_changes_its_cluster_only_after_a_leave(a, world):
 
 @simulated(3)
 async def test_a_new_server_that_names_two_clusters_joins_one(a, world):
-    b = await other_cluster(world)
+    b = await other_cluster(world, FEW)
     await fill(a, "a", 1)
     await fill(b, "b", 1)
     await a.start("s3", retry_join=["s0", "b0"])

@@ -8,7 +8,8 @@ from functools import partial
 
 import pytest
 from support.polling import eventually
-from support.simulated_cluster import simulate, simulated
+from support.simulated_cluster import FEW, simulate, simulated
+from support.soak import SOAK
 
 from lictor.raft.simulation.linearizability import Act, Operation, find_violation
 
@@ -114,7 +115,7 @@ def test_what_is_read_through_client_agents_is_linearizable():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2, 8))
+@pytest.mark.parametrize("seed", range(2, 8 if SOAK else 3))
 def test_what_is_read_through_client_agents_is_linearizable_whatever_fails(seed):
     check(seed, rounds=4)
 
@@ -124,7 +125,7 @@ def test_what_is_read_through_client_agents_is_linearizable_whatever_fails(seed)
 async def test_a_service_whose_agent_is_gone_for_good_does_not_stay_for_ever(cluster, world):
     patience = 90.0  # of gossip, for members that failed
 
-    await cluster.form(3, reconnect_timeout=f"{patience}s")
+    await cluster.form(FEW, reconnect_timeout=f"{patience}s")
     await cluster.start_client("c1")
     service = b'{"Name": "web", "Port": 80}'
 

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address
 import pytest
 from dnslib import RCODE
 from support.polling import eventually
-from support.simulated_cluster import simulated
+from support.simulated_cluster import FEW, simulated
 
 from lictor.registry.state.virtual_ips import NETWORK
 
@@ -49,7 +49,7 @@ async def form_for_user(cluster, servers):
 @pytest.mark.parametrize(
     "entry", [TRANSPARENT, {"Kind": "service-defaults", "Name": "web", "Mode": "transparent"}]
 )
-@simulated(3, form=form_for_user)
+@simulated(FEW, form=form_for_user)
 async def test_services_of_the_mesh_have_a_virtual_address_while_it_is_transparent(user, entry):
     await user.register("web")
     await user.register("plain", native=False)
@@ -61,7 +61,7 @@ async def test_services_of_the_mesh_have_a_virtual_address_while_it_is_transpare
     assert await user.virtual("web") is None
 
 
-@simulated(3, form=form_for_user)
+@simulated(FEW, form=form_for_user)
 async def test_a_virtual_address_goes_with_the_last_instance_and_is_the_same_again(user):
     await user.ask("PUT", "/config", TRANSPARENT)
     await user.register("web", "1")
@@ -75,7 +75,7 @@ async def test_a_virtual_address_goes_with_the_last_instance_and_is_the_same_aga
     assert await user.virtual("web") == address in NETWORK
 
 
-@simulated(3, form=form_for_user)
+@simulated(FEW, form=form_for_user)
 async def test_names_that_lead_to_one_virtual_address_keep_one_each(user):
     await user.ask("PUT", "/config", TRANSPARENT)
     for name in ("plumless", "buckeroo"):  # of one CRC-32
@@ -104,7 +104,7 @@ async def test_usage_counts_what_the_catalog_holds(user):
 
 
 @pytest.mark.parametrize("more", [[], [{"KV": {"Verb": "delete", "Key": "other"}}]])
-@simulated(3, form=form_for_user)
+@simulated(FEW, form=form_for_user)
 async def test_get_or_empty_never_fails(user, more):
     steps = [{"KV": {"Verb": "get-or-empty", "Key": key}} for key in ("there", "missing")]
     found = [each["KV"] for each in (await user.ask("PUT", "/txn", steps + more))["Results"]]

@@ -11,10 +11,13 @@ from pathlib import Path
 import pytest
 from support.polling import eventually
 from support.simulated_cluster import NO_LEADER, simulated
+from support.soak import SOAK
 
 pytestmark = pytest.mark.slow
 
 KEEP = {"autopilot.cleanup_dead_servers": False}
+WRITERS = 6 if SOAK else 1
+"""For each server."""
 
 
 async def longest_gap(cluster, names, *, during):
@@ -37,7 +40,9 @@ async def longest_gap(cluster, names, *, during):
                 refused.append(answer)
             await asyncio.sleep(0.02)
 
-    writers = [asyncio.ensure_future(write(name, writer)) for name in names for writer in range(6)]
+    writers = [
+        asyncio.ensure_future(write(name, writer)) for name in names for writer in range(WRITERS)
+    ]
     await asyncio.sleep(0.2)
     await during
     await asyncio.sleep(0.3)
@@ -544,7 +549,7 @@ async def misfortune(cluster, world):
         await cluster.start(name)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(3 if SOAK else 1))
 @simulated(5)
 async def test_whatever_fails_and_comes_back_autopilot_costs_neither_majority_nor_writes(
     cluster, world, seed

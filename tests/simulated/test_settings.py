@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from support.polling import eventually
-from support.simulated_cluster import simulated
+from support.simulated_cluster import FEW, simulated
 
 from lictor.cli.daemon.last_seen import check_absence, record_presence
 from lictor.registry.config import InvalidConfig
@@ -70,7 +70,7 @@ async def test_key_names_are_validated_on_request(cluster, disabled, status):
     assert (await cluster.request("s0", "DELETE", "/v1/kv/a%20"))[0] == 200
 
 
-@simulated(3, seed=3)
+@simulated(FEW, seed=3)
 async def test_a_client_is_removed_after_the_timeout_that_it_advertises(cluster):
     await cluster.start_client("brief", advertise_reconnect_timeout="1m")
     await cluster.start_client("usual")

@@ -8,7 +8,8 @@ import json
 
 import pytest
 from support.polling import eventually
-from support.simulated_cluster import SimulatedCluster, simulated
+from support.simulated_cluster import FEW, SimulatedCluster, simulated
+from support.soak import SOAK
 
 from lictor.registry.model.questions import ReadKey
 from lictor.registry.rpc.codec import result_of
@@ -137,7 +138,7 @@ async def test_a_restored_session_lives_for_its_ttl_and_then_ends(cluster):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(3 if SOAK else 1))
 @simulated(3)
 async def test_a_leader_that_crashes_while_restoring_leaves_one_state_or_the_other(
     cluster, world, seed
@@ -176,7 +177,7 @@ async def test_a_leader_that_crashes_while_restoring_leaves_one_state_or_the_oth
 
 
 @pytest.mark.slow
-@simulated(3, seed=5)
+@simulated(FEW, seed=5)
 async def test_what_stands_open_over_rpc_is_bounded_in_number_and_time(cluster):
     server = cluster.servers[await cluster.leader()]
     opened = [await server.handle(OpenSnapshot(stale=True)) for _ in range(MAX_OPEN)]

@@ -15,6 +15,7 @@ from lictor.registry.config import load
 from support.network_client import Exchange, fetch, resolve
 from support.polling import eventually
 from support.simulated_http import Connector
+from support.soak import SOAK
 
 HTTP, DNS = 8500, 8600
 CALLER = "client"
@@ -22,6 +23,8 @@ CALLER = "client"
 WRITTEN = (200, b"true")
 NO_LEADER = (500, b"No cluster leader")
 DAY = 86_400.0
+FEW = 3 if SOAK else 1
+"""Servers for a test that needs no follower. Idle, three cost ten times the CPU time of one."""
 
 
 def _no_file(path):
