@@ -26,7 +26,7 @@ from pathlib import Path
 import pytest
 import yaml
 from acceptance import programs
-from acceptance.processes import Agent, lictor_command, new_agent
+from acceptance.processes import MESH, Agent, lictor_command, new_agent
 from docgen import GENERATED, metrics
 from prometheus_client.parser import text_string_to_metric_families
 from support.markdown import FENCE, ROOT, blocks
@@ -86,7 +86,7 @@ def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
         tmp_path_factory.mktemp("docs"),
         name="handbook",
         arguments=[
-            "-hcl=connect { enabled = true }",
+            MESH,
             '-hcl=telemetry { prometheus_retention_time = "60s" }',
         ],
     )

@@ -7,12 +7,15 @@ test demands what Consul does, and nothing else.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from itertools import count
 from pathlib import Path
 
 import pytest
+from support.process_cluster import ProcessCluster
 
 from acceptance import processes
-from acceptance.processes import Agent, new_agent
+from acceptance.processes import MESH, Agent, new_agent
 
 AgentFactory = Callable[..., Agent]
 
@@ -48,6 +51,28 @@ def consul_agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Agent]:
     agent.start()
     yield agent
     agent.stop()
+
+
+@pytest.fixture
+def start_cluster(tmp_path: Path) -> Iterator[Callable[..., ProcessCluster]]:
+    """Start clusters of a size, with further arguments; they end with the test."""
+    numbers = count()
+    with ExitStack() as stack:
+
+        def start(size: int, *arguments: str, **options: object) -> ProcessCluster:
+            directory = tmp_path / f"cluster-{next(numbers)}"
+            return stack.enter_context(
+                ProcessCluster(directory, size, *arguments, **options)
+            ).start()
+
+        yield start
+
+
+@pytest.fixture(scope="module")
+def mesh_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
+    """One server with the mesh, running, shared by the tests of a file."""
+    with ProcessCluster(tmp_path_factory.mktemp("mesh"), 1, MESH) as cluster:
+        yield cluster.start()
 
 
 @pytest.fixture(autouse=True)

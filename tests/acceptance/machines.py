@@ -16,8 +16,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from support.polling import wait_for
+from support.process_cluster import RETRY_JOIN, ProcessCluster
 
-from acceptance import processes
 from acceptance.processes import Agent
 
 UNSHARE = ["unshare", "--net", "--mount"]
@@ -26,6 +26,12 @@ NET = "10.77.0"
 NOWHERE = "02:00:00:00:00:99"
 DISK_BYTES = 128 * 1024 * 1024
 """A machine's disk: more than the 64 MiB that a server wants free."""
+TIMING = (
+    RETRY_JOIN,
+    '-hcl=autopilot { server_stabilization_time = "1s" }',
+    "-hcl=raft_snapshot_threshold = 200",
+    "-hcl=raft_trailing_logs = 50",
+)
 
 
 def run(*command: str) -> None:
@@ -59,17 +65,15 @@ def how_to_isolate() -> list[str]:
 class Machine:
     """Where one server runs."""
 
-    def __init__(self, name: str, number: int, directory: Path, *, isolated: bool) -> None:
-        self.name = name
+    def __init__(self, agent: Agent, number: int, *, isolated: bool) -> None:
+        self.agent, self.name, self.directory = agent, agent.name, agent.directory
         self.isolated = isolated
-        self.address = f"{NET}.{10 + number}" if isolated else "127.0.0.1"
-        self.directory = directory
+        self.address = agent.host = f"{NET}.{10 + number}" if isolated else "127.0.0.1"
         self._holder: subprocess.Popen[bytes] | None = None
         if isolated:
             self._make()
-        self.agent = Agent(
-            name, [*self.inside(), *processes.lictor_command()], directory, host=self.address
-        )
+        agent.command = [*self.inside(), *agent.command]
+        agent.arguments = [*agent.arguments, f"-bind={self.address}", "-client=0.0.0.0"]
 
     def _make(self) -> None:
         self._holder = subprocess.Popen(["unshare", "--net", "sleep", "3600"])
@@ -145,24 +149,12 @@ class Site:
             run("ip", "link", "add", "bridge0", "type", "bridge")
             run("ip", "addr", "add", f"{NET}.1/24", "dev", "bridge0")
             run("ip", "link", "set", "bridge0", "up")
+        cluster = ProcessCluster(directory, size, timing=TIMING)
         self.machines = [
-            Machine(f"s{number}", number, directory / f"s{number}", isolated=isolated)
-            for number in range(size)
+            Machine(server, number, isolated=isolated)
+            for number, server in enumerate(cluster.servers)
         ]
-        seeds = [
-            f"-retry-join={each.address}:{each.agent.ports.serf_lan}" for each in self.machines
-        ]
-        for each in self.machines:
-            each.agent.arguments = [
-                f"-bootstrap-expect={size}",
-                f"-bind={each.address}",
-                "-client=0.0.0.0",
-                '-hcl=retry_interval = "200ms"',
-                '-hcl=autopilot { server_stabilization_time = "1s" }',
-                "-hcl=raft_snapshot_threshold = 200",
-                "-hcl=raft_trailing_logs = 50",
-                *seeds,
-            ]
+        cluster.update_seeds()
 
     def heal(self) -> None:
         """Let everybody reach everybody."""

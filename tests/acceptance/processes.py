@@ -106,6 +106,7 @@ def free_port() -> int:
     raise ProcessFailed(message)
 
 
+MESH: Final = "-hcl=connect { enabled = true }"
 METRICS: Final = '-hcl=telemetry { prometheus_retention_time = "60s" }'
 """An argument of agents whose metrics are read in Prometheus' form."""
 
@@ -149,6 +150,7 @@ class Agent:
     process: subprocess.Popen[bytes] | None = None
     host: str = "127.0.0.1"
     """Where it is reached; on any but loopback ``arguments`` must bind it there."""
+    is_server: bool = True
 
     @property
     def data_dir(self) -> Path:
@@ -168,11 +170,11 @@ class Agent:
 
     def command_line(self) -> list[str]:
         ports = self.ports
-        role = ["-server", "-bootstrap-expect=1", f"-data-dir={self.data_dir}"]
+        role = ["-server", "-bootstrap-expect=1"] if self.is_server else []
         return [
             *self.command,
             "agent",
-            *(role if self.durable else ["-dev"]),
+            *([*role, f"-data-dir={self.data_dir}"] if self.durable else ["-dev"]),
             f"-node={self.name}",
             "-bind=127.0.0.1",
             "-client=127.0.0.1",
@@ -246,7 +248,7 @@ class Agent:
 
     def _awaits_root(self) -> bool:
         """Whether it was given the built-in CA, which a leader sets up after its election."""
-        if "-hcl=connect { enabled = true }" not in self.arguments:
+        if MESH not in self.arguments:
             return False
         roots = self.request("GET", "/v1/connect/ca/roots")
         return roots.status == 200 and not roots.json()["ActiveRootID"]

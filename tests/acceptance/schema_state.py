@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from support.polling import attempts
 
-from acceptance.processes import Agent
+from acceptance.processes import MESH, Agent
 
 NODE = "node-under-test"
 MANAGEMENT = "5c4e3a00-0000-4000-8000-000000000001"
@@ -25,7 +25,7 @@ OLD_TOKEN = "5c4e3a00-0000-4000-8000-000000000004"
 ARGUMENTS = (
     '-hcl=acl { enabled = true default_policy = "deny" '
     f'tokens {{ master = "{MANAGEMENT}" default = "{MANAGEMENT}" }} }}',
-    "-hcl=connect { enabled = true }",
+    MESH,
     f"-encrypt={base64.b64encode(b'a' * 32).decode()}",
 )
 

@@ -18,12 +18,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from support.polling import attempts
+from support.polling import attempts, wait_for
 
 from acceptance.processes import Agent, ProcessFailed, free_port, lictor_command
 
 PATIENCE = 60.0
 """Seconds within which anything here happens, or a test fails."""
+EACH_WORKER = 16
+"""Connections in a row that are likely to meet every worker: each hears news in its own time."""
 BANNER = b"220 who speaks first\r\n"
 
 
@@ -306,3 +308,18 @@ def reset(connected: socket.socket) -> None:
     """Close it as a process does that is killed with data unread."""
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     connected.close()
+
+
+def ends(connected):
+    """Whether nothing more comes, one way or the other."""
+    try:
+        return connected.recv(100) == b""
+    except ConnectionResetError:
+        return True
+
+
+def wait_for_echo(local, what, *, seconds=20):
+    """Wait until an exchange at ``local`` works."""
+    wait_for(
+        what, lambda: all(outcome(local) == b"ping" for _ in range(EACH_WORKER)), seconds=seconds
+    )

@@ -6,9 +6,11 @@ from datetime import datetime
 
 import pytest
 from support.polling import wait_for
+from support.process_cluster import ProcessCluster
 
 from acceptance import processes, sidecars
 from acceptance.beside import has_root
+from acceptance.processes import MESH
 from acceptance.programs import FAKETIME
 
 pytestmark = [
@@ -16,7 +18,6 @@ pytestmark = [
     pytest.mark.soak,
     pytest.mark.needs_faketime,
 ]
-MESH = "-hcl=connect { enabled = true }"
 
 
 def faked(directory, first):
@@ -72,21 +73,11 @@ def test_the_mesh_works_within_seconds_of_each_jump(tmp_path, first):
         assert "not valid yet" in agent.log()
 
 
-class ClientAgent(processes.Agent):
-    def command_line(self):
-        return [it for it in super().command_line() if it not in {"-server", "-bootstrap-expect=1"}]
-
-
 def test_a_client_agent_replaces_a_leaf_from_a_server_that_was_ahead(tmp_path):
     command, set_clock = faked(tmp_path, "+0")
-    server = processes.Agent("s", command, tmp_path / "s", [MESH])
-    with ExitStack() as stack:
-        stack.callback(server.kill)
-        server.start()
-        join = f"-retry-join=127.0.0.1:{server.ports.serf_lan}"
-        client = ClientAgent("c", processes.lictor_command(), tmp_path / "c", [MESH, join])
-        stack.callback(client.kill)
-        client.start()
+    with ProcessCluster(tmp_path, 1, MESH, clients=1) as cluster:
+        cluster.agent.command = command
+        (client,) = cluster.start().clients
 
         def leaf():
             return client.get("/v1/agent/connect/ca/leaf/web")["ValidAfter"]

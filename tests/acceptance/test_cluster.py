@@ -9,39 +9,34 @@ from functools import partial
 
 import pytest
 from support.polling import wait_for, wait_for_more
-from support.process_cluster import Cluster, formed, named, put, refuse, voters
+from support.process_cluster import ProcessCluster, named, put, refuse, transferred
 
-from acceptance import processes
 from acceptance.background_clients import Crowd
 from acceptance.processes import Agent
 
 
 @pytest.fixture(scope="module")
-def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
     """Three servers that the tests of this file share; to start them takes longer than most."""
-    made = formed(tmp_path_factory.mktemp("cluster"), 3)
-    yield made
-    made.kill()
+    with ProcessCluster(tmp_path_factory.mktemp("cluster"), 3) as cluster:
+        yield cluster
 
 
 @pytest.fixture
-def cluster(three: Cluster) -> Cluster:
+def cluster(three: ProcessCluster) -> ProcessCluster:
     """Three servers that lead and vote, whatever the test before has done to them."""
-    for server in three.servers:
-        if server.process is None:
-            server.launch()
-    three.leader()
-    for server in three.servers:
-        wait_for("three voters", lambda server=server: voters(server) == 3)
+    three.start()
+    assert three.leader().request("DELETE", "/v1/kv/w/?recurse").status == 200  # of `Writers`
     return three
 
 
 class Writers(Crowd):
     """Clients that write through every server, and remember what they were promised."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ProcessCluster) -> None:
         super().__init__()
         self.acknowledged: dict[str, str] = {}
+        self.failed: list[str] = []
         self.crowd(partial(self._write, server) for server in cluster.servers)
 
     def _write(self, server: Agent) -> None:
@@ -52,6 +47,7 @@ class Writers(Crowd):
             if put(server, key, f"value of {key}"):
                 self.acknowledged[key] = f"value of {key}"
             else:
+                self.failed.append(key)
                 time.sleep(0.02)
 
 
@@ -64,7 +60,7 @@ def assert_kept(server: Agent, promised: dict[str, str]) -> None:
 
 
 @pytest.mark.slow
-def test_every_server_takes_writes_and_knows_the_others(cluster: Cluster) -> None:
+def test_every_server_takes_writes_and_knows_the_others(cluster: ProcessCluster) -> None:
     for server in cluster.servers:
         assert put(server, f"all/{server.name}", server.name)
     for server in cluster.servers:
@@ -82,10 +78,21 @@ def test_every_server_takes_writes_and_knows_the_others(cluster: Cluster) -> Non
 
 
 @pytest.mark.slow
-def test_killed_leaders_cost_no_acknowledged_write(cluster: Cluster) -> None:
+def test_a_transfer_under_load_refuses_no_write(cluster: ProcessCluster) -> None:
     with Writers(cluster) as writers:
         for _ in range(3):
-            wait_for("three voters", lambda: all(voters(each) == 3 for each in cluster.servers))
+            wait_for_more("writes", writers.acknowledged, 50)
+            old = named(cluster.servers[0])
+            wait_for("a transfer", lambda: transferred(cluster.servers[0]))
+            wait_for("another leader", lambda old=old: named(cluster.servers[0]) not in {"", old})
+    assert writers.failed == []
+
+
+@pytest.mark.slow
+def test_killed_leaders_cost_no_acknowledged_write(cluster: ProcessCluster) -> None:
+    with Writers(cluster) as writers:
+        for _ in range(3):
+            cluster.wait_for_voters()
             wait_for_more("writes", writers.acknowledged, 50)
             leader = cluster.leader()
             leader.kill()
@@ -100,28 +107,22 @@ def test_killed_leaders_cost_no_acknowledged_write(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_a_cluster_that_dies_at_once_comes_back_whole(cluster: Cluster) -> None:
+def test_a_cluster_that_dies_at_once_comes_back_whole(cluster: ProcessCluster) -> None:
     with Writers(cluster) as writers:
         wait_for_more("writes", writers.acknowledged, 200)
         cluster.kill()
-    for server in cluster.servers:
-        server.launch()
+    cluster.launch()
     cluster.leader()
     for server in cluster.servers:
         assert_kept(server, writers.acknowledged)
 
 
 @pytest.mark.slow
-def test_a_cluster_that_comes_back_at_other_addresses_heals(cluster: Cluster) -> None:
+def test_a_cluster_that_comes_back_at_other_addresses_heals(cluster: ProcessCluster) -> None:
     assert put(cluster.servers[0], "w/a", "value of w/a")
     cluster.kill()
-    cluster.seeds.clear()
-    for server in cluster.servers:
-        server.ports = processes.Ports.draw()
-        cluster.seeds.append(f"-retry-join=127.0.0.1:{server.ports.serf_lan}")
-    for server in cluster.servers:
-        server.arguments = [*server.arguments, *cluster.seeds]
-        server.launch()
+    cluster.change_ports()
+    cluster.launch()
     cluster.leader()
     assert_kept(cluster.servers[2], {"w/a": "value of w/a"})
     addresses = sorted(f"127.0.0.1:{server.ports.server}" for server in cluster.servers)
@@ -132,10 +133,9 @@ def test_a_cluster_that_comes_back_at_other_addresses_heals(cluster: Cluster) ->
 
 
 @pytest.mark.slow
-def test_a_lone_survivor_answers_stale_reads_and_nothing_else(cluster: Cluster) -> None:
+def test_a_lone_survivor_answers_stale_reads_and_nothing_else(cluster: ProcessCluster) -> None:
     assert put(cluster.servers[0], "a", "1")
-    leader = cluster.leader()
-    survivor = next(server for server in cluster.servers if server is not leader)
+    survivor = cluster.followers()[0]
     wait_for("replication", lambda: survivor.request("GET", "/v1/kv/a?stale").status == 200)
     for server in cluster.servers:
         if server is not survivor:
@@ -145,10 +145,8 @@ def test_a_lone_survivor_answers_stale_reads_and_nothing_else(cluster: Cluster) 
 
 
 @pytest.mark.slow
-def test_servers_join_and_leave(cluster: Cluster) -> None:
-    fourth = cluster.add("s3")
-    cluster.servers.remove(fourth)  # the others are shared, and stay
-    cluster.clients.append(fourth)
+def test_servers_join_and_leave(cluster: ProcessCluster) -> None:
+    fourth = cluster.add_server("s3")
     fourth.launch()
     wait_for("four peers", lambda: len(cluster.servers[0].get("/v1/status/peers")) == 4)
     fourth.wait_until_leading()  # the others may know of it before it answers HTTP
@@ -167,6 +165,23 @@ def test_servers_join_and_leave(cluster: Cluster) -> None:
     assert put(cluster.servers[0], "after", "still here")
 
 
+@pytest.mark.slow
+def test_a_read_replica_serves_reads_and_is_no_voter(cluster: ProcessCluster) -> None:
+    replica = cluster.add_server("r0", "-read-replica", "-bootstrap-expect=0")
+    replica.launch()
+    wait_for("a leader", lambda: named(replica) != "")
+    assert put(replica, "from/r0", "1")
+    for how in ("", "&stale", "&consistent"):
+        path = f"/v1/kv/from/r0?raw{how}"
+        wait_for("the key", lambda path=path: replica.request("GET", path).text == "1")
+    peers = replica.get("/v1/operator/raft/configuration")["Servers"]
+    assert {peer["Node"]: peer["Voter"] for peer in peers} == {
+        "s0": True, "s1": True, "s2": True, "r0": False,
+    }  # fmt: skip
+    assert replica.request("PUT", "/v1/agent/leave", timeout=30.0).status == 200
+    replica.kill()
+
+
 def health(agent: Agent, service: str) -> list[str]:
     """The nodes on which ``service`` passes, according to ``agent``; empty on an error."""
     answer = agent.request("GET", f"/v1/health/service/{service}?passing")
@@ -174,10 +189,9 @@ def health(agent: Agent, service: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_client_agents_serve_what_the_servers_hold(cluster: Cluster) -> None:
-    client = cluster.client("c0")
-    client.launch()
-    client.wait_until_leading()
+def test_client_agents_serve_what_the_servers_hold(cluster: ProcessCluster) -> None:
+    client = cluster.add_client("c0")
+    client.start()
     client.put("/v1/agent/service/register", {"Name": "web", "Port": 80, "Check": {"TTL": "90s"}})
     client.put("/v1/agent/check/pass/service:web")
     for agent in (client, *cluster.servers):
@@ -205,6 +219,6 @@ def test_client_agents_serve_what_the_servers_hold(cluster: Cluster) -> None:
     wait_for("its departure", lambda: not in_catalog(cluster, "c0"))
 
 
-def in_catalog(cluster: Cluster, name: str) -> bool:
+def in_catalog(cluster: ProcessCluster, name: str) -> bool:
     answer = cluster.servers[0].request("GET", "/v1/catalog/nodes?stale")
     return answer.status == 200 and name in {node["Node"] for node in answer.json()}

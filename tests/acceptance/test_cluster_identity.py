@@ -8,25 +8,11 @@ import time
 
 import pytest
 from support.polling import wait_for
-from support.process_cluster import formed, put, voters
+from support.process_cluster import put, voters
 
 from acceptance import processes
 
 pytestmark = pytest.mark.soak
-
-
-@pytest.fixture
-def form(tmp_path):
-    made = []
-
-    def form(size, *arguments):
-        made.append(cluster := formed(tmp_path / str(len(made)), size, *arguments))
-        wait_for("voters", lambda: voters(cluster.leader()) == size)
-        return cluster
-
-    yield form
-    for cluster in made:
-        cluster.kill()
 
 
 def fill(server, prefix, count):
@@ -52,9 +38,9 @@ def findings(server, code):
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_two_clusters_stay_apart(form, tmp_path, size):
-    a = form(3)
-    b = processes.lictor(tmp_path / "b", name="b0") if size == 1 else form(3).servers[0]
+def test_two_clusters_stay_apart(start_cluster, tmp_path, size):
+    a = start_cluster(3)
+    b = processes.lictor(tmp_path / "b", name="b0") if size == 1 else start_cluster(3).servers[0]
     if size == 1:
         b.start()
     try:
@@ -62,8 +48,7 @@ def test_two_clusters_stay_apart(form, tmp_path, size):
         fill(b, "b", 40)
         foreign = f"127.0.0.1:{b.ports.serf_lan}"
         assert a.servers[0].request("PUT", f"/v1/agent/join/{foreign}").status == 500
-        client = a.client("c")
-        client.arguments.append(f"-retry-join={foreign}")
+        client = a.add_client("c", f"-retry-join={foreign}")
         client.launch()
         wait_for("the client", lambda: keys(client))
         time.sleep(3)  # several rounds of autopilot
@@ -76,8 +61,10 @@ def test_two_clusters_stay_apart(form, tmp_path, size):
 
 
 @pytest.mark.parametrize("how", ["kill", "pause"])
-def test_writes_that_a_rollback_loses_are_reported_and_can_be_read_again(form, tmp_path, how):
-    cluster = form(3)
+def test_writes_that_a_rollback_loses_are_reported_and_can_be_read_again(
+    start_cluster, tmp_path, how
+):
+    cluster = start_cluster(3)
     leader = cluster.leader()
     follower, down = (each for each in cluster.servers if each is not leader)
     follower.pause()
@@ -114,8 +101,8 @@ def test_writes_that_a_rollback_loses_are_reported_and_can_be_read_again(form, t
     assert findings(down, "server-log-diverged") == []
 
 
-def test_a_server_that_restarts_alone_serves_what_it_had_with_an_honest_age(form):
-    cluster = form(3, "-hcl=raft_snapshot_threshold = 50")
+def test_a_server_that_restarts_alone_serves_what_it_had_with_an_honest_age(start_cluster):
+    cluster = start_cluster(3, "-hcl=raft_snapshot_threshold = 50")
     leader = cluster.leader()
     for _ in range(50):
         assert put(leader, "k", "1")

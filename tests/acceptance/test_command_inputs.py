@@ -21,6 +21,7 @@ from support.polling import wait_for
 from support.soak import SOAK
 
 from acceptance import processes
+from acceptance.processes import MESH
 from lictor.cli import main
 from lictor.cli.api import locks, watch_loop
 from lictor.cli.api.transport import Endpoint
@@ -308,7 +309,7 @@ def recorded(tmp_path_factory):
     """The directory with the files, and for each row its words and its exchanges."""
     directory = tmp_path_factory.mktemp("commands")
     acl = f'-hcl=acl {{ enabled = true tokens {{ initial_management = "{TOKEN}" }} }}'
-    arguments = [acl, f"-encrypt={KEY}", "-hcl=connect { enabled = true }"]
+    arguments = [acl, f"-encrypt={KEY}", MESH]
     agent = processes.lictor(directory / "agent", name="node", arguments=arguments)
     (files := directory / "files").mkdir()
     for name, text in FILES.items():

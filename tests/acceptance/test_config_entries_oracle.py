@@ -7,11 +7,11 @@ import pytest
 from acceptance.beside import has_root, sides
 from acceptance.differential import Story, differences
 from acceptance.http_cases_entries import STORIES
-from acceptance.processes import Agent
+from acceptance.processes import MESH, Agent
 
 pytestmark = pytest.mark.slow
 
-ours, theirs = sides("-hcl=connect { enabled = true }", ready=has_root)
+ours, theirs = sides(MESH, ready=has_root)
 
 
 @pytest.mark.parametrize("story", STORIES, ids=lambda story: story.name)

@@ -9,16 +9,11 @@ from threading import Thread
 
 import pytest
 from support.polling import attempts, wait_for
-from support.process_mesh import EACH_WORKER
 
-from acceptance import processes
-from acceptance.beside import has_root, running
 from acceptance.processes import free_port
-from acceptance.sidecars import Sidecar, dial, register
+from acceptance.sidecars import EACH_WORKER, dial
 
 pytestmark = pytest.mark.acceptance
-
-MESH = "-hcl=connect { enabled = true }"
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -66,9 +61,8 @@ def serve(instance):
 
 
 @pytest.fixture(scope="module")
-def agent(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("agent")
-    yield from running(processes.lictor, directory, MESH, ready=has_root)
+def agent(mesh_cluster):
+    return mesh_cluster.agent
 
 
 def write(agent, **entry):
@@ -90,32 +84,23 @@ WRITING = {"Action": "allow", "HTTP": {"PathPrefix": "/", "Methods": ["POST"]}}
 
 
 @pytest.fixture(scope="module")
-def local(agent, tmp_path_factory):
+def local(mesh_cluster, agent):
     """The port at which ``web`` calls ``api``."""
     write(agent, Kind="service-defaults", Name="api", Protocol="http")
     permit(agent, ADMIN, READING, WRITING)
-    directory, port = tmp_path_factory.mktemp("sidecars"), free_port()
-    server, sidecars = serve("v1"), []
-    register(agent, "api", server.server_port)
-    register(agent, "web", free_port(), upstreams={"api": port})
-    try:
-        for name in ("api", "web"):
-            flags = [f"-sidecar-for={name}", f"-access-log={directory / name}.jsonl"]
-            sidecars.append(Sidecar(agent, flags, directory))
-            sidecars[-1].start()
-        agent.sidecars = sidecars
-        agent.access_log = directory / "api.jsonl"
+    server, port, logs = serve("v1"), free_port(), mesh_cluster.directory
+    with server:
+        mesh_cluster.serve("api", server.server_port, f"-access-log={logs}/api.jsonl")
+        mesh_cluster.serve(
+            "web", free_port(), f"-access-log={logs}/web.jsonl", upstreams={"api": port}
+        )
         wait_for(
             "the first answer",
             lambda: all(ask(port, "/")[0] == 200 for _ in range(EACH_WORKER)),
             seconds=20,
         )
         yield port
-    finally:
-        for sidecar in sidecars:
-            sidecar.stop()
         server.shutdown()
-        server.server_close()
 
 
 def ask(port, path, method="GET", body=None, **headers):
@@ -186,12 +171,10 @@ def test_what_could_be_read_in_two_ways_is_refused(local):
         assert connected.recv(4096) == b""
 
 
-def test_requests_are_split_between_instances(agent, local, tmp_path_factory):
+def test_requests_are_split_between_instances(mesh_cluster, agent, local):
     server = serve("v2")
-    register(agent, "api-next", server.server_port)
     write(agent, Kind="service-defaults", Name="api-next", Protocol="http")
-    sidecar = Sidecar(agent, ["-sidecar-for=api-next"], tmp_path_factory.mktemp("next"))
-    sidecar.start()
+    sidecar = mesh_cluster.serve("api-next", server.server_port)
     try:
         write(
             agent,
@@ -215,19 +198,20 @@ def test_requests_are_split_between_instances(agent, local, tmp_path_factory):
         server.server_close()
 
 
-def test_it_is_all_counted(agent, local):
+def test_it_is_all_counted(mesh_cluster, local):
     ask(local, "/")
     ask(local, "/admin")
-    api, web = agent.sidecars
+    api, web = mesh_cluster.sidecars["api"], mesh_cluster.sidecars["web"]
     assert api.counted("lictor_proxy_requests_total", 'direction="inbound"', 'status="2xx"') >= 1
     assert web.counted("lictor_proxy_requests_total", 'direction="outbound"', 'status="4xx"') >= 1
     assert api.counted("lictor_proxy_denials_total", 'source="web"', 'layer="7"') >= 1
 
 
-def test_every_request_has_its_line(agent, local):
+def test_every_request_has_its_line(mesh_cluster, local):
+    access_log = mesh_cluster.directory / "api.jsonl"
     ask(local, "/said?secret=1")
     for _ in attempts("the line is written", seconds=10):
-        lines = [json.loads(each) for each in agent.access_log.read_text().splitlines()]
+        lines = [json.loads(each) for each in access_log.read_text().splitlines()]
         found = [each for each in lines if each.get("path") == "/said"]
         if found:
             break
@@ -235,4 +219,4 @@ def test_every_request_has_its_line(agent, local):
     assert not any("secret" in json.dumps(each) for each in lines)
     denied = next(each for each in lines if each["outcome"] == "denied")
     assert denied["reason"] == "web => api denies it by its HTTP permission 1"
-    assert agent.access_log.stat().st_mode & 0o777 == 0o600
+    assert access_log.stat().st_mode & 0o777 == 0o600

@@ -12,11 +12,11 @@ from cryptography import x509
 from acceptance.beside import has_root, sides
 from acceptance.differential import Story, differences
 from acceptance.http_cases_connect import STORIES
-from acceptance.processes import Agent
+from acceptance.processes import MESH, Agent
 
 pytestmark = pytest.mark.slow
 
-ours, theirs = sides("-hcl=connect { enabled = true }", ready=has_root)
+ours, theirs = sides(MESH, ready=has_root)
 
 
 @pytest.mark.parametrize("story", STORIES, ids=lambda story: story.name)

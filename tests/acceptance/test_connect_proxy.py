@@ -17,17 +17,17 @@ import pytest
 from support.mesh.authority import uri
 from support.mesh.worker import another_root, client_context
 from support.polling import attempts, wait_for, wait_for_more
-from support.process_mesh import EACH_WORKER, MESH, Mesh, ends, wait_for_echo
 
 from acceptance import processes
-from acceptance.beside import has_root, running
-from acceptance.processes import free_port
+from acceptance.processes import MESH, free_port
 from acceptance.sidecars import (
     BANNER,
+    EACH_WORKER,
     EchoApplication,
     Sidecar,
     application,
     dial,
+    ends,
     exchange,
     forget_intention,
     greet,
@@ -35,39 +35,32 @@ from acceptance.sidecars import (
     outcome,
     register,
     swallow,
+    wait_for_echo,
 )
 
 
 @pytest.fixture(scope="module")
-def agent(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("agent")
-    yield from running(processes.lictor, directory, MESH, ready=has_root)
-
-
-@pytest.fixture(scope="module")
-def mesh(agent, tmp_path_factory):
-    world = Mesh(agent, tmp_path_factory.mktemp("sidecars"))
+def mesh(mesh_cluster):
+    """``web`` calls ``echo``, ``greeter`` and ``sink`` through its sidecar; ``rogue`` may not."""
+    mesh = mesh_cluster
     with (
         closing(EchoApplication()) as echo,
         application(greet) as greeter,
         application(swallow) as sink,
     ):
-        world.apps = {"echo": echo, "greeter": greeter, "sink": sink}
-        try:
-            for name, app in world.apps.items():
-                world.serve(name, app.port)
-            for caller in ("web", "rogue"):
-                local = {name: free_port() for name in world.apps}
-                world.local |= {f"{caller}>{name}": port for name, port in local.items()}
-                world.serve(caller, free_port(), upstreams=local)
-            for name in world.apps:
-                intend(agent, "rogue", name, "deny")
-            for name in world.apps:
-                wait_for(f"{name} denies rogue", partial(denies_rogue, world, name))
-                refused(world, f"rogue>{name}")
-            yield world
-        finally:
-            world.close()
+        mesh.apps, mesh.local = {"echo": echo, "greeter": greeter, "sink": sink}, {}
+        for name, app in mesh.apps.items():
+            mesh.serve(name, app.port)
+        for caller in ("web", "rogue"):
+            local = {name: free_port() for name in mesh.apps}
+            mesh.local |= {f"{caller}>{name}": port for name, port in local.items()}
+            mesh.serve(caller, free_port(), upstreams=local)
+        for name in mesh.apps:
+            intend(mesh.agent, "rogue", name, "deny")
+        for name in mesh.apps:
+            wait_for(f"{name} denies rogue", partial(denies_rogue, mesh, name))
+            refused(mesh, f"rogue>{name}")
+        yield mesh
 
 
 def denies_rogue(mesh, name):
@@ -333,36 +326,31 @@ def test_a_proxy_registers_itself_for_as_long_as_it_lives(mesh):
     assert "passing-proxy-7" not in mesh.agent.get("/v1/agent/services")
 
 
-def test_an_agent_that_is_away_changes_nothing_until_the_policy_is_too_old(tmp_path):
-    agent = processes.lictor(tmp_path / "away", name="away", arguments=[MESH])
-    agent.start()
-    world = Mesh(agent, tmp_path)
+def test_an_agent_that_is_away_changes_nothing_until_the_policy_is_too_old(start_cluster):
+    cluster = start_cluster(1, MESH)
+    agent = cluster.agent
     local = free_port()
-    try:
-        with application() as echo:
-            sidecar = world.serve("echo", echo.port, "-fail-closed-after=8s")
-            world.serve("web", free_port(), upstreams={"echo": local})
-            wait_for_echo(local, "a way through")
-            agent.kill()
-            sidecar.until(lambda: sidecar.status()["Stale"] > 1, "it knows that the agent is away")
-            assert sidecar.status()["Ready"]
-            assert "/v1/connect/intentions/match" in sidecar.status()["Failing"]
-            assert outcome(local) == b"ping"
-            sidecar.until(lambda: bool(sidecar.status()["Closed"]), "the policy is too old")
-            assert not sidecar.status()["Ready"]
-            sidecar.until(
-                lambda: all(outcome(local) is None for _ in range(EACH_WORKER)),
-                "all workers have heard of it",
-            )
-            agent.restart()
-            # the crash has lost what the check was set to
-            agent.put("/v1/agent/check/pass/service:echo-sidecar-proxy")
-            wait_for_echo(local, "the agent is back", seconds=40)
-            sidecar.until(lambda: not sidecar.status()["Failing"], "everything is fresh again")
-            assert sidecar.status()["Ready"]
-    finally:
-        world.close()
+    with application() as echo:
+        sidecar = cluster.serve("echo", echo.port, "-fail-closed-after=8s")
+        cluster.serve("web", free_port(), upstreams={"echo": local})
+        wait_for_echo(local, "a way through")
         agent.kill()
+        sidecar.until(lambda: sidecar.status()["Stale"] > 1, "it knows that the agent is away")
+        assert sidecar.status()["Ready"]
+        assert "/v1/connect/intentions/match" in sidecar.status()["Failing"]
+        assert outcome(local) == b"ping"
+        sidecar.until(lambda: bool(sidecar.status()["Closed"]), "the policy is too old")
+        assert not sidecar.status()["Ready"]
+        sidecar.until(
+            lambda: all(outcome(local) is None for _ in range(EACH_WORKER)),
+            "all workers have heard of it",
+        )
+        agent.restart()
+        # the crash has lost what the check was set to
+        agent.put("/v1/agent/check/pass/service:echo-sidecar-proxy")
+        wait_for_echo(local, "the agent is back", seconds=40)
+        sidecar.until(lambda: not sidecar.status()["Failing"], "everything is fresh again")
+        assert sidecar.status()["Ready"]
 
 
 # -- beside a real Consul -------------------------------------------------------------------------
@@ -377,74 +365,55 @@ def consul():
 @pytest.mark.needs_consul
 def test_consuls_proxy_reaches_ours_and_is_denied_by_it(mesh, consul):
     local = free_port()
-    arguments = ["-service=from-consul", f"-upstream=echo:127.0.0.1:{local}"]
-    theirs = Sidecar(mesh.agent, arguments, mesh.directory, consul)
-    theirs.start()
-    try:
-        wait_for_echo(local, "Consul's proxy reaches ours")
-        content = b"c" * 1_000_000
-        with dial(local) as connected:
-            sender = threading.Thread(target=connected.sendall, args=(content,))
-            sender.start()
-            received = bytearray()
-            while len(received) < len(content):
-                received += connected.recv(65536)
-            sender.join()
-        assert bytes(received) == content
-        intend(mesh.agent, "from-consul", "echo", "deny")
-        wait_for(
-            "it is denied",
-            lambda: all(outcome(local) is None for _ in range(EACH_WORKER)),
-            seconds=5,
-        )
-        accepted = mesh.apps["echo"].accepted
-        assert outcome(local) is None
-        assert mesh.apps["echo"].accepted == accepted
-    finally:
-        theirs.stop()
+    mesh.start_sidecar("-service=from-consul", f"-upstream=echo:127.0.0.1:{local}", command=consul)
+    wait_for_echo(local, "Consul's proxy reaches ours")
+    content = b"c" * 1_000_000
+    with dial(local) as connected:
+        sender = threading.Thread(target=connected.sendall, args=(content,))
+        sender.start()
+        received = bytearray()
+        while len(received) < len(content):
+            received += connected.recv(65536)
+        sender.join()
+    assert bytes(received) == content
+    intend(mesh.agent, "from-consul", "echo", "deny")
+    wait_for(
+        "it is denied",
+        lambda: all(outcome(local) is None for _ in range(EACH_WORKER)),
+        seconds=5,
+    )
+    accepted = mesh.apps["echo"].accepted
+    assert outcome(local) is None
+    assert mesh.apps["echo"].accepted == accepted
 
 
 @pytest.mark.needs_consul
 def test_ours_reaches_consuls_proxy(mesh, consul):
     register(mesh.agent, "behind-consul", mesh.apps["echo"].port)
-    theirs = Sidecar(mesh.agent, ["-sidecar-for=behind-consul"], mesh.directory, consul)
-    theirs.start()
+    mesh.start_sidecar("-sidecar-for=behind-consul", command=consul)
     local = free_port()
     ours = mesh.serve("to-consul", free_port(), upstreams={"behind-consul": local})
-    try:
-        wait_for_echo(local, "ours reaches Consul's proxy")
-        assert outcome(local, b"x" * 1000) == b"x" * 1000
-        assert ours.counted("lictor_proxy_handshakes_total", 'outcome="ok"') >= 2
-    finally:
-        theirs.stop()
+    wait_for_echo(local, "ours reaches Consul's proxy")
+    assert outcome(local, b"x" * 1000) == b"x" * 1000
+    assert ours.counted("lictor_proxy_handshakes_total", 'outcome="ok"') >= 2
 
 
 @pytest.mark.needs_consul
-def test_ours_serves_under_a_real_consuls_agent(consul, tmp_path):
-    agent = processes.consul(tmp_path / "consul", name="real", arguments=[MESH])
-    agent.start()
-    world = Mesh(agent, tmp_path)
+def test_ours_serves_under_a_real_consuls_agent(consul, start_cluster):
+    cluster = start_cluster(1, MESH, command=consul)
+    agent = cluster.agent
     local = free_port()
-    try:
-        with application() as echo:
-            wait_for(
-                "a root", lambda: agent.get("/v1/connect/ca/roots")["ActiveRootID"], seconds=20
-            )
-            world.serve("echo", echo.port)
-            world.serve("web", free_port(), upstreams={"echo": local})
-            wait_for_echo(local, "the way through")
-            agent_says = {"SourceName": "web", "DestinationName": "echo", "Action": "deny"}
-            with dial(local) as connected:
-                connected.sendall(b"x")
-                assert connected.recv(1) == b"x"
-                created = agent.request(
-                    "POST", "/v1/connect/intentions", json.dumps(agent_says)
-                ).json()
-                assert ends(connected)  # Consul's own would let it live on
-            world.sidecars["echo"].ask("/metrics")  # who answers has heard all that came before
-            assert outcome(local) is None
-            agent.request("DELETE", f"/v1/connect/intentions/{created['ID']}")
-            wait_for_echo(local, "it is allowed again")
-    finally:
-        world.close()
-        agent.kill()
+    with application() as echo:
+        cluster.serve("echo", echo.port)
+        cluster.serve("web", free_port(), upstreams={"echo": local})
+        wait_for_echo(local, "the way through")
+        agent_says = {"SourceName": "web", "DestinationName": "echo", "Action": "deny"}
+        with dial(local) as connected:
+            connected.sendall(b"x")
+            assert connected.recv(1) == b"x"
+            created = agent.request("POST", "/v1/connect/intentions", json.dumps(agent_says)).json()
+            assert ends(connected)  # Consul's own would let it live on
+        cluster.sidecars["echo"].ask("/metrics")  # who answers has heard all that came before
+        assert outcome(local) is None
+        agent.request("DELETE", f"/v1/connect/intentions/{created['ID']}")
+        wait_for_echo(local, "it is allowed again")

@@ -13,23 +13,22 @@ import threading
 from collections import Counter
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 from support.polling import attempts
-from support.process_mesh import MESH, ends, wait_for_echo
 
-from acceptance import processes
-from acceptance.beside import has_root, running
 from acceptance.processes import free_port
 from acceptance.sidecars import (
-    Sidecar,
     application,
     dial,
+    ends,
     forget_intention,
     intend,
     outcome,
     register,
+    wait_for_echo,
 )
 
 pytestmark = pytest.mark.acceptance
@@ -67,24 +66,17 @@ class Instance:
 
 
 @pytest.fixture(scope="module")
-def agent(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("agent")
-    yield from running(processes.lictor, directory, MESH, ready=has_root)
+def agent(mesh_cluster):
+    return mesh_cluster.agent
 
 
 @pytest.fixture(scope="module")
-def town(agent, tmp_path_factory):
+def mesh(mesh_cluster, agent):
     """``web`` calls the instances of ``api``."""
-    directory, held, go = tmp_path_factory.mktemp("town"), threading.Semaphore(0), threading.Event()
+    held, go = threading.Semaphore(0), threading.Event()
     local = {name: free_port() for name in UPSTREAMS}
+    start = partial(mesh_cluster.start_sidecar, f"-workers={WORKERS}")
     with ExitStack() as stack:
-
-        def start(*flags):
-            sidecar = Sidecar(agent, [*flags, f"-workers={WORKERS}"], directory)
-            stack.callback(sidecar.stop)
-            sidecar.start()
-            return sidecar
-
         apis, apps = [], []
         for number in range(INSTANCES):
             apps.append(stack.enter_context(application(Instance(number, held, go).serve)))
@@ -148,87 +140,87 @@ def connections(port, count=MANY):
 
 
 @contextmanager
-def holding(town):
+def holding(mesh):
     """Requests for ``/held`` are not answered during the block."""
-    town.go.clear()
+    mesh.go.clear()
     try:
         yield
     finally:
-        town.go.set()
+        mesh.go.set()
 
 
 @pytest.mark.parametrize("way", ["plain", "turns"])
-def test_turns_come_out_even_but_for_one_of_each_worker(town, way):
-    seen = Counter(ask(town.local[way]) for _ in range(60))
+def test_turns_come_out_even_but_for_one_of_each_worker(mesh, way):
+    seen = Counter(ask(mesh.local[way]) for _ in range(60))
     assert len(seen) == INSTANCES
     assert max(seen.values()) - min(seen.values()) <= WORKERS
 
 
-def test_an_endpoint_is_ejected_by_all_workers(town):
+def test_an_endpoint_is_ejected_by_all_workers(mesh):
     failures = 0
     for _ in range(150):
-        if ask(town.local["failing"], "/fail")[0] == 500:
+        if ask(mesh.local["failing"], "/fail")[0] == 500:
             failures += 1
             for _ in range(2):  # the first report comes behind the news, the second after it spread
-                town.web.counted("lictor_proxy_ejections_total")
+                mesh.web.counted("lictor_proxy_ejections_total")
     assert failures == 3
-    assert town.web.counted("lictor_proxy_ejections_total") == 1
+    assert mesh.web.counted("lictor_proxy_ejections_total") == 1
 
 
-def test_a_limit_of_one_connection_starves_no_worker(town):
-    begun = [begin(town.local["single"]) for _ in range(MANY)]
+def test_a_limit_of_one_connection_starves_no_worker(mesh):
+    begun = [begin(mesh.local["single"]) for _ in range(MANY)]
     assert {finish(each)[0] for each in begun} == {200}
-    assert {ask(town.local["single"])[0] for _ in range(MANY)} == {200}
+    assert {ask(mesh.local["single"])[0] for _ in range(MANY)} == {200}
 
 
-def test_pooled_connections_of_any_worker_leave_the_limit_usable(town):
+def test_pooled_connections_of_any_worker_leave_the_limit_usable(mesh):
     for _ in range(5):
-        with holding(town):
-            begun = [begin(town.local["few"], "/held") for _ in range(6)]
-            assert all(town.held.acquire(timeout=4) for _ in begun)
+        with holding(mesh):
+            begun = [begin(mesh.local["few"], "/held") for _ in range(6)]
+            assert all(mesh.held.acquire(timeout=4) for _ in begun)
         assert {finish(each)[0] for each in begun} == {200}
 
 
-def test_the_limit_of_requests_is_for_all(town):
-    with holding(town):
-        begun = [begin(town.local["busy"], "/held") for _ in range(2)]
-        assert all(town.held.acquire(timeout=20) for _ in begun)
-        assert {ask(town.local["busy"])[0] for _ in range(MANY)} == {503}
+def test_the_limit_of_requests_is_for_all(mesh):
+    with holding(mesh):
+        begun = [begin(mesh.local["busy"], "/held") for _ in range(2)]
+        assert all(mesh.held.acquire(timeout=20) for _ in begun)
+        assert {ask(mesh.local["busy"])[0] for _ in range(MANY)} == {503}
     assert {finish(each)[0] for each in begun} == {200}
 
 
-def test_the_limit_of_connections_is_for_all(town):
-    with connections(town.local["scarce"], 2):
-        assert {outcome(town.local["scarce"]) for _ in range(10)} == {None}
+def test_the_limit_of_connections_is_for_all(mesh):
+    with connections(mesh.local["scarce"], 2):
+        assert {outcome(mesh.local["scarce"]) for _ in range(10)} == {None}
 
 
-def test_gauges_say_what_is_so_of_the_whole(town):
-    web, status = town.web, town.web.status()
+def test_gauges_say_what_is_so_of_the_whole(mesh):
+    web, status = mesh.web, mesh.web.status()
     end = datetime.fromisoformat(status["Certificate"]["ValidBefore"]).timestamp()
     assert len(status["Workers"]) == WORKERS
     assert web.counted("lictor_proxy_certificate_expiry") == end
     assert web.counted("lictor_proxy_endpoints", 'peer="plain"') == INSTANCES
-    with connections(town.local["plain"]):
+    with connections(mesh.local["plain"]):
         gauge = "lictor_proxy_connections_open", 'peer="plain"'
         web.until(lambda: web.counted(*gauge) == MANY, "all are counted, once")
 
 
-def test_a_listener_address_is_logged_once(town):
-    assert town.web.log_path.read_text().count("listening") == len(UPSTREAMS) + 1
+def test_a_listener_address_is_logged_once(mesh):
+    assert mesh.web.log_path.read_text().count("listening") == len(UPSTREAMS) + 1
 
 
-def test_a_denial_ends_the_connections_of_all(agent, town):
-    with connections(town.local["plain"], MANY * 2) as held:
+def test_a_denial_ends_the_connections_of_all(agent, mesh):
+    with connections(mesh.local["plain"], MANY * 2) as held:
         intend(agent, "web", "api", "deny")
         assert all(map(ends, held))  # how soon: bench.intentions
     forget_intention(agent, "web", "api")
-    for api in town.apis:
-        api.until(lambda: all(outcome(town.local["plain"]) for _ in range(MANY)), "it is allowed")
+    for api in mesh.apis:
+        api.until(lambda: all(outcome(mesh.local["plain"]) for _ in range(MANY)), "it is allowed")
 
 
-def test_a_killed_worker_drops_only_its_own_connections(town):
-    web = town.web
-    with connections(town.local["plain"]) as held:
+def test_a_killed_worker_drops_only_its_own_connections(mesh):
+    web = mesh.web
+    with connections(mesh.local["plain"]) as held:
         os.kill(web.workers()[0], signal.SIGKILL)
         web.until(lambda: web.status()["Restarts"] == 1, "its end is noticed")
         left = [each for each in held if echoes(each)]
@@ -240,23 +232,23 @@ def test_a_killed_worker_drops_only_its_own_connections(town):
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", pytest.param("[::1]", marks=pytest.mark.needs_ipv6)])
-def test_a_port_that_is_left_to_the_kernel_is_one_port(town, host):
-    sidecar = town.start("-service=tool", f"-upstream=api:{host}:0")
+def test_a_port_that_is_left_to_the_kernel_is_one_port(mesh, host):
+    sidecar = mesh.start("-service=tool", f"-upstream=api:{host}:0")
     one, other = sidecar.status()["Workers"].values()
     assert one["Listening"] == other["Listening"]
     assert sidecar.stop() == 0
 
 
-def test_workers_drain_and_report_flows_while_the_next_proxy_takes_the_port(agent, town):
+def test_workers_drain_and_report_flows_while_the_next_proxy_takes_the_port(agent, mesh):
     public, local = free_port(), free_port()
-    register(agent, "last", town.apps[0].port, public=public)
-    old = town.start("-sidecar-for=last", "-drain-timeout=60s")
-    caller = town.start("-service=caller", f"-upstream=last:{local}")
+    register(agent, "last", mesh.apps[0].port, public=public)
+    old = mesh.start("-sidecar-for=last", "-drain-timeout=60s")
+    caller = mesh.start("-service=caller", f"-upstream=last:{local}")
     caller.until(lambda: caller.counted("lictor_proxy_endpoints") == 1, "it is known")
     with connections(local) as held:
         old.process.send_signal(signal.SIGTERM)
         old.until(lambda: not old.status()["Ready"], "it says that it leaves")
-        town.start("-sidecar-for=last")
+        mesh.start("-sidecar-for=last")
         assert all(map(echoes, held))
     assert old.process.wait(timeout=20) == 0
     for _ in attempts("the flows are written", seconds=30):

@@ -6,9 +6,6 @@ import pytest
 from bench import fleet
 from support.polling import wait_for
 
-from . import processes
-from .processes import Agent
-
 pytestmark = pytest.mark.acceptance
 
 DETECTION = 30.0
@@ -24,72 +21,42 @@ def test_a_dozen_agents_fill_the_catalog_cost_little_and_are_missed_when_they_en
     assert outcome.all_seen < DETECTION
 
 
-class ClientAgent(Agent):
-    """A client agent, a process of its own, with a data directory."""
-
-    def command_line(self) -> list[str]:
-        server = {"-server", "-bootstrap-expect=1"}
-        return [each for each in super().command_line() if each not in server]
-
-
-def client_of(server: Agent, directory) -> Agent:
-    joins = f'retry_join = ["127.0.0.1:{server.ports.serf_lan}"]'
-    return ClientAgent(
-        "client-node",
-        processes.lictor_command(),
-        directory / "client",
-        ("-hcl", joins, "-hcl", 'retry_interval = "1s"'),
-    )
-
-
-@pytest.fixture
-def server(tmp_path):
-    agent = processes.lictor(tmp_path / "server", name="server-node")
-    agent.start()
-    yield agent
-    agent.kill()
-
-
 def test_an_agent_that_was_killed_comes_back_with_its_services_checks_and_their_state(
-    server, tmp_path
+    start_cluster,
 ):
-    agent = client_of(server, tmp_path)
-    agent.start()
-    try:
-        body = {
-            "Name": "web",
-            "Port": 80,
-            "Checks": [
-                {"CheckID": "ttl", "Name": "ttl", "TTL": "10m"},
-                {"CheckID": "down", "Name": "down", "TTL": "10m", "Status": "passing"},
-            ],
-        }
-        agent.put("/v1/agent/service/register", body)
-        agent.put("/v1/agent/check/pass/ttl?note=all%20well")
-        agent.put("/v1/agent/check/fail/down?note=broken")
+    server, agent = start_cluster(1, clients=1).agents
+    body = {
+        "Name": "web",
+        "Port": 80,
+        "Checks": [
+            {"CheckID": "ttl", "Name": "ttl", "TTL": "10m"},
+            {"CheckID": "down", "Name": "down", "TTL": "10m", "Status": "passing"},
+        ],
+    }
+    agent.put("/v1/agent/service/register", body)
+    agent.put("/v1/agent/check/pass/ttl?note=all%20well")
+    agent.put("/v1/agent/check/fail/down?note=broken")
 
-        def known() -> dict[str, tuple[str, str]]:
-            found = server.get("/v1/health/service/web")
-            return {
-                check["CheckID"]: (check["Status"], check["Output"])
-                for each in found
-                for check in each["Checks"]
-                if check["CheckID"] in {"ttl", "down"}
-            }
-
-        expected = {"ttl": ("passing", "all well"), "down": ("critical", "broken")}
-        wait_for("the fleet", lambda: known() == expected, seconds=20)
-        before = agent.get("/v1/agent/checks")
-        agent.kill()
-        # while it is down, its service is removed from the catalog
-        server.put("/v1/catalog/deregister", {"Node": "client-node", "ServiceID": "web"})
-        assert known() == {}
-        agent.restart()
-        after = agent.get("/v1/agent/checks")
-        assert {name: (check["Status"], check["Output"]) for name, check in after.items()} == {
-            name: (check["Status"], check["Output"]) for name, check in before.items()
+    def known() -> dict[str, tuple[str, str]]:
+        found = server.get("/v1/health/service/web")
+        return {
+            check["CheckID"]: (check["Status"], check["Output"])
+            for each in found
+            for check in each["Checks"]
+            if check["CheckID"] in {"ttl", "down"}
         }
-        assert set(agent.get("/v1/agent/services")) == {"web"}
-        wait_for("the fleet", lambda: known() == expected, seconds=20)
-    finally:
-        agent.kill()
+
+    expected = {"ttl": ("passing", "all well"), "down": ("critical", "broken")}
+    wait_for("the fleet", lambda: known() == expected, seconds=20)
+    before = agent.get("/v1/agent/checks")
+    agent.kill()
+    # while it is down, its service is removed from the catalog
+    server.put("/v1/catalog/deregister", {"Node": agent.name, "ServiceID": "web"})
+    assert known() == {}
+    agent.restart()
+    after = agent.get("/v1/agent/checks")
+    assert {name: (check["Status"], check["Output"]) for name, check in after.items()} == {
+        name: (check["Status"], check["Output"]) for name, check in before.items()
+    }
+    assert set(agent.get("/v1/agent/services")) == {"web"}
+    wait_for("the fleet", lambda: known() == expected, seconds=20)

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from support.polling import wait_for
+from support.process_cluster import ProcessCluster
 
 from acceptance import processes
 from acceptance.gossip_cases import KEY
@@ -16,8 +17,6 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.needs_consul,
 ]
-
-CLIENT = ("-server=false", "-bootstrap-expect=0")
 
 
 def listening(agent: Agent) -> bool:
@@ -32,28 +31,23 @@ def statuses(agent: Agent) -> dict[str, int]:
 
 
 @pytest.mark.parametrize(
-    ("make_server", "make_client"),
-    [(processes.consul, processes.lictor), (processes.lictor, processes.consul)],
-    ids=["ours in theirs", "theirs in ours"],
+    "consul_is_server", [True, False], ids=["ours in theirs", "theirs in ours"]
 )
 @pytest.mark.parametrize("key", ["", KEY], ids=["plain", "encrypted"])
 def test_a_client_of_one_kind_in_the_pool_of_the_other(
-    tmp_path: Path, make_server, make_client, key: str
+    tmp_path: Path, consul_is_server, key: str
 ) -> None:
     secret = [f"-encrypt={key}"] if key else []
-    server = make_server(tmp_path / "server", name="server")
-    server.arguments = [*server.arguments, *secret]
-    server.start()
-    client = make_client(tmp_path / "client", name="client")
-    join = f"-retry-join=127.0.0.1:{server.ports.serf_lan}"
-    client.arguments = [*client.arguments, *secret, *CLIENT, join]
-    client.launch()
-    try:
+    with ProcessCluster(tmp_path, 1, *secret, clients=1, timing=()) as cluster:
+        server, client = cluster.agents
+        (server if consul_is_server else client).command = [processes.consul_binary()]
+        server.start()
+        client.launch()
         wait_for("the client's answer", lambda: listening(client))
         for agent in (server, client):
-            wait_for("both", lambda agent=agent: statuses(agent) == {"server": 1, "client": 1})
+            wait_for("both", lambda agent=agent: statuses(agent) == {"s0": 1, "c0": 1})
         server.put("/v1/event/fire/for-all", b"hello")
-        server.put("/v1/event/fire/for-one?node=%5Eserver%24", b"hello")
+        server.put("/v1/event/fire/for-one?node=%5Es0%24", b"hello")
         server.put("/v1/event/fire/last")
         wait_for("the last event", lambda: client.get("/v1/event/list?name=last"))
         wait_for("the first event", lambda: client.get("/v1/event/list?name=for-all"))
@@ -63,13 +57,10 @@ def test_a_client_of_one_kind_in_the_pool_of_the_other(
         if key:
             (ring,) = server.get("/v1/operator/keyring?local-only=true")
             assert (ring["NumNodes"], ring["Keys"]) == (2, {KEY: 2})
-        if make_client is processes.consul:
+        if not consul_is_server:
             # After SIGTERM it takes the SIGPIPE of a refused RPC for a second signal, and aborts.
             client.put("/v1/agent/leave")
             assert client.process.wait(timeout=20) == 0
         else:
             assert client.stop() == 0
-        wait_for("its leave", lambda: statuses(server)["client"] == 3)
-    finally:
-        client.kill()
-        server.kill()
+        wait_for("its leave", lambda: statuses(server)["c0"] == 3)

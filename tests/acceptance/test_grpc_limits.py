@@ -14,6 +14,7 @@ from support.polling import wait_for
 from support.xds_client import DeltaClient
 
 from acceptance import processes
+from acceptance.processes import MESH
 from lictor.connect.xds.resource import LISTENER
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.soak]
@@ -26,7 +27,7 @@ PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
 @pytest.fixture
 def served(tmp_path):
     port = processes.free_port()
-    more = [f"-grpc-port={port}", f"-hcl={ACLS}", "-hcl=connect { enabled = true }"]
+    more = [f"-grpc-port={port}", f"-hcl={ACLS}", MESH]
     agent = processes.lictor(tmp_path, arguments=more)
     agent.launch()
 

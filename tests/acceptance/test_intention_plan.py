@@ -15,7 +15,7 @@ from support.polling import attempts, wait_for
 
 from acceptance import processes
 from acceptance.beside import has_root, running
-from acceptance.processes import free_port, lictor_command
+from acceptance.processes import MESH, free_port, lictor_command
 from acceptance.sidecars import PATIENCE, Sidecar, register
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.slow]
@@ -48,9 +48,7 @@ class Hello(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def agent(tmp_path):
-    yield from running(
-        processes.lictor, tmp_path, "-hcl=connect { enabled = true }", ready=has_root
-    )
+    yield from running(processes.lictor, tmp_path, MESH, ready=has_root)
 
 
 @pytest.fixture

@@ -11,13 +11,11 @@ from contextlib import contextmanager
 
 import pytest
 from support.polling import attempts, wait_for
-from support.process_cluster import formed, transferred
-from support.process_mesh import MESH, Mesh, ends
+from support.process_cluster import ProcessCluster, transferred
 
 from acceptance import processes
-from acceptance.beside import has_root
-from acceptance.processes import free_port
-from acceptance.sidecars import application, dial, outcome
+from acceptance.processes import MESH, free_port
+from acceptance.sidecars import application, dial, ends, outcome
 from lictor.connect.ca import authority
 
 pytestmark = [
@@ -26,44 +24,23 @@ pytestmark = [
 ]
 
 
-class World:
-    """``web`` beside a client agent calls ``db``, beside another one and beside a server."""
-
-    def __init__(self, directory):
-        self.cluster = formed(directory, 3, MESH)
-        self.near, self.far = (self.cluster.client(name) for name in ("near", "far"))
-        for agent in (self.near, self.far):
-            agent.start()
-        wait_for("a root", lambda: has_root(self.near))
-        self.meshes = []
-        self.ways = {}
-
-    def serve(self, agent, name, port, *arguments, **options):
-        mesh = Mesh(agent, self.cluster.directory)
-        self.meshes.append(mesh)
-        return mesh.serve(name, port, *arguments, **options)
-
-    def close(self):
-        for mesh in self.meshes:
-            mesh.close()
-        self.cluster.kill()
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with ProcessCluster(tmp_path_factory.mktemp("cluster"), 3, MESH, clients=2) as made:
+        yield made.start()
 
 
 @pytest.fixture(scope="module")
-def world(tmp_path_factory):
-    made = World(tmp_path_factory.mktemp("cluster"))
-    try:
-        with application() as app:
-            # each instance has a name of its own, so that one knows whom one reached
-            made.serve(made.far, "db", app.port)
-            made.serve(made.cluster.servers[0], "log", app.port)
-            made.ways = {name: free_port() for name in ("db", "log")}
-            made.serve(made.near, "web", free_port(), upstreams=made.ways)
-            for port in made.ways.values():
-                wait_for("a way through", lambda port=port: outcome(port) == b"ping")
-            yield made
-    finally:
-        made.close()
+def upstreams(cluster):
+    """The ports at which ``web``, at ``c0``, calls ``db`` at ``c1`` and ``log`` at a server."""
+    ports = {name: free_port() for name in ("db", "log")}
+    with application() as app:
+        cluster.serve("db", app.port, agent=cluster.clients[1])
+        cluster.serve("log", app.port, agent=cluster.servers[0])
+        cluster.serve("web", free_port(), agent=cluster.clients[0], upstreams=ports)
+        for port in ports.values():
+            wait_for("a way through", lambda port=port: outcome(port) == b"ping")
+        yield ports
 
 
 def lictor(agent, *words):
@@ -73,22 +50,20 @@ def lictor(agent, *words):
     subprocess.run(command, check=True, capture_output=True, timeout=60, env=environment)
 
 
-def test_a_rule_of_any_agent_counts_everywhere(world):
+def test_a_rule_of_any_agent_counts_everywhere(cluster, upstreams):
     """For who is connected, and for who wants to be."""
-    held = [dial(port) for port in world.ways.values()]
+    held = [dial(port) for port in upstreams.values()]
     for connected in held:
         connected.sendall(b"x")
         assert connected.recv(1) == b"x"
-    follower = next(
-        server for server in world.cluster.servers if server is not world.cluster.leader()
-    )
+    follower = cluster.followers()[0]
     lictor(follower, "intention", "create", "-deny", "web", "*")
-    for connected, port in zip(held, world.ways.values(), strict=True):
+    for connected, port in zip(held, upstreams.values(), strict=True):
         assert ends(connected)
         assert outcome(port) is None
         connected.close()
-    lictor(world.near, "intention", "delete", "web", "*")
-    for port in world.ways.values():
+    lictor(cluster.clients[0], "intention", "delete", "web", "*")
+    for port in upstreams.values():
         wait_for("it is allowed again", lambda port=port: outcome(port) == b"ping")
 
 
@@ -135,23 +110,22 @@ def leader_other_than(cluster, spared):
     raise AssertionError("unreachable")
 
 
-def test_nobody_notices_a_root_from_outside_new_leaves_and_a_lost_leader(world):
+def test_nobody_notices_a_root_from_outside_new_leaves_and_a_lost_leader(cluster, upstreams):
     def serials():
-        sidecars = [one for mesh in world.meshes for one in mesh.sidecars.values()]
-        return [sidecar.status()["Certificate"]["Serial"] for sidecar in sidecars]
+        return [sidecar.status()["Certificate"]["Serial"] for sidecar in cluster.sidecars.values()]
 
     before = serials()
-    kept = dial(world.ways["db"])
+    kept = dial(upstreams["db"])
     kept.sendall(b"1")
     assert kept.recv(1) == b"1"
-    with unharmed(world.ways.values()):
-        configuration = world.near.get("/v1/connect/ca/configuration")
+    with unharmed(upstreams.values()):
+        configuration = cluster.clients[0].get("/v1/connect/ca/configuration")
         configuration["Config"] |= root_from_outside()
-        world.near.put("/v1/connect/ca/configuration", configuration)
+        cluster.clients[0].put("/v1/connect/ca/configuration", configuration)
         # a sidecar beside the leader would lose its agent, which is another story
-        leader = leader_other_than(world.cluster, world.cluster.servers[0])
+        leader = leader_other_than(cluster, cluster.servers[0])
         leader.kill()
-        assert world.cluster.leader() is not leader
+        assert cluster.leader() is not leader
         leader.restart()
         wait_for(
             "everybody has a new leaf",
@@ -162,5 +136,5 @@ def test_nobody_notices_a_root_from_outside_new_leaves_and_a_lost_leader(world):
     kept.sendall(b"2")
     assert kept.recv(1) == b"2"
     kept.close()
-    roots = world.near.get("/v1/connect/ca/roots")["Roots"]
+    roots = cluster.clients[0].get("/v1/connect/ca/roots")["Roots"]
     assert {root["PrivateKeyType"]: root["Active"] for root in roots} == {"ec": False, "rsa": True}

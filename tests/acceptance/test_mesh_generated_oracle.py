@@ -10,11 +10,11 @@ import pytest
 from acceptance.beside import has_root, sides
 from acceptance.differential import Play, Story
 from acceptance.http_cases_generated_mesh import authorities, entries, rules, sidecars
-from acceptance.processes import Agent
+from acceptance.processes import MESH, Agent
 
 pytestmark = pytest.mark.slow
 
-ours, theirs = sides("-hcl=connect { enabled = true }", ready=has_root)
+ours, theirs = sides(MESH, ready=has_root)
 
 STORIES = [*entries(1, 6), *rules(1, 5), *sidecars(1, 5), *authorities(1, 3)]
 ANY_OF_MANY = re.compile(

@@ -11,7 +11,7 @@ from support.polling import attempts
 
 from acceptance import processes
 from acceptance.beside import has_root, running
-from acceptance.processes import consul_binary, free_port
+from acceptance.processes import MESH, consul_binary, free_port
 from acceptance.sidecars import PATIENCE, Sidecar, application, outcome, register
 from lictor.connect.client import NotReached, join
 
@@ -25,7 +25,7 @@ pytestmark = [
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory):
     directory = tmp_path_factory.mktemp("consul")
-    mesh = "-hcl=connect { enabled = true }"
+    mesh = MESH
     yield from running(processes.consul, directory, mesh, ready=has_root)
 
 

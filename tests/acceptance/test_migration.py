@@ -11,6 +11,7 @@ from support.consul_snapshots import INDEXES, NODE, SERVICE, archive, entry, int
 from support.polling import wait_for
 
 from acceptance import processes
+from acceptance.processes import MESH
 from lictor.connect.ca.certificates import make_key
 
 pytestmark = [
@@ -19,8 +20,6 @@ pytestmark = [
     pytest.mark.soak,
     pytest.mark.needs_consul,
 ]
-
-MESH = "-hcl=connect { enabled = true }"
 
 
 @pytest.fixture

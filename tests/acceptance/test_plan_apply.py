@@ -9,6 +9,7 @@ import pytest
 
 from acceptance import processes
 from acceptance.beside import running
+from acceptance.processes import MESH
 from lictor.cli.main import run
 
 ENTRIES = """
@@ -26,9 +27,7 @@ Entries = [
 
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory):
-    yield from running(
-        processes.lictor, tmp_path_factory.mktemp("agent"), "-hcl=connect { enabled = true }"
-    )
+    yield from running(processes.lictor, tmp_path_factory.mktemp("agent"), MESH)
 
 
 @pytest.fixture

@@ -13,6 +13,7 @@ from support.polling import wait_for
 
 from acceptance import processes
 from acceptance.beside import has_root, running
+from acceptance.processes import MESH
 from acceptance.sidecars import Sidecar, application, outcome, register
 
 pytestmark = pytest.mark.acceptance
@@ -25,7 +26,7 @@ REGISTRY = re.compile(r"lictor\.registry(\.(errors|compat.*|acl(\.auth(\.provide
 
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory):
-    flag = "-hcl=connect { enabled = true }"
+    flag = MESH
     yield from running(processes.lictor, tmp_path_factory.mktemp("agent"), flag, ready=has_root)
 
 

@@ -12,6 +12,7 @@ from consul.exceptions import ConsulException
 from support.polling import wait_for
 
 from acceptance import processes
+from acceptance.processes import MESH
 from acceptance.py_consul import client_of
 
 OLD, NEW = (b64encode(bytes([number]) * 32).decode() for number in (1, 2))
@@ -19,7 +20,7 @@ PLACE = {"Vec": [0.25] * 8, "Error": 1.5, "Adjustment": 0, "Height": 0.5}
 SETTINGS = [
     f"-encrypt={OLD}",
     '-hcl=autopilot { server_stabilization_time = "1ms" }',
-    "-hcl=connect { enabled = true }",
+    MESH,
     "-enable-script-checks",
     processes.METRICS,
 ]

@@ -4,7 +4,7 @@ import time
 
 import pytest
 from support.polling import wait_for
-from support.process_cluster import formed, named, put, voters
+from support.process_cluster import ProcessCluster, named, put, voters
 
 pytestmark = [pytest.mark.slow, pytest.mark.soak]
 
@@ -12,22 +12,18 @@ pytestmark = [pytest.mark.slow, pytest.mark.soak]
 @pytest.fixture
 def pair(tmp_path):
     """A server and a client agent."""
-    cluster = formed(tmp_path, 1)
-    try:
-        client = cluster.client("c")
+    with ProcessCluster(tmp_path, 1) as cluster:
+        client = cluster.start().add_client("c")
         client.launch()
         wait_for("a write at the client", lambda: put(client, "a", "1"))
-        yield cluster.servers[0], client
-    finally:
-        cluster.kill()
+        yield cluster.agent, client
 
 
 @pytest.mark.timeout(180)
 def test_two_reboots_in_a_row_do_not_stop_writes(tmp_path):
-    cluster = formed(tmp_path, 3, '-hcl=autopilot { server_stabilization_time = "10s" }')
-    try:
-        leader = cluster.leader()
-        follower = next(each for each in cluster.servers if each is not leader)
+    stabilization = '-hcl=autopilot { server_stabilization_time = "10s" }'
+    with ProcessCluster(tmp_path, 3, stabilization) as cluster:
+        follower = cluster.start().followers()[0]
         follower.kill()
         time.sleep(40.0)
         assert voters(cluster.leader()) == 3
@@ -35,8 +31,6 @@ def test_two_reboots_in_a_row_do_not_stop_writes(tmp_path):
         wait_for("the follower's return", lambda: named(follower))
         cluster.leader().kill()
         wait_for("a write", lambda: put(cluster.running()[0], "a", "1"), seconds=10.0)
-    finally:
-        cluster.kill()
 
 
 @pytest.mark.timeout(180)

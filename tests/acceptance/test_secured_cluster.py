@@ -7,19 +7,16 @@ import json
 import socket
 import ssl
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 from support.polling import wait_for
-from support.process_cluster import Cluster, named, put, voters
+from support.process_cluster import ProcessCluster, named, put
 
 from acceptance import processes
 from acceptance.processes import Agent, lictor_command
 from lictor.raft.transport.frames import Hello, control_frame
-
-Made = TypeVar("Made", bound=Cluster)
 
 VERIFY = ("verify_incoming = true", "verify_outgoing = true", "verify_server_hostname = true")
 
@@ -59,59 +56,33 @@ class Certificates:
         return [processes.METRICS, *(f'-hcl={name} = "{path}"' for name, path in files.items())]
 
 
-class SecuredCluster(Cluster):
-    """Servers that speak TLS with everybody who has a certificate, and with nobody else."""
+class SecuredCluster(ProcessCluster):
+    """Three servers with certificates; with ``verify``, they speak TLS, to members only."""
 
-    def __init__(self, directory: Path, size: int) -> None:
+    def __init__(self, directory: Path, verify: Sequence[str] = VERIFY) -> None:
+        super().__init__(directory, 3)
         self.certificates = Certificates(directory / "certificates")
         self.pairs: dict[str, tuple[Path, Path]] = {}
         self.https: dict[str, int] = {}
-        super().__init__(directory, size)
+        self._verify = verify
+        for server in self.servers:
+            self.secure(server)
 
-    def add(self, name: str) -> Agent:
-        server = super().add(name)
-        server.arguments = [*server.arguments, *self.secured(name, "server")]
-        return server
-
-    def client(self, name: str) -> Agent:
-        agent = super().client(name)
-        agent.arguments = [*agent.arguments, *self.secured(name, "client")]
-        return agent
-
-    def secured(self, name: str, kind: str) -> list[str]:
-        self.pairs[name] = self.certificates.pair(kind)
-        self.https[name] = processes.free_port()
-        return [
-            *self.certificates.settings(self.pairs[name]),
-            *(f"-hcl={line}" for line in VERIFY),
-            f"-https-port={self.https[name]}",
+    def secure(self, agent: Agent) -> Agent:
+        self.pairs[agent.name] = self.certificates.pair("server" if agent.is_server else "client")
+        self.https[agent.name] = processes.free_port()
+        agent.arguments += [
+            *self.certificates.settings(self.pairs[agent.name]),
+            *(f"-hcl={line}" for line in self._verify),
+            f"-https-port={self.https[agent.name]}",
         ]
-
-
-def formed(make: Callable[[Path], Made], directory: Path) -> Made:
-    """A cluster that has a leader; started again if another process took a port."""
-    for attempt in range(3):
-        made = make(directory / str(attempt))
-        for server in made.servers:
-            server.launch()
-        try:
-            made.leader()
-        except TimeoutError as error:
-            made.kill()
-            if "address already in use" not in made.logs() or attempt == 2:
-                raise AssertionError(f"{error}\n{made.logs()}") from error
-        else:
-            return made
-    raise AssertionError("unreachable")
+        return agent
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[SecuredCluster]:
-    made = formed(lambda directory: SecuredCluster(directory, 3), tmp_path)
-    try:
-        yield made
-    finally:
-        made.kill()
+    with SecuredCluster(tmp_path) as made:
+        yield made.start()
 
 
 def context(cluster: SecuredCluster, pair: tuple[Path, Path] | None) -> ssl.SSLContext:
@@ -162,7 +133,7 @@ def refusals(agent: Agent, reason: str) -> float:
 @pytest.mark.slow
 @pytest.mark.needs_curl
 def test_a_cluster_speaks_tls_with_members_only(cluster: SecuredCluster) -> None:
-    member = cluster.client("member")
+    member = cluster.secure(cluster.add_client("member"))
     member.launch()
     wait_for("the client agent's servers", lambda: named(member) != "")
 
@@ -221,10 +192,7 @@ def handshake_reply(stream: socket.socket) -> bytes:
 
 def rogue(cluster: SecuredCluster, name: str, pair: tuple[Path, Path] | None) -> Agent:
     """A server that knows where the pool is, whose gossip is open, with a wrong certificate."""
-    made = Cluster.add(cluster, name)
-    cluster.servers.remove(made)
-    cluster.clients.append(made)
-    made.arguments = [*made.arguments, "-bootstrap-expect=0"]
+    made = cluster.add_server(name, "-bootstrap-expect=0")
     if pair is not None:
         made.arguments += [*cluster.certificates.settings(pair), "-hcl=verify_outgoing = true"]
     return made
@@ -305,30 +273,14 @@ def test_certificates_are_replaced_while_the_cluster_runs(cluster: SecuredCluste
     assert len(leader.get("/v1/kv/?keys")) == 2
 
 
-class PlainCluster(Cluster):
-    """Servers that have certificates and speak plainly all the same: the first step is done."""
-
-    def __init__(self, directory: Path, size: int) -> None:
-        self.certificates = Certificates(directory / "certificates")
-        super().__init__(directory, size)
-        for server in self.servers:  # the first one, too, must find the others after a restart
-            server.arguments = [*server.arguments, *sorted({*self.seeds} - {*server.arguments})]
-
-    def add(self, name: str) -> Agent:
-        server = super().add(name)
-        pair = self.certificates.pair("server")
-        server.arguments = [*server.arguments, *self.certificates.settings(pair)]
-        return server
-
-
 @pytest.mark.slow
 def test_a_plain_cluster_changes_over_to_tls_server_by_server(tmp_path: Path) -> None:
-    plain = formed(lambda directory: PlainCluster(directory, 3), tmp_path)
     number = 0
-    try:
+    with SecuredCluster(tmp_path, verify=()) as plain:  # the first step, certificates, is done
+        plain.start()
         for settings in (VERIFY[1:], VERIFY[:1]):
             for server in plain.servers:
-                wait_for("three voters", lambda: all(voters(each) == 3 for each in plain.servers))
+                plain.wait_for_voters()
                 server.kill()
                 server.arguments = [*server.arguments, *(f"-hcl={each}" for each in settings)]
                 server.launch()
@@ -339,8 +291,3 @@ def test_a_plain_cluster_changes_over_to_tls_server_by_server(tmp_path: Path) ->
         assert len(plain.leader().get("/v1/kv/?keys")) == number == 18
         # and now it is closed
         assert knock(plain.servers[0].ports.server, None).endswith(b"TLS is required here")
-    except BaseException:
-        print(plain.logs())
-        raise
-    finally:
-        plain.kill()

@@ -7,42 +7,18 @@ import json
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from support.polling import wait_for, wait_for_more
-from support.process_cluster import Cluster, put
+from support.process_cluster import put
 
 from acceptance import processes
 from acceptance.processes import Agent
 from lictor.registry.snapshots.archive import verify
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.slow]
-
-
-def started(directory: Path) -> Cluster:
-    """A cluster of three that has a leader."""
-    cluster = Cluster(directory, 3)
-    for server in cluster.servers:
-        server.launch()
-    cluster.leader()
-    return cluster
-
-
-@pytest.fixture
-def clusters(tmp_path: Path) -> Iterator[Any]:
-    """Makes clusters, and ends them."""
-    made: list[Cluster] = []
-
-    def make(name: str) -> Cluster:
-        made.append(started(tmp_path / name))
-        return made[-1]
-
-    yield make
-    for cluster in made:
-        cluster.kill()
 
 
 def run(*command: str) -> str:
@@ -102,17 +78,17 @@ def shown(agent: Agent) -> dict[str, Any]:
     }
 
 
-def test_a_cluster_that_was_lost_comes_back_as_it_was_saved(clusters, tmp_path):
-    old = clusters("old")
+def test_a_cluster_that_was_lost_comes_back_as_it_was_saved(start_cluster, tmp_path):
+    old = start_cluster(3)
     fill(old.servers[0])
     wanted = shown(old.leader())
-    follower = next(server for server in old.servers if server is not old.leader())
+    follower = old.followers()[0]
     file = tmp_path / "backup.snap"
     assert "Saved and verified snapshot to index" in lictor(follower, "snapshot", "save", str(file))
     assert file.stat().st_mode & 0o777 == 0o600
     old.kill()
 
-    new = clusters("new")
+    new = start_cluster(3)
     register(new.servers[0], 9)
     assert put(new.servers[0], "of-the-new-one", "x")
     client = new.client("client")
@@ -139,9 +115,9 @@ def test_a_cluster_that_was_lost_comes_back_as_it_was_saved(clusters, tmp_path):
 
 
 def test_a_restore_under_load_loses_no_acknowledgement_after_it_and_keeps_none_before(
-    clusters, tmp_path
+    start_cluster, tmp_path
 ):
-    cluster = clusters("busy")
+    cluster = start_cluster(3)
     leader = cluster.leader()
     for number in range(200):
         assert put(leader, f"saved/{number}", "x" * 1000)
@@ -188,9 +164,9 @@ def test_a_restore_under_load_loses_no_acknowledgement_after_it_and_keeps_none_b
 
 
 @pytest.mark.needs_consul
-def test_the_real_consul_reads_our_archives(clusters, tmp_path):
+def test_the_real_consul_reads_our_archives(start_cluster, tmp_path):
     binary = processes.consul_binary()
-    cluster = clusters("ours")
+    cluster = start_cluster(3)
     leader = cluster.leader()
     file = tmp_path / "ours.snap"
     address = f"-http-addr={leader.address}"

@@ -20,6 +20,7 @@ from support.polling import wait_for
 
 from acceptance import processes
 from acceptance.beside import has_root, running
+from acceptance.processes import MESH
 from acceptance.sidecars import ALWAYS_PASSING, Sidecar, forget_intention, intend
 
 pytestmark = [
@@ -105,7 +106,7 @@ def mesh(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp("transparent")
     with ExitStack() as stack:
         front, back = connect(stack)
-        flags = ["-client=0.0.0.0", "-hcl=connect { enabled = true }"]
+        flags = ["-client=0.0.0.0", MESH]
         flags += [f"-grpc-port={GRPC_PORT}"] if HAS_ENVOY else []
         agent = back(
             stack.enter_context,

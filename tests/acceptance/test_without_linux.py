@@ -8,8 +8,9 @@ from dnslib import DNSRecord
 from support.dns.responder import question, short
 from support.dns_client import exchange
 from support.polling import wait_for
+from support.process_cluster import ProcessCluster
 
-from acceptance.processes import REPOSITORY, Agent, lictor_command
+from acceptance.processes import MESH, REPOSITORY, lictor_command
 
 HIDE = ["env", f"PYTHONPATH={REPOSITORY / 'tests/support/without_linux'}"]
 
@@ -22,13 +23,9 @@ def run(*words):
 def test_a_durable_server_a_client_agent_and_the_cli(tmp_path):
     syncs = tmp_path / "syncs"
     command = [*HIDE, f"FULLFSYNC_LOG={syncs}", *lictor_command()]
-    server = Agent("s", command, tmp_path / "s", ["-hcl=connect { enabled = true }"])
-    server.start()
-    join = f"-retry-join=127.0.0.1:{server.ports.serf_lan}"
-    role = ["-server=false", "-bootstrap-expect=0", "-enable-script-checks", join]
-    client = Agent("c", command, tmp_path / "c", role)
-    try:
-        client.start()
+    arguments = (MESH, "-enable-script-checks")
+    with ProcessCluster(tmp_path, 1, *arguments, clients=1, command=command) as cluster:
+        server, client = cluster.start().agents
         check = {"Args": [sys.executable, "-c", ""], "Interval": "1s"}
         client.put("/v1/agent/service/register", {"Name": "web", "Port": 80, "Check": check})
         wait_for("the check", lambda: client.get("/v1/health/service/web?passing"), seconds=30)
@@ -50,9 +47,6 @@ def test_a_durable_server_a_client_agent_and_the_cli(tmp_path):
         assert server.request("GET", "/v1/kv/a?raw").body == b"1"
         assert syncs.stat().st_size > 0
         assert "Traceback" not in server.log(lines=1000) + client.log(lines=1000)
-    finally:
-        client.kill()
-        server.kill()
 
 
 def test_the_test_agent_and_interface_templates():

@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 from support.polling import attempts
-from support.process_cluster import Cluster
+from support.process_cluster import ProcessCluster
 
 from acceptance import processes
 
@@ -47,18 +47,14 @@ def token(agent, name, rules="", **identities):
 @pytest.fixture(scope="module")
 def client(tmp_path_factory):
     """The client agent ``c`` of the server ``s0``, with a node identity."""
-    cluster = Cluster(tmp_path_factory.mktemp("cluster"), 1)
-    (server,), agent = cluster.servers, cluster.client("c")
-    try:
-        for each in (server, agent):
-            each.arguments = [*each.arguments, ACLS, MANAGED]
+    with ProcessCluster(tmp_path_factory.mktemp("cluster"), 1, ACLS, MANAGED) as cluster:
+        agent = cluster.add_client("c")
+        for each in cluster.agents:
             each.launch()
             until(each, lambda each=each: read(each, f"/v1/catalog/node/{each.name}"))
         own = token(agent, "agent", NodeIdentities=[{"NodeName": "c", "Datacenter": "dc1"}])
         assert call(agent, ROOT, "/v1/agent/token/agent", {"Token": own}).status == 200
         yield agent
-    finally:
-        cluster.kill()
 
 
 def test_the_servers_node_id_cannot_be_taken(client):

@@ -31,7 +31,7 @@ import msgspec
 import uvloop
 from acceptance import processes
 from acceptance.processes import Agent, ProcessFailed
-from support.process_cluster import Cluster
+from support.process_cluster import ProcessCluster
 
 from bench.load import HTTPLoad
 
@@ -165,7 +165,9 @@ def on(processors: set[int]) -> Iterator[None]:
         os.sched_setaffinity(0, before)
 
 
-async def run(cluster: Cluster, entries: int, processors: set[int], *, growing: bool) -> Outcome:
+async def run(
+    cluster: ProcessCluster, entries: int, processors: set[int], *, growing: bool
+) -> Outcome:
     """One follower goes, and comes back on ``processors``."""
     loop = asyncio.get_running_loop()
     leader = cluster.leader()
@@ -216,10 +218,9 @@ def measure(
     scratch = processes.REPOSITORY / ".bench"
     scratch.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=scratch) as directory, on(others):
-        cluster = Cluster(Path(directory), 3)
+        cluster = ProcessCluster(Path(directory), 3)
         try:
-            for server in cluster.servers:
-                server.launch()
+            cluster.launch()
             return uvloop.run(run(cluster, entries, follower, growing=growing))
         except (ProcessFailed, TimeoutError) as error:
             raise SystemExit(f"bench: {error}\n{cluster.logs()}") from error

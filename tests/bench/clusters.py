@@ -20,6 +20,7 @@ from pathlib import Path
 from acceptance import processes
 from acceptance.processes import Agent, ProcessFailed, free_port
 from support.polling import attempts
+from support.process_cluster import RETRY_JOIN, ProcessCluster
 
 from bench import report, tools
 from bench.load import Measured
@@ -92,32 +93,18 @@ class Agents(Side):
     """Servers of ours, or of Consul's."""
 
     def __init__(self, directory: Path, command: list[str]) -> None:
-        self.agents = [Agent(f"s{n}", command, directory / f"s{n}") for n in range(SIZE)]
-        seeds = [f"-retry-join=127.0.0.1:{agent.ports.serf_lan}" for agent in self.agents]
-        for agent in self.agents:
-            agent.arguments = [
-                f"-bootstrap-expect={SIZE}",
-                '-hcl=retry_interval = "200ms"',
-                *seeds,
-            ]
+        self.cluster = ProcessCluster(directory, SIZE, command=command, timing=[RETRY_JOIN])
+        self.agents = self.cluster.servers
 
     @property
     def members(self) -> list[Agent | EtcdMember]:
         return list(self.agents)
 
     def start(self) -> None:
-        for agent in self.agents:
-            agent.launch()
-        for agent in self.agents:
-            agent.wait_until_leading()
+        self.cluster.start()
 
     def leader(self) -> str:
-        for _ in attempts("a leader", seconds=60):
-            named = {agent.get("/v1/status/leader") for agent in self.agents}
-            for agent in self.agents:
-                if named == {f"127.0.0.1:{agent.ports.server}"}:
-                    return agent.url
-        raise AssertionError("unreachable")
+        return self.cluster.leader().url
 
 
 class EtcdMember:

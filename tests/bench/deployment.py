@@ -34,14 +34,6 @@ OPERATIONS = 64
 """Of one transaction."""
 
 
-class ClientAgent(Agent):
-    """An agent that is not a server."""
-
-    def command_line(self) -> list[str]:
-        roles = {"-server", "-bootstrap-expect=1"}
-        return [word for word in super().command_line() if word not in roles]
-
-
 class Deployment:
     """One side of the benchmark. ``scale`` multiplies the keys and the services."""
 
@@ -51,7 +43,7 @@ class Deployment:
         self.keys, self.services = KEYS * scale, SERVICES * scale
         self.https_port = free_port()
         self.server = Agent("server", command, directory / "server")
-        self.client = ClientAgent("client", command, directory / "client")
+        self.client = Agent("client", command, directory / "client", is_server=False)
 
     def start(self) -> None:
         """Start both agents and load the data."""

@@ -47,15 +47,7 @@ class Outcome(msgspec.Struct):
     """For each agent that was killed, until the server said so; in order."""
 
 
-class Client(Agent):
-    """A client agent with services from a file, that answers nobody but its peers."""
-
-    def command_line(self) -> list[str]:
-        server = {"-server", "-bootstrap-expect=1"}
-        return [each for each in super().command_line() if each not in server]
-
-
-def client(server: Agent, number: int, services: int) -> Client:
+def client(server: Agent, number: int, services: int) -> Agent:
     """An agent that joins ``server``, not yet started."""
     name = f"c{number:03}"
     directory = server.directory.parent / name
@@ -68,10 +60,10 @@ def client(server: Agent, number: int, services: int) -> Client:
     file = directory / "agent.json"
     file.write_text(json.dumps(settings))
     quiet = ("-dns-port=-1", f"-config-file={file}")
-    return Client(name, server.command, directory, quiet)
+    return Agent(name, server.command, directory, quiet, is_server=False)
 
 
-def revive(agents: list[Client]) -> None:
+def revive(agents: list[Agent]) -> None:
     """Start again, on other ports, whose ports were taken meanwhile."""
     for agent in agents:
         if agent.process is not None and agent.process.poll() is not None:
@@ -89,7 +81,7 @@ def wait(what: str, holds: Callable[[], bool]) -> float:
     raise AssertionError("unreachable")
 
 
-def watch_end(server: Agent, victims: list[Client]) -> list[float]:
+def watch_end(server: Agent, victims: list[Agent]) -> list[float]:
     """Kill ``victims`` at once; seconds until each was called critical."""
     for victim in victims:
         victim.kill()
@@ -114,7 +106,7 @@ def measure(
     with tempfile.TemporaryDirectory() as directory:
         server = SIDES[side](Path(directory) / "server", name="server")
         server.arguments = ("-hcl=limits { rpc_max_conns_per_client = 1000 }",)
-        clients: list[Client] = []
+        clients: list[Agent] = []
         try:
             server.start()
             began = time.monotonic()

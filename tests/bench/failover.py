@@ -26,12 +26,13 @@ import msgspec
 from acceptance import processes
 from acceptance.background_clients import Crowd
 from acceptance.processes import Agent, ProcessFailed
-from support.polling import attempts, wait_for
+from support.polling import wait_for
+from support.process_cluster import ProcessCluster
 
 SERVERS = 3
 CLIENTS_PER_SERVER = 4
-DEFAULT_TIMING = "-hcl=performance { raft_multiplier = 5 }"
-"""What both have where nothing is configured; the other benchmarks use 1."""
+DEFAULT_TIMING = ("-hcl=performance { raft_multiplier = 5 }", '-hcl=retry_interval = "1s"')
+"""The multiplier that both have where nothing is configured; the other benchmarks use 1."""
 WATCHED = 3.0
 """Seconds after an event for which acknowledgements are watched at least."""
 LIMIT = 60.0
@@ -52,65 +53,31 @@ STOPPED = Event("the leader is told to stop (SIGTERM)", 0.1)
 LEAVING = Event("the leader leaves (/v1/agent/leave)", 0.1)
 
 
-class Cluster:
-    """Three servers of one kind."""
+def start_whole(cluster: ProcessCluster) -> None:
+    """Launch the servers that do not run; wait until all vote, are alive and take a write."""
+    cluster.launch()
+    wait_for(
+        "a whole cluster", lambda: all(map(is_ready, cluster.servers)), seconds=LIMIT, interval=0.1
+    )
+    time.sleep(CALM)
 
-    def __init__(self, directory: Path, command: Sequence[str]) -> None:
-        self.servers = [
-            Agent(f"s{number}", command, directory / f"s{number}") for number in range(SERVERS)
-        ]
-        seeds = [f"-retry-join=127.0.0.1:{each.ports.serf_lan}" for each in self.servers]
-        for each in self.servers:
-            each.arguments = [
-                f"-bootstrap-expect={SERVERS}",
-                '-hcl=retry_interval = "1s"',
-                DEFAULT_TIMING,
-                *seeds,
-            ]
 
-    def start(self) -> None:
-        for each in self.servers:
-            each.launch()
-        self.wait_until_whole()
-
-    def wait_until_whole(self) -> None:
-        """Until all vote, all are alive, and each takes a write."""
-        wait_for(
-            "a whole cluster",
-            lambda: all(self._is_ready(each) for each in self.servers),
-            seconds=LIMIT,
-            interval=0.1,
-        )
-        time.sleep(CALM)
-
-    def _is_ready(self, server: Agent) -> bool:
-        try:
-            if not put(server, "bench/ready", timeout=5.0):
-                return False
-            raft = server.request("GET", "/v1/operator/raft/configuration", timeout=5.0)
-            members = server.request("GET", "/v1/agent/members", timeout=5.0)
-            peers = server.request("GET", "/v1/status/peers", timeout=5.0)
-        except FAILURES:
+def is_ready(server: Agent) -> bool:
+    try:
+        if not put(server, "bench/ready", timeout=5.0):
             return False
-        alive = [each for each in members.json() if each["Status"] == 1]
-        voters = (
-            [each for each in raft.json()["Servers"] if each["Voter"]]
-            if raft.status == 200
-            else peers.json()
-        )
-        return len(alive) == len(voters) == SERVERS
-
-    def leader(self) -> Agent:
-        for _ in attempts("a leader", seconds=LIMIT):
-            address = self.servers[0].get("/v1/status/leader")
-            for each in self.servers:
-                if address == f"127.0.0.1:{each.ports.server}":
-                    return each
-        raise AssertionError("unreachable")
-
-    def end(self) -> None:
-        for each in self.servers:
-            each.kill()
+        raft = server.request("GET", "/v1/operator/raft/configuration", timeout=5.0)
+        members = server.request("GET", "/v1/agent/members", timeout=5.0)
+        peers = server.request("GET", "/v1/status/peers", timeout=5.0)
+    except FAILURES:
+        return False
+    alive = [each for each in members.json() if each["Status"] == 1]
+    voters = (
+        [each for each in raft.json()["Servers"] if each["Voter"]]
+        if raft.status == 200
+        else peers.json()
+    )
+    return len(alive) == len(voters) == SERVERS
 
 
 FAILURES = (OSError, http.client.HTTPException)
@@ -159,7 +126,7 @@ class Writers(Crowd):
         return max(after - before for before, after in pairwise(moments))
 
 
-def lose_leader(cluster: Cluster, lose: Callable[[Agent], None], *, killed: bool) -> float:
+def lose_leader(cluster: ProcessCluster, lose: Callable[[Agent], None], *, killed: bool) -> float:
     """One event; the seconds that it cost."""
     leader = cluster.leader()
     stay = [each for each in cluster.servers if each is not leader]
@@ -176,8 +143,7 @@ def lose_leader(cluster: Cluster, lose: Callable[[Agent], None], *, killed: bool
         assert first is not None
         cost = first - moment if killed else writers.longest_pause(moment)
     leader.kill()
-    leader.launch()
-    cluster.wait_until_whole()
+    start_whole(cluster)
     return cost
 
 
@@ -193,7 +159,7 @@ def stop(agent: Agent) -> None:
 HOW: dict[Event, Callable[[Agent], None]] = {KILLED: Agent.kill, STOPPED: stop, LEAVING: leave}
 
 
-def measure(cluster: Cluster, event: Event, tries: int) -> list[float]:
+def measure(cluster: ProcessCluster, event: Event, tries: int) -> list[float]:
     """What each try cost, in seconds."""
     costs = []
     for _ in range(tries):
@@ -236,9 +202,11 @@ def main(arguments: list[str]) -> int:
     for side, (command, tries) in sides.items():
         print(side, file=sys.stderr)
         with tempfile.TemporaryDirectory(dir=scratch) as directory:
-            cluster = Cluster(Path(directory), command)
+            cluster = ProcessCluster(
+                Path(directory), SERVERS, command=command, timing=DEFAULT_TIMING
+            )
             try:
-                cluster.start()
+                start_whole(cluster)
                 costs[side] = {
                     event: measure(cluster, event, tries)
                     for event in HOW
@@ -246,10 +214,10 @@ def main(arguments: list[str]) -> int:
                 }
             except (ProcessFailed, TimeoutError) as error:
                 print(f"bench: {side}: {error}", file=sys.stderr)
-                print("\n".join(each.log() for each in cluster.servers), file=sys.stderr)
+                print(cluster.logs(), file=sys.stderr)
                 return 1
             finally:
-                cluster.end()
+                cluster.kill()
     print(table(costs))
     print(
         f"\n{os.cpu_count()} CPUs; medians, and from the least to the most, of {options.tries} "

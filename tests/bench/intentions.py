@@ -10,14 +10,12 @@ import argparse
 import sys
 import tempfile
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 
-from acceptance import processes
-from acceptance.beside import has_root, running
-from acceptance.processes import Agent, free_port
-from acceptance.sidecars import application, dial, forget_intention, intend
-from support.process_mesh import MESH, Mesh, ends, wait_for_echo
+from acceptance.processes import MESH, Agent, free_port
+from acceptance.sidecars import application, dial, ends, forget_intention, intend, wait_for_echo
+from support.process_cluster import ProcessCluster
 
 TARGET = 1.0
 """Seconds, for the slowest round."""
@@ -47,9 +45,7 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        started = contextmanager(running)(processes.lictor, directory, MESH, ready=has_root)
-        mesh, port = Mesh(stack.enter_context(started), directory), free_port()
-        stack.callback(mesh.close)
+        mesh, port = stack.enter_context(ProcessCluster(directory, 1, MESH)).start(), free_port()
         mesh.serve("echo", stack.enter_context(application()).port)
         mesh.serve("web", free_port(), upstreams={"echo": port})
         wait_for_echo(port, "a first exchange")

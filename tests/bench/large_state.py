@@ -24,12 +24,13 @@ from threading import Event
 from urllib.parse import quote
 
 import large_states
-from acceptance.processes import Agent, lictor_command
+from acceptance.processes import Agent
 from large_states import CROWDED, HOLDER, METHOD, READER
-from support.polling import attempts
+from support.polling import attempts, wait_for
+from support.process_cluster import ProcessCluster, named
 
 from bench import stalls
-from bench.stalls import TOKEN, Cluster, Probe
+from bench.stalls import TOKEN, Probe, capped_cluster, leader_and_term
 
 TIMEOUT = 300.0
 TWENTY = " or ".join(f'Key matches "z{number}"' for number in range(20))
@@ -100,12 +101,6 @@ def requests() -> Iterator[Request]:
     yield Request("/v1/kv/big/?recurse", "DELETE", restores=True)
 
 
-class Client(Agent):
-    def command_line(self) -> list[str]:
-        parts = super().command_line()
-        return [part for part in parts if part != "-server" and not part.startswith("-bootstrap")]
-
-
 def wait_for_token(agent: Agent) -> None:
     """Wait until the management token is known, as after a start or a restore."""
     for _ in attempts("the management token", seconds=TIMEOUT):
@@ -124,10 +119,10 @@ def write_until(agent: Agent, over: Event) -> None:
         write(agent)
 
 
-def measure(request: Request, cluster: Cluster, client: Agent) -> stalls.Row:
+def measure(request: Request, cluster: ProcessCluster, client: Agent) -> stalls.Row:
     wait_for_token(client)
-    leader, term = cluster.leader()
-    follower = next(agent for agent in cluster.agents if agent is not leader)
+    leader, term = leader_and_term(cluster)
+    follower = next(agent for agent in cluster.servers if agent is not leader)
     agent = {"leader": leader, "follower": follower, "client": client}[request.at]
     headers = {"X-Consul-Token": request.token, **request.headers}
     over = Event()
@@ -152,12 +147,12 @@ def measure(request: Request, cluster: Cluster, client: Agent) -> stalls.Row:
         wait, busy = map(max, zip(*(probe.take() for probe in probes), strict=True))
     wait_for_token(client)
     problem = "" if response.status == request.status else f"status {response.status}"
-    terms = cluster.leader()[1] - term
+    terms = leader_and_term(cluster)[1] - term
     return stalls.Row(request.name, wait, busy, 0.0, seconds, terms, problem=problem)
 
 
 def play(
-    chosen: list[Request], cluster: Cluster, client: Agent, *, keys: int, records: int
+    chosen: list[Request], cluster: ProcessCluster, client: Agent, *, keys: int, records: int
 ) -> Iterator[stalls.Row]:
     archive = large_states.archive(large_states.build(keys=keys, records=records))
     restore = Request("/v1/snapshot", "PUT", archive)
@@ -177,29 +172,23 @@ def main() -> int:
     options = parser.parse_args()
     chosen = [request for request in requests() if re.search(options.only, request.name)]
     failed = 0
-    with tempfile.TemporaryDirectory() as directory:
-        cluster = Cluster(Path(directory))
-        client = Client("client", lictor_command(), Path(directory) / "client")
-        client.arguments = cluster.agents[0].arguments[1:]
-        try:
-            client.launch()
-            cluster.start()
-            keys, records = options.keys, options.records
-            tenths = list(play(chosen, cluster, client, keys=keys // 10, records=records // 10))
-            print(stalls.HEADING, flush=True)
-            fulls = play(chosen, cluster, client, keys=keys, records=records)
-            for tenth, full in zip(tenths, fulls, strict=True):
-                row = replace(full, tenth=tenth.full, terms=tenth.terms + full.terms)
-                failures = "; ".join(row.failures(crowded=options.crowded))
-                failed += bool(failures)
-                print(
-                    f"{row.name:<66}{row.wait:>9.3f}{row.busy:>7.3f}{row.terms:>6}{row.tenth:>7.3f}"
-                    f"{row.full:>7.3f}{row.ratio:>6.1f}{'  FAILED: ' * bool(failures)}{failures}",
-                    flush=True,
-                )
-        finally:
-            client.kill()
-            cluster.kill()
+    with tempfile.TemporaryDirectory() as directory, capped_cluster(Path(directory)) as cluster:
+        client = cluster.add_client("client")
+        client.launch()
+        wait_for("the client agent's servers", lambda: named(client))
+        keys, records = options.keys, options.records
+        tenths = list(play(chosen, cluster, client, keys=keys // 10, records=records // 10))
+        print(stalls.HEADING, flush=True)
+        fulls = play(chosen, cluster, client, keys=keys, records=records)
+        for tenth, full in zip(tenths, fulls, strict=True):
+            row = replace(full, tenth=tenth.full, terms=tenth.terms + full.terms)
+            failures = "; ".join(row.failures(crowded=options.crowded))
+            failed += bool(failures)
+            print(
+                f"{row.name:<66}{row.wait:>9.3f}{row.busy:>7.3f}{row.terms:>6}{row.tenth:>7.3f}"
+                f"{row.full:>7.3f}{row.ratio:>6.1f}{'  FAILED: ' * bool(failures)}{failures}",
+                flush=True,
+            )
     return 1 if failed else 0
 
 

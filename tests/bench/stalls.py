@@ -18,9 +18,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from acceptance.processes import Agent, lictor_command
+from acceptance.processes import MESH, Agent
 from dnslib import DNSRecord
 from support.polling import attempts
+from support.process_cluster import RETRY_JOIN, ProcessCluster
 
 TOKEN = "11111111-2222-3333-4444-555555555555"
 """The management token."""
@@ -37,44 +38,34 @@ PROBE_INTERVAL = 0.004
 PROBE_TIMEOUT = 30.0
 
 
-class Cluster:
-    """Durable servers on loopback, with default deny and the default Raft timing."""
+@contextmanager
+def capped_cluster(
+    directory: Path, *, size: int = 3, command: Sequence[str] = ()
+) -> Iterator[ProcessCluster]:
+    """Running servers with default deny, the default Raft timing and a memory cap."""
+    tokens = f'tokens {{ initial_management = "{TOKEN}" agent = "{TOKEN}" }}'
+    acl = f'-hcl=acl {{ enabled = true default_policy = "deny" {tokens} }}'
+    timing = (RETRY_JOIN, "-hcl=performance { raft_multiplier = 5 }")
+    with ProcessCluster(directory, size, acl, MESH, command=command, timing=timing) as cluster:
+        cluster.launch()
+        for server in cluster.servers:
+            resource.prlimit(pid_of(server), resource.RLIMIT_AS, (MEMORY_CAP, MEMORY_CAP))
+        leader_and_term(cluster)
+        yield cluster
 
-    def __init__(self, directory: Path, *, size: int = 3, command: Sequence[str] = ()) -> None:
-        command = command or lictor_command()
-        self.agents = [Agent(f"s{n}", command, directory / f"s{n}") for n in range(size)]
-        tokens = f'tokens {{ initial_management = "{TOKEN}" agent = "{TOKEN}" }}'
-        for agent in self.agents:
-            agent.arguments = [
-                f"-bootstrap-expect={size}",
-                f'-hcl=acl {{ enabled = true default_policy = "deny" {tokens} }}',
-                '-hcl=retry_interval = "200ms" connect { enabled = true }',
-                "-hcl=performance { raft_multiplier = 5 }",
-                *(f"-retry-join=127.0.0.1:{other.ports.serf_lan}" for other in self.agents),
-            ]
 
-    def start(self) -> None:
-        for agent in self.agents:
-            agent.launch()
-            resource.prlimit(pid_of(agent), resource.RLIMIT_AS, (MEMORY_CAP, MEMORY_CAP))
-        self.leader()
-
-    def kill(self) -> None:
-        for agent in self.agents:
-            agent.kill()
-
-    def leader(self) -> tuple[Agent, int]:
-        """The server that leads, and its term; waits for one. Fails if any server has ended."""
-        for _ in attempts("a leader", seconds=90):
-            for agent in self.agents:
-                agent.check_running()
-            for agent in self.agents:
-                with suppress(OSError):
-                    answer = agent.request("GET", f"/v1/agent/self?token={TOKEN}")
-                    raft = answer.json()["Stats"]["raft"] if answer.status == 200 else {}
-                    if raft.get("state") == "Leader":
-                        return agent, int(raft["term"])
-        raise AssertionError("unreachable")
+def leader_and_term(cluster: ProcessCluster) -> tuple[Agent, int]:
+    """The server that leads, and its term; waits for one. Fails if any server has ended."""
+    for _ in attempts("a leader", seconds=90):
+        for server in cluster.servers:
+            server.check_running()
+        for server in cluster.servers:
+            with suppress(OSError):
+                answer = server.request("GET", f"/v1/agent/self?token={TOKEN}")
+                raft = answer.json()["Stats"]["raft"] if answer.status == 200 else {}
+                if raft.get("state") == "Leader":
+                    return server, int(raft["term"])
+    raise AssertionError("unreachable")
 
 
 def pid_of(agent: Agent) -> int:
@@ -214,18 +205,18 @@ class Row:
 HEADING = f"{'input':<66}{'DNS wait':>9}{'busy':>7}{'terms':>6}{'tenth':>7}{'limit':>7}{'ratio':>6}"
 
 
-def measure(cluster: Cluster, case: Case, token: str) -> Row:
-    leader, term = cluster.leader()
+def measure(cluster: ProcessCluster, case: Case, token: str) -> Row:
+    leader, term = leader_and_term(cluster)
     trials = []
     for size in (case.limit // 10, case.limit):
         probe = Probe(leader)
         try:
-            follower = next((each for each in cluster.agents if each is not leader), leader)
+            follower = next((each for each in cluster.servers if each is not leader), leader)
             trials.append(Trial(leader, follower, token, probe))
             case.send(trials[-1], size)
         finally:
             probe.close()
-        leader, last_term = cluster.leader()
+        leader, last_term = leader_and_term(cluster)
     tenth, full = trials
     return Row(
         name=f"{case.name}{'' if token else ', no token'}",
@@ -239,7 +230,7 @@ def measure(cluster: Cluster, case: Case, token: str) -> Row:
     )
 
 
-def run(cluster: Cluster, cases: Iterable[Case], *, crowded: bool = False) -> int:
+def run(cluster: ProcessCluster, cases: Iterable[Case], *, crowded: bool = False) -> int:
     """Measure ``cases``, print a row for each caller, and return how many rows failed."""
     rows = []
     sys.stdout.write(f"{HEADING}\n")

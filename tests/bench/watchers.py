@@ -163,14 +163,6 @@ async def measure(agent: Agent, server: Agent, count: int, others: int) -> Outco
     return outcome
 
 
-class ClientAgent(Agent):
-    """A client agent; its :attr:`arguments` name the server to join."""
-
-    def command_line(self) -> list[str]:
-        server = {"-server", "-bootstrap-expect=1"}
-        return [each for each in super().command_line() if each not in server]
-
-
 def connections_allowed() -> int:
     """Take all open files that the machine gives a process; how many may be watchers."""
     raise_file_limit()
@@ -199,7 +191,9 @@ def main() -> None:
         try:
             if given.client:
                 join = f"-retry-join=127.0.0.1:{server.ports.serf_lan}"
-                agent = ClientAgent("client", command, Path(directory) / "c", (*options, join))
+                agent = Agent(
+                    "client", command, Path(directory) / "c", (*options, join), is_server=False
+                )
                 agent.start()
             outcome = asyncio.run(measure(agent, server, given.watchers, given.others))
         finally:

@@ -32,12 +32,10 @@ def main() -> int:
     cases = [case for case in CASES if re.search(options.only, case.name)]
     with tempfile.TemporaryDirectory(prefix="lictor-worst-") as directory:
         command = [options.lictor] if options.lictor else []
-        cluster = stalls.Cluster(Path(directory), size=options.servers, command=command)
-        try:
-            cluster.start()
+        with stalls.capped_cluster(
+            Path(directory), size=options.servers, command=command
+        ) as cluster:
             return 1 if stalls.run(cluster, cases, crowded=options.crowded) else 0
-        finally:
-            cluster.kill()
 
 
 if __name__ == "__main__":

@@ -24,6 +24,7 @@ from pathlib import Path
 
 from acceptance.processes import Agent, lictor_command
 from support.polling import attempts
+from support.process_cluster import ProcessCluster
 
 HEARTBEAT = """
 import signal, sys, time
@@ -128,20 +129,6 @@ class Contest:
         return good
 
 
-def cluster(stack: ExitStack, directory: Path) -> tuple[list[Agent], list[Agent]]:
-    """Three servers, the leader first, and two client agents."""
-    agents = [Agent(f"n{n}", lictor_command(), directory / f"n{n}") for n in range(5)]
-    join = f"-retry-join=127.0.0.1:{agents[0].ports.serf_lan}"
-    for number, agent in enumerate(agents):
-        role = ["-bootstrap-expect=3"] if number < 3 else ["-server=false", "-bootstrap-expect=0"]
-        agent.arguments = [*role, join, "-retry-interval=1s"]
-        stack.callback(agent.kill)
-        agent.launch()
-    for agent in agents:
-        agent.wait_until_leading(seconds=90)
-    return by_office(agents[:3]), agents[3:]
-
-
 def by_office(servers: list[Agent]) -> list[Agent]:
     leader = servers[0].get("/v1/status/leader")
     return sorted(servers, key=lambda one: not leader.endswith(f":{one.ports.server}"))
@@ -209,7 +196,9 @@ def main() -> int:
     argparse.ArgumentParser(description=__doc__).parse_args()
     with tempfile.TemporaryDirectory() as name, ExitStack() as stack:
         directory = Path(name)
-        servers, clients = cluster(stack, directory)
+        cluster = ProcessCluster(directory, 3, clients=2, timing=["-retry-interval=1s"])
+        stack.enter_context(cluster).start()
+        servers, clients = by_office(cluster.servers), cluster.clients
         print(f"{'seconds after the fault':<39}{'first ended':>12}{'second began':>14}{'gap':>7}")
         results = holder_faults(directory, servers[0], clients) + lost_leader(directory, servers)
     return 0 if all(results) else 1

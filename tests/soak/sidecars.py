@@ -18,12 +18,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from acceptance import processes
-from acceptance.beside import has_root
-from acceptance.processes import free_port
-from acceptance.sidecars import application, dial, outcome, read_all
-from support.polling import attempts, wait_for
-from support.process_mesh import EACH_WORKER, MESH, Mesh, wait_for_echo
+from acceptance.processes import MESH, free_port
+from acceptance.sidecars import EACH_WORKER, application, dial, outcome, read_all, wait_for_echo
+from support.polling import attempts
+from support.process_cluster import ProcessCluster
 
 CROWD: Final = 2000
 LEFT_BEHIND: Final = 16 << 20
@@ -73,7 +71,7 @@ def answer_requests(connected: socket.socket) -> None:
 class Workers:
     """The processes that carry traffic, and how they were before anything happened."""
 
-    def __init__(self, mesh: Mesh) -> None:
+    def __init__(self, mesh: ProcessCluster) -> None:
         self.pids = {
             f"{name}/{number}": pid
             for name, sidecar in mesh.sidecars.items()
@@ -141,7 +139,7 @@ def hear(held: list[socket.socket], content: bytes) -> bool:
         return False
 
 
-def play(mesh: Mesh, tcp: int, http: int, halves: Halves) -> bool:
+def play(mesh: ProcessCluster, tcp: int, http: int, halves: Halves) -> bool:
     """Every attack in turn; whether all was well after each."""
     workers, fine = Workers(mesh), True
     print(f"{'at the start':34}{workers}")
@@ -209,29 +207,23 @@ def main() -> None:
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # both ends of a crowd are ours
     halves = Halves()
-    with tempfile.TemporaryDirectory() as directory:
-        agent = processes.lictor(Path(directory), name="soak", arguments=[MESH])
-        agent.start()
-        mesh = Mesh(agent, Path(directory))
-        try:
-            wait_for("a root", lambda: has_root(agent), seconds=30)
-            agent.put(
-                "/v1/config", {"Kind": "service-defaults", "Name": "site", "Protocol": "http"}
-            )
-            with application(halves.serve) as echo, application(answer_requests) as site:
-                mesh.serve("echo", echo.port)
-                mesh.serve("site", site.port)
-                tcp, http = free_port(), free_port()
-                mesh.serve("web", free_port(), upstreams={"echo": tcp, "site": http})
-                wait_for_echo(tcp, "a way through")
-                _within(30, lambda: b" 200 " in (outcome(http, REQUEST) or b""))
-                for _ in range(4 * EACH_WORKER):  # so that each has the connection that it keeps
-                    outcome(http, REQUEST)
-                time.sleep(1.0)  # until the last of those has ended
-                fine = play(mesh, tcp, http, halves)
-        finally:
-            mesh.close()
-            agent.kill()
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        ProcessCluster(Path(directory), 1, MESH) as mesh,
+    ):
+        agent = mesh.start().agent
+        agent.put("/v1/config", {"Kind": "service-defaults", "Name": "site", "Protocol": "http"})
+        with application(halves.serve) as echo, application(answer_requests) as site:
+            mesh.serve("echo", echo.port)
+            mesh.serve("site", site.port)
+            tcp, http = free_port(), free_port()
+            mesh.serve("web", free_port(), upstreams={"echo": tcp, "site": http})
+            wait_for_echo(tcp, "a way through")
+            _within(30, lambda: b" 200 " in (outcome(http, REQUEST) or b""))
+            for _ in range(4 * EACH_WORKER):  # so that each has the connection that it keeps
+                outcome(http, REQUEST)
+            time.sleep(1.0)  # until the last of those has ended
+            fine = play(mesh, tcp, http, halves)
     sys.exit(0 if fine else 1)
 
 

@@ -31,6 +31,7 @@ from pathlib import Path
 from acceptance.background_clients import Crowd
 from acceptance.processes import REPOSITORY, Agent, lictor_command
 from support.polling import wait_for
+from support.process_cluster import ProcessCluster
 
 from lictor.dns.names import from_text
 from lictor.dns.records import A
@@ -181,26 +182,19 @@ def exercise(agent: Agent, name: str) -> None:
     assert send(agent, "GET", "/v1/snapshot").status == 200
 
 
-class Cluster:
+class UpgradingCluster(ProcessCluster):
     """Three servers and two client agents, each on the release or on the working tree."""
 
     def __init__(self, directory: Path, release: list[str]) -> None:
         settings = directory / "settings.json"
         settings.write_text(json.dumps(SETTINGS))
-        self.release = release
-        self.servers = [Agent(f"s{n}", release, directory / f"s{n}") for n in range(3)]
-        self.clients = [Agent(f"c{n}", release, directory / f"c{n}") for n in range(2)]
-        self.agents = [*self.servers, *self.clients]
-        shared = [f"-retry-join=127.0.0.1:{server.ports.serf_lan}" for server in self.servers]
-        shared.append(f"-config-file={settings}")
-        for server in self.servers:
-            server.arguments = [*shared, "-bootstrap-expect=3"]
-        for client in self.clients:
-            client.arguments = [*shared, "-server=false", "-bootstrap-expect=0"]
+        super().__init__(
+            directory, 3, f"-config-file={settings}", clients=2, command=release, timing=()
+        )
         self._rounds = 0
 
     def is_released(self, agent: Agent) -> bool:
-        return agent.command == self.release
+        return agent.command == self.command
 
     def wait_until_healthy(self) -> None:
         def is_healthy(agent: Agent) -> bool:
@@ -267,9 +261,8 @@ class Cluster:
             wait_for(f"the same {path} on every server", partial(is_same, path), seconds=SECONDS)
 
 
-def roll(cluster: Cluster) -> None:
-    for agent in cluster.agents:
-        agent.launch()
+def roll(cluster: UpgradingCluster) -> None:
+    cluster.launch()
     cluster.wait_until_healthy()
     first_client, last_client = cluster.clients
     with Writers(cluster.agents) as writers:
@@ -298,15 +291,9 @@ def upgrade_from(commit: str, installed: str | None) -> None:
     print(f"from {commit}")
     with tempfile.TemporaryDirectory(prefix="lictor-upgrade-") as scratch:
         directory = Path(scratch)
-        cluster = Cluster(directory, [installed] if installed else install(commit, directory))
-        try:
+        release = [installed] if installed else install(commit, directory)
+        with UpgradingCluster(directory, release) as cluster:
             roll(cluster)
-        except BaseException:
-            print(*(agent.log(lines=20) for agent in cluster.agents), sep="\n", file=sys.stderr)
-            raise
-        finally:
-            for agent in cluster.agents:
-                agent.kill()
 
 
 def main() -> None:

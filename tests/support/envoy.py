@@ -13,7 +13,7 @@ from http.server import BaseHTTPRequestHandler
 from importlib.util import find_spec
 
 from acceptance import processes
-from acceptance.processes import Agent, free_port
+from acceptance.processes import MESH, Agent, free_port
 from acceptance.sidecars import PATIENCE, Sidecar
 
 from lictor.cli.daemon.envoy import packaged_binary
@@ -27,7 +27,7 @@ HAS_ENVOY = bool(packaged_binary() and find_spec("grpc") and find_spec("xds"))
 
 def xds_arguments(port=None):
     """The arguments that make an agent serve xDS."""
-    return ["-hcl=connect { enabled = true }", f"-grpc-port={port or free_port()}"]
+    return [MESH, f"-grpc-port={port or free_port()}"]
 
 
 def xds_agent(directory, *arguments, name="xds") -> Agent:

@@ -11,6 +11,7 @@ from support.cli_output import Outcome, masked, shown
 from support.config_entries import ENTRIES
 
 from acceptance import consul, processes
+from acceptance.processes import MESH
 from lictor.cli.main import run
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_consul]
@@ -99,7 +100,7 @@ FILES = ENTRIES | {
 
 @pytest.fixture(scope="module")
 def own_address(tmp_path_factory):
-    mesh = ("-hcl=connect { enabled = true }",)
+    mesh = (MESH,)
     agent = processes.lictor(tmp_path_factory.mktemp("own"), name="n1", arguments=mesh)
     agent.start()
     yield agent.address

@@ -22,7 +22,7 @@ from support.polling import wait_for
 
 from acceptance import processes
 from acceptance.beside import has_root, running
-from acceptance.processes import Agent, free_port
+from acceptance.processes import MESH, Agent, free_port
 from acceptance.sidecars import ALWAYS_PASSING
 
 from .application import Instance, Seen
@@ -223,7 +223,7 @@ def _register(mesh: Mesh, stack: ExitStack) -> None:
 @contextmanager
 def started(caller: DataPlane, callee: DataPlane, directory: Path) -> Iterator[Mesh]:
     """The mesh of one column."""
-    arguments = ["-hcl=connect { enabled = true }", '-hcl=locality { region = "eu" zone = "a" }']
+    arguments = [MESH, '-hcl=locality { region = "eu" zone = "a" }']
     for plane in {caller, callee}:
         arguments += plane.agent_arguments()
     with ExitStack() as stack:

@@ -16,6 +16,7 @@ from acceptance.sidecars import Sidecar
 from lictor.runtime.system import SystemNetwork
 from support.envoy import Envoy, Reflect, get
 from support.network_client import fetch
+from support.process_cluster import ProcessCluster
 
 from . import layout
 from .base import Site, write_private
@@ -52,7 +53,8 @@ class ProcessSite(Site):
     def __init__(self, directory, *, commands=None):
         super().__init__(SystemNetwork(), SystemRandom())
         self.directory = directory
-        self.agents = {name: processes.lictor(directory / name, name=name) for name in self.names}
+        cluster = ProcessCluster(directory, len(self.servers), clients=len(self.clients))
+        self.agents = dict(zip(self.names, cluster.agents, strict=True))
         """The ``processes.Agent`` of each agent, to stop or pause it, or read its log."""
         self.proxies = {}
         """The ``Sidecar`` or ``Envoy`` of each workload, and of the gateway."""
@@ -61,6 +63,7 @@ class ProcessSite(Site):
         self._ports = defaultdict(processes.free_port)
         self._loop = asyncio.new_event_loop()
         self._cleanup = ExitStack()
+        self._cleanup.enter_context(cluster)
 
     def __enter__(self):
         thread = threading.Thread(target=self._loop.run_forever, daemon=True)
@@ -68,8 +71,6 @@ class ProcessSite(Site):
         self._cleanup.callback(self._loop.close)
         self._cleanup.callback(thread.join)
         self._cleanup.callback(self._loop.call_soon_threadsafe, self._loop.stop)
-        for agent in self.agents.values():
-            self._cleanup.callback(agent.kill)
         try:
             self.run(self.build())
         except BaseException as error:
@@ -146,7 +147,6 @@ class ProcessSite(Site):
             f"-config-file={config_file}",
             processes.METRICS,
             # These replace the defaults of `processes.Agent`, which would override the file.
-            f"-server={json.dumps(name in self.servers)}",
             f"-bootstrap-expect={settings.get('bootstrap_expect', 0)}",
             f"-log-level={settings.get('log_level', 'info')}",
             f"-hcl=performance {{ raft_multiplier = {multiplier} }}",
