@@ -3,9 +3,9 @@
 #
 #   gate.sh BIN [GROUP]    GROUP is all, consul, envoy, browser, or core for what needs none of the three
 #
-# The tests run in three passes, each with one worker per core. `acceptance` starts real processes and
-# has deadlines, so nothing of equal priority runs beside it. The static checks and `simulated` (pure code,
-# and code in virtual time) use the time in which it waits: they do not care how slowly they run.
+# The tests run in three passes. `acceptance` starts real processes and has deadlines, so nothing of equal
+# priority runs beside it. The static checks and `simulated` (pure code, and code in virtual time) use the
+# time in which it waits: they do not care how slowly they run.
 set -uo pipefail
 cd "$(dirname "$0")/.."
 
@@ -20,6 +20,8 @@ esac
 logs=$(mktemp -d)
 trap 'rm -rf "$logs"' EXIT
 failed=()
+cores=$(nproc)
+waiting_workers=$((cores * 3 / 2)) # tests of real processes wait for about half of their time
 simulated=(
   tests/simulated tests/test_architecture.py tests/raft/test_*.py tests/raft/{core,storage,transport}
   tests/registry/{compat,config,config_entries,filter,fsm,hcl,membership,snapshots,state}
@@ -28,9 +30,9 @@ simulated=(
 not_simulated=("${simulated[@]/#/--ignore=}")
 
 run_tests() {
-  local niceness=$1 markers=$2
-  shift 2
-  nice -n "$niceness" "$bin/pytest" -q -n "$(nproc)" --dist loadfile --no-loadscope-reorder --durations 10 -rfEs \
+  local niceness=$1 workers=$2 markers=$3
+  shift 3
+  nice -n "$niceness" "$bin/pytest" -q -n "$workers" --dist loadfile --no-loadscope-reorder --durations 10 -rfEs \
     -m "$markers" "$@"
 }
 
@@ -43,15 +45,15 @@ fetch() {
 run_all_passes() {
   "$bin/ruff" format --check . && "$bin/ruff" check . || exit 1
   fetch &
-  run_tests 0 "$selected and not acceptance" --timeout 120 --ignore tests/acceptance "${not_simulated[@]}" |
+  run_tests 0 "$cores" "$selected and not acceptance" --timeout 120 --ignore tests/acceptance "${not_simulated[@]}" |
     tee "$logs/unit" || failed+=(unit)
   wait
 
   { nice -n 19 "$bin/lint-imports" && nice -n 19 "$bin/mypy"; } >"$logs/static" 2>&1 &
   local static=$!
-  run_tests 19 "$selected" --timeout 900 "${simulated[@]}" >"$logs/simulated" 2>&1 &
+  run_tests 19 "$cores" "$selected" --timeout 900 "${simulated[@]}" >"$logs/simulated" 2>&1 &
   local background=$!
-  run_tests 0 "$selected and acceptance" --timeout 180 "${not_simulated[@]}" |
+  run_tests 0 "$waiting_workers" "$selected and acceptance" --timeout 180 "${not_simulated[@]}" |
     tee "$logs/acceptance" || failed+=(acceptance)
   wait "$background" || failed+=(simulated)
   wait "$static" || failed+=(static)
@@ -60,7 +62,7 @@ run_all_passes() {
 
 if [[ $selected == needs_* ]]; then
   fetch
-  run_tests 0 "$selected" --timeout 180 | tee "$logs/$group" || failed+=("$group")
+  run_tests 0 "$waiting_workers" "$selected" --timeout 180 | tee "$logs/$group" || failed+=("$group")
 else
   run_all_passes
 fi

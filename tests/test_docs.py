@@ -20,6 +20,7 @@ import urllib.request
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
 from itertools import takewhile
 from pathlib import Path
 
@@ -143,7 +144,7 @@ def test_console_blocks(page, request, path_with_lictor, tmp_path):
         "CONSUL_HTTP_ADDR": agent.address,
     }
     for command in commands(page):
-        if check_without_running(command, page, path_with_lictor):
+        if check_without_running(command, page):
             continue
         deadline = time.monotonic() + PATIENCE  # noqa: TID251
         while True:
@@ -167,7 +168,12 @@ def test_console_blocks(page, request, path_with_lictor, tmp_path):
             time.sleep(0.1)
 
 
-def check_without_running(command: Command, page: Path, path: str) -> bool:
+@cache
+def help_of(*command: str) -> str:
+    return subprocess.check_output([*lictor_command(), *command, "-h"], text=True, timeout=30)
+
+
+def check_without_running(command: Command, page: Path) -> bool:
     """Whether ``command`` is of a kind that is only checked; asserts that it is right."""
     where = f"{titled(page)}:{command.line}"
     words = shlex.split(command.text)
@@ -181,19 +187,11 @@ def check_without_running(command: Command, page: Path, path: str) -> bool:
     for daemon in (["lictor", "agent"], ["lictor", "connect", "proxy"]):
         if words[: len(daemon)] != daemon:
             continue
-        shown = subprocess.run(
-            [*daemon, "-h"],
-            env=os.environ | {"PATH": path},
-            capture_output=True,
-            text=True,
-            timeout=30,
-            check=False,
-        )
         for word in words[len(daemon) :]:
             flag = word.split("=")[0]
             if not word.startswith("-"):
                 continue  # the value of the flag before it
-            assert re.search(rf"{re.escape(flag)}\b", shown.stdout), f"{where}: {flag}"
+            assert re.search(rf"{re.escape(flag)}\b", help_of(*daemon[1:])), f"{where}: {flag}"
         return True
     return False
 
@@ -342,7 +340,7 @@ def container_commands() -> list[list[str]]:
 
 
 @pytest.mark.acceptance
-def test_containers_run_commands_with_flags_they_have(path_with_lictor):
+def test_containers_run_commands_with_flags_they_have():
     wanted: dict[tuple[str, ...], set[str]] = {}
     for words in container_commands():
         command = tuple(takewhile(lambda word: not word.startswith("-"), words))
@@ -350,15 +348,8 @@ def test_containers_run_commands_with_flags_they_have(path_with_lictor):
         flags.update(word.split("=")[0] for word in words if word.startswith("-"))
     assert "-data-dir" in wanted["agent",]
     for command, flags in wanted.items():
-        shown = subprocess.run(
-            ["lictor", *command, "-h"],
-            env=os.environ | {"PATH": path_with_lictor},
-            capture_output=True,
-            text=True,
-            timeout=30,
-            check=True,
-        )
-        assert [flag for flag in flags if not re.search(rf"{flag}\b", shown.stdout)] == []
+        shown = help_of(*command)
+        assert [flag for flag in flags if not re.search(rf"{flag}\b", shown)] == []
 
 
 @pytest.mark.acceptance

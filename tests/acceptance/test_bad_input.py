@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 from dnslib import DNSRecord
 from support.polling import wait_for
+from support.soak import sample
 
 from acceptance.processes import Agent, ProcessFailed
 
@@ -325,9 +326,14 @@ CONFIGURATIONS = {
     "a bad datacentre": ("a.hcl", 'datacenter = "BAD DC!"', "datacenter"),
     "an empty file of zeros": ("a.hcl", "\0\0\0", "failed to parse"),
 }
+"""The gate starts a process for a few: ``cli/commands/test_agent.py`` checks such messages too."""
 
 
-@pytest.mark.parametrize(("file", "text", "part"), CONFIGURATIONS.values(), ids=CONFIGURATIONS)
+@pytest.mark.parametrize(
+    ("file", "text", "part"),
+    sample(CONFIGURATIONS.values(), 4, 3),
+    ids=sample(CONFIGURATIONS, 4, 3),
+)
 def test_bad_configuration_ends_with_one_clear_message(lictor_agent, tmp_path, file, text, part):
     (tmp_path / file).write_text(text)
     done = run(lictor_agent, "agent", "-data-dir=data", f"-config-file={file}", cwd=tmp_path)

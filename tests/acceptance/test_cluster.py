@@ -10,6 +10,7 @@ from functools import partial
 import pytest
 from support.polling import wait_for, wait_for_more
 from support.process_cluster import ProcessCluster, named, put, refuse, transferred
+from support.soak import SOAK
 
 from acceptance.background_clients import Crowd
 from acceptance.processes import Agent
@@ -91,7 +92,7 @@ def test_a_transfer_under_load_refuses_no_write(cluster: ProcessCluster) -> None
 @pytest.mark.slow
 def test_killed_leaders_cost_no_acknowledged_write(cluster: ProcessCluster) -> None:
     with Writers(cluster) as writers:
-        for _ in range(3):
+        for _ in range(3 if SOAK else 1):
             cluster.wait_for_voters()
             wait_for_more("writes", writers.acknowledged, 50)
             leader = cluster.leader()

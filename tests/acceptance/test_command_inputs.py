@@ -1,4 +1,8 @@
-"""Every command against bad responses, bad flags, bad files and an unwritable stdout."""
+"""Every command against bad responses, bad flags, bad files and an unwritable stdout.
+
+The gate tries every command, flag and string of a response. Of the bad inputs that commands handle
+alike, each command gets a different sample; ``make soak`` tries them all.
+"""
 
 import errno
 import io
@@ -18,7 +22,7 @@ from pathlib import Path
 import click
 import pytest
 from support.polling import wait_for
-from support.soak import SOAK
+from support.soak import SOAK, sample
 
 from acceptance import processes
 from acceptance.processes import MESH
@@ -27,9 +31,8 @@ from lictor.cli.api import locks, watch_loop
 from lictor.cli.api.transport import Endpoint
 from lictor.cli.commands import debug
 
-pytestmark = pytest.mark.acceptance
+pytestmark = pytest.mark.slow
 
-THOROUGH = SOAK
 TOKEN = "11111111-1111-4111-8111-111111111111"
 OTHER = "22222222-2222-4222-8222-222222222222"
 KEY = b64encode(bytes(32)).decode()
@@ -227,7 +230,7 @@ BROKEN = [
     http(POISON.encode() + b"\xff", 500),
 ]
 MISSHAPEN = [b"\xff\x1b", DEEP, b"null", b"{}", b"[]", b"[null]", b"[{}]", b'"\\ud800"']
-WRONG_VALUES = [None, [7], 10**30, {"a": None}, -1, "", [], True] if THOROUGH else []
+WRONG_VALUES = [None, [7], 10**30, {"a": None}, -1, "", [], True] if SOAK else []
 BAD_VALUES = [POISON + "\udcff", "9" * 18, "a\0", "9" * 5000, "NaN", "-1", "", "2562047h", "²"]
 BAD_FILES = [
     b"",
@@ -423,15 +426,16 @@ def test_the_table_has_every_command():
 @pytest.mark.parametrize("line", COMMANDS)
 def test_bad_answers(recorded, check, line):
     words, exchanges = recorded[1][line]
-    for broken in BROKEN if exchanges else ():
+    offset = COMMANDS.index(line)
+    for broken in sample(BROKEN, 3, offset) if exchanges else ():
         code, out, err = check(words, lambda _, broken=broken: broken, broken)
         err += out if words == ["doctor"] else ""  # for which this is a finding
         assert (code and err) or words == ["monitor"]  # whose stream may end anywhere
     for number, (question, response) in enumerate(exchanges):
-        bodies = MISSHAPEN[: None if THOROUGH or len(exchanges) < 4 else 2]
+        bodies = sample(MISSHAPEN, 4, offset + number)
         body = response.partition(b"\r\n\r\n")[2]
         if body.startswith((b"{", b"[")) and (
-            THOROUGH or words[0] not in {"lock", "exec", "debug", "watch"}
+            SOAK or words[0] not in {"lock", "exec", "debug", "watch"}
         ):
             value = json.loads(body)
             changed = [*variants(value, poisoned), *variants(value, lambda _: WRONG_VALUES)]
@@ -447,7 +451,7 @@ def test_bad_flags_and_arguments(recorded, check, line):
     end = next((at for at in range(len(name), len(words)) if words[at][0] != "-"), len(words))
     flags = [one.word for one in ALL[name].flags if not one.http or line == "kv export"]
     waits = {"wait", "wait-repl", "duration", "interval"}
-    for value in BAD_VALUES[: None if THOROUGH else 2]:
+    for value in BAD_VALUES[: None if SOAK else 2]:
         lines = [[*words[:at], value, *words[at + 1 :]] for at in range(end, len(words))]
         lines += [
             [*words[:end], f"-{flag}={value}", *words[end:]]
@@ -462,15 +466,19 @@ def test_bad_flags_and_arguments(recorded, check, line):
 FILE = re.compile(r"[\w-]+\.(json|hcl|txt|pem|snap)$")
 
 
-@pytest.mark.parametrize("line", [*COMMANDS, "kv export -token-file=secret.txt", *SERVING])
+@pytest.mark.parametrize("line", SERVING)
+def test_a_long_running_command_refuses_bad_flags(check, line):
+    code, _, err = check(line.replace("BAD", "none.json").split(" "), lambda _: BROKEN[-1], line)
+    assert code != 0
+    assert err
+
+
+WITH_FILES = [line for line in COMMANDS if any(map(FILE.search, line.split()))]
+
+
+@pytest.mark.parametrize("line", [*WITH_FILES, "kv export -token-file=secret.txt"])
 def test_bad_files(recorded, check, line):
     words, exchanges = recorded[1].get(line, (line.split(" "), []))
-    words = [word.replace("BAD", "none.json") for word in words]
-    if line in SERVING:
-        code, _, err = check(words, lambda _: BROKEN[-1], line)
-        assert code != 0
-        assert err
-        return
     for at in (at for at, word in enumerate(words) if FILE.search(word)):
         for number, content in enumerate(BAD_FILES):
             for suffix in ("json", "hcl"):

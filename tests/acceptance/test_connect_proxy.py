@@ -38,6 +38,8 @@ from acceptance.sidecars import (
     wait_for_echo,
 )
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def mesh(mesh_cluster):

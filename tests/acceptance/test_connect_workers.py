@@ -31,7 +31,7 @@ from acceptance.sidecars import (
     wait_for_echo,
 )
 
-pytestmark = pytest.mark.acceptance
+pytestmark = pytest.mark.slow
 
 WORKERS = 2
 MANY = 40

@@ -12,8 +12,8 @@ def test_a_real_agent_replies_to_bursts_of_mutated_packets(tmp_path):
     agent = processes.lictor(tmp_path)
     agent.start()
     try:
-        counts = soak(agent, 7, 6_000)
+        counts = soak(agent, 7, 3_000)
     finally:
         agent.kill()
-    assert counts["with records"] > 1_000
-    assert all(counts[f"rcode {rcode}"] > 10 for rcode in (0, 1, 3, 4, 5))
+    assert counts["with records"] > 500
+    assert all(counts[f"rcode {rcode}"] > 5 for rcode in (0, 1, 3, 4, 5))

@@ -19,7 +19,7 @@ from support.polling import wait_for
 from acceptance.processes import free_port, lictor_command
 from acceptance.sidecars import BANNER, Application, dial, greet, intend, outcome, register
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.needs_envoy]
+pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
 
 
 def configure(agent, kind, name, **fields):

@@ -2,7 +2,6 @@
 
 import http.client
 import json
-import os
 import socket
 import ssl
 import threading
@@ -17,13 +16,14 @@ import pytest
 from support.envoy import Envoy, Reflect, xds_agent
 from support.mesh.policies import NAMES, Call, a_call, a_policy
 from support.polling import wait_for
+from support.soak import SOAK
 
 from acceptance.sidecars import BANNER, Application, greet, register
 from lictor.connect.intentions.permissions import Request
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.needs_envoy]
 
-POLICIES = 125 if "LICTOR_SOAK" in os.environ else 8
+POLICIES = 125 if SOAK else 8
 CALLS = 40
 """For each policy and default: 10,000 pairs where there is time."""
 MARKERS = ("even", "odd")

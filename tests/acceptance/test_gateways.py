@@ -28,7 +28,7 @@ from acceptance.sidecars import (
     register,
 )
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.needs_envoy]
+pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
 
 CA = trustme.CA()
 PORTS = (

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import pytest
 from support.polling import attempts
+from support.soak import sample
 
 from acceptance.beside import sides
 from acceptance.differential import Story, differences
@@ -26,7 +27,9 @@ pytestmark = [
 ours, theirs = sides()
 
 
-@pytest.mark.parametrize("story", [*made_up(7, 8), *lives(7, 6)], ids=lambda story: story.name)
+@pytest.mark.parametrize(
+    "story", sample([*made_up(7, 8), *lives(7, 6)], 2), ids=lambda story: story.name
+)
 def test_generated_requests_are_answered_as_by_consul(
     story: Story, ours: Agent, theirs: Agent
 ) -> None:

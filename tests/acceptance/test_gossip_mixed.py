@@ -33,7 +33,9 @@ def statuses(agent: Agent) -> dict[str, int]:
 @pytest.mark.parametrize(
     "consul_is_server", [True, False], ids=["ours in theirs", "theirs in ours"]
 )
-@pytest.mark.parametrize("key", ["", KEY], ids=["plain", "encrypted"])
+@pytest.mark.parametrize(
+    "key", [pytest.param("", marks=pytest.mark.soak), KEY], ids=["plain", "encrypted"]
+)
 def test_a_client_of_one_kind_in_the_pool_of_the_other(
     tmp_path: Path, consul_is_server, key: str
 ) -> None:

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import subprocess
-from contextlib import ExitStack
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
@@ -13,10 +10,9 @@ from threading import Thread
 import pytest
 from support.polling import attempts, wait_for
 
-from acceptance import processes
-from acceptance.beside import has_root, running
-from acceptance.processes import MESH, free_port, lictor_command
-from acceptance.sidecars import PATIENCE, Sidecar, register
+from acceptance.processes import free_port
+from acceptance.sidecars import PATIENCE
+from lictor.cli.main import run
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.slow]
 
@@ -47,30 +43,17 @@ class Hello(BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def agent(tmp_path):
-    yield from running(processes.lictor, tmp_path, MESH, ready=has_root)
-
-
-@pytest.fixture
-def local(agent, tmp_path):
-    """A port at which ``web`` calls ``api``, an HTTP service; both sidecars end, and report."""
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Hello)
-    Thread(target=server.serve_forever, daemon=True).start()
+def local(mesh_cluster):
+    """A port at which ``web`` calls ``api``, an HTTP service."""
     port = free_port()
-    agent.put("/v1/config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
-    with ExitStack() as stack:
-        stack.callback(server.server_close)
-        stack.callback(server.shutdown)
-
-        def serve(name, app, **options):
-            register(agent, name, app, **options)
-            sidecar = Sidecar(agent, [f"-sidecar-for={name}"], tmp_path)
-            sidecar.start()
-            stack.callback(sidecar.stop)
-
-        serve("api", server.server_address[1])
-        serve("web", free_port(), upstreams={"api": port})
+    entry = {"Kind": "service-defaults", "Name": "api", "Protocol": "http"}
+    mesh_cluster.agent.put("/v1/config", entry)
+    with ThreadingHTTPServer(("127.0.0.1", 0), Hello) as server:
+        Thread(target=server.serve_forever, daemon=True).start()
+        mesh_cluster.serve("api", server.server_port)
+        mesh_cluster.serve("web", free_port(), upstreams={"api": port})
         yield port
+        server.shutdown()
 
 
 def asked(port, method, path):
@@ -85,29 +68,22 @@ def asked(port, method, path):
         connection.close()
 
 
-def plan(agent, draft, *flags):
-    done = subprocess.run(
-        [*lictor_command(), "intention", "plan", *flags, draft],
-        env=os.environ | {"CONSUL_HTTP_ADDR": agent.address, "PYTHONSAFEPATH": "1"},
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-    return done.returncode, done.stdout or done.stderr
+def test_a_draft_is_evaluated_against_recorded_requests(mesh_cluster, local, tmp_path, capfd):
+    def plan(*flags):
+        code = run(
+            ["intention", "plan", f"-http-addr={mesh_cluster.agent.url}", *flags, str(draft)]
+        )
+        return code, capfd.readouterr().out
 
-
-def test_a_draft_is_evaluated_against_recorded_requests(agent, local, tmp_path):
-    (tmp_path / "api.hcl").write_text(DRAFT)
-    draft = str(tmp_path / "api.hcl")
-    assert plan(agent, draft) == (0, "Of 0 flows none would change.\n")
+    (draft := tmp_path / "api.hcl").write_text(DRAFT)
+    assert plan() == (0, "Of 0 flows none would change.\n")
     wait_for(
         "requests get through", lambda: asked(local, "GET", "/admin/users") == 200, seconds=PATIENCE
     )
     for path in ("/users/7", "/users/8"):
         assert asked(local, "GET", path) == asked(local, "PUT", path) == 200
     for _ in attempts("the flows are written", seconds=30, interval=0.5):
-        code, text = plan(agent, draft, "-format=json")
+        code, text = plan("-format=json")
         if json.loads(text)["Judged"] == 3:
             break
     assert code == 2

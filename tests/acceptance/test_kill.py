@@ -17,7 +17,7 @@ from acceptance.processes import Agent
 
 WRITES = 10_000
 CONNECTIONS = 8
-KILL_AFTER = (150, 900, 2_000, 3_500, 5_000) * 10 if SOAK else (150, 900, 2_000)
+KILL_AFTER = (150, 900, 2_000, 3_500, 5_000) * 10 if SOAK else (150, 900)
 """Acknowledged writes after which the process is killed, one round each."""
 
 ABSENT = "(absent)"
@@ -174,7 +174,7 @@ async def test_deletes_and_cas_survive_kill_9(make_agent):
     agent.start()
     ledger = Ledger()
     rng = random.Random(7)
-    for round_ in range(3):
+    for round_ in range(3 if SOAK else 2):
 
         async def change(
             connection: Connection, ledger: Ledger, share: range, round_: int = round_
@@ -216,7 +216,7 @@ async def test_deletes_and_cas_survive_kill_9(make_agent):
 async def test_an_index_never_goes_backwards_over_a_crash(make_agent):
     agent: Agent = make_agent()
     agent.start()
-    for number in range(3):
+    for number in range(3 if SOAK else 1):
         agent.put(f"/v1/kv/index/{number}", "x")
         before = agent.request("GET", f"/v1/kv/index/{number}?consistent")
         agent.kill()

@@ -6,6 +6,7 @@ import difflib
 import re
 
 import pytest
+from support.soak import sample
 
 from acceptance.beside import has_root, sides
 from acceptance.differential import Play, Story
@@ -27,7 +28,7 @@ def breaks_a_chain(answer: list[str]) -> bool:
     return answer[0] == "status 500" and bool(ANY_OF_MANY.search(answer[-1]))
 
 
-@pytest.mark.parametrize("story", STORIES, ids=lambda story: story.name)
+@pytest.mark.parametrize("story", sample(STORIES, 2), ids=lambda story: story.name)
 def test_generated_requests_are_answered_as_by_consul(
     story: Story, ours: Agent, theirs: Agent
 ) -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from support.polling import wait_for
+from support.soak import SOAK
 
 from .processes import free_port
 
@@ -84,7 +85,8 @@ def make_member(tmp_path):
 
 def test_a_single_voter_loses_nothing_acknowledged_to_kill_9(make_member):
     member = make_member(first=True)
-    for round_ in range(6):
+    rounds = 6 if SOAK else 3
+    for round_ in range(rounds):
         member.send(f"load r{round_}")
         for _ in range(100 + 37 * round_):  # let it work, for a time that differs
             member.answer("acked")
@@ -93,7 +95,7 @@ def test_a_single_voter_loses_nothing_acknowledged_to_kill_9(make_member):
         present = member.ask("dump", "dump")
         assert len(present) == len(set(present)), "a command was applied twice"
         assert set(member.acked) <= set(present)
-    assert len(member.acked) > 600
+    assert len(member.acked) > 100 * rounds
 
 
 @pytest.mark.needs_strace
@@ -129,7 +131,8 @@ def test_three_members_lose_nothing_acknowledged_when_leaders_are_killed(make_me
     for name in ("2", "3"):
         members.append(make_member(name))
         members[0].ask(f"add {members[-1].node_id} 127.0.0.1:{members[-1].port}", "added")
-    for round_ in range(4):
+    rounds = 4 if SOAK else 2
+    for round_ in range(rounds):
         leader = leader_of(members)
         leader.send(f"load r{round_}")
         for _ in range(300):
@@ -143,4 +146,4 @@ def test_three_members_lose_nothing_acknowledged_when_leaders_are_killed(make_me
     assert dumps[0] == dumps[1] == dumps[2]
     assert len(dumps[0]) == len(set(dumps[0]))
     assert acknowledged <= set(dumps[0])
-    assert len(acknowledged) >= 1_200
+    assert len(acknowledged) >= 300 * rounds

@@ -48,10 +48,12 @@ def test_everything_survives_a_clean_restart(make_agent):
     assert created.status == 200, created.text
     wait_for("web passing", lambda: passing(agent, "web") == ["web-1"], seconds=15)
     before = {path: agent.get(path) for path in REMEMBERED}
+    node_id = agent.get("/v1/agent/self")["Config"]["NodeID"]
 
     agent.stop()
-    agent.restart()
+    agent.restart()  # on the same ports
 
+    assert agent.get("/v1/agent/self")["Config"]["NodeID"] == node_id
     wait_for(
         "web passing after the restart", lambda: passing(agent, "web") == ["web-1"], seconds=15
     )
@@ -74,17 +76,6 @@ REMEMBERED = (
     "/v1/connect/intentions",
     "/v1/agent/services",
 )
-
-
-@pytest.mark.slow
-def test_the_node_keeps_its_id_and_ports_are_free_again(make_agent):
-    agent: Agent = make_agent()
-    agent.start()
-    first = agent.get("/v1/agent/self")["Config"]["NodeID"]
-    for _ in range(2):
-        agent.stop()
-        agent.restart()
-        assert agent.get("/v1/agent/self")["Config"]["NodeID"] == first
 
 
 @pytest.mark.slow

@@ -1,6 +1,7 @@
 """Requests generated from the OpenAPI document: none breaks the agent.
 
-A few for each operation. ``python -m soak.schema`` sends many, and asks a real Consul of each 500.
+A few for each operation, in the gate for every fourth. ``python -m soak.schema`` sends many, and
+asks a real Consul of each 500.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from support.soak import SOAK
+from support.soak import SOAK, sample
 
 from acceptance.processes import new_agent
 from acceptance.schema_requests import LEAVE, operations
@@ -26,12 +27,15 @@ def test_no_generated_request_breaks_the_agent(tmp_path: Path) -> None:
     with closing(Furnished(new_agent, tmp_path)) as ours:
         document = ours.agent.get("/v1/lictor/openapi.json")
         trial = Trial(ours)
-        for operation in operations(document):
+        *others, leave = operations(document)
+        chosen = [*sample(others, 4), leave]
+        for operation in chosen:
             trial.play(operation, seed=0, examples=EXAMPLES)
     findings = [str(remark) for remark in trial.remarks if remark.is_finding]
     assert not findings, "\n".join(findings[:20])
     paths = document["paths"]
     described = {f"{method.upper()} {path}" for path in paths for method in paths[path]}
-    assert set(trial.asked) == described
-    assert len(+trial.done) > len(described) / 2, "most were refused by validation"
+    assert {operation.label for operation in (*others, leave)} == described
+    assert set(trial.asked) == {operation.label for operation in chosen}
+    assert len(+trial.done) > len(chosen) / 2, "most were refused by validation"
     assert trial.done[LEAVE], "the agent did not live to the end"

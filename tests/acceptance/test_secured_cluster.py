@@ -8,6 +8,7 @@ import socket
 import ssl
 import subprocess
 from collections.abc import Iterator, Sequence
+from contextlib import chdir
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from support.process_cluster import ProcessCluster, named, put
 
 from acceptance import processes
 from acceptance.processes import Agent, lictor_command
+from lictor.cli.main import run
 from lictor.raft.transport.frames import Hello, control_frame
 
 VERIFY = ("verify_incoming = true", "verify_outgoing = true", "verify_server_hostname = true")
@@ -31,13 +33,8 @@ class Certificates:
         self._made = {"server": 0, "client": 0, "cli": 0}
 
     def _run(self, *words: str) -> None:
-        subprocess.run(
-            [*lictor_command(), "tls", *words],
-            cwd=self.directory,
-            check=True,
-            capture_output=True,
-            timeout=60,
-        )
+        with chdir(self.directory):
+            assert run(["tls", *words]) == 0
 
     @property
     def ca(self) -> Path:
@@ -79,9 +76,9 @@ class SecuredCluster(ProcessCluster):
         return agent
 
 
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[SecuredCluster]:
-    with SecuredCluster(tmp_path) as made:
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SecuredCluster]:
+    with SecuredCluster(tmp_path_factory.mktemp("secured")) as made:
         yield made.start()
 
 
@@ -173,6 +170,46 @@ def test_a_cluster_speaks_tls_with_members_only(cluster: SecuredCluster) -> None
     assert all(refusals(server, "plain") == 0 for server in cluster.servers)
 
 
+@pytest.mark.slow
+def test_certificates_are_replaced_while_the_cluster_runs(cluster: SecuredCluster) -> None:
+    assert ask(cluster, "s0", "PUT", "/v1/kv/rotation/before", b"x") == (200, b"true")
+    before = serial(cluster, "s0")
+
+    # a certificate that cannot be used changes nothing
+    certificate = cluster.pairs["s0"][0]
+    kept = certificate.read_bytes()
+    certificate.write_text("junk")
+    status, text = ask(cluster, "s0", "PUT", "/v1/agent/reload")
+    assert status == 500
+    assert b"Failed to load cert/key pair" in text
+    assert serial(cluster, "s0") == before
+    certificate.write_bytes(kept)
+
+    # every server gets another authority's certificate, while both are trusted
+    theirs = Certificates(cluster.directory / "next")
+    both = cluster.certificates.ca.read_bytes() + theirs.ca.read_bytes()
+    cluster.certificates.ca.write_bytes(both)
+    for name in ("s0", "s1", "s2"):
+        assert ask(cluster, name, "PUT", "/v1/agent/reload")[0] == 200
+    for name in ("s0", "s1", "s2"):
+        for old, new in zip(cluster.pairs[name], theirs.pair("server"), strict=True):
+            old.write_bytes(new.read_bytes())
+        assert ask(cluster, name, "PUT", "/v1/agent/reload")[0] == 200
+    assert serial(cluster, "s0") != before
+
+    # new streams are made with them: the leader goes, the others elect, it comes back
+    leader = cluster.leader()
+    leader.kill()
+    cluster.leader()
+    assert ask(cluster, cluster.running()[0].name, "PUT", "/v1/kv/rotation/after", b"y") == (
+        200,
+        b"true",
+    )
+    leader.launch()
+    wait_for("its return", lambda: named(leader) != "")
+    assert len(leader.get("/v1/kv/rotation/?keys")) == 2
+
+
 def knock(port: int, secured: ssl.SSLContext | None) -> bytes:
     """What a server says to a stream of Raft that is opened by hand; empty when it hangs up."""
     with socket.create_connection(("127.0.0.1", port), timeout=10) as stream:
@@ -217,8 +254,9 @@ def test_a_server_without_a_servers_certificate_does_not_get_into_raft(
         secured = context(cluster, pair) if pair is not None else None
         if secured is not None:
             secured.check_hostname = False
+        before = refusals(leader, reason)
         assert knock(leader.ports.server, secured).endswith(expected)
-        assert refusals(leader, reason) == 1
+        assert refusals(leader, reason) == before + 1
 
     # the shipped server, started so, joins the pool and never the cluster
     rogues = [rogue(cluster, name, pair) for name, (pair, _, _) in impostors.items()]
@@ -234,43 +272,8 @@ def test_a_server_without_a_servers_certificate_does_not_get_into_raft(
         assert each.request("GET", "/v1/kv/secret?stale").status == 500
     assert named(leader) == f"127.0.0.1:{leader.ports.server}"
     assert put(leader, "still", "here")
-
-
-@pytest.mark.slow
-def test_certificates_are_replaced_while_the_cluster_runs(cluster: SecuredCluster) -> None:
-    assert ask(cluster, "s0", "PUT", "/v1/kv/before", b"x") == (200, b"true")
-    before = serial(cluster, "s0")
-
-    # a certificate that cannot be used changes nothing
-    certificate = cluster.pairs["s0"][0]
-    kept = certificate.read_bytes()
-    certificate.write_text("junk")
-    status, text = ask(cluster, "s0", "PUT", "/v1/agent/reload")
-    assert status == 500
-    assert b"Failed to load cert/key pair" in text
-    assert serial(cluster, "s0") == before
-    certificate.write_bytes(kept)
-
-    # every server gets another authority's certificate, while both are trusted
-    theirs = Certificates(cluster.directory / "next")
-    both = cluster.certificates.ca.read_bytes() + theirs.ca.read_bytes()
-    cluster.certificates.ca.write_bytes(both)
-    for name in ("s0", "s1", "s2"):
-        assert ask(cluster, name, "PUT", "/v1/agent/reload")[0] == 200
-    for name in ("s0", "s1", "s2"):
-        for old, new in zip(cluster.pairs[name], theirs.pair("server"), strict=True):
-            old.write_bytes(new.read_bytes())
-        assert ask(cluster, name, "PUT", "/v1/agent/reload")[0] == 200
-    assert serial(cluster, "s0") != before
-
-    # new streams are made with them: the leader goes, the others elect, it comes back
-    leader = cluster.leader()
-    leader.kill()
-    cluster.leader()
-    assert ask(cluster, cluster.running()[0].name, "PUT", "/v1/kv/after", b"y") == (200, b"true")
-    leader.launch()
-    wait_for("its return", lambda: named(leader) != "")
-    assert len(leader.get("/v1/kv/?keys")) == 2
+    for each in rogues:
+        each.kill()
 
 
 @pytest.mark.slow

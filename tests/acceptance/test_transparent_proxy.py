@@ -24,6 +24,7 @@ from acceptance.processes import MESH
 from acceptance.sidecars import ALWAYS_PASSING, Sidecar, forget_intention, intend
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.needs_root,
     pytest.mark.needs_ipv6,
     pytest.mark.needs_iproute2,

@@ -112,8 +112,8 @@ class Tab:
         )
         assert done.returncode == 0, (line, done.stdout, done.stderr)
 
-    def audit(self, name: str) -> None:
-        """Check the page with axe-core in both themes, and that it fits a narrow screen.
+    def audit(self, name: str, *, dark: bool = True) -> None:
+        """Check the page with axe-core (if ``dark``, in both themes), and on a narrow screen.
 
         With ``LICTOR_SCREENSHOTS`` set to a directory, also save pictures of it there.
         """
@@ -127,7 +127,7 @@ class Tab:
             if directory := os.environ.get("LICTOR_SCREENSHOTS"):
                 page.screenshot(path=f"{directory}/{name}-{theme}-{size['width']}.png")
             assert width <= size["width"], name
-            if size is WIDE:
+            if size is WIDE and (dark or theme == "light"):
                 assert self._violations(only_colors=theme == "dark") == [], (name, theme)
         page.set_viewport_size(WIDE)
 

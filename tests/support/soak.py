@@ -3,3 +3,8 @@
 import os
 
 SOAK = os.environ.get("LICTOR_SOAK") == "1"
+
+
+def sample(cases, step, offset=0):
+    """All ``cases`` in a long run; in the gate, one of every ``step``, shifted by ``offset``."""
+    return list(cases) if SOAK else list(cases)[offset % step :: step]

@@ -18,7 +18,7 @@ from acceptance.sidecars import application, echo
 
 from .data_planes import BUILT_IN
 
-pytestmark = pytest.mark.acceptance
+pytestmark = pytest.mark.slow
 
 STAFF = {"Providers": [{"Name": "staff"}]}
 

@@ -14,7 +14,7 @@ from acceptance.sidecars import dial, read_all
 
 from .data_planes import BUILT_IN
 
-pytestmark = pytest.mark.acceptance
+pytestmark = pytest.mark.slow
 
 
 def match(destination, **http):

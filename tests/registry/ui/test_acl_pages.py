@@ -13,7 +13,7 @@ from support.browser import HOSTILE, new_tab
 from support.demo_cluster import demo_cluster
 from support.polling import wait_for
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.needs_browser]
+pytestmark = [pytest.mark.acceptance, pytest.mark.slow, pytest.mark.needs_browser]
 
 ROOT = "5f0c1b7e-3d52-4a8e-9c61-0a7b2d4e6f80"
 READER = "8a1d2c3b-4e5f-4a6b-8c7d-9e0f1a2b3c4d"

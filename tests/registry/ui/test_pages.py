@@ -11,10 +11,11 @@ from playwright.sync_api import expect
 from support.browser import HOSTILE, NARROW, new_tab
 from support.demo_cluster import demo_cluster
 from support.polling import wait_for
+from support.soak import sample
 
 from lictor.cli.demo.load import trickling
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.needs_browser]
+pytestmark = [pytest.mark.acceptance, pytest.mark.slow, pytest.mark.needs_browser]
 
 EVIL = quote(HOSTILE, safe="")
 DASHBOARD = "https://dashboards.test/d?service={{Service.Name}}&dc={{Datacenter}}"
@@ -135,7 +136,7 @@ def test_a_page_has_an_address_and_is_accessible(shared_tab, name):
     path, *texts = PAGES[name]
     shared_tab.go(path)
     shared_tab.shows(*texts)
-    shared_tab.audit(name)
+    shared_tab.audit(name, dark=name in sample(PAGES, 3))
     shared_tab.go("no-such-page")  # its blocking queries end
     assert shared_tab.problems == []
 
