@@ -5,7 +5,6 @@ Each is the Debian package's program, as a process on loopback and ports of its 
 
 from __future__ import annotations
 
-import getpass
 import http.client
 import subprocess
 import threading
@@ -84,12 +83,13 @@ def deregister(agent: Agent, number: int) -> None:
 
 
 def dnsmasq(directory: Path, agent: Agent, port: int) -> list[str]:
+    """Only root changes its user, and ``--user=root`` keeps it from that."""
     path = directory / "dnsmasq.conf"
     path.write_text(settings("dnsmasq", agent))
     return [
         find("dnsmasq"), "--keep-in-foreground", f"--conf-file={path}", f"--port={port}",
         "--listen-address=127.0.0.1", "--bind-interfaces", "--no-resolv", "--no-hosts",
-        "--pid-file=", f"--user={getpass.getuser()}", "--log-facility=-",
+        "--pid-file=", "--user=root", "--log-facility=-",
     ]  # fmt: skip
 
 

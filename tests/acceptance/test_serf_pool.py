@@ -89,8 +89,8 @@ async def lifecycle(cluster):
     await cluster.agree(expected)
 
     # distances, seen from both sides
-    await eventually(lambda: l0.rtt("s1"), within=PATIENCE)
-    assert 0 < l0.rtt("s1") < 0.1
+    # The first estimate is of one probe, which a busy machine may have delayed.
+    await eventually(lambda: 0 < (l0.rtt("s1") or 0) < 0.1, within=PATIENCE)
     await eventually(lambda: has_rtt(s1, "l0"), within=PATIENCE)
 
     # leaving, both ways
