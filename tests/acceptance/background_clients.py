@@ -8,10 +8,10 @@ from types import TracebackType
 from typing import Self
 
 
-class Crowd:
+class BackgroundClients:
     """Threads for the length of a ``with`` block; an error of one of them is raised at its end.
 
-    Subclasses give their work to :meth:`crowd`, and have it look at ``is_over``.
+    Subclasses give their work to :meth:`add_threads`, and have it look at ``is_over``.
     """
 
     def __init__(self) -> None:
@@ -19,7 +19,7 @@ class Crowd:
         self._errors: list[Exception] = []
         self._threads: list[threading.Thread] = []
 
-    def crowd(self, work: Iterable[Callable[[], None]]) -> None:
+    def add_threads(self, work: Iterable[Callable[[], None]]) -> None:
         """Have each piece of ``work`` done by a thread of its own."""
         self._threads += [threading.Thread(target=self._run, args=(each,)) for each in work]
 

@@ -23,7 +23,7 @@ from random import Random
 from support import damage
 from support.polling import attempts
 
-from acceptance.machines import Site
+from acceptance.machines import Network
 from acceptance.processes import Agent
 
 ROLES = ("single", "leader", "follower", "leader, one down", "follower, one down")
@@ -55,8 +55,8 @@ class Sweep:
 
     def __init__(self, directory: Path, role: str, rng: Random) -> None:
         self.role, self.rng = role, rng
-        self.site = Site(directory, 1 if role == "single" else 3, isolated=False)
-        self.agents = [machine.agent for machine in self.site.machines]
+        self.network = Network(directory, 1 if role == "single" else 3, isolated=False)
+        self.agents = [machine.agent for machine in self.network.machines]
         self.acknowledged: set[str] = set()
         self.port = 0
         for agent in self.agents:
@@ -195,7 +195,7 @@ def sweep(
                 error.add_note("\n".join(agent.log(lines=15) for agent in run.agents))
                 raise
     finally:
-        run.site.end()
+        run.network.end()
     return outcomes
 
 

@@ -17,7 +17,7 @@ from collections import Counter
 from functools import partial
 from typing import Any
 
-from acceptance.background_clients import Crowd
+from acceptance.background_clients import BackgroundClients
 from acceptance.processes import Agent, Response
 
 PATIENCE = 5.0
@@ -42,7 +42,7 @@ def ask(agent: Agent, method: str, path: str, body: object = None) -> Response |
     return answer if answer.status in {200, 404, 409} else None
 
 
-class Holders(Crowd):
+class Holders(BackgroundClients):
     """One locksmith and one bank clerk at each agent."""
 
     def __init__(self, agents: list[Agent], seed: int) -> None:
@@ -53,8 +53,8 @@ class Holders(Crowd):
         self._holding: dict[str, str] = {}
         """By lock: who surely has it, from the answer that said so until it is given back."""
         rngs = [random.Random(f"holder {seed} {agent.name}") for agent in agents]
-        self.crowd(partial(self._hold, *each) for each in zip(agents, rngs, strict=True))
-        self.crowd(partial(self._trade, *each) for each in zip(agents, rngs, strict=True))
+        self.add_threads(partial(self._hold, *each) for each in zip(agents, rngs, strict=True))
+        self.add_threads(partial(self._trade, *each) for each in zip(agents, rngs, strict=True))
 
     def prepare(self) -> None:
         """Fill the accounts, and have a node for the sessions: one that leaves takes its along."""

@@ -139,7 +139,7 @@ class Machine:
             run("umount", str(self.directory / "data"))
 
 
-class Site:
+class Network:
     """All the machines of one cluster."""
 
     def __init__(self, directory: Path, size: int, *, isolated: bool) -> None:

@@ -34,9 +34,9 @@ from pathlib import Path
 from support import damage
 from support.polling import attempts
 
-from acceptance.background_clients import Crowd
+from acceptance.background_clients import BackgroundClients
 from acceptance.lock_clients import Holders
-from acceptance.machines import Machine, Site, reexec
+from acceptance.machines import Machine, Network, reexec
 from acceptance.processes import Agent, ProcessFailed
 from lictor.raft.simulation.linearizability import Act, Operation, Undecided, find_violation
 
@@ -49,7 +49,7 @@ SETTLE = 90.0
 RESIGNS = (OSError, http.client.HTTPException)
 
 
-class Clients(Crowd):
+class Clients(BackgroundClients):
     """They write and read registers, and keys of their own that nobody else writes."""
 
     def __init__(self, agents: list[Agent], seed: int) -> None:
@@ -60,7 +60,7 @@ class Clients(Crowd):
         self.promised: dict[str, str] = {}
         self.outcomes: Counter[str] = Counter()
         self._began = time.monotonic()
-        self.crowd(
+        self.add_threads(
             partial(self._live, agent, random.Random(f"{seed} {agent.name} {number}"))
             for agent in agents
             for number in range(CLIENTS_PER_SERVER)
@@ -177,14 +177,14 @@ class Clients(Crowd):
 class Nemesis:
     """What goes wrong."""
 
-    def __init__(self, site: Site, rng: random.Random) -> None:
-        self.site = site
+    def __init__(self, network: Network, rng: random.Random) -> None:
+        self.network = network
         self.rng = rng
         self.faults: Counter[str] = Counter()
 
     @property
     def machines(self) -> list[Machine]:
-        return self.site.machines
+        return self.network.machines
 
     def leader(self) -> Machine | None:
         """The leader, as any server reports it."""
@@ -234,7 +234,7 @@ class Nemesis:
                 one.cut(other)
                 other.cut(one)
         time.sleep(self.rng.uniform(1.0, 3.0))
-        self.site.heal()
+        self.network.heal()
 
     def one_way(self) -> None:
         """One is heard by nobody, but hears; or the other way round."""
@@ -244,14 +244,14 @@ class Nemesis:
             if other is not one:
                 other.cut(one) if inbound else one.cut(other)
         time.sleep(self.rng.uniform(1.0, 3.0))
-        self.site.heal()
+        self.network.heal()
 
     def fill_disk(self) -> None:
         """The server passes on what it is asked, and goes on when there is space; or is killed."""
         machine = self.victim()
         machine.fill_disk()
         time.sleep(self.rng.uniform(1.0, 2.5))
-        if not self.site.isolated or self.rng.random() < 0.5:  # a limit ends with the process
+        if not self.network.isolated or self.rng.random() < 0.5:  # a limit ends with the process
             machine.agent.kill()
         machine.empty_disk()
         if machine.agent.process is None:
@@ -271,7 +271,7 @@ class Nemesis:
             directory / name, damage.damaged(content, kind, self.rng, older=older.get(name))
         )
         machine.agent.launch()
-        settled(self.site)
+        settled(self.network)
 
     def fill_all_disks(self) -> None:
         """Nobody can write; when there is space again they go on by themselves."""
@@ -288,7 +288,7 @@ class Nemesis:
 
     def leave(self) -> None:
         """One leaves, often the leader, and comes back with its old data; of five, two do."""
-        settled(self.site)
+        settled(self.network)
         first = self.victim()
         others = [each for each in self.machines if each is not first]
         leaving = [first, *self.rng.sample(others, (len(self.machines) - 3) // 2)]
@@ -304,7 +304,7 @@ class Nemesis:
     def roll(self) -> None:
         """Every server is stopped in good order and started again, as for an upgrade."""
         for machine in self.machines:
-            settled(self.site)
+            settled(self.network)
             self.wait_for_voters()
             machine.agent.stop(seconds=30.0)
             machine.agent.launch()
@@ -323,9 +323,9 @@ class Nemesis:
         faults = [self.kill, self.kill_all, self.pause, self.pause, self.fill_disk, self.damage_log]
         if thorough:
             faults += [self.transfer, self.transfer, self.leave, self.roll]
-            if self.site.isolated:
+            if self.network.isolated:
                 faults.append(self.fill_all_disks)
-        if self.site.isolated:
+        if self.network.isolated:
             faults += [self.isolate, self.one_way]
         self.rng.shuffle(faults)
         return faults
@@ -345,9 +345,9 @@ class Nemesis:
                 machine.agent.launch()
 
 
-def settled(site: Site) -> None:
+def settled(network: Network) -> None:
     """Wait until every server answers consistent reads."""
-    for machine in site.machines:
+    for machine in network.machines:
         for _ in attempts(f"an answer of {machine.name}", seconds=SETTLE):
             machine.agent.check_running()
             try:
@@ -358,9 +358,9 @@ def settled(site: Site) -> None:
                 break
 
 
-def check_kept(site: Site, promised: dict[str, str]) -> None:
+def check_kept(network: Network, promised: dict[str, str]) -> None:
     """Every acknowledged write of a key that only one client wrote is on every server."""
-    for machine in site.machines:
+    for machine in network.machines:
         answer = machine.agent.request("GET", "/v1/kv/own/?recurse&consistent", timeout=30.0)
         entries = answer.json() if answer.status == 200 else []
         found = {each["Key"]: base64.b64decode(each["Value"]).decode() for each in entries}
@@ -406,14 +406,14 @@ def play(
         AssertionError, ProcessFailed, TimeoutError: something does not hold that must.
     """
     began = time.monotonic()
-    site = Site(directory, size, isolated=isolated)
+    network = Network(directory, size, isolated=isolated)
     try:
-        for machine in site.machines:
+        for machine in network.machines:
             machine.agent.launch()
-        settled(site)
+        settled(network)
         formed = time.monotonic() - began
-        nemesis = Nemesis(site, random.Random(f"nemesis {seed}"))
-        agents = [machine.agent for machine in site.machines]
+        nemesis = Nemesis(network, random.Random(f"nemesis {seed}"))
+        agents = [machine.agent for machine in network.machines]
         clients, holders = Clients(agents, seed), Holders(agents if thorough else [], seed)
         if thorough:
             holders.prepare()
@@ -421,13 +421,13 @@ def play(
             for _ in range(rounds):
                 for fault in nemesis.plan(thorough=thorough):
                     nemesis.strike(fault)
-            site.heal()
-            settled(site)
+            network.heal()
+            settled(network)
             time.sleep(0.5)
         for agent in agents:
             for key in sorted({each.key for each in clients.history})[-2 * KEYS :]:
                 assert clients.read(agent, key, "?consistent") is not None
-        check_kept(site, clients.promised)
+        check_kept(network, clients.promised)
         check_indexes(clients.indexes)
         undecided = check_history(clients.history)
         print(
@@ -440,11 +440,11 @@ def play(
         )
         assert len(clients.promised) > 20, "hardly anything was acknowledged"
     except BaseException:
-        for machine in site.machines:
+        for machine in network.machines:
             print(machine.agent.log(lines=25), file=sys.stderr)
         raise
     finally:
-        site.end()
+        network.end()
 
 
 def main(arguments: list[str]) -> int:

@@ -113,7 +113,7 @@ def cases(operation: Any, mode: GenerationMode, *, seed: int, examples: int) -> 
     return found
 
 
-class Bender:
+class RequestBuilder:
     """Turns the cases of one operation into requests."""
 
     def __init__(self, operation: Any, rng: random.Random) -> None:

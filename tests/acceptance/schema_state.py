@@ -118,7 +118,7 @@ def samples(label: str) -> list[Any]:
     ]
 
 
-class Furnished:
+class PopulatedAgent:
     """A running agent, ours or a real Consul, that holds :data:`LOCAL` and :data:`SHARED`."""
 
     def __init__(self, make: Callable[..., Agent], directory: Path) -> None:

@@ -34,7 +34,7 @@ from acceptance.acl_matrix import (
     WRITES,
     made,
 )
-from acceptance.beside import has_root
+from acceptance.agent_pair import has_root
 from acceptance.differential import ADDRESS, INSTANT, OWN_NODE, UUID
 from acceptance.processes import Agent, Response
 from lictor.registry.http.routing.datacenter import RPC_ERROR_PREFIX

@@ -6,7 +6,7 @@ import pytest
 
 from acceptance import acl_cases, acl_login_cases
 from acceptance.acl_cases import MANAGEMENT
-from acceptance.beside import sides
+from acceptance.agent_pair import sides
 from acceptance.differential import Story, differences
 from acceptance.processes import Agent
 

@@ -273,7 +273,7 @@ def test_memory_stays_flat_under_bad_input(lictor_agent):
     rng = random.Random(20)
     address = ("127.0.0.1", lictor_agent.ports.dns)
 
-    def storm(rounds: int) -> None:
+    def send_bad_input(rounds: int) -> None:
         with socket.socket(type=socket.SOCK_DGRAM) as datagrams:
             for _ in range(rounds):
                 for packet in PACKETS.values():
@@ -289,11 +289,11 @@ def test_memory_stays_flat_under_bad_input(lictor_agent):
                 lictor_agent.request("PUT", "/v1/kv/big", "x" * 600_000)
                 lictor_agent.request("PUT", "/v1/catalog/register", DEEP)
 
-    storm(15)
+    send_bad_input(15)
     before = lictor_agent.resident_bytes()
-    storm(45)
+    send_bad_input(45)
     grown = lictor_agent.resident_bytes() - before
-    assert grown < 12_000_000, f"{grown / 1e6:.1f} MB more after three times the storm"
+    assert grown < 12_000_000, f"{grown / 1e6:.1f} MB more after three times the input"
 
 
 # --- flags and configuration ----------------------------------------------------------------------

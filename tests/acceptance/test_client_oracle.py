@@ -13,7 +13,7 @@ from support.dns_comparison import NAMES_ASKED, TYPES, is_a_choice, normal, popu
 from support.dns_deviations import is_intended
 
 from acceptance import http_cases_query, http_cases_txn, http_cases_ui, processes
-from acceptance.beside import running
+from acceptance.agent_pair import running
 from acceptance.differential import Story, differences
 from acceptance.http_cases import STORIES as CORE_STORIES
 from acceptance.processes import Agent

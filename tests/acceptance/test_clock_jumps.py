@@ -9,7 +9,7 @@ from support.polling import wait_for
 from support.process_cluster import ProcessCluster
 
 from acceptance import processes, sidecars
-from acceptance.beside import has_root
+from acceptance.agent_pair import has_root
 from acceptance.processes import MESH
 from acceptance.programs import FAKETIME
 

@@ -12,7 +12,7 @@ from support.polling import wait_for, wait_for_more
 from support.process_cluster import ProcessCluster, named, put, refuse, transferred
 from support.soak import SOAK
 
-from acceptance.background_clients import Crowd
+from acceptance.background_clients import BackgroundClients
 from acceptance.processes import Agent
 
 
@@ -31,14 +31,14 @@ def cluster(three: ProcessCluster) -> ProcessCluster:
     return three
 
 
-class Writers(Crowd):
+class Writers(BackgroundClients):
     """Clients that write through every server, and remember what they were promised."""
 
     def __init__(self, cluster: ProcessCluster) -> None:
         super().__init__()
         self.acknowledged: dict[str, str] = {}
         self.failed: list[str] = []
-        self.crowd(partial(self._write, server) for server in cluster.servers)
+        self.add_threads(partial(self._write, server) for server in cluster.servers)
 
     def _write(self, server: Agent) -> None:
         number = 0

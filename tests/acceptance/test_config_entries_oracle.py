@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from acceptance.beside import has_root, sides
+from acceptance.agent_pair import has_root, sides
 from acceptance.differential import Story, differences
 from acceptance.http_cases_entries import STORIES
 from acceptance.processes import MESH, Agent

@@ -8,13 +8,12 @@ import urllib.request
 import pytest
 from support.error_wording import without_reasons
 
+from acceptance import consul_server
 from lictor.cli.daemon.host_env import load_here
 from lictor.registry.config import InvalidConfig, debug_config
 from lictor.registry.config.agent import AgentConfig
 from lictor.registry.config.keys import table
 from lictor.registry.config.legacy import LEGACY
-
-from . import consul
 
 pytestmark = [
     pytest.mark.acceptance,
@@ -133,7 +132,11 @@ GOSSIP_KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
 
 def consul_output(path):
     ended = subprocess.run(
-        [consul.BINARY, "validate", path], capture_output=True, text=True, check=False, timeout=30
+        [consul_server.BINARY, "validate", path],
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=30,
     )
     return normalized(ended.stdout + ended.stderr)
 
@@ -242,7 +245,7 @@ def test_consul_knows_the_settings_we_know_except_those_that_came_later_or_are_o
 
 def test_the_running_configuration_is_shown_as_consul_shows_it(tmp_path):
     with (
-        consul.server(tmp_path, key=GOSSIP_KEY) as address,
+        consul_server.server(tmp_path, key=GOSSIP_KEY) as address,
         urllib.request.urlopen(f"http://{address}/v1/agent/self", timeout=10) as answer,
     ):
         theirs = json.load(answer)["DebugConfig"]

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from acceptance.beside import has_root, sides
+from acceptance.agent_pair import has_root, sides
 from acceptance.differential import Story, differences
 from acceptance.http_cases_connect import STORIES
 from acceptance.processes import MESH, Agent

@@ -10,7 +10,7 @@ from support.cli_output import masked
 from support.polling import wait_for
 
 from acceptance import processes
-from acceptance.beside import sides
+from acceptance.agent_pair import sides
 from acceptance.processes import Agent
 
 pytestmark = [

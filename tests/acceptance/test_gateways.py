@@ -138,7 +138,7 @@ def configure_edge(agent, ports, directory):
 
 
 @pytest.fixture(scope="module")
-def world(tmp_path_factory):
+def mesh(tmp_path_factory):
     """``web`` and ``db`` have sidecars, ``billing`` and ``ledger`` none; ``far`` is in dc2."""
     directory = tmp_path_factory.mktemp("gateways")
     ports = SimpleNamespace(**{name: free_port() for name in PORTS})
@@ -223,98 +223,98 @@ def edges(agent):
 SHOP = {"Host": "shop.test:8080"}
 
 
-def test_an_api_gateway_matches_rewrites_and_splits(world):
-    wait_for_status(world.api_http, 200, headers=SHOP)
-    assert get(world.api_http, headers={"Host": "other.example"}).status == 404
-    seen = get(world.api_http, "/v1/cart?a=b", SHOP | {"x-secret": "1"}).json()
+def test_an_api_gateway_matches_rewrites_and_splits(mesh):
+    wait_for_status(mesh.api_http, 200, headers=SHOP)
+    assert get(mesh.api_http, headers={"Host": "other.example"}).status == 404
+    seen = get(mesh.api_http, "/v1/cart?a=b", SHOP | {"x-secret": "1"}).json()
     assert (seen["path"], seen["headers"]["x-via"]) == ("/cart?a=b", "front")
     assert "x-secret" not in seen["headers"]
     assert seen["headers"]["x-forwarded-client-cert"].endswith("/svc/front")
-    wait_for_status(world.billing, 200)  # through the terminating gateway
+    wait_for_status(mesh.billing, 200)  # through the terminating gateway
     split = SHOP | {"x-split": "1"}
-    legs = Counter(get(world.api_http, headers=split).headers["leg"] for _ in range(120))
+    legs = Counter(get(mesh.api_http, headers=split).headers["leg"] for _ in range(120))
     assert 5 < legs["billing"] < 60
     assert legs.total() == legs["web"] + legs["billing"]
 
 
-def test_an_api_gateway_chooses_the_certificate_by_sni(world):
+def test_an_api_gateway_chooses_the_certificate_by_sni(mesh):
     ca = CA.cert_pem.bytes().decode()
-    wait_for_status(world.api_http, 200, headers=SHOP)
-    assert get_tls(world.api_tls, "shop.test", ca)[0] == 200
-    assert get_tls(world.api_tls, "file.test", ca)[0] == 200
-    assert get_tls(world.api_tls, "file.test", ca, host="shop.test")[0] == 404
+    wait_for_status(mesh.api_http, 200, headers=SHOP)
+    assert get_tls(mesh.api_tls, "shop.test", ca)[0] == 200
+    assert get_tls(mesh.api_tls, "file.test", ca)[0] == 200
+    assert get_tls(mesh.api_tls, "file.test", ca, host="shop.test")[0] == 404
 
 
-def test_an_ingress_gateway_routes_by_host_and_has_a_leaf_for_it(world):
-    wait_for_status(world.in_http, 200, headers={"Host": "web.ingress.dc1.consul:80"})
-    assert get(world.in_http).status == 404
-    root = world.agent.get("/v1/agent/connect/ca/roots")["Roots"][0]["RootCert"]
-    status, body = get_tls(world.in_tls, "www.test", root)
+def test_an_ingress_gateway_routes_by_host_and_has_a_leaf_for_it(mesh):
+    wait_for_status(mesh.in_http, 200, headers={"Host": "web.ingress.dc1.consul:80"})
+    assert get(mesh.in_http).status == 404
+    root = mesh.agent.get("/v1/agent/connect/ca/roots")["Roots"][0]["RootCert"]
+    status, body = get_tls(mesh.in_tls, "www.test", root)
     assert (status, json.loads(body)["headers"]["x-via"]) == (200, "door")
-    assert get_tls(world.in_tls, "web.ingress.consul", root, host="www.test")[0] == 200
-    assert b"max_connections::77" in world.envoys["door"].ask("/clusters")
+    assert get_tls(mesh.in_tls, "web.ingress.consul", root, host="www.test")[0] == 200
+    assert b"max_connections::77" in mesh.envoys["door"].ask("/clusters")
 
 
 @pytest.mark.parametrize(("name", "prefix"), [("front", "api"), ("door", "in")])
-def test_intentions_apply_to_a_gateway_at_the_edge(world, name, prefix):
-    web, db = getattr(world, f"{prefix}_http"), getattr(world, f"{prefix}_tcp")
+def test_intentions_apply_to_a_gateway_at_the_edge(mesh, name, prefix):
+    web, db = getattr(mesh, f"{prefix}_http"), getattr(mesh, f"{prefix}_tcp")
     host = {"Host": "web.ingress.test"}
     wait_for_status(web, 200, headers=host)
     until_banner(db)
     for service in ("web", "db"):
-        intend(world.agent, name, service, "deny")
+        intend(mesh.agent, name, service, "deny")
     wait_for_status(web, 403, headers=host)
     until_banner(db, None)
     for service in ("web", "db"):
-        intend(world.agent, name, service, "allow")
+        intend(mesh.agent, name, service, "allow")
     wait_for_status(web, 200, headers=host)
 
 
-def test_a_terminating_gateway_originates_tls_and_checks_permissions(world):
-    wait_for_status(world.billing, 200, "/admin")
+def test_a_terminating_gateway_originates_tls_and_checks_permissions(mesh):
+    wait_for_status(mesh.billing, 200, "/admin")
     rules = [{"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}]
     sources = [{"Name": "shop", "Permissions": rules}]
-    configure(world.agent, "service-intentions", "billing", Sources=sources)
-    wait_for_status(world.billing, 403, "/admin")
-    assert get(world.billing, "/invoices").json()["path"] == "/invoices"
+    configure(mesh.agent, "service-intentions", "billing", Sources=sources)
+    wait_for_status(mesh.billing, 403, "/admin")
+    assert get(mesh.billing, "/invoices").json()["path"] == "/invoices"
 
 
-def test_a_terminating_gateway_serves_a_subset_and_refuses_the_denied(world):
-    for port in (world.ledger, world.builtin_ledger):
+def test_a_terminating_gateway_serves_a_subset_and_refuses_the_denied(mesh):
+    for port in (mesh.ledger, mesh.builtin_ledger):
         until_banner(port)
         assert {outcome(port, b"x")[: len(BANNER)] for _ in range(6)} == {BANNER}
-    intend(world.agent, "cron", "ledger", "deny")
-    until_banner(world.builtin_ledger, None)
-    assert outcome(world.ledger, b"") == BANNER
+    intend(mesh.agent, "cron", "ledger", "deny")
+    until_banner(mesh.builtin_ledger, None)
+    assert outcome(mesh.ledger, b"") == BANNER
 
 
-def test_a_built_in_sidecar_sends_requests_to_a_destination_that_is_its_upstream(world):
-    wait_for_status(world.builtin_rates, 200)
-    intend(world.agent, "cron", "rates", "deny")
-    wait_for_status(world.builtin_rates, 403)
+def test_a_built_in_sidecar_sends_requests_to_a_destination_that_is_its_upstream(mesh):
+    wait_for_status(mesh.builtin_rates, 200)
+    intend(mesh.agent, "cron", "rates", "deny")
+    wait_for_status(mesh.builtin_rates, 403)
 
 
-def test_mesh_gateways_carry_both_modes_and_intentions_still_apply(world):
+def test_mesh_gateways_carry_both_modes_and_intentions_still_apply(mesh):
     def passed():
         pattern = "tcp.mesh_gateway_.*downstream_cx_total"
-        return [world.envoys[name].stat(pattern) for name in ("mesh1", "mesh2")]
+        return [mesh.envoys[name].stat(pattern) for name in ("mesh1", "mesh2")]
 
     def hops(port):
         before = passed()
         reached = outcome(port, b"") == BANNER
         return reached and [now - then for now, then in zip(passed(), before, strict=True)]
 
-    wait_for("both gateways", lambda: hops(world.far) == [1, 1], seconds=30)
-    wait_for("only the remote gateway", lambda: hops(world.builtin_far) == [0, 1], seconds=30)
-    assert world.envoys["mesh2"].stat(f"listener.*_{world.wan2}.downstream_cx_total") >= 2
-    intend(world.remote, "shop", "far", "deny")
-    until_banner(world.far, None)
-    assert outcome(world.builtin_far, b"") == BANNER
+    wait_for("both gateways", lambda: hops(mesh.far) == [1, 1], seconds=30)
+    wait_for("only the remote gateway", lambda: hops(mesh.builtin_far) == [0, 1], seconds=30)
+    assert mesh.envoys["mesh2"].stat(f"listener.*_{mesh.wan2}.downstream_cx_total") >= 2
+    intend(mesh.remote, "shop", "far", "deny")
+    until_banner(mesh.far, None)
+    assert outcome(mesh.builtin_far, b"") == BANNER
 
 
-def test_every_gateway_accepts_its_configuration_and_reports_traffic(world):
+def test_every_gateway_accepts_its_configuration_and_reports_traffic(mesh):
     def problems():
-        found = streams(world.agent) | streams(world.remote)
+        found = streams(mesh.agent) | streams(mesh.remote)
         assert found.keys() >= {"front", "door", "exit", "mesh1", "mesh2"}
         return [
             each
@@ -323,36 +323,34 @@ def test_every_gateway_accepts_its_configuration_and_reports_traffic(world):
         ]
 
     wait_for("no problems", lambda: not problems(), seconds=20)
-    wait_for_status(world.api_http, 200, headers=SHOP)
-    wait_for_status(world.billing, 200)
-    intend(world.agent, "cron", "ledger", "deny")
-    until_banner(world.builtin_ledger, None)
+    wait_for_status(mesh.api_http, 200, headers=SHOP)
+    wait_for_status(mesh.billing, 200)
+    intend(mesh.agent, "cron", "ledger", "deny")
+    until_banner(mesh.builtin_ledger, None)
 
     def reported():
-        found = edges(world.agent)
+        found = edges(mesh.agent)
         denied = found.get(("cron", "ledger"), {}).get("Denied")
         return denied and {("front", "web"), ("shop", "billing")} <= found.keys()
 
     wait_for("the reports", reported, seconds=20)
-    assert not [
-        edge for edge in edges(world.agent) if edge[1] == "*" or edge == ("cron", "billing")
-    ]
+    assert not [edge for edge in edges(mesh.agent) if edge[1] == "*" or edge == ("cron", "billing")]
 
 
-def test_entries_are_read_with_their_status_and_go_durations(world):
-    route = world.agent.get("/v1/config/http-route/web")
+def test_entries_are_read_with_their_status_and_go_durations(mesh):
+    route = mesh.agent.get("/v1/config/http-route/web")
     assert [each["Reason"] for each in route["Status"]["Conditions"]] == ["Accepted", "Bound"]
     assert route["Rules"][2]["Filters"]["TimeoutFilter"] == {"RequestTimeout": 20 * 10**9}
     listener = {"Port": 1, "TLS": {"Certificates": [{"Name": "none"}]}}
-    configure(world.agent, "api-gateway", "spare", Listeners=[listener])
-    conditions = world.agent.get("/v1/config/api-gateway/spare")["Status"]["Conditions"]
+    configure(mesh.agent, "api-gateway", "spare", Listeners=[listener])
+    conditions = mesh.agent.get("/v1/config/api-gateway/spare")["Status"]["Conditions"]
     reasons = ["InvalidCertificates", "NoConflict", "InvalidCertificateRef"]
     assert [each["Reason"] for each in conditions] == reasons
 
 
-def test_only_an_ingress_gateway_gets_dns_names_and_only_its_own(world):
+def test_only_an_ingress_gateway_gets_dns_names_and_only_its_own(mesh):
     def names(service):
-        leaf = world.agent.get(f"/v1/agent/connect/ca/leaf/{service}?dns-san=www.test,bank.test")
+        leaf = mesh.agent.get(f"/v1/agent/connect/ca/leaf/{service}?dns-san=www.test,bank.test")
         extensions = x509.load_pem_x509_certificate(leaf["CertPEM"].encode()).extensions
         sans = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         return sans.get_values_for_type(x509.DNSName)

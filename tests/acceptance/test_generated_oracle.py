@@ -13,7 +13,7 @@ import pytest
 from support.polling import attempts
 from support.soak import sample
 
-from acceptance.beside import sides
+from acceptance.agent_pair import sides
 from acceptance.differential import Story, differences
 from acceptance.http_cases_generated import lives, made_up
 from acceptance.processes import Agent

@@ -6,7 +6,7 @@ import pytest
 from support.polling import attempts
 
 from acceptance import processes
-from acceptance.beside import running
+from acceptance.agent_pair import running
 from acceptance.differential import Step, Story, ask, differences
 from acceptance.gossip_cases import COORDINATES, ENCRYPTED, KEY, PLACED, PLAIN
 

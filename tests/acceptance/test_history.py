@@ -9,7 +9,7 @@ import pytest
 from support.polling import wait_for
 
 from acceptance import processes
-from acceptance.beside import running
+from acceptance.agent_pair import running
 from lictor.cli.main import run
 
 

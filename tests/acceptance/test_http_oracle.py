@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from acceptance import http_cases_edge, http_cases_txn, http_cases_ui
-from acceptance.beside import sides
+from acceptance.agent_pair import sides
 from acceptance.differential import Story, differences
 from acceptance.http_cases import STORIES as CORE_STORIES
 from acceptance.processes import Agent

@@ -8,7 +8,7 @@ import re
 import pytest
 from support.soak import sample
 
-from acceptance.beside import has_root, sides
+from acceptance.agent_pair import has_root, sides
 from acceptance.differential import Play, Story
 from acceptance.http_cases_generated_mesh import authorities, entries, rules, sidecars
 from acceptance.processes import MESH, Agent

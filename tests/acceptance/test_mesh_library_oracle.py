@@ -10,7 +10,7 @@ import pytest
 from support.polling import attempts
 
 from acceptance import processes
-from acceptance.beside import has_root, running
+from acceptance.agent_pair import has_root, running
 from acceptance.processes import MESH, consul_binary, free_port
 from acceptance.sidecars import PATIENCE, Sidecar, application, outcome, register
 from lictor.connect.client import NotReached, join

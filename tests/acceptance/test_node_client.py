@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from support.newer_fields import as_in_1_8
 
-from acceptance.beside import sides
+from acceptance.agent_pair import sides
 from acceptance.processes import REPOSITORY, Agent
 
 CLIENT = Path(__file__).parent / "node_client"

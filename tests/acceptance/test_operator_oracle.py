@@ -9,7 +9,7 @@ import pytest
 from support.newer_fields import as_in_1_8
 
 from acceptance import processes
-from acceptance.beside import knows_itself, sides
+from acceptance.agent_pair import knows_itself, sides
 from acceptance.differential import Masks, Step, Story, ask, differences
 from acceptance.operator_cases import STORIES
 from acceptance.processes import Agent

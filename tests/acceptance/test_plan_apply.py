@@ -8,7 +8,7 @@ import time
 import pytest
 
 from acceptance import processes
-from acceptance.beside import running
+from acceptance.agent_pair import running
 from acceptance.processes import MESH
 from lictor.cli.main import run
 

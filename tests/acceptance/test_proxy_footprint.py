@@ -12,7 +12,7 @@ import pytest
 from support.polling import wait_for
 
 from acceptance import processes
-from acceptance.beside import has_root, running
+from acceptance.agent_pair import has_root, running
 from acceptance.processes import MESH
 from acceptance.sidecars import Sidecar, application, outcome, register
 

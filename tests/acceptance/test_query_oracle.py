@@ -11,7 +11,7 @@ from support.dns_client import exchange, seen
 from support.dns_deviations import is_intended
 
 from acceptance import http_cases_query, processes
-from acceptance.beside import sides
+from acceptance.agent_pair import sides
 from acceptance.differential import Story, differences
 from acceptance.processes import Agent
 

@@ -14,8 +14,8 @@ from support.soak import SOAK, sample
 
 from acceptance.processes import new_agent
 from acceptance.schema_requests import LEAVE, operations
-from acceptance.schema_state import Furnished
-from acceptance.schema_trial import Trial
+from acceptance.schema_runner import Runner
+from acceptance.schema_state import PopulatedAgent
 
 pytestmark = pytest.mark.slow
 
@@ -24,18 +24,18 @@ EXAMPLES = 4 if SOAK else 2
 
 
 def test_no_generated_request_breaks_the_agent(tmp_path: Path) -> None:
-    with closing(Furnished(new_agent, tmp_path)) as ours:
+    with closing(PopulatedAgent(new_agent, tmp_path)) as ours:
         document = ours.agent.get("/v1/lictor/openapi.json")
-        trial = Trial(ours)
+        runner = Runner(ours)
         *others, leave = operations(document)
         chosen = [*sample(others, 4), leave]
         for operation in chosen:
-            trial.play(operation, seed=0, examples=EXAMPLES)
-    findings = [str(remark) for remark in trial.remarks if remark.is_finding]
+            runner.play(operation, seed=0, examples=EXAMPLES)
+    findings = [str(observation) for observation in runner.observations if observation.is_finding]
     assert not findings, "\n".join(findings[:20])
     paths = document["paths"]
     described = {f"{method.upper()} {path}" for path in paths for method in paths[path]}
     assert {operation.label for operation in (*others, leave)} == described
-    assert set(trial.asked) == {operation.label for operation in chosen}
-    assert len(+trial.done) > len(chosen) / 2, "most were refused by validation"
-    assert trial.done[LEAVE], "the agent did not live to the end"
+    assert set(runner.asked) == {operation.label for operation in chosen}
+    assert len(+runner.done) > len(chosen) / 2, "most were refused by validation"
+    assert runner.done[LEAVE], "the agent did not live to the end"

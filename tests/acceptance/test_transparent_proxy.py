@@ -19,7 +19,7 @@ from support.namespaces import Namespace
 from support.polling import wait_for
 
 from acceptance import processes
-from acceptance.beside import has_root, running
+from acceptance.agent_pair import has_root, running
 from acceptance.processes import MESH
 from acceptance.sidecars import ALWAYS_PASSING, Sidecar, forget_intention, intend
 

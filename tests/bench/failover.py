@@ -24,7 +24,7 @@ from statistics import median
 
 import msgspec
 from acceptance import processes
-from acceptance.background_clients import Crowd
+from acceptance.background_clients import BackgroundClients
 from acceptance.processes import Agent, ProcessFailed
 from support.polling import wait_for
 from support.process_cluster import ProcessCluster
@@ -89,13 +89,13 @@ def put(server: Agent, key: str, *, timeout: float) -> bool:
     return answer.status == 200
 
 
-class Writers(Crowd):
+class Writers(BackgroundClients):
     """Clients that write all the time; when each acknowledged write began and ended."""
 
     def __init__(self, servers: Sequence[Agent]) -> None:
         super().__init__()
         self.acknowledged: list[tuple[float, float]] = []
-        self.crowd(
+        self.add_threads(
             partial(self._write, server, f"bench/{server.name}.{number}")
             for server in servers
             for number in range(CLIENTS_PER_SERVER)

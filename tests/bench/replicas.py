@@ -19,7 +19,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 from acceptance import processes
-from acceptance.beside import has_root
+from acceptance.agent_pair import has_root
 from acceptance.processes import Agent, free_port
 from acceptance.sidecars import PATIENCE, Sidecar, application, register
 from support.polling import wait_for

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgpack
-from acceptance.background_clients import Crowd
+from acceptance.background_clients import BackgroundClients
 from acceptance.processes import Agent, free_port, lictor_command
 from msgspec.structs import replace
 from support.dns.fixture import command, row, svc
@@ -72,8 +72,8 @@ class Target:
                 with suppress(ConnectionError):  # a refusal may come before the end
                     stream.sendall(content)
 
-            writer, received = Crowd(), bytearray()
-            writer.crowd([write])
+            writer, received = BackgroundClients(), bytearray()
+            writer.add_threads([write])
             with writer, suppress(ConnectionError):
                 while not replies(received) and (chunk := stream.recv(1 << 20)):
                     received += chunk
@@ -256,13 +256,13 @@ def fill(target: Target) -> None:
     assert len(target.agent.get("/v1/catalog/service/large")) == INSTANCES
 
 
-class Prober(Crowd):
+class Prober(BackgroundClients):
     """Sends one uncached DNS query after the other, and notes the longest wait."""
 
     def __init__(self, agent: Agent) -> None:
         super().__init__()
         self.longest = 0.0
-        self.crowd([lambda: self._probe(agent)])
+        self.add_threads([lambda: self._probe(agent)])
 
     def _probe(self, agent: Agent) -> None:
         with socket.socket(type=socket.SOCK_DGRAM) as asking:

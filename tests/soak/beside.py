@@ -21,7 +21,7 @@ from typing import Any
 from urllib.parse import quote
 
 from acceptance import processes
-from acceptance.beside import knows_itself
+from acceptance.agent_pair import knows_itself
 from acceptance.differential import OWN_NODE, Play, Step, Story, ask
 from acceptance.http_grammar import KINDS, stories
 from acceptance.processes import Agent

@@ -15,30 +15,32 @@ from pathlib import Path
 
 from acceptance import processes
 from acceptance.schema_requests import operations
-from acceptance.schema_state import Furnished
-from acceptance.schema_trial import Trial, Verdict
+from acceptance.schema_runner import Runner, Verdict
+from acceptance.schema_state import PopulatedAgent
 
 SHOWN = 3
 """Remarks of one verdict that are shown for one operation; all are counted."""
 
 
-def show(trial: Trial, label: str, *, explained: bool) -> None:
+def show(runner: Runner, label: str, *, explained: bool) -> None:
     """Print the findings of one operation."""
     for verdict in Verdict:
-        remarks = [one for one in trial.remarks if (one.operation, one.verdict) == (label, verdict)]
-        for remark in sorted(remarks, key=lambda one: len(str(one.asked)))[:SHOWN]:
-            if explained or remark.is_finding:
-                print(remark, flush=True)
+        observations = [
+            one for one in runner.observations if (one.operation, one.verdict) == (label, verdict)
+        ]
+        for observation in sorted(observations, key=lambda one: len(str(one.asked)))[:SHOWN]:
+            if explained or observation.is_finding:
+                print(observation, flush=True)
 
 
-def sum_up(trial: Trial, *, seconds: float) -> None:
+def sum_up(runner: Runner, *, seconds: float) -> None:
     """Print what was asked, and what became of it."""
-    modes = ", ".join(f"{count} {mode}" for mode, count in trial.modes.items())
-    sent, covered = trial.asked.total(), len(trial.asked)
+    modes = ", ".join(f"{count} {mode}" for mode, count in runner.modes.items())
+    sent, covered = runner.asked.total(), len(runner.asked)
     print(f"{sent} requests ({modes}), {covered} operations, {seconds:.0f} s")
     for verdict in Verdict:
-        print(f"{trial.verdicts[verdict]:7}  {verdict.value}")
-    print("never done:", ", ".join(label for label in trial.asked if not trial.done[label]))
+        print(f"{runner.verdicts[verdict]:7}  {verdict.value}")
+    print("never done:", ", ".join(label for label in runner.asked if not runner.done[label]))
 
 
 def main() -> None:
@@ -52,18 +54,18 @@ def main() -> None:
     began = time.monotonic()
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="schema-")))
-        ours, theirs = Furnished(processes.lictor, directory / "ours"), None
+        ours, theirs = PopulatedAgent(processes.lictor, directory / "ours"), None
         stack.callback(ours.close)
         if processes.consul_binary():
-            theirs = Furnished(processes.consul, directory / "theirs")
+            theirs = PopulatedAgent(processes.consul, directory / "theirs")
             stack.callback(theirs.close)
-        trial = Trial(ours, theirs)
+        runner = Runner(ours, theirs)
         for operation in operations(ours.agent.get("/v1/lictor/openapi.json")):
             if arguments.only in operation.label:
-                trial.play(operation, seed=arguments.seed, examples=arguments.examples)
-                show(trial, operation.label, explained=arguments.explained)
-    sum_up(trial, seconds=time.monotonic() - began)
-    sys.exit(any(remark.is_finding for remark in trial.remarks))
+                runner.play(operation, seed=arguments.seed, examples=arguments.examples)
+                show(runner, operation.label, explained=arguments.explained)
+    sum_up(runner, seconds=time.monotonic() - began)
+    sys.exit(any(observation.is_finding for observation in runner.observations))
 
 
 if __name__ == "__main__":

@@ -28,7 +28,7 @@ import uuid
 from functools import partial
 from pathlib import Path
 
-from acceptance.background_clients import Crowd
+from acceptance.background_clients import BackgroundClients
 from acceptance.processes import REPOSITORY, Agent, lictor_command
 from support.polling import wait_for
 from support.process_cluster import ProcessCluster
@@ -116,14 +116,14 @@ def resolve(agent: Agent, name: str) -> list[str]:
         return [socket.inet_ntoa(each.head) for each in parse_reply(asking.recv(4096)).answers]
 
 
-class Writers(Crowd):
+class Writers(BackgroundClients):
     """Writes new keys through each agent, and remembers the acknowledged ones."""
 
     def __init__(self, agents: list[Agent]) -> None:
         super().__init__()
         self.acknowledged: list[str] = []
         self.failed = 0
-        self.crowd(partial(self._write, agent) for agent in agents)
+        self.add_threads(partial(self._write, agent) for agent in agents)
 
     def _write(self, agent: Agent) -> None:
         for number in range(MAX_WRITES):

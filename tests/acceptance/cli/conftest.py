@@ -16,7 +16,7 @@ from functools import partial
 import pytest
 from support.cli_output import Outcome, masked, shown
 
-from acceptance import consul, processes
+from acceptance import consul_server, processes
 from lictor.cli.main import run
 
 FAST_ELECTION = "performance { raft_multiplier = 1 }\n"
@@ -24,12 +24,14 @@ FAST_ELECTION = "performance { raft_multiplier = 1 }\n"
 
 @pytest.fixture(scope="session")
 def key():
-    return subprocess.check_output([consul.BINARY, "keygen"], text=True).strip()
+    return subprocess.check_output([consul_server.BINARY, "keygen"], text=True).strip()
 
 
 @pytest.fixture(scope="session")
 def address(tmp_path_factory, key):
-    with consul.server(tmp_path_factory.mktemp("consul"), key=key, more=FAST_ELECTION) as where:
+    with consul_server.server(
+        tmp_path_factory.mktemp("consul"), key=key, more=FAST_ELECTION
+    ) as where:
         yield where
 
 
@@ -37,9 +39,9 @@ def address(tmp_path_factory, key):
 def guarded(tmp_path_factory, key):
     """A server with ACLs; the value is its address and a token that may do everything."""
     acl = FAST_ELECTION + 'acl { enabled = true default_policy = "deny" }'
-    with consul.server(tmp_path_factory.mktemp("guarded"), key=key, more=acl) as where:
+    with consul_server.server(tmp_path_factory.mktemp("guarded"), key=key, more=acl) as where:
         made = subprocess.check_output(
-            [consul.BINARY, "acl", "bootstrap", f"-http-addr={where}"], text=True
+            [consul_server.BINARY, "acl", "bootstrap", f"-http-addr={where}"], text=True
         )
         yield where, re.search(r"SecretID: +(\S+)", made)[1]
 
@@ -60,7 +62,7 @@ def own_guarded(tmp_path_factory):
 
 def theirs(words):
     done = subprocess.run(
-        [consul.BINARY, *words], capture_output=True, timeout=30, stdin=subprocess.DEVNULL
+        [consul_server.BINARY, *words], capture_output=True, timeout=30, stdin=subprocess.DEVNULL
     )
     return Outcome(done.returncode, masked(done.stdout), masked(done.stderr))
 

@@ -10,7 +10,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from acceptance import consul
+from acceptance import consul_server
 from lictor.cli.main import run
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_consul]
@@ -216,7 +216,7 @@ def test_acl_token_list(play_guarded, capfdbinary, flags):
     # in no particular order, as the server gives them; where 1.8 should list node identities it
     # lists service identities once more
     words = ["acl", "token", "list", *flags]
-    expected = subprocess.check_output([consul.BINARY, *words])
+    expected = subprocess.check_output([consul_server.BINARY, *words])
     expected = re.sub(rb"(Service Identities:\n( .*\n)+)\1", rb"\1", expected)
     assert run(words) == 0
     ours = re.sub(rb"Node Identities:\n( .*\n)+", b"", capfdbinary.readouterr()[0])
@@ -225,7 +225,7 @@ def test_acl_token_list(play_guarded, capfdbinary, flags):
 
 def test_acl_token_list_in_json(play_guarded, capfdbinary):
     words = ["acl", "token", "list", "-format=json"]
-    expected = subprocess.check_output([consul.BINARY, *words])
+    expected = subprocess.check_output([consul_server.BINARY, *words])
     assert run(words) == 0
     ours = json.loads(capfdbinary.readouterr()[0])
     by_id = {one["AccessorID"]: json.dumps(one) for one in ours}

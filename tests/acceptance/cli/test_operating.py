@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from acceptance import consul
+from acceptance import consul_server
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_consul]
 
@@ -31,7 +31,7 @@ def test_membership(play, address):
 
 
 def test_keyring(play, address, tmp_path):
-    second = subprocess.check_output([consul.BINARY, "keygen"], text=True).strip()
+    second = subprocess.check_output([consul_server.BINARY, "keygen"], text=True).strip()
     play(f"""
         keyring
         keyring -list

@@ -10,7 +10,7 @@ import pytest
 from support.cli_output import Outcome, masked, shown
 from support.config_entries import ENTRIES
 
-from acceptance import consul, processes
+from acceptance import consul_server, processes
 from acceptance.processes import MESH
 from lictor.cli.main import run
 
@@ -119,7 +119,7 @@ def test_our_agent_serves_both_tools(
 
     def with_theirs(one):
         done = subprocess.run(
-            [consul.BINARY, *one], capture_output=True, timeout=30, stdin=subprocess.DEVNULL
+            [consul_server.BINARY, *one], capture_output=True, timeout=30, stdin=subprocess.DEVNULL
         )
         return Outcome(done.returncode, masked(done.stdout), masked(done.stderr))
 

@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from acceptance import consul
+from acceptance import consul_server
 from lictor.cli.main import run
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_consul]
@@ -149,7 +149,7 @@ def test_members(play):
 
 def test_info_has_the_same_sections(play, address, capfdbinary, monkeypatch):
     monkeypatch.setenv("CONSUL_HTTP_ADDR", address)
-    theirs = subprocess.check_output([consul.BINARY, "info"], text=True)
+    theirs = subprocess.check_output([consul_server.BINARY, "info"], text=True)
     assert run(["info"]) == 0
     ours = capfdbinary.readouterr()[0].decode()
     # the numbers move between the two calls

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from acceptance import consul
+from acceptance import consul_server
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_consul]
 
@@ -79,7 +79,7 @@ def test_lock(play):
 def both_ways(other):
     """A command line of ours or theirs that holds a lock while the other is tried."""
     ours = [sys.executable, "-m", "lictor.cli.main"]
-    return (ours, [consul.BINARY]) if other == "theirs" else ([consul.BINARY], ours)
+    return (ours, [consul_server.BINARY]) if other == "theirs" else ([consul_server.BINARY], ours)
 
 
 @pytest.mark.parametrize("second", ["ours", "theirs"])
@@ -129,7 +129,7 @@ def test_a_child_is_terminated_when_its_lock_is_lost(address, monkeypatch):
     with held:
         assert held.stdout.readline() == "held\n"
         subprocess.run(
-            [consul.BINARY, "kv", "delete", "lost/.lock"], check=True, capture_output=True
+            [consul_server.BINARY, "kv", "delete", "lost/.lock"], check=True, capture_output=True
         )
         assert held.stdout.readline() == "told\n"
         assert held.wait(timeout=30) == 0  # how it ended is not the child's own doing
@@ -163,10 +163,14 @@ def test_a_watch_runs_its_child_after_each_change(address, monkeypatch):
         assert watch.stdout.readline() == "null\n"
         for value, encoded in (("1", "MQ=="), ("2", "Mg==")):
             subprocess.run(
-                [consul.BINARY, "kv", "put", "changing", value], check=True, capture_output=True
+                [consul_server.BINARY, "kv", "put", "changing", value],
+                check=True,
+                capture_output=True,
             )
             assert f'"Value":"{encoded}"' in watch.stdout.readline()
-        subprocess.run([consul.BINARY, "kv", "delete", "changing"], check=True, capture_output=True)
+        subprocess.run(
+            [consul_server.BINARY, "kv", "delete", "changing"], check=True, capture_output=True
+        )
         assert watch.stdout.readline() == "null\n"
         watch.terminate()
         assert watch.wait(timeout=30) == 0
@@ -184,5 +188,7 @@ def test_a_lock_that_is_interrupted_ends_its_child_and_is_given_back(address, mo
         held.send_signal(number)
         assert held.stdout.readline() == "told\n"
         assert held.wait(timeout=30) == 0
-    keys = subprocess.check_output([consul.BINARY, "kv", "get", "-keys", "stopped"], text=True)
+    keys = subprocess.check_output(
+        [consul_server.BINARY, "kv", "get", "-keys", "stopped"], text=True
+    )
     assert keys == ""

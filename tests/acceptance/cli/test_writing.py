@@ -7,7 +7,7 @@ import subprocess
 import pytest
 from support.config_entries import ENTRIES
 
-from acceptance import consul
+from acceptance import consul_server
 from lictor.cli.main import run
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_consul]
@@ -224,7 +224,7 @@ def test_tls(play, tmp_path):
         tls cert create -client -ca=/nope -key=/nope
     """)
     made = []
-    for tool in (consul.BINARY, None):
+    for tool in (consul_server.BINARY, None):
         words = [["tls", "ca", "create"], ["tls", "cert", "create", "-server"]]
         for one in words:
             if tool:

@@ -21,7 +21,7 @@ from pathlib import Path
 from support.polling import wait_for
 
 from acceptance import processes
-from acceptance.beside import has_root, running
+from acceptance.agent_pair import has_root, running
 from acceptance.processes import MESH, Agent, free_port
 from acceptance.sidecars import ALWAYS_PASSING
 

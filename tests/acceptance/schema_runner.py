@@ -19,8 +19,8 @@ from typing import Any
 
 from schemathesis import GenerationMode
 
-from acceptance.schema_requests import LEAVE, Asked, Bender, cases
-from acceptance.schema_state import MANAGEMENT, Furnished
+from acceptance.schema_requests import LEAVE, Asked, RequestBuilder, cases
+from acceptance.schema_state import MANAGEMENT, PopulatedAgent
 
 STREAMS = frozenset({"/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/lictor/stream"})
 NO_ANSWER = 0
@@ -72,7 +72,7 @@ UNPRINTABLE = Answer(400, "")
 
 
 @dataclass(frozen=True)
-class Remark:
+class Observation:
     """A request that is a finding, or would be one but for its verdict."""
 
     verdict: Verdict
@@ -91,7 +91,7 @@ class Remark:
         return f"=== {self.verdict.value}\n{self.asked}\n{answers}\n{self.logged[-1500:]}"
 
 
-def send(side: Furnished, asked: Asked) -> Answer:
+def send(side: PopulatedAgent, asked: Asked) -> Answer:
     """The answer to one request; of a stream, its head alone."""
     agent = side.agent
     with closing(http.client.HTTPConnection(agent.host, agent.ports.http, timeout=15)) as line:
@@ -104,10 +104,10 @@ def send(side: Furnished, asked: Asked) -> Answer:
             return Answer(NO_ANSWER, repr(error))
 
 
-class Trial:
+class Runner:
     """Plays operations against ``ours``; without ``theirs``, only what breaks it is found."""
 
-    def __init__(self, ours: Furnished, theirs: Furnished | None = None) -> None:
+    def __init__(self, ours: PopulatedAgent, theirs: PopulatedAgent | None = None) -> None:
         self._ours, self._theirs = ours, theirs
         self._written = self._diverged = False
         self.asked: Counter[str] = Counter()
@@ -115,17 +115,17 @@ class Trial:
         """By operation, the requests that were answered with 200."""
         self.modes: Counter[str] = Counter()
         self.verdicts: Counter[Verdict] = Counter()
-        self.remarks: list[Remark] = []
+        self.observations: list[Observation] = []
 
     def play(self, operation: Any, *, seed: int, examples: int) -> None:
         """So many requests that keep to the description, and so many that do not."""
         if self._written:
             self._restore()
-        bender = Bender(operation, random.Random(f"{seed} {operation.label}"))
+        builder = RequestBuilder(operation, random.Random(f"{seed} {operation.label}"))
         for mode in GenerationMode:
             for case in cases(operation, mode, seed=seed, examples=examples):
                 self.modes[mode.value] += 1
-                self._try(operation, bender.request(case, self._ours.ids))
+                self._try(operation, builder.request(case, self._ours.ids))
                 if operation.label == LEAVE and self.done[LEAVE]:
                     return
 
@@ -147,7 +147,9 @@ class Trial:
         self.verdicts[verdict] += 1
         if verdict not in {Verdict.DONE, Verdict.REFUSED, Verdict.ALIKE, Verdict.UNCOMPARED}:
             logged = logged if verdict is Verdict.BROKEN else ""
-            self.remarks.append(Remark(verdict, operation.label, asked, ours, theirs, logged))
+            self.observations.append(
+                Observation(verdict, operation.label, asked, ours, theirs, logged)
+            )
         if ours.status == NO_ANSWER or (theirs and theirs.text.startswith(GONE)):
             self._restore()
 

@@ -13,7 +13,7 @@ import pytest
 from support.polling import attempts, wait_for
 
 from acceptance import processes
-from acceptance.beside import has_root
+from acceptance.agent_pair import has_root
 from acceptance.differential import OWN_NODE
 from acceptance.processes import Agent
 
