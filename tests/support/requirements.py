@@ -93,7 +93,7 @@ REQUIREMENTS = {
         programs.compose, f"install Docker Compose, or micromamba and {GET_PEERS}"
     ),
     "iproute2": installed("iproute2", "ip"),
-    "iptables": installed("iptables", "iptables-restore", "ip6tables-restore"),
+    "iptables": Requirement(lambda: programs.find("iptables-restore"), "install iptables"),
     "namespaces": Requirement(
         machines.how_to_isolate, "run as root, or allow user namespaces", is_program=False
     ),
