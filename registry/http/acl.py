@@ -5,6 +5,6 @@ from .api.acl import legacy as acl_old
 from .api.acl import policies as acl_policies
 from .api.acl import templated as acl_templated
 from .api.acl import tokens as acl_tokens
-from .api.acl.general import route
+from .api.acl.routes import route
 
 __all__ = ["acl_methods", "acl_old", "acl_policies", "acl_templated", "acl_tokens", "route"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from importlib import import_module
 from pkgutil import iter_modules
+from types import ModuleType
 
 _loaded: set[str] = set()
 
@@ -16,7 +17,9 @@ async def preload(name: str) -> None:
         _loaded.add(name)
 
 
-def import_submodules(package: str) -> None:
-    """Import every module of ``package``, in the order of their names, for what they declare."""
-    for module in iter_modules(import_module(package).__path__):
-        import_module(f"{package}.{module.name}")
+def import_submodules(package: str) -> list[ModuleType]:
+    """Import every module in and below ``package`` for what it declares, in the order of names."""
+    modules = []
+    for found in iter_modules(import_module(package).__path__, f"{package}."):
+        modules += import_submodules(found.name) if found.ispkg else [import_module(found.name)]
+    return modules
