@@ -166,7 +166,7 @@ class GRPCPorts:
             local=host.local,
             backend=backend,
             tokens=tokens,
-            leaf_postdated_to=host.leaf_postdated_to,
+            leaf_postdated_to=host.leaves.postdated_to,
         )
         self._xds = XDSServer(agent, self._metrics, on_worker_connection=self._relay.exempt)
         self._grpc.add_generic_rpc_handlers(self._xds.handlers())

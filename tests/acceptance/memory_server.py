@@ -17,12 +17,12 @@ from lictor.connect.intentions.flows import Flow
 from lictor.registry.errors import NoLeader, NotFound, RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.http.api.table import GROUPS
-from lictor.registry.http.routing.interfaces import HTTPConfig, Mode
+from lictor.registry.http.routing.interfaces import HTTPConfig
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.http.server.server import HTTPServer
 from lictor.registry.model.commands import SERVER, AnyCommand, Entry, Origin, RegisterEntity, encode
 from lictor.registry.model.operator import AnyOperatorRequest, ReportAudit
-from lictor.registry.model.questions import Question
+from lictor.registry.model.questions import Mode, Question
 from lictor.registry.model.records import (
     DEFAULT_WEIGHTS,
     NO_CONNECT,

@@ -152,7 +152,7 @@ async def test_the_connect_ca_admits_only_agents_and_only_to_rpc(cluster, pems, 
     assert streams
     assert not any(map(security.is_server, streams))
 
-    leaf, _, _ = await agent.host.leaf("web")
+    leaf, _, _ = await agent.host.leaves.get("web")
     port.security.set_auto_certificate(AutoCertificate(leaf.cert_pem, leaf.private_key_pem))
     assert not await asks(cluster, agent, port.callers())
 

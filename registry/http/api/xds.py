@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from lictor.connect.telemetry import StreamStatus
-from lictor.registry.http.routing.interfaces import AgentAccess
+from lictor.registry.agent.facade import AgentFacade
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
@@ -14,7 +14,7 @@ from lictor.registry.http.routing.routes import RouteTable
 route = RouteTable("lictor")
 
 
-def xds_self(agent: AgentAccess) -> dict[str, Any] | None:
+def xds_self(agent: AgentFacade) -> dict[str, Any] | None:
     """``xDS`` of ``/v1/agent/self``; ``None`` if it is not served. A port that is off is -1."""
     if agent.xds is None:
         return None

@@ -1,183 +1,20 @@
-"""The HTTP API's configuration and its interfaces to the agent, DNS and the process."""
+"""The HTTP API's configuration and its interfaces to DNS and the process."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
 import msgspec
 from msgspec import field
 
-from lictor.registry.agent.exposed_checks import ExposedPaths
-from lictor.registry.agent.responses import AgentService, Leaf, LocalHealth, ShownMember
-from lictor.registry.agent.user_events import UserEvent
-from lictor.registry.agent.xds import XDSAccess
 from lictor.registry.limits import input_limits
-from lictor.registry.membership.coordinates import Coordinate
-from lictor.registry.model.definitions import CheckDefinition, ServiceDefinition
 from lictor.registry.model.dns_explanation import DNSExplanation
-from lictor.registry.model.operator import Ring, SelfCheck
-from lictor.registry.model.questions import Mode
-from lictor.registry.model.records import HealthCheck, NodeService
 from lictor.registry.model.server_tags import COMPATIBLE_VERSION
 from lictor.registry.queries.blocking import DEFAULT_WAIT, MAX_WAIT
 from lictor.registry.telemetry.collector import MetricNames
 
 from .metrics_proxy import MetricsProxy
-
-
-class AgentAccess(Protocol):
-    """The local agent: its services, checks and gossip pools. Raises ``registry.errors``."""
-
-    @property
-    def xds(self) -> XDSAccess | None:
-        """The xDS server; ``None`` if no gRPC port is on."""
-
-    async def register_service(
-        self,
-        definition: ServiceDefinition,
-        *,
-        replace_existing_checks: bool = False,
-        token: str = "",
-    ) -> None:
-        """Validate, store and sync a service with its checks."""
-
-    async def deregister_service(self, service_id: str, *, token: str = "") -> None:
-        """Remove a service, its checks and its sidecar; an unknown ID is not an error."""
-
-    async def register_check(self, definition: CheckDefinition, *, token: str = "") -> None:
-        """Validate, store and sync a check."""
-
-    async def deregister_check(self, check_id: str, *, token: str = "") -> None:
-        """Remove a check; an unknown ID is not an error."""
-
-    async def update_ttl(self, check_id: str, status: str, output: str, *, token: str = "") -> None:
-        """Set the status of a TTL check and reset its TTL."""
-
-    def services(self) -> Mapping[str, AgentService]:
-        """Local services by id."""
-
-    def checks(self) -> Mapping[str, HealthCheck]:
-        """Local checks by id."""
-
-    def record_of(self, service_id: str) -> NodeService | None:
-        """The record of a local service; ``None`` when there is none."""
-
-    def name_of(self, service_id: str) -> str | None:
-        """The name of a local service; ``None`` when there is none."""
-
-    def owner_of(self, check_id: str) -> str | None:
-        """The service name of a local check: empty for a node check, ``None`` if it is unknown."""
-
-    async def service(self, service_id: str, *, hash_: str = "", wait: float = 0.0) -> AgentService:
-        """One service with its ``content_hash``; blocks while that equals ``hash_``.
-
-        Raises:
-            NotFound: there is no such service.
-        """
-
-    def exposed_checks(self, proxy_id: str, *, central: bool) -> ExposedPaths:
-        """The check paths that a proxy must expose; ``central`` if a config entry asks for them."""
-
-    async def service_maintenance(
-        self, service_id: str, *, enable: bool, reason: str, token: str = ""
-    ) -> None:
-        """Enable or disable maintenance mode for a service."""
-
-    async def node_maintenance(self, *, enable: bool, reason: str, token: str = "") -> None:
-        """Enable or disable maintenance mode for the node."""
-
-    def local_health(self, service_id: str) -> LocalHealth | None:
-        """The health of a local service; ``None`` when there is none."""
-
-    def local_health_by_name(self, name: str) -> Sequence[LocalHealth]:
-        """The health of every local instance of a service."""
-
-    async def leaf(
-        self,
-        service: str,
-        *,
-        index: int = 0,
-        wait: float = 0.0,
-        token: str = "",
-        names: tuple[str, ...] = (),
-    ) -> tuple[Leaf, bool, float]:
-        """A service's leaf certificate and key, whether it was a cache hit, and its age in seconds.
-
-        With ``index``, blocks until the leaf's index exceeds it, for at most ``wait`` seconds.
-
-        Raises:
-            RegistryError: no certificate is cached and none can be obtained.
-        """
-
-    def members(self, *, wan: bool = False) -> Sequence[ShownMember] | None:
-        """The known gossip members, this agent first; ``None`` for ``wan`` without a WAN pool."""
-
-    async def fire(self, event: UserEvent) -> None:
-        """Broadcast a user event to every agent.
-
-        Raises:
-            Refused: it is too large for gossip.
-        """
-
-    async def events(
-        self, name: str, *, index: int = 0, wait: float = 0.0
-    ) -> tuple[Sequence[UserEvent], int]:
-        """The recent events called ``name`` (all if it is empty), and the index of the newest.
-
-        Blocks for at most ``wait`` seconds (0: ten minutes) while that index equals ``index``.
-        """
-
-    async def keys(self, *, local_only: bool, relay_factor: int, token: str = "") -> Sequence[Ring]:
-        """The gossip keys of each pool; with ``local_only``, of the LAN pool.
-
-        ``token`` is sent with the requests to other datacenters.
-
-        Raises:
-            Refused: this agent is not a server, or not every member responded.
-        """
-
-    async def change_keys(
-        self, operation: str, key: str, *, relay_factor: int, token: str = ""
-    ) -> None:
-        """``install``, ``use`` or ``remove`` a key (base64) on every member.
-
-        Raises:
-            Refused: this agent is not a server, or the operation failed on a member.
-        """
-
-    def coordinate(self) -> Coordinate:
-        """This agent's network coordinate."""
-
-    def metadata(self) -> Mapping[str, str]:
-        """The node metadata, as in the catalog."""
-
-    def stats(self) -> Mapping[str, Mapping[str, str]]:
-        """``Stats`` of ``/v1/agent/self``; every value is a string."""
-
-    def postdated_leaves(self) -> Mapping[str, tuple[float, bool]]:
-        """By service, when its newest leaf begins, if in the future, and whether another works."""
-
-    def leaf_postdated_to(self, service: str) -> int:
-        """When the leaf that ``service`` gets begins, if that is in the future; otherwise 0."""
-
-    def self_check(self) -> SelfCheck:
-        """What the configuration exposes, for ``lictor doctor``."""
-
-    def debug_config(self) -> Mapping[str, Any]:
-        """``DebugConfig`` of ``/v1/agent/self``: the settings, with secrets redacted."""
-
-    async def join(self, address: str, *, wan: bool) -> None:
-        """Join a cluster through the member at ``address``."""
-
-    async def force_leave(self, node: str, *, prune: bool, wan: bool = False) -> None:
-        """Force a failed member to leave; with ``wan``, a WAN member (``name.dc``)."""
-
-    async def leave(self) -> None:
-        """Leave the cluster and stop."""
-
-    async def reload_config(self) -> None:
-        """Reload the configuration."""
 
 
 class DNSExplainer(Protocol):
@@ -300,6 +137,3 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """If above 0, metrics are also served in the Prometheus format."""
     answer_lane: bool = True
     """Whether the response cache serves repeated reads without parsing them."""
-
-
-__all__ = ["AgentAccess", "HTTPConfig", "HealthCheck", "Mode", "ProcessAccess"]

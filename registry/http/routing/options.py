@@ -15,9 +15,10 @@ from lictor.registry.compat import durations, unsupported
 from lictor.registry.compat.url import BadNumber, Query, parse_uint, quoted
 from lictor.registry.errors import Refused
 from lictor.registry.limits import input_limits
+from lictor.registry.model.questions import Mode
 
 from .errors import StatusError, bad_request
-from .interfaces import HTTPConfig, Mode
+from .interfaces import HTTPConfig
 
 NAMESPACE_REFUSED: Final = (
     'Bad request: Invalid query parameter: "ns" - Namespaces are a Consul Enterprise feature'

@@ -31,11 +31,12 @@ from .response import cache_headers
 
 if TYPE_CHECKING:
     from lictor.registry.agent.acl_cache import ACLCache
+    from lictor.registry.agent.facade import AgentFacade
     from lictor.registry.agent.tokens import AgentTokens
     from lictor.registry.backend.interface import Backend
     from lictor.registry.model.records import CheckServiceNode
 
-    from .interfaces import AgentAccess, DNSExplainer, HTTPConfig, ProcessAccess
+    from .interfaces import DNSExplainer, HTTPConfig, ProcessAccess
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -78,7 +79,7 @@ class ServerContext:
     config: HTTPConfig
     runtime: Runtime
     server: Backend
-    agent: AgentAccess | None
+    agent: AgentFacade | None
     metrics: CollectorRegistry
     """All metrics of this process."""
     intervals: Intervals
@@ -162,7 +163,7 @@ class Request:
         return self.context.server
 
     @property
-    def agent(self) -> AgentAccess:
+    def agent(self) -> AgentFacade:
         """The local agent."""
         agent = self.context.agent
         if agent is None:

@@ -12,13 +12,13 @@ from prometheus_client.registry import CollectorRegistry
 from lictor.registry.agent.acl_cache import ACLCache
 from lictor.registry.agent.audit_reporter import AuditReporter
 from lictor.registry.agent.cache import Cache
+from lictor.registry.agent.facade import AgentFacade
 from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.backend.interface import Backend
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.api.version import own_version
 from lictor.registry.http.docs.openapi import document
 from lictor.registry.http.routing.interfaces import (
-    AgentAccess,
     DNSExplainer,
     HTTPConfig,
     ProcessAccess,
@@ -49,7 +49,7 @@ class HTTPServer:
         *,
         runtime: Runtime,
         server: Backend,
-        agent: AgentAccess | None = None,
+        agent: AgentFacade | None = None,
         groups: Iterable[RouteTable] = GROUPS,
         metrics: CollectorRegistry | None = None,
         process: ProcessAccess | None = None,
