@@ -14,10 +14,10 @@ from pprint import pformat
 from typing import Any
 
 import pytest
+from support.memory_server import MemoryAgent
 from support.newer_fields import as_in_1_8
 from support.polling import eventually
 
-from acceptance.memory_server import MemoryAgent
 from acceptance.processes import Agent as Process
 from lictor.registry.agent.agent import Agent
 from lictor.registry.agent.identity import AgentIdentity

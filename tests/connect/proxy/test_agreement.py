@@ -16,8 +16,8 @@ from urllib.parse import urlencode
 
 import msgspec
 import pytest
-from acceptance.memory_server import MemoryAgent
 from msgspec.structs import replace
+from support.memory_server import MemoryAgent
 from support.mesh.authority import authority, uri
 from support.mesh.policies import a_call, a_policy, by_hand
 from support.mesh.worker import APP, PUBLIC, Peer, WorkerHarness, client_context, snapshot

@@ -11,8 +11,8 @@ from collections.abc import Awaitable
 from types import SimpleNamespace
 
 import pytest
-from acceptance.memory_server import MemoryAgent, head
 from support import manual_clock
+from support.memory_server import MemoryAgent, head
 from support.polling import until
 
 from lictor.raft.errors import NotLeader

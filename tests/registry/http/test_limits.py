@@ -11,9 +11,9 @@ from urllib.parse import quote, unquote_to_bytes
 
 import aiohttp
 import pytest
-from acceptance.memory_server import MemoryAgent
 from hypothesis import given
 from hypothesis import strategies as st
+from support.memory_server import MemoryAgent
 
 from lictor.registry.acl.authorizer import Grant, compile_rights
 from lictor.registry.acl.policy import parse_rules

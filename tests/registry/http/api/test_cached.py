@@ -6,8 +6,8 @@ import asyncio
 import json
 
 import pytest
-from acceptance.memory_server import MemoryAgent
 from support.manual_clock import HandClock
+from support.memory_server import MemoryAgent
 from support.polling import until
 
 from lictor.registry.agent.cache import MAX_RETRY, TTL

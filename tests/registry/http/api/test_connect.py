@@ -6,7 +6,7 @@ import asyncio
 import json
 
 import pytest
-from acceptance.memory_server import MemoryAgent
+from support.memory_server import MemoryAgent
 
 from lictor.registry.errors import NoLeader
 from lictor.registry.rpc.protocol import Area

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 
 import pytest
-from acceptance.memory_server import MemoryAgent
 from prometheus_client import CollectorRegistry
+from support.memory_server import MemoryAgent
 
 from lictor.dns.metrics import DNSMetrics
 from lictor.dns.options import DNSOptions

@@ -6,9 +6,9 @@ import asyncio
 import json
 
 import pytest
-from acceptance.memory_server import MemoryAgent
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support.memory_server import MemoryAgent
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import json
 from random import Random
 
 import pytest
-from acceptance.memory_server import NODE, MemoryAgent, MemoryServer
+from support.memory_server import NODE, MemoryAgent, MemoryServer
 
 from lictor.registry.agent.agent import Agent
 from lictor.registry.agent.cache import Cache

@@ -7,7 +7,7 @@ import json
 
 import msgspec
 import pytest
-from acceptance.memory_server import MemoryAgent, MemoryServer
+from support.memory_server import MemoryAgent, MemoryServer
 
 from lictor.registry.http.routing.pagination import NEXT, token
 from lictor.registry.model.commands import SetKey

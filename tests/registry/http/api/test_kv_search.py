@@ -6,7 +6,7 @@ import json
 from urllib.parse import urlencode
 
 import pytest
-from acceptance.memory_server import MemoryAgent
+from support.memory_server import MemoryAgent
 
 from lictor.registry.model.commands import SetKey
 from lictor.registry.model.questions import SearchKeys

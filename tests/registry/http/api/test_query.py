@@ -6,7 +6,7 @@ import json
 from itertools import pairwise
 
 import pytest
-from acceptance.memory_server import MemoryAgent
+from support.memory_server import MemoryAgent
 
 from lictor.registry.errors import Unavailable
 from lictor.registry.rpc.protocol import Area

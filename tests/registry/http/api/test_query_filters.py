@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from acceptance.memory_server import MemoryAgent
+from support.memory_server import MemoryAgent
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from acceptance.memory_server import MemoryAgent
+from support.memory_server import MemoryAgent
 
 from lictor.registry.compat import unsupported
 from lictor.registry.http.api.table import GROUPS

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from acceptance.memory_server import MemoryAgent
 from multidict import CIMultiDict
+from support.memory_server import MemoryAgent
 
 from lictor.registry.http.routing.cross_origin import CROSS_ORIGIN, UNKNOWN_HOST, refusal
 from lictor.registry.http.routing.interfaces import HTTPConfig

@@ -4,9 +4,9 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
-from acceptance.memory_server import MemoryAgent
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
+from support.memory_server import MemoryAgent
 
 from lictor.cli.daemon import options
 from lictor.registry.errors import InvalidConfig

@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 
 import pytest
-from acceptance.memory_server import MemoryAgent
 from hypothesis import given
 from hypothesis import strategies as st
+from support.memory_server import MemoryAgent
 
 from lictor.registry.compat.url import parse_query
 from lictor.registry.http.api import internal_ui

@@ -5,7 +5,7 @@ import json
 import re
 
 import pytest
-from acceptance.memory_server import MemoryAgent
+from support.memory_server import MemoryAgent
 
 TEXT = "text/plain; charset=utf-8"
 FILES = {"index.html": b"<p>own", "assets/a.js": b"x = 1", "assets/b.css": b"a {}"}

@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 
 import pytest
-from acceptance.memory_server import MemoryAgent, head
+from support.memory_server import MemoryAgent, head
 from support.polling import until
 
 from lictor.registry.errors import Unavailable

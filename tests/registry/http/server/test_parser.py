@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from acceptance.memory_server import MemoryAgent
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from support import http_framing
+from support.memory_server import MemoryAgent
 
 from lictor.registry.http.server.headers import MAX_HEADERS, BadRequest
 from lictor.registry.http.server.parser import MAX_HEAD, RequestParser

@@ -6,9 +6,9 @@ import asyncio
 import json
 
 import pytest
-from acceptance.memory_server import MemoryAgent, head
 from support import manual_clock
 from support.manual_clock import HandClock
+from support.memory_server import MemoryAgent, head
 from support.polling import until
 
 from lictor.registry.http.api.monitor import Tail

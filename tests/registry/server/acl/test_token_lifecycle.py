@@ -8,7 +8,7 @@ from dataclasses import replace
 import jwt
 import pytest
 from acceptance.acl_login_cases import KEY, OTHER_KEY, PEM, rule, whole
-from acceptance.memory_server import MemoryServer
+from support.memory_server import MemoryServer
 from support.polling import until
 
 from lictor.registry.errors import NoToken, PermissionDenied, Refused

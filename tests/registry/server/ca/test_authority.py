@@ -4,8 +4,8 @@ import asyncio
 
 import msgspec
 import pytest
-from acceptance.memory_server import MemoryServer
 from prometheus_client import CollectorRegistry
+from support.memory_server import MemoryServer
 
 from lictor.connect.ca import certificates
 from lictor.raft.simulation.world import World

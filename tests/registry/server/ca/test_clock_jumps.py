@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
-from acceptance.memory_server import MemoryServer
 from prometheus_client import CollectorRegistry
 from structlog.testing import capture_logs
+from support.memory_server import MemoryServer
 
 from lictor.connect.ca import authority as rules
 from lictor.connect.ca import certificates

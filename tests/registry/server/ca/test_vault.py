@@ -5,13 +5,13 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from acceptance.memory_server import MemoryServer
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
 from prometheus_client import CollectorRegistry
 from structlog.testing import capture_logs
 from support.fake_vault import FakeVault
+from support.memory_server import MemoryServer
 
 from lictor.connect.ca import certificates, spiffe
 from lictor.raft.simulation.world import World
