@@ -53,8 +53,8 @@ async def test_a_token_allows_what_its_policy_says_wherever_it_is_sent(cluster, 
     assert denied[0] == 403
     assert b"Permission denied: " in denied[1]
     assert denied[1].endswith(b"lacks permission 'key:read' on \"b\"")
-    assert (await cluster.request(at, "PUT", "/v1/kv/a/x", b"2", token=READER))[0] == 403
-    assert (await cluster.request(at, "GET", "/v1/kv/a/x"))[0] == 403
+    assert await cluster.status(at, "PUT", "/v1/kv/a/x", b"2", token=READER) == 403
+    assert await cluster.status(at, "GET", "/v1/kv/a/x") == 403
     unknown = await cluster.request(at, "GET", "/v1/kv/a/x", token=READER[:-1] + "e")
     assert unknown[0] == 403
     assert unknown[1].endswith(b"ACL not found")
@@ -66,15 +66,15 @@ async def test_what_a_token_may_no_longer_do_is_denied_at_once(cluster, where):
     at = await place(cluster, where)
     await cluster.request(at, "PUT", "/v1/kv/a/x", b"1", token=WRITER)
     for _ in range(4):  # kept as bytes, and as a copy
-        assert (await cluster.request(at, "GET", "/v1/kv/a/x", token=READER))[0] == 200
+        assert await cluster.status(at, "GET", "/v1/kv/a/x", token=READER) == 200
     await cluster.apply(policy(READER, ""))
-    assert (await cluster.request(at, "GET", "/v1/kv/a/x", token=READER))[0] == 403
+    assert await cluster.status(at, "GET", "/v1/kv/a/x", token=READER) == 403
     await cluster.apply(policy(READER, RULES[READER]))
-    assert (await cluster.request(at, "GET", "/v1/kv/a/x", token=READER))[0] == 200
+    assert await cluster.status(at, "GET", "/v1/kv/a/x", token=READER) == 200
     await cluster.apply(DeleteToken(accessor(READER)))
-    assert (await cluster.request(at, "GET", "/v1/kv/a/x", token=READER))[0] == 403
+    assert await cluster.status(at, "GET", "/v1/kv/a/x", token=READER) == 403
     await cluster.apply(DeleteToken(accessor(WRITER)))
-    assert (await cluster.request(at, "PUT", "/v1/kv/a/x", b"2", token=WRITER))[0] == 403
+    assert await cluster.status(at, "PUT", "/v1/kv/a/x", b"2", token=WRITER) == 403
 
 
 @pytest.mark.parametrize("where", EVERYWHERE)
@@ -108,8 +108,8 @@ async def test_lists_show_what_may_be_seen_on_every_kind_of_agent(cluster):
         assert len(json.loads(nodes[1])) == 2
         assert (await cluster.request(at, "GET", "/v1/catalog/nodes"))[1] == b"[]"
         assert (await cluster.request(at, "GET", "/v1/agent/members"))[1] == b"[]"
-        assert (await cluster.request(at, "GET", "/v1/agent/self"))[0] == 403
-        assert (await cluster.request(at, "GET", "/v1/agent/self", token=READER))[0] == 200
+        assert await cluster.status(at, "GET", "/v1/agent/self") == 403
+        assert await cluster.status(at, "GET", "/v1/agent/self", token=READER) == 200
 
 
 @with_tokens(1)
@@ -119,7 +119,7 @@ async def test_services_are_registered_in_the_name_of_who_brought_them(cluster):
     denied = await cluster.request("c", "PUT", path, body, token=READER)
     assert denied[0] == 403
     assert denied[1].endswith(b"lacks permission 'service:write' on \"web\"")
-    assert (await cluster.request("c", "PUT", path, body, token=WRITER))[0] == 200
+    assert await cluster.status("c", "PUT", path, body, token=WRITER) == 200
 
     async def is_there():
         found = await cluster.request("c", "GET", "/v1/health/service/web", token=READER)
@@ -137,38 +137,38 @@ async def test_services_are_registered_in_the_name_of_who_brought_them(cluster):
 
 @with_tokens(1)
 async def test_without_servers_what_was_known_of_a_token_stays_in_force(cluster, world):
-    assert (await cluster.request("c", "GET", "/v1/agent/self", token=READER))[0] == 200
+    assert await cluster.status("c", "GET", "/v1/agent/self", token=READER) == 200
     cluster.crash("s0")
     for _ in range(20):
         began = world.now
-        assert (await cluster.request("c", "GET", "/v1/agent/self", token=READER))[0] == 200
+        assert await cluster.status("c", "GET", "/v1/agent/self", token=READER) == 200
         assert world.now - began < 2.0  # a check update does not wait longer
         await asyncio.sleep(1.0)
-    assert (await cluster.request("c", "GET", "/v1/agent/self", token=WRITER))[0] == 403
-    assert (await cluster.request("c", "GET", "/v1/agent/self", token=RECOVERY))[0] == 200
+    assert await cluster.status("c", "GET", "/v1/agent/self", token=WRITER) == 403
+    assert await cluster.status("c", "GET", "/v1/agent/self", token=RECOVERY) == 200
 
 
 @with_tokens(1)
 async def test_the_default_token_is_for_requests_that_bring_none(cluster):
     for at in (await cluster.leader(), "c"):
         await cluster.request(at, "PUT", "/v1/kv/a/x", b"1", token=WRITER)
-        assert (await cluster.request(at, "GET", "/v1/kv/a/x"))[0] == 403
+        assert await cluster.status(at, "GET", "/v1/kv/a/x") == 403
         body = {"Token": READER}
         path = "/v1/agent/token/default"
-        assert (await cluster.request(at, "PUT", path, body, token=READER))[0] == 403
-        assert (await cluster.request(at, "PUT", path, body, token=RECOVERY))[0] == 200
+        assert await cluster.status(at, "PUT", path, body, token=READER) == 403
+        assert await cluster.status(at, "PUT", path, body, token=RECOVERY) == 200
         for _ in range(3):
-            assert (await cluster.request(at, "GET", "/v1/kv/a/x"))[0] == 200
+            assert await cluster.status(at, "GET", "/v1/kv/a/x") == 200
         empty = {"Token": ""}
-        assert (await cluster.request(at, "PUT", path, empty, token=RECOVERY))[0] == 200
-        assert (await cluster.request(at, "GET", "/v1/kv/a/x"))[0] == 403
+        assert await cluster.status(at, "PUT", path, empty, token=RECOVERY) == 200
+        assert await cluster.status(at, "GET", "/v1/kv/a/x") == 403
 
 
 @with_tokens(1)
 async def test_an_answer_under_way_is_not_kept_for_the_next_default_token(cluster):
     async def use(secret):
         path, body = "/v1/agent/token/default", json.dumps({"Token": secret}).encode()
-        assert (await cluster.request("c", "PUT", path, body, token=RECOVERY))[0] == 200
+        assert await cluster.status("c", "PUT", path, body, token=RECOVERY) == 200
 
     async def read(query=""):
         async with session.get(f"/v1/kv/a/x{query}") as response:
@@ -196,10 +196,10 @@ async def test_an_answer_under_way_is_not_kept_for_the_next_default_token(cluste
 @simulated()
 async def test_the_down_policy_applies_without_servers(cluster, policy, status):
     await form_with_tokens(cluster, 1, **{"acl.down_policy": policy})
-    assert (await cluster.request("c", "GET", "/v1/agent/self", token=READER))[0] == 200
+    assert await cluster.status("c", "GET", "/v1/agent/self", token=READER) == 200
     cluster.crash("s0")
     await asyncio.sleep(20.0)
-    assert (await cluster.request("c", "GET", "/v1/agent/self", token=READER))[0] == status
+    assert await cluster.status("c", "GET", "/v1/agent/self", token=READER) == status
 
 
 @with_tokens(1)
@@ -233,7 +233,7 @@ async def test_a_sidecar_takes_a_right_of_its_own(cluster):
     denied = await cluster.request(at, "PUT", path, asked, token=READER)
     assert denied[0] == 403
     assert denied[1].endswith(b"lacks permission 'service:write' on \"db\"")
-    assert (await cluster.request(at, "PUT", path, asked, token=WRITER))[0] == 200
+    assert await cluster.status(at, "PUT", path, asked, token=WRITER) == 200
 
 
 @with_tokens(1)
@@ -256,9 +256,9 @@ async def test_tokens_of_before_1_4_allow_what_they_say(cluster):
 @with_tokens(1)
 async def test_rules_are_translated_for_who_may_read_them(cluster):
     at, path = await cluster.leader(), "/v1/acl/rules/translate"
-    assert (await cluster.request(at, "POST", path, b'key "" {}'))[0] == 403
+    assert await cluster.status(at, "POST", path, b'key "" {}') == 403
     await cluster.apply(policy(READER, 'acl = "read"'))
-    assert (await cluster.request(at, "POST", path, b'key "" {}', token=READER))[0] == 200
+    assert await cluster.status(at, "POST", path, b'key "" {}', token=READER) == 200
 
 
 NOBODY = "aaaaaaaa-0000-0000-0000-00000000000f"
@@ -294,7 +294,7 @@ async def test_authorization_precedes_validation_errors(cluster, where):
     await cluster.apply(policy(WRITER, all_))
     for request, body, of_reader in WRONG:
         observed = [
-            (await cluster.request(at, *request.split(), body, token=secret))[0]
+            await cluster.status(at, *request.split(), body, token=secret)
             for secret in (NOBODY, READER, WRITER)
         ]
         assert observed == [403, of_reader, 500], request
@@ -306,13 +306,13 @@ async def test_authorization_precedes_validation_errors(cluster, where):
 async def test_an_agent_says_which_rule_decides(cluster):
     path = "/v1/lictor/acl/explain?resource=key&access=read&name="
     for at in (await cluster.leader(), "c"):
-        allowed = json.loads((await cluster.request(at, "GET", path + "a/x", token=READER))[1])
+        allowed = await cluster.get(at, path + "a/x", token=READER)
         assert (allowed["Allowed"], allowed["Policy"]) == (True, "pa")
         assert allowed["Rule"] == 'key_prefix "a/" read'
-        denied = json.loads((await cluster.request(at, "GET", path + "b", token=READER))[1])
+        denied = await cluster.get(at, path + "b", token=READER)
         assert (denied["Allowed"], denied["Rule"]) == (False, "default deny")
         other = f"{path}b&accessor={accessor(WRITER)}"
-        assert (await cluster.request(at, "GET", other, token=READER))[0] == 403
+        assert await cluster.status(at, "GET", other, token=READER) == 403
 
 
 @with_tokens(1)

@@ -158,9 +158,9 @@ async def test_a_removal_while_no_server_answers_survives_a_restart_of_an_agent_
     await cluster.revoke_token(job)
     await cluster.call("c", "GET", "/v1/agent/services", token=ROOT)  # its rights are cached now
     cluster.world.cut("c", "s0")
-    assert (await cluster.request("c", "GET", "/v1/kv/a", token=ROOT))[
-        0
-    ] == 500  # the connection has ended
+    assert (
+        await cluster.status("c", "GET", "/v1/kv/a", token=ROOT) == 500
+    )  # the connection has ended
     await cluster.call("c", "PUT", "/v1/agent/service/deregister/web", token=ROOT)
     cluster.crash("c")
     cluster.world.heal()
@@ -178,7 +178,7 @@ async def test_a_sidecar_is_authorized_and_registered_with_its_own_token(cluster
     proxy = await cluster.create_token(WRITES_WEB)
     for token, status in ((job, 403), ("unknown", 403), (proxy, 200)):
         body = {**WEB, "Connect": {"SidecarService": {"Token": token}}}
-        assert (await cluster.request("c", "PUT", REGISTER, body, token=job))[0] == status
+        assert await cluster.status("c", "PUT", REGISTER, body, token=job) == status
     assert await services(cluster) == {"web", "web-sidecar-proxy"}
     await cluster.call("c", "PUT", "/v1/agent/service/deregister/web", token=job)
     assert await services(cluster) == set()
@@ -193,11 +193,9 @@ async def test_a_registration_takes_neither_the_checks_nor_the_traffic_of_anothe
     job = await cluster.create_token(WRITES_WEB)
     for check_id in ("dbs", "serfHealth", "_node_maintenance", "_service_maintenance:db"):
         body = {**WEB, "Check": {"CheckID": check_id, "TTL": "1h"}}
-        assert (await cluster.request("c", "PUT", REGISTER, body, token=job))[0] == 403, check_id
+        assert await cluster.status("c", "PUT", REGISTER, body, token=job) == 403, check_id
     proxy = {"Kind": "connect-proxy", "Port": 1, "Proxy": {"DestinationServiceName": "db"}}
-    assert (await cluster.request("c", "PUT", REGISTER, {"Name": "web", **proxy}, token=job))[
-        0
-    ] == 403
+    assert await cluster.status("c", "PUT", REGISTER, {"Name": "web", **proxy}, token=job) == 403
     service = {"Service": "web", **proxy}
     body = {"Node": "c", "Address": "10.0.0.9", "SkipNodeUpdate": True, "Service": service}
-    assert (await cluster.request("c", "PUT", "/v1/catalog/register", body, token=job))[0] == 403
+    assert await cluster.status("c", "PUT", "/v1/catalog/register", body, token=job) == 403

@@ -108,7 +108,7 @@ async def a_revoked_token_cannot_write(at):
     token = await at.cluster.create_token('key "w" { policy = "write" }')
     await at.cluster.call(at.name, "PUT", "/v1/kv/w", b"1", token=token)
     await at.cluster.revoke_token(token)
-    assert (await at.cluster.request(at.name, "PUT", "/v1/kv/w", b"2", token=token))[0] == 403
+    assert await at.cluster.status(at.name, "PUT", "/v1/kv/w", b"2", token=token) == 403
 
 
 async def one_off_reads_leave_nothing_behind(at):

@@ -20,7 +20,7 @@ async def until_known(cluster, name):
     """Wait until ``name`` accepts the management token."""
 
     async def is_known():
-        return (await cluster.request(name, "GET", "/v1/acl/token/self", token=ROOT))[0] == 200
+        return await cluster.status(name, "GET", "/v1/acl/token/self", token=ROOT) == 200
 
     await eventually(is_known)
 
@@ -31,7 +31,7 @@ async def make(cluster, name, what, **body):
 
 async def may_read(cluster, secret, name, path="/v1/kv/a"):
     """The key does not exist, so a permitted read gets 404."""
-    status, _ = await cluster.request(name, "GET", path, token=secret)
+    status = await cluster.status(name, "GET", path, token=secret)
     return {404: True, 403: False}[status]
 
 
@@ -57,7 +57,7 @@ async def test_a_token_holds_in_both_wherever_it_is_made(cluster, name, other):
     assert await may_read(cluster, secret, name)
 
     async def is_there():
-        return (await cluster.request(other, "GET", "/v1/kv/a", token=secret))[0] == 404
+        return await cluster.status(other, "GET", "/v1/kv/a", token=secret) == 404
 
     await eventually(is_there)
     assert await may_read(cluster, secret, "s0", "/v1/kv/a?dc=dc2")
@@ -101,8 +101,9 @@ async def test_a_local_token_holds_where_it_was_made(cluster):
     await make(cluster, "s0", "token", Description="another")
 
     async def both_are_there():
-        _, body = await cluster.request("far", "GET", "/v1/acl/tokens", token=ROOT)
-        return {"another", ""} <= {token["Description"] for token in json.loads(body)}
+        return {"another", ""} <= {
+            token["Description"] for token in await cluster.get("far", "/v1/acl/tokens", token=ROOT)
+        }
 
     await eventually(both_are_there)
     assert await may_read(cluster, made["SecretID"], "far")

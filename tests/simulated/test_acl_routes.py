@@ -108,9 +108,7 @@ async def create_objects(cluster):
         "/v1/connect/intentions/": await id_of("/v1/connect/intentions", INTENTION, "POST"),
         "/v1/query/": await id_of("/v1/query", QUERY, "POST"),
         "/v1/acl/policy/{": await id_of("/v1/acl/policy", {"Name": NAME}),
-        "/v1/acl/token/": (await cluster.call("c", "PUT", "/v1/acl/token", {}, token=ROOT))[
-            "AccessorID"
-        ],
+        "/v1/acl/token/": (await cluster.manage("PUT", "/v1/acl/token", {}))["AccessorID"],
         "/v1/acl/": LEGACY,
     }
 
@@ -233,10 +231,11 @@ async def test_the_mesh_rule_decides_for_mesh_entries_and_every_explanation_agre
     expected = 200 if allowed else 403
     for kind, name in (("proxy-defaults", "global"), ("terminating-gateway", "out")):
         entry = {"Kind": kind, "Name": name}
-        assert (await cluster.request("c", "PUT", "/v1/config", entry, token=token))[0] == expected
-        assert (await cluster.request("c", "DELETE", f"/v1/config/{kind}/{name}", token=token))[
-            0
-        ] == expected
+        assert await cluster.status("c", "PUT", "/v1/config", entry, token=token) == expected
+        assert (
+            await cluster.status("c", "DELETE", f"/v1/config/{kind}/{name}", token=token)
+            == expected
+        )
     asked = [{"Resource": "mesh", "Access": "write"}]
     (answer,) = await cluster.call("c", "POST", "/v1/internal/acl/authorize", asked, token=token)
     path = "/v1/lictor/acl/explain?resource=mesh&access=write"

@@ -1,7 +1,6 @@
 """The shipped agent, whole, in a simulated world: minutes of its life in milliseconds of ours."""
 
 import asyncio
-import json
 from itertools import compress
 
 import pytest
@@ -51,10 +50,8 @@ async def test_a_reload_applies_every_setting_that_it_reports(cluster, world):
     )
     await agent.apply_config(config)
     await asyncio.sleep(1.0)
-    status, _ = await cluster.request("s0", "GET", "/v1/config/service-defaults/web")
-    assert status == 200
-    _, body = await cluster.request("s0", "GET", "/v1/agent/self")
-    assert json.loads(body)["Meta"] == {
+    assert await cluster.status("s0", "GET", "/v1/config/service-defaults/web") == 200
+    assert (await cluster.get("s0", "/v1/agent/self"))["Meta"] == {
         "consul-network-segment": "",
         "consul-version": "1.22.0",
         "rack": "7",
@@ -125,7 +122,6 @@ async def test_a_full_disk_refuses_writes_and_keeps_answering(cluster, world):
     agent = cluster.agents["s0"]
     assert (await cluster.request("s0", "PUT", "/v1/kv/a", b"1"))[1] == b"true"
     host.disk.failure = OSError(5, "input/output error")
-    status, _ = await cluster.request("s0", "PUT", "/v1/kv/a", b"2")
-    assert status == 500
+    assert await cluster.status("s0", "PUT", "/v1/kv/a", b"2") == 500
     assert isinstance(await agent.failed, Exception)
     host.disk.failure = None

@@ -85,9 +85,9 @@ async def test_every_mutating_route_leaves_a_record_without_a_value_or_a_secret(
 @with_tokens(1)
 async def test_denied_writes_are_recorded_at_a_bounded_rate(cluster):
     await grant(cluster, ROOT, 'acl = "read" operator = "read"')
-    assert (await cluster.request("c", "GET", "/v1/lictor/audit", token=WRITER))[0] == 403
+    assert await cluster.status("c", "GET", "/v1/lictor/audit", token=WRITER) == 403
     for _ in range(300):
-        assert (await cluster.request("c", "PUT", "/v1/kv/a/x", b"1", token=READER))[0] == 403
+        assert await cluster.status("c", "PUT", "/v1/kv/a/x", b"1", token=READER) == 403
     await asyncio.sleep(15)
     found = await cluster.get("c", f"/v1/lictor/audit?limit=1000&token={ROOT}")
     denied = [each for each in found if each["Operation"] == "PUT /v1/kv/{key}"]
@@ -175,6 +175,6 @@ async def test_todays_permissions_apply_to_the_past_at_every_agent(cluster):
             ("GET", f"/v1/session/list?at={then}", 400),
             ("GET", f"/v1/connect/intentions?at={then}", 200),
         ):
-            assert (await cluster.request(name, method, path, token=READER))[0] == status, path
+            assert await cluster.status(name, method, path, token=READER) == status, path
     await cluster.apply(policy(READER, ""))
-    assert (await cluster.request("c", "GET", f"/v1/kv/a/x?raw&at={then}", token=READER))[0] == 403
+    assert await cluster.status("c", "GET", f"/v1/kv/a/x?raw&at={then}", token=READER) == 403

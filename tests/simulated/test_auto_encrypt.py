@@ -89,7 +89,7 @@ async def test_the_certificate_is_replaced_after_a_rotation_and_before_it_expire
     config = {"Provider": "consul", "Config": {"LeafCertTTL": "1h", "PrivateKeyBits": 384}}
     config["Config"]["PrivateKeyType"] = "ec"
     path, body = "/v1/connect/ca/configuration", json.dumps(config).encode()
-    assert (await cluster.request("s0", "PUT", path, body))[0] == 200
+    assert await cluster.status("s0", "PUT", path, body) == 200
     await eventually(lambda: certificate_of(agent).issuer != first.issuer, within=40)
     second = certificate_of(agent)
     assert await asks(cluster, agent, agent.port.callers())  # on a new connection

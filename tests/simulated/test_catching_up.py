@@ -39,7 +39,7 @@ async def test_reads_and_watches_are_answered_at_once_and_with_what_is_newest(cl
     assert not watching.done()
     assert await cluster.put(name, "a/2000", b"newer") == (200, b"true")
     assert await watching == (200, b"newer")
-    assert (await cluster.request(name, "GET", "/v1/kv/a/2000?stale"))[0] == 404
+    assert await cluster.status(name, "GET", "/v1/kv/a/2000?stale") == 404
     assert world.now - began < 0.5
 
 
@@ -50,8 +50,8 @@ async def test_a_token_sees_no_more_and_no_less_for_it(cluster, world):
     name = await far_behind(cluster, world)
     began = world.now
     assert await cluster.request(name, "GET", "/v1/kv/a/2000?raw", token=READER) == (200, b"new")
-    assert (await cluster.request(name, "GET", "/v1/kv/b", token=READER))[0] == 403
-    assert (await cluster.request(name, "GET", "/v1/kv/a/2000"))[0] == 403
+    assert await cluster.status(name, "GET", "/v1/kv/b", token=READER) == 403
+    assert await cluster.status(name, "GET", "/v1/kv/a/2000") == 403
     assert world.now - began < 0.5
 
 

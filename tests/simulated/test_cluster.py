@@ -144,11 +144,11 @@ async def test_many_keys_are_deleted_in_steps_through_any_server(cluster, monkey
     for name in cluster.names:
         for number in range(10):
             await cluster.writes(name, f"{name}/{number}", b"x")
-        before = json.loads((await cluster.request(name, "GET", f"/v1/kv/{name}/9"))[1])
+        before = await cluster.get(name, f"/v1/kv/{name}/9")
         assert await cluster.request(name, "DELETE", f"/v1/kv/{name}/?recurse") == (200, b"true")
-        assert (await cluster.request(name, "GET", f"/v1/kv/{name}/?recurse"))[0] == 404
+        assert await cluster.status(name, "GET", f"/v1/kv/{name}/?recurse") == 404
         await cluster.writes(name, f"after/{name}", b"x")
-        (after,) = json.loads((await cluster.request(name, "GET", f"/v1/kv/after/{name}"))[1])
+        (after,) = await cluster.get(name, f"/v1/kv/after/{name}")
         assert after["ModifyIndex"] >= before[0]["ModifyIndex"] + 4  # three steps
 
 
@@ -230,15 +230,16 @@ async def test_a_leader_that_is_cut_off_knows_nothing_of_newer_sessions(cluster,
         await asyncio.sleep(0.01)
     assert server.raft.is_leader
     path = "/v1/session/renew/11111111-2222-3333-4444-555555555555"
-    assert (await cluster.request(old, "PUT", path))[0] == 500
+    assert await cluster.status(old, "PUT", path) == 500
     world.heal()
-    assert (await cluster.request(old, "PUT", path))[0] == 404
+    assert await cluster.status(old, "PUT", path) == 404
 
 
 async def check_of(cluster, node):
     """The status of a node's membership check; ``None`` while the catalog has no such node."""
-    _, body = await cluster.request("s0", "GET", f"/v1/health/node/{node}")
-    return next((each["Status"] for each in json.loads(body)), None)
+    return next(
+        (each["Status"] for each in await cluster.get("s0", f"/v1/health/node/{node}")), None
+    )
 
 
 @pytest.mark.slow
@@ -254,9 +255,9 @@ async def test_a_client_that_does_not_reach_the_leader_writes_through_the_others
     world.cut(leader, "c")
     await eventually(lambda: cluster.writes("c", "a", b"2"))
     for _ in range(8):
-        assert (await cluster.request("c", "PUT", renewal))[0] == 200
+        assert await cluster.status("c", "PUT", renewal) == 200
         await asyncio.sleep(5.0)
-    assert (await cluster.request("c", "GET", "/v1/agent/connect/ca/leaf/web"))[0] == 200
+    assert await cluster.status("c", "GET", "/v1/agent/connect/ca/leaf/web") == 200
     assert cluster.servers[leader].raft.is_leader
     assert await cluster.writes("c", "a", b"3")
 
@@ -356,13 +357,12 @@ async def test_an_agent_that_was_alone_for_long_syncs_as_soon_as_there_are_serve
 async def test_an_agent_that_has_the_name_of_another_leaves_its_services_alone(cluster):
 
     async def ports():
-        _, found = await cluster.request("s0", "GET", "/v1/catalog/service/web")
-        return [row["ServicePort"] for row in json.loads(found)]
+        return [row["ServicePort"] for row in await cluster.get("s0", "/v1/catalog/service/web")]
 
     async def register(host, port):
         body = {"Name": "web", "ID": f"{port}", "Port": port}
         path = "/v1/agent/service/register"
-        assert (await cluster.request(host, "PUT", path, body))[0] == 200
+        assert await cluster.status(host, "PUT", path, body) == 200
 
     async def is_known():
         return await ports() == [80]
@@ -382,8 +382,10 @@ async def test_a_new_leader_leaves_a_node_alone_that_took_the_name_of_a_member_l
     leaving = await cluster.start_client("c0")
 
     async def names():
-        _, body = await cluster.request(next(iter(cluster.servers)), "GET", "/v1/catalog/nodes")
-        return {row["Node"] for row in json.loads(body)}
+        return {
+            row["Node"]
+            for row in (await cluster.get(next(iter(cluster.servers)), "/v1/catalog/nodes"))
+        }
 
     async def is_there():
         return "c0" in await names()
@@ -411,12 +413,11 @@ async def test_an_agent_that_leaves_does_not_bring_itself_back_into_the_catalog(
     """Its services may be due for a sync just when the leader has taken its node out."""
 
     async def is_in_catalog(name):
-        _, body = await cluster.request("s0", "GET", "/v1/catalog/nodes")
-        return name in {row["Node"] for row in json.loads(body)}
+        return name in {row["Node"] for row in await cluster.get("s0", "/v1/catalog/nodes")}
 
     leaving = await cluster.start_client("c0")
     body = json.dumps({"Name": "web", "Port": 80}).encode()
-    assert (await cluster.request("c0", "PUT", "/v1/agent/service/register", body))[0] == 200
+    assert await cluster.status("c0", "PUT", "/v1/agent/service/register", body) == 200
     await eventually(lambda: is_in_catalog("c0"))
 
     async def sync():
@@ -435,8 +436,7 @@ async def test_a_leave_request_is_answered_after_the_leave(cluster):
     """Scripts look at the members next, and remove machines."""
 
     async def standing(name):
-        _, body = await cluster.request(name, "GET", "/v1/agent/members")
-        return {row["Name"]: row["Status"] for row in json.loads(body)}
+        return {row["Name"]: row["Status"] for row in await cluster.get(name, "/v1/agent/members")}
 
     await cluster.start_client("c0")
 
@@ -444,7 +444,7 @@ async def test_a_leave_request_is_answered_after_the_leave(cluster):
         return len(await standing("c0")) == 4
 
     await eventually(met)
-    assert (await cluster.request("c0", "PUT", "/v1/agent/leave"))[0] == 200
+    assert await cluster.status("c0", "PUT", "/v1/agent/leave") == 200
     assert (await standing("s0"))["c0"] == LEFT
 
 
@@ -454,8 +454,9 @@ async def test_coordinates_reach_every_server_and_go_with_their_node(cluster, wo
     await cluster.start_client("c0")
 
     async def placed():
-        _, body = await cluster.request("s2", "GET", "/v1/coordinate/nodes")
-        return {row["Node"] for row in json.loads(body)} == set(cluster.agents)
+        return {row["Node"] for row in await cluster.get("s2", "/v1/coordinate/nodes")} == set(
+            cluster.agents
+        )
 
     await eventually(placed, within=90)
     status, body = await cluster.request("s2", "GET", "/v1/catalog/nodes?near=c0")
@@ -482,8 +483,9 @@ async def test_flows_reported_to_any_agent_are_on_every_server_and_outlive_the_l
     sources = {f"on-{name}" for name in cluster.agents}
 
     async def known(name):
-        _, body = await cluster.request(name, "GET", "/v1/lictor/flows?stale")
-        return {row["Source"] for row in json.loads(body)} == sources
+        return {
+            row["Source"] for row in await cluster.get(name, "/v1/lictor/flows?stale")
+        } == sources
 
     for name in cluster.names:
         await eventually(lambda name=name: known(name))

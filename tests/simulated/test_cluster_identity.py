@@ -69,8 +69,7 @@ async def test_a_join_between_two_clusters_is_refused_and_both_keep_their_data(a
     b = await other_cluster(world, size)
     await fill(a, "a", 20)
     await fill(b, "b", 40)
-    status, _ = await a.request("s0", "PUT", f"/v1/agent/join/{world.host('b0').address}")
-    assert status == 500
+    assert await a.status("s0", "PUT", f"/v1/agent/join/{world.host('b0').address}") == 500
     await asyncio.sleep(35)
     await assert_apart(a, "a")
     await assert_apart(b, "b")
@@ -112,7 +111,7 @@ async def test_a_client_changes_its_cluster_only_after_a_leave(a, world):
     await a.start_client(retry_join=["b0"])
     await until_keys(a, "c", {"a"})
     await assert_apart(b, "b")
-    assert (await a.request("c", "PUT", "/v1/agent/leave"))[0] == 200
+    assert await a.status("c", "PUT", "/v1/agent/leave") == 200
     a.crash("c")
     await a.start_client(retry_join=["b0"])
     await until_keys(a, "c", {"b"})

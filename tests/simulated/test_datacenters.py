@@ -113,8 +113,7 @@ async def test_what_can_be_read_here_can_be_read_in_another_datacenter(cluster):
     ):
         there = await cluster.get("far", path)
         assert await cluster.get("s0", f"{path}?dc=dc2") == there, path
-    status, _ = await cluster.request("s0", "GET", "/v1/snapshot?dc=dc2")
-    assert status == 200
+    assert await cluster.status("s0", "GET", "/v1/snapshot?dc=dc2") == 200
     # settings go to the servers that were asked, whichever datacenter is named
     assert await cluster.request("s0", "PUT", "/v1/config?dc=dc2", body) == (200, b"true")
     assert (await cluster.get("s0", "/v1/config/service-defaults/web"))["Name"] == "web"
@@ -125,7 +124,7 @@ async def test_a_repeated_request_for_a_departed_datacenter_fails_at_once(cluste
     """A query fails over to the next one then, and nobody waits for that at every execution."""
     service = {"Service": "web", "Failover": {"Datacenters": ["dc2"]}}
     body = {"Name": "web", "Service": service}
-    assert (await cluster.request("s0", "POST", "/v1/query", body))[0] == 200
+    assert await cluster.status("s0", "POST", "/v1/query", body) == 200
 
     async def execute():
         began = world.now
@@ -149,5 +148,5 @@ async def test_force_leave_removes_a_failed_server_of_another_datacenter(cluster
     cluster.crash("far")
     await eventually(failed, within=600.0)
     for rest, status in (("far.dc2", 500), ("s0?wan", 500), ("far.dc2?wan", 200)):
-        assert (await cluster.request("s0", "PUT", f"/v1/agent/force-leave/{rest}"))[0] == status
+        assert await cluster.status("s0", "PUT", f"/v1/agent/force-leave/{rest}") == status
     assert await statuses() == [1, 3]

@@ -267,7 +267,9 @@ async def test_a_token_learns_only_what_it_may_read(cluster):
     status, anonymous = await cluster.request("c", "GET", "/v1/lictor/doctor")
     assert status == 200
     assert [check for check in json.loads(anonymous)["Checks"] if check["Findings"]] == []
-    _, body = await cluster.request("c", "GET", "/v1/lictor/doctor", token=READER)
-    statuses = {check["Code"]: check["Status"] for check in json.loads(body)["Checks"]}
+    statuses = {
+        check["Code"]: check["Status"]
+        for check in (await cluster.get("c", "/v1/lictor/doctor", token=READER))["Checks"]
+    }
     assert statuses["service-no-healthy-instance"] == "error"
     assert statuses["server-unreachable"] == "skipped"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from functools import partial
 
 import pytest
@@ -130,10 +129,10 @@ async def test_a_service_whose_agent_is_gone_for_good_does_not_stay_for_ever(clu
     service = b'{"Name": "web", "Port": 80}'
 
     async def instances():
-        return json.loads((await cluster.request("s0", "GET", "/v1/health/service/web"))[1])
+        return await cluster.get("s0", "/v1/health/service/web")
 
     async def is_there():
-        status, _ = await cluster.request("c1", "PUT", "/v1/agent/service/register", service)
+        status = await cluster.status("c1", "PUT", "/v1/agent/service/register", service)
         return status == 200 and len(await instances()) == 1
 
     await eventually(is_there)
@@ -143,7 +142,7 @@ async def test_a_service_whose_agent_is_gone_for_good_does_not_stay_for_ever(clu
         return "critical" in {c["Status"] for each in await instances() for c in each["Checks"]}
 
     async def is_gone():
-        nodes = json.loads((await cluster.request("s0", "GET", "/v1/catalog/nodes"))[1])
+        nodes = await cluster.get("s0", "/v1/catalog/nodes")
         return not await instances() and "c1" not in {node["Node"] for node in nodes}
 
     await eventually(is_critical)

@@ -15,7 +15,7 @@ async def test_a_private_key_needs_mesh_read(cluster):
 
     async def put(secret):
         body = json.dumps(entry).encode()
-        return (await cluster.request("c", "PUT", "/v1/config", body, token=secret))[0]
+        return await cluster.status("c", "PUT", "/v1/config", body, token=secret)
 
     reads, writes = READER[:-1] + "1", READER[:-1] + "2"
     for secret, access in ((reads, "read"), (writes, "write")):

@@ -43,10 +43,8 @@ async def test_a_loss_that_could_widen_access_needs_the_flag_at_every_agent(clus
         assert (status, text.count(b"\n"), b"accept-loss" in text) == (409, 4, True)
         assert b"\x1b" not in text
         for query, status in (("accept-loss=0", 409), ("accept-loss=x", 400), ("dry-run", 400)):
-            assert (await cluster.request(name, "PUT", f"/v1/snapshot?{query}", snapshot))[
-                0
-            ] == status
-        assert (await cluster.request(name, "PUT", DRY_RUN, snapshot[:-9]))[0] == 500
+            assert await cluster.status(name, "PUT", f"/v1/snapshot?{query}", snapshot) == status
+        assert await cluster.status(name, "PUT", DRY_RUN, snapshot[:-9]) == 500
         refused, accepted, clean = [
             json.loads((await cluster.request(name, "PUT", DRY_RUN + query, body))[1])
             for query, body in (("", snapshot), ("?accept-loss", snapshot), ("", own))
@@ -76,10 +74,10 @@ async def test_the_leader_refuses_what_an_older_agent_forwards_unconverted(clust
 @simulated(1, **{"acl.enabled": True, "acl.tokens.initial_management": "root"})
 async def test_a_dry_run_needs_the_token_of_a_restore(cluster):
     async def is_allowed():
-        return (await cluster.request("s0", "PUT", f"{DRY_RUN}?token=root", lossy(1)))[0] == 200
+        return await cluster.status("s0", "PUT", f"{DRY_RUN}?token=root", lossy(1)) == 200
 
     await eventually(is_allowed)
-    assert (await cluster.request("s0", "PUT", DRY_RUN, lossy(1)))[0] == 403
+    assert await cluster.status("s0", "PUT", DRY_RUN, lossy(1)) == 403
 
 
 # -- the CA ----------------------------------------------------------------------------------------

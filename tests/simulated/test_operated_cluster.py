@@ -124,7 +124,7 @@ async def test_a_dead_server_is_removed_and_votes_again_when_it_is_back(cluster,
     began = world.now
 
     async def unwell():
-        status, _ = await cluster.request(leader, "GET", "/v1/operator/autopilot/health")
+        status = await cluster.status(leader, "GET", "/v1/operator/autopilot/health")
         return status == 429
 
     await eventually(unwell)
@@ -304,7 +304,7 @@ async def test_client_agents_take_orders_too(cluster):
     await cluster.start_client()
 
     async def joined():
-        return (await cluster.request("c", "GET", "/v1/status/leader"))[0] == 200
+        return await cluster.status("c", "GET", "/v1/status/leader") == 200
 
     await eventually(joined)
     for path in (

@@ -135,11 +135,11 @@ async def test_at_a_rate_of_zero_operators_see_the_cluster_and_a_reload_lifts_th
         assert b"Retry-After: 60" in head
         for path in ("status/leader", "operator/raft/configuration", "agent/members",
                      "operator/autopilot/health", "agent/metrics"):  # fmt: skip
-            assert (await cluster.request(name, "GET", f"/v1/{path}"))[0] == 200, path
+            assert await cluster.status(name, "GET", f"/v1/{path}") == 200, path
     await reload(cluster, "s0", read_rate=-1.0)
     for verb, status in (("get", 200), ("delete", 429)):
         body = [{"KV": {"Verb": verb, "Key": "k"}}]
-        assert (await cluster.request("s0", "PUT", "/v1/txn", body))[0] == status
+        assert await cluster.status("s0", "PUT", "/v1/txn", body) == status
     await reload(cluster, "s0", mode="disabled")
     await assert_unlimited(cluster, "s0", "PUT", "/v1/kv/k", b"1")
 
@@ -191,13 +191,12 @@ async def test_a_rate_limit_is_not_taken_for_an_outage_by_the_down_policy(cluste
     await form_with_acls(cluster, 1, **flags)
     await reload(cluster, "s0", mode="enforcing", read_rate=0.0)
     for _ in range(3):
-        assert (await cluster.request("c", "GET", "/v1/agent/self"))[0] == 403
-        assert (await cluster.request("c", "GET", "/v1/agent/self", token=ROOT))[0] == 200
+        assert await cluster.status("c", "GET", "/v1/agent/self") == 403
+        assert await cluster.status("c", "GET", "/v1/agent/self", token=ROOT) == 200
 
 
 @with_acls(1, **{"limits.rpc_rate": 1.0, "limits.rpc_max_burst": 1})
 async def test_a_write_that_was_made_is_not_answered_with_429_for_reading_it_back(cluster):
     await asyncio.sleep(5.0)
-    assert (await cluster.call("c", "PUT", "/v1/acl/policy", {"Name": "p"}, token=ROOT))[
-        "Name"
-    ] == "p"
+    policy = await cluster.call("c", "PUT", "/v1/acl/policy", {"Name": "p"}, token=ROOT)
+    assert policy["Name"] == "p"

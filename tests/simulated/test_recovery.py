@@ -186,7 +186,7 @@ async def test_a_restore_does_not_bring_back_failed_instances(cluster, world, fa
     if fault != "none":
         world.partition(["c"])
         await asyncio.sleep(0.0 if fault == "short partition" else 15.0)
-    assert (await cluster.request("s0", "PUT", "/v1/snapshot", archive))[0] == 200
+    assert await cluster.status("s0", "PUT", "/v1/snapshot", archive) == 200
     if fault.endswith("partition"):
         await asyncio.sleep(2.0)
         world.heal()
@@ -230,7 +230,7 @@ async def test_an_alias_check_follows_servers_that_come_back_with_lower_indexes(
     async def set_target(status):
         check = {"Name": "up", "Status": status}
         body = {"Node": "far", "Address": "10.9.9.9", "Check": check}
-        assert (await cluster.request(leader, "PUT", "/v1/catalog/register", body))[0] == 200
+        assert await cluster.status(leader, "PUT", "/v1/catalog/register", body) == 200
 
     async def shows(status):
         return (await cluster.get("c", "/v1/agent/checks"))["alias"]["Status"] == status
@@ -239,7 +239,7 @@ async def test_an_alias_check_follows_servers_that_come_back_with_lower_indexes(
     leader, survivor = await cluster.leader(), await cluster.follower()
     await set_target("critical")
     alias = b'{"Name": "alias", "AliasNode": "far"}'
-    assert (await cluster.request("c", "PUT", "/v1/agent/check/register", alias))[0] == 200
+    assert await cluster.status("c", "PUT", "/v1/agent/check/register", alias) == 200
     await asyncio.sleep(1.0)
     cluster.crash(survivor)
     await set_target("passing")

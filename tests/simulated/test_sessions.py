@@ -22,7 +22,7 @@ async def test_a_session_that_is_renewed_while_its_end_is_written_has_ended(clus
     host.disk.delay = (0.5, 0.5)
     renewal = await created(cluster)
     await asyncio.sleep(20.2)
-    assert (await cluster.request("s0", "PUT", renewal))[0] == 404
+    assert await cluster.status("s0", "PUT", renewal) == 404
 
 
 @simulated(1)
@@ -37,7 +37,7 @@ async def test_no_session_ends_for_a_renewal_that_waited_while_its_server_stood_
     world.resume(host)
     assert (await waiting)[0] == 200
     await asyncio.sleep(9.0)
-    assert (await cluster.request("s0", "PUT", renewal))[0] == 200
+    assert await cluster.status("s0", "PUT", renewal) == 200
 
 
 @pytest.mark.slow
@@ -45,9 +45,7 @@ async def test_no_session_ends_for_a_renewal_that_waited_while_its_server_stood_
 async def test_a_session_that_nobody_renews_ends_under_a_new_leader_and_its_lock_is_free(cluster):
     old, at = await cluster.leader(), await cluster.follower()
     document = b'{"TTL": "10s", "Checks": [], "LockDelay": "0s"}'  # only its TTL can end it
-    session = json.loads((await cluster.request(at, "PUT", "/v1/session/create", document))[1])[
-        "ID"
-    ]
+    session = (await cluster.call(at, "PUT", "/v1/session/create", document))["ID"]
     assert json.loads((await cluster.put(at, f"lock?acquire={session}"))[1])
     await asyncio.sleep(15.0)
     cluster.crash(old)

@@ -63,11 +63,11 @@ async def test_the_version_and_tagged_addresses_reach_the_api_gossip_and_the_cat
 async def test_key_names_are_validated_on_request(cluster, disabled, status):
     await cluster.form(1, disable_kv_key_validation=disabled)
     for key in ("a%20", "%20a", "a/%252e%252e/b"):
-        assert (await cluster.request("s0", "PUT", f"/v1/kv/{key}", b"1"))[0] == status
+        assert await cluster.status("s0", "PUT", f"/v1/kv/{key}", b"1") == status
     steps = [{"KV": {"Verb": "set", "Key": "a/../b"}}]
-    assert (await cluster.request("s0", "PUT", "/v1/txn", steps))[0] == status
-    assert (await cluster.request("s0", "PUT", "/v1/kv/a%20b..c", b"1"))[0] == 200
-    assert (await cluster.request("s0", "DELETE", "/v1/kv/a%20"))[0] == 200
+    assert await cluster.status("s0", "PUT", "/v1/txn", steps) == status
+    assert await cluster.status("s0", "PUT", "/v1/kv/a%20b..c", b"1") == 200
+    assert await cluster.status("s0", "DELETE", "/v1/kv/a%20") == 200
 
 
 @simulated(FEW, seed=3)

@@ -82,10 +82,10 @@ async def test_a_restored_state_gets_what_a_new_cluster_begins_with(cluster):
     await cluster.form(3, **{"config_entries.bootstrap": [entry]})
 
     async def is_there():
-        return (await cluster.request("s0", "GET", "/v1/config/service-defaults/web"))[0] == 200
+        return await cluster.status("s0", "GET", "/v1/config/service-defaults/web") == 200
 
     await eventually(is_there)
-    assert (await cluster.request("s0", "DELETE", "/v1/config/service-defaults/web"))[0] == 200
+    assert await cluster.status("s0", "DELETE", "/v1/config/service-defaults/web") == 200
     archive = await cluster.snapshot("s0")
     assert not await is_there()
     assert await cluster.request("s0", "PUT", "/v1/snapshot", archive) == (200, b"")
@@ -119,7 +119,7 @@ async def test_watchers_on_every_server_are_woken_by_a_restore_and_see_a_higher_
 async def test_a_restored_session_lives_for_its_ttl_and_then_ends(cluster):
 
     async def sessions():
-        return json.loads((await cluster.request("s1", "GET", "/v1/session/list"))[1])
+        return await cluster.get("s1", "/v1/session/list")
 
     _, made = await cluster.request(
         "s1", "PUT", "/v1/session/create", b'{"TTL": "10s", "NodeChecks": [], "LockDelay": "0s"}'
@@ -147,7 +147,7 @@ async def test_a_leader_that_crashes_while_restoring_leaves_one_state_or_the_oth
         assert await cluster.writes("s0", f"saved/{number}", b"y" * 400_000)
     archive = await cluster.snapshot("s0")
     saved = set(await keys(cluster, "s0"))
-    assert (await cluster.request("s0", "DELETE", "/v1/kv/?recurse"))[0] == 200
+    assert await cluster.status("s0", "DELETE", "/v1/kv/?recurse") == 200
     assert await cluster.writes("s0", "present", b"")
     leader = await cluster.leader()
     other = await cluster.follower()
@@ -207,7 +207,7 @@ async def test_agents_that_begin_anew_under_their_old_names_are_in_the_catalog(c
 
     async def register(port):
         body = {"Name": "web", "Port": port}
-        assert (await cluster.request("c", "PUT", "/v1/agent/service/register", body))[0] == 200
+        assert await cluster.status("c", "PUT", "/v1/agent/service/register", body) == 200
 
     async def is_known(port):
         names = ("s0", "c") if restored else ("c",)

@@ -27,7 +27,7 @@ async def test_a_follower_with_a_full_disk_is_unhealthy_and_its_stale_answers_sa
     assert 11.0 < cluster.agents[full].server.last_contact < 13.0
     assert await cluster.request(full, "GET", "/v1/kv/key?raw&stale") == (200, b"old")
     assert await cluster.request(full, "GET", "/v1/kv/key?raw&max_stale=5s") == (200, b"new")
-    assert (await cluster.request(leader, "GET", HEALTH))[0] == 429
+    assert await cluster.status(leader, "GET", HEALTH) == 429
     assert await unhealthy(cluster, leader) == [full]
 
     world.host(full).disk.fill(free=2**39)

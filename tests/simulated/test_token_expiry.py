@@ -3,17 +3,15 @@
 import asyncio
 import json
 
+from support.simulated_acl import MANAGED, ROOT
 from support.simulated_cluster import simulated
 
-ACLS = {"acl.enabled": True, "acl.default_policy": "deny"}
-ROOT = {"acl.tokens.initial_management": "root", "acl.tokens.default": "root"}
 
-
-@simulated(1, **ACLS | ROOT)
+@simulated(1, **MANAGED, **{"acl.tokens.default": ROOT})
 async def test_a_token_expires_on_an_idle_cluster_whose_clock_was_ahead(cluster, world):
     clock = world.host("s0").clock
     clock.wall_error = 4 * 86_400
-    assert (await cluster.request("s0", "PUT", "/v1/kv/a", b"1"))[0] == 200
+    assert await cluster.status("s0", "PUT", "/v1/kv/a", b"1") == 200
     clock.wall_error = 0
     _, made = await cluster.request("s0", "PUT", "/v1/acl/token", b'{"ExpirationTTL": "1m"}')
     accessor = json.loads(made)["AccessorID"]

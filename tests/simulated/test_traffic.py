@@ -106,16 +106,15 @@ async def test_a_token_reports_and_reads_only_its_services(cluster):
         (report("web", edge("outbound", -1)), 400),
         (report("web", edge("outbound", 1, Latencies=[1])), 400),
     ):
-        assert (await cluster.request("c", "PUT", PROXIES, body, token=WEB_ONLY))[0] == status
-    assert (await cluster.request("c", "PUT", PROXIES, report("api"), token=WRITER))[0] == 200
+        assert await cluster.status("c", "PUT", PROXIES, body, token=WEB_ONLY) == status
+    assert await cluster.status("c", "PUT", PROXIES, report("api"), token=WRITER) == 200
     impostor = report("web", ProxyID="api-proxy")
-    assert (await cluster.request("c", "PUT", PROXIES, impostor, token=WEB_ONLY))[0] == 200
-    assert (await cluster.request("c", "PUT", PROXIES, report("api"), token=WRITER))[0] == 200
+    assert await cluster.status("c", "PUT", PROXIES, impostor, token=WEB_ONLY) == 200
+    assert await cluster.status("c", "PUT", PROXIES, report("api"), token=WRITER) == 200
     for secret, edges, proxies in ((READER, 1, 3), (WEB_ONLY, 0, 0), ("", 0, 0)):
         _, body = await cluster.request("c", "GET", TRAFFIC, token=secret)
         assert len(json.loads(body)["Edges"]) == edges
-        _, body = await cluster.request("c", "GET", PROXIES, token=secret)
-        assert len(json.loads(body)) == proxies
+        assert len(await cluster.get("c", PROXIES, token=secret)) == proxies
 
 
 @pytest.mark.parametrize("flood", ["one service", "many services", "one shared token"])
@@ -131,7 +130,7 @@ async def test_a_full_table_costs_the_owner_that_filled_it(cluster, flood, monke
             name = f"web{number}" if (service, flood) == ("web", "many services") else service
             sent = edge("outbound", 1, source=name, destination=f"d{number}")
             body = report(name, sent, ProxyID=f"p{number}")
-            status, _ = await cluster.request("c", "PUT", PROXIES, body, token=secret)
+            status = await cluster.status("c", "PUT", PROXIES, body, token=secret)
         return status
 
     flooder = WRITER if flood == "one shared token" else WEB_ONLY

@@ -210,6 +210,10 @@ class SimulatedCluster:
         response = await self.response(name, method, path, body, **options)
         return response.status, response.body
 
+    async def status(self, name, method, path, body=b"", **options):
+        """The status of :meth:`response`."""
+        return (await self.response(name, method, path, body, **options)).status
+
     async def call(self, name, method, path, body=b"", **options):
         """The JSON of a request that must succeed; ``None`` if the response has no body."""
         status, content = await self.request(name, method, path, body, **options)

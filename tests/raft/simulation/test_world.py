@@ -2,8 +2,8 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from aiohttp import BaseConnector, ClientSession, web
-from aiohttp.client_proto import ResponseHandler
+from aiohttp import ClientSession, web
+from support.simulated_http import Connector
 from support.state_machines import Ledger, entries, make_node
 
 from lictor.raft.messages import HardState
@@ -274,20 +274,6 @@ def test_files_survive_a_crash_and_a_full_disk_refuses():
         disk.remove(Path("/data/two"))
         with pytest.raises(FileNotFoundError):
             disk.read(Path("/data/two"))
-
-
-class Connector(BaseConnector):
-    """aiohttp's client on a simulated network."""
-
-    def __init__(self, network):
-        super().__init__()
-        self._network = network
-
-    async def _create_connection(self, req, traces, timeout):
-        _, protocol = await self._network.connect_stream(
-            lambda: ResponseHandler(self._loop), req.url.host, req.url.port, timeout=5.0
-        )
-        return protocol
 
 
 def test_aiohttp_serves_and_asks_in_virtual_time():

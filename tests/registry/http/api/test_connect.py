@@ -11,13 +11,6 @@ from support.memory_server import MemoryAgent
 from lictor.registry.errors import NoLeader
 from lictor.registry.rpc.protocol import Area
 
-
-@pytest.fixture
-async def agent():
-    async with MemoryAgent() as agent:
-        yield agent
-
-
 RULES = {
     "Kind": "service-intentions",
     "Name": "db",

@@ -22,12 +22,6 @@ from lictor.runtime.system import system_runtime
 PATH = "/v1/connect/intentions"
 
 
-@pytest.fixture
-async def agent():
-    async with MemoryAgent() as agent:
-        yield agent
-
-
 def rule(**members) -> bytes:
     return json.dumps(members).encode()
 

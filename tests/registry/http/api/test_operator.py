@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 
 import pytest
-from support.memory_server import MemoryAgent
 
 from lictor.registry.errors import Refused
 from lictor.registry.model.operator import (
@@ -20,12 +19,6 @@ from lictor.registry.model.operator import (
 
 CONFIGURATION = "/v1/operator/autopilot/configuration"
 PEER = Peer(id="i1", node="n1", address="a:1", leader=True, protocol_version="3", voter=True)
-
-
-@pytest.fixture
-async def agent():
-    async with MemoryAgent() as agent:
-        yield agent
 
 
 async def test_before_there_are_settings_the_defaults_count(agent):

@@ -12,12 +12,6 @@ from lictor.registry.errors import Unavailable
 from lictor.registry.rpc.protocol import Area
 
 
-@pytest.fixture
-async def agent():
-    async with MemoryAgent() as agent:
-        yield agent
-
-
 class Countries:
     """Fake remote datacenters with fixed results."""
 

@@ -30,13 +30,6 @@ async def agent():
         yield agent
 
 
-@pytest.fixture
-async def client(agent):
-    client = await agent.connect()
-    yield client
-    await client.close()
-
-
 async def test_a_repeated_read_is_served_from_the_cache_with_the_same_bytes(agent, client):
     await agent.put("/v1/kv/a", b"x")
     first = await warm(client, "/v1/kv/a")

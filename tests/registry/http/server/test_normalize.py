@@ -5,26 +5,12 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from support.memory_server import MemoryAgent
 
 from lictor.registry.http.server.parser import MAX_HEAD
 
 READ = b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n"
 WRITE = b"PUT /v1/kv/a HTTP/1.1\r\nHost: x\r\n"
 CHUNKED = b"Transfer-Encoding: chunked\r\n"
-
-
-@pytest.fixture
-async def agent():
-    async with MemoryAgent() as agent:
-        yield agent
-
-
-@pytest.fixture
-async def client(agent):
-    client = await agent.connect()
-    yield client
-    await client.close()
 
 
 @pytest.mark.parametrize(

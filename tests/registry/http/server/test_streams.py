@@ -54,13 +54,6 @@ async def agent(runtime, process):
         yield made
 
 
-@pytest.fixture
-async def client(agent):
-    client = await agent.connect()
-    yield client
-    await client.close()
-
-
 async def opened(client, path, *, extra=""):
     """The headers of a streamed response."""
     request = head("GET", path).removesuffix(b"\r\n") + extra.encode() + b"\r\n"
