@@ -17,7 +17,6 @@ import signal
 import socket
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -80,14 +79,17 @@ _drawn: set[int] = set()
 
 @cache
 def _claims() -> int:
-    """A file in which each of our processes locks one byte for each port that it has drawn."""
-    path = Path(tempfile.gettempdir()) / f"lictor-ports-{os.getuid()}"
-    return os.open(path, os.O_CREAT | os.O_RDWR | os.O_NOFOLLOW, 0o600)
+    """A file in which each of our processes locks one byte for each port that it has drawn.
+
+    It is in the user's cache: in a user namespace, a name with the user ID would be root's.
+    """
+    peers().mkdir(parents=True, exist_ok=True)
+    return os.open(peers() / "ports.lock", os.O_CREAT | os.O_RDWR, 0o600)
 
 
 def free_port() -> int:
     """A port that is free for TCP and UDP on loopback, and that no living process has drawn."""
-    chooser = random.SystemRandom()
+    chooser, claims = random.SystemRandom(), _claims()
     for _ in range(200):
         port = chooser.randrange(FIRST_PORT, LAST_PORT)
         if port in _drawn:
@@ -95,7 +97,7 @@ def free_port() -> int:
         with socket.socket() as stream, socket.socket(type=socket.SOCK_DGRAM) as datagrams:
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
-                fcntl.lockf(_claims(), fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
+                fcntl.lockf(claims, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
                 stream.bind(("127.0.0.1", port))
                 datagrams.bind(("127.0.0.1", port))
             except OSError:

@@ -91,7 +91,7 @@ def test_a_cluster_that_was_lost_comes_back_as_it_was_saved(start_cluster, tmp_p
     new = start_cluster(3)
     register(new.servers[0], 9)
     assert put(new.servers[0], "of-the-new-one", "x")
-    client = new.client("client")
+    client = new.add_client("client")
     client.launch()
     wait_for("the client to know the servers", lambda: put(client, "ready", "x"))
     assert lictor(client, "snapshot", "restore", str(file)) == "Restored snapshot\n"
