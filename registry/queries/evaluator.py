@@ -12,7 +12,7 @@ Invariants
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict, deque
+from collections import deque
 from functools import partial
 from typing import Final
 
@@ -22,6 +22,7 @@ from lictor.registry.limits.workers import Workers
 from lictor.registry.model.questions import Question
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.lru import LRUMap
 
 from .answer_cache import Answer, AnswerCache, evaluate
 from .evaluate import authorize
@@ -57,7 +58,7 @@ class Evaluator:
         self.workers = Workers(runtime.offload)
         """For encoding results, which does not wait behind evaluations."""
         self._running: dict[Question, _Evaluation] = {}
-        self._long: OrderedDict[Question, None] = OrderedDict()
+        self._long: LRUMap[Question, None] = LRUMap(MAX_SLOW_QUESTIONS)
         self._spent = 0
         """Units spent in this iteration of the loop."""
         self._queue: deque[asyncio.Future[None]] = deque()
@@ -81,8 +82,6 @@ class Evaluator:
         except OverBudget:
             if budget.limit == LOOP_BUDGET:
                 self._long[question] = None
-                if len(self._long) > MAX_SLOW_QUESTIONS:
-                    self._long.popitem(last=False)
             return None
         finally:
             if budget.spent > SMALL_QUESTION_UNITS and budget.limit == LOOP_BUDGET:

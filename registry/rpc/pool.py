@@ -12,6 +12,7 @@ import structlog
 from lictor.raft.transport.handshake import Handshake
 from lictor.runtime.interfaces import Clock, Network
 from lictor.runtime.rejections import Reason, Rejections
+from lictor.runtime.tasks import cancel_and_wait
 
 from .codec import PREFACE
 from .connection import Caller
@@ -143,10 +144,7 @@ class ConnectionPool:
 
     async def close(self) -> None:
         """Close every connection."""
-        tasks = [*self._opening.values(), *self._watches.values()]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*self._opening.values(), *self._watches.values())
         for caller in self._callers.values():
             caller.abort()
         self._callers.clear()

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from lictor.registry.backend.interface import Backend
+from lictor.registry.backend.interface import Reader
 from lictor.registry.errors import RegistryError
 from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.options import check_datacenter
@@ -20,6 +20,7 @@ from lictor.registry.model.questions import KindInstances
 from lictor.registry.model.records import CheckServiceNode, HealthCheck, Node, NodeService, Record
 from lictor.registry.queries.answer_cache import Answer
 from lictor.registry.queries.blocking import deadline
+from lictor.runtime.tasks import cancel_and_wait
 
 from .intentions.responses import go_time
 from .lists import by, records, texts
@@ -157,9 +158,7 @@ async def _wait(request: Request, others: list[FederationState]) -> list[Federat
         try:
             await asyncio.wait(changes, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            for change in changes:
-                change.cancel()
-            await asyncio.gather(*changes, return_exceptions=True)
+            await cancel_and_wait(*changes)
         others = await _others(request)
 
 
@@ -202,7 +201,7 @@ async def _look(
     return None if seen is None else _shown(datacenter, seen)
 
 
-def _servers(request: Request, datacenter: str) -> Backend | None:
+def _servers(request: Request, datacenter: str) -> Reader | None:
     if datacenter == request.config.datacenter:
         return request.server
     return request.server.for_datacenter(datacenter)

@@ -15,7 +15,7 @@ from urllib.parse import quote
 import structlog
 
 from lictor.registry.compat.url import Query
-from lictor.runtime.imports import preload
+from lictor.runtime.http_client import RequestFailed, ResponseTooLarge, open_response, read_body
 from lictor.runtime.tls_context import HTTP1, client_context
 
 from .errors import StatusError
@@ -44,7 +44,7 @@ class MetricsProxy:
     ) -> None:
         self._base_url = base_url.rstrip("/")
         self._paths = frozenset(paths) or frozenset(PROMETHEUS)
-        self._headers = [("Accept-Encoding", "identity"), *headers]
+        self._headers = tuple(headers)
         self._under_way = 0
 
     async def fetch(self, path: str, query: Query) -> Reply:
@@ -53,9 +53,6 @@ class MetricsProxy:
         Raises:
             StatusError: 403 (path not allowed), 429 (concurrency limit) or 502 (upstream failure).
         """
-        await preload("aiohttp")
-        import aiohttp
-
         if path not in self._paths:  # M1
             raise StatusError(403, "path is not in ui_config.metrics_proxy.path_allowlist")
         if self._under_way >= MAX_ACTIVE:
@@ -64,32 +61,22 @@ class MetricsProxy:
         self._under_way += 1
         try:
             return await self._get(url)
-        except (aiohttp.ClientError, OSError, ValueError) as error:
-            log.warning(
-                "metrics proxy request failed", error=type(error).__name__
-            )  # str(error) has the URL
+        except ResponseTooLarge:
+            raise StatusError(502, f"the metrics server sent more than {MAX_BYTES} bytes") from None
+        except RequestFailed as error:  # its text has the URL
+            log.warning("metrics proxy request failed", error=type(error.__cause__).__name__)
             raise StatusError(502, "the metrics server did not respond") from error
         finally:
             self._under_way -= 1
 
     async def _get(self, url: str) -> Reply:
-        import aiohttp
-
-        timeout = aiohttp.ClientTimeout(total=TIMEOUT)
-        connector = aiohttp.TCPConnector(ssl=client_context(protocols=HTTP1))
-        async with (
-            aiohttp.ClientSession(
-                connector=connector, timeout=timeout, auto_decompress=False
-            ) as session,
-            session.get(url, headers=self._headers, allow_redirects=False) as response,
-        ):
+        tls = client_context(protocols=HTTP1)
+        async with open_response(
+            "GET", url, timeout=TIMEOUT, tls=tls, redirects="none", headers=self._headers
+        ) as response:
             if response.status != 200 and not 400 <= response.status < 600:
                 raise StatusError(502, f"the metrics server returned status {response.status}")
-            body = bytearray()
-            async for piece in response.content.iter_any():
-                body += piece
-                if len(body) > MAX_BYTES:
-                    raise StatusError(502, f"the metrics server sent more than {MAX_BYTES} bytes")
+            body = await read_body(response, MAX_BYTES)
         # M3; the charset turns off pretty-printing, as the body may not be valid JSON
         kind = f"{JSON}; charset=utf-8" if response.content_type == JSON else TEXT
-        return Reply(response.status, bytes(body), kind, {"X-Content-Type-Options": "nosniff"})
+        return Reply(response.status, body, kind, {"X-Content-Type-Options": "nosniff"})

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -22,6 +21,7 @@ from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.model.commands import Origin
 from lictor.registry.telemetry.intervals import Intervals
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.lru import LRUMap
 
 from . import options
 from .errors import DECODE_FAILED, bad_request
@@ -50,15 +50,12 @@ class CacheHeaders:
     """Emulates Consul's cache headers: a key that was requested before is reported as a hit."""
 
     def __init__(self) -> None:
-        self._known: OrderedDict[Hashable, None] = OrderedDict()
+        self._known: LRUMap[Hashable, None] = LRUMap(MAX_CACHE_KEYS)
 
     def headers(self, key: Hashable) -> dict[str, str]:
         """The cache headers for ``key``. The age is 0, as these responses are never stale."""
         known = key in self._known
-        self._known[key] = None
-        self._known.move_to_end(key)
-        if len(self._known) > MAX_CACHE_KEYS:
-            self._known.popitem(last=False)
+        self._known.put(key, None)
         return cache_headers(hit=known, age=0)
 
 

@@ -15,7 +15,7 @@ from typing import get_args
 
 from lictor.registry.acl.authorizer import Authorizer, Resource
 from lictor.registry.acl.permissions import DENIED
-from lictor.registry.backend.interface import Backend
+from lictor.registry.backend.interface import Reader
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.http.routing.acl_precedence import ACL_PERMISSIONS
 from lictor.registry.http.routing.offload_queue import LARGE_BODY
@@ -67,6 +67,6 @@ async def _may_pass(route: Route, request: Request) -> bool:
     return primary is not None and may_be_allowed(route, await _authorizer(primary))
 
 
-async def _authorizer(servers: Backend) -> Authorizer:
+async def _authorizer(servers: Reader) -> Authorizer:
     authorizer: Authorizer = (await servers.read(ReadRights())).value.authorizer
     return authorizer

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec import structs
 
 from lictor.registry.agent.cache import Cached
-from lictor.registry.backend.interface import Backend
+from lictor.registry.backend.interface import LocalReader
 from lictor.registry.backend.token_scoped import TokenScopedBackend
 from lictor.registry.errors import MustWait
 from lictor.registry.http.routing import options, pagination, past
@@ -234,7 +234,7 @@ def _refined(exchange: Exchange, plain: Question) -> Question:
     return past.at(exchange.request, question)
 
 
-def _at_once(server: Backend, question: Question) -> Answer | None:
+def _at_once(server: LocalReader, question: Question) -> Answer | None:
     """The live result of a default read, if it is available without waiting."""
     try:
         return server.ask(question) if server.may_answer() else None

@@ -24,13 +24,14 @@ import msgspec
 
 from lictor.registry.agent.cache import watch_age
 from lictor.registry.agent.tokens import AgentTokens
-from lictor.registry.backend.interface import Backend
+from lictor.registry.backend.interface import LocalReader
 from lictor.registry.errors import RegistryError
 from lictor.registry.http.routing.response import Wire, contact_lines
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.model.questions import WithToken
 from lictor.registry.queries.answer_cache import Answer
 from lictor.runtime.interfaces import Clock
+from lictor.runtime.tasks import cancel_and_wait
 
 from .exchange import Exchange
 from .parser import Message
@@ -63,7 +64,7 @@ class ResponseCache:
 
     def __init__(
         self,
-        servers: Backend,
+        servers: LocalReader,
         clock: Clock,
         *,
         tokens: AgentTokens | None = None,
@@ -134,9 +135,7 @@ class ResponseCache:
 
     async def close(self) -> None:
         """Report a miss to every waiting request."""
-        if self._confirming is not None:
-            self._confirming.cancel()
-            await asyncio.gather(self._confirming, return_exceptions=True)
+        await cancel_and_wait(self._confirming)
         if self._next_round is not None:
             self._next_round.set_result(False)
             self._next_round = None

@@ -30,6 +30,7 @@ from lictor.registry.telemetry.intervals import Intervals
 from lictor.runtime.admission import AdmissionControl
 from lictor.runtime.interfaces import Listener, Runtime
 from lictor.runtime.rejections import Rejections
+from lictor.runtime.tasks import cancel_and_wait
 
 from .batch import Batch
 from .connection import Connection
@@ -166,9 +167,7 @@ class HTTPServer:
         for listener in self._listeners:
             await listener.close()
         self._listeners.clear()
-        for duty in self._duties:
-            duty.cancel()
-        await asyncio.gather(*self._duties, return_exceptions=True)
+        await cancel_and_wait(*self._duties)
         self._duties = ()
         await self.connection_limiter.close(grace)
         await self._dispatcher.reads.blocking.close()

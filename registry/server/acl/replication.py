@@ -42,7 +42,7 @@ from lictor.runtime.interfaces import Clock
 from .replication_diff import Copy, copies
 
 if TYPE_CHECKING:
-    from lictor.registry.backend.interface import Backend
+    from lictor.registry.backend.interface import Reader
     from lictor.registry.client.client import RemoteServers
 
 log = structlog.get_logger("leader")
@@ -155,7 +155,7 @@ class ACLReplicator:
         self._problem = ""
         return index
 
-    def _reader(self) -> Backend:
+    def _reader(self) -> Reader:
         """The primary's servers, scoped to the replication token.
 
         Raises:

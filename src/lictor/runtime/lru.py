@@ -15,7 +15,7 @@ class LRUMap(OrderedDict[K, V]):
     """At most ``limit`` keys, the oldest first; a key beyond that evicts the oldest.
 
     Only :meth:`put` and ``move_to_end`` count as a use. A lookup or an assignment leaves a key in
-    its place, so lookups cost what they do in a ``dict``.
+    its place, so lookups run no Python code.
     """
 
     def __init__(self, limit: int) -> None:
