@@ -164,8 +164,9 @@ async def test_an_old_server_is_kept_out_of_a_rebuilt_cluster(old, world, versio
     await new.close()
 
 
-@pytest.mark.parametrize("outage", [0, 40])
-@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize(
+    ("size", "outage"), [(1, 0), (1, 40), (3, 0), (3, 40)] if SOAK else [(1, 40), (3, 0)]
+)
 @simulated()
 async def test_clients_follow_servers_that_were_rebuilt_in_place(cluster, world, size, outage):
     await cluster.form(size)

@@ -564,7 +564,7 @@ async def test_whatever_fails_and_comes_back_autopilot_costs_neither_majority_no
         return True
 
     async with writing(cluster, pause=0.5) as acknowledged:
-        for _ in range(3):
+        for _ in range(3 if SOAK else 1):
             await misfortune(cluster, world)
             await asyncio.sleep(world.rng.uniform(0.0, 15.0))
     await eventually(lambda: whole(cluster), within=200.0)
