@@ -98,7 +98,6 @@ async def create_objects(cluster):
         "c", "PUT", "/v1/config", {"Kind": "service-defaults", "Name": NAME}, token=ROOT
     )
     await cluster.call("c", "PUT", "/v1/acl/create", {"ID": LEGACY, "Name": NAME}, token=ROOT)
-    await cluster.call("c", "PUT", "/v1/acl/role", {"Name": NAME}, token=ROOT)
 
     async def id_of(path, body, method="PUT"):
         return (await cluster.call("c", method, path, body, token=ROOT))["ID"]
@@ -108,6 +107,8 @@ async def create_objects(cluster):
         "/v1/connect/intentions/": await id_of("/v1/connect/intentions", INTENTION, "POST"),
         "/v1/query/": await id_of("/v1/query", QUERY, "POST"),
         "/v1/acl/policy/{": await id_of("/v1/acl/policy", {"Name": NAME}),
+        "/v1/acl/role/{": await id_of("/v1/acl/role", {"Name": NAME}),
+        "/v1/acl/binding-rule/": UNKNOWN,
         "/v1/acl/token/": (await cluster.manage("PUT", "/v1/acl/token", {}))["AccessorID"],
         "/v1/acl/": LEGACY,
     }
@@ -198,7 +199,7 @@ async def test_a_token_that_reads_everything_finds_no_secret_and_writes_nothing(
     ids = await create_objects(cluster)
     token = await cluster.create_token(f'{rules}operator = "read"\nacl = "read"')
     wrong = []
-    for route in ROUTES:
+    for route in sorted(ROUTES, key=lambda row: row.method == "GET"):  # reads see what writes left
         if not route.acl or route.path in endless:
             continue
         status, body = await request(cluster, token, route, ids, exists=True, at="s0")

@@ -99,7 +99,7 @@ SAID = {
     "no greeting of ours": (PREFACE + HEAD.pack(5, 0) + b"\xc0", Reason.MALFORMED),
     "an answer": (PREFACE + handshake_frame(Proof(b"x")), Reason.MALFORMED),
     "another cluster": (PREFACE + handshake_frame(Hello("dc2", 0, 0, "")), Reason.CLUSTER),
-    "another version": (PREFACE + handshake_frame(Hello("dc1", 0, 0, "", 7, 9)), Reason.VERSION),
+    "another version": (PREFACE + handshake_frame(Hello("dc1", 0, 0, "", 98, 99)), Reason.VERSION),
     "noise afterwards": (PREFACE + HELLO + HEAD.pack(9, 1) + b"noise", Reason.MALFORMED),
 }
 
