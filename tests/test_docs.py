@@ -220,9 +220,9 @@ def anchors(page: Path) -> set[str]:
 
 
 def test_links_lead_to_existing_pages_and_headings():
-    known = {page: anchors(page) for page in PAGES}
+    known = {page: anchors(page) for page in [*PAGES, ROOT / "CONTRIBUTING.md"]}
     broken = []
-    for page in [*PAGES, ROOT / "CHANGES.md"]:
+    for page in [*PAGES, ROOT / "CHANGES.md", ROOT / "CONTRIBUTING.md"]:
         for path, anchor in re.findall(r"\]\(([^):#\s]*)(?:#([^)\s]+))?\)", page.read_text()):
             target = (page.parent / path).resolve() if path else page
             if not target.exists() or (anchor and anchor not in known[target]):
