@@ -23,7 +23,6 @@ from lictor.cli.console.terminal import echo, finish_streams, prepare_streams
 from lictor.connect.proxy.parent.flow_reporter import report_flows, report_once
 from lictor.connect.proxy.parent.status_reporter import StatusReporter
 from lictor.connect.proxy.parent.supervisor import Supervisor
-from lictor.connect.proxy.tls.tickets import TicketKeys
 from lictor.connect.proxycfg.agent_api import Agent, AgentFailure, AgentRefusal
 from lictor.connect.proxycfg.snapshot import HTTP, Bounds, Snapshot
 from lictor.connect.proxycfg.watcher import ConfigWatcher
@@ -194,13 +193,12 @@ def _log_agent_status(what: str, failure: AgentFailure | None) -> None:
 
 def _publisher(supervisor: Supervisor, logger: AccessLogger) -> Callable[[Snapshot], None]:
     """A callback that publishes a snapshot to the workers, with what the access logs need."""
-    keys = TicketKeys(os.urandom)
 
     def publish(snapshot: Snapshot) -> None:
         logger.configure(snapshot.access_logs)
         supervisor.publish(
             msgspec.structs.replace(
-                keys.put_into(snapshot), access_log=logger.enabled, logged_headers=logger.headers
+                snapshot, access_log=logger.enabled, logged_headers=logger.headers
             )
         )
 

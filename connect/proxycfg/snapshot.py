@@ -81,8 +81,6 @@ class Leaf(Part, frozen=True):
     valid_after: str
     """RFC 3339, as the agent wrote it."""
     valid_before: str
-    ticket_keys: bytes = b""
-    """TLS session ticket keys for this leaf; if empty, each worker generates its own."""
 
     @override
     def __repr__(self) -> str:

@@ -19,8 +19,7 @@ from lictor.connect.proxy.io.interfaces import Private
 from lictor.connect.proxycfg.snapshot import Endpoint, Leaf, Snapshot
 from lictor.runtime.tls_context import add_trust_anchors, new_context
 
-from .ciphers import prefer_aes_128, restrict
-from .tickets import seal_with
+from .ciphers import restrict
 
 TICKETS: Final = 1
 """Session tickets that a server issues; our clients keep one."""
@@ -86,7 +85,6 @@ def contexts(
             restrict(client, tls.outgoing)
     except (OSError, ValueError) as error:
         raise BadCredentials(f"TLS of the mesh entry cannot be used: {error}") from error
-    seal_with(server, leaf.ticket_keys)
     return Contexts(server=server, client=client)
 
 
@@ -97,7 +95,6 @@ def _context(side: int, path: str, trusted: str) -> ssl.SSLContext:
     context.load_cert_chain(path)
     if side == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = TICKETS
-        prefer_aes_128(context)
     else:
         context.set_ecdh_curve(CURVE)
     return context
