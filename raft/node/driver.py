@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -38,6 +38,7 @@ from lictor.raft.storage.interfaces import Storage
 from lictor.raft.storage.thread import StorageThread
 from lictor.raft.transport.interfaces import Transport
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .applier import Applier
 from .catchup_throttle import CatchupThrottle
@@ -158,7 +159,7 @@ class Driver:
         self.loaded_index = core.log.last_index if core.lost is None else inf
         """The most that was applied before the start: the end of the log, unless it lost some."""
         self._inbox: deque[AnyMessage] = deque()
-        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._tasks = TaskSet()
         self._recovery_warning = 0.0
         """When the next warning about recovery is due."""
         self._followed: int | None = None
@@ -181,9 +182,7 @@ class Driver:
         self.writer.end()
         self.wakeup.set()
         await asyncio.wait({self._main})
-        for task in list(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         self._abort(OutcomeUnknown("raft is already shutdown"))
         self._leader_state.end(self.core.term)
 
@@ -505,13 +504,10 @@ class Driver:
 
     # -- tasks and failure -----------------------------------------------------------------------
 
-    def _spawn(self, work: asyncio._CoroutineLike[None]) -> None:
-        task = self._loop.create_task(work)
-        self._tasks[task] = None
-        task.add_done_callback(self._on_done)
+    def _spawn(self, work: Coroutine[object, None, None]) -> None:
+        self._tasks.start(work).add_done_callback(self._on_done)
 
     def _on_done(self, task: asyncio.Task[None]) -> None:
-        del self._tasks[task]
         if not task.cancelled() and (error := task.exception()) is not None:
             self._fail(error)  # N3; also a snapshot that cannot be encoded
 

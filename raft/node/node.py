@@ -29,6 +29,7 @@ from lictor.raft.storage.interfaces import ConflictStorage, Recovered, Storage
 from lictor.raft.storage.thread import StorageThread
 from lictor.raft.transport.interfaces import Transport
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.lru import LRUMap
 
 from .driver import NO_SPACE, Driver
 from .freshness import UNKNOWN_AGE
@@ -74,7 +75,7 @@ class Node:
         self._leader_state = LeadershipState(
             Lease(config.election_timeout * config.lease_fraction), self._metrics
         )
-        self._introduced: dict[int, str] = {}
+        self._introduced: LRUMap[int, str] = LRUMap(INTRODUCED_LIMIT)
         """Current addresses of members, learned outside of Raft."""
         self._is_handing_over = False
         self._is_closed = False
@@ -421,10 +422,7 @@ class Node:
 
     def introduce(self, member: int, address: str) -> None:
         """Override the configured address of ``member``."""
-        self._introduced.pop(member, None)
-        self._introduced[member] = address
-        if len(self._introduced) > INTRODUCED_LIMIT:
-            del self._introduced[next(iter(self._introduced))]
+        self._introduced.put(member, address)
 
     # -- status ----------------------------------------------------------------------------------
 

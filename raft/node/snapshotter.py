@@ -26,6 +26,7 @@ from lictor.raft.storage.interfaces import Storage
 from lictor.raft.storage.snapshot_files import Encoder
 from lictor.raft.storage.thread import StorageThread
 from lictor.raft.transport.interfaces import Transport
+from lictor.runtime.backoff import Backoff
 
 from .catchup_throttle import CatchupThrottle
 from .recovery import load_snapshot
@@ -102,6 +103,7 @@ class Snapshotter:
         """The snapshot that each follower began to fetch last."""
         self.is_damaged = False
         """Whether the current snapshot's file is damaged, so that another must be taken."""
+        self._backoff = Backoff(FIRST_RETRY, MAX_RETRY)
         self.retry_delay = 0.0
         """The current backoff in seconds; 0 unless the last snapshot failed."""
         self.is_postponed = False
@@ -176,7 +178,7 @@ class Snapshotter:
             if header is not None and not isinstance(error, DiskFull):
                 raise
             self.is_postponed = True
-            self.retry_delay = min(max(2 * self.retry_delay, FIRST_RETRY), MAX_RETRY)
+            self.retry_delay = self._backoff.next()
             log.warning("snapshot not taken", error=str(error), retry_in=self.retry_delay)
             return False
         finally:
@@ -192,6 +194,7 @@ class Snapshotter:
         self.latest = header
         self.is_damaged = False
         self.retry_delay = 0.0
+        self._backoff.reset()
 
     async def restore(self, header: SnapshotHeader) -> None:
         """Replace the state machine's state by the snapshot ``header``, and make that current.

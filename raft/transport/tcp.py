@@ -15,17 +15,18 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any
 
 import structlog
 
 from lictor.raft.errors import MalformedMessage, RaftError
 from lictor.raft.messages import AnyMessage, AppendEntries, SnapshotHeader, decode
 from lictor.runtime.admission import AdmissionControl, AdmittedConnection
+from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Listener, Runtime
 from lictor.runtime.rejections import Reason, Rejections
+from lictor.runtime.tasks import TaskSet, cancel_and_wait
 from lictor.runtime.tls import describe_tls_error
 
 from .frames import (
@@ -100,7 +101,7 @@ class PeerTransport:
         """Accepted streams of each peer, oldest first."""
         self._streams: dict[Stream, None] = {}
         """Ordered, like the tasks, so that a simulation closes them in a repeatable order."""
-        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._tasks = TaskSet()
         self._closed = False
 
     # -- life ----------------------------------------------------------------------------------
@@ -130,17 +131,9 @@ class PeerTransport:
     async def close(self) -> None:
         """Close every stream."""
         self._closed = True
-        for task in list(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         for stream in list(self._streams):
             stream.close()
-
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks[task] = None
-        task.add_done_callback(self._tasks.pop)
-        return task
 
     # -- sending -------------------------------------------------------------------------------
 
@@ -173,12 +166,12 @@ class PeerTransport:
             del self._links[oldest.peer]
             oldest.end()
         link = self._links[peer] = SendQueue(peer)
-        link.task = self._spawn(self._keep_connected(link))
+        link.task = self._tasks.start(self._keep_connected(link))
         return link
 
     async def _keep_connected(self, link: SendQueue) -> None:
         """Connect when there is something to send, and again when the stream breaks."""
-        delay = RETRY_DELAYS[0]
+        backoff = Backoff(*RETRY_DELAYS)
         while True:
             await link.wanted.wait()
             if self._receiver is None or self._receiver.address_of(link.peer) is None:
@@ -186,12 +179,11 @@ class PeerTransport:
                 link.waiting.clear()
                 continue
             if await self._stay_connected(link):
-                delay = RETRY_DELAYS[0]
+                backoff.reset()
                 continue
             link.nudge.clear()
-            pause = delay * self._rng.uniform(0.5, 1.0)
+            pause = backoff.next() * self._rng.uniform(0.5, 1.0)
             await self._clock.wait(link.nudge, until=self._clock.now() + pause)
-            delay = min(delay * 2, RETRY_DELAYS[1])
 
     async def _stay_connected(self, link: SendQueue) -> bool:
         """Use one stream until it breaks; return whether the peer had accepted it."""
@@ -374,7 +366,7 @@ class PeerTransport:
         if stream.fetching or stream.queued_bytes > QUEUE_LIMIT:
             raise Rejected(Reason.CROWDED, "the previous piece is still being sent")
         stream.fetching = True
-        self._spawn(self._serve_piece(stream, control))
+        self._tasks.start(self._serve_piece(stream, control))
 
     async def _serve_piece(self, stream: Stream, fetch: Fetch) -> None:
         assert self._receiver is not None

@@ -14,6 +14,7 @@ from lictor.connect.proxy import ipc
 from lictor.connect.proxy.access_log import Access
 from lictor.connect.proxy.stats import Aggregator, Report
 from lictor.connect.proxycfg.snapshot import Snapshot
+from lictor.runtime.backoff import backoff_delay
 from lictor.runtime.interfaces import Clock
 
 from .snapshot_trim import fit
@@ -164,7 +165,7 @@ class Supervisor:
     # -- one worker --------------------------------------------------------------------------------
 
     async def _keep(self, number: int) -> None:
-        pause = MIN_BACKOFF
+        early_exits = 0
         while not self._leaving:
             began = self._clock.now()
             try:
@@ -177,8 +178,8 @@ class Supervisor:
                 log.error("worker ended", worker=number, code=code)
             self.restarts += 1
             settled = self._clock.now() - began > HEALTHY_AFTER
-            pause = MIN_BACKOFF if settled else min(pause * 2, MAX_BACKOFF)
-            await self._clock.sleep(pause)
+            early_exits = 0 if settled else early_exits + 1
+            await self._clock.sleep(backoff_delay(early_exits, MIN_BACKOFF, MAX_BACKOFF))
 
     async def _live(self, number: int) -> int:
         """Run one process until it exits."""

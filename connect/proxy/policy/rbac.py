@@ -17,6 +17,7 @@ from lictor.connect.intentions.permissions import (
     look_at_paths,
 )
 from lictor.connect.proxycfg.snapshot import Policy
+from lictor.runtime.lru import LRUMap
 
 MAX_CACHED: Final = 4096
 
@@ -60,8 +61,8 @@ class RBACFilter:
     def __init__(self, policy: Policy, service: str) -> None:
         self.policy = policy
         self._service = service
-        self._kept: dict[str, Admission] = {}
-        self._fields: dict[str, dict[str, str]] = {}
+        self._kept: LRUMap[str, Admission] = LRUMap(MAX_CACHED)
+        self._fields: LRUMap[str, dict[str, str]] = LRUMap(MAX_CACHED)
         self.jwt = (
             Authenticator(policy.jwt_providers, policy.key_sets) if policy.jwt_providers else None
         )
@@ -71,8 +72,6 @@ class RBACFilter:
         """Authorize a connection from ``source``."""
         found = self._kept.get(source)
         if found is None:
-            if len(self._kept) >= MAX_CACHED:
-                self._kept.clear()
             found = self._kept[source] = self._decide(source, None)
         return found
 
@@ -103,8 +102,6 @@ class RBACFilter:
         """The headers that the permissions for ``source`` match on, as in ``fields_of``."""
         fields = self._fields.get(source)
         if fields is None:
-            if len(self._fields) >= MAX_CACHED:
-                self._fields.clear()
             fields = self._fields[source] = fields_of(self._permissions(source))
         return fields
 

@@ -17,6 +17,7 @@ from lictor.connect.discovery.config_entries import MeshTLS
 from lictor.connect.errors import ConnectError
 from lictor.connect.proxy.io.interfaces import Private
 from lictor.connect.proxycfg.snapshot import Endpoint, Leaf, Snapshot
+from lictor.runtime.lru import LRUMap
 from lictor.runtime.tls_context import add_trust_anchors, new_context
 
 from .ciphers import restrict
@@ -158,7 +159,7 @@ class Sessions:
     """The latest TLS session per endpoint, for resumption. Belongs to one client context."""
 
     def __init__(self) -> None:
-        self._kept: dict[tuple[str, int, str], tuple[float, ssl.SSLSession]] = {}
+        self._kept = LRUMap[tuple[str, int, str], tuple[float, ssl.SSLSession]](MAX_SESSIONS)
 
     def of(self, endpoint: Endpoint) -> ssl.SSLSession | None:
         """A session to resume."""
@@ -172,11 +173,8 @@ class Sessions:
 
     def keep(self, endpoint: Endpoint, session: ssl.SSLSession | None, now: float) -> None:
         """Cache ``session`` if it has a ticket."""
-        if session is None or not session.has_ticket:
-            return
-        if len(self._kept) >= MAX_SESSIONS:
-            self._kept.clear()
-        self._kept[endpoint.key] = (now, session)
+        if session is not None and session.has_ticket:
+            self._kept.put(endpoint.key, (now, session))
 
     def drop(self, endpoint: Endpoint) -> None:
         """Drop the session after the endpoint failed verification or rejected our certificate."""
