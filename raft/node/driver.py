@@ -51,7 +51,6 @@ from .metrics import RaftMetrics
 from .outbox import Outbox
 from .recovery import bootstrapped, core_of
 from .snapshotter import FIRST_RETRY, Snapshotter
-from .thrifty import BEAT, LOAD, ThriftyReplication
 from .ticker import Ticker
 from .wakeup import Wakeup
 
@@ -163,11 +162,9 @@ class Driver:
         self._recovery_warning = 0.0
         """When the next warning about recovery is due."""
         self._followed: int | None = None
-        outbox = partial(
-            Outbox, max_entries=config.max_append_entries, max_bytes=config.max_append_bytes
+        self._outbox = Outbox(
+            max_entries=config.max_append_entries, max_bytes=config.max_append_bytes
         )
-        self._outbox = outbox()
-        self._thrifty = ThriftyReplication(outbox())
         self._commit_notice: asyncio.TimerHandle | None = None
         self._offer: InstallSnapshot | None = None
         """The snapshot that was offered last."""
@@ -309,8 +306,6 @@ class Driver:
             self._on_conflict()
         if self._inbox:
             self.wakeup.set()
-        if self._thrifty.is_beating:
-            self._thrifty.sample(core)
         if self._ticker.take():
             core.tick()
             self._run_chores(now)
@@ -327,19 +322,6 @@ class Driver:
             return
         appended = self.proposals.append(self.core, self._config.max_append_entries)
         self._metrics.proposals += appended
-        if appended >= LOAD and not self._thrifty.is_beating and not self.core.is_sole_voter:
-            self._thrifty.begin(self.core, now=self._clock.now(), spent=self._clock.spent())
-            self._loop.call_later(BEAT, self._beat)
-
-    def _beat(self) -> None:
-        if self.closing or self._transport is None:
-            return
-        if messages := self._thrifty.beat(
-            self.core, now=self._clock.now(), spent=self._clock.spent()
-        ):
-            self._transport.send(messages)
-        if self._thrifty.is_beating:
-            self._loop.call_later(BEAT, self._beat)
 
     def _follow_lease(self, now: float) -> None:
         leadership = self.core.leadership
@@ -360,7 +342,7 @@ class Driver:
         messages = self._outbox.take(flush=flush)
         if messages:
             if self._transport is not None:
-                self._transport.send(self._thrifty.sift(messages))
+                self._transport.send(messages)
         elif self._outbox and not self.writer.in_flight and self._commit_notice is None:
             self._commit_notice = self._loop.call_later(
                 COMMIT_NOTICE_DELAY, self._send_commit_notice

@@ -5,8 +5,6 @@ from soak.__main__ import play
 from soak.node_simulation import simulate_nodes
 from support.soak import SOAK
 
-from lictor.raft.node.thrifty import ThriftyReplication
-
 FOUND = {
     5: "a leader that was removed kept its lease while it handed over",
     21: "a leader read by its lease what its slow disk had kept it from applying",
@@ -20,23 +18,6 @@ def test_random_faults_break_no_invariant(seed):
     run = play("nodes", seed)
     assert not run.failure, f"{run.failure}\nagain: {run.command}"
     assert run.story.acknowledged > 50
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2 if SOAK else 1))
-def test_random_faults_with_thrifty_replication_break_no_invariant(seed, monkeypatch):
-    for name, value in {"driver.LOAD": 1, "driver.BEAT": 0.1, "thrifty.BUSY": 0.0}.items():
-        monkeypatch.setattr(f"lictor.raft.node.{name}", value)
-    sift, held = ThriftyReplication.sift, []
-
-    def watched(thrift, messages):
-        held.extend(message for message in messages if message.to in thrift.spared)
-        return sift(thrift, messages)
-
-    monkeypatch.setattr(ThriftyReplication, "sift", watched)
-    run = play("nodes", seed)
-    assert not run.failure
-    assert held
 
 
 @pytest.mark.slow

@@ -64,8 +64,9 @@ def test_an_hour_passes_at_once():
 def test_clocks_differ_by_skew_and_rate():
     with World() as world:
         fast = world.host("fast", skew=100.0, rate=2.0)
-        began = fast.clock.now()
+        began, fast.clock.busy = fast.clock.now(), 0.5
         world.run(fast.clock.sleep(10.0))
+        assert fast.clock.spent() == pytest.approx(2.5)
         assert fast.clock.now() - began == pytest.approx(10.0)
         assert world.now == pytest.approx(5.0)
         assert began == 100.0
