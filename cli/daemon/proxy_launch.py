@@ -14,11 +14,6 @@ from lictor.runtime.linux.memfd import memory_file
 
 from .proxy_options import AgentAddress, Plan
 
-DEFAULT_ENV: Final = {"GLIBC_TUNABLES": f"glibc.cpu.x86_rep_movsb_threshold={1 << 30}"}
-"""Makes glibc copy with vector instructions. It otherwise uses ``rep movsb`` for large copies,
-which is up to twelve times slower on AMD processors when the target's page offset is a few bytes
-above the source's.
-"""
 SECRETS: Final = frozenset({"CONSUL_HTTP_TOKEN", "CONSUL_HTTP_AUTH"})
 
 
@@ -49,4 +44,4 @@ def exec_proxy(client: Client, plan: Plan) -> NoReturn:
     finish_streams()
     # the original arguments follow only to be seen in a process list
     command = [sys.executable, "-P", "-m", f"{__package__}.proxy", str(fd), *sys.argv]
-    os.execve(sys.executable, command, DEFAULT_ENV | environment)  # noqa: S606 - our interpreter
+    os.execve(sys.executable, command, environment)  # noqa: S606 - our interpreter
