@@ -31,9 +31,6 @@ TAG_SIZE: Final = 2
 STARTS: Final = tuple(range(TAG_SIZE, BATCH * PACKET_SIZE, PACKET_SIZE))
 """The offset of each packet of a batch, after its tag."""
 
-BYTES_HEAD: Final = bytes.__basicsize__ - 1
-"""The offset of a ``bytes`` object's content from its address (``id``)."""
-
 
 def _functions() -> tuple[Any, Any] | None:
     """``recvmmsg`` and ``sendmmsg``; ``None`` where they or their ABI are unknown."""
@@ -50,9 +47,6 @@ def _functions() -> tuple[Any, Any] | None:
     receive.argtypes = (number, pointer, ctypes.c_uint, number, pointer)
     send.argtypes = (number, pointer, ctypes.c_uint, number)
     receive.restype = send.restype = number
-    content = b"where is it"
-    if ctypes.string_at(id(content) + BYTES_HEAD, len(content)) != content:
-        return None  # not CPython's layout
     return receive, send
 
 
@@ -102,6 +96,8 @@ class CachedReplyHeaders:
         self._headers = bytearray(BATCH * HEADER_SIZE)
         self.words = memoryview(self._headers).cast("Q")
         self.vectors = memoryview(self._vectors).cast("Q")
+        self.pointers = (ctypes.c_char_p * (BATCH * 4)).from_buffer(self._vectors)
+        """``vectors`` as pointers: assigning ``bytes`` stores their address and a reference."""
         self.address = address_of(self._headers)
         self.control_sizes = self.words[CONTROL_AT + 1 :: HEADER_WORDS]
         halves = memoryview(self._headers).cast("I")
