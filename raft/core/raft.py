@@ -145,7 +145,6 @@ class Core:
         stored = self._stored_hard
         return self.vote != 0 and (self.term, self.vote) != (stored.term, stored.vote)
 
-    @property
     def successor(self) -> int | None:
         """On a leader, the best target for a leadership transfer, if there is one."""
         return self.leadership.successor if self.leadership is not None else None
@@ -253,8 +252,8 @@ class Core:
         self._require_leadership().transfer(to)
 
     def transfer_to_successor(self) -> bool:
-        """Transfer leadership to the :attr:`successor`; return whether that started a transfer."""
-        leadership, successor = self.leadership, self.successor
+        """Transfer leadership to the :meth:`successor`; return whether that started a transfer."""
+        leadership, successor = self.leadership, self.successor()
         if leadership is None or successor is None or successor == leadership.transferee:
             return False
         leadership.transfer(successor)

@@ -252,7 +252,7 @@ class Node:
         driver = self._driver
         if to is not None and to not in driver.core.configuration.all_voters:
             raise ChangeRefused(f"{to:x} is not a voter")
-        if driver.core.successor is None:
+        if driver.core.successor() is None:
             return False
         until = self._clock.now() + self._config.election_timeout
         self._is_handing_over = True
@@ -260,7 +260,7 @@ class Node:
             with self._leader_state.awaiting(held=False) as left:
                 while driver.proposals and not left.is_set() and self._clock.now() < until:
                     await self._clock.sleep(HAND_OVER_STEP)
-                successor = driver.core.successor if to is None else to
+                successor = driver.core.successor() if to is None else to
                 if successor is not None and not left.is_set():
                     self.transfer(successor)
                     until = self._clock.now() + self._config.election_timeout

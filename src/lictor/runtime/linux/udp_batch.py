@@ -297,7 +297,7 @@ class BatchedTransport(asyncio.DatagramTransport):
             for start, size in zip(STARTS, sizes, strict=False)
         ]
         replies = self._replies(packets)
-        prompt.pointers[2 : count * 4 : 4] = replies
+        prompt.pointers[2 : count * 4 : 4] = [*replies]
         if self._arrivals:
             prompt.control_sizes[:] = self._in.control_sizes
         vectors = prompt.vectors
