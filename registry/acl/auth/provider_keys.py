@@ -18,8 +18,6 @@ from lictor.registry.compat import durations
 from lictor.registry.errors import Refused
 from lictor.runtime.interfaces import Disk
 
-from .http_client import RealHTTPClient
-
 MAX_BYTES: Final = 1024 * 1024
 DEFAULT_TIMEOUT: Final = 5.0
 """Seconds for a fetch without ``RequestTimeoutMs``."""
@@ -47,6 +45,8 @@ async def load_key_set(provider: JWTProvider, disk: Disk) -> str:
 
 
 async def _fetch(remote: RemoteJWKS, disk: Disk) -> bytes:
+    from .http_client import RealHTTPClient  # most proxies never need it
+
     cluster = remote.jwks_cluster or JWKSCluster()
     timeout = remote.request_timeout_ms / 1000 or (
         DEFAULT_TIMEOUT + durations.parse(cluster.connect_timeout or "0")
