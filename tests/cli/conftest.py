@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 import threading
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -60,7 +61,23 @@ def reply():
 
 
 @pytest.fixture
-def agent(monkeypatch):
+def run_server():
+    """Run a ``socketserver`` server in a thread until the test ends."""
+    with ExitStack() as stack:
+
+        def start(server):
+            thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.005})
+            thread.start()
+            stack.callback(server.server_close)
+            stack.callback(thread.join)
+            stack.callback(server.shutdown)
+            return server
+
+        yield start
+
+
+@pytest.fixture
+def agent(monkeypatch, run_server):
     fake = FakeAgent()
 
     class Handler(BaseHTTPRequestHandler):
@@ -87,9 +104,7 @@ def agent(monkeypatch):
             if not isinstance(sys.exception(), ConnectionError):  # a client may give up
                 super().handle_error(request, client_address)
 
-    server = Server(("127.0.0.1", 0), Handler)
-    thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.005})
-    thread.start()
+    server = run_server(Server(("127.0.0.1", 0), Handler))
     fake.address = f"127.0.0.1:{server.server_address[1]}"
     for name in (
         "HTTP_TOKEN",
@@ -102,10 +117,7 @@ def agent(monkeypatch):
         monkeypatch.delenv(f"CONSUL_{name}", raising=False)
         monkeypatch.delenv(f"LICTOR_{name}", raising=False)
     monkeypatch.setenv("LICTOR_HTTP_ADDR", fake.address)
-    yield fake
-    server.shutdown()
-    thread.join()
-    server.server_close()
+    return fake
 
 
 @pytest.fixture

@@ -1,16 +1,10 @@
 import socket
 import socketserver
 import ssl
-import threading
-from datetime import UTC, datetime
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
+import trustme
 
 from lictor.cli.api import client as client_module
 from lictor.cli.api.client import Client
@@ -162,28 +156,24 @@ def test_an_answer_without_end_is_cut_short(agent, monkeypatch):
 
 
 @pytest.fixture
-def serve():
-    """Answer every connection with fixed bytes."""
-    servers = []
+def serve(run_server):
+    """Answer every connection with fixed bytes; over TLS with the context ``tls``."""
 
-    def start(content, *, path=None):
+    def start(content, *, path=None, tls=None):
         class Handler(socketserver.BaseRequestHandler):
             def handle(self):
                 self.request.recv(65536)
                 self.request.sendall(content)
 
-        kind = socketserver.ThreadingUnixStreamServer if path else socketserver.ThreadingTCPServer
-        server = kind(str(path) if path else ("127.0.0.1", 0), Handler)
-        thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.005})
-        thread.start()
-        servers.append((server, thread))
-        return f"unix://{path}" if path else f"127.0.0.1:{server.server_address[1]}"
+        if path:
+            run_server(socketserver.ThreadingUnixStreamServer(str(path), Handler))
+            return f"unix://{path}"
+        server = socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler)
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True)
+        return f"127.0.0.1:{run_server(server).server_address[1]}"
 
-    yield start
-    for server, thread in servers:
-        server.shutdown()
-        thread.join()
-        server.server_close()
+    return start
 
 
 def test_a_request_over_a_unix_socket(serve, tmp_path):
@@ -235,55 +225,15 @@ def test_silence_is_a_timeout():
             client(address).get("/v1/x", timeout=0.01)
 
 
-def self_signed(name):
-    """A self-signed certificate for ``name`` and its key, as PEM."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "test")])
-    builder = x509.CertificateBuilder(
-        subject, subject, key.public_key(), x509.random_serial_number()
-    )
-    certificate = (
-        builder.not_valid_before(datetime(2020, 1, 1, tzinfo=UTC))
-        .not_valid_after(datetime(2100, 1, 1, tzinfo=UTC))
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName(name)]), critical=False)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .sign(key, hashes.SHA256())
-    )
-    encoding = serialization.Encoding.PEM
-    private = key.private_bytes(
-        encoding, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
-    return certificate.public_bytes(encoding), private
-
-
 class TestTLS:
     @pytest.fixture
-    def secure(self, tmp_path):
+    def secure(self, serve, tmp_path):
         """An agent behind TLS, and its CA file."""
-
-        class Handler(BaseHTTPRequestHandler):
-            def do_GET(self):
-                self.send_response(200)
-                self.send_header("Content-Length", "1")
-                self.end_headers()
-                self.wfile.write(b"1")
-
-            def log_message(self, *_):
-                """Stay quiet."""
-
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        certificate, key = self_signed("server.dc1.lictor")
-        (tmp_path / "ca.pem").write_bytes(certificate)
-        (tmp_path / "key.pem").write_bytes(key)
-        context.load_cert_chain(tmp_path / "ca.pem", tmp_path / "key.pem")
-        server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        server.socket = context.wrap_socket(server.socket, server_side=True)
-        thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.005})
-        thread.start()
-        yield f"https://127.0.0.1:{server.server_address[1]}", str(tmp_path / "ca.pem")
-        server.shutdown()
-        thread.join()
-        server.server_close()
+        ca, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        ca.issue_cert("server.dc1.lictor").configure_cert(context)
+        ca.cert_pem.write_to_path(tmp_path / "ca.pem")
+        address = serve(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n1", tls=context)
+        return f"https://{address}", str(tmp_path / "ca.pem")
 
     def test_a_trusted_name_is_believed(self, secure):
         address, ca_file = secure

@@ -29,6 +29,16 @@ def holders(*names):
     return [entry, *contenders]
 
 
+def written_holders(agent):
+    (body,) = [one for key, one in agent.bodies.items() if key.startswith("PUT /v1/kv/p/.lock")]
+    return json.loads(body)
+
+
+@pytest.fixture(autouse=True)
+def _no_retry_delay(monkeypatch):
+    monkeypatch.setattr(locks, "MONITOR_RETRY", 0.0)
+
+
 @pytest.fixture
 def never():
     return threading.Event()
@@ -100,8 +110,7 @@ def test_waiting_ends_when_it_is_cancelled(lock, semaphore, agent):
     assert not semaphore.acquire(cancelled)
 
 
-def test_a_loss_is_noticed(agent, lock, indexed, monkeypatch, reply):
-    monkeypatch.setattr(locks, "MONITOR_RETRY", 0.0)
+def test_a_loss_is_noticed(agent, lock, indexed, reply):
     fault = reply(500, b"No cluster leader")
     held = indexed([lock_entry("me")])
     agent.answers["GET /v1/kv/p/.lock"] = [held, fault, fault, held, indexed([lock_entry("other")])]
@@ -111,8 +120,7 @@ def test_a_loss_is_noticed(agent, lock, indexed, monkeypatch, reply):
 
 
 @pytest.mark.parametrize("status", [403, 500])
-def test_a_server_that_keeps_failing_is_a_loss(agent, lock, monkeypatch, reply, status):
-    monkeypatch.setattr(locks, "MONITOR_RETRY", 0.0)
+def test_a_server_that_keeps_failing_is_a_loss(agent, lock, reply, status):
     agent.answers["GET /v1/kv/p/.lock"] = reply(status, b"no")
     lock.wait_for_loss()
     assert len(agent.requests) == (1 if status == 403 else 3)
@@ -128,7 +136,6 @@ def test_an_agent_restart_does_not_lose_the_lock(agent, lock, indexed, monkeypat
                 raise Unreachable("connection refused")
             return super().get(path, query, **more)
 
-    monkeypatch.setattr(locks, "MONITOR_RETRY", 0.0)
     monkeypatch.setattr(lock, "_agent", Restarted(Settings(address=agent.address)))
     held = indexed([lock_entry("me")])
     agent.answers["GET /v1/kv/p/.lock"] = [held, held, indexed([lock_entry("other")])]
@@ -137,7 +144,6 @@ def test_an_agent_restart_does_not_lose_the_lock(agent, lock, indexed, monkeypat
 
 
 def test_an_agent_that_does_not_come_back_is_a_loss(lock, monkeypatch):
-    monkeypatch.setattr(locks, "MONITOR_RETRY", 0.0)
     monkeypatch.setattr(lock, "_agent", Client(Settings(address="127.0.0.1:1")))
     lock.wait_for_loss()
 
@@ -172,8 +178,7 @@ def test_a_full_semaphore_is_waited_for_and_dead_holders_do_not_count(
     }
     assert semaphore.acquire(never)
     assert "GET /v1/kv/p?index=5&recurse=&wait=15000ms" in agent.requests
-    (body,) = [one for key, one in agent.bodies.items() if key.startswith("PUT /v1/kv/p/.lock")]
-    assert json.loads(body) == {"Limit": 2, "Holders": {"a": True, "me": True}}
+    assert written_holders(agent) == {"Limit": 2, "Holders": {"a": True, "me": True}}
 
 
 def test_a_dead_holder_keeps_its_slot_during_its_lock_delay(agent, semaphore, never, monkeypatch):
@@ -190,33 +195,23 @@ def test_a_dead_holder_keeps_its_slot_during_its_lock_delay(agent, semaphore, ne
     assert written == ["PUT /v1/kv/p/me", *["PUT /v1/kv/p/b"] * 3, "PUT /v1/kv/p/.lock"]
 
 
-def test_release_does_not_free_the_place_of_a_dead_holder(agent, semaphore):
-    agent.answers |= {
-        "GET /v1/kv/p": [holders("me", "b")[:-1]],
-        "PUT /v1/kv/p/.lock": True,
-        "DELETE /v1/kv/p/me": True,
-    }
-    semaphore.release()
-    (body,) = [one for key, one in agent.bodies.items() if key.startswith("PUT /v1/kv/p/.lock")]
-    assert json.loads(body)["Holders"] == {"b": True}
-    assert not semaphore.clean_up()
-
-
 def test_a_holder_never_reads_stale(agent):
     lock = Lock(Client(Settings(address=agent.address, stale=True)), "p", "me", retries=0)
     lock.wait_for_loss()
     assert agent.requests == ["GET /v1/kv/p/.lock?consistent="]
 
 
-def test_release_leaves_the_others(agent, semaphore):
+@pytest.mark.parametrize(
+    "entries", [holders("me", "b"), holders("me", "b")[:-1]], ids=["live", "dead"]
+)
+def test_release_leaves_the_slot_of_another_holder(agent, semaphore, entries):
     agent.answers |= {
-        "GET /v1/kv/p": [holders("me", "b")],
+        "GET /v1/kv/p": [entries],
         "PUT /v1/kv/p/.lock": [False, True],
         "DELETE /v1/kv/p/me": True,
     }
     semaphore.release()
-    (body,) = [one for key, one in agent.bodies.items() if key.startswith("PUT /v1/kv/p/.lock")]
-    assert json.loads(body) == {"Limit": 2, "Holders": {"b": True}}
+    assert written_holders(agent) == {"Limit": 2, "Holders": {"b": True}}
     assert not semaphore.clean_up()
     agent.answers |= {"GET /v1/kv/p": [holders()], "DELETE /v1/kv/p/.lock?cas=9": True}
     assert semaphore.clean_up()

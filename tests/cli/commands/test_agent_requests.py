@@ -125,18 +125,8 @@ def test_rtt_is_measured_in_coordinates(lictor, agent):
 
 
 def test_rtt_between_datacenters(lictor, agent):
-    areas = [
-        {
-            "Datacenter": "dc1",
-            "AreaID": "wan",
-            "Coordinates": [{"Node": "n1", "Coord": COORDINATE}],
-        },
-        {
-            "Datacenter": "dc2",
-            "AreaID": "wan",
-            "Coordinates": [{"Node": "n1", "Coord": COORDINATE}],
-        },
-    ]
+    nodes = [{"Node": "n1", "Coord": COORDINATE}]
+    areas = [{"Datacenter": name, "AreaID": "wan", "Coordinates": nodes} for name in ("dc1", "dc2")]
     agent.answers |= {"GET /v1/agent/self": SELF, "GET /v1/coordinate/datacenters": [areas]}
     output = lictor("rtt", "-wan", "n1.dc2").stdout
     assert output == "Estimated n1.dc2 <-> n1.dc1 rtt: 0.020 ms (using WAN coordinates)\n"

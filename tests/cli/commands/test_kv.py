@@ -38,54 +38,25 @@ def test_details_are_aligned_and_separated(lictor, agent):
 
 
 @pytest.mark.parametrize(
-    ("words", "request_line", "answer", "expected"),
+    ("flags", "query", "response", "expected"),
     [
-        (["a", "v"], "PUT /v1/kv/a", True, "Success! Data written to: a\n"),
-        (["-flags=3", "a", "v"], "PUT /v1/kv/a?flags=3", True, "Success! Data written to: a\n"),
-        (
-            ["-cas", "-modify-index=0", "a", "v"],
-            "PUT /v1/kv/a?cas=0",
-            True,
-            "Success! Data written to: a\n",
-        ),
-        (
-            ["-cas", "-modify-index=9", "a", "v"],
-            "PUT /v1/kv/a?cas=9",
-            False,
-            "Error! Did not write to a: CAS failed\n",
-        ),
-        (
-            ["-acquire", "-session=s", "a", "v"],
-            "PUT /v1/kv/a?acquire=s",
-            True,
-            "Success! Lock acquired on: a\n",
-        ),
-        (
-            ["-acquire", "-session=s", "a", "v"],
-            "PUT /v1/kv/a?acquire=s",
-            False,
-            "Error! Did not acquire lock\n",
-        ),
-        (
-            ["-release", "-session=s", "a", "v"],
-            "PUT /v1/kv/a?release=s",
-            True,
-            "Success! Lock released on: a\n",
-        ),
-        (
-            ["-release", "-session=s", "a", "v"],
-            "PUT /v1/kv/a?release=s",
-            False,
-            "Error! Did not release lock\n",
-        ),
+        ("", "", True, "Success! Data written to: a"),
+        ("-flags=3", "?flags=3", True, "Success! Data written to: a"),
+        ("-cas -modify-index=0", "?cas=0", True, "Success! Data written to: a"),
+        ("-cas -modify-index=9", "?cas=9", False, "Error! Did not write to a: CAS failed"),
+        ("-acquire -session=s", "?acquire=s", True, "Success! Lock acquired on: a"),
+        ("-acquire -session=s", "?acquire=s", False, "Error! Did not acquire lock"),
+        ("-release -session=s", "?release=s", True, "Success! Lock released on: a"),
+        ("-release -session=s", "?release=s", False, "Error! Did not release lock"),
     ],
 )
-def test_put(lictor, agent, words, request_line, answer, expected):
-    agent.answers[request_line] = answer
-    outcome = lictor("kv", "put", *words)
-    assert agent.requests == [request_line]
-    assert agent.bodies[request_line] == b"v"
-    assert (outcome.code, outcome.stdout + outcome.stderr) == (0 if answer else 1, expected)
+def test_put(lictor, agent, flags, query, response, expected):
+    request = f"PUT /v1/kv/a{query}"
+    agent.answers[request] = response
+    outcome = lictor("kv", "put", *flags.split(), "a", "v")
+    assert (agent.requests, agent.bodies[request]) == ([request], b"v")
+    assert outcome.code == (0 if response else 1)
+    assert outcome.stdout + outcome.stderr == f"{expected}\n"
 
 
 def test_put_reads_files_and_base64(lictor, agent, tmp_path):

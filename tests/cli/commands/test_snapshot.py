@@ -69,21 +69,14 @@ def test_inspect(lictor, tmp_path):
     assert shown["Meta"] == {"Index": 9, "Term": 2, "Version": 1, "ID": "2-9-17", "Size": 5}
 
 
-def test_restore_sends_the_file(lictor, agent, tmp_path):
-    path = tmp_path / "x.snap"
-    path.write_bytes(b"anything")
-    agent.answers["PUT /v1/snapshot"] = b""
-    assert lictor("snapshot", "restore", str(path)).stdout == "Restored snapshot\n"
-    assert agent.bodies["PUT /v1/snapshot"] == b"anything"
-
-
-def test_restore_reports_skipped_data(lictor, agent, reply, tmp_path):
+def test_restore_sends_the_file_and_reports_skipped_data(lictor, agent, reply, tmp_path):
     path = tmp_path / "x.snap"
     path.write_bytes(b"anything")
     agent.answers["PUT /v1/snapshot"] = reply(200, b"", {"X-Lictor-Left-Out": "2 CA roots"})
     done = lictor("snapshot", "restore", str(path))
     assert done.stdout == "Restored snapshot\n"
     assert done.stderr == "Skipped unsupported data: 2 CA roots\n"
+    assert agent.bodies["PUT /v1/snapshot"] == b"anything"
 
 
 DRY_RUN = "PUT /v1/lictor/snapshot/dry-run"

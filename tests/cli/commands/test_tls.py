@@ -144,11 +144,10 @@ def test_only_an_authority_with_its_own_key_signs():
             issue(wrong, wanted, days=1, now=NOW)
 
 
-def test_a_ca_takes_a_common_name_and_a_cluster_id(lictor, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+def test_a_ca_takes_a_common_name_and_a_cluster_id(lictor, home):
     for bad in ("-cluster-id=a/b", f"-common-name={'é' * 40}"):
         assert lictor("tls", "ca", "create", bad).code == 1
     assert lictor("tls", "ca", "create", "-common-name=Bakery", "-cluster-id=1-2").code == 0
-    made = x509.load_pem_x509_certificate((tmp_path / "consul-agent-ca.pem").read_bytes())
+    made = x509.load_pem_x509_certificate((home / "consul-agent-ca.pem").read_bytes())
     (name,) = made.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert (name.value, made.subject.rfc4514_string()[:9]) == ("spiffe://1-2.consul", "CN=Bakery")

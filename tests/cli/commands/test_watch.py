@@ -4,67 +4,44 @@ import pytest
 
 from lictor.cli.api import watch_loop
 
-SELF = {"Config": {}}
 
-
-def entry(value):
-    return [
-        {
-            "Key": "k",
-            "Value": value,
-            "ModifyIndex": 1,
-            "CreateIndex": 1,
-            "LockIndex": 0,
-            "Flags": 0,
-        }
-    ]
+@pytest.fixture(autouse=True)
+def _reachable_agent(agent):
+    agent.answers["GET /v1/agent/self"] = {"Config": {}}
 
 
 @pytest.fixture
-def key(agent, reply):
-    """Canned answers for one key: pairs of a value (None: no such key) and an index."""
-
-    def answer(*steps):
-        replies = []
-        for value, index in steps:
-            status, body = (404, b"") if value is None else (200, json.dumps(entry(value)).encode())
-            replies.append(reply(status, body, {"X-Consul-Index": str(index)}))
-        agent.answers |= {"GET /v1/agent/self": SELF, "GET /v1/kv/k": replies}
-
-    return answer
+def pauses(monkeypatch):
+    taken = []
+    monkeypatch.setattr(watch_loop, "pause", lambda delay, _: taken.append(delay))
+    return taken
 
 
-def test_a_child_is_run_once_for_each_change(lictor, key, agent, tmp_path):
-    key(("MQ==", 5), ("MQ==", 5), ("MQ==", 6), ("Mg==", 7), (None, 8), ("Mw==", 3))
+def test_a_child_is_run_once_for_each_change(lictor, agent, reply, tmp_path):
+    def response(value, index):
+        entry = {"Key": "k", "Value": value, "ModifyIndex": 1, "CreateIndex": 1}
+        status, body = (200, json.dumps([entry]).encode()) if value else (404, b"")
+        return reply(status, body, {"X-Consul-Index": str(index)})
+
+    steps = [("MQ==", 5), ("MQ==", 5), ("MQ==", 6), ("Mg==", 7), (None, 8), ("Mw==", 3)]
+    agent.answers["GET /v1/kv/k"] = [response(*step) for step in steps]
     log = tmp_path / "log"
     child = f"cat >> {log}; echo $CONSUL_INDEX >> {log}; test $CONSUL_INDEX != 3"
-    outcome = lictor("watch", "-type=key", "-key=k", child)
+    outcome = lictor("watch", "-type=key", "-key=/k", child)
     assert (outcome.code, outcome.stderr) == (1, "Error executing handler: exit status 1\n")
     lines = log.read_text().splitlines()
-    assert [json.loads(one) and json.loads(one)["Value"] for one in lines[::2]] == [
-        "MQ==",
-        "Mg==",
-        None,
-        "Mw==",
-    ]
+    values = [entry and entry["Value"] for entry in map(json.loads, lines[::2])]
+    assert values == ["MQ==", "Mg==", None, "Mw=="]
     assert lines[1::2] == ["5", "7", "8", "3"]
     # each query blocks on the last index seen
-    assert [one.partition("index=")[2] for one in agent.requests[1:]] == [
-        "",
-        "5",
-        "5",
-        "6",
-        "7",
-        "8",
-    ]
+    indexes = [one.partition("index=")[2] for one in agent.requests[1:]]
+    assert indexes == ["", "5", "5", "6", "7", "8"]
 
 
-def test_a_failure_is_retried_later_and_later(lictor, agent, reply, monkeypatch):
-    pauses = []
-    monkeypatch.setattr(watch_loop, "pause", lambda delay, _: pauses.append(delay))
+def test_a_failure_is_retried_later_and_later(lictor, agent, reply, pauses):
     fault = reply(500, b"No cluster leader")
     good = reply(200, b"{}", {"X-Consul-Index": "3"})
-    agent.answers |= {"GET /v1/agent/self": SELF, "GET /v1/catalog/services": [fault] * 7 + [good]}
+    agent.answers["GET /v1/catalog/services"] = [fault] * 7 + [good]
     outcome = lictor("watch", "-type=services")
     assert (outcome.code, outcome.stdout) == (0, "{}\n")
     assert pauses == [5, 20, 45, 80, 125, 180, 180]
@@ -75,14 +52,9 @@ def test_a_failure_is_retried_later_and_later(lictor, agent, reply, monkeypatch)
     )
 
 
-def test_a_response_without_an_index_is_not_polled_again_at_once(lictor, agent, reply, monkeypatch):
-    pauses = []
-    monkeypatch.setattr(watch_loop, "pause", lambda delay, _: pauses.append(delay))
+def test_a_response_without_an_index_is_not_polled_again_at_once(lictor, agent, reply, pauses):
     good = reply(200, b"{}", {"X-Consul-Index": "3"})
-    agent.answers |= {
-        "GET /v1/agent/self": SELF,
-        "GET /v1/catalog/services": [reply(200, b"{}"), good],
-    }
+    agent.answers["GET /v1/catalog/services"] = [reply(200, b"{}"), good]
     assert lictor("watch", "-type=services").code == 0
     assert pauses == [5]
 
@@ -104,16 +76,12 @@ def test_a_response_without_an_index_is_not_polled_again_at_once(lictor, agent, 
     ],
 )
 def test_each_type_sends_its_own_request(lictor, agent, reply, words, request_line):
-    agent.answers |= {
-        "GET /v1/agent/self": SELF,
-        request_line: reply(200, b"[]", {"X-Consul-Index": "3"}),
-    }
+    agent.answers[request_line] = reply(200, b"[]", {"X-Consul-Index": "3"})
     assert lictor("watch", *words).stdout == "[]\n"
     assert agent.requests[-1] == request_line
 
 
 def test_a_filter_is_sent_where_the_type_has_one(lictor, agent, reply):
-    agent.answers["GET /v1/agent/self"] = {}
     agent.answers["GET /v1/catalog/nodes"] = reply(200, b"[]", {"X-Consul-Index": "1"})
     assert lictor("watch", "-type=nodes", "-filter=Node==a").code == 0
     assert "filter=Node%3D%3Da" in agent.requests[-1]

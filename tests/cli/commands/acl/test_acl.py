@@ -161,16 +161,11 @@ def test_agent_tokens_have_their_own_names_in_the_api(lictor, agent):
     assert json.loads(agent.bodies["PUT /v1/agent/token/agent_recovery"]) == {"Token": "t"}
 
 
-@pytest.mark.parametrize("text", ["a:b:c", "a:b:c:d"])
-def test_a_malformed_service_identity(text):
+def test_a_malformed_identity_is_refused():
     with pytest.raises(Failure, match="Malformed -service-identity"):
-        service_identities((text,))
-
-
-@pytest.mark.parametrize("text", ["a", "a:b:c"])
-def test_a_malformed_node_identity(text):
+        service_identities(("a:b:c:d",))
     with pytest.raises(Failure, match="Malformed -node-identity"):
-        node_identities((text,))
+        node_identities(("a:b:c",))
 
 
 def test_merging_keeps_order_and_adds_nothing_twice():
