@@ -10,8 +10,8 @@ import aiohttp
 import pytest
 from aiohttp import web as http
 from support.jwt_issuer import Issuer
-from support.mesh.agent import ScriptedAgent
-from support.mesh.native_services import MATCH, Authority, agent_of, health_path, instance, rule
+from support.mesh.agent import MATCH, ScriptedAgent
+from support.mesh.native_services import Authority, agent_of, health_path, instance, rule
 
 from lictor.connect.client import Mesh, MeshConnector, serve_app
 from lictor.runtime.system import system_runtime

@@ -7,12 +7,11 @@ import json
 from contextlib import asynccontextmanager
 
 import pytest
+from support.mesh.agent import MATCH, chain
 from support.mesh.native_services import (
-    MATCH,
     ROOTS,
     Authority,
     agent_of,
-    chain,
     health_path,
     instance,
     leaf_path,

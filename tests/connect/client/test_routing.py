@@ -4,7 +4,7 @@ from collections import Counter
 from random import Random
 
 import msgspec
-from support.mesh.native_services import chain
+from support.mesh.agent import chain
 
 from lictor.connect.client.routing import order_for, orders
 from lictor.connect.proxycfg.agent_responses import ChainResponse

@@ -232,10 +232,7 @@ def test_an_override_to_tcp_leaves_the_resolver_alone():
     [
         ({"protocol": "grpc"}, "ef15b5b5"),
         ({"mesh_gateway": "local"}, "c225dc1c"),
-        (
-            {"protocol": "tcp", "connect_timeout": "22s", "connect_timeout_ns": 22 * 10**9},
-            "b5b0fc8e",
-        ),
+        ({"protocol": "tcp", **TWENTY_TWO_SECONDS}, "b5b0fc8e"),
         ({"protocol": "grpc", "mesh_gateway": "none"}, "b77af3a7"),
     ],
 )

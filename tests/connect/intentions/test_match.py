@@ -1,24 +1,12 @@
 """One rule decides, and says so."""
 
-from dataclasses import dataclass
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from lictor.connect.intentions.match import decide, matching, ordered, precedence
 from lictor.connect.intentions.permissions import HTTPPermission, Permission, Request
-
-
-@dataclass(frozen=True)
-class Rule:
-    source: str
-    destination: str
-    action: str = "allow"
-    permissions: tuple[Permission, ...] | None = None
-    source_ns: str = "default"
-    destination_ns: str = "default"
-    jwt: None = None
+from lictor.connect.proxycfg.snapshot import Rule
 
 
 def decision(rules, source="web", destination="db", *, default_allow=True, request=None):
@@ -85,7 +73,7 @@ def test_the_most_specific_rule_decides_whatever_it_says():
 
 @pytest.mark.parametrize("default_allow", [True, False])
 def test_without_a_rule_the_default_decides(default_allow):
-    verdict = decision([Rule("a", "b")], default_allow=default_allow)
+    verdict = decision([Rule("a", "b", "allow")], default_allow=default_allow)
     assert (verdict.allowed, verdict.rule) == (default_allow, None)
     assert "default policy" in verdict.reason
 
@@ -100,7 +88,7 @@ def asked(method="GET", path="/"):
 
 
 def test_permissions_deny_a_bare_connection():
-    verdict = decision([WEB, Rule("*", "db")])
+    verdict = decision([WEB, Rule("*", "db", "allow")])
     assert not verdict.allowed
     assert "connection alone" in verdict.reason
 
@@ -122,7 +110,7 @@ def test_the_first_matching_permission_decides(request_, default_allow, allowed,
 
 
 def test_a_request_is_decided_by_a_plain_rule_too():
-    assert decision([Rule("web", "db")], default_allow=False, request=asked()).allowed
+    assert decision([Rule("web", "db", "allow")], default_allow=False, request=asked()).allowed
 
 
 ends = st.sampled_from(["a", "b", "c", "*"])

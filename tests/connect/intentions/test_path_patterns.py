@@ -12,6 +12,7 @@ from lictor.connect.intentions.permissions import (
     Permission,
     Request,
 )
+from lictor.connect.proxycfg.snapshot import Rule
 
 
 @pytest.mark.parametrize(
@@ -60,13 +61,6 @@ def test_a_permission_matches_all_none_or_maybe(expected, path, certain):
     assert matches(HTTPPermission(**expected), Seen(method="GET", path=path)) is certain
 
 
-class Rule:
-    def __init__(self, permissions):
-        self.source, self.destination, self.action = "web", "api", ""
-        self.source_ns = self.destination_ns = "default"
-        self.permissions, self.jwt = tuple(permissions), None
-
-
 segments = st.sampled_from(["users", "me", "7", "17", "deadbeef01", "a", ":id", ""])
 paths = st.lists(segments, min_size=1, max_size=3).map(lambda parts: "/" + "/".join(parts))
 https = st.one_of(
@@ -75,10 +69,10 @@ https = st.one_of(
     st.builds(HTTPPermission, path_regex=st.sampled_from(["/users/.*", "/[0-9]+", ".*"])),
     st.builds(HTTPPermission, methods=st.sampled_from([("GET",), ("PUT",)])),
 )
-rules = st.lists(
-    st.builds(Permission, action=st.sampled_from(["allow", "deny"]), http=https), min_size=1,
-    max_size=4,
-).map(Rule)  # fmt: skip
+permissions = st.builds(Permission, action=st.sampled_from(["allow", "deny"]), http=https)
+rules = st.lists(permissions, min_size=1, max_size=4).map(
+    lambda drawn: Rule("web", "api", permissions=tuple(drawn))
+)
 
 
 @given(rule=rules, path=paths, method=st.sampled_from(["GET", "PUT"]), default=st.booleans())

@@ -1,24 +1,12 @@
 """What other intentions would change."""
 
-from dataclasses import dataclass
-
 import msgspec
 import pytest
 
 from lictor.connect.intentions.flows import Flow
 from lictor.connect.intentions.permissions import HeaderPermission, HTTPPermission, Permission
 from lictor.connect.intentions.plan import changes, in_order, together
-
-
-@dataclass(frozen=True)
-class Rule:
-    source: str
-    destination: str
-    action: str = ""
-    permissions: tuple[Permission, ...] | None = None
-    source_ns: str = "default"
-    destination_ns: str = "default"
-    jwt: None = None
+from lictor.connect.proxycfg.snapshot import Rule
 
 
 def seen(source="web", destination="api", path="", method="", count=1, allowed=True, last=9):

@@ -19,6 +19,7 @@ import pytest
 from msgspec.structs import replace
 from support.memory_server import MemoryAgent
 from support.mesh.authority import authority, uri
+from support.mesh.http_callee import FINE, get
 from support.mesh.policies import a_call, a_policy, by_hand
 from support.mesh.worker import APP, PUBLIC, Peer, WorkerHarness, client_context, snapshot
 from support.soak import SOAK
@@ -31,8 +32,6 @@ from lictor.connect.proxycfg.snapshot import Policy, Public
 POLICIES = 250 if SOAK else 25
 CALLS = 40
 """For each policy: 10,000 pairs where there is time."""
-
-FINE = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 
 
 @cache
@@ -82,8 +81,7 @@ class Sidecars:
         if peer is None or peer.go_on(1).closed or peer.cut_off:
             peer = Peer(world, world.io.call(PUBLIC), context_of(call.source)).go_on(4)
             self.callers[call.source] = peer
-        fields = "".join(f"{name}: {value}\r\n" for name, value in sent.headers)
-        peer.say(f"{sent.method} {sent.path} HTTP/1.1\r\nHost: db\r\n{fields}\r\n".encode())
+        peer.say(get(sent.path, *map(": ".join, sent.headers), method=sent.method))
         asked = [(end, head) for end in world.applications if (head := end.read())]
         normalizes = world.worker.state.rbac.looks_at_paths(call.source)
         for end, head in asked:
@@ -240,8 +238,7 @@ async def test_worker_and_explanation_agree_under_request_normalization(settings
             sent = SimpleNamespace(method="GET", path=path, headers=headers)
             reply = await api.explain(SimpleNamespace(source="web", sent=sent))
             peer = Peer(world, world.io.call(PUBLIC), context_of("web")).go_on(4)
-            fields = "".join(f"{name}: {value}\r\n" for name, value in headers)
-            peer.say(f"GET {path} HTTP/1.1\r\nHost: db\r\n{fields}\r\n".encode())
+            peer.say(get(path, *map(": ".join, headers)))
             asked = [end for end in world.applications if end.read()]
             for end in asked:
                 end.send(FINE)

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 from structlog.testing import capture_logs
-from support.mesh.agent import in_virtual_time
-from support.mesh.watching import Following, agent_of_web, chain, instance, registration
+from support.mesh.agent import chain, in_virtual_time
+from support.mesh.watching import Following, agent_of_web, instance, registration
 
 from lictor.connect.proxycfg.agent_api import WAIT, AgentRefusal
 from lictor.connect.proxycfg.chain_updates import BAD_FILTER, WARMING_TIMEOUT

@@ -4,18 +4,9 @@ import asyncio
 
 import pytest
 from structlog.testing import capture_logs
-from support.mesh.agent import LoopClock, in_virtual_time
-from support.mesh.watching import (
-    DOMAIN,
-    MATCH,
-    SELF,
-    Following,
-    agent_of_web,
-    chain,
-    instance,
-    leaf,
-    registration,
-)
+from support.mesh.agent import MATCH, SELF, LoopClock, chain, in_virtual_time
+from support.mesh.authority import DOMAIN
+from support.mesh.watching import Following, agent_of_web, instance, leaf, registration
 
 from lictor.connect.proxy.ipc import Configure, decode_to_worker, frame
 from lictor.connect.proxycfg.agent_api import AgentFailure, AgentRefusal, Reply

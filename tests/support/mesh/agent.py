@@ -11,7 +11,12 @@ from lictor.connect.proxycfg.agent_api import AgentFailure, AgentRefusal, AgentU
 from lictor.raft.simulation.event_loop import VirtualLoop
 from lictor.runtime.system import SystemClock
 
+from .authority import DOMAIN
+
 T = TypeVar("T")
+
+MATCH = "/v1/connect/intentions/match"
+SELF = "/v1/agent/self"
 
 
 class LoopClock(SystemClock):
@@ -97,3 +102,44 @@ class ScriptedAgent:
     def _wake(self) -> None:
         self._news.set()
         self._news = asyncio.Event()
+
+
+def chain(service, *, splits=(), failover=(), protocol="tcp"):
+    """The discovery chain of ``service``. ``splits`` are pairs of a service and its weight."""
+    resolved = [name for name, _ in splits] or [service]
+    targets = {name: f"{name}.default.dc1" for name in (*resolved, *failover)}
+    nodes = {}
+    for name in resolved:
+        target = targets[name]
+        resolver = {"ConnectTimeout": "3s", "Target": target}
+        if failover:
+            resolver["Failover"] = {"Targets": [targets[other] for other in failover]}
+        nodes[f"resolver:{target}"] = {"Type": "resolver", "Name": target, "Resolver": resolver}
+    start = next(iter(nodes))
+    if splits:
+        start = f"splitter:{service}.default"
+        legs = [{"Weight": part, "NextNode": f"resolver:{targets[name]}"} for name, part in splits]
+        nodes[start] = {"Type": "splitter", "Name": f"{service}.default", "Splits": legs}
+    return {
+        "Chain": {
+            "ServiceName": service,
+            "Namespace": "default",
+            "Datacenter": "dc1",
+            "Protocol": protocol,
+            "StartNode": start,
+            "Nodes": nodes,
+            "Targets": {
+                target: {
+                    "ID": target,
+                    "Service": name,
+                    "Namespace": "default",
+                    "Datacenter": "dc1",
+                    "MeshGateway": {},
+                    "Subset": {},
+                    "SNI": f"{target}.internal.{DOMAIN}",
+                    "Name": f"{target}.internal.{DOMAIN}",
+                }
+                for name, target in targets.items()
+            },
+        }
+    }

@@ -6,17 +6,14 @@ from lictor.connect.ca import authority, certificates
 from lictor.connect.ca.authority import Settings
 from lictor.connect.ca.spiffe import ServiceIdentity
 
-from .agent import ScriptedAgent
+from .agent import MATCH, SELF, ScriptedAgent, chain
 
 CLUSTER = "11111111-2222-3333-4444-555555555555"
-DOMAIN = f"{CLUSTER}.consul"
 LONG_AGO = 1_600_000_000
 FOR_EVER = 3_000_000_000.0
 KEY = certificates.make_key()
 
 ROOTS = "/v1/agent/connect/ca/roots"
-MATCH = "/v1/connect/intentions/match"
-SELF = "/v1/agent/self"
 
 
 def leaf_path(service):
@@ -77,48 +74,6 @@ def rule(source, destination, action="", permissions=None):
     return {
         "SourceName": source, "DestinationName": destination, "Action": action,
         "Permissions": permissions, "Precedence": 9,
-    }  # fmt: skip
-
-
-def chain(service, *, splits=()):
-    """The chain of ``service``; with ``splits`` it is spread over other services by weight."""
-    ends = [name for name, _ in splits] or [service]
-    targets = {name: f"{name}.default.dc1" for name in ends}
-    nodes = {
-        f"resolver:{target}": {
-            "Type": "resolver",
-            "Name": target,
-            "Resolver": {"ConnectTimeout": "3s", "Target": target},
-        }
-        for target in targets.values()
-    }
-    start = next(iter(nodes))
-    if splits:
-        start = f"splitter:{service}.default"
-        nodes[start] = {
-            "Type": "splitter",
-            "Name": f"{service}.default",
-            "Splits": [
-                {"Weight": weight, "NextNode": f"resolver:{targets[name]}"}
-                for name, weight in splits
-            ],
-        }
-    return {
-        "Chain": {
-            "ServiceName": service,
-            "Namespace": "default",
-            "Datacenter": "dc1",
-            "Protocol": "tcp",
-            "StartNode": start,
-            "Nodes": nodes,
-            "Targets": {
-                target: {
-                    "ID": target, "Service": name, "Namespace": "default", "Datacenter": "dc1",
-                    "MeshGateway": {}, "Subset": {}, "SNI": target, "Name": target,
-                }
-                for name, target in targets.items()
-            },
-        }
     }  # fmt: skip
 
 

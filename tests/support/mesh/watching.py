@@ -9,9 +9,8 @@ import pytest
 
 from lictor.connect.proxycfg.watcher import ConfigWatcher
 
-from .agent import LoopClock, ScriptedAgent
-
-DOMAIN = "11111111-2222-3333-4444-555555555555.consul"
+from .agent import MATCH, SELF, LoopClock, ScriptedAgent, chain
+from .authority import DOMAIN
 
 
 def registration(**config):
@@ -36,38 +35,6 @@ def registration(**config):
     }  # fmt: skip
 
 
-def chain(service, *, failover=(), protocol="tcp"):
-    target = f"{service}.default.dc1"
-    resolver = {"ConnectTimeout": "3s", "Target": target}
-    if failover:
-        resolver["Failover"] = {"Targets": [f"{other}.default.dc1" for other in failover]}
-    return {
-        "Chain": {
-            "ServiceName": service,
-            "Namespace": "default",
-            "Datacenter": "dc1",
-            "Protocol": protocol,
-            "StartNode": f"resolver:{target}",
-            "Nodes": {
-                f"resolver:{target}": {"Type": "resolver", "Name": target, "Resolver": resolver}
-            },
-            "Targets": {
-                f"{name}.default.dc1": {
-                    "ID": f"{name}.default.dc1",
-                    "Service": name,
-                    "Namespace": "default",
-                    "Datacenter": "dc1",
-                    "MeshGateway": {},
-                    "Subset": {},
-                    "SNI": f"{name}.default.dc1.internal.{DOMAIN}",
-                    "Name": f"{name}.default.dc1.internal.{DOMAIN}",
-                }
-                for name in (service, *failover)
-            },
-        }
-    }
-
-
 def instance(service, port, status="passing", **weights):
     return {
         "Node": {"Node": "n1", "Address": "10.0.0.1", "Datacenter": "dc1"},
@@ -86,8 +53,6 @@ def instance(service, port, status="passing", **weights):
 RULE = {
     "ID": "i1", "SourceName": "api", "DestinationName": "web", "Action": "allow", "Precedence": 9
 }  # fmt: skip
-MATCH = "/v1/connect/intentions/match"
-SELF = "/v1/agent/self"
 
 
 def agent_of_web():

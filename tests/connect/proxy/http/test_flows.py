@@ -1,24 +1,17 @@
 """What a sidecar of an HTTP service notes of who asked for what."""
 
-from support.mesh.authority import authority, uri
-from support.mesh.worker import APP, PUBLIC, WorkerHarness, snapshot
+from support.mesh.http_callee import serving
 
 from lictor.connect.intentions.permissions import HTTPPermission, Permission
 from lictor.connect.proxy.ipc import HEARTBEAT_INTERVAL
-from lictor.connect.proxycfg.snapshot import Policy, Public, Rule
+from lictor.connect.proxycfg.snapshot import Rule
 
 READS = (Permission(action="allow", http=HTTPPermission(path_prefix="/users", methods=("GET",))),)
 
 
 def test_each_request_is_noted_with_the_pattern_of_its_path():
     rule = Rule(source="web", destination="db", permissions=READS)
-    world = WorkerHarness(
-        snapshot(
-            authority().leaf(uri("db")),
-            public=Public(bind=PUBLIC, app=APP, protocol="http"),
-            policy=Policy(rules=(rule,)),
-        )
-    )
+    world = serving(rule)
     for line in (b"GET /users/7?x=1", b"GET /users/8", b"PUT /users/8"):
         world.web().say(line + b" HTTP/1.1\r\nHost: db\r\nContent-Length: 0\r\n\r\n")
     world.pass_time(HEARTBEAT_INTERVAL)

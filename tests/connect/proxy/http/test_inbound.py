@@ -34,6 +34,12 @@ from lictor.connect.proxycfg.snapshot import Policy, Rule
 NONE = Rule(source="web", destination="db", action="deny")
 
 
+@pytest.fixture
+def world():
+    """A worker that allows every request of ``web``."""
+    return serving()
+
+
 def cut(raw, places):
     """``raw`` in pieces."""
     places = sorted({0, len(raw), *(each % len(raw) for each in places)})
@@ -62,8 +68,7 @@ def test_an_allowed_request_is_forwarded_with_its_identity():
 
 
 @pytest.mark.parametrize(("patience", "status"), [(15.0, 504), (3.0, 504), (0.0, None)])
-def test_the_request_timeout_applies_until_the_response_starts(patience, status):
-    world = serving()
+def test_the_request_timeout_applies_until_the_response_starts(world, patience, status):
     world.change(public=replace(world.snapshot.public, request_timeout=patience))
     peer = world.web().say(get("/"))
     world.pass_time(patience - 0.1 if patience else 100.0)
@@ -153,8 +158,7 @@ def test_a_service_without_an_allow_rule_gets_403():
     assert b"\r\n\r\nRBAC: access denied" in heard(peer)
 
 
-def test_connections_to_the_application_are_used_again():
-    world = serving()
+def test_connections_to_the_application_are_used_again(world):
     peer = world.web()
     for _ in range(3):
         peer.say(get())
@@ -172,8 +176,7 @@ def test_pipelined_requests_are_answered_in_order_one_at_a_time():
     assert answered(world, peer) == FINE
 
 
-def test_a_body_streams_through():
-    world = serving()
+def test_a_body_streams_through(world):
     peer = world.web().say(get("/", "Content-Length: 6", method="POST", body=b"abc"))
     assert asked(world).endswith(b"\r\n\r\nabc")
     peer.say(b"def" + get("/next"))
@@ -182,8 +185,7 @@ def test_a_body_streams_through():
     assert asked(world).startswith(b"GET /next ")
 
 
-def test_chunks_stream_both_ways():
-    world = serving()
+def test_chunks_stream_both_ways(world):
     peer = world.web().say(
         get("/", "Transfer-Encoding: chunked", method="POST", body=b"3\r\nabc\r\n")
     )
@@ -195,8 +197,7 @@ def test_chunks_stream_both_ways():
     assert answered(world, peer, b"2\r\nok\r\n0\r\n\r\n") == b"2\r\nok\r\n0\r\n\r\n"
 
 
-def test_an_answer_until_the_end_is_cut_into_chunks():
-    world = serving()
+def test_an_answer_until_the_end_is_cut_into_chunks(world):
     peer = world.web().say(get())
     answered(world, peer, b"HTTP/1.1 200 OK\r\n\r\nab")
     world.applications[0].close()
@@ -213,8 +214,7 @@ def test_an_answer_until_the_end_is_cut_into_chunks():
         ("GET", b"HTTP/1.1 304 Not Modified\r\nContent-Length: 99\r\n\r\n"),
     ],
 )
-def test_an_answer_without_a_body_is_not_waited_for(method, answer):
-    world = serving()
+def test_an_answer_without_a_body_is_not_waited_for(world, method, answer):
     peer = world.web()
     for _ in range(2):
         peer.say(get(method=method))
@@ -222,8 +222,7 @@ def test_an_answer_without_a_body_is_not_waited_for(method, answer):
     assert len(world.applications) == 1
 
 
-def test_100_continue_comes_from_the_application():
-    world = serving()
+def test_100_continue_comes_from_the_application(world):
     peer = world.web()
     peer.say(get("/", "Expect: 100-continue", "Content-Length: 3", method="PUT"))
     assert b"Expect: 100-continue\r\n" in asked(world)
@@ -290,8 +289,7 @@ def test_an_answer_without_end_does_not_outlive_the_rule_that_allowed_it():
     assert outcomes(world)[-1] == (200, "denied", "/events")
 
 
-def test_a_tunnel_ends_when_the_application_does():
-    world = serving()
+def test_a_tunnel_ends_when_the_application_does(world):
     peer = world.web().say(get("/", "Connection: Upgrade", "Upgrade: x"))
     answered(world, peer, b"HTTP/1.1 101 Switching\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n")
     world.applications[0].close()
@@ -299,8 +297,7 @@ def test_a_tunnel_ends_when_the_application_does():
     assert peer.closed
 
 
-def test_a_tunnel_ends_when_the_caller_does():
-    world = serving()
+def test_a_tunnel_ends_when_the_caller_does(world):
     peer = world.web().say(get("/", "Connection: Upgrade", "Upgrade: x"))
     head = b"HTTP/1.1 101 Switching\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n"
     answered(world, peer, head)
@@ -313,8 +310,7 @@ def test_a_tunnel_ends_when_the_caller_does():
     assert peer.go_on().closed
 
 
-def test_an_http2_upgrade_cannot_bypass_rbac():
-    world = serving()
+def test_an_http2_upgrade_cannot_bypass_rbac(world):
     peer = world.web()
     peer.say(get("/", "Connection: Upgrade, HTTP2-Settings", "Upgrade: h2c", "HTTP2-Settings: AAA"))
     head = asked(world).lower()
@@ -338,8 +334,7 @@ def test_an_http2_upgrade_cannot_bypass_rbac():
         (b"\x16\x03\x01\r\n\r\n", 400),
     ],
 )
-def test_a_malformed_request_is_answered_and_ends_reading(raw, status):
-    world = serving()
+def test_a_malformed_request_is_answered_and_ends_reading(world, raw, status):
     peer = world.web()
     for piece in cut(raw + get("/smuggled"), range(0, len(raw), 30_000)):
         peer.say(piece)
@@ -349,8 +344,7 @@ def test_a_malformed_request_is_answered_and_ends_reading(raw, status):
     assert outcomes(world)[-1][:2] == (status, "malformed")
 
 
-def test_a_head_that_takes_too_long_is_answered_408():
-    world = serving()
+def test_a_head_that_takes_too_long_is_answered_408(world):
     peer = world.web().say(b"GET / HTTP/1.1\r\nHos")
     for _ in range(int(HEAD_TIMEOUT) - 1):
         world.pass_time(1)
@@ -361,16 +355,14 @@ def test_a_head_that_takes_too_long_is_answered_408():
     assert peer.closed
 
 
-def test_an_idle_connection_is_closed_without_a_response():
-    world = serving()
+def test_an_idle_connection_is_closed_without_a_response(world):
     peer = world.web()
     world.pass_time(IDLE_TIMEOUT + 1)
     assert heard(peer) == b""
     assert peer.closed
 
 
-def test_a_stalled_downstream_times_out():
-    world = serving()
+def test_a_stalled_downstream_times_out(world):
     half = world.web().say(get("/", "Content-Length: 9", method="PUT", body=b"abc"))
     stalled, stream = world.web().say(get("/much")), world.web().say(get("/events"))
     answer = b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n"
@@ -386,8 +378,7 @@ def test_a_stalled_downstream_times_out():
     assert answered(world, stream, b"still", 2) == b"still"
 
 
-def test_a_silent_stream_ends_some_time_after_its_caller():
-    world = serving()
+def test_a_silent_stream_ends_some_time_after_its_caller(world):
     peer = world.web().say(get("/events"))
     answered(world, peer, b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
     peer.goodbye()
@@ -396,8 +387,7 @@ def test_a_silent_stream_ends_some_time_after_its_caller():
     assert world.worker.state.connection_count == 0
 
 
-def test_an_application_that_does_not_answer_is_given_up():
-    world = serving()
+def test_an_application_that_does_not_answer_is_given_up(world):
     peer = world.web().say(get())
     world.pass_time(REQUEST_TIMEOUT + 0.1)
     assert heard(peer).startswith(b"HTTP/1.1 504 ")
@@ -405,8 +395,7 @@ def test_an_application_that_does_not_answer_is_given_up():
     assert outcomes(world) == [(504, "timeout", "/")]
 
 
-def test_an_application_that_is_not_there_is_503():
-    world = serving()
+def test_an_application_that_is_not_there_is_503(world):
     del world.io.outside[APP]
     peer = world.web().say(get())
     assert heard(peer).startswith(b"HTTP/1.1 503 ")
@@ -414,16 +403,14 @@ def test_an_application_that_is_not_there_is_503():
     assert world.counts("lictor_proxy_retries_total") == {("db", "again"): 2, ("db", "given up"): 1}
 
 
-def test_an_application_that_does_not_accept_is_504():
-    world = serving()
+def test_an_application_that_does_not_accept_is_504(world):
     world.io.silent.add(APP)
     peer = world.web().say(get())
     world.pass_time(5.1)
     assert heard(peer).startswith(b"HTTP/1.1 504 ")
 
 
-def test_only_idempotent_requests_are_retried():
-    world = serving()
+def test_only_idempotent_requests_are_retried(world):
     peer = world.web().say(get())
     world.applications[0].close()
     peer.go_on()
@@ -436,8 +423,7 @@ def test_only_idempotent_requests_are_retried():
     assert len(world.applications) == 2
 
 
-def test_a_retried_empty_chunked_body_is_terminated():
-    world = serving()
+def test_a_retried_empty_chunked_body_is_terminated(world):
     raw = get("/", "Transfer-Encoding: chunked", method="DELETE", body=b"0\r\n\r\n")
     peer = world.web().say(raw)
     first = asked(world)
@@ -447,8 +433,7 @@ def test_a_retried_empty_chunked_body_is_terminated():
     assert asked(world, 1) == first
 
 
-def test_half_an_answer_is_cut_off():
-    world = serving()
+def test_half_an_answer_is_cut_off(world):
     peer = world.web().say(get())
     answered(world, peer, b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nab")
     world.applications[0].close()
@@ -465,8 +450,7 @@ def test_half_an_answer_is_cut_off():
         b"SSH-2.0-OpenSSH\r\n\r\n",
     ],
 )
-def test_a_malformed_response_is_502(answer):
-    world = serving()
+def test_a_malformed_response_is_502(world, answer):
     peer = world.web().say(get())
     heard_ = b""
     for at in range(0, len(answer), 30_000):
@@ -474,8 +458,7 @@ def test_a_malformed_response_is_502(answer):
     assert heard_.startswith(b"HTTP/1.1 502 ")
 
 
-def test_unsolicited_upstream_data_reaches_no_request():
-    world = serving()
+def test_unsolicited_upstream_data_reaches_no_request(world):
     peer = world.web().say(get("/1"))
     assert answered(world, peer, FINE + FINE) == FINE
     peer.say(get("/2"))
@@ -488,8 +471,7 @@ def test_unsolicited_upstream_data_reaches_no_request():
     assert len(world.applications) == 3
 
 
-def test_a_caller_that_leaves_takes_its_request_with_it():
-    world = serving()
+def test_a_caller_that_leaves_takes_its_request_with_it(world):
     peer = world.web().say(get("/", "Content-Length: 9", method="PUT", body=b"abc"))
     peer.end.reset()
     world.settle()
@@ -497,8 +479,7 @@ def test_a_caller_that_leaves_takes_its_request_with_it():
     assert outcomes(world)[-1][1] == "reset"
 
 
-def test_old_callers_get_their_answer_to_the_end_of_the_connection():
-    world = serving()
+def test_old_callers_get_their_answer_to_the_end_of_the_connection(world):
     peer = world.web().say(b"GET / HTTP/1.0\r\n\r\n")
     assert asked(world).startswith(b"GET / HTTP/1.1\r\nHost: localhost\r\n")
     answer = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"
@@ -506,8 +487,7 @@ def test_old_callers_get_their_answer_to_the_end_of_the_connection():
     assert peer.closed
 
 
-def test_a_slow_caller_holds_up_the_application():
-    world = serving()
+def test_a_slow_caller_holds_up_the_application(world):
     peer = world.web().say(get())
     size = 3 << 20
     app = world.applications[0]
@@ -531,9 +511,8 @@ def test_a_slow_caller_holds_up_the_application():
     assert len(peer.received.partition(b"\r\n\r\n")[2]) == size
 
 
-def test_a_caller_that_takes_no_answers_has_no_more_made():
+def test_a_caller_that_takes_no_answers_has_no_more_made(world):
     """Each is written whole, so they would pile up here."""
-    world = serving()
     peer = world.web().say(get())
     answer = b"HTTP/1.1 200 OK\r\nContent-Length: 50000\r\n\r\n" + bytes(50_000)
     peer.tls.write(get() * 19)
@@ -552,8 +531,7 @@ def test_a_caller_that_takes_no_answers_has_no_more_made():
     assert peer.received == answer * 20
 
 
-def test_a_slow_caller_gets_its_last_answer_whole():
-    world = serving()
+def test_a_slow_caller_gets_its_last_answer_whole(world):
     peer = world.web().say(get("/", "Connection: close"))
     (app,), (connection,) = world.applications, world.worker.state.inbound
     app.send(b"HTTP/1.1 200 OK\r\nContent-Length: 100000\r\n\r\n" + bytes(50_000))
@@ -570,8 +548,7 @@ def test_a_slow_caller_gets_its_last_answer_whole():
     assert connection not in world.worker.state.inbound
 
 
-def test_a_slow_application_holds_up_the_caller():
-    world = serving()
+def test_a_slow_application_holds_up_the_caller(world):
     peer = world.web().say(get("/", f"Content-Length: {8 << 20}", method="PUT"))
     peer.tls.write(bytes(1 << 20))
     peer.tls.write(bytes(1 << 20))
@@ -587,8 +564,7 @@ def test_a_slow_application_holds_up_the_caller():
     assert left, "all of it was taken, though the application read nothing"
 
 
-def test_draining_finishes_the_request_in_flight():
-    world = serving()
+def test_draining_finishes_the_request_in_flight(world):
     idle, busy = world.web(), world.web().say(get())
     world.send(Drain())
     idle.go_on()
@@ -599,8 +575,7 @@ def test_draining_finishes_the_request_in_flight():
     assert busy.closed
 
 
-def test_a_client_that_does_not_read_cannot_block_draining():
-    world = serving()
+def test_a_client_that_does_not_read_cannot_block_draining(world):
     world.web().say(get("/", "Connection: close"))
     (app,) = world.applications
     app.send(b"HTTP/1.1 200 OK\r\nContent-Length: 100000\r\n\r\n" + bytes(50_000))

@@ -29,7 +29,14 @@ from lictor.connect.proxy.ipc import HEARTBEAT_INTERVAL, Drain
 from lictor.connect.proxycfg.snapshot import Address, Policy, Public, Rule
 
 DENY_WEB = Rule(source="web", destination="db", action="deny")
+ANY_PATH = Permission(action="allow", http=HTTPPermission(path_prefix="/"))
+L7_WEB = Rule(source="web", destination="db", permissions=(ANY_PATH,))
 HANDSHAKES = "lictor_proxy_handshakes_total"
+
+
+@pytest.fixture
+def world():
+    return WorkerHarness()
 
 
 def outcome(world):
@@ -38,8 +45,7 @@ def outcome(world):
     return access.outcome, access.reason
 
 
-def test_an_allowed_connection_is_relayed_in_both_directions():
-    world = WorkerHarness()
+def test_an_allowed_connection_is_relayed_in_both_directions(world):
     peer = world.web().say(b"question")
     (app,) = world.applications
     assert app.read() == b"question"
@@ -47,8 +53,7 @@ def test_an_allowed_connection_is_relayed_in_both_directions():
     assert peer.go_on().received == b"answer"
 
 
-def test_nothing_is_dialled_before_the_verdict():
-    world = WorkerHarness()
+def test_nothing_is_dialled_before_the_verdict(world):
     peer = world.peer(authority().leaf(uri("api")))
     assert (peer.handshake_done, peer.cut_off, peer.received) == (True, True, b"")
     assert world.applications == []
@@ -56,8 +61,7 @@ def test_nothing_is_dialled_before_the_verdict():
     assert world.counts("lictor_proxy_denials_total") == {("api", "default", "4"): 1}
 
 
-def test_a_rule_that_denies_is_named():
-    world = WorkerHarness()
+def test_a_rule_that_denies_is_named(world):
     world.change(policy=Policy(rules=(DENY_WEB,), default_allow=True))
     world.web()
     assert world.applications == []
@@ -65,22 +69,16 @@ def test_a_rule_that_denies_is_named():
     assert world.counts("lictor_proxy_denials_total") == {("web", "web => db", "4"): 1}
 
 
-def test_a_rule_with_http_permissions_denies_a_bare_connection():
-    permission = Permission(action="allow", http=HTTPPermission(path_prefix="/"))
-    rule = Rule(source="web", destination="db", permissions=(permission,))
-    world = WorkerHarness()
-    world.change(policy=Policy(rules=(rule,), default_allow=True))
+def test_a_rule_with_http_permissions_denies_a_bare_connection(world):
+    world.change(policy=Policy(rules=(L7_WEB,), default_allow=True))
     world.web()
     assert world.applications == []
     assert outcome(world)[0] == "denied"
 
 
-def test_l7_rules_for_grpc_deny_with_a_reason():
-    permission = Permission(action="allow", http=HTTPPermission(path_prefix="/"))
-    rule = Rule(source="web", destination="db", permissions=(permission,))
-    world = WorkerHarness()
+def test_l7_rules_for_grpc_deny_with_a_reason(world):
     world.change(
-        policy=Policy(rules=(rule,), default_allow=True),
+        policy=Policy(rules=(L7_WEB,), default_allow=True),
         public=Public(bind=PUBLIC, app=APP, protocol="grpc"),
     )
     world.web()
@@ -89,14 +87,12 @@ def test_l7_rules_for_grpc_deny_with_a_reason():
     assert world.counts("lictor_proxy_denials_total") == {("web", "web => db", "7"): 1}
 
 
-def test_certificate_expiry_is_exported():
-    world = WorkerHarness()
+def test_certificate_expiry_is_exported(world):
     (seconds,) = world.counts("lictor_proxy_certificate_expiry_timestamp_seconds").values()
     assert seconds > world.io.wall()
 
 
-def test_flows_are_reported_periodically():
-    world = WorkerHarness()
+def test_flows_are_reported_periodically(world):
     for _ in range(2):
         world.web()
     world.peer(authority().leaf(uri("api")))
@@ -111,8 +107,7 @@ def test_flows_are_reported_periodically():
     assert len(world.noted) == 1
 
 
-def test_draining_reports_pending_flows():
-    world = WorkerHarness()
+def test_draining_reports_pending_flows(world):
     world.web()
     world.send(Drain())
     assert [flow.source for flow in world.noted[0].flows] == ["web"]
@@ -140,9 +135,8 @@ UNTRUSTED = {
 
 
 @pytest.mark.parametrize("who", UNTRUSTED)
-def test_unverified_peers_are_refused(who):
+def test_unverified_peers_are_refused(world, who):
     make, kind = UNTRUSTED[who]
-    world = WorkerHarness()
     peer = world.peer(make())
     assert world.applications == []
     assert peer.received == b""
@@ -152,9 +146,8 @@ def test_unverified_peers_are_refused(who):
 
 
 @pytest.mark.parametrize("later", [60, 2 * DAY.total_seconds()])
-def test_a_resumed_session_is_verified_like_a_new_one(later):
+def test_a_resumed_session_is_verified_like_a_new_one(world, later):
     """OpenSSL does not look at the certificate again: whether it is valid still, we do."""
-    world = WorkerHarness()
     context = client_context(authority().leaf(uri("web")))
     first = Peer(world, world.io.call(PUBLIC), context).go_on()
     world.applications[0].send(b"with the ticket")
@@ -186,8 +179,7 @@ def test_tickets_are_issued_while_a_client_lacks_one(monkeypatch):
     assert [call().session.has_ticket for _ in range(2)] == [False, True]
 
 
-def test_a_resumed_session_is_authorized_by_the_latest_policy():
-    world = WorkerHarness()
+def test_a_resumed_session_is_authorized_by_the_latest_policy(world):
     context = client_context(authority().leaf(uri("web")))
     first = Peer(world, world.io.call(PUBLIC), context).go_on()
     world.applications[0].send(b"with the ticket")
@@ -199,8 +191,7 @@ def test_a_resumed_session_is_authorized_by_the_latest_policy():
     assert len(world.applications) == 1
 
 
-def test_plain_text_is_refused():
-    world = WorkerHarness()
+def test_plain_text_is_refused(world):
     end = world.io.call(PUBLIC)
     end.send(b"GET / HTTP/1.1\r\nHost: db\r\n\r\n")
     world.settle()
@@ -232,16 +223,14 @@ def test_tls_1_2_will_do():
     assert world.applications[0].read() == b"x"
 
 
-def test_a_health_check_is_not_logged():
-    world = WorkerHarness()
+def test_a_health_check_is_not_logged(world):
     world.io.call(PUBLIC).close()
     world.settle()
     assert world.access_entries == []
     assert world.counts("lictor_proxy_connections_total") == {("inbound", "unknown", "silent"): 1}
 
 
-def test_a_slow_handshake_times_out():
-    world = WorkerHarness()
+def test_a_slow_handshake_times_out(world):
     end = world.io.call(PUBLIC)
     end.send(b"\x16\x03\x01")  # the first bytes of a record, and then nothing
     world.settle()
@@ -252,8 +241,7 @@ def test_a_slow_handshake_times_out():
     assert outcome(world) == ("timeout", "the handshake took too long")
 
 
-def test_a_change_of_policy_ends_what_is_denied_now_and_nothing_else():
-    world = WorkerHarness()
+def test_a_change_of_policy_ends_what_is_denied_now_and_nothing_else(world):
     both = (ALLOW_WEB, Rule(source="api", destination="db", action="allow"))
     world.change(policy=Policy(rules=both))
     web, api = world.web(), world.peer(authority().leaf(uri("api")))
@@ -266,8 +254,7 @@ def test_a_change_of_policy_ends_what_is_denied_now_and_nothing_else():
     assert second.read() == b"still here"
 
 
-def test_a_handshake_in_progress_is_authorized_by_the_latest_policy():
-    world = WorkerHarness()
+def test_a_handshake_in_progress_is_authorized_by_the_latest_policy(world):
     end = world.io.call(PUBLIC)
     world.settle()
     world.change(policy=Policy(rules=(DENY_WEB,)))
@@ -275,8 +262,7 @@ def test_a_handshake_in_progress_is_authorized_by_the_latest_policy():
     assert world.applications == []
 
 
-def test_a_stale_policy_denies_new_and_open_connections():
-    world = WorkerHarness()
+def test_a_stale_policy_denies_new_and_open_connections(world):
     peer = world.web()
     world.change(policy=Policy(rules=(ALLOW_WEB,), default_allow=True, closed="too old"))
     assert peer.go_on().cut_off
@@ -285,8 +271,7 @@ def test_a_stale_policy_denies_new_and_open_connections():
     assert outcome(world) == ("denied", "too old")
 
 
-def test_a_downstream_that_leaves_early_sends_the_application_nothing():
-    world = WorkerHarness()
+def test_a_downstream_that_leaves_early_sends_the_application_nothing(world):
     world.io.silent.add(APP)
     peer = world.web()
     peer.end.close()
@@ -294,8 +279,7 @@ def test_a_downstream_that_leaves_early_sends_the_application_nothing():
     assert world.worker.state.connection_count == 0
 
 
-def test_a_downstream_that_sends_and_leaves_early_is_authorized_once():
-    world = WorkerHarness()
+def test_a_downstream_that_sends_and_leaves_early_is_authorized_once(world):
     watched = len(world.io.watched)
     world.io.silent.add(APP)
     peer = world.web()
@@ -308,15 +292,13 @@ def test_a_downstream_that_sends_and_leaves_early_is_authorized_once():
     assert len(world.io.watched) == watched
 
 
-def test_an_application_that_is_not_there_is_the_callers_loss():
-    world = WorkerHarness()
+def test_an_application_that_is_not_there_is_the_callers_loss(world):
     del world.io.outside[APP]
     assert world.web().cut_off
     assert outcome(world) == ("no_endpoint", "the application: Connection refused")
 
 
-def test_an_application_that_does_not_answer_is_given_up():
-    world = WorkerHarness()
+def test_an_application_that_does_not_answer_is_given_up(world):
     world.io.silent.add(APP)
     peer = world.web()
     world.pass_time(5.1)
@@ -324,8 +306,7 @@ def test_an_application_that_does_not_answer_is_given_up():
     assert outcome(world)[0] == "timeout"
 
 
-def test_more_connections_than_the_service_wants_are_turned_away():
-    world = WorkerHarness()
+def test_more_connections_than_the_service_wants_are_turned_away(world):
     world.change(public=Public(bind=PUBLIC, app=APP, max_connections=2))
     kept = [world.web(), world.web()]
     assert world.web().cut_off
@@ -336,8 +317,7 @@ def test_more_connections_than_the_service_wants_are_turned_away():
     assert not world.web().cut_off
 
 
-def test_excess_connections_wait_in_the_accept_queue():
-    world = WorkerHarness()
+def test_excess_connections_wait_in_the_accept_queue(world):
     world.change(bounds=bounds(max_connections=1))
     first = world.web()
     second = world.web()
@@ -349,8 +329,7 @@ def test_excess_connections_wait_in_the_accept_queue():
     assert second.go_on().handshake_done
 
 
-def test_a_handshake_counts_until_authorization():
-    world = WorkerHarness()
+def test_a_handshake_counts_until_authorization(world):
     world.change(bounds=bounds(max_handshakes=1))
     slow = world.io.call(PUBLIC)
     world.settle()
@@ -369,8 +348,7 @@ def take_up_room(world, count):
     return idle
 
 
-def test_idle_handshakes_yield_to_waiting_ones():
-    world = WorkerHarness()
+def test_idle_handshakes_yield_to_waiting_ones(world):
     world.change(bounds=bounds(max_handshakes=3))
     idle = take_up_room(world, 20)
     peer = world.web()
@@ -384,8 +362,7 @@ def test_idle_handshakes_yield_to_waiting_ones():
     assert outcome(world) == ("timeout", "the handshake took too long")
 
 
-def test_a_parked_connection_resumes_on_its_client_hello():
-    world = WorkerHarness()
+def test_a_parked_connection_resumes_on_its_client_hello(world):
     world.change(bounds=bounds(max_handshakes=1))
     late = world.io.call(PUBLIC)
     peer = world.web()
@@ -396,8 +373,7 @@ def test_a_parked_connection_resumes_on_its_client_hello():
     assert len(world.applications) == 2
 
 
-def test_parked_connections_are_closed_at_the_limit():
-    world = WorkerHarness()
+def test_parked_connections_are_closed_at_the_limit(world):
     world.change(bounds=bounds(max_handshakes=1, max_connections=4))
     idle = take_up_room(world, 6)
     peer = world.web()
@@ -410,9 +386,8 @@ def test_parked_connections_are_closed_at_the_limit():
     }
 
 
-def test_parked_connections_leave_descriptors_for_the_application():
+def test_parked_connections_leave_descriptors_for_the_application(world):
     """Who has no certificate must not keep the service from what it calls."""
-    world = WorkerHarness()
     there = endpoint(1)
     callers = world.sidecar(there, authority().leaf(uri("cache")))
     world.change(bounds=bounds(max_handshakes=1, max_connections=4), upstreams=(upstream(there),))
@@ -427,8 +402,7 @@ def test_parked_connections_leave_descriptors_for_the_application():
         callers[-1].go_on()
 
 
-def test_descriptor_exhaustion_loses_no_connection():
-    world = WorkerHarness()
+def test_descriptor_exhaustion_loses_no_connection(world):
     world.io.exhausted = True
     peer = world.web()
     world.pass_time(1)
@@ -439,9 +413,8 @@ def test_descriptor_exhaustion_loses_no_connection():
     assert len(world.applications) == 1
 
 
-def test_unauthenticated_peers_leave_descriptors_for_authorized_ones():
+def test_unauthenticated_peers_leave_descriptors_for_authorized_ones(world):
     """A caller takes two: with the last one it would be let in, and reach no application."""
-    world = WorkerHarness()
     world.io.files = 80
     take_up_room(world, world.io.files - 1)
     peer = world.web()
@@ -452,8 +425,7 @@ def test_unauthenticated_peers_leave_descriptors_for_authorized_ones():
     assert len(world.applications) == 1
 
 
-def test_another_public_address_is_served_and_the_old_one_left():
-    world = WorkerHarness()
+def test_another_public_address_is_served_and_the_old_one_left(world):
     other = Address(host="10.0.0.1", port=21999)
     peer = world.web()
     world.change(public=Public(bind=other, app=APP))
@@ -463,8 +435,7 @@ def test_another_public_address_is_served_and_the_old_one_left():
     assert world.applications[0].read() == b"goes on"
 
 
-def test_a_failed_bind_is_reported_and_retried():
-    world = WorkerHarness()
+def test_a_failed_bind_is_reported_and_retried(world):
     taken = world.io.listen(Address(host="10.0.0.1", port=1), shared=False)
     world.change(public=Public(bind=taken.address, app=APP))
     assert world.heard[-1].failing == {"public": "listen 10.0.0.1:1: Address already in use"}
@@ -474,8 +445,7 @@ def test_a_failed_bind_is_reported_and_retried():
     assert world.heard[-1].failing == {}
 
 
-def test_a_late_bind_does_not_hide_other_failures():
-    world = WorkerHarness()
+def test_a_late_bind_does_not_hide_other_failures(world):
     first, second = (
         world.io.listen(Address(host="10.0.0.1", port=port), shared=False) for port in (1, 2)
     )
@@ -505,8 +475,7 @@ def test_upstreams_of_one_name_and_one_called_public_are_all_served():
     assert not world.web().cut_off
 
 
-def test_credentials_that_cannot_be_used_leave_the_old_ones_in_force():
-    world = WorkerHarness()
+def test_credentials_that_cannot_be_used_leave_the_old_ones_in_force(world):
     world.change(leaf=replace(world.snapshot.leaf, cert_pem="nonsense", serial="77"))
     assert world.heard[-1].failing["leaf"].startswith("leaf 77 cannot be used: ")
     assert not world.web().cut_off
@@ -528,8 +497,7 @@ def test_a_leaf_that_came_while_no_file_could_be_opened_is_tried_again(monkeypat
     assert world.counts(expiry) != before
 
 
-def test_draining_stops_accepting_and_lets_connections_finish():
-    world = WorkerHarness()
+def test_draining_stops_accepting_and_lets_connections_finish(world):
     peer = world.web()
     world.send(Drain())
     assert world.io.places[PUBLIC].closed
@@ -543,8 +511,7 @@ def test_draining_stops_accepting_and_lets_connections_finish():
     assert world.worker.done
 
 
-def test_the_drain_timeout_resets_connections():
-    world = WorkerHarness()
+def test_the_drain_timeout_resets_connections(world):
     peer = world.web()
     world.send(Drain())
     world.pass_time(10.1)
@@ -552,8 +519,7 @@ def test_the_drain_timeout_resets_connections():
     assert world.worker.done
 
 
-def test_a_worker_without_a_parent_ends():
-    world = WorkerHarness()
+def test_a_worker_without_a_parent_ends(world):
     world.orphan()
     assert world.worker.done
 
@@ -565,8 +531,7 @@ def test_an_unconfigured_worker_exits_too():
     assert world.worker.done
 
 
-def test_nothing_is_watched_any_more_once_all_have_gone():
-    world = WorkerHarness()
+def test_nothing_is_watched_any_more_once_all_have_gone(world):
     watched = len(world.io.watched)
     for _ in range(3):
         peer = world.web()

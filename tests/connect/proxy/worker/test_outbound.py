@@ -27,6 +27,11 @@ def world_of(*upstreams, **options):
     return WorkerHarness(news, **options)
 
 
+@pytest.fixture
+def world():
+    return world_of(upstream(CACHE))
+
+
 def cache(world, where=CACHE, **options):
     return world.sidecar(where, authority().leaf(uri("cache")), **options)
 
@@ -36,8 +41,7 @@ def outcome(world):
     return access.outcome, access.reason, access.attempts
 
 
-def test_the_application_reaches_its_upstream_as_the_service_it_is():
-    world = world_of(upstream(CACHE))
+def test_the_application_reaches_its_upstream_as_the_service_it_is(world):
     callers = cache(world)
     app = world.call()
     app.send(b"question")
@@ -49,8 +53,7 @@ def test_the_application_reaches_its_upstream_as_the_service_it_is():
     assert app.read() == b"answer"
 
 
-def test_a_server_first_protocol_works():
-    world = world_of(upstream(CACHE))
+def test_a_server_first_protocol_works(world):
     callers = cache(world)
     app = world.call()
     callers[0].go_on().say(b"220 hello")
@@ -116,8 +119,7 @@ def test_an_endpoint_that_does_not_answer_is_given_up_for_another():
     assert callers[0].go_on().received == b"x"
 
 
-def test_an_endpoint_that_never_ends_its_handshake_is_given_up():
-    world = world_of(upstream(CACHE))
+def test_an_endpoint_that_never_ends_its_handshake_is_given_up(world):
     mute = []
     world.io.outside[Address(host="10.0.0.9", port=1)] = mute.append
     app = world.call()
@@ -201,8 +203,7 @@ def test_without_descriptors_the_application_is_turned_away_and_no_endpoint_blam
     assert world.counts("lictor_proxy_ejections_total") == {}
 
 
-def test_a_connection_is_pending_until_it_has_an_endpoint():
-    world = world_of(upstream(CACHE))
+def test_a_connection_is_pending_until_it_has_an_endpoint(world):
     world.change(bounds=bounds(max_handshakes=1))
     callers = cache(world)
     first, second = world.io.call(LOCAL), world.io.call(LOCAL)
@@ -216,8 +217,7 @@ def test_a_connection_is_pending_until_it_has_an_endpoint():
     assert [caller.go_on().received for caller in callers] == [b"1", b"2"]
 
 
-def test_the_second_handshake_resumes_the_session_of_the_first():
-    world = world_of(upstream(CACHE))
+def test_the_second_handshake_resumes_the_session_of_the_first(world):
     callers = cache(world)
     for _ in range(2):
         app = world.call()
@@ -227,8 +227,7 @@ def test_the_second_handshake_resumes_the_session_of_the_first():
     assert [caller.tls.session_reused for caller in callers] == [False, True]
 
 
-def test_new_credentials_mean_a_new_handshake_and_open_connections_go_on():
-    world = world_of(upstream(CACHE))
+def test_new_credentials_mean_a_new_handshake_and_open_connections_go_on(world):
     callers = cache(world, roots=[authority().pem, another_root().pem])
     app = world.call()
     callers[-1].go_on().say(b"x")
@@ -248,8 +247,7 @@ def test_new_credentials_mean_a_new_handshake_and_open_connections_go_on():
     assert len(serials) == 2
 
 
-def test_a_removed_root_is_not_trusted():
-    world = world_of(upstream(CACHE))
+def test_a_removed_root_is_not_trusted(world):
     callers = cache(world)
     world.change(leaf=another_root().leaf(uri("web")), roots_pem=(another_root().pem,))
     app = world.call()
@@ -258,8 +256,7 @@ def test_a_removed_root_is_not_trusted():
     assert callers[0].received == b""
 
 
-def test_endpoints_come_and_go_without_a_connection_ending():
-    world = world_of(upstream(CACHE))
+def test_endpoints_come_and_go_without_a_connection_ending(world):
     callers = cache(world)
     others = cache(world, endpoint(2))
     app = world.call()
@@ -271,15 +268,13 @@ def test_endpoints_come_and_go_without_a_connection_ending():
     assert others[0].go_on().received == b"new"
 
 
-def test_an_upstream_that_is_gone_is_served_no_more():
-    world = world_of(upstream(CACHE))
+def test_an_upstream_that_is_gone_is_served_no_more(world):
     world.change(upstreams=())
     assert world.io.places[LOCAL].closed
     assert world.heard[-1].listening == {}
 
 
-def test_a_half_closed_connection_times_out():
-    world = world_of(upstream(CACHE))
+def test_a_half_closed_connection_times_out(world):
     world.change(bounds=bounds(half_closed_timeout=60.0))
     callers = cache(world)
     app = world.call()
@@ -296,8 +291,7 @@ def test_a_half_closed_connection_times_out():
     assert outcome(world)[:2] == ("reset", "half closed for 60 seconds")
 
 
-def test_the_idle_timeout_applies_if_set():
-    world = world_of(upstream(CACHE))
+def test_the_idle_timeout_applies_if_set(world):
     world.change(bounds=bounds(idle_timeout=30.0))
     callers = cache(world)
     app = world.call()
