@@ -26,7 +26,8 @@ import structlog
 from soak.agents import run_life
 from soak.core_simulation import CoreSimulation
 from soak.incidents.run import run_incident
-from soak.node_simulation import Story, simulate_nodes
+from soak.node_simulation import simulate_nodes
+from soak.simulation import Story
 
 KINDS = ("nodes", "agents", "cores")
 """What a run of a given duration alternates between."""

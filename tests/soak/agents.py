@@ -15,16 +15,23 @@ from typing import Any
 
 from support.simulated_cluster import SimulatedCluster
 
-from lictor.raft.simulation.linearizability import Act, Operation, Undecided, find_violation
+from lictor.raft.simulation.linearizability import Act, Operation
 from lictor.raft.simulation.world import World
 from lictor.raft.storage.memory import PLENTY_BYTES
 from soak.invariants import Broken, hold
-from soak.node_simulation import CALM, Story, forget
+from soak.simulation import (
+    CALM,
+    KEYS_CHANGE_EVERY,
+    Story,
+    check_history,
+    forget,
+    inject_faults,
+    pause_host,
+)
 
 SERVERS = ("s0", "s1", "s2")
 CLIENTS_PER_SERVER = 2
 KEYS = 4
-KEYS_CHANGE_EVERY = 4.0
 SECONDS = 15.0
 PATIENCE = 4.0
 
@@ -42,7 +49,8 @@ class Life:
         self.is_over = False
         self.reviving = {name: asyncio.Lock() for name in SERVERS}
         # the first seeds are examples in tests: they are to go on meaning what they did
-        self.kinds = [kind for kind in sorted(FAULTS) if seed >= 1_000 or kind != "full disk"]
+        kinds = [kind for kind in sorted(FAULTS) if seed >= 1_000 or kind != "full disk"]
+        self.faults = [(kind, FAULTS[kind]) for kind in kinds]
         world.wire.loss = self.rng.choice((0.0, 0.05))
         world.wire.duplication = self.rng.choice((0.0, 0.1))
         world.wire.reordering = self.rng.choice((0.0, 0.1))
@@ -152,13 +160,7 @@ class Life:
             await self.revive(name, self.rng.uniform(0.0, 0.5))
 
     async def pause(self) -> None:
-        host = self.world.host(self.victim())
-        life = host.starts
-        if not host.is_paused:
-            host.pause()
-            await asyncio.sleep(self.rng.choice((0.3, 1.5, 5.0)))
-            if host.starts == life:
-                host.resume()
+        await pause_host(self.world.host(self.victim()), lambda: self.rng.choice((0.3, 1.5, 5.0)))
 
     async def isolate(self) -> None:
         self.world.partition([self.victim()], ["client"])
@@ -195,18 +197,7 @@ class Life:
         disk.delay = (0.0001, 0.001)
 
     async def weather(self) -> None:
-        until = self.world.now + SECONDS
-        running: set[asyncio.Task[None]] = set()
-        while self.world.now < until:
-            if len(running) < 2:
-                kind = self.rng.choice(self.kinds)
-                self.story.faults[kind] += 1
-                task = asyncio.ensure_future(FAULTS[kind](self))
-                running.add(task)
-                task.add_done_callback(running.discard)
-            await asyncio.sleep(self.rng.uniform(0.2, 1.5))
-        for task in sorted(running, key=lambda each: each.get_name()):
-            await task
+        await inject_faults(self, self.faults, seconds=SECONDS, at_once=2, gap=(0.2, 1.5))
         self.world.heal()
         for name in SERVERS:
             if name not in self.cluster.agents:
@@ -255,17 +246,7 @@ class Life:
             for key in sorted({each.key for each in self.history})[-2 * KEYS :]:
                 hold(await self.read(name, key, "?consistent") is not None, "no answer", name)
         await self.check_kept()
-        self.verify()
-
-    def verify(self) -> None:
-        self.story.operations = len(self.history)
-        for key in sorted({operation.key for operation in self.history}):
-            try:
-                violation = find_violation([each for each in self.history if each.key == key])
-            except Undecided:
-                self.story.undecided = True
-                continue
-            hold(violation is None, "what clients saw is not linearizable", violation)
+        check_history(self.story, self.history)
 
 
 FAULTS: dict[str, Callable[[Life], Awaitable[None]]] = {

@@ -8,7 +8,6 @@ possible one operation at a time.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from random import Random
 from typing import Any
@@ -19,39 +18,31 @@ from lictor.raft.config import RaftConfig
 from lictor.raft.errors import OutcomeUnknown, RaftError, StorageError
 from lictor.raft.membership import Change, ChangeKind, ChangeSet, Configuration
 from lictor.raft.node.node import Node
-from lictor.raft.simulation.linearizability import Act, Operation, Undecided, find_violation
+from lictor.raft.simulation.linearizability import Act, Operation
 from lictor.raft.simulation.world import Host, World
 from lictor.raft.storage.memory import PLENTY_BYTES
 from lictor.raft.transport.handshake import Handshake
 from soak.invariants import Broken, InvariantChecker, WatchedTransport, hold
 from soak.registers import Command, Registers
+from soak.simulation import (
+    CALM,
+    KEYS_CHANGE_EVERY,
+    Story,
+    check_history,
+    forget,
+    inject_faults,
+    pause_host,
+)
 
 PORT = 8300
 CLIENTS = 8
 KEYS = 5
-KEYS_CHANGE_EVERY = 4.0
-"""Seconds after which clients go over to fresh keys: the checker's work grows with a key's age."""
 SECONDS = 20.0
 """How long faults are injected, in virtual time."""
 PATIENCE = 2.0
 """A client waits so long for an answer."""
-CALM = (0.0002, 0.002)
 BIG_ENOUGH = 64 * 1024 * 1024 + 100_000
 """Bytes left on a disk that is almost full: just enough that the node does not see it coming."""
-
-
-class Story(msgspec.Struct):
-    """What happened in a run."""
-
-    seed: int
-    members: int
-    operations: int = 0
-    acknowledged: int = 0
-    lease_reads: int = 0
-    elections: int = 0
-    faults: Counter[str] = msgspec.field(default_factory=Counter)
-    digest: str = ""
-    undecided: bool = False
 
 
 class NodeSimulation:
@@ -298,23 +289,6 @@ class NodeSimulation:
             return self.rng.choice(leaders)
         return self.rng.choice(sorted(self.nodes)) if self.nodes else None
 
-    async def inject_faults(self) -> None:
-        """One fault after the other, some of them at once."""
-        until = self.world.now + self.seconds
-        running: set[asyncio.Task[None]] = set()
-        kinds = sorted(FAULTS)
-        favourites = self.rng.sample(kinds, self.rng.randint(2, len(kinds)))
-        while self.world.now < until:
-            if len(running) < 3:
-                kind = self.rng.choice(favourites)
-                self.story.faults[kind] += 1
-                task = asyncio.ensure_future(FAULTS[kind](self))
-                running.add(task)
-                task.add_done_callback(running.discard)
-            await asyncio.sleep(self.rng.uniform(0.0, 1.0))
-        for task in sorted(running, key=lambda each: each.get_name()):
-            await task
-
     async def pull_the_plug(self) -> None:
         if (name := self.anybody()) is not None:
             await self.revive(name, self.rng.uniform(0.0, 3.0))
@@ -330,14 +304,11 @@ class NodeSimulation:
             await self.revive(name, self.rng.uniform(0.0, 1.0))
 
     async def pause(self) -> None:
-        if (name := self.anybody()) is None:
-            return
-        host, life = self.host(name), self.host(name).starts
-        if not host.is_paused:
-            host.pause()
-            await asyncio.sleep(self.rng.choice((0.1, 0.5, 1.0, 3.0)) * self.rng.uniform(0.5, 1.5))
-            if host.starts == life:
-                host.resume()
+        def seconds() -> float:
+            return self.rng.choice((0.1, 0.5, 1.0, 3.0)) * self.rng.uniform(0.5, 1.5)
+
+        if (name := self.anybody()) is not None:
+            await pause_host(self.host(name), seconds)
 
     async def partition(self) -> None:
         names = sorted(self.names)
@@ -513,17 +484,6 @@ class NodeSimulation:
         kept = {self.machines[each].kept.digest for each in members}
         hold(len(kept) == 1, "members hold different values")
 
-    def verify(self) -> None:
-        story = self.story
-        story.operations = len(self.history)
-        story.elections = len(self.checker.leaders)
-        try:
-            violation = find_violation(self.history)
-        except Undecided:
-            story.undecided = True
-            return
-        hold(violation is None, "what clients saw is not linearizable", violation)
-
     async def play(self) -> None:
         await self.form()
         clients = [asyncio.ensure_future(self.live(number)) for number in range(CLIENTS)]
@@ -544,10 +504,12 @@ class NodeSimulation:
         for task in guards:
             if task.done() and not task.cancelled():
                 task.result()
-        self.verify()
+        self.story.elections = len(self.checker.leaders)
+        check_history(self.story, self.history)
 
     async def _weather(self) -> None:
-        await self.inject_faults()
+        favourites = self.rng.sample(sorted(FAULTS.items()), self.rng.randint(2, len(FAULTS)))
+        await inject_faults(self, favourites, seconds=self.seconds, at_once=3, gap=(0.0, 1.0))
         await self.clear_up()
 
 
@@ -566,11 +528,6 @@ FAULTS: dict[str, Callable[[NodeSimulation], Awaitable[None]]] = {
     "membership change": NodeSimulation.change_members,
     "clean stop": NodeSimulation.stop,
 }
-
-
-def forget(task: asyncio.Task[Any]) -> None:
-    if not task.cancelled():
-        task.exception()
 
 
 def simulate_nodes(seed: int, *, seconds: float = SECONDS) -> Story:

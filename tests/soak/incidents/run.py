@@ -9,7 +9,7 @@ import structlog
 
 from lictor.raft.simulation.world import World
 from soak.invariants import hold
-from soak.node_simulation import Story
+from soak.simulation import Story
 
 from .faults import EXCLUSIVE, FAULTS, ORDINARY
 from .incident import Incident
