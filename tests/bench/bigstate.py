@@ -25,6 +25,7 @@ from acceptance import processes
 from acceptance.processes import Agent, ProcessFailed
 
 from bench.load import HTTPLoad, Measured, get_requests
+from bench.report import aligned
 
 KEYS_PER_FOLDER = 1000
 AT_ONCE = 64
@@ -252,18 +253,6 @@ def measure(agents: dict[str, Agent], keys: int) -> list[Line]:
 HEAD = ["", "lictor", "consul", "ratio", "target", "verdict"]
 
 
-def as_text(lines: list[Line]) -> str:
-    rows = [HEAD, *(line.cells() for line in lines)]
-    widths = [max(len(row[column]) for row in rows) for column in range(len(HEAD))]
-    return "\n".join(
-        "  ".join(
-            cell.rjust(width) if column in {1, 2, 3} else cell.ljust(width)
-            for column, (cell, width) in enumerate(zip(row, widths, strict=True))
-        ).rstrip()
-        for row in rows
-    )
-
-
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="bench.bigstate", description=__doc__)
     parser.add_argument("--keys", type=int, default=1_000_000)
@@ -287,7 +276,7 @@ def main(arguments: list[str]) -> int:
         finally:
             for agent in agents.values():
                 agent.kill()
-    print(as_text(lines))
+    print(aligned([HEAD, *(line.cells() for line in lines)], words={0, 4, 5}))
     if options.json is not None:
         options.json.write_bytes(msgspec.json.format(msgspec.json.encode(lines)) + b"\n")
     return 1 if any(line.is_short() for line in lines) else 0

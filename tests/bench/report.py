@@ -140,17 +140,20 @@ def table(lines: list[Line]) -> list[list[str]]:
     return rows
 
 
-def as_text(lines: list[Line]) -> str:
-    """For a terminal: columns padded, numbers to the right."""
-    rows = table(lines)
-    widths = [max(len(row[column]) for row in rows) for column in range(len(HEAD))]
+def aligned(rows: list[list[str]], words: set[int]) -> str:
+    """For a terminal: the columns ``words`` to the left, numbers to the right."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return "\n".join(
         "  ".join(
-            cell.ljust(width) if column in WORDS else cell.rjust(width)
+            cell.ljust(width) if column in words else cell.rjust(width)
             for column, (cell, width) in enumerate(zip(row, widths, strict=True))
         ).rstrip()
         for row in rows
     )
+
+
+def as_text(lines: list[Line]) -> str:
+    return aligned(table(lines), WORDS)
 
 
 def as_markdown(lines: list[Line]) -> str:
