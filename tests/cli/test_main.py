@@ -54,6 +54,12 @@ def test_help_may_stand_anywhere(lictor, words):
     assert outcome.stdout.startswith("Usage: lictor kv get [options] [KEY_OR_PREFIX]\n")
 
 
+def test_help_shows_defaults_as_they_are_typed(lictor):
+    shown = " ".join(lictor("debug", "-h").stdout.split())
+    assert "at least 10s. (default 2m0s)" in shown
+    assert ".tar.gz. (default true)" in shown
+
+
 def test_help_behind_two_dashes_is_an_argument(lictor, agent):
     assert lictor("kv", "get", "--", "-h").stderr == "Error! No key exists at: -h\n"
 

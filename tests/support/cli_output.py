@@ -45,7 +45,7 @@ def masked(text: bytes) -> str:
 def shown(lines, outcomes):
     """Lines and their outcomes as one text, so that a failure is one diff."""
     parts = [
-        f"$ {line}\n{one.stdout}{one.stderr}-> {one.code}"
+        f"$ {line}\n{one.stdout}stderr:\n{one.stderr}-> {one.code}"
         for line, one in zip(lines, outcomes, strict=True)
     ]
     return "\n".join(parts).splitlines()

@@ -104,15 +104,42 @@ def test_a_path_is_escaped_as_go_escapes_it(agent):
     assert client(agent.address).put("/v1/kv/a b?#/c%;d").decode(bool)
 
 
-def test_an_address_may_end_with_a_slash(agent):
-    agent.answers["GET /v1/x"] = 1
-    assert client(f"http://{agent.address}/").get("/v1/x").value() == 1
+@pytest.mark.parametrize(
+    ("address", "complaint"),
+    [
+        (
+            "127.0.0.1:1",
+            'Get "http://127.0.0.1:1/v1/x": dial tcp 127.0.0.1:1: connect: connection refused',
+        ),
+        (
+            "http://127.0.0.1:1/",
+            'Get "http://127.0.0.1:1/v1/x": dial tcp 127.0.0.1:1: connect: connection refused',
+        ),
+        (
+            "unix:///nope",
+            'Get "http://%2Fnope/v1/x": dial unix /nope: connect: no such file or directory',
+        ),
+    ],
+)
+def test_a_connection_error_uses_gos_wording(address, complaint):
+    with pytest.raises(Unreachable) as caught:
+        client(address).get("/v1/x")
+    assert str(caught.value) == complaint
 
 
 @pytest.mark.parametrize(
     ("settings", "complaint"),
     [
+        ({"address": "ftp://a"}, "Unknown protocol scheme: ftp"),
         ({"address": "a:b"}, 'parse "a:b": invalid port ":b" after host'),
+        (
+            {"address": "a", "token_file": "/nope"},
+            "Error loading token file: open /nope: no such file or directory",
+        ),
+        (
+            {"address": "a", "ca_file": "/nope"},
+            "Error loading CA File: open /nope: no such file or directory",
+        ),
         ({"address": "a", "client_key": "k"}, "both client cert and client key must be provided"),
     ],
 )
@@ -258,3 +285,7 @@ class TestTLS:
 
     def test_verification_may_be_switched_off(self, secure):
         assert client(secure[0], verify=False).get("/v1/x").value() == 1
+
+    def test_a_plain_server_is_recognised(self, agent):
+        with pytest.raises(Unreachable, match="http: server gave HTTP response to HTTPS client"):
+            client(f"https://{agent.address}").get("/v1/x")

@@ -17,8 +17,8 @@ def lock_entry(session, *, flags=LOCK_FLAGS):
     return {"Key": "p/.lock", "Flags": flags, "Session": session, "ModifyIndex": 9}
 
 
-def holders(*names):
-    value = json.dumps({"Limit": 2, "Holders": dict.fromkeys(names, True)}).encode()
+def holders(*names, limit=2):
+    value = json.dumps({"Limit": limit, "Holders": dict.fromkeys(names, True)}).encode()
     contenders = [{"Key": f"p/{name}", "Session": name, "ModifyIndex": 1} for name in names]
     entry = {
         "Key": "p/.lock",
@@ -201,6 +201,12 @@ def test_a_holder_never_reads_stale(agent):
     assert agent.requests == ["GET /v1/kv/p/.lock?consistent="]
 
 
+def test_another_limit_is_a_conflict(agent, semaphore, never):
+    agent.answers |= {"PUT /v1/kv/p/me": True, "GET /v1/kv/p": [holders("a", limit=3)]}
+    with pytest.raises(Conflict, match=r"semaphore limit conflict \(lock: 3, local: 2\)"):
+        semaphore.acquire(never)
+
+
 @pytest.mark.parametrize(
     "entries", [holders("me", "b"), holders("me", "b")[:-1]], ids=["live", "dead"]
 )
@@ -258,6 +264,11 @@ class TestCommand:
             "LockDelay": "22s",
         }
         assert agent.requests[-1] == "PUT /v1/session/destroy/me"
+
+    @pytest.mark.parametrize(("words", "code"), [([], 0), (["-child-exit-code"], 2)])
+    def test_the_childs_failure_is_reported(self, lictor, words, code):
+        outcome = lictor("lock", *words, "p", "exit 5")
+        assert (outcome.code, outcome.stderr) == (code, "Error running handler: exit status 5\n")
 
     @pytest.mark.parametrize(
         ("asked", "step"),

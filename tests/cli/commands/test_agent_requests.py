@@ -38,6 +38,22 @@ def test_orders(lictor, agent, words, request_line, expected):
     assert agent.requests == [request_line]
 
 
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        (["join"], "At least one address to join must be specified."),
+        (["force-leave"], "A single node name must be specified to force leave."),
+        (["rtt"], "One or two node names must be specified"),
+        (["event"], "Event name must be specified"),
+        (["event", "-name=x", "a", "b"], "Too many command line arguments."),
+    ],
+)
+def test_misuse_shows_the_help(lictor, agent, words, expected):
+    outcome = lictor(*words)
+    assert (outcome.code, outcome.stdout) == (1, "")
+    assert outcome.stderr.startswith(f"{expected}\n\nUsage: lictor {words[0]} ")
+
+
 def test_leave_with_arguments_prints_help_on_stdout(lictor, agent):
     outcome = lictor("leave", "x")
     assert (outcome.code, outcome.stderr) == (1, "Error found unexpected args: [x]\n")
@@ -111,6 +127,17 @@ def test_maint_lists_what_is_in_maintenance(lictor, agent):
     )
 
 
+def test_maint_begins_and_ends(lictor, agent):
+    agent.answers |= {"PUT /v1/agent/maintenance": b"", "PUT /v1/agent/service/maintenance/w": b""}
+    assert lictor("maint", "-enable", "-reason=a b").stdout == "Node maintenance is now enabled\n"
+    output = lictor("maint", "-disable", "-service=w").stdout
+    assert output == 'Service maintenance is now disabled for "w"\n'
+    assert agent.requests == [
+        "PUT /v1/agent/maintenance?enable=true&reason=a+b",
+        "PUT /v1/agent/service/maintenance/w?enable=false",
+    ]
+
+
 def test_rtt_is_measured_in_coordinates(lictor, agent):
     placed = [
         {"Node": "n1", "Coord": COORDINATE},
@@ -141,5 +168,17 @@ def test_event_sends_its_payload(lictor, agent):
     assert agent.bodies["PUT /v1/event/fire/deploy?service=%5Eweb%24"] == b"v7"
 
 
-def test_a_bad_pattern_is_refused_with_the_reason(lictor, agent):
-    assert "unterminated character set" in lictor("event", "-name=x", "-node=[").stderr
+@pytest.mark.parametrize(
+    ("pattern", "expected"),
+    [
+        ("[", "unterminated character set at position 0"),
+        ("(a", "missing ), unterminated subpattern at position 0"),
+        ("*", "nothing to repeat at position 0"),
+    ],
+)
+def test_a_bad_pattern_is_refused_with_the_reason(lictor, agent, pattern, expected):
+    outcome = lictor("event", "-name=x", f"-node={pattern}")
+    assert (
+        outcome.stderr
+        == f"Failed to compile node filter regexp: error parsing regexp: {expected}\n"
+    )

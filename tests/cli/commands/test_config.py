@@ -29,6 +29,19 @@ def test_blocks_become_objects_and_lists_where_they_belong(lictor, agent, tmp_pa
     }
 
 
+def test_a_server_decode_failure_is_reported_as_a_decoding_error(lictor, agent, reply, tmp_path):
+    (tmp_path / "x.json").write_text('{"kind":"service-defaults","Bad":1}')
+    body = (
+        b'Bad request: Request decoding failed: 1 error occurred:\n\t* invalid config key "Bad"\n\n'
+    )
+    agent.answers["PUT /v1/config"] = reply(400, body)
+    outcome = lictor("config", "write", str(tmp_path / "x.json"))
+    assert outcome.code == 1
+    assert outcome.stderr.startswith(
+        'Failed to decode config entry input: 1 error occurred:\n\t* invalid config key "Bad"\n'
+    )
+
+
 def test_a_lost_race_is_reported(lictor, agent, tmp_path):
     (tmp_path / "x.json").write_text('{"Kind":"service-defaults","Name":"a"}')
     agent.answers |= {"PUT /v1/config": False, "DELETE /v1/config/k/a": [False, {}]}
@@ -60,6 +73,22 @@ def test_list(lictor, agent):
     agent.answers["GET /v1/config/k"] = [[{"Kind": "k", "Name": "a"}, {"Kind": "k", "Name": "b"}]]
     assert lictor("config", "list", "-kind=k").stdout == "a\nb\n"
     assert json.loads(lictor("config", "list", "-kind=k", "-format=json").stdout)[1]["Name"] == "b"
+
+
+@pytest.mark.parametrize(
+    ("text", "complaint"),
+    [
+        ("{", "Failed to decode config entry input: unexpected end of JSON input"),
+        ("kind\n", "Failed to decode config entry input: At 2:1: key 'kind'"),
+        ('name = "x"', "Payload does not contain a kind/Kind key at the top level"),
+    ],
+)
+def test_an_unusable_file_is_refused(lictor, agent, tmp_path, text, complaint):
+    (tmp_path / "x").write_text(text)
+    outcome = lictor("config", "write", str(tmp_path / "x"))
+    assert outcome.code == 1
+    assert complaint in outcome.stderr
+    assert agent.requests == []
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,15 @@ GATEWAY = {
 }
 
 
+def test_the_authoritys_configuration_is_printed_with_tabs(lictor, agent):
+    config = {"Provider": "consul", "Config": {"LeafCertTTL": "72h"}, "ModifyIndex": 3}
+    agent.answers["GET /v1/connect/ca/configuration"] = config
+    assert lictor("connect", "ca", "get-config").stdout == (
+        '{\n\t"Provider": "consul",\n\t"Config": {\n\t\t"LeafCertTTL": "72h"\n\t},\n'
+        '\t"State": null,\n\t"ModifyIndex": 3\n}\n'
+    )
+
+
 def test_it_is_changed_from_a_file(lictor, agent, tmp_path):
     (tmp_path / "ca.json").write_text('{"Provider":"consul"}')
     agent.answers["PUT /v1/connect/ca/configuration"] = b""

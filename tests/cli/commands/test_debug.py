@@ -73,6 +73,21 @@ def test_a_failed_request_is_reported(lictor, answers, tmp_path):
     assert json.loads((tmp_path / "d/host.json").read_text()) == {"CPU": 1}
 
 
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        (["-duration=1s"], "duration must be longer than 10s"),
+        (["-interval=1s"], "interval must be longer than 10s"),
+        (["-duration=10s"], "duration (10s) must be longer than interval (30s)"),
+        (["-capture=zz"], "target not found: zz"),
+    ],
+)
+def test_what_makes_no_sense_is_refused(lictor, answers, words, expected):
+    outcome = lictor("debug", *words)
+    assert (outcome.code, outcome.stdout) == (1, "")
+    assert outcome.stderr == f"==> Capture validation failed: {expected}\n"
+
+
 def test_nothing_is_overwritten(lictor, answers, tmp_path):
     outcome = lictor("debug", f"-output={tmp_path}")
     assert outcome.code == 1

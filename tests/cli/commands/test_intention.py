@@ -38,6 +38,21 @@ def test_create_writes_by_source_and_destination(lictor, agent):
     }
 
 
+def test_a_duplicate_is_refused_unless_it_is_to_be_replaced(lictor, agent):
+    agent.answers |= {
+        "GET /v1/connect/intentions": [[WEB_DB]],
+        "PUT /v1/connect/intentions/exact": True,
+    }
+    outcome = lictor("intention", "create", "web", "db")
+    assert outcome.code == 1
+    assert outcome.stderr == (
+        'Error creating intention "web => db (allow)": Unexpected response code: 500 '
+        "(duplicate intention found: DENY default/web => default/db (ID: , Precedence: 9))\n"
+    )
+    assert lictor("intention", "create", "-replace", "web", "db").code == 0
+    assert agent.requests[-1].startswith("PUT /v1/connect/intentions/exact")
+
+
 @pytest.mark.parametrize("flags", [[], ["-replace"]])
 def test_an_intention_that_is_only_spelt_otherwise_is_not_written_over(lictor, agent, flags):
     agent.answers |= {
@@ -78,6 +93,23 @@ def test_get(lictor, agent):
     )
     outcome = lictor("intention", "get", "web", "x")
     assert outcome.stderr == 'Error: Intention with source "web" and destination "x" not found.\n'
+
+
+@pytest.mark.parametrize(
+    ("allowed", "expected", "code"), [(True, "Allowed\n", 0), (False, "Denied\n", 1)]
+)
+def test_check(lictor, agent, allowed, expected, code):
+    agent.answers["GET /v1/connect/intentions/check"] = {"Allowed": allowed}
+    outcome = lictor("intention", "check", "web", "db")
+    assert (outcome.code, outcome.stdout) == (code, expected)
+    assert agent.requests == [
+        "GET /v1/connect/intentions/check?destination=db&source=web&source-type=consul"
+    ]
+
+
+def test_a_check_that_could_not_be_made_exits_two(lictor, agent):
+    assert lictor("intention", "check", "web").code == 2
+    assert lictor("intention", "check", "web", "db").code == 2
 
 
 def test_match(lictor, agent):

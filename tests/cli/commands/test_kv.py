@@ -12,6 +12,11 @@ ENTRY = {
 }
 
 
+def test_get_prints_the_value(lictor, agent):
+    agent.answers["GET /v1/kv/a"] = [[ENTRY]]
+    assert lictor("kv", "get", "/a").stdout == "hello\n"
+
+
 def test_get_in_json_prints_the_answer(lictor, agent):
     agent.answers["GET /v1/kv/a"] = [[ENTRY]]
     assert lictor("kv", "get", "-format=json", "a").stdout == json.dumps([ENTRY], indent=4) + "\n"
@@ -19,6 +24,12 @@ def test_get_in_json_prints_the_answer(lictor, agent):
         lictor("kv", "get", "-format=yaml", "a").stderr
         == "Invalid format, valid formats are {pretty|json}\n"
     )
+
+
+def test_get_of_a_missing_key(lictor, agent):
+    outcome = lictor("kv", "get", "x")
+    assert (outcome.code, outcome.stdout, outcome.stderr) == (1, "", "Error! No key exists at: x\n")
+    assert lictor("kv", "get", "-recurse", "x").code == 0
 
 
 def test_get_when_the_server_fails_hides_the_body(lictor, agent, reply):
@@ -73,11 +84,20 @@ def test_put_reads_files_and_base64(lictor, agent, tmp_path):
 @pytest.mark.parametrize(
     ("words", "expected"),
     [
+        (["put"], "Error! Missing KEY argument"),
+        (["put", "a", "b", "c"], "Error! Too many arguments (expected 1 or 2, got 3)"),
+        (["put", "-cas", "a"], "Must specify -modify-index with -cas!"),
         (["put", "-release", "a"], "Error! Missing -session (required with -acquire and -release)"),
+        (
+            ["put", "/a"],
+            "Error! Failed writing data: Invalid key. Key must not begin with a '/': /a",
+        ),
         (
             ["delete", "-cas", "-modify-index=1", "-recurse", "a"],
             "Cannot specify both -cas and -recurse!",
         ),
+        (["delete", "-cas", "a"], "Must specify -modify-index with -cas!"),
+        (["delete", "-modify-index=1", "a"], "Cannot specify -modify-index without -cas!"),
         (["import", "{}"], "Cannot unmarshal data: Expected `array`, got `object`"),
     ],
 )

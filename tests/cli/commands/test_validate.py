@@ -11,6 +11,14 @@ def test_a_complete_configuration_is_valid(lictor, tmp_path):
     assert (outcome.code, outcome.stdout, outcome.stderr) == (0, "", "")
 
 
+def test_invalid_input_is_reported(lictor, tmp_path):
+    (tmp_path / "a.hcl").write_text("bogus = 1")
+    outcome = lictor("validate", str(tmp_path / "a.hcl"))
+    assert (outcome.code, outcome.stdout) == (1, "")
+    assert outcome.stderr.startswith("Config validation failed: failed to parse ")
+    assert lictor("validate").stderr == "Must specify at least one config file or directory\n"
+
+
 @pytest.mark.parametrize(
     ("text", "reason"),
     [

@@ -17,14 +17,38 @@ def pauses(monkeypatch):
     return taken
 
 
-def test_a_child_is_run_once_for_each_change(lictor, agent, reply, tmp_path):
+@pytest.fixture
+def key(agent, reply):
+    """Sets the responses for one key: pairs of a value (``None``: no such key) and an index."""
+
     def response(value, index):
         entry = {"Key": "k", "Value": value, "ModifyIndex": 1, "CreateIndex": 1}
         status, body = (200, json.dumps([entry]).encode()) if value else (404, b"")
         return reply(status, body, {"X-Consul-Index": str(index)})
 
-    steps = [("MQ==", 5), ("MQ==", 5), ("MQ==", 6), ("Mg==", 7), (None, 8), ("Mw==", 3)]
-    agent.answers["GET /v1/kv/k"] = [response(*step) for step in steps]
+    def respond(*steps):
+        agent.answers["GET /v1/kv/k"] = [response(*step) for step in steps]
+
+    return respond
+
+
+def test_without_a_child_the_value_is_printed_once(lictor, key):
+    key(("dg==", 7))
+    shown = lictor("watch", "-type=key", "-key=/k").stdout
+    assert list(json.loads(shown)) == [
+        "Key",
+        "CreateIndex",
+        "ModifyIndex",
+        "LockIndex",
+        "Flags",
+        "Value",
+        "Session",
+    ]
+    assert shown.startswith('{\n    "Key": "k",\n')
+
+
+def test_a_child_is_run_once_for_each_change(lictor, key, agent, tmp_path):
+    key(("MQ==", 5), ("MQ==", 5), ("MQ==", 6), ("Mg==", 7), (None, 8), ("Mw==", 3))
     log = tmp_path / "log"
     child = f"cat >> {log}; echo $CONSUL_INDEX >> {log}; test $CONSUL_INDEX != 3"
     outcome = lictor("watch", "-type=key", "-key=/k", child)
@@ -79,6 +103,35 @@ def test_each_type_sends_its_own_request(lictor, agent, reply, words, request_li
     agent.answers[request_line] = reply(200, b"[]", {"X-Consul-Index": "3"})
     assert lictor("watch", *words).stdout == "[]\n"
     assert agent.requests[-1] == request_line
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        ([], "Watch type must be specified"),
+        (["-type=bogus"], "Unsupported watch type: bogus"),
+        (["-type=key"], "Must specify a single key to watch"),
+        (["-type=service", "-tag=x"], "Must specify a single service to watch"),
+        (["-type=services", "-key=x"], "Invalid parameters: [key]"),
+        (["-type=checks", "-service=a", "-state=b"], "Cannot specify service and state"),
+        (
+            ["-type=service", "-service=a", "-passingonly=x"],
+            'Failed to parse passingonly flag: strconv.ParseBool: parsing "x": invalid syntax',
+        ),
+        (["-type=connect_leaf"], "Type connect_leaf is not supported in the CLI tool"),
+    ],
+)
+def test_what_cannot_be_watched_is_refused(lictor, agent, words, expected):
+    outcome = lictor("watch", *words)
+    assert outcome.code == 1
+    assert outcome.stderr.splitlines()[0] == expected
+    assert agent.requests == []
+
+
+def test_a_child_that_cannot_be_started(lictor, key):
+    key(("dg==", 7))
+    outcome = lictor("watch", "-type=key", "-key=k", "-shell=false", "/nope")
+    assert outcome.stderr == "Error starting handler: fork/exec /nope: no such file or directory\n"
 
 
 def test_a_filter_is_sent_where_the_type_has_one(lictor, agent, reply):

@@ -45,6 +45,11 @@ def test_without_an_answer_there_is_nothing_to_share(failed):
     assert (tally.failed, tally.median) == (failed, 0.0)
 
 
+def test_a_tally_is_one_line():
+    output = str(tally_of([*requests("api-1", took=0.02), *requests("")], HOSTS))
+    assert output == "api-1 100%  api-2   0%   median  20 ms  99%  20 ms   1 of 2 failed"
+
+
 def test_a_load_runs_until_its_block_ends():
     with serving(ExampleService("api", "api-1")) as service:
         url = f"http://127.0.0.1:{service.port}/"

@@ -124,6 +124,23 @@ def test_the_start_of_an_id_must_mean_one(lictor, agent, start, expected):
     assert lictor("acl", "token", "delete", f"-id={start}").stderr == expected
 
 
+def test_anonymous_is_a_name(lictor, agent):
+    path = "/v1/acl/token/00000000-0000-0000-0000-000000000002"
+    agent.answers[f"GET {path}"] = TOKEN
+    assert lictor("acl", "token", "read", "-id=anonymous").code == 0
+
+
+def test_a_policys_rules_may_come_from_a_file(lictor, agent, tmp_path):
+    (tmp_path / "r.hcl").write_text('operator = "read"')
+    agent.answers["PUT /v1/acl/policy"] = {"ID": "i", "Name": "n", "Rules": 'operator = "read"'}
+    outcome = lictor("acl", "policy", "create", "-name=n", f"-rules=@{tmp_path}/r.hcl")
+    assert outcome.stdout == (
+        "ID:           i\nName:         n\nDescription:  \nDatacenters:  \n"
+        'Rules:\noperator = "read"\n'
+    )
+    assert json.loads(agent.bodies["PUT /v1/acl/policy"])["Rules"] == 'operator = "read"'
+
+
 def test_a_role_is_merged_or_not(lictor, agent):
     role = {
         "ID": ACCESSOR,
@@ -152,6 +169,21 @@ def test_an_auth_methods_single_flags_change_its_configuration(lictor, agent):
     assert sent["MaxTokenTTL"] == "1m0s"
     lictor("acl", "auth-method", "update", "-name=k", '-config={"Host":"whole"}')
     assert json.loads(agent.bodies["PUT /v1/acl/auth-method/k"])["Config"] == {"Host": "whole"}
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        (["policy", "create"], "Missing require '-name' flag"),
+        (["role", "create"], "Missing require '-name' flag"),
+        (["auth-method", "create"], "Missing required '-type' flag"),
+        (["binding-rule", "create", "-method=m"], "Missing required '-bind-name' flag"),
+    ],
+)
+def test_a_missing_flag_shows_the_help(lictor, agent, words, expected):
+    outcome = lictor("acl", *words)
+    assert outcome.code == 1
+    assert outcome.stderr.startswith(f"{expected}\nUsage: lictor acl {words[0]} create")
 
 
 def test_agent_tokens_have_their_own_names_in_the_api(lictor, agent):

@@ -97,9 +97,16 @@ def test_rules_are_translated_and_laid_out(lictor, tmp_path):
 @pytest.mark.parametrize(
     ("words", "expected"),
     [
+        ([], "Error! Missing TRANSLATE argument"),
+        (["a", "b"], "Error! Too many arguments: expected 1 got 2"),
+        (["@/nope"], "Error! Failed to read file: open /nope: no such file or directory"),
         (
             ['key "'],
             "Error translating rules: Failed to parse rules: At 1:6: literal not terminated",
+        ),
+        (
+            ["-token-secret", "-token-accessor", "x"],
+            "Error - cannot specify both -token-secret and -token-accessor",
         ),
         (["-token-accessor", "x"], "No such token ID with prefix: x"),
     ],
