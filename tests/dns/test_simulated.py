@@ -5,11 +5,11 @@ import asyncio
 from dnslib import RCODE, DNSRecord
 from prometheus_client import CollectorRegistry
 from support.dns.responder import question, shared_registry
+from support.scenarios import in_world
 
 from lictor.dns.metrics import DNSMetrics
 from lictor.dns.options import DNSOptions
 from lictor.dns.server import DNSServer
-from lictor.raft.simulation.world import World
 
 
 class Talker(asyncio.Protocol, asyncio.DatagramProtocol):
@@ -44,58 +44,52 @@ def server_on(host, **settings):
     )
 
 
-def test_over_both_transports_and_the_idle_are_closed_after_eight_seconds():
-    async def story(ours, theirs):
-        server = server_on(ours)
-        _, port = await server.serve("0.0.0.0", 0)
-        network = theirs.runtime.network
-        _, datagrams = await network.connect_datagrams(Talker, ours.address, port)
-        datagrams.transport.sendto(question("web.service.consul"))
-        assert len(DNSRecord.parse(await datagrams.received.get()).rr) == 2
+@in_world(seed=3)
+async def test_over_both_transports_and_the_idle_are_closed_after_eight_seconds(world):
+    ours, theirs = world.host("a"), world.host("b")
+    server = server_on(ours)
+    _, port = await server.serve("0.0.0.0", 0)
+    network = theirs.runtime.network
+    _, datagrams = await network.connect_datagrams(Talker, ours.address, port)
+    datagrams.transport.sendto(question("web.service.consul"))
+    assert len(DNSRecord.parse(await datagrams.received.get()).rr) == 2
 
-        _, stream = await network.connect_stream(Talker, ours.address, port, timeout=1.0)
-        packet = question("many.service.consul")
-        began = theirs.clock.now()
-        stream.transport.write(len(packet).to_bytes(2) + packet)
-        assert len(DNSRecord.parse(await stream.received.get()).rr) == 30
-        await stream.lost.wait()
-        assert 8.0 <= theirs.clock.now() - began < 8.2
-        await server.close()
-
-    with World(seed=3) as world:
-        world.run(story(world.host("a"), world.host("b")))
+    _, stream = await network.connect_stream(Talker, ours.address, port, timeout=1.0)
+    packet = question("many.service.consul")
+    began = theirs.clock.now()
+    stream.transport.write(len(packet).to_bytes(2) + packet)
+    assert len(DNSRecord.parse(await stream.received.get()).rr) == 30
+    await stream.lost.wait()
+    assert 8.0 <= theirs.clock.now() - began < 8.2
+    await server.close()
 
 
-def test_a_recursor_that_is_not_there_costs_its_timeout_and_no_more():
-    async def story(ours, theirs):
-        server = server_on(ours, recursors=["10.99.0.1", "10.99.0.2"])
-        _, port = await server.serve("0.0.0.0", 0)
-        _, client = await theirs.runtime.network.connect_datagrams(Talker, ours.address, port)
-        began = theirs.clock.now()
-        client.transport.sendto(question("www.example.com"))
-        reply = DNSRecord.parse(await client.received.get())
-        assert reply.header.rcode == RCODE.SERVFAIL
-        assert 4.0 <= theirs.clock.now() - began < 4.2
-        await server.close()
-
-    with World(seed=4) as world:
-        world.run(story(world.host("a"), world.host("b")))
+@in_world(seed=4)
+async def test_a_recursor_that_is_not_there_costs_its_timeout_and_no_more(world):
+    ours, theirs = world.host("a"), world.host("b")
+    server = server_on(ours, recursors=["10.99.0.1", "10.99.0.2"])
+    _, port = await server.serve("0.0.0.0", 0)
+    _, client = await theirs.runtime.network.connect_datagrams(Talker, ours.address, port)
+    began = theirs.clock.now()
+    client.transport.sendto(question("www.example.com"))
+    reply = DNSRecord.parse(await client.received.get())
+    assert reply.header.rcode == RCODE.SERVFAIL
+    assert 4.0 <= theirs.clock.now() - began < 4.2
+    await server.close()
 
 
-def test_closing_cancels_pending_queries():
-    async def story(ours, theirs):
-        server = server_on(ours, recursors=["10.99.0.1"])
-        _, port = await server.serve("0.0.0.0", 0)
-        network = theirs.runtime.network
-        _, stream = await network.connect_stream(Talker, ours.address, port, timeout=1.0)
-        packet = question("www.example.com")
-        stream.transport.write(len(packet).to_bytes(2) + packet)
-        await theirs.clock.sleep(0.1)
-        began = theirs.clock.now()
-        await server.close()
-        await stream.lost.wait()
-        assert theirs.clock.now() - began < 0.1
-        assert stream.received.empty()
-
-    with World(seed=5) as world:
-        world.run(story(world.host("a"), world.host("b")))
+@in_world(seed=5)
+async def test_closing_cancels_pending_queries(world):
+    ours, theirs = world.host("a"), world.host("b")
+    server = server_on(ours, recursors=["10.99.0.1"])
+    _, port = await server.serve("0.0.0.0", 0)
+    network = theirs.runtime.network
+    _, stream = await network.connect_stream(Talker, ours.address, port, timeout=1.0)
+    packet = question("www.example.com")
+    stream.transport.write(len(packet).to_bytes(2) + packet)
+    await theirs.clock.sleep(0.1)
+    began = theirs.clock.now()
+    await server.close()
+    await stream.lost.wait()
+    assert theirs.clock.now() - began < 0.1
+    assert stream.received.empty()

@@ -1,6 +1,9 @@
 """Transports without Raft behind them, and raw peers that connect to them."""
 
 import asyncio
+from functools import partial
+
+from support.scenarios import run_by
 
 from lictor.raft.simulation.world import World
 from lictor.raft.transport.frames import Hello, decode_control
@@ -108,3 +111,6 @@ def play(story, **settings):
             await story(world, me)
 
         world.run(scenario())
+
+
+with_member = partial(run_by, play)

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from support.raft_cluster import story
+from support.raft_cluster import run_group, with_raft_group
 
 from lictor.raft.errors import CorruptStorage
 from lictor.raft.node.node import Node
@@ -50,84 +50,76 @@ def test_the_leader_repairs_a_follower_without_an_election(is_emptied, threshold
         await cluster.start("n2")
         await write(cluster, 1)  # needs its vote, also after one more restart
 
-    story(1, scenario, snapshot_threshold=threshold, trailing_logs=0)
+    run_group(scenario, seed=1, snapshot_threshold=threshold, trailing_logs=0)
 
 
 @pytest.mark.parametrize("damaged", ["n1", "n2"], ids=["leader", "follower"])
-def test_a_damaged_member_does_not_elect_one_that_missed_the_writes(damaged):
+@with_raft_group(seed=2)
+async def test_a_damaged_member_does_not_elect_one_that_missed_the_writes(
+    cluster, world, *, damaged
+):
     intact = "n2" if damaged == "n1" else "n1"
-
-    async def scenario(cluster, world):
-        older = storage_of(cluster, damaged).image()
-        stop(cluster, "n3")
-        await write(cluster)
-        stop(cluster, "n1", "n2")
-        storage_of(cluster, damaged).roll_back(older)
-        await cluster.start("n3")
-        for _ in range(2):  # a restart does not make it forget the loss
-            await cluster.start(damaged)
-            await asyncio.sleep(10.0)
-            assert cluster.leader() is None
-            stop(cluster, damaged)
+    older = storage_of(cluster, damaged).image()
+    stop(cluster, "n3")
+    await write(cluster)
+    stop(cluster, "n1", "n2")
+    storage_of(cluster, damaged).roll_back(older)
+    await cluster.start("n3")
+    for _ in range(2):  # a restart does not make it forget the loss
         await cluster.start(damaged)
-        await cluster.start(intact)
-        await assert_repaired(cluster)
-
-    story(2, scenario)
-
-
-def test_a_damaged_member_of_three_does_not_vote():
-    async def scenario(cluster, world):
-        await write(cluster)
-        stop(cluster, "n1", "n2", "n3")
-        storage_of(cluster, "n2").roll_back()
-        await cluster.start("n1")
-        await cluster.start("n2")
         await asyncio.sleep(10.0)
         assert cluster.leader() is None
+        stop(cluster, damaged)
+    await cluster.start(damaged)
+    await cluster.start(intact)
+    await assert_repaired(cluster)
 
-    story(3, scenario)
+
+@with_raft_group(seed=3)
+async def test_a_damaged_member_of_three_does_not_vote(cluster, world):
+    await write(cluster)
+    stop(cluster, "n1", "n2", "n3")
+    storage_of(cluster, "n2").roll_back()
+    await cluster.start("n1")
+    await cluster.start("n2")
+    await asyncio.sleep(10.0)
+    assert cluster.leader() is None
 
 
-def test_of_two_voters_the_damaged_one_elects_the_one_that_has_everything():
-    async def scenario(cluster, world):
-        await write(cluster)
-        stop(cluster, "n1", "n2")
-        storage_of(cluster, "n2").roll_back()
+@with_raft_group(seed=4, members=2)
+async def test_of_two_voters_the_damaged_one_elects_the_one_that_has_everything(cluster, world):
+    await write(cluster)
+    stop(cluster, "n1", "n2")
+    storage_of(cluster, "n2").roll_back()
+    await cluster.start("n1")
+    await cluster.start("n2")
+    await assert_repaired(cluster)
+
+
+@with_raft_group(seed=5, members=2)
+async def test_two_damaged_voters_of_two_elect_no_leader(cluster, world):
+    older = {name: storage_of(cluster, name).image() for name in cluster.nodes}
+    await write(cluster)
+    stop(cluster, *older)
+    for name, image in older.items():
+        storage_of(cluster, name).roll_back(image)
+        await cluster.start(name)
+    await asyncio.sleep(10.0)
+    assert cluster.leader() is None
+
+
+@with_raft_group(seed=6, members=1)
+async def test_a_single_member_refuses_to_start(cluster, world):
+    older = storage_of(cluster, "n1").image()
+    await write(cluster)
+    stop(cluster, "n1")
+    storage_of(cluster, "n1").roll_back(older)
+    with pytest.raises(CorruptStorage, match="was acknowledged"):
         await cluster.start("n1")
-        await cluster.start("n2")
-        await assert_repaired(cluster)
-
-    story(4, scenario, members=2)
 
 
-def test_two_damaged_voters_of_two_elect_no_leader():
-    async def scenario(cluster, world):
-        older = {name: storage_of(cluster, name).image() for name in cluster.nodes}
-        await write(cluster)
-        stop(cluster, *older)
-        for name, image in older.items():
-            storage_of(cluster, name).roll_back(image)
-            await cluster.start(name)
-        await asyncio.sleep(10.0)
-        assert cluster.leader() is None
-
-    story(5, scenario, members=2)
-
-
-def test_a_single_member_refuses_to_start():
-    async def scenario(cluster, world):
-        older = storage_of(cluster, "n1").image()
-        await write(cluster)
-        stop(cluster, "n1")
-        storage_of(cluster, "n1").roll_back(older)
-        with pytest.raises(CorruptStorage, match="was acknowledged"):
-            await cluster.start("n1")
-
-    story(6, scenario, members=1)
-
-
-def test_the_leader_shows_a_follower_that_its_whole_disk_is_an_older_copy():
+@with_raft_group(seed=7)
+async def test_the_leader_shows_a_follower_that_its_whole_disk_is_an_older_copy(cluster, world):
     class WithoutEntries(PeerTransport):
         """Lets only heartbeats through for a while, so that they come first."""
 
@@ -137,22 +129,19 @@ def test_the_leader_shows_a_follower_that_its_whole_disk_is_an_older_copy():
             if not WithoutEntries.is_held:
                 super().send(messages)
 
-    async def scenario(cluster, world):
-        storage = storage_of(cluster, "n2")
-        older = storage.image()
-        await write(cluster)
-        await cluster.settle()
-        stop(cluster, "n2")
-        storage._durable.summary = older.summary  # the watermark goes back with it
-        storage.roll_back(older)
-        node = await cluster.start("n2", transport=WithoutEntries)
-        assert not node.is_recovering
-        await asyncio.sleep(3.0)
-        assert node.is_recovering
-        WithoutEntries.is_held = False
-        await assert_repaired(cluster)
-
-    story(7, scenario)
+    storage = storage_of(cluster, "n2")
+    older = storage.image()
+    await write(cluster)
+    await cluster.settle()
+    stop(cluster, "n2")
+    storage._durable.summary = older.summary  # the watermark goes back with it
+    storage.roll_back(older)
+    node = await cluster.start("n2", transport=WithoutEntries)
+    assert not node.is_recovering
+    await asyncio.sleep(3.0)
+    assert node.is_recovering
+    WithoutEntries.is_held = False
+    await assert_repaired(cluster)
 
 
 def test_a_leader_replaces_a_snapshot_file_that_was_damaged_while_it_ran(tmp_path, monkeypatch):
@@ -179,4 +168,4 @@ def test_a_leader_replaces_a_snapshot_file_that_was_damaged_while_it_ran(tmp_pat
         for storage in disks.values():
             storage.close()
 
-    story(8, scenario, snapshot_threshold=10, trailing_logs=0)
+    run_group(scenario, seed=8, snapshot_threshold=10, trailing_logs=0)

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from support.raft_cluster import PORT, story
+from support.raft_cluster import PORT, with_raft_group
 
 from lictor.raft.membership import ChangeKind
 from lictor.raft.node.driver import STALLED_WRITE
@@ -37,158 +37,138 @@ async def elects(cluster, *, seconds):
 
 @pytest.mark.parametrize("sync", [0.3, 1.0, 2.5])
 @pytest.mark.parametrize("seed", range(3))
-def test_a_disk_that_is_slower_than_the_election_timeout_lets_members_elect(sync, seed):
+@with_raft_group(**QUICK)
+async def test_a_disk_that_is_slower_than_the_election_timeout_lets_members_elect(
+    cluster, world, *, sync, seed
+):
     """One timeout, and three writes one after the other: two votes, and the first entry."""
-
-    async def scenario(cluster, world):
-        for host in world.hosts.values():
-            host.disk.delay = (sync, sync)
-        crash_leader(cluster)
-        await elects(cluster, seconds=2 * 0.6 + 6 * sync)
-
-    story(seed, scenario, **QUICK)
+    for host in world.hosts.values():
+        host.disk.delay = (sync, sync)
+    crash_leader(cluster)
+    await elects(cluster, seconds=2 * 0.6 + 6 * sync)
 
 
-def test_disks_that_stall_now_and_then_do_not_keep_members_from_electing():
-    async def scenario(cluster, world):
-        for host in world.hosts.values():
-            host.disk.delay = (0.01, 1.5)
-        crash_leader(cluster)
-        await elects(cluster, seconds=10.0)
-
-    story(4, scenario, **QUICK)
+@with_raft_group(seed=4, **QUICK)
+async def test_disks_that_stall_now_and_then_do_not_keep_members_from_electing(cluster, world):
+    for host in world.hosts.values():
+        host.disk.delay = (0.01, 1.5)
+    crash_leader(cluster)
+    await elects(cluster, seconds=10.0)
 
 
-def test_a_leader_whose_disk_hangs_has_another_lead():
+@with_raft_group(seed=5, **QUICK)
+async def test_a_leader_whose_disk_hangs_has_another_lead(cluster, world):
     """Its heartbeats go on, so that nobody else would."""
-
-    async def scenario(cluster, world):
-        leader = await cluster.led()
-        name = next(name for name, node in cluster.nodes.items() if node is leader)
-        world.host(name).disk.delay = (600.0, 600.0)
-        began = world.now
-        await cluster.write(b"x")
-        assert await cluster.led() is not leader
-        assert world.now - began < 2 * STALLED_WRITE
-
-    story(5, scenario, **QUICK)
+    leader = await cluster.led()
+    name = next(name for name, node in cluster.nodes.items() if node is leader)
+    world.host(name).disk.delay = (600.0, 600.0)
+    began = world.now
+    await cluster.write(b"x")
+    assert await cluster.led() is not leader
+    assert world.now - began < 2 * STALLED_WRITE
 
 
-def test_a_member_votes_for_a_voter_whose_promotion_it_missed():
+@with_raft_group(seed=5, members=2, **QUICK)
+async def test_a_member_votes_for_a_voter_whose_promotion_it_missed(cluster, world):
     """In its eyes there are two voters, and one of them has crashed."""
-
-    async def scenario(cluster, world):
-        node = await cluster.start("n3")
-        address = f"{world.host('n3').address}:{PORT}"
-        await cluster.change(ChangeKind.ADD_LEARNER, node.node_id, address)
-        await cluster.settle()
-        await cluster.change(ChangeKind.ADD_VOTER, node.node_id, address)
-        world.cut("n1", "n2")
-        for number in range(3):
-            await cluster.write(b"by n1 and n3: %d" % number)
-        assert node.node_id not in cluster.nodes["n2"].configuration.voters
-        crash(cluster, "n1")
-        await elects(cluster, seconds=3.0)
-        assert node.is_leader
-
-    story(5, scenario, members=2, **QUICK)
+    node = await cluster.start("n3")
+    address = f"{world.host('n3').address}:{PORT}"
+    await cluster.change(ChangeKind.ADD_LEARNER, node.node_id, address)
+    await cluster.settle()
+    await cluster.change(ChangeKind.ADD_VOTER, node.node_id, address)
+    world.cut("n1", "n2")
+    for number in range(3):
+        await cluster.write(b"by n1 and n3: %d" % number)
+    assert node.node_id not in cluster.nodes["n2"].configuration.voters
+    crash(cluster, "n1")
+    await elects(cluster, seconds=3.0)
+    assert node.is_leader
 
 
-def test_a_long_absent_member_is_reached_in_time_for_the_next_election():
+@with_raft_group(seed=6, **QUICK)
+async def test_a_long_absent_member_is_reached_in_time_for_the_next_election(cluster, world):
     """The other follower has long given up on it, and asks it for a vote all the same."""
-
-    async def scenario(cluster, world):
-        for _ in range(4):
-            name = crash_leader(cluster)
-            await cluster.led()
-            await asyncio.sleep(20 * RETRY_DELAYS[1])
-            await cluster.start(name)
-            await cluster.settle()
-            crash_leader(cluster)
-            await elects(cluster, seconds=RETRY_DELAYS[1] + 2.0)
-            for absent in {"n1", "n2", "n3"} - cluster.nodes.keys():
-                await cluster.start(absent)
-            await cluster.settle()
-
-    story(6, scenario, **QUICK)
-
-
-@pytest.mark.parametrize("seed", range(3))
-def test_a_member_that_is_catching_up_helps_elect_the_next_leader(seed):
-    """It has asked for a snapshot that nobody will send it any more."""
-
-    async def scenario(cluster, world):
-        for round_ in range(4):
-            name = crash_leader(cluster)
-            await cluster.led()
-            for number in range(120):
-                await cluster.write(b"%d.%d" % (round_, number))
-            starting = asyncio.ensure_future(cluster.start(name))
-            await asyncio.sleep(0.02 * (seed + 1))
-            fallen = crash_leader(cluster)
-            await starting
-            await elects(cluster, seconds=5.0)
-            await cluster.start(fallen)
-            await cluster.settle()
-
-    story(seed, scenario, **QUICK)
-
-
-def test_streams_of_a_member_that_lost_its_power_are_not_taken_for_good():
-    """Nothing said that they ended; it is there again, on the same port."""
-
-    async def scenario(cluster, world):
-        await cluster.write(b"x")
-        world.partition(["n2"])
-        await asyncio.sleep(0.1)
-        crash(cluster, "n2")
-        await asyncio.sleep(0.1)
-        world.heal()
-        await cluster.start("n2")
-        await asyncio.sleep(0.5)
+    for _ in range(4):
+        name = crash_leader(cluster)
+        await cluster.led()
+        await asyncio.sleep(20 * RETRY_DELAYS[1])
+        await cluster.start(name)
+        await cluster.settle()
         crash_leader(cluster)
-        await elects(cluster, seconds=5.0)
-
-    story(8, scenario, **QUICK)
+        await elects(cluster, seconds=RETRY_DELAYS[1] + 2.0)
+        for absent in {"n1", "n2", "n3"} - cluster.nodes.keys():
+            await cluster.start(absent)
+        await cluster.settle()
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_quiet_ticks_from_before_a_heartbeat_are_not_counted_after_it(seed):
+@with_raft_group(**QUICK)
+async def test_a_member_that_is_catching_up_helps_elect_the_next_leader(cluster, world, *, seed):
+    """It has asked for a snapshot that nobody will send it any more."""
+    for round_ in range(4):
+        name = crash_leader(cluster)
+        await cluster.led()
+        for number in range(120):
+            await cluster.write(b"%d.%d" % (round_, number))
+        starting = asyncio.ensure_future(cluster.start(name))
+        await asyncio.sleep(0.02 * (seed + 1))
+        fallen = crash_leader(cluster)
+        await starting
+        await elects(cluster, seconds=5.0)
+        await cluster.start(fallen)
+        await cluster.settle()
+
+
+@with_raft_group(seed=8, **QUICK)
+async def test_streams_of_a_member_that_lost_its_power_are_not_taken_for_good(cluster, world):
+    """Nothing said that they ended; it is there again, on the same port."""
+    await cluster.write(b"x")
+    world.partition(["n2"])
+    await asyncio.sleep(0.1)
+    crash(cluster, "n2")
+    await asyncio.sleep(0.1)
+    world.heal()
+    await cluster.start("n2")
+    await asyncio.sleep(0.5)
+    crash_leader(cluster)
+    await elects(cluster, seconds=5.0)
+
+
+@pytest.mark.parametrize("seed", range(3))
+@with_raft_group(**QUICK)
+async def test_quiet_ticks_from_before_a_heartbeat_are_not_counted_after_it(
+    cluster, world, *, seed
+):
     """It would vote before the leader's lease is over: at most one tick is counted too many."""
-
-    async def scenario(cluster, world):
-        interval = QUICK["tick"]
-        followers = [node for node in cluster.nodes.values() if not node.is_leader]
-        most = 0.0
-        for _ in range(3_000):
-            await asyncio.sleep(0.001)
-            for node in followers:
-                counted = node._driver.core.election_elapsed * interval
-                most = max(most, counted - node.last_contact())
-        assert 0.0 < most <= interval
-
-    story(seed, scenario, **QUICK)
+    interval = QUICK["tick"]
+    followers = [node for node in cluster.nodes.values() if not node.is_leader]
+    most = 0.0
+    for _ in range(3_000):
+        await asyncio.sleep(0.001)
+        for node in followers:
+            counted = node._driver.core.election_elapsed * interval
+            most = max(most, counted - node.last_contact())
+    assert 0.0 < most <= interval
 
 
 @pytest.mark.parametrize("stall", [0.06, 0.12, 0.24])
 @pytest.mark.parametrize("seed", range(3))
-def test_a_leader_that_stalls_again_and_again_sends_heartbeats_in_between(stall, seed):
+@with_raft_group(**{**QUICK, "election_ticks": 16})
+async def test_a_leader_that_stalls_again_and_again_sends_heartbeats_in_between(
+    cluster, world, *, stall, seed
+):
     """As under a burst of slow requests, each of them shorter than the election timeout."""
-
-    async def scenario(cluster, world):
-        leader = await cluster.led()
-        name = next(name for name, node in cluster.nodes.items() if node is leader)
-        followers = [node for node in cluster.nodes.values() if node is not leader]
-        await asyncio.sleep(0.5)
-        silence = 0.0
-        for _ in range(40):
-            world.pause(name)
-            await asyncio.sleep(stall)
-            silence = max(silence, *(node.last_contact() for node in followers))
-            world.resume(name)
-            await asyncio.sleep(0.001)
-        heartbeat_interval = 3 * QUICK["tick"]
-        assert silence <= stall + heartbeat_interval
-        assert leader.is_leader
-
-    story(seed, scenario, **{**QUICK, "election_ticks": 16})
+    leader = await cluster.led()
+    name = next(name for name, node in cluster.nodes.items() if node is leader)
+    followers = [node for node in cluster.nodes.values() if node is not leader]
+    await asyncio.sleep(0.5)
+    silence = 0.0
+    for _ in range(40):
+        world.pause(name)
+        await asyncio.sleep(stall)
+        silence = max(silence, *(node.last_contact() for node in followers))
+        world.resume(name)
+        await asyncio.sleep(0.001)
+    heartbeat_interval = 3 * QUICK["tick"]
+    assert silence <= stall + heartbeat_interval
+    assert leader.is_leader

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from support.raft_cluster import story
+from support.raft_cluster import run_group
 from support.soak import SOAK
 
 from lictor.raft.errors import OutcomeUnknown, RaftError
@@ -104,4 +104,4 @@ async def play(cluster, world):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20, 24 if SOAK else 21))
 def test_what_clients_see_is_linearizable(seed):
-    story(seed, play, drift=0.04, snapshot_threshold=40, trailing_logs=10)
+    run_group(play, seed=seed, drift=0.04, snapshot_threshold=40, trailing_logs=10)

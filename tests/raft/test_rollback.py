@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from support.raft_cluster import story
+from support.raft_cluster import run_group, with_raft_group
 from support.soak import SOAK
 
 from lictor.raft.core.raft import Core
@@ -87,86 +87,78 @@ def test_the_member_sets_its_log_aside_and_follows_the_leader(how, lost, later, 
         assert kept.last >= lost
         assert not cluster.nodes["n1"].is_recovering
 
-    story(1, scenario, **config)
+    run_group(scenario, seed=1, **config)
 
 
 @pytest.mark.parametrize("seed", range(4 if SOAK else 1))
 @pytest.mark.parametrize("how", ["crash", "pause"])
-def test_logs_that_differ_within_one_term_are_never_mixed(how, seed):
-    async def scenario(cluster, world):
-        await lose_writes(cluster, world, lost=5, later=9, how=how, new_term=True)
-        await asyncio.sleep(5)
-        await cluster.settle()
-        cluster.acknowledged.clear()
-        cluster.check()
-        assert any(storage(cluster, name).diverged for name in cluster.nodes)
-
-    story(seed, scenario)
+@with_raft_group()
+async def test_logs_that_differ_within_one_term_are_never_mixed(cluster, world, *, how, seed):
+    await lose_writes(cluster, world, lost=5, later=9, how=how, new_term=True)
+    await asyncio.sleep(5)
+    await cluster.settle()
+    cluster.acknowledged.clear()
+    cluster.check()
+    assert any(storage(cluster, name).diverged for name in cluster.nodes)
 
 
-def test_logs_that_were_spliced_and_end_alike_are_told_apart():
-    async def scenario(cluster, world):
-        await write(cluster, b"a", 40)
-        await cluster.settle()
-        for name in list(cluster.nodes):
-            crash(cluster, name)
-        disk = storage(cluster, "n3")
-        for image in (disk._durable, disk._live):
-            old = image.log[20]
-            image.log[20] = make_entry(old.index, old.term, old.kind, b"of another cluster")
-        for name in ("n1", "n2"):
-            await cluster.start(name)
-        await cluster.led()
-        await cluster.start("n3")
-        await asyncio.sleep(1)
-        await cluster.settle()
-        cluster.check()
-        assert len(disk.diverged) == 1
-
-    story(1, scenario)
+@with_raft_group(seed=1)
+async def test_logs_that_were_spliced_and_end_alike_are_told_apart(cluster, world):
+    await write(cluster, b"a", 40)
+    await cluster.settle()
+    for name in list(cluster.nodes):
+        crash(cluster, name)
+    disk = storage(cluster, "n3")
+    for image in (disk._durable, disk._live):
+        old = image.log[20]
+        image.log[20] = make_entry(old.index, old.term, old.kind, b"of another cluster")
+    for name in ("n1", "n2"):
+        await cluster.start(name)
+    await cluster.led()
+    await cluster.start("n3")
+    await asyncio.sleep(1)
+    await cluster.settle()
+    cluster.check()
+    assert len(disk.diverged) == 1
 
 
-def test_a_sole_voter_starts_although_a_leader_deposes_it_at_once(monkeypatch):
+@with_raft_group(seed=1, members=1)
+async def test_a_sole_voter_starts_although_a_leader_deposes_it_at_once(
+    cluster, world, *, monkeypatch
+):
     campaign = Core.campaign
 
     def campaign_and_lose(core):
         campaign(core)
         core.become_follower(core.term + 1, 99)
 
-    async def scenario(cluster, world):
-        crash(cluster, "n1")
-        monkeypatch.setattr(Core, "campaign", campaign_and_lose)
-        node = await asyncio.wait_for(cluster.start("n1"), 0.4)
-        assert node.leader_id == 99
-
-    story(1, scenario, members=1)
+    crash(cluster, "n1")
+    monkeypatch.setattr(Core, "campaign", campaign_and_lose)
+    node = await asyncio.wait_for(cluster.start("n1"), 0.4)
+    assert node.leader_id == 99
 
 
-def test_the_age_of_a_restarted_member_is_unknown_until_a_leader_confirms_it():
-    async def scenario(cluster, world):
-        await write(cluster, b"a", 5)
-        await cluster.settle()
-        for name in list(cluster.nodes):
-            crash(cluster, name)  # a power failure, which loses the latest commit index
-        node = await cluster.start("n1")
-        await asyncio.sleep(3)
-        assert (node.last_contact(), node.is_replayed) == (UNKNOWN_AGE, False)
-        await cluster.start("n2")
-        await cluster.settle()
-        await asyncio.sleep(0.3)
-        assert node.last_contact() < 0.5
-        assert node.is_replayed
-
-    story(1, scenario)
+@with_raft_group(seed=1)
+async def test_the_age_of_a_restarted_member_is_unknown_until_a_leader_confirms_it(cluster, world):
+    await write(cluster, b"a", 5)
+    await cluster.settle()
+    for name in list(cluster.nodes):
+        crash(cluster, name)  # a power failure, which loses the latest commit index
+    node = await cluster.start("n1")
+    await asyncio.sleep(3)
+    assert (node.last_contact(), node.is_replayed) == (UNKNOWN_AGE, False)
+    await cluster.start("n2")
+    await cluster.settle()
+    await asyncio.sleep(0.3)
+    assert node.last_contact() < 0.5
+    assert node.is_replayed
 
 
-def test_a_leader_that_was_paused_does_not_call_its_state_fresh():
-    async def scenario(cluster, world):
-        leader = cluster.nodes["n1"]
-        world.pause("n1")
-        await asyncio.sleep(20)
-        assert leader.is_leader
-        assert leader.last_contact() >= 20
-        world.resume("n1")
-
-    story(1, scenario)
+@with_raft_group(seed=1)
+async def test_a_leader_that_was_paused_does_not_call_its_state_fresh(cluster, world):
+    leader = cluster.nodes["n1"]
+    world.pause("n1")
+    await asyncio.sleep(20)
+    assert leader.is_leader
+    assert leader.last_contact() >= 20
+    world.resume("n1")

@@ -50,7 +50,7 @@ def calling(world, *keys, **settings):
     return ConnectionPool(runtime.network, runtime.clock, ours, Rejections(runtime.clock))
 
 
-def served(world, handle, *keys, registry=None, **settings):
+async def served(world, handle, *keys, registry=None, **settings):
     """A host that answers calls with ``handle``; returns its address and Raft's protocols."""
     host = world.host("server")
     streams = []
@@ -63,7 +63,7 @@ def served(world, handle, *keys, registry=None, **settings):
     gate = PortMultiplexer(AdmissionControl(Rejections(host.runtime.clock, registry)))
     gate.open(raft=raft, calls=lambda arrival: Callee(handle, ours, arrival))
     world.gate = gate
-    world.run(host.runtime.network.serve_stream(gate, host.address, PORT))
+    await host.runtime.network.serve_stream(gate, host.address, PORT)
     return f"{host.address}:{PORT}", streams
 
 

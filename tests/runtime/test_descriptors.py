@@ -4,8 +4,8 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
+from support.scenarios import in_world
 
-from lictor.raft.simulation.world import World
 from lictor.runtime.descriptors import CHECK_INTERVAL, DescriptorBudget, Priority, ceiling
 from lictor.runtime.system import SystemClock, SystemNetwork
 
@@ -31,21 +31,19 @@ def test_each_priority_leaves_descriptors_to_the_next(limit):
     assert limit - ceilings[0] <= 256
 
 
-def test_a_lowered_limit_closes_only_the_connections_in_its_reserves():
-    async def scenario(clock):
-        limits = [1024]
-        budget = DescriptorBudget(clock, lambda: limits[-1])
-        clients = [Transport(number) for number in range(130) if number != 80]
-        peer = Transport(80)
-        assert all(budget.admit(each, Priority.CLIENT) for each in clients)
-        assert budget.admit(peer, Priority.RAFT)
-        limits.append(100)
-        await asyncio.sleep(2 * CHECK_INTERVAL)
-        closed = {each.number for each in (*clients, peer) if not each.is_open}
-        assert closed == set(range(ceiling(100, Priority.CLIENT), 100)) - {80}
-
-    with World() as world:
-        world.run(scenario(world.host("a").runtime.clock))
+@in_world()
+async def test_a_lowered_limit_closes_only_the_connections_in_its_reserves(world):
+    clock = world.host("a").runtime.clock
+    limits = [1024]
+    budget = DescriptorBudget(clock, lambda: limits[-1])
+    clients = [Transport(number) for number in range(130) if number != 80]
+    peer = Transport(80)
+    assert all(budget.admit(each, Priority.CLIENT) for each in clients)
+    assert budget.admit(peer, Priority.RAFT)
+    limits.append(100)
+    await asyncio.sleep(2 * CHECK_INTERVAL)
+    closed = {each.number for each in (*clients, peer) if not each.is_open}
+    assert closed == set(range(ceiling(100, Priority.CLIENT), 100)) - {80}
 
 
 async def test_connections_are_refused_while_descriptors_are_short():

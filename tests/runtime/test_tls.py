@@ -5,6 +5,7 @@ import ssl
 
 import pytest
 import trustme
+from support.scenarios import run_by
 
 from lictor.raft.simulation.world import World
 from lictor.runtime.tls import FIRST_BYTE, Outgoing, SecuredNetwork, SecureStream
@@ -95,45 +96,41 @@ def play(scenario, *, server=None, outgoing=None):
 OURS = Outgoing(client_context(), "server.dc1.consul")
 
 
-def test_content_arrives_whole_both_ways_and_the_end_is_reported_once():
-    async def scenario(served, connect):
-        transport, near = await connect()
-        [far] = served.streams
-        content = bytes(range(256)) * 4096  # a megabyte: many records, many pieces
-        transport.write(content)
-        transport.write(memoryview(b"more"))
-        await asyncio.sleep(1.0)
-        assert far.received == content + b"more"
-        far.transport.write(content)
-        await asyncio.sleep(1.0)
-        assert near.received == content
-        assert transport.get_extra_info("ssl_object").version() == "TLSv1.3"
-        assert transport.get_extra_info("peername")[1] == PORT
-        transport.close()
-        transport.close()
-        transport.write(b"too late")
-        await asyncio.sleep(1.0)
-        assert [event for event in far.events if event in {"made", "eof", "lost"}] == [
-            "made",
-            "eof",
-            "lost",
-        ]
-        assert near.events.count("lost") == 1
-        assert far.received == content + b"more"
-
-    play(scenario, outgoing=OURS)
+@run_by(play, outgoing=OURS)
+async def test_content_arrives_whole_both_ways_and_the_end_is_reported_once(served, connect):
+    transport, near = await connect()
+    [far] = served.streams
+    content = bytes(range(256)) * 4096  # a megabyte: many records, many pieces
+    transport.write(content)
+    transport.write(memoryview(b"more"))
+    await asyncio.sleep(1.0)
+    assert far.received == content + b"more"
+    far.transport.write(content)
+    await asyncio.sleep(1.0)
+    assert near.received == content
+    assert transport.get_extra_info("ssl_object").version() == "TLSv1.3"
+    assert transport.get_extra_info("peername")[1] == PORT
+    transport.close()
+    transport.close()
+    transport.write(b"too late")
+    await asyncio.sleep(1.0)
+    assert [event for event in far.events if event in {"made", "eof", "lost"}] == [
+        "made",
+        "eof",
+        "lost",
+    ]
+    assert near.events.count("lost") == 1
+    assert far.received == content + b"more"
 
 
-def test_without_an_outgoing_side_streams_are_plain():
-    async def scenario(served, connect):
-        transport, near = await connect()
-        transport.write(b"plain words")
-        await asyncio.sleep(1.0)
-        assert served.streams[0].events == []  # S1
-        assert isinstance(served.failures[0], ssl.SSLError)
-        assert near.lost.is_set()
-
-    play(scenario)
+@run_by(play)
+async def test_without_an_outgoing_side_streams_are_plain(served, connect):
+    transport, near = await connect()
+    transport.write(b"plain words")
+    await asyncio.sleep(1.0)
+    assert served.streams[0].events == []  # S1
+    assert isinstance(served.failures[0], ssl.SSLError)
+    assert near.lost.is_set()
 
 
 @pytest.mark.parametrize(
@@ -175,115 +172,101 @@ def test_a_client_without_a_certificate_of_ours_gets_nothing(certificate):
     )
 
 
-def test_a_client_with_a_certificate_is_known_by_it():
-    async def scenario(served, connect):
-        await connect()
-        await asyncio.sleep(1.0)
-        seen = served.streams[0].transport.get_extra_info("ssl_object").getpeercert()
-        assert ("DNS", "client.dc1.consul") in seen["subjectAltName"]
-
-    play(scenario, server=server_context(verify=True), outgoing=OURS)
+@run_by(play, server=server_context(verify=True), outgoing=OURS)
+async def test_a_client_with_a_certificate_is_known_by_it(served, connect):
+    await connect()
+    await asyncio.sleep(1.0)
+    seen = served.streams[0].transport.get_extra_info("ssl_object").getpeercert()
+    assert ("DNS", "client.dc1.consul") in seen["subjectAltName"]
 
 
-def test_a_silent_tls_handshake_times_out():
-    async def scenario(served, connect):
-        host = served.world.host("mute")
-        await host.runtime.network.serve_stream(asyncio.Protocol, host.address, PORT)
-        client = served.world.host("client").runtime
-        network = SecuredNetwork(client.network, client.clock, lambda: OURS)
-        began = served.world.now
-        with pytest.raises(TimeoutError, match="TLS handshake"):
-            await network.connect_stream(Recorder, host.address, PORT, timeout=2.0)
-        assert served.world.now - began < 2.1
-
-    play(scenario, outgoing=OURS)
+@run_by(play, outgoing=OURS)
+async def test_a_silent_tls_handshake_times_out(served, connect):
+    host = served.world.host("mute")
+    await host.runtime.network.serve_stream(asyncio.Protocol, host.address, PORT)
+    client = served.world.host("client").runtime
+    network = SecuredNetwork(client.network, client.clock, lambda: OURS)
+    began = served.world.now
+    with pytest.raises(TimeoutError, match="TLS handshake"):
+        await network.connect_stream(Recorder, host.address, PORT, timeout=2.0)
+    assert served.world.now - began < 2.1
 
 
-def test_a_plain_server_is_recognised():
+@run_by(play, outgoing=OURS)
+async def test_a_plain_server_is_recognised(served, connect):
     class Plain(asyncio.Protocol):
         def connection_made(self, transport):
             transport.write(b"220 hello, this is no TLS\r\n")
 
-    async def scenario(served, connect):
-        host = served.world.host("plain")
-        await host.runtime.network.serve_stream(Plain, host.address, PORT)
-        client = served.world.host("client").runtime
-        network = SecuredNetwork(client.network, client.clock, lambda: OURS)
-        with pytest.raises(ssl.SSLError):
-            await network.connect_stream(Recorder, host.address, PORT, timeout=2.0)
-
-    play(scenario, outgoing=OURS)
+    host = served.world.host("plain")
+    await host.runtime.network.serve_stream(Plain, host.address, PORT)
+    client = served.world.host("client").runtime
+    network = SecuredNetwork(client.network, client.clock, lambda: OURS)
+    with pytest.raises(ssl.SSLError):
+        await network.connect_stream(Recorder, host.address, PORT, timeout=2.0)
 
 
-def test_a_slow_reader_slows_the_writer_and_loses_nothing():
-    async def scenario(served, connect):
-        transport, near = await connect()
-        [far] = served.streams
-        far.transport.pause_reading()
-        assert not far.transport.is_reading()
-        for _ in range(40):
-            transport.write(bytes(10_000))
-            await asyncio.sleep(0.01)
-        assert "pause" in near.events
-        assert len(far.received) < 100_000
-        far.transport.resume_reading()
-        await asyncio.sleep(2.0)
-        assert len(far.received) == 400_000
-        assert near.events[-1] == "resume"
-
-    play(scenario, outgoing=OURS)
+@run_by(play, outgoing=OURS)
+async def test_a_slow_reader_slows_the_writer_and_loses_nothing(served, connect):
+    transport, near = await connect()
+    [far] = served.streams
+    far.transport.pause_reading()
+    assert not far.transport.is_reading()
+    for _ in range(40):
+        transport.write(bytes(10_000))
+        await asyncio.sleep(0.01)
+    assert "pause" in near.events
+    assert len(far.received) < 100_000
+    far.transport.resume_reading()
+    await asyncio.sleep(2.0)
+    assert len(far.received) == 400_000
+    assert near.events[-1] == "resume"
 
 
-def test_a_reader_that_pauses_amid_what_came_gets_the_rest_later():
+@run_by(play, outgoing=OURS)
+async def test_a_reader_that_pauses_amid_what_came_gets_the_rest_later(served, connect):
     class Sips(Recorder):
         def data_received(self, data):
             super().data_received(data)
             self.transport.pause_reading()
 
-    async def scenario(served, connect):
-        transport, _ = await connect()
-        [far] = served.streams
-        sips = Sips()
-        sips.transport = far.transport
-        far.transport.set_protocol(sips)
-        assert far.transport.get_protocol() is sips
-        transport.write(bytes(300_000))
-        await asyncio.sleep(1.0)
-        for _ in range(100):
-            far.transport.resume_reading()
-            await asyncio.sleep(0.1)
-        assert len(sips.received) == 300_000
-
-    play(scenario, outgoing=OURS)
+    transport, _ = await connect()
+    [far] = served.streams
+    sips = Sips()
+    sips.transport = far.transport
+    far.transport.set_protocol(sips)
+    assert far.transport.get_protocol() is sips
+    transport.write(bytes(300_000))
+    await asyncio.sleep(1.0)
+    for _ in range(100):
+        far.transport.resume_reading()
+        await asyncio.sleep(0.1)
+    assert len(sips.received) == 300_000
 
 
-def test_noise_after_the_handshake_ends_the_stream():
-    async def scenario(served, connect):
-        transport, near = await connect()
-        transport._below.write(b"\x17\x03\x03\x00\x20" + bytes(32))  # a record nobody encrypted
-        await asyncio.sleep(1.0)
-        [far] = served.streams
-        assert far.events == ["made", "lost"]
-        assert isinstance(far.error, ssl.SSLError)
-        assert near.lost.is_set()
-
-    play(scenario, outgoing=OURS)
+@run_by(play, outgoing=OURS)
+async def test_noise_after_the_handshake_ends_the_stream(served, connect):
+    transport, near = await connect()
+    transport._below.write(b"\x17\x03\x03\x00\x20" + bytes(32))  # a record nobody encrypted
+    await asyncio.sleep(1.0)
+    [far] = served.streams
+    assert far.events == ["made", "lost"]
+    assert isinstance(far.error, ssl.SSLError)
+    assert near.lost.is_set()
 
 
-def test_every_stream_begins_with_its_protocol_byte():
+@run_by(play, outgoing=OURS)
+async def test_every_stream_begins_with_its_protocol_byte(served, connect):
     sent = []
 
     class Listener(asyncio.Protocol):
         def data_received(self, data):
             sent.append(data)
 
-    async def scenario(served, connect):
-        host = served.world.host("ear")
-        await host.runtime.network.serve_stream(Listener, host.address, PORT)
-        client = served.world.host("client").runtime
-        network = SecuredNetwork(client.network, client.clock, lambda: OURS)
-        with pytest.raises(TimeoutError):
-            await network.connect_stream(Recorder, host.address, PORT, timeout=1.0)
-        assert sent[0][0] == FIRST_BYTE
-
-    play(scenario, outgoing=OURS)
+    host = served.world.host("ear")
+    await host.runtime.network.serve_stream(Listener, host.address, PORT)
+    client = served.world.host("client").runtime
+    network = SecuredNetwork(client.network, client.clock, lambda: OURS)
+    with pytest.raises(TimeoutError):
+        await network.connect_stream(Recorder, host.address, PORT, timeout=1.0)
+    assert sent[0][0] == FIRST_BYTE

@@ -1,6 +1,7 @@
 """A cluster of Raft nodes in a simulated world."""
 
 import asyncio
+from functools import partial
 
 from lictor.raft.config import RaftConfig
 from lictor.raft.errors import RaftError
@@ -9,6 +10,7 @@ from lictor.raft.node.node import Node
 from lictor.raft.simulation.world import World
 from lictor.raft.transport.handshake import RAFT_VERSIONS, Handshake, Versions
 from lictor.raft.transport.tcp import PeerTransport
+from support.scenarios import run_by
 from support.state_machines import Ledger
 
 PORT = 8300
@@ -138,7 +140,7 @@ class RaftGroup:
         assert set(self.acknowledged) <= set(applied)
 
 
-def story(seed, scenario, *, members=3, drift=0.0, **config):
+def run_group(scenario, *, seed, members=3, drift=0.0, **config):
     with World(seed=seed) as world:
         for number in range(1, members + 1):  # clocks that run fast and slow, from anywhere
             rate = 1.0 + drift * (number % 3 - 1)
@@ -151,3 +153,7 @@ def story(seed, scenario, *, members=3, drift=0.0, **config):
 
         world.run(play())
         return world.digest
+
+
+with_raft_group = partial(run_by, run_group)
+"""The test receives a formed ``RaftGroup`` and its world."""

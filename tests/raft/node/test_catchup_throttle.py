@@ -4,7 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
-from support.raft_cluster import story
+from support.raft_cluster import with_raft_group
 
 from lictor.raft.config import RaftConfig
 from lictor.raft.errors import FarBehind
@@ -131,48 +131,42 @@ async def reached(node, index):
 
 
 @pytest.mark.parametrize(("crowded", "least", "most"), [(True, 3.0, 5.0), (False, 0.0, 0.5)])
-def test_a_follower_is_throttled_only_on_a_saturated_host(crowded, least, most):
-    async def scenario(cluster, world):
-        async with returned(cluster, world, crowded=crowded) as node:
-            assert least <= await reached(node, RETRY_ENTRIES) <= most
-
-    story(1, scenario, **SMALL)
-
-
-def test_a_follower_hurries_when_the_majority_needs_it():
-    async def scenario(cluster, world):
-        async with returned(cluster, world) as node:
-            world.crash("n2")
-            del cluster.nodes["n2"], cluster.ledgers["n2"]
-            assert await reached(node, RETRY_ENTRIES) < 1.0
-
-    story(2, scenario, **SMALL)
+@with_raft_group(seed=1, **SMALL)
+async def test_a_follower_is_throttled_only_on_a_saturated_host(
+    cluster, world, *, crowded, least, most
+):
+    async with returned(cluster, world, crowded=crowded) as node:
+        assert least <= await reached(node, RETRY_ENTRIES) <= most
 
 
-def test_a_read_fails_with_far_behind_or_ends_the_throttling():
-    async def scenario(cluster, world):
-        async with returned(cluster, world) as node:
-            began, promised = world.now, cluster.acknowledged_index
-            with pytest.raises(FarBehind):
-                await node.read_index(patient=False)
-            assert world.now == began
-            assert await node.read_index() >= promised
-            assert world.now - began < 1.0
-        assert await node.read_index(patient=False) >= cluster.acknowledged_index
-
-    story(3, scenario, **SMALL)
+@with_raft_group(seed=2, **SMALL)
+async def test_a_follower_hurries_when_the_majority_needs_it(cluster, world):
+    async with returned(cluster, world) as node:
+        world.crash("n2")
+        del cluster.nodes["n2"], cluster.ledgers["n2"]
+        assert await reached(node, RETRY_ENTRIES) < 1.0
 
 
-def test_a_leader_takes_no_snapshot_that_would_free_no_log():
-    async def scenario(cluster, world):
-        async with returned(cluster, world) as node:
-            leader = cluster.leader()
-            before = leader.last_index
-            await reached(node, RETRY_ENTRIES - 100)
-            assert before < RETRY_ENTRIES + 50 < leader.last_index
-            assert leader.snapshot_index == 1
-        await cluster.write(b"after")
-        await cluster.settle()
-        assert leader.snapshot_index > RETRY_ENTRIES
+@with_raft_group(seed=3, **SMALL)
+async def test_a_read_fails_with_far_behind_or_ends_the_throttling(cluster, world):
+    async with returned(cluster, world) as node:
+        began, promised = world.now, cluster.acknowledged_index
+        with pytest.raises(FarBehind):
+            await node.read_index(patient=False)
+        assert world.now == began
+        assert await node.read_index() >= promised
+        assert world.now - began < 1.0
+    assert await node.read_index(patient=False) >= cluster.acknowledged_index
 
-    story(4, scenario, **SMALL, snapshot_threshold=RETRY_ENTRIES + 40, trailing_logs=10)
+
+@with_raft_group(seed=4, **SMALL, snapshot_threshold=RETRY_ENTRIES + 40, trailing_logs=10)
+async def test_a_leader_takes_no_snapshot_that_would_free_no_log(cluster, world):
+    async with returned(cluster, world) as node:
+        leader = cluster.leader()
+        before = leader.last_index
+        await reached(node, RETRY_ENTRIES - 100)
+        assert before < RETRY_ENTRIES + 50 < leader.last_index
+        assert leader.snapshot_index == 1
+    await cluster.write(b"after")
+    await cluster.settle()
+    assert leader.snapshot_index > RETRY_ENTRIES

@@ -5,12 +5,12 @@ import threading
 from dataclasses import replace
 
 import pytest
+from support.scenarios import in_world
 from support.state_machines import Ledger
 
 from lictor.raft.config import RaftConfig
 from lictor.raft.membership import Change, ChangeKind, ChangeSet
 from lictor.raft.node.node import Node
-from lictor.raft.simulation.world import World
 from lictor.raft.transport.handshake import Handshake
 from lictor.raft.transport.tcp import PeerTransport
 from lictor.runtime import offload as runtime_offload
@@ -63,26 +63,23 @@ async def three(world):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_the_term_stays_and_commands_keep_their_order(seed):
-    async def story(world):
-        nodes, ledgers = await three(world)
-        await asyncio.sleep(1.0)
-        leader, term = nodes[0], nodes[0].term
-        commands = [b"a", b"b", b"c", b"long1", b"d", b"long2", b"long3", b"e"]
-        proposed = [leader.propose(command) for command in commands]
-        await asyncio.sleep(LONG / 2)
-        assert [future.done() for future in proposed] == [True] * 3 + [False] * 5
-        assert not leader.has_lease(), "a follower may have applied the command already"
-        commands.append(b"f")
-        indexes = await asyncio.gather(*proposed, leader.propose(b"f"))
-        await asyncio.sleep(3 * LONG)
-        assert [node.term for node in nodes] == [term] * 3
-        assert leader.has_lease()
-        for ledger in ledgers:
-            assert ledger.commands == list(zip(indexes, commands, strict=True))
-
-    with World(seed=seed) as world:
-        world.run(story(world))
+@in_world()
+async def test_the_term_stays_and_commands_keep_their_order(world, *, seed):
+    nodes, ledgers = await three(world)
+    await asyncio.sleep(1.0)
+    leader, term = nodes[0], nodes[0].term
+    commands = [b"a", b"b", b"c", b"long1", b"d", b"long2", b"long3", b"e"]
+    proposed = [leader.propose(command) for command in commands]
+    await asyncio.sleep(LONG / 2)
+    assert [future.done() for future in proposed] == [True] * 3 + [False] * 5
+    assert not leader.has_lease(), "a follower may have applied the command already"
+    commands.append(b"f")
+    indexes = await asyncio.gather(*proposed, leader.propose(b"f"))
+    await asyncio.sleep(3 * LONG)
+    assert [node.term for node in nodes] == [term] * 3
+    assert leader.has_lease()
+    for ledger in ledgers:
+        assert ledger.commands == list(zip(indexes, commands, strict=True))
 
 
 async def test_an_offloaded_computation_waits_for_the_loop_at_its_pauses(monkeypatch):

@@ -6,13 +6,13 @@ from random import Random
 
 import pytest
 from support.raft_cluster import PORT, RaftGroup
+from support.scenarios import in_world
 from support.state_machines import Ledger, entries, make_node
 
 from lictor.raft.errors import StorageError
 from lictor.raft.membership import Change, ChangeKind, ChangeSet, Configuration, encode
 from lictor.raft.messages import EntryKind, HardState, make_entry
 from lictor.raft.node.recovery import reconfigure
-from lictor.raft.simulation.world import World
 from lictor.raft.storage.memory import MemoryStorage
 from lictor.raft.storage.sqlite import SqliteStorage
 from lictor.raft.storage.thread import StorageThread
@@ -125,38 +125,33 @@ async def test_a_decision_that_fails_changes_nothing(storages):
 
 
 @pytest.mark.parametrize("longer", [0, 3])
-def test_those_that_are_left_agree_whatever_each_of_them_had_alone(longer):
+@in_world(seed=1)
+async def test_those_that_are_left_agree_whatever_each_of_them_had_alone(world, *, longer):
     """A leader that was cut off has entries that nobody committed, and others in their place."""
     common = entries(2, [1, 1], data=b"common")
     tails = {
         "n1": (1, entries(4, [2], data=b"committed")),
         "n2": (2, entries(4, [1] * (1 + longer), data=b"alone")),
     }
-
-    async def story(world, cluster):
-        addresses = tuple(
-            (me, f"{world.host(name).address}:{PORT}") for name, (me, _) in tails.items()
-        )
-        forced = Configuration(voters=(1, 2), addresses=addresses)
-        for name, (me, tail) in tails.items():
-            host = world.host(name)
-            storage = host.disk.storage()
-            storage.open(new_node_id=me)
-            storage.bootstrap(Configuration(voters=(1, 2, 3)))
-            storage.save(HardState(2, 0, 3), [*common, *tail])
-            storage.close()
-            thread = StorageThread(storage, host.runtime.disk)
-            await reconfigure(storage, thread, Random(1), Ledger(), lambda *_: forced)
-        for name in tails:
-            await cluster.start(name)
-        await cluster.write(b"new")
-        await cluster.settle()
-        one, other = (ledger.commands for ledger in cluster.ledgers.values())
-        assert one == other
-        assert [data for _, data in one][:3] == [b"common", b"common", b"committed"]
-
-    with World(seed=1) as world:
-        world.run(story(world, RaftGroup(world)))
+    cluster = RaftGroup(world)
+    addresses = tuple((me, f"{world.host(name).address}:{PORT}") for name, (me, _) in tails.items())
+    forced = Configuration(voters=(1, 2), addresses=addresses)
+    for name, (me, tail) in tails.items():
+        host = world.host(name)
+        storage = host.disk.storage()
+        storage.open(new_node_id=me)
+        storage.bootstrap(Configuration(voters=(1, 2, 3)))
+        storage.save(HardState(2, 0, 3), [*common, *tail])
+        storage.close()
+        thread = StorageThread(storage, host.runtime.disk)
+        await reconfigure(storage, thread, Random(1), Ledger(), lambda *_: forced)
+    for name in tails:
+        await cluster.start(name)
+    await cluster.write(b"new")
+    await cluster.settle()
+    one, other = (ledger.commands for ledger in cluster.ledgers.values())
+    assert one == other
+    assert [data for _, data in one][:3] == [b"common", b"common", b"committed"]
 
 
 async def test_a_log_with_the_membership_changes_of_another_cluster_is_recovered(storages):

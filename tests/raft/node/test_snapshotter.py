@@ -4,12 +4,12 @@ from types import SimpleNamespace
 
 import pytest
 from support.raft_cluster import PORT, RaftGroup
+from support.scenarios import in_world
 
 from lictor.raft.config import MIB, RaftConfig
 from lictor.raft.errors import OutOfResources
 from lictor.raft.membership import ChangeKind
 from lictor.raft.node.snapshotter import Snapshotter
-from lictor.raft.simulation.world import World
 from lictor.raft.storage.memory import MemoryStorage
 
 
@@ -30,7 +30,10 @@ def test_the_log_grows_to_a_quarter_of_the_last_snapshot_within_its_limit(last, 
 
 
 @pytest.mark.parametrize("step", ["receive_snapshot", "read_snapshot"])
-def test_a_follower_without_descriptors_installs_the_snapshot_later(step, monkeypatch):
+@in_world()
+async def test_a_follower_without_descriptors_installs_the_snapshot_later(
+    world, *, step, monkeypatch
+):
     errors = [OutOfResources("too many open files")] * 2
     works = getattr(MemoryStorage, step)
 
@@ -39,21 +42,15 @@ def test_a_follower_without_descriptors_installs_the_snapshot_later(step, monkey
             raise errors.pop()
         return works(*arguments)
 
-    async def scenario(world):
-        cluster = RaftGroup(world, snapshot_threshold=10, trailing_logs=2)
-        await cluster.form(1)
-        for number in range(40):
-            await cluster.write(b"%d" % number)
-        monkeypatch.setattr(MemoryStorage, step, fails_twice)
-        late = await cluster.start("n2")
-        await cluster.change(
-            ChangeKind.ADD_LEARNER, late.node_id, f"{world.host('n2').address}:{PORT}"
-        )
-        await cluster.settle()
-        cluster.check()
-        assert not errors
-        for node in cluster.nodes.values():
-            await node.close()
-
-    with World() as world:
-        world.run(scenario(world))
+    cluster = RaftGroup(world, snapshot_threshold=10, trailing_logs=2)
+    await cluster.form(1)
+    for number in range(40):
+        await cluster.write(b"%d" % number)
+    monkeypatch.setattr(MemoryStorage, step, fails_twice)
+    late = await cluster.start("n2")
+    await cluster.change(ChangeKind.ADD_LEARNER, late.node_id, f"{world.host('n2').address}:{PORT}")
+    await cluster.settle()
+    cluster.check()
+    assert not errors
+    for node in cluster.nodes.values():
+        await node.close()

@@ -3,6 +3,7 @@ from pathlib import Path
 
 import pytest
 from aiohttp import ClientSession, web
+from support.scenarios import in_world
 from support.simulated_http import Connector
 from support.state_machines import Ledger, entries, make_node
 
@@ -72,18 +73,14 @@ def test_clocks_differ_by_skew_and_rate():
         assert began == 100.0
 
 
-def test_waiting_for_an_event_ends_at_its_time():
-    with World() as world:
-        clock = world.host("a").clock
-
-        async def story():
-            event = asyncio.Event()
-            assert not await clock.wait(event, until=clock.now() + 5.0)
-            event.set()
-            assert await clock.wait(event, until=clock.now())
-
-        world.run(story())
-        assert world.now == pytest.approx(5.0)
+@in_world()
+async def test_waiting_for_an_event_ends_at_its_time(world):
+    clock = world.host("a").clock
+    event = asyncio.Event()
+    assert not await clock.wait(event, until=clock.now() + 5.0)
+    event.set()
+    assert await clock.wait(event, until=clock.now())
+    assert world.now == pytest.approx(5.0)
 
 
 def test_a_deadlock_is_noticed():
@@ -96,45 +93,36 @@ def test_a_deadlock_is_noticed():
             world.run(story(), limit=10.0)
 
 
-def test_streams_keep_their_order_and_both_ends_hear_the_end():
-    with World(seed=3) as world:
-        a, b = world.host("a"), world.host("b")
-
-        async def story():
-            near, far = await connected(a, b, echo=True)
-            for number in range(20):
-                near.transport.write(b"%d." % number)
-            await a.clock.sleep(1.0)
-            near.transport.close()
-            await far.lost.wait()
-            return near, far
-
-        near, far = world.run(story())
-        sent = b"".join(b"%d." % number for number in range(20))
-        assert b"".join(near.received) == sent
-        assert b"".join(far.received[:-1]) == sent
-        assert (far.received[-1], far.error, near.error) == (None, None, None)
-        assert far.transport.get_extra_info("peername")[0] == a.address
+@in_world(seed=3)
+async def test_streams_keep_their_order_and_both_ends_hear_the_end(world):
+    a, b = world.host("a"), world.host("b")
+    near, far = await connected(a, b, echo=True)
+    for number in range(20):
+        near.transport.write(b"%d." % number)
+    await a.clock.sleep(1.0)
+    near.transport.close()
+    await far.lost.wait()
+    sent = b"".join(b"%d." % number for number in range(20))
+    assert b"".join(near.received) == sent
+    assert b"".join(far.received[:-1]) == sent
+    assert (far.received[-1], far.error, near.error) == (None, None, None)
+    assert far.transport.get_extra_info("peername")[0] == a.address
 
 
-def test_a_slow_reader_pauses_the_writer():
-    with World() as world:
-        a, b = world.host("a"), world.host("b")
-
-        async def story():
-            near, far = await connected(a, b)
-            far.transport.pause_reading()
-            near.transport.set_write_buffer_limits(high=1_000, low=100)
-            near.transport.writelines([b"x" * 900, b"y" * 900])
-            await a.clock.sleep(1.0)
-            assert near.received == ["pause"]
-            assert near.transport.get_write_buffer_size() == 1_800
-            far.transport.resume_reading()
-            await a.clock.sleep(1.0)
-            assert near.received == ["pause", "resume"]
-            assert sum(map(len, far.received)) == 1_800
-
-        world.run(story())
+@in_world()
+async def test_a_slow_reader_pauses_the_writer(world):
+    a, b = world.host("a"), world.host("b")
+    near, far = await connected(a, b)
+    far.transport.pause_reading()
+    near.transport.set_write_buffer_limits(high=1_000, low=100)
+    near.transport.writelines([b"x" * 900, b"y" * 900])
+    await a.clock.sleep(1.0)
+    assert near.received == ["pause"]
+    assert near.transport.get_write_buffer_size() == 1_800
+    far.transport.resume_reading()
+    await a.clock.sleep(1.0)
+    assert near.received == ["pause", "resume"]
+    assert sum(map(len, far.received)) == 1_800
 
 
 def test_connecting_to_a_closed_port_or_a_dead_host_fails():
@@ -153,41 +141,33 @@ def test_connecting_to_a_closed_port_or_a_dead_host_fails():
         assert world.now - began == pytest.approx(3.0)
 
 
-def test_loopback_is_not_reached_from_outside():
-    with World() as world:
-        a, b = world.host("a"), world.host("b")
-
-        async def story():
-            listener = await b.runtime.network.serve_stream(Recorder, "127.0.0.1", 80)
-            assert listener.address == ("127.0.0.1", 80)
-            await b.runtime.network.connect_stream(Recorder, "localhost", 80, timeout=1.0)
-            with pytest.raises(ConnectionRefusedError):
-                await a.runtime.network.connect_stream(Recorder, "b", 80, timeout=1.0)
-            with pytest.raises(OSError, match="taken"):
-                await b.runtime.network.serve_stream(Recorder, "127.0.0.1", 80)
-
-        world.run(story())
+@in_world()
+async def test_loopback_is_not_reached_from_outside(world):
+    a, b = world.host("a"), world.host("b")
+    listener = await b.runtime.network.serve_stream(Recorder, "127.0.0.1", 80)
+    assert listener.address == ("127.0.0.1", 80)
+    await b.runtime.network.connect_stream(Recorder, "localhost", 80, timeout=1.0)
+    with pytest.raises(ConnectionRefusedError):
+        await a.runtime.network.connect_stream(Recorder, "b", 80, timeout=1.0)
+    with pytest.raises(OSError, match="taken"):
+        await b.runtime.network.serve_stream(Recorder, "127.0.0.1", 80)
 
 
-def test_bytes_wait_for_a_partition_to_heal_but_not_for_ever():
-    with World() as world:
-        a, b = world.host("a"), world.host("b")
-
-        async def story():
-            near, far = await connected(a, b)
-            world.partition([a], [b])
-            near.transport.write(b"late")
-            await a.clock.sleep(5.0)
-            assert far.received == []
-            world.heal()
-            await a.clock.sleep(0.1)
-            assert far.received == [b"late"]
-            world.cut(a, b)
-            near.transport.write(b"never")
-            await near.lost.wait()
-            assert isinstance(near.error, TimeoutError)
-
-        world.run(story())
+@in_world()
+async def test_bytes_wait_for_a_partition_to_heal_but_not_for_ever(world):
+    a, b = world.host("a"), world.host("b")
+    near, far = await connected(a, b)
+    world.partition([a], [b])
+    near.transport.write(b"late")
+    await a.clock.sleep(5.0)
+    assert far.received == []
+    world.heal()
+    await a.clock.sleep(0.1)
+    assert far.received == [b"late"]
+    world.cut(a, b)
+    near.transport.write(b"never")
+    await near.lost.wait()
+    assert isinstance(near.error, TimeoutError)
 
 
 class Datagrams(asyncio.DatagramProtocol):
@@ -198,67 +178,55 @@ class Datagrams(asyncio.DatagramProtocol):
         self.got.append((data, addr))
 
 
-def test_datagrams_arrive_with_their_source_or_are_lost():
-    with World(seed=1, loss=0.5) as world:
-        a, b = world.host("a"), world.host("b")
-
-        async def story():
-            _, _, server = await b.runtime.network.serve_datagrams(Datagrams, "0.0.0.0", 53)
-            transport, client = await a.runtime.network.connect_datagrams(Datagrams, "b", 53)
-            for _ in range(200):
-                transport.sendto(b"q")
-            await a.clock.sleep(1.0)
-            return server, client
-
-        server, _ = world.run(story())
-        assert 60 < len(server.got) < 140
-        assert server.got[0][1][0] == a.address
+@in_world(seed=1, loss=0.5)
+async def test_datagrams_arrive_with_their_source_or_are_lost(world):
+    a, b = world.host("a"), world.host("b")
+    _, _, server = await b.runtime.network.serve_datagrams(Datagrams, "0.0.0.0", 53)
+    transport, _ = await a.runtime.network.connect_datagrams(Datagrams, "b", 53)
+    for _ in range(200):
+        transport.sendto(b"q")
+    await a.clock.sleep(1.0)
+    assert 60 < len(server.got) < 140
+    assert server.got[0][1][0] == a.address
 
 
-def test_a_crash_stops_everything_and_resets_the_other_end():
-    with World() as world:
-        a, b = world.host("a"), world.host("b")
-        ticks = []
+@in_world()
+async def test_a_crash_stops_everything_and_resets_the_other_end(world):
+    a, b = world.host("a"), world.host("b")
+    ticks = []
 
-        async def tick():
-            while True:
-                await b.clock.sleep(1.0)
-                ticks.append(world.now)
+    async def tick():
+        while True:
+            await b.clock.sleep(1.0)
+            ticks.append(world.now)
 
-        async def story():
-            near, far = await connected(a, b)
-            b.spawn(tick())
-            await a.clock.sleep(3.5)
-            old = b.runtime
-            world.crash("b")
-            await near.lost.wait()
-            await a.clock.sleep(10.0)
-            assert isinstance(near.error, ConnectionResetError)
-            assert not far.lost.is_set()
-            assert len(ticks) == 3
-            with pytest.raises(OSError, match="down"):
-                await old.network.connect_stream(Recorder, a.address, 1, timeout=1.0)
-
-        world.run(story())
+    near, far = await connected(a, b)
+    b.spawn(tick())
+    await a.clock.sleep(3.5)
+    old = b.runtime
+    world.crash("b")
+    await near.lost.wait()
+    await a.clock.sleep(10.0)
+    assert isinstance(near.error, ConnectionResetError)
+    assert not far.lost.is_set()
+    assert len(ticks) == 3
+    with pytest.raises(OSError, match="down"):
+        await old.network.connect_stream(Recorder, a.address, 1, timeout=1.0)
 
 
-def test_a_crash_loses_what_is_not_synced():
-    with World(seed=5) as world:
-        a = world.host("a")
-        a.disk.delay = (1.0, 1.0)
-        storage = a.disk.storage()
-
-        async def story():
-            await a.disk.run(lambda: storage.open(new_node_id=3))
-            await a.disk.run(lambda: storage.save(HardState(1, 0, 0), entries(1, [1])))
-            a.disk.run(lambda: storage.save(None, entries(2, [1])))
-            await a.clock.sleep(0.5)
-            a.disk._rng.seed(1)  # chance keeps nothing
-            world.crash(a)
-            return await a.disk.run(lambda: storage.open(new_node_id=4))
-
-        recovered = world.run(story())
-        assert (recovered.node_id, len(recovered.entries)) == (3, 1)
+@in_world(seed=5)
+async def test_a_crash_loses_what_is_not_synced(world):
+    a = world.host("a")
+    a.disk.delay = (1.0, 1.0)
+    storage = a.disk.storage()
+    await a.disk.run(lambda: storage.open(new_node_id=3))
+    await a.disk.run(lambda: storage.save(HardState(1, 0, 0), entries(1, [1])))
+    a.disk.run(lambda: storage.save(None, entries(2, [1])))
+    await a.clock.sleep(0.5)
+    a.disk._rng.seed(1)  # chance keeps nothing
+    world.crash(a)
+    recovered = await a.disk.run(lambda: storage.open(new_node_id=4))
+    assert (recovered.node_id, len(recovered.entries)) == (3, 1)
 
 
 def test_files_survive_a_crash_and_a_full_disk_refuses():
@@ -277,33 +245,30 @@ def test_files_survive_a_crash_and_a_full_disk_refuses():
             disk.read(Path("/data/two"))
 
 
-def test_aiohttp_serves_and_asks_in_virtual_time():
-    with World() as world:
-        a, b = world.host("a"), world.host("b")
+@in_world()
+async def test_aiohttp_serves_and_asks_in_virtual_time(world):
+    a, b = world.host("a"), world.host("b")
 
-        async def slow(request):
-            await b.clock.sleep(30.0)
-            return web.Response(text=f"hello {request.query['who']} {request.remote}")
+    async def slow(request):
+        await b.clock.sleep(30.0)
+        return web.Response(text=f"hello {request.query['who']} {request.remote}")
 
-        async def serve():
-            app = web.Application()
-            app.router.add_get("/", slow)
-            runner = web.AppRunner(app)
-            await runner.setup()
-            await b.runtime.network.serve_stream(runner.server, "0.0.0.0", 8500)
+    async def serve():
+        app = web.Application()
+        app.router.add_get("/", slow)
+        runner = web.AppRunner(app)
+        await runner.setup()
+        await b.runtime.network.serve_stream(runner.server, "0.0.0.0", 8500)
 
-        async def ask():
-            async with ClientSession(connector=Connector(a.runtime.network)) as session:
-                for _ in range(2):  # the second one on the kept connection
-                    async with session.get("http://b:8500/?who=you") as response:
-                        assert await response.text() == f"hello you {a.address}"
+    async def ask():
+        async with ClientSession(connector=Connector(a.runtime.network)) as session:
+            for _ in range(2):  # the second one on the kept connection
+                async with session.get("http://b:8500/?who=you") as response:
+                    assert await response.text() == f"hello you {a.address}"
 
-        async def story():
-            await b.spawn(serve())
-            await a.spawn(ask())
-
-        world.run(story())
-        assert 60.0 < world.now < 61.0
+    await b.spawn(serve())
+    await a.spawn(ask())
+    assert 60.0 < world.now < 61.0
 
 
 def history(seed):

@@ -6,6 +6,7 @@ import struct
 import pytest
 from prometheus_client import CollectorRegistry
 from structlog.testing import capture_logs
+from support.scenarios import in_world
 
 from lictor.raft.membership import Configuration
 from lictor.raft.messages import Heartbeat, SnapshotHeader
@@ -34,7 +35,7 @@ from lictor.runtime.admission import (
 )
 from lictor.runtime.rejections import Reason
 
-from ..rogue_peers import HELLO, PORT, member, play, raw_peer
+from ..rogue_peers import HELLO, PORT, member, play, raw_peer, with_member
 
 KEY, OTHER = b"k" * 32, b"o" * 32
 HEADER = SnapshotHeader(9, 1, Configuration((1,)), 1000)
@@ -99,16 +100,14 @@ def test_a_rejected_member_is_logged_once_on_both_sides():
     ]
 
 
-def test_a_peer_without_the_key_cannot_inject_messages():
-    async def story(world, me):
-        heartbeat = message_frame(Heartbeat(2, 1, 3, 0, 1))
-        for first in (HELLO, Hello("test", 2, 1, "", nonce=b"n" * 32), Welcome()):
-            there = await raw_peer(world, control_frame(first), heartbeat)
-            assert there.lost.is_set()
-        assert me.stepped == []
-        assert me.addresses == {}  # nor an address into its book
-
-    play(story, keys=[KEY])
+@with_member(keys=[KEY])
+async def test_a_peer_without_the_key_cannot_inject_messages(world, me):
+    heartbeat = message_frame(Heartbeat(2, 1, 3, 0, 1))
+    for first in (HELLO, Hello("test", 2, 1, "", nonce=b"n" * 32), Welcome()):
+        there = await raw_peer(world, control_frame(first), heartbeat)
+        assert there.lost.is_set()
+    assert me.stepped == []
+    assert me.addresses == {}  # nor an address into its book
 
 
 WRONG = {
@@ -145,90 +144,79 @@ def test_each_refusal_is_counted_under_its_reason(payload, reason):
     play(story, registry=registry)
 
 
-def test_a_slow_handshake_times_out():
-    async def story(world, me):
-        there = await raw_peer(world)
-        for byte in control_frame(HELLO)[:-1]:
-            there.transport.write(bytes([byte]))
-            await asyncio.sleep(1.0)
-            if there.lost.is_set():
-                break
-        assert there.lost.is_set()
-        assert world.now <= HANDSHAKE_TIMEOUT + 2.0
-
-    play(story)
-
-
-def test_a_member_connects_while_pending_handshakes_are_at_the_limit():
-    async def story(world, me):
-        crowd = [await raw_peer(world, host=f"s{number // 90}") for number in range(PENDING_LIMIT)]
-        there = await raw_peer(world, control_frame(HELLO))
-        assert there.answer == Welcome()
-        assert sum(each.lost.is_set() for each in crowd) >= 1
-        assert len(me.transport._arrivals.handshaking) <= PENDING_LIMIT
-
-    play(story, patience=1000.0)
-
-
-def test_one_source_cannot_take_all_there_is():
-    async def story(world, me):
-        crowd = [
-            await raw_peer(world, control_frame(Hello("test", number, 1, "")))
-            for number in range(1, STREAMS_PER_SOURCE + 51)
-        ]
-        assert sum(each.lost.is_set() for each in crowd) == 50
-        for each in crowd:
-            each.transport.close()
+@with_member()
+async def test_a_slow_handshake_times_out(world, me):
+    there = await raw_peer(world)
+    for byte in control_frame(HELLO)[:-1]:
+        there.transport.write(bytes([byte]))
         await asyncio.sleep(1.0)
-        assert len(me.transport._arrivals) == 0
-        assert not me.transport._arrivals._by_source
-        assert not me.transport._established
-        assert not me.transport._streams
-
-    play(story)
+        if there.lost.is_set():
+            break
+    assert there.lost.is_set()
+    assert world.now <= HANDSHAKE_TIMEOUT + 2.0
 
 
-def test_one_member_has_few_streams_and_the_newest_stay():
-    async def story(world, me):
-        theirs = [await raw_peer(world, control_frame(HELLO)) for _ in range(STREAMS_PER_PEER + 3)]
-        assert [each.lost.is_set() for each in theirs] == [True] * 3 + [False] * STREAMS_PER_PEER
-
-    play(story)
-
-
-def test_unknown_members_do_not_accumulate():
-    async def story(world, me):
-        refused = 0
-        for number in range(1, PEERS_LIMIT + 20):
-            there = await raw_peer(
-                world, control_frame(Hello("test", number, 1, "")), host=f"s{number // 90}"
-            )
-            refused += isinstance(there.answer, Refused)
-        assert refused == 19
-        for number in range(LINKS_LIMIT + 100):
-            me.transport.send([Heartbeat(1, 1000 + number, 3, 0, 1)])
-        await asyncio.sleep(1.0)
-        assert len(me.transport._links) == LINKS_LIMIT
-        assert len(me.transport._tasks) == LINKS_LIMIT
-
-    play(story)
+@with_member(patience=1000.0)
+async def test_a_member_connects_while_pending_handshakes_are_at_the_limit(world, me):
+    crowd = [await raw_peer(world, host=f"s{number // 90}") for number in range(PENDING_LIMIT)]
+    there = await raw_peer(world, control_frame(HELLO))
+    assert there.answer == Welcome()
+    assert sum(each.lost.is_set() for each in crowd) >= 1
+    assert len(me.transport._arrivals.handshaking) <= PENDING_LIMIT
 
 
-def test_a_peer_that_does_not_read_is_disconnected():
-    async def story(world, me):
-        me.content = bytes(200_000)
-        there = await raw_peer(world, control_frame(HELLO))
-        there.transport.pause_reading()
-        for _ in range(30):  # six megabytes that nobody takes
-            there.transport.write(control_frame(Fetch(HEADER, 0)))
-            await asyncio.sleep(0.1)
-        assert (len(me.transport._arrivals), me.transport._streams) == (0, {})
+@with_member()
+async def test_one_source_cannot_take_all_there_is(world, me):
+    crowd = [
+        await raw_peer(world, control_frame(Hello("test", number, 1, "")))
+        for number in range(1, STREAMS_PER_SOURCE + 51)
+    ]
+    assert sum(each.lost.is_set() for each in crowd) == 50
+    for each in crowd:
+        each.transport.close()
+    await asyncio.sleep(1.0)
+    assert len(me.transport._arrivals) == 0
+    assert not me.transport._arrivals._by_source
+    assert not me.transport._established
+    assert not me.transport._streams
 
-    play(story)
+
+@with_member()
+async def test_one_member_has_few_streams_and_the_newest_stay(world, me):
+    theirs = [await raw_peer(world, control_frame(HELLO)) for _ in range(STREAMS_PER_PEER + 3)]
+    assert [each.lost.is_set() for each in theirs] == [True] * 3 + [False] * STREAMS_PER_PEER
+
+
+@with_member()
+async def test_unknown_members_do_not_accumulate(world, me):
+    refused = 0
+    for number in range(1, PEERS_LIMIT + 20):
+        there = await raw_peer(
+            world, control_frame(Hello("test", number, 1, "")), host=f"s{number // 90}"
+        )
+        refused += isinstance(there.answer, Refused)
+    assert refused == 19
+    for number in range(LINKS_LIMIT + 100):
+        me.transport.send([Heartbeat(1, 1000 + number, 3, 0, 1)])
+    await asyncio.sleep(1.0)
+    assert len(me.transport._links) == LINKS_LIMIT
+    assert len(me.transport._tasks) == LINKS_LIMIT
+
+
+@with_member()
+async def test_a_peer_that_does_not_read_is_disconnected(world, me):
+    me.content = bytes(200_000)
+    there = await raw_peer(world, control_frame(HELLO))
+    there.transport.pause_reading()
+    for _ in range(30):  # six megabytes that nobody takes
+        there.transport.write(control_frame(Fetch(HEADER, 0)))
+        await asyncio.sleep(0.1)
+    assert (len(me.transport._arrivals), me.transport._streams) == (0, {})
 
 
 @pytest.mark.parametrize(("unsent", "ends"), [(0, ["close"]), (9, ["close", "abort"])])
-def test_what_was_written_last_is_not_waited_for_without_end(unsent, ends):
+@in_world(seed=1)
+async def test_what_was_written_last_is_not_waited_for_without_end(world, *, unsent, ends):
     class Stuck(asyncio.Transport):
         def __init__(self):
             super().__init__()
@@ -243,15 +231,11 @@ def test_what_was_written_last_is_not_waited_for_without_end(unsent, ends):
         def abort(self):
             self.heard.append("abort")
 
-    async def story():
-        transport = Stuck()
-        close_gracefully(transport)
-        assert transport.heard == ["close"]
-        await asyncio.sleep(HANDSHAKE_TIMEOUT + 1.0)
-        return transport.heard
-
-    with World(seed=1) as world:
-        assert world.run(story()) == ends
+    transport = Stuck()
+    close_gracefully(transport)
+    assert transport.heard == ["close"]
+    await asyncio.sleep(HANDSHAKE_TIMEOUT + 1.0)
+    assert transport.heard == ends
 
 
 def test_a_member_that_does_not_read_is_sent_no_more_than_so_much(monkeypatch):
@@ -275,59 +259,53 @@ def test_a_member_that_does_not_read_is_sent_no_more_than_so_much(monkeypatch):
     assert 200_000 < pair({}, {}, scenario) < 201_000
 
 
-def test_pieces_are_fetched_one_after_the_other():
-    async def story(world, me):
-        reading = asyncio.Event()
+@with_member()
+async def test_pieces_are_fetched_one_after_the_other(world, me):
+    reading = asyncio.Event()
 
-        async def slow(member, header, offset, size):
-            me.reads += 1
-            await reading.wait()
-            return b""
+    async def slow(member, header, offset, size):
+        me.reads += 1
+        await reading.wait()
+        return b""
 
-        me.reads, me.snapshot_piece = 0, slow
-        there = await raw_peer(world, control_frame(HELLO), *[control_frame(Fetch(HEADER, 0))] * 50)
-        assert there.lost.is_set()
-        assert me.reads == 1
-        reading.set()
-        await asyncio.sleep(0.1)
-        assert not me.transport._tasks
-
-    play(story)
+    me.reads, me.snapshot_piece = 0, slow
+    there = await raw_peer(world, control_frame(HELLO), *[control_frame(Fetch(HEADER, 0))] * 50)
+    assert there.lost.is_set()
+    assert me.reads == 1
+    reading.set()
+    await asyncio.sleep(0.1)
+    assert not me.transport._tasks
 
 
-def test_frames_that_never_end_hold_few_bytes_together():
-    async def story(world, me):
-        begun = struct.pack(">IBB", 60_000, 1, MESSAGE) + bytes(50_000)
-        crowd = [
-            await raw_peer(world, control_frame(Hello("test", number, 1, "")), begun)
-            for number in range(1, 6)
-        ]
-        assert [each.lost.is_set() for each in crowd] == [False, False, False, True, True]
-        arrivals = me.transport._arrivals
-        assert arrivals.held == 3 * 50_006
-        for each in crowd:
-            each.transport.close()
-        await asyncio.sleep(1.0)
-        assert arrivals.held == 0
-
-    play(story, held_limit=180_000)
+@with_member(held_limit=180_000)
+async def test_frames_that_never_end_hold_few_bytes_together(world, me):
+    begun = struct.pack(">IBB", 60_000, 1, MESSAGE) + bytes(50_000)
+    crowd = [
+        await raw_peer(world, control_frame(Hello("test", number, 1, "")), begun)
+        for number in range(1, 6)
+    ]
+    assert [each.lost.is_set() for each in crowd] == [False, False, False, True, True]
+    arrivals = me.transport._arrivals
+    assert arrivals.held == 3 * 50_006
+    for each in crowd:
+        each.transport.close()
+    await asyncio.sleep(1.0)
+    assert arrivals.held == 0
 
 
-def test_the_stream_that_holds_most_gives_way():
-    async def story(world, me):
-        crowd = [
-            await raw_peer(
-                world,
-                control_frame(Hello("test", number, 1, "")),
-                struct.pack(">IBB", 200_000, 1, MESSAGE) + bytes(size),
-            )
-            for number, size in enumerate((170_000, 20_000), 1)
-        ]
-        await asyncio.sleep(1.0)
-        assert [each.lost.is_set() for each in crowd] == [True, False]
-        assert me.transport._arrivals.held == 20_006
-
-    play(story, held_limit=180_000)
+@with_member(held_limit=180_000)
+async def test_the_stream_that_holds_most_gives_way(world, me):
+    crowd = [
+        await raw_peer(
+            world,
+            control_frame(Hello("test", number, 1, "")),
+            struct.pack(">IBB", 200_000, 1, MESSAGE) + bytes(size),
+        )
+        for number, size in enumerate((170_000, 20_000), 1)
+    ]
+    await asyncio.sleep(1.0)
+    assert [each.lost.is_set() for each in crowd] == [True, False]
+    assert me.transport._arrivals.held == 20_006
 
 
 def test_more_frames_than_one_step_takes_are_all_handed_on():
@@ -337,18 +315,16 @@ def test_more_frames_than_one_step_takes_are_all_handed_on():
     assert handed == [FRAMES_PER_STEP, FRAMES_PER_STEP, 1]
 
 
-def test_a_thousand_unauthenticated_peers_leave_no_state():
-    async def story(world, me):
-        for number in range(1000):
-            there = await raw_peer(world, b"\x00" * (number % 7), host=f"s{number % 20}")
-            if number % 3:
-                there.transport.abort()
-        await asyncio.sleep(HANDSHAKE_TIMEOUT + 1.0)
-        arrivals = me.transport._arrivals
-        assert (len(arrivals), len(arrivals.handshaking), arrivals.held) == (0, 0, 0)
-        assert not me.transport._streams
-        assert not me.transport._tasks
-        there = await raw_peer(world, control_frame(HELLO))
-        assert there.answer == Welcome()
-
-    play(story)
+@with_member()
+async def test_a_thousand_unauthenticated_peers_leave_no_state(world, me):
+    for number in range(1000):
+        there = await raw_peer(world, b"\x00" * (number % 7), host=f"s{number % 20}")
+        if number % 3:
+            there.transport.abort()
+    await asyncio.sleep(HANDSHAKE_TIMEOUT + 1.0)
+    arrivals = me.transport._arrivals
+    assert (len(arrivals), len(arrivals.handshaking), arrivals.held) == (0, 0, 0)
+    assert not me.transport._streams
+    assert not me.transport._tasks
+    there = await raw_peer(world, control_frame(HELLO))
+    assert there.answer == Welcome()

@@ -6,6 +6,7 @@ import struct
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support.scenarios import in_world
 from support.state_machines import ONE, entries
 
 from lictor.raft.errors import StorageError
@@ -24,92 +25,76 @@ from lictor.raft.transport.frames import (
 from lictor.raft.transport.snapshot_fetch import PIECE_BYTES
 from lictor.runtime.admission import PENDING_LIMIT
 
-from ..rogue_peers import HELLO, PORT, member, play, raw_peer
+from ..rogue_peers import HELLO, PORT, member, play, raw_peer, with_member
 
 
-def test_messages_arrive_in_order_and_answers_find_the_way_back():
-    with World(seed=1) as world:
-
-        async def story():
-            for name in ("n1", "n2"):
-                world.host(name)
-            one, first = await member(world, 1, {2: f"{world.host('n2').address}:{PORT}"})
-            two, second = await member(world, 2, {})
-            sent = [Heartbeat(1, 2, 3, 4, number) for number in range(50)]
-            first.send(sent[:1])
-            await asyncio.sleep(0.1)
-            first.send(sent[1:])
-            await asyncio.sleep(0.1)
-            assert two.stepped == sent
-            second.send([HeartbeatReply(2, 1, 3, 49)])  # it has learned our address
-            await asyncio.sleep(0.1)
-            assert one.stepped == [HeartbeatReply(2, 1, 3, 49)]
-
-        world.run(story())
+@in_world(seed=1)
+async def test_messages_arrive_in_order_and_answers_find_the_way_back(world):
+    for name in ("n1", "n2"):
+        world.host(name)
+    one, first = await member(world, 1, {2: f"{world.host('n2').address}:{PORT}"})
+    two, second = await member(world, 2, {})
+    sent = [Heartbeat(1, 2, 3, 4, number) for number in range(50)]
+    first.send(sent[:1])
+    await asyncio.sleep(0.1)
+    first.send(sent[1:])
+    await asyncio.sleep(0.1)
+    assert two.stepped == sent
+    second.send([HeartbeatReply(2, 1, 3, 49)])  # it has learned our address
+    await asyncio.sleep(0.1)
+    assert one.stepped == [HeartbeatReply(2, 1, 3, 49)]
 
 
 @pytest.mark.parametrize("address_format", ["[{}]:8300", "nowhere", "{}:", "x" * 64 + ".{}:8300"])
-def test_an_address_may_have_brackets_and_an_invalid_one_may_be_fixed(address_format):
+@in_world(seed=1)
+async def test_an_address_may_have_brackets_and_an_invalid_one_may_be_fixed(
+    world, *, address_format
+):
     """Those of IPv6 have. Others may come from a peer that is set up wrongly."""
-    with World(seed=1) as world:
-
-        async def story():
-            world.host("n1")
-            address = world.host("n2").address
-            one, first = await member(world, 1, {2: address_format.format(address)})
-            two, _ = await member(world, 2, {})
-            first.send([Heartbeat(1, 2, 3, 4, 1)])
-            await asyncio.sleep(3.0)
-            assert bool(two.stepped) is address_format.startswith("[")
-            one.addresses[2] = f"{address}:{PORT}"
-            first.send([Heartbeat(1, 2, 3, 4, 2)])
-            await asyncio.sleep(3.0)
-            assert two.stepped[-1].round == 2
-
-        world.run(story())
+    world.host("n1")
+    address = world.host("n2").address
+    one, first = await member(world, 1, {2: address_format.format(address)})
+    two, _ = await member(world, 2, {})
+    first.send([Heartbeat(1, 2, 3, 4, 1)])
+    await asyncio.sleep(3.0)
+    assert bool(two.stepped) is address_format.startswith("[")
+    one.addresses[2] = f"{address}:{PORT}"
+    first.send([Heartbeat(1, 2, 3, 4, 2)])
+    await asyncio.sleep(3.0)
+    assert two.stepped[-1].round == 2
 
 
-def test_a_message_for_a_stream_that_was_lost_this_instant_is_lost_with_it():
+@in_world(seed=1)
+async def test_a_message_for_a_stream_that_was_lost_this_instant_is_lost_with_it(world):
     """uvloop raises where asyncio drops it; a member must not end over that."""
-    with World(seed=1) as world:
-
-        async def story():
-            for name in ("n1", "n2"):
-                world.host(name)
-            one, first = await member(world, 1, {2: f"{world.host('n2').address}:{PORT}"})
-            two, _ = await member(world, 2, {})
-            first.send([Heartbeat(1, 2, 3, 4, 0)])
-            await asyncio.sleep(0.1)
-            (stream,) = first._streams
-            stream.transport.abort()
-            await asyncio.sleep(0)  # it has been notified, and its task has not run yet
-            first.send([Heartbeat(1, 2, 3, 4, 1)])
-            await asyncio.sleep(0.1)
-            assert 2 in one.lost
-            first.send([Heartbeat(1, 2, 3, 4, 2)])
-            await asyncio.sleep(0.5)
-            assert two.stepped[-1].round == 2
-
-        world.run(story())
+    for name in ("n1", "n2"):
+        world.host(name)
+    one, first = await member(world, 1, {2: f"{world.host('n2').address}:{PORT}"})
+    two, _ = await member(world, 2, {})
+    first.send([Heartbeat(1, 2, 3, 4, 0)])
+    await asyncio.sleep(0.1)
+    (stream,) = first._streams
+    stream.transport.abort()
+    await asyncio.sleep(0)  # it has been notified, and its task has not run yet
+    first.send([Heartbeat(1, 2, 3, 4, 1)])
+    await asyncio.sleep(0.1)
+    assert 2 in one.lost
+    first.send([Heartbeat(1, 2, 3, 4, 2)])
+    await asyncio.sleep(0.5)
+    assert two.stepped[-1].round == 2
 
 
-def test_unsent_messages_are_reported_and_only_the_newest_are_queued():
-    with World(seed=1) as world:
-
-        async def story():
-            world.host("n1")
-            address = f"{world.host('n2').address}:{PORT}"
-            one, first = await member(world, 1, {2: address})
-            older, newer = (
-                AppendEntries(1, 2, 3, 0, 0, 0, tuple(entries(1, [3] * n))) for n in (1, 2)
-            )
-            first.send([older, Heartbeat(1, 2, 3, 0, 1), newer, Heartbeat(1, 2, 3, 0, 2)])
-            assert one.lost == [2]
-            two, _ = await member(world, 2, {})
-            await asyncio.sleep(5.0)
-            assert two.stepped == [newer, Heartbeat(1, 2, 3, 0, 2)]
-
-        world.run(story())
+@in_world(seed=1)
+async def test_unsent_messages_are_reported_and_only_the_newest_are_queued(world):
+    world.host("n1")
+    address = f"{world.host('n2').address}:{PORT}"
+    one, first = await member(world, 1, {2: address})
+    older, newer = (AppendEntries(1, 2, 3, 0, 0, 0, tuple(entries(1, [3] * n))) for n in (1, 2))
+    first.send([older, Heartbeat(1, 2, 3, 0, 1), newer, Heartbeat(1, 2, 3, 0, 2)])
+    assert one.lost == [2]
+    two, _ = await member(world, 2, {})
+    await asyncio.sleep(5.0)
+    assert two.stepped == [newer, Heartbeat(1, 2, 3, 0, 2)]
 
 
 @pytest.mark.parametrize(
@@ -120,13 +105,11 @@ def test_unsent_messages_are_reported_and_only_the_newest_are_queued():
         (Welcome(), "a stream must begin with a handshake"),
     ],
 )
-def test_invalid_handshakes_are_refused_with_a_reason(hello, reason):
-    async def story(world, me):
-        there = await raw_peer(world, control_frame(hello), message_frame(Heartbeat(2, 1, 3, 0, 1)))
-        assert (there.answer, me.stepped) == (Refused(reason), [])
-        assert there.lost.is_set()
-
-    play(story)
+@with_member()
+async def test_invalid_handshakes_are_refused_with_a_reason(world, me, *, hello, reason):
+    there = await raw_peer(world, control_frame(hello), message_frame(Heartbeat(2, 1, 3, 0, 1)))
+    assert (there.answer, me.stepped) == (Refused(reason), [])
+    assert there.lost.is_set()
 
 
 @pytest.mark.parametrize(
@@ -143,36 +126,30 @@ def test_invalid_handshakes_are_refused_with_a_reason(hello, reason):
         [control_frame(HELLO), message_frame(Heartbeat(3, 1, 3, 0, 1))],  # not its own
     ],
 )
-def test_what_is_no_frame_of_ours_closes_the_stream(frames):
-    async def story(world, me):
-        there = await raw_peer(world, *frames)
-        assert there.lost.is_set()
-        assert me.stepped == []
-
-    play(story)
+@with_member()
+async def test_what_is_no_frame_of_ours_closes_the_stream(world, me, *, frames):
+    there = await raw_peer(world, *frames)
+    assert there.lost.is_set()
+    assert me.stepped == []
 
 
-def test_a_silent_peer_is_disconnected():
-    async def story(world, me):
-        there = await raw_peer(world)
-        await asyncio.sleep(4.0)
-        assert not there.lost.is_set()
-        await asyncio.sleep(2.0)
-        assert there.lost.is_set()
-
-    play(story)
+@with_member()
+async def test_a_silent_peer_is_disconnected(world, me):
+    there = await raw_peer(world)
+    await asyncio.sleep(4.0)
+    assert not there.lost.is_set()
+    await asyncio.sleep(2.0)
+    assert there.lost.is_set()
 
 
-def test_only_so_many_may_say_nothing():
-    async def story(world, me):
-        count = PENDING_LIMIT + 20
-        there = await asyncio.gather(
-            *[raw_peer(world, host=f"s{number // 90}") for number in range(count)]
-        )
-        await asyncio.sleep(1.0)
-        assert sum(each.lost.is_set() for each in there) == 20
-
-    play(story)
+@with_member()
+async def test_only_so_many_may_say_nothing(world, me):
+    count = PENDING_LIMIT + 20
+    there = await asyncio.gather(
+        *[raw_peer(world, host=f"s{number // 90}") for number in range(count)]
+    )
+    await asyncio.sleep(1.0)
+    assert sum(each.lost.is_set() for each in there) == 20
 
 
 def fetching(content, *, meanwhile):
@@ -238,15 +215,13 @@ def test_a_stalled_snapshot_download_fails():
         fetching(bytes(PIECE_BYTES * 3), meanwhile=cut)
 
 
-def test_a_newer_stream_of_a_peer_replaces_the_older():
-    async def story(world, me):
-        heartbeat = message_frame(Heartbeat(2, 1, 3, 0, 1))
-        older = await raw_peer(world, control_frame(HELLO), heartbeat)
-        newer = await raw_peer(world, control_frame(HELLO), heartbeat)
-        assert (older.lost.is_set(), newer.lost.is_set()) == (True, False)
-        assert len(me.stepped) == 2
-
-    play(story)
+@with_member()
+async def test_a_newer_stream_of_a_peer_replaces_the_older(world, me):
+    heartbeat = message_frame(Heartbeat(2, 1, 3, 0, 1))
+    older = await raw_peer(world, control_frame(HELLO), heartbeat)
+    newer = await raw_peer(world, control_frame(HELLO), heartbeat)
+    assert (older.lost.is_set(), newer.lost.is_set()) == (True, False)
+    assert len(me.stepped) == 2
 
 
 @settings(derandomize=True, max_examples=60, deadline=None)

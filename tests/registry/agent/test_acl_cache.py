@@ -1,6 +1,7 @@
 """The agent's token cache while servers are unreachable."""
 
-from lictor.raft.simulation.world import World
+from support.scenarios import in_world
+
 from lictor.registry.agent.acl_cache import ACLCache
 from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.config.security import ACLTokens
@@ -21,22 +22,16 @@ class Servers:
         return Answer(question, Granted("", (), "deny"), 1, set(), AnswerCache(State()))
 
 
-def test_an_unreachable_datacenter_does_not_affect_another():
+@in_world(seed=1)
+async def test_an_unreachable_datacenter_does_not_affect_another(world):
     """Otherwise any caller could name it, and get what ``down_policy`` allows on this agent."""
-
-    async def story(world):
-        runtime = world.host("a").runtime
-        known = ACLCache(
-            AgentTokens(ACLTokens(), runtime.disk), runtime.clock, node="a", down_policy="allow"
-        )
-        here, there = Servers(), Servers()
-        for servers, datacenter in ((here, "dc1"), (there, "dc2")):
-            assert not (await known.authorizer(servers, "", datacenter)).allows(
-                "agent", "a", "write"
-            )
-        there.there = False
-        assert (await known.authorizer(there, "", "dc2")).allows("agent", "a", "write")
-        assert not (await known.authorizer(here, "", "dc1")).allows("agent", "a", "write")
-
-    with World(seed=1) as world:
-        world.run(story(world))
+    runtime = world.host("a").runtime
+    known = ACLCache(
+        AgentTokens(ACLTokens(), runtime.disk), runtime.clock, node="a", down_policy="allow"
+    )
+    here, there = Servers(), Servers()
+    for servers, datacenter in ((here, "dc1"), (there, "dc2")):
+        assert not (await known.authorizer(servers, "", datacenter)).allows("agent", "a", "write")
+    there.there = False
+    assert (await known.authorizer(there, "", "dc2")).allows("agent", "a", "write")
+    assert not (await known.authorizer(here, "", "dc1")).allows("agent", "a", "write")

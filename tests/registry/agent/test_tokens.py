@@ -4,6 +4,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from support.scenarios import run_by
 
 from lictor.raft.simulation.world import World
 from lictor.registry.agent.tokens import FILE, AgentTokens
@@ -32,32 +33,28 @@ def run(work):
         world.run(work(host.disk))
 
 
-def test_tokens_set_by_api_survive_a_restart_with_persistence():
-    async def story(disk):
-        tokens = AgentTokens(ACLTokens(default="configured"), disk, DATA)
-        await tokens.change("acl_token", "set")
-        await tokens.change("agent_recovery", "r")
-        await tokens.change("replication", "")
-        kept = msgspec.json.decode(disk.read(DATA / FILE))
-        assert kept == {"default": "set", "agent_master": "r"}  # as Consul has it
-        again = AgentTokens(ACLTokens(default="configured"), disk, DATA)
-        assert (again.default, again.recovery) == ("set", "r")
-        again.apply_config(ACLTokens(default="other"))
-        assert again.default == "set"
-
-    run(story)
+@run_by(run)
+async def test_tokens_set_by_api_survive_a_restart_with_persistence(disk):
+    tokens = AgentTokens(ACLTokens(default="configured"), disk, DATA)
+    await tokens.change("acl_token", "set")
+    await tokens.change("agent_recovery", "r")
+    await tokens.change("replication", "")
+    kept = msgspec.json.decode(disk.read(DATA / FILE))
+    assert kept == {"default": "set", "agent_master": "r"}  # as Consul has it
+    again = AgentTokens(ACLTokens(default="configured"), disk, DATA)
+    assert (again.default, again.recovery) == ("set", "r")
+    again.apply_config(ACLTokens(default="other"))
+    assert again.default == "set"
 
 
-def test_a_reload_overrides_tokens_that_are_not_persisted():
-    async def story(disk):
-        tokens = AgentTokens(ACLTokens(default="one"), disk)
-        heard = []
-        tokens.listeners.append(heard.append)
-        await tokens.change("default", "set")
-        tokens.apply_config(ACLTokens(default="two"))
-        assert tokens.default == "two"
-        assert heard == ["default", "default"]
-        with pytest.raises(NotFound, match='Token "bogus" is unknown'):
-            await tokens.change("bogus", "x")
-
-    run(story)
+@run_by(run)
+async def test_a_reload_overrides_tokens_that_are_not_persisted(disk):
+    tokens = AgentTokens(ACLTokens(default="one"), disk)
+    heard = []
+    tokens.listeners.append(heard.append)
+    await tokens.change("default", "set")
+    tokens.apply_config(ACLTokens(default="two"))
+    assert tokens.default == "two"
+    assert heard == ["default", "default"]
+    with pytest.raises(NotFound, match='Token "bogus" is unknown'):
+        await tokens.change("bogus", "x")

@@ -1,5 +1,9 @@
 """Runs a client agent against simulated servers."""
 
+from functools import partial
+
+from support.scenarios import run_by
+
 from lictor.raft.simulation.world import World
 from lictor.registry.model.questions import ReadKey
 from lictor.registry.rpc.versions import VERSIONS
@@ -22,6 +26,9 @@ def play(story, *names, seed=1, versions=VERSIONS):
 
     with World(seed=seed) as world:
         return world.run(whole(world))
+
+
+with_client = partial(run_by, play)
 
 
 async def value(client, key="a", **options):

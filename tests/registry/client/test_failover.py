@@ -14,192 +14,176 @@ from lictor.registry.model.questions import ReadKey
 from lictor.registry.rpc.codec import encoded, returned
 from lictor.registry.rpc.protocol import Reading, Redirect, Status, Write
 
-from .scenario import play, value, warm
+from .scenario import value, warm, with_client
 
 
-def test_the_next_server_goes_on_where_the_last_one_ended_and_no_index_goes_back():
-    async def story(cluster, client):
-        cluster.put("a", b"1")
-        await warm(client)
-        before = client.copies.find(ReadKey("a"))
-        attached = next(s for s in cluster.servers.values() if s.all_watches)
-        other = next(s for s in cluster.servers.values() if s is not attached)
-        waiting = asyncio.ensure_future(client.read(ReadKey("a"), index=before.index))
-        other.lags = True
-        cluster.put("a", b"2")
-        first = await waiting
-        again = client.read(ReadKey("a"), index=first.index, mode="stale")
-        waiting = asyncio.ensure_future(again)
-        await asyncio.sleep(0.1)
-        cluster.world.crash(attached.host)
-        await asyncio.sleep(0.5)
-        assert not waiting.done()  # the other server is behind, and does not take us back
-        assert client.copies.find(ReadKey("a")).index == first.index
-        assert other.all_watches == 1
-        other.follow()
-        await asyncio.sleep(1.5)
-        assert not waiting.done()
-        other.lags = False
-        cluster.put("a", b"3")
-        last = await waiting
-        assert first.index < last.index
-        assert last.value.value == b"3"
-
-    play(story, "s1", "s2")
+@with_client("s1", "s2")
+async def test_the_next_server_goes_on_where_the_last_one_ended_and_no_index_goes_back(
+    cluster, client
+):
+    cluster.put("a", b"1")
+    await warm(client)
+    before = client.copies.find(ReadKey("a"))
+    attached = next(s for s in cluster.servers.values() if s.all_watches)
+    other = next(s for s in cluster.servers.values() if s is not attached)
+    waiting = asyncio.ensure_future(client.read(ReadKey("a"), index=before.index))
+    other.lags = True
+    cluster.put("a", b"2")
+    first = await waiting
+    again = client.read(ReadKey("a"), index=first.index, mode="stale")
+    waiting = asyncio.ensure_future(again)
+    await asyncio.sleep(0.1)
+    cluster.world.crash(attached.host)
+    await asyncio.sleep(0.5)
+    assert not waiting.done()  # the other server is behind, and does not take us back
+    assert client.copies.find(ReadKey("a")).index == first.index
+    assert other.all_watches == 1
+    other.follow()
+    await asyncio.sleep(1.5)
+    assert not waiting.done()
+    other.lags = False
+    cluster.put("a", b"3")
+    last = await waiting
+    assert first.index < last.index
+    assert last.value.value == b"3"
 
 
 @pytest.mark.parametrize("mode", ["default", "stale"])
-def test_a_reset_server_is_followed_though_its_log_is_shorter(mode):
+@with_client()
+async def test_a_reset_server_is_followed_though_its_log_is_shorter(cluster, client, *, mode):
     """As one that is restarted without a data directory, while its clients go on."""
+    for number in range(20):
+        cluster.put("a", b"%d" % number)
+    await warm(client)
+    waiting = asyncio.ensure_future(client.read(ReadKey("a"), index=20, mode=mode))
+    await asyncio.sleep(0.1)
+    [server] = cluster.servers.values()
+    cluster.log.clear()
+    server.begin_anew()
+    server.callees[0].transport.abort()
+    cluster.put("a", b"anew")
+    await asyncio.sleep(2.5)  # in which it is asked whether it is there
+    assert await value(client, mode=mode) == b"anew"
+    # not when time is up: the index that it has seen is far away now
+    assert (await asyncio.wait_for(waiting, 5.0)).value.value == b"anew"
 
-    async def story(cluster, client):
-        for number in range(20):
-            cluster.put("a", b"%d" % number)
-        await warm(client)
-        waiting = asyncio.ensure_future(client.read(ReadKey("a"), index=20, mode=mode))
+
+@with_client("s1", "s2")
+async def test_failover_does_not_wake_queries_for_a_missing_key(cluster, client):
+    cluster.put("other", b"1")
+    await warm(client)
+    index = client.copies.find(ReadKey("a")).index
+    attached = next(s for s in cluster.servers.values() if s.all_watches)
+    waiting = asyncio.ensure_future(client.read(ReadKey("a"), index=index))
+    for number in range(5):
+        cluster.put(f"x{number}", b"1")
+    cluster.world.crash(attached.host)
+    await asyncio.sleep(1.0)
+    assert not waiting.done()
+    cluster.put("a", b"1")
+    assert (await waiting).value.value == b"1"
+
+
+@with_client("s1", "s2")
+async def test_a_server_that_falls_silent_is_left_for_another(cluster, client):
+    cluster.put("a", b"1")
+    await warm(client)
+    attached = next(s for s in cluster.servers.values() if s.all_watches)
+    attached.silent = True
+    began = cluster.world.now
+    assert await value(client) == b"1"
+    assert (
+        cluster.world.now - began
+        <= server_connection.PING_INTERVAL + server_connection.PING_TIMEOUT + 0.5
+    )
+
+
+@with_client("s1", "s2", "s3")
+async def test_clients_spread_over_the_servers_and_change_them(cluster, client):
+    await warm(client)
+    seen = set()
+    for _ in range(30):
+        await client.uplink.rebalance()
         await asyncio.sleep(0.1)
-        [server] = cluster.servers.values()
-        cluster.log.clear()
-        server.begin_anew()
-        server.callees[0].transport.abort()
-        cluster.put("a", b"anew")
-        await asyncio.sleep(2.5)  # in which it is asked whether it is there
-        assert await value(client, mode=mode) == b"anew"
-        # not when time is up: the index that it has seen is far away now
-        assert (await asyncio.wait_for(waiting, 5.0)).value.value == b"anew"
-
-    play(story)
+        assert cluster.watches == 1
+        seen |= {name for name, server in cluster.servers.items() if server.all_watches}
+        cluster.put("a", b"%d" % len(seen))
+        assert await value(client) == b"%d" % len(seen)
+    assert seen == set(cluster.servers)
 
 
-def test_failover_does_not_wake_queries_for_a_missing_key():
-    async def story(cluster, client):
-        cluster.put("other", b"1")
-        await warm(client)
-        index = client.copies.find(ReadKey("a")).index
-        attached = next(s for s in cluster.servers.values() if s.all_watches)
-        waiting = asyncio.ensure_future(client.read(ReadKey("a"), index=index))
-        for number in range(5):
-            cluster.put(f"x{number}", b"1")
-        cluster.world.crash(attached.host)
+@with_client("s1", "s2")
+async def test_a_read_goes_on_at_the_next_server_and_a_change_only_where_it_was_not_made(
+    cluster, client
+):
+    cluster.put("a", b"1")
+    first, second = client._failover.in_order(Status())
+    servers = {server.address: server for server in cluster.servers.values()}
+
+    async def cut(call):
+        for callee in servers[first].callees:
+            if callee.transport is not None:
+                callee.transport.abort()
         await asyncio.sleep(1.0)
-        assert not waiting.done()
-        cluster.put("a", b"1")
-        assert (await waiting).value.value == b"1"
 
-    play(story, "s1", "s2")
-
-
-def test_a_server_that_falls_silent_is_left_for_another():
-    async def story(cluster, client):
-        cluster.put("a", b"1")
-        await warm(client)
-        attached = next(s for s in cluster.servers.values() if s.all_watches)
-        attached.silent = True
-        began = cluster.world.now
-        assert await value(client) == b"1"
-        assert (
-            cluster.world.now - began
-            <= server_connection.PING_INTERVAL + server_connection.PING_TIMEOUT + 0.5
-        )
-
-    play(story, "s1", "s2")
+    servers[first].handle = cut
+    with pytest.raises(Unavailable, match="rpc error making call: EOF"):
+        await client.write(SetKey("a", b"2"), SERVER)
+    assert len(cluster.log) == 1
+    client._failover._rotation.failed(second)
+    assert client._failover.in_order(Status())[0] == first
+    assert await value(client) == b"1"
+    assert client._failover.in_order(Status())[0] == second
+    cluster.world.crash(servers[first].host)
+    client._failover._rotation.failed(second)
+    await client.write(SetKey("a", b"3"), SERVER)  # refused before it was sent
+    assert len(cluster.log) == 2
+    cluster.world.crash(servers[second].host)
+    words = r"^rpc error getting client: failed to get conn: dial tcp 10\.[0-9.]+:8300: connect: "
+    with pytest.raises(NoLeader, match=words):
+        await value(client, "other")
 
 
-def test_clients_spread_over_the_servers_and_change_them():
-    async def story(cluster, client):
-        await warm(client)
-        seen = set()
-        for _ in range(30):
-            await client.uplink.rebalance()
-            await asyncio.sleep(0.1)
-            assert cluster.watches == 1
-            seen |= {name for name, server in cluster.servers.items() if server.all_watches}
-            cluster.put("a", b"%d" % len(seen))
-            assert await value(client) == b"%d" % len(seen)
-        assert seen == set(cluster.servers)
-
-    play(story, "s1", "s2", "s3")
-
-
-def test_a_read_goes_on_at_the_next_server_and_a_change_only_where_it_was_not_made():
-    async def story(cluster, client):
-        cluster.put("a", b"1")
-        first, second = client._failover.in_order(Status())
-        servers = {server.address: server for server in cluster.servers.values()}
-
-        async def cut(call):
-            for callee in servers[first].callees:
-                if callee.transport is not None:
-                    callee.transport.abort()
-            await asyncio.sleep(1.0)
-
-        servers[first].handle = cut
-        with pytest.raises(Unavailable, match="rpc error making call: EOF"):
-            await client.write(SetKey("a", b"2"), SERVER)
-        assert len(cluster.log) == 1
-        client._failover._rotation.failed(second)
-        assert client._failover.in_order(Status())[0] == first
-        assert await value(client) == b"1"
-        assert client._failover.in_order(Status())[0] == second
-        cluster.world.crash(servers[first].host)
-        client._failover._rotation.failed(second)
-        await client.write(SetKey("a", b"3"), SERVER)  # refused before it was sent
-        assert len(cluster.log) == 2
-        cluster.world.crash(servers[second].host)
-        words = (
-            r"^rpc error getting client: failed to get conn: dial tcp 10\.[0-9.]+:8300: connect: "
-        )
-        with pytest.raises(NoLeader, match=words):
-            await value(client, "other")
-
-    play(story, "s1", "s2")
-
-
-def test_servers_of_an_older_release_are_not_asked_to_pass_calls_on():
+@with_client("s1", "s2", "s3", versions=Versions(1, 1))
+async def test_servers_of_an_older_release_are_not_asked_to_pass_calls_on(cluster, client):
     """They end the connection, or know no way to their own datacenter."""
+    calls = []
 
-    async def story(cluster, client):
-        calls = []
+    async def elsewhere(call):
+        calls.append(call)
+        return Redirect("10.0.0.9:8300")
 
-        async def elsewhere(call):
-            calls.append(call)
-            return Redirect("10.0.0.9:8300")
-
-        servers = {server.address: server for server in cluster.servers.values()}
-        away, follower, _ = client._failover.in_order(Status())
-        cluster.world.crash(servers[away].host)
-        servers[follower].handle = elsewhere
-        await client.write(SetKey("a", b"1"), SERVER)
-        assert [type(call) for call in calls] == [Write]
-        assert len(cluster.log) == 1
-
-    play(story, "s1", "s2", "s3", versions=Versions(1, 1))
+    servers = {server.address: server for server in cluster.servers.values()}
+    away, follower, _ = client._failover.in_order(Status())
+    cluster.world.crash(servers[away].host)
+    servers[follower].handle = elsewhere
+    await client.write(SetKey("a", b"1"), SERVER)
+    assert [type(call) for call in calls] == [Write]
+    assert len(cluster.log) == 1
 
 
-def test_a_cross_datacenter_read_is_retried_and_a_write_is_not():
-    async def story(cluster, client):
-        first, second = client._failover.in_order(Status())
-        servers = {server.address: server for server in cluster.servers.values()}
+@with_client("s1", "s2")
+async def test_a_cross_datacenter_read_is_retried_and_a_write_is_not(cluster, client):
+    first, second = client._failover.in_order(Status())
+    servers = {server.address: server for server in cluster.servers.values()}
 
-        async def cut(call):
-            for callee in servers[first].callees:
-                if callee.transport is not None:
-                    callee.transport.abort()
-            await asyncio.sleep(1.0)
+    async def cut(call):
+        for callee in servers[first].callees:
+            if callee.transport is not None:
+                callee.transport.abort()
+        await asyncio.sleep(1.0)
 
-        async def send_call(call):
-            assert call.datacenter == "dc2"
-            return returned(Reading(7, True, 0.0, encoded(None)))
+    async def send_call(call):
+        assert call.datacenter == "dc2"
+        return returned(Reading(7, True, 0.0, encoded(None)))
 
-        servers[first].handle, servers[second].handle = cut, send_call
-        far = client.for_datacenter("dc2")
-        with pytest.raises(Unavailable, match="rpc error making call: EOF"):
-            await far.write(SetKey("a", b"2"), SERVER)
-        client._failover._rotation.failed(second)
-        assert client._failover.in_order(Status())[0] == first
-        assert (await far.read(ReadKey("a"))).index == 7
-
-    play(story, "s1", "s2")
+    servers[first].handle, servers[second].handle = cut, send_call
+    far = client.for_datacenter("dc2")
+    with pytest.raises(Unavailable, match="rpc error making call: EOF"):
+        await far.write(SetKey("a", b"2"), SERVER)
+    client._failover._rotation.failed(second)
+    assert client._failover.in_order(Status())[0] == first
+    assert (await far.read(ReadKey("a"))).index == 7
 
 
 def test_the_order_of_servers_is_kept_but_for_those_that_fail():
@@ -219,40 +203,35 @@ def test_the_order_of_servers_is_kept_but_for_those_that_fail():
     assert set(rotation.order(["d"])) == {"d"}
 
 
-def test_a_server_that_was_left_watches_nothing_for_us():
+@with_client("s1", "s2")
+async def test_a_server_that_was_left_watches_nothing_for_us(cluster, client):
     """Though the connection to it goes on: its room for calls would fill up."""
-
-    async def story(cluster, client):
-        await warm(client)
-        for server in cluster.servers.values():
-            server.leader = False
-        for _ in range(10):
-            with pytest.raises(NoLeader):
-                await value(client)
-        await asyncio.sleep(0.1)
-        assert cluster.watches == 1
-
-    play(story, "s1", "s2")
+    await warm(client)
+    for server in cluster.servers.values():
+        server.leader = False
+    for _ in range(10):
+        with pytest.raises(NoLeader):
+            await value(client)
+    await asyncio.sleep(0.1)
+    assert cluster.watches == 1
 
 
-def test_a_change_waits_for_the_next_leader_though_the_last_is_out_of_reach():
-    async def story(cluster, client):
-        elected = asyncio.Event()
+@with_client("s1", "s2", "s3")
+async def test_a_change_waits_for_the_next_leader_though_the_last_is_out_of_reach(cluster, client):
+    elected = asyncio.Event()
 
-        async def handle(call):
-            return returned(cluster.apply(call.command)) if elected.is_set() else Redirect("")
+    async def handle(call):
+        return returned(cluster.apply(call.command)) if elected.is_set() else Redirect("")
 
-        last, *others = cluster.servers.values()
-        cluster.world.crash(last.host)
-        for server in others:
-            server.handle = handle
-        writing = asyncio.ensure_future(client.write(SetKey("a", b"1"), SERVER))
-        await asyncio.sleep(1.0)
-        elected.set()
-        await writing
-        assert len(cluster.log) == 1
-
-    play(story, "s1", "s2", "s3")
+    last, *others = cluster.servers.values()
+    cluster.world.crash(last.host)
+    for server in others:
+        server.handle = handle
+    writing = asyncio.ensure_future(client.write(SetKey("a", b"1"), SERVER))
+    await asyncio.sleep(1.0)
+    elected.set()
+    await writing
+    assert len(cluster.log) == 1
 
 
 class Narrow:
@@ -273,40 +252,35 @@ class Narrow:
             loop.call_at(self._free_at, self._transport.write, piece)
 
 
-def test_a_server_whose_answer_takes_long_to_arrive_is_not_silent():
-    async def story(cluster, client):
-        content = bytes(6_000_000)
-        cluster.put("small", b"1")
-        await warm(client, "small")
-        [server] = cluster.servers.values()
-        [callee] = server.callees
-        callee.transport = Narrow(callee.transport)
-        cluster.put("a", content)
-        assert await value(client) == content
-        assert await value(client) == content
-        assert len(server.callees) == 1
-        assert ReadKey("small") in client.copies
-
-    play(story)
+@with_client()
+async def test_a_server_whose_answer_takes_long_to_arrive_is_not_silent(cluster, client):
+    content = bytes(6_000_000)
+    cluster.put("small", b"1")
+    await warm(client, "small")
+    [server] = cluster.servers.values()
+    [callee] = server.callees
+    callee.transport = Narrow(callee.transport)
+    cluster.put("a", content)
+    assert await value(client) == content
+    assert await value(client) == content
+    assert len(server.callees) == 1
+    assert ReadKey("small") in client.copies
 
 
-def test_a_cached_blocking_query_returns_when_the_servers_reset():
+@with_client()
+async def test_a_cached_blocking_query_returns_when_the_servers_reset(cluster, client):
     """What it has seen is an index that they may reach in a year."""
-
-    async def story(cluster, client):
-        cache = Cache(client, cluster.world.host("client").runtime)
-        for number in range(20):
-            cluster.put("a", b"%d" % number)
-        index = (await cache.get(ReadKey("a"))).answer.index
-        waiting = asyncio.ensure_future(cache.get(ReadKey("a"), index=index))
-        await asyncio.sleep(0.1)
-        [server] = cluster.servers.values()
-        cluster.log.clear()
-        server.begin_anew()
-        server.callees[0].transport.abort()
-        cluster.put("a", b"anew")
-        async with asyncio.timeout(10.0):
-            assert (await waiting).answer.value.value == b"anew"
-        await cache.close()
-
-    play(story)
+    cache = Cache(client, cluster.world.host("client").runtime)
+    for number in range(20):
+        cluster.put("a", b"%d" % number)
+    index = (await cache.get(ReadKey("a"))).answer.index
+    waiting = asyncio.ensure_future(cache.get(ReadKey("a"), index=index))
+    await asyncio.sleep(0.1)
+    [server] = cluster.servers.values()
+    cluster.log.clear()
+    server.begin_anew()
+    server.callees[0].transport.abort()
+    cluster.put("a", b"anew")
+    async with asyncio.timeout(10.0):
+        assert (await waiting).answer.value.value == b"anew"
+    await cache.close()

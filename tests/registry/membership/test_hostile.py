@@ -13,6 +13,7 @@ from time import process_time
 
 import pytest
 from prometheus_client import CollectorRegistry
+from support.scenarios import run_by
 from support.soak import SOAK
 
 from lictor.raft.simulation.world import World
@@ -119,7 +120,7 @@ class Victim:
         assert serf.swim.own.name == "victim"
 
 
-def among_hostile_peers(key, work, *, seed=1):
+def among_hostile_peers(work, key=None, *, seed=1):
     """Run ``work(victim)`` in a world of its own; no error may be left to the loop."""
     notifications = []
 
@@ -163,7 +164,7 @@ def test_recorded_packets_are_understood(pool, key):
             "unknown type",
         }
 
-    among_hostile_peers(key, work)
+    among_hostile_peers(work, key)
 
 
 @POOLS
@@ -179,7 +180,7 @@ def test_replayed_packets_change_nothing(pool, key):
             victim.packet(datagram)
         assert len(victim.events) == count
 
-    among_hostile_peers(key, work)
+    among_hostile_peers(work, key)
 
 
 @POOLS
@@ -197,7 +198,7 @@ def test_mutated_packets_do_no_harm(pool, key):
             victim.check_bounds()
             assert victim.dropped() > PACKETS / 4 * (round_ + 1)
 
-    among_hostile_peers(key, work)
+    among_hostile_peers(work, key)
 
 
 @POOLS
@@ -212,127 +213,114 @@ def test_mutated_streams_do_no_harm(pool, key):
             assert not victim.pool._driver._inbound
         assert victim.dropped() > STREAMS / 10
 
-    among_hostile_peers(key, work)
+    among_hostile_peers(work, key)
 
 
-def test_an_encrypted_pool_rejects_peers_without_the_key():
-    async def work(victim):
-        rng = Random(4)
-        for datagram in recorded("plain", "datagrams") * 3:
-            victim.packet(datagram)
-        for datagram in recorded("encrypted", "datagrams"):
-            victim.packet(sealed(inside(datagram, KEY), b"x" * 32, rng))
-            victim.packet(datagram[:-1] + bytes((datagram[-1] ^ 1,)))
-            for version in (2, 7, 255):
-                victim.packet(sealed(inside(datagram, KEY), KEY, rng, version=version))
-        for content in recorded("plain", "streams"):
-            await victim.stream(content, rng)
-        assert [member.name for member in victim.pool.members()] == ["victim"]
-        sent = 3 * len(recorded("plain", "datagrams")) + 5 * len(recorded("encrypted", "datagrams"))
-        assert victim.dropped() >= sent
-
-    among_hostile_peers(KEY, work)
+@run_by(among_hostile_peers, KEY)
+async def test_an_encrypted_pool_rejects_peers_without_the_key(victim):
+    rng = Random(4)
+    for datagram in recorded("plain", "datagrams") * 3:
+        victim.packet(datagram)
+    for datagram in recorded("encrypted", "datagrams"):
+        victim.packet(sealed(inside(datagram, KEY), b"x" * 32, rng))
+        victim.packet(datagram[:-1] + bytes((datagram[-1] ^ 1,)))
+        for version in (2, 7, 255):
+            victim.packet(sealed(inside(datagram, KEY), KEY, rng, version=version))
+    for content in recorded("plain", "streams"):
+        await victim.stream(content, rng)
+    assert [member.name for member in victim.pool.members()] == ["victim"]
+    sent = 3 * len(recorded("plain", "datagrams")) + 5 * len(recorded("encrypted", "datagrams"))
+    assert victim.dropped() >= sent
 
 
 def compressed(content):
     return bytes((Kind.COMPRESSED,)) + wire.pack(Compressed(buf=lzw.compress(content)))
 
 
-def test_decompression_bombs_use_bounded_memory():
+@run_by(among_hostile_peers)
+async def test_decompression_bombs_use_bounded_memory(victim):
     ping = encode(Ping(1, "victim"))
     zeros = compressed(b"\0" * 4_000_000)
     nested = compressed(zeros)
     many = compound([compressed(b"\0" * 120_000)] * 200)[0][:MAX_PACKET]
     pings = compound([compound([ping] * 255)[0]] * 30)[0][:MAX_PACKET]
     repeated = compressed(compound([ping] * 255)[0] * 1)
-
-    async def work(victim):
-        for datagram in (
-            zeros[:MAX_PACKET],
-            nested,
-            many,
-            pings,
-            repeated,
-            b"a" * (MAX_PACKET + 1),
-        ):
-            gc.collect()
-            tracemalloc.start()
-            began = process_time()
-            victim.packet(datagram)
-            _, peak = tracemalloc.get_traced_memory()
-            tracemalloc.stop()
-            assert peak < 8 * 1024 * 1024
-            assert process_time() - began < 5.0  # under tracemalloc; a few ms without
-        oversized = bytes((Kind.PUSH_PULL,)) + b"\x83\xa5Nodes\xce\xff\xff\xff\xff"
-        for content in (zeros, nested, oversized + b"\xacUserStateLen\x01\xa4Join\xc2"):
-            sink = await victim.stream(content, Random(0))
-            assert sink.written < 10_000
-
-    among_hostile_peers(None, work)
+    for datagram in (
+        zeros[:MAX_PACKET],
+        nested,
+        many,
+        pings,
+        repeated,
+        b"a" * (MAX_PACKET + 1),
+    ):
+        gc.collect()
+        tracemalloc.start()
+        began = process_time()
+        victim.packet(datagram)
+        _, peak = tracemalloc.get_traced_memory()
+        tracemalloc.stop()
+        assert peak < 8 * 1024 * 1024
+        assert process_time() - began < 5.0  # under tracemalloc; a few ms without
+    oversized = bytes((Kind.PUSH_PULL,)) + b"\x83\xa5Nodes\xce\xff\xff\xff\xff"
+    for content in (zeros, nested, oversized + b"\xacUserStateLen\x01\xa4Join\xc2"):
+        sink = await victim.stream(content, Random(0))
+        assert sink.written < 10_000
 
 
-def test_an_endless_stream_is_closed():
-    async def work(victim):
-        protocol, sink = victim.pool._driver._accept(), Sink()
-        protocol.connection_made(sink)
-        whole = encode_stream(PushPull((), b"\0" * 1_000_000))
-        fed = 0
-        while not protocol.finished.is_set() and fed < 2 * MAX_STREAM:
-            protocol.data_received(
-                whole[:20] + b"\xc0" * 1_000_000 if not fed else b"\xc0" * 1_000_000
-            )
-            fed += 1_000_000
-        assert protocol.finished.is_set()
-        await victim.clock.sleep(CONFIG.stream_timeout + 1)
-        assert sink.closed
-
-    among_hostile_peers(None, work)
+@run_by(among_hostile_peers)
+async def test_an_endless_stream_is_closed(victim):
+    protocol, sink = victim.pool._driver._accept(), Sink()
+    protocol.connection_made(sink)
+    whole = encode_stream(PushPull((), b"\0" * 1_000_000))
+    fed = 0
+    while not protocol.finished.is_set() and fed < 2 * MAX_STREAM:
+        protocol.data_received(whole[:20] + b"\xc0" * 1_000_000 if not fed else b"\xc0" * 1_000_000)
+        fed += 1_000_000
+    assert protocol.finished.is_set()
+    await victim.clock.sleep(CONFIG.stream_timeout + 1)
+    assert sink.closed
 
 
-def test_an_unread_response_is_released():
+@run_by(among_hostile_peers)
+async def test_an_unread_response_is_released(victim):
     class Stuck(Sink):
         """Closing waits for a peer that reads nothing."""
 
         def close(self):
             pass
 
-    async def work(victim):
-        protocol, sink = victim.pool._driver._accept(), Stuck()
-        protocol.connection_made(sink)
-        protocol.data_received(encode_stream(PushPull((), b"")))
-        await victim.clock.sleep(CONFIG.stream_timeout / 2)
-        assert sink.written
-        assert not sink.closed
-        await victim.clock.sleep(CONFIG.stream_timeout)
-        assert sink.closed
-
-    among_hostile_peers(None, work)
+    protocol, sink = victim.pool._driver._accept(), Stuck()
+    protocol.connection_made(sink)
+    protocol.data_received(encode_stream(PushPull((), b"")))
+    await victim.clock.sleep(CONFIG.stream_timeout / 2)
+    assert sink.written
+    assert not sink.closed
+    await victim.clock.sleep(CONFIG.stream_timeout)
+    assert sink.closed
 
 
 @pytest.mark.soak
-def test_memory_stays_flat_however_long_it_goes_on():
-    async def work(victim):
-        rng = Random(5)
+@run_by(among_hostile_peers)
+async def test_memory_stays_flat_however_long_it_goes_on(victim):
+    rng = Random(5)
 
-        async def storm(packets):
-            for _ in range(packets):
-                victim.packet(hostile_datagram("plain", rng))
-                alive = Alive(rng.getrandbits(20), f"n{rng.randrange(10**6)}", b"\x0a\0\0\1", 1)
-                victim.packet(encode(alive))
-            victim.events.clear()
-            await victim.clock.sleep(5)
+    async def storm(packets):
+        for _ in range(packets):
+            victim.packet(hostile_datagram("plain", rng))
+            alive = Alive(rng.getrandbits(20), f"n{rng.randrange(10**6)}", b"\x0a\0\0\1", 1)
+            victim.packet(encode(alive))
+        victim.events.clear()
+        await victim.clock.sleep(5)
 
-        await storm(1500)
-        await storm(1500)
-        gc.collect()
-        tracemalloc.start()
-        await storm(500)
-        gc.collect()
-        first, _ = tracemalloc.get_traced_memory()
-        await storm(1000 * (20 if SOAK else 1))
-        gc.collect()
-        last, _ = tracemalloc.get_traced_memory()
-        tracemalloc.stop()
-        assert last - first < 2 * 1024 * 1024
-
-    among_hostile_peers(None, work)
+    await storm(1500)
+    await storm(1500)
+    gc.collect()
+    tracemalloc.start()
+    await storm(500)
+    gc.collect()
+    first, _ = tracemalloc.get_traced_memory()
+    await storm(1000 * (20 if SOAK else 1))
+    gc.collect()
+    last, _ = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert last - first < 2 * 1024 * 1024

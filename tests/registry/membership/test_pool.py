@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 from prometheus_client import CollectorRegistry
+from support.scenarios import in_world
 
-from lictor.raft.simulation.world import World
 from lictor.registry.membership.config import PoolConfig
 from lictor.registry.membership.driver import MAX_STREAMS
 from lictor.registry.membership.effects import ExchangeStates
@@ -73,125 +73,107 @@ async def formed(world, size, **options):
 
 
 @pytest.mark.parametrize("key", [None, KEY], ids=["plain", "encrypted"])
-def test_a_pool_forms_talks_and_sees_a_member_leave(key):
-    async def story():
-        async with formed(world, 4, key=key) as cluster:
-            assert cluster.statuses("n3") == {f"n{number}": "alive" for number in range(4)}
-            cluster.pools["n1"].user_event("deploy", b"1")
-            answers = await cluster.on("n2", cluster.pools["n2"].query("up", ack=True))
-            assert answers.acks == ("n0", "n1", "n2", "n3")
-            for events in cluster.events.values():
-                assert [each.name for each in events if isinstance(each, UserEvent)] == ["deploy"]
-            await cluster.on("n3", cluster.pools["n3"].leave())
-            assert cluster.statuses("n0")["n3"] == "left"
-            assert cluster.pools["n0"].stats()["encrypted"] == str(key is not None).lower()
-
-    with World(seed=1) as world:
-        world.run(story())
+@in_world(seed=1)
+async def test_a_pool_forms_talks_and_sees_a_member_leave(world, *, key):
+    async with formed(world, 4, key=key) as cluster:
+        assert cluster.statuses("n3") == {f"n{number}": "alive" for number in range(4)}
+        cluster.pools["n1"].user_event("deploy", b"1")
+        answers = await cluster.on("n2", cluster.pools["n2"].query("up", ack=True))
+        assert answers.acks == ("n0", "n1", "n2", "n3")
+        for events in cluster.events.values():
+            assert [each.name for each in events if isinstance(each, UserEvent)] == ["deploy"]
+        await cluster.on("n3", cluster.pools["n3"].leave())
+        assert cluster.statuses("n0")["n3"] == "left"
+        assert cluster.pools["n0"].stats()["encrypted"] == str(key is not None).lower()
 
 
-def test_a_host_that_crashes_has_failed_and_is_back_when_it_starts_again():
-    async def story():
-        async with formed(world, 4) as cluster:
-            world.crash("n2")
-            await world.hosts["n0"].clock.sleep(40)
-            assert cluster.statuses("n0")["n2"] == "failed"
-            await cluster.on("n0", cluster.pools["n0"].force_leave("n2"))
-            assert cluster.statuses("n0")["n2"] == "left"
-            cluster.make("n2")
-            await cluster.on("n2", cluster.pools["n2"].start())
-            await cluster.on("n2", cluster.pools["n2"].join([cluster.pools["n1"].address[0]]))
-            await world.hosts["n0"].clock.sleep(5)
-            for name in cluster.pools:
-                assert set(cluster.statuses(name).values()) == {"alive"}
-
-    with World(seed=2) as world:
-        world.run(story())
+@in_world(seed=2)
+async def test_a_host_that_crashes_has_failed_and_is_back_when_it_starts_again(world):
+    async with formed(world, 4) as cluster:
+        world.crash("n2")
+        await world.hosts["n0"].clock.sleep(40)
+        assert cluster.statuses("n0")["n2"] == "failed"
+        await cluster.on("n0", cluster.pools["n0"].force_leave("n2"))
+        assert cluster.statuses("n0")["n2"] == "left"
+        cluster.make("n2")
+        await cluster.on("n2", cluster.pools["n2"].start())
+        await cluster.on("n2", cluster.pools["n2"].join([cluster.pools["n1"].address[0]]))
+        await world.hosts["n0"].clock.sleep(5)
+        for name in cluster.pools:
+            assert set(cluster.statuses(name).values()) == {"alive"}
 
 
-def test_a_member_reports_a_failed_keyring_write():
-    async def story():
-        cluster = GossipPools(world, 0)
-        for name in ("n0", "n1"):
-            cluster.make(name, KEY, keyring_path=FILE)
-        await cluster.form()
-        disk = world.hosts["n1"].disk
-        disk.fill()
-        install = cluster.pools["n0"].install_key
-        refused = await cluster.on("n0", install(b"o" * 32))
-        assert (refused.failure(), set(refused.messages)) == ("1/2 nodes reported failure", {"n1"})
-        disk.fill(free=1_000_000)
-        again = await cluster.on("n0", install(b"o" * 32))
-        assert again.failure() is None
-        for host in world.hosts.values():
-            assert Keyring.load(host.disk.read(FILE)).keys == (KEY, b"o" * 32)
-
-    with World(seed=1) as world:
-        world.run(story())
+@in_world(seed=1)
+async def test_a_member_reports_a_failed_keyring_write(world):
+    cluster = GossipPools(world, 0)
+    for name in ("n0", "n1"):
+        cluster.make(name, KEY, keyring_path=FILE)
+    await cluster.form()
+    disk = world.hosts["n1"].disk
+    disk.fill()
+    install = cluster.pools["n0"].install_key
+    refused = await cluster.on("n0", install(b"o" * 32))
+    assert (refused.failure(), set(refused.messages)) == ("1/2 nodes reported failure", {"n1"})
+    disk.fill(free=1_000_000)
+    again = await cluster.on("n0", install(b"o" * 32))
+    assert again.failure() is None
+    for host in world.hosts.values():
+        assert Keyring.load(host.disk.read(FILE)).keys == (KEY, b"o" * 32)
 
 
-def test_idle_connections_do_not_block_joins():
-    async def story():
-        async with formed(world, 2) as cluster:
-            stranger = world.host("stranger").runtime.network
-            address = cluster.pools["n0"].address
+@in_world(seed=1)
+async def test_idle_connections_do_not_block_joins(world):
+    async with formed(world, 2) as cluster:
+        stranger = world.host("stranger").runtime.network
+        address = cluster.pools["n0"].address
 
-            async def crowd():
-                for _ in range(2 * MAX_STREAMS):
-                    await stranger.connect_stream(asyncio.Protocol, *address, timeout=5)
+        async def crowd():
+            for _ in range(2 * MAX_STREAMS):
+                await stranger.connect_stream(asyncio.Protocol, *address, timeout=5)
 
-            await cluster.on("stranger", crowd())
-            cluster.make("late")
-            await cluster.on("late", cluster.pools["late"].start())
-            assert await cluster.on("late", cluster.pools["late"].join([address[0]])) == 1
-            driver = cluster.pools["n0"]._driver
-            count = cluster.registries["n0"].get_sample_value
-            exchanges = ("lictor_membership_streams_total", {"pool": "lan", "outcome": "done"})
-            before = count(*exchanges) or 0
-            driver._perform(ExchangeStates(cluster.pools["n1"].address, "n1"))
-            await world.hosts["n0"].clock.sleep(1)
-            assert count(*exchanges) > before
-
-    with World(seed=1) as world:
-        world.run(story())
+        await cluster.on("stranger", crowd())
+        cluster.make("late")
+        await cluster.on("late", cluster.pools["late"].start())
+        assert await cluster.on("late", cluster.pools["late"].join([address[0]])) == 1
+        driver = cluster.pools["n0"]._driver
+        count = cluster.registries["n0"].get_sample_value
+        exchanges = ("lictor_membership_streams_total", {"pool": "lan", "outcome": "done"})
+        before = count(*exchanges) or 0
+        driver._perform(ExchangeStates(cluster.pools["n1"].address, "n1"))
+        await world.hosts["n0"].clock.sleep(1)
+        assert count(*exchanges) > before
 
 
-def test_pools_of_different_keys_do_not_hear_each_other():
-    async def story():
-        async with formed(world, 2, key=KEY) as cluster:
-            cluster.make("stranger", b"x" * 32)
-            stranger = cluster.pools["stranger"]
-            await cluster.on("stranger", stranger.start())
-            with pytest.raises(JoinFailed):
-                await cluster.on("stranger", stranger.join([cluster.pools["n0"].address[0]]))
-            assert set(cluster.statuses("n0")) == {"n0", "n1"}
-            dropped = cluster.registries["n0"].get_sample_value(
-                "lictor_membership_dropped_total", {"pool": "lan", "reason": "no key fits"}
-            )
-            assert dropped == 1
-
-    with World(seed=3) as world:
-        world.run(story())
+@in_world(seed=3)
+async def test_pools_of_different_keys_do_not_hear_each_other(world):
+    async with formed(world, 2, key=KEY) as cluster:
+        cluster.make("stranger", b"x" * 32)
+        stranger = cluster.pools["stranger"]
+        await cluster.on("stranger", stranger.start())
+        with pytest.raises(JoinFailed):
+            await cluster.on("stranger", stranger.join([cluster.pools["n0"].address[0]]))
+        assert set(cluster.statuses("n0")) == {"n0", "n1"}
+        dropped = cluster.registries["n0"].get_sample_value(
+            "lictor_membership_dropped_total", {"pool": "lan", "reason": "no key fits"}
+        )
+        assert dropped == 1
 
 
-def test_errors_have_consuls_texts():
-    async def story():
-        async with formed(world, 1) as cluster:
-            pool = cluster.pools["n0"]
-            host = pool.address[0]
-            nobody = f"{host}:9"
-            with pytest.raises(JoinFailed) as refused:
-                await cluster.on("n0", pool.join([nobody]))
-            assert str(refused.value) == (
-                f"1 error occurred:\n\t* Failed to join {pool.address[0]}: "
-                f"dial tcp {nobody}: connect: connection refused\n\n"
-            )
-            with pytest.raises(UnknownMember, match="No node found with name 'x'"):
-                await cluster.on("n0", pool.force_leave("x"))
-            assert any(isinstance(event, MemberEvent) for event in cluster.events["n0"])
-
-    with World(seed=4) as world:
-        world.run(story())
+@in_world(seed=4)
+async def test_errors_have_consuls_texts(world):
+    async with formed(world, 1) as cluster:
+        pool = cluster.pools["n0"]
+        host = pool.address[0]
+        nobody = f"{host}:9"
+        with pytest.raises(JoinFailed) as refused:
+            await cluster.on("n0", pool.join([nobody]))
+        assert str(refused.value) == (
+            f"1 error occurred:\n\t* Failed to join {pool.address[0]}: "
+            f"dial tcp {nobody}: connect: connection refused\n\n"
+        )
+        with pytest.raises(UnknownMember, match="No node found with name 'x'"):
+            await cluster.on("n0", pool.force_leave("x"))
+        assert any(isinstance(event, MemberEvent) for event in cluster.events["n0"])
 
 
 async def restarted(cluster, name, **options):
@@ -200,68 +182,56 @@ async def restarted(cluster, name, **options):
     await cluster.on(name, cluster.pools[name].start())
 
 
-def test_an_agent_that_crashed_finds_its_pool_again_by_itself():
-    async def story():
-        async with formed(world, 4) as cluster:
-            cluster.pools["n2"].user_event("before")
-            await world.hosts["n0"].clock.sleep(5)
-            world.crash("n2")
-            await world.hosts["n0"].clock.sleep(40)
-            assert cluster.statuses("n0")["n2"] == "failed"
-            await restarted(cluster, "n2")
-            await world.hosts["n0"].clock.sleep(10)
-            for name in cluster.pools:
-                assert set(cluster.statuses(name).values()) == {"alive"}
-            cluster.pools["n0"].user_event("after")
-            await world.hosts["n0"].clock.sleep(5)
-            heard = [each.name for each in cluster.events["n2"] if isinstance(each, UserEvent)]
-            assert heard == ["after"]
-
-    with World(seed=5) as world:
-        world.run(story())
+@in_world(seed=5)
+async def test_an_agent_that_crashed_finds_its_pool_again_by_itself(world):
+    async with formed(world, 4) as cluster:
+        cluster.pools["n2"].user_event("before")
+        await world.hosts["n0"].clock.sleep(5)
+        world.crash("n2")
+        await world.hosts["n0"].clock.sleep(40)
+        assert cluster.statuses("n0")["n2"] == "failed"
+        await restarted(cluster, "n2")
+        await world.hosts["n0"].clock.sleep(10)
+        for name in cluster.pools:
+            assert set(cluster.statuses(name).values()) == {"alive"}
+        cluster.pools["n0"].user_event("after")
+        await world.hosts["n0"].clock.sleep(5)
+        heard = [each.name for each in cluster.events["n2"] if isinstance(each, UserEvent)]
+        assert heard == ["after"]
 
 
-def test_a_pool_that_crashed_as_a_whole_is_whole_again():
-    async def story():
-        async with formed(world, 3) as cluster:
-            await world.hosts["n0"].clock.sleep(5)
-            for name in cluster.pools:
-                world.crash(name)
-            for name in list(cluster.pools):
-                await restarted(cluster, name)
-                await world.hosts["n0"].clock.sleep(100)
-            for name in cluster.pools:
-                assert cluster.statuses(name) == dict.fromkeys(cluster.pools, "alive")
-
-    with World(seed=6) as world:
-        world.run(story())
+@in_world(seed=6)
+async def test_a_pool_that_crashed_as_a_whole_is_whole_again(world):
+    async with formed(world, 3) as cluster:
+        await world.hosts["n0"].clock.sleep(5)
+        for name in cluster.pools:
+            world.crash(name)
+        for name in list(cluster.pools):
+            await restarted(cluster, name)
+            await world.hosts["n0"].clock.sleep(100)
+        for name in cluster.pools:
+            assert cluster.statuses(name) == dict.fromkeys(cluster.pools, "alive")
 
 
 @pytest.mark.parametrize("rejoin", [False, True], ids=["stays away", "rejoin_after_leave"])
-def test_an_agent_that_left_rejoins_only_with_rejoin_after_leave(rejoin):
-    async def story():
-        async with formed(world, 3) as cluster:
-            await cluster.on("n2", cluster.pools["n2"].leave())
-            await restarted(cluster, "n2", rejoin_after_leave=rejoin)
-            await world.hosts["n0"].clock.sleep(60)
-            assert cluster.statuses("n0")["n2"] == ("alive" if rejoin else "left")
-            assert len(cluster.statuses("n2")) == (3 if rejoin else 1)
-
-    with World(seed=7) as world:
-        world.run(story())
+@in_world(seed=7)
+async def test_an_agent_that_left_rejoins_only_with_rejoin_after_leave(world, *, rejoin):
+    async with formed(world, 3) as cluster:
+        await cluster.on("n2", cluster.pools["n2"].leave())
+        await restarted(cluster, "n2", rejoin_after_leave=rejoin)
+        await world.hosts["n0"].clock.sleep(60)
+        assert cluster.statuses("n0")["n2"] == ("alive" if rejoin else "left")
+        assert len(cluster.statuses("n2")) == (3 if rejoin else 1)
 
 
-def test_a_member_that_is_away_for_long_is_found_again_by_the_others():
-    async def story():
-        async with formed(world, 4) as cluster:
-            world.crash("n3")
-            await world.hosts["n0"].clock.sleep(600)
-            assert cluster.statuses("n0")["n3"] == "failed"
-            world.hosts["n3"].runtime.disk.remove(Path("serf/local.members"))
-            await restarted(cluster, "n3")
-            await world.hosts["n0"].clock.sleep(300)
-            assert set(cluster.statuses("n3")) == set(cluster.pools)
-            assert set(cluster.statuses("n0").values()) == {"alive"}
-
-    with World(seed=8) as world:
-        world.run(story())
+@in_world(seed=8)
+async def test_a_member_that_is_away_for_long_is_found_again_by_the_others(world):
+    async with formed(world, 4) as cluster:
+        world.crash("n3")
+        await world.hosts["n0"].clock.sleep(600)
+        assert cluster.statuses("n0")["n3"] == "failed"
+        world.hosts["n3"].runtime.disk.remove(Path("serf/local.members"))
+        await restarted(cluster, "n3")
+        await world.hosts["n0"].clock.sleep(300)
+        assert set(cluster.statuses("n3")) == set(cluster.pools)
+        assert set(cluster.statuses("n0").values()) == {"alive"}

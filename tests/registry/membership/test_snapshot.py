@@ -5,8 +5,8 @@ from random import Random
 
 import msgspec
 import pytest
+from support.scenarios import in_world
 
-from lictor.raft.simulation.world import World
 from lictor.registry.membership.events import Member, MemberStatus
 from lictor.registry.membership.snapshot import (
     MAX_BYTES,
@@ -48,16 +48,13 @@ def test_the_snapshot_is_bounded():
     assert len(content) < MAX_BYTES
 
 
-def test_the_snapshot_round_trips():
-    async def story():
-        file = SnapshotFile(host.runtime, PATH)
-        assert file.read() is None
-        assert await file.write(KNOWN)
-        assert SnapshotFile(host.runtime, PATH).read() == KNOWN
-
-    with World(seed=1) as world:
-        host = world.host("n")
-        world.run(story())
+@in_world(seed=1)
+async def test_the_snapshot_round_trips(world):
+    host = world.host("n")
+    file = SnapshotFile(host.runtime, PATH)
+    assert file.read() is None
+    assert await file.write(KNOWN)
+    assert SnapshotFile(host.runtime, PATH).read() == KNOWN
 
 
 @pytest.mark.parametrize(
@@ -76,11 +73,8 @@ def test_the_snapshot_round_trips():
         b'{"left":false}' + b" " * MAX_BYTES,
     ],
 )
-def test_an_invalid_snapshot_is_ignored(content):
-    async def story():
-        host.runtime.disk.write_atomic(PATH, content)
-        assert SnapshotFile(host.runtime, PATH).read() is None
-
-    with World(seed=1) as world:
-        host = world.host("n")
-        world.run(story())
+@in_world(seed=1)
+async def test_an_invalid_snapshot_is_ignored(world, *, content):
+    host = world.host("n")
+    host.runtime.disk.write_atomic(PATH, content)
+    assert SnapshotFile(host.runtime, PATH).read() is None

@@ -5,8 +5,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from support.dns import fixture
+from support.scenarios import in_world
 
-from lictor.raft.simulation.world import World
 from lictor.registry.errors import TooLarge
 from lictor.registry.model.commands import (
     SERVER,
@@ -50,7 +50,8 @@ CALLS = {
 
 
 @pytest.mark.parametrize("name", CALLS)
-def test_a_call_at_a_limit_is_handled_and_one_beyond_it_is_refused(name):
+@in_world(seed=1)
+async def test_a_call_at_a_limit_is_handled_and_one_beyond_it_is_refused(world, *, name):
     make, limit, beyond = CALLS[name]
     handled = []
 
@@ -58,20 +59,15 @@ def test_a_call_at_a_limit_is_handled_and_one_beyond_it_is_refused(name):
         handled.append(call)
         return returned(None)
 
-    with World(1) as world:
-        address, _ = served(world, handle)
-        callers = calling(world)
-        accepted = [make(limit), Write(SetKey("large", bytes(1 << 20)), SERVER), Status()]
-
-        async def story():
-            refusal = await callers.call(address, make(limit + beyond))
-            for call in accepted:
-                await callers.call(address, call)
-            await callers.close()
-            return refusal
-
-        assert world.run(story()).kind == "TooLarge"
-        assert handled == accepted
+    address, _ = await served(world, handle)
+    callers = calling(world)
+    accepted = [make(limit), Write(SetKey("large", bytes(1 << 20)), SERVER), Status()]
+    refusal = await callers.call(address, make(limit + beyond))
+    for call in accepted:
+        await callers.call(address, call)
+    await callers.close()
+    assert refusal.kind == "TooLarge"
+    assert handled == accepted
 
 
 scalars = st.one_of(

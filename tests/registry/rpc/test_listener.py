@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 from prometheus_client import CollectorRegistry
+from support.scenarios import in_world
 
-from lictor.raft.simulation.world import World
 from lictor.raft.transport.frames import HANDSHAKE_FRAME_LIMIT, Hello, Proof
 from lictor.raft.transport.handshake import Versions
 from lictor.registry.rpc.codec import HEAD, PREFACE, frame, handshake_frame, result_of, returned
@@ -71,20 +71,20 @@ def counted(registry):
         ((), (KEY,), "they prove no gossip key"),
     ],
 )
-def test_peers_with_the_key_can_call(server, client, answer):
-    with World(seed=1) as world:
-        address, _ = served(world, handle, *server)
-        assert world.run(ask(world, address, *client)) == answer
+@in_world(seed=1)
+async def test_peers_with_the_key_can_call(world, *, server, client, answer):
+    address, _ = await served(world, handle, *server)
+    assert await ask(world, address, *client) == answer
 
 
-def test_agents_of_neighbouring_versions_call_each_other():
-    with World(seed=1) as world:
-        address, _ = served(world, handle, versions=Versions(1, 2))
-        assert world.run(ask(world, address, versions=Versions(1, 1))) == "x"
-        assert world.run(ask(world, address, versions=Versions(2, 3))) == "x"
-        assert world.run(ask(world, address, versions=Versions(3, 4))) == (
-            "refused: it speaks versions 3 to 4, this side speaks versions 1 to 2"
-        )
+@in_world(seed=1)
+async def test_agents_of_neighbouring_versions_call_each_other(world):
+    address, _ = await served(world, handle, versions=Versions(1, 2))
+    assert await ask(world, address, versions=Versions(1, 1)) == "x"
+    assert await ask(world, address, versions=Versions(2, 3)) == "x"
+    assert await ask(world, address, versions=Versions(3, 4)) == (
+        "refused: it speaks versions 3 to 4, this side speaks versions 1 to 2"
+    )
 
 
 SAID = {
@@ -105,58 +105,50 @@ SAID = {
 
 
 @pytest.mark.parametrize(("payload", "reason"), SAID.values(), ids=list(SAID))
-def test_each_refusal_is_counted_under_its_reason(payload, reason):
-    async def story(world):
-        there = await raw_peer(world, payload)
-        await asyncio.wait_for(there.ended, HANDSHAKE_TIMEOUT + 1.0)
-        await asyncio.sleep(1.0)
-
+@in_world(seed=1)
+async def test_each_refusal_is_counted_under_its_reason(world, *, payload, reason):
     registry = CollectorRegistry()
-    with World(seed=1) as world:
-        served(world, handle, registry=registry)
-        world.run(story(world))
-        assert counted(registry) == {reason: 1.0}
-        assert (len(world.gate.arrivals), world.gate.arrivals.held) == (0, 0)
+    await served(world, handle, registry=registry)
+    there = await raw_peer(world, payload)
+    await asyncio.wait_for(there.ended, HANDSHAKE_TIMEOUT + 1.0)
+    await asyncio.sleep(1.0)
+    assert counted(registry) == {reason: 1.0}
+    assert (len(world.gate.arrivals), world.gate.arrivals.held) == (0, 0)
 
 
-def test_a_peer_without_the_key_cannot_call():
+@in_world(seed=1)
+async def test_a_peer_without_the_key_cannot_call(world):
     called = []
 
     async def never(call):
         called.append(call)
 
-    async def story(world):
-        call = frame(1, Renew("x"))
-        for hello in (HELLO, handshake_frame(Hello("dc1", 0, 0, "", nonce=b"n" * 32))):
-            there = await raw_peer(world, PREFACE + hello + call)
-            await asyncio.wait_for(there.ended, 1.0)
-
-    with World(seed=1) as world:
-        served(world, never, KEY)
-        world.run(story(world))
-        assert called == []
+    await served(world, never, KEY)
+    call = frame(1, Renew("x"))
+    for hello in (HELLO, handshake_frame(Hello("dc1", 0, 0, "", nonce=b"n" * 32))):
+        there = await raw_peer(world, PREFACE + hello + call)
+        await asyncio.wait_for(there.ended, 1.0)
+    assert called == []
 
 
-def test_idle_connections_are_closed_after_the_handshake_timeout():
-    async def story(world):
-        crowd = [
-            await raw_peer(world, PREFACE + HELLO if number % 5 else b"", name=f"s{number % 9}")
-            for number in range(2000)
-        ]
-        arrivals = world.gate.arrivals
-        assert len(arrivals) == 9 * STREAMS_PER_SOURCE
-        assert await ask(world, f"{world.host('server').address}:{PORT}") == "x"
-        for there in crowd:
-            there.transport.abort()
-        await asyncio.sleep(HANDSHAKE_TIMEOUT + 1.0)
-        assert (len(arrivals), len(arrivals.handshaking), arrivals.held) == (0, 0, 0)
-
-    with World(seed=1) as world:
-        served(world, handle)
-        world.run(story(world))
+@in_world(seed=1)
+async def test_idle_connections_are_closed_after_the_handshake_timeout(world):
+    await served(world, handle)
+    crowd = [
+        await raw_peer(world, PREFACE + HELLO if number % 5 else b"", name=f"s{number % 9}")
+        for number in range(2000)
+    ]
+    arrivals = world.gate.arrivals
+    assert len(arrivals) == 9 * STREAMS_PER_SOURCE
+    assert await ask(world, f"{world.host('server').address}:{PORT}") == "x"
+    for there in crowd:
+        there.transport.abort()
+    await asyncio.sleep(HANDSHAKE_TIMEOUT + 1.0)
+    assert (len(arrivals), len(arrivals.handshaking), arrivals.held) == (0, 0, 0)
 
 
-def test_a_peer_that_does_not_read_is_paused_and_then_closed(monkeypatch):
+@in_world(seed=1)
+async def test_a_peer_that_does_not_read_is_paused_and_then_closed(world, *, monkeypatch):
     monkeypatch.setattr("lictor.registry.rpc.connection.MAX_UNREAD", 1_000_000)
     carried_out = 0
 
@@ -165,41 +157,34 @@ def test_a_peer_that_does_not_read_is_paused_and_then_closed(monkeypatch):
         carried_out += 1
         return returned(bytes(100_000))
 
-    async def story(world):
-        there = await raw_peer(world, PREFACE + HELLO)
-        there.transport.pause_reading()
-        for number in range(1, 200):
-            there.transport.write(frame(number, Renew("x")))
-            await asyncio.sleep(0.01)
-        await asyncio.sleep(1.0)
-        first = carried_out
-        assert first < 5  # the rest waits, unread, where it came from
-        there.transport.resume_reading()  # what waited is read at once: too many outcomes to keep
-        await asyncio.wait_for(there.ended, 10.0)
-
     registry = CollectorRegistry()
-    with World(seed=1) as world:
-        served(world, big, registry=registry)
-        world.run(story(world))
-        assert counted(registry)[Reason.CROWDED] >= 1
-        assert len(world.gate.arrivals) == 0
+    await served(world, big, registry=registry)
+    there = await raw_peer(world, PREFACE + HELLO)
+    there.transport.pause_reading()
+    for number in range(1, 200):
+        there.transport.write(frame(number, Renew("x")))
+        await asyncio.sleep(0.01)
+    await asyncio.sleep(1.0)
+    first = carried_out
+    assert first < 5  # the rest waits, unread, where it came from
+    there.transport.resume_reading()  # what waited is read at once: too many outcomes to keep
+    await asyncio.wait_for(there.ended, 10.0)
+    assert counted(registry)[Reason.CROWDED] >= 1
+    assert len(world.gate.arrivals) == 0
 
 
-def test_early_connections_wait_until_the_port_is_open():
-    async def story(world):
-        host = world.host("server")
-        ours = greeter(host.runtime)
-        gate = PortMultiplexer(AdmissionControl(Rejections(host.runtime.clock)))
-        await host.runtime.network.serve_stream(gate, host.address, PORT)
-        early = asyncio.ensure_future(ask(world, f"{host.address}:{PORT}"))
-        flood = await raw_peer(world, bytes(20_000), name="other")
-        await asyncio.sleep(0.5)
-        gate.open(
-            raft=lambda arrival: asyncio.Protocol(),
-            calls=lambda arrival: Callee(handle, ours, arrival),
-        )
-        assert flood.ended.done()
-        assert await early == "x"
-
-    with World(seed=1) as world:
-        world.run(story(world))
+@in_world(seed=1)
+async def test_early_connections_wait_until_the_port_is_open(world):
+    host = world.host("server")
+    ours = greeter(host.runtime)
+    gate = PortMultiplexer(AdmissionControl(Rejections(host.runtime.clock)))
+    await host.runtime.network.serve_stream(gate, host.address, PORT)
+    early = asyncio.ensure_future(ask(world, f"{host.address}:{PORT}"))
+    flood = await raw_peer(world, bytes(20_000), name="other")
+    await asyncio.sleep(0.5)
+    gate.open(
+        raft=lambda arrival: asyncio.Protocol(),
+        calls=lambda arrival: Callee(handle, ours, arrival),
+    )
+    assert flood.ended.done()
+    assert await early == "x"

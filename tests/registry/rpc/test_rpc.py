@@ -9,8 +9,8 @@ import msgspec
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from support.scenarios import in_world
 
-from lictor.raft.simulation.world import World
 from lictor.raft.transport.handshake import Versions
 from lictor.registry.errors import NotFound, Overloaded, Refused, Unavailable
 from lictor.registry.model.commands import SERVER, ReplaceIntention, SetKey
@@ -114,25 +114,23 @@ def test_errors_keep_their_class_and_get_the_rpc_prefix():
     assert str(raised(failed(ValueError("a secret")))) == "rpc error making call: internal error"
 
 
-def test_many_calls_share_a_connection_and_come_back_in_any_order():
+@in_world(seed=1)
+async def test_many_calls_share_a_connection_and_come_back_in_any_order(world):
     async def handle(call):
         await asyncio.sleep(1.0 / int(call.session))
         return returned(call.session)
 
-    async def story(world, address):
-        callers = calling(world)
-        outcomes = await asyncio.gather(
-            *(callers.call(address, Renew(str(number))) for number in range(1, 50))
-        )
-        await callers.close()
-        return [result_of(outcome) for outcome in outcomes]
-
-    with World(seed=1) as world:
-        address, _ = served(world, handle)
-        assert world.run(story(world, address)) == [str(number) for number in range(1, 50)]
+    address, _ = await served(world, handle)
+    callers = calling(world)
+    outcomes = await asyncio.gather(
+        *(callers.call(address, Renew(str(number))) for number in range(1, 50))
+    )
+    await callers.close()
+    assert [result_of(outcome) for outcome in outcomes] == [str(number) for number in range(1, 50)]
 
 
-def test_a_handler_exception_fails_only_its_call():
+@in_world(seed=1)
+async def test_a_handler_exception_fails_only_its_call(world):
     async def handle(call):
         if isinstance(call, Write):
             raise Refused("not this")
@@ -140,77 +138,64 @@ def test_a_handler_exception_fails_only_its_call():
             return Redirect("10.0.0.9:8300")
         raise ZeroDivisionError
 
-    async def story(world, address):
-        callers = calling(world)
-        calls = (Write(SetKey("a", b""), SERVER), Status(), Renew("x"))
-        outcomes = [await callers.call(address, call) for call in calls]
-        await callers.close()
-        return outcomes
-
-    with World(seed=1) as world:
-        address, _ = served(world, handle)
-        assert world.run(story(world, address)) == [
-            Failed("Refused", "not this"),
-            Redirect("10.0.0.9:8300"),
-            Failed("RegistryError", "internal error"),
-        ]
+    address, _ = await served(world, handle)
+    callers = calling(world)
+    calls = (Write(SetKey("a", b""), SERVER), Status(), Renew("x"))
+    outcomes = [await callers.call(address, call) for call in calls]
+    await callers.close()
+    assert outcomes == [
+        Failed("Refused", "not this"),
+        Redirect("10.0.0.9:8300"),
+        Failed("RegistryError", "internal error"),
+    ]
 
 
-def test_a_connection_that_is_lost_leaves_the_outcome_open_and_is_made_again():
+@in_world(seed=1)
+async def test_a_connection_that_is_lost_leaves_the_outcome_open_and_is_made_again(world):
     async def handle(call):
         if call == Renew("never"):
             await asyncio.get_running_loop().create_future()
         return returned("done")
 
-    async def story(world, address):
-        callers = calling(world)
-        waiting = asyncio.ensure_future(callers.call(address, Renew("never")))
-        await asyncio.sleep(1.0)
-        for caller in callers._callers.values():
-            caller.abort()
-        with pytest.raises(Unavailable, match="rpc error making call: EOF"):
-            await waiting
-        assert isinstance(await callers.call(address, Renew("x")), Returned)
-        with pytest.raises(TimeoutError):
-            await callers.call("10.0.0.77:1", Renew("x"))
-        await callers.close()
-
-    with World(seed=1) as world:
-        address, _ = served(world, handle)
-        world.run(story(world, address))
+    address, _ = await served(world, handle)
+    callers = calling(world)
+    waiting = asyncio.ensure_future(callers.call(address, Renew("never")))
+    await asyncio.sleep(1.0)
+    for caller in callers._callers.values():
+        caller.abort()
+    with pytest.raises(Unavailable, match="rpc error making call: EOF"):
+        await waiting
+    assert isinstance(await callers.call(address, Renew("x")), Returned)
+    with pytest.raises(TimeoutError):
+        await callers.call("10.0.0.77:1", Renew("x"))
+    await callers.close()
 
 
-def test_an_answer_may_be_longer_than_a_question():
+@in_world(seed=1)
+async def test_an_answer_may_be_longer_than_a_question(world):
     async def handle(call):
         return returned(bytes(FRAME_LIMIT + 1))
 
-    async def story(world, address):
-        callers = calling(world)
-        outcomes = await asyncio.gather(*[callers.call(address, Renew("x")) for _ in range(3)])
-        assert [len(result_of(each, bytes)) for each in outcomes] == [FRAME_LIMIT + 1] * 3
-        await callers.close()
-
-    with World(seed=1) as world:
-        address, _ = served(world, handle)
-        world.run(story(world, address))
+    address, _ = await served(world, handle)
+    callers = calling(world)
+    outcomes = await asyncio.gather(*[callers.call(address, Renew("x")) for _ in range(3)])
+    assert [len(result_of(each, bytes)) for each in outcomes] == [FRAME_LIMIT + 1] * 3
+    await callers.close()
 
 
-def test_an_older_release_gets_an_error_for_an_oversized_result():
+@in_world(seed=1)
+async def test_an_older_release_gets_an_error_for_an_oversized_result(world):
     """It would end the connection, and with it every other call."""
 
     async def handle(call):
         return returned(bytes(FRAME_LIMIT + 1))
 
-    async def story(world, address):
-        callers = calling(world, versions=Versions(1, 1))
-        outcome = await callers.call(address, Renew("x"))
-        assert isinstance(outcome, Failed)
-        assert outcome.kind == "TooLarge"
-        await callers.close()
-
-    with World(seed=1) as world:
-        address, _ = served(world, handle)
-        world.run(story(world, address))
+    address, _ = await served(world, handle)
+    callers = calling(world, versions=Versions(1, 1))
+    outcome = await callers.call(address, Renew("x"))
+    assert isinstance(outcome, Failed)
+    assert outcome.kind == "TooLarge"
+    await callers.close()
 
 
 @pytest.mark.parametrize(
@@ -224,22 +209,19 @@ def test_an_older_release_gets_an_error_for_an_oversized_result():
         watch_call(DumpGateway("g"), index=0, as_of=0),
     ],
 )
-def test_an_older_release_is_not_sent_unsupported_calls(call):
+@in_world(seed=1)
+async def test_an_older_release_is_not_sent_unsupported_calls(world, *, call):
     """It would end the connection, and with it every other call."""
 
     async def handle(call):
         return returned(None)
 
-    async def story(world, address):
-        callers = calling(world)
-        with pytest.raises(Refused, match="of an older release"):
-            await callers.call(address, call)
-        assert isinstance(await callers.call(address, Renew("x")), Returned)
-        await callers.close()
-
-    with World(seed=1) as world:
-        address, _ = served(world, handle, versions=Versions(1, 1))
-        world.run(story(world, address))
+    address, _ = await served(world, handle, versions=Versions(1, 1))
+    callers = calling(world)
+    with pytest.raises(Refused, match="of an older release"):
+        await callers.call(address, call)
+    assert isinstance(await callers.call(address, Renew("x")), Returned)
+    await callers.close()
 
 
 @pytest.mark.parametrize("question", [ReadUsage(), ServiceHealth("web", merged=True)])
@@ -248,29 +230,27 @@ def test_each_protocol_version_supports_its_calls(question):
     assert [is_known(call, version) for version in (1, 2, 3)] == [False, False, True]
 
 
-def test_a_connection_that_is_about_to_end_is_not_called_on():
+@in_world(seed=1)
+async def test_a_connection_that_is_about_to_end_is_not_called_on(world):
     """Its callers would not know whether their writes were executed."""
 
     async def handle(call):
         return returned("done")
 
-    async def story(world, address):
-        callers = calling(world)
-        await callers.call(address, Renew("x"))
-        (caller,) = callers._callers.values()
-        caller.transport.close()
-        assert not caller.lost
-        assert isinstance(await callers.call(address, Renew("x")), Returned)
-        await callers.close()
-
-    with World(seed=1) as world:
-        address, _ = served(world, handle)
-        world.run(story(world, address))
+    address, _ = await served(world, handle)
+    callers = calling(world)
+    await callers.call(address, Renew("x"))
+    (caller,) = callers._callers.values()
+    caller.transport.close()
+    assert not caller.lost
+    assert isinstance(await callers.call(address, Renew("x")), Returned)
+    await callers.close()
 
 
 @pytest.mark.parametrize("is_far", [False, True])
 @pytest.mark.parametrize("end", ["call", "connection"])
-def test_an_abandoned_read_is_cancelled_and_a_write_is_not(end, is_far):
+@in_world(seed=1)
+async def test_an_abandoned_read_is_cancelled_and_a_write_is_not(world, *, end, is_far):
     begun, given_up = [], []
 
     async def handle(call):
@@ -284,55 +264,46 @@ def test_an_abandoned_read_is_cancelled_and_a_write_is_not(end, is_far):
 
     question = reading_call(ReadKey("k"), mode="default", index=7, wait=300.0)
     asked = Forward("dc2", question) if is_far else question
-
-    async def story(world, address):
-        callers = calling(world)
-        calls = (asked, Write(SetKey("k", b"1"), SERVER))
-        waiting = [asyncio.ensure_future(callers.call(address, call)) for call in calls]
-        await asyncio.sleep(1.0)
-        assert len(begun) == 2
-        if end == "call":
-            for each in waiting:
-                each.cancel()
-        else:
-            await callers.close()
-        await asyncio.gather(*waiting, return_exceptions=True)
-        await asyncio.sleep(1.0)
-        assert given_up == [asked]
+    address, _ = await served(world, handle)
+    callers = calling(world)
+    calls = (asked, Write(SetKey("k", b"1"), SERVER))
+    waiting = [asyncio.ensure_future(callers.call(address, call)) for call in calls]
+    await asyncio.sleep(1.0)
+    assert len(begun) == 2
+    if end == "call":
+        for each in waiting:
+            each.cancel()
+    else:
         await callers.close()
+    await asyncio.gather(*waiting, return_exceptions=True)
+    await asyncio.sleep(1.0)
+    assert given_up == [asked]
+    await callers.close()
 
-    with World(seed=1) as world:
-        address, _ = served(world, handle)
-        world.run(story(world, address))
 
-
-def test_a_frozen_server_is_detected():
+@in_world(seed=1)
+async def test_a_frozen_server_is_detected(world):
     async def handle(call):
         await asyncio.sleep(float(call.session))
         return returned("done")
 
-    async def story(world, address):
-        callers = calling(world)
-        assert isinstance(
-            await callers.call(address, Renew("30")), Returned
-        )  # it says so: it lives
-        server, began = world.host("server"), world.now
-        world.pause(server)
-        with pytest.raises(Unavailable, match="rpc error making call: EOF"):
-            await callers.call(address, Renew("0"))
-        assert world.now - began <= 2 * PING_AFTER + PING_TIMEOUT + 0.1
-        world.resume(server)
-        assert isinstance(await callers.call(address, Renew("0")), Returned)
-        await asyncio.sleep(PING_AFTER * 3)
-        assert not callers._watches
-        await callers.close()
-
-    with World(seed=1) as world:
-        address, _ = served(world, handle)
-        world.run(story(world, address))
+    address, _ = await served(world, handle)
+    callers = calling(world)
+    assert isinstance(await callers.call(address, Renew("30")), Returned)  # it says so: it lives
+    server, began = world.host("server"), world.now
+    world.pause(server)
+    with pytest.raises(Unavailable, match="rpc error making call: EOF"):
+        await callers.call(address, Renew("0"))
+    assert world.now - began <= 2 * PING_AFTER + PING_TIMEOUT + 0.1
+    world.resume(server)
+    assert isinstance(await callers.call(address, Renew("0")), Returned)
+    await asyncio.sleep(PING_AFTER * 3)
+    assert not callers._watches
+    await callers.close()
 
 
-def test_too_many_calls_are_refused_before_they_are_sent(monkeypatch):
+@in_world(seed=1)
+async def test_too_many_calls_are_refused_before_they_are_sent(world, *, monkeypatch):
     monkeypatch.setattr(connection, "MAX_CALLS", 2)
 
     async def handle(call):
@@ -340,23 +311,20 @@ def test_too_many_calls_are_refused_before_they_are_sent(monkeypatch):
             await asyncio.sleep(10.0)
         return returned("done")
 
-    async def story(world, address):
-        callers = calling(world)
-        await callers.call(address, Renew("opens the connection"))
-        running = [asyncio.ensure_future(callers.call(address, Renew("x"))) for _ in range(2)]
-        await asyncio.sleep(1.0)
-        with pytest.raises(Overloaded):
-            await callers.call(address, Renew("one too many"))
-        await asyncio.gather(*running)
-        await callers.close()
-
-    with World(seed=1) as world:
-        address, _ = served(world, handle)
-        world.run(story(world, address))
+    address, _ = await served(world, handle)
+    callers = calling(world)
+    await callers.call(address, Renew("opens the connection"))
+    running = [asyncio.ensure_future(callers.call(address, Renew("x"))) for _ in range(2)]
+    await asyncio.sleep(1.0)
+    with pytest.raises(Overloaded):
+        await callers.call(address, Renew("one too many"))
+    await asyncio.gather(*running)
+    await callers.close()
 
 
 @pytest.mark.parametrize("is_far", [False, True])
-def test_blocking_queries_leave_capacity_for_writes(monkeypatch, is_far):
+@in_world(seed=1)
+async def test_blocking_queries_leave_capacity_for_writes(world, *, monkeypatch, is_far):
     monkeypatch.setattr(connection, "MAX_CALLS", 4)
 
     async def handle(call):
@@ -367,18 +335,14 @@ def test_blocking_queries_leave_capacity_for_writes(monkeypatch, is_far):
     question = reading_call(ReadKey("k"), mode="default", index=7, wait=300.0)
     call = Forward("dc2", question) if is_far else question
 
-    async def story(world, address):
-        callers = calling(world)
-        asked = [asyncio.ensure_future(callers.call(address, call)) for _ in range(4)]
-        await asyncio.sleep(1.0)
-        assert isinstance(await callers.call(address, Renew("x")), Returned)
-        outcomes = await asyncio.gather(*asked, return_exceptions=True)
-        assert [type(each) for each in outcomes].count(Overloaded) == 1
-        await callers.close()
-
-    with World(seed=1) as world:
-        address, _ = served(world, handle)
-        world.run(story(world, address))
+    address, _ = await served(world, handle)
+    callers = calling(world)
+    asked = [asyncio.ensure_future(callers.call(address, call)) for _ in range(4)]
+    await asyncio.sleep(1.0)
+    assert isinstance(await callers.call(address, Renew("x")), Returned)
+    outcomes = await asyncio.gather(*asked, return_exceptions=True)
+    assert [type(each) for each in outcomes].count(Overloaded) == 1
+    await callers.close()
 
 
 @pytest.mark.parametrize(
@@ -386,36 +350,30 @@ def test_blocking_queries_leave_capacity_for_writes(monkeypatch, is_far):
     [b"GET / HTTP/1.1\r\n\r\n", b"LRPC\x09", PREFACE + b"\xff\xff\xff\xff" + bytes(9), b""],
     ids=["http", "version", "giant", "silence"],
 )
-def test_unknown_protocols_are_rejected(payload):
+@in_world(seed=1)
+async def test_unknown_protocols_are_rejected(world, *, payload):
     async def handle(call):
         raise AssertionError(call)
 
-    async def story(world):
-        host = world.host("server")
-        transport, raw_peer = await world.host("client").runtime.network.connect_stream(
-            RawPeer, host.address, PORT, timeout=1.0
-        )
-        transport.write(payload)
-        await asyncio.wait_for(raw_peer.ended, 10.0)
-
-    with World(seed=1) as world:
-        served(world, handle)
-        world.run(story(world))
+    await served(world, handle)
+    host = world.host("server")
+    transport, raw_peer = await world.host("client").runtime.network.connect_stream(
+        RawPeer, host.address, PORT, timeout=1.0
+    )
+    transport.write(payload)
+    await asyncio.wait_for(raw_peer.ended, 10.0)
 
 
-def test_a_leading_zero_byte_selects_raft():
-    async def story(world):
-        host = world.host("server")
-        transport, _ = await world.host("client").runtime.network.connect_stream(
-            RawPeer, host.address, PORT, timeout=1.0
-        )
-        transport.write(b"\x00\x00")
-        await asyncio.sleep(1.0)
-        transport.write(b"\x01rest")
-        await asyncio.sleep(1.0)
-        transport.close()
-
-    with World(seed=1) as world:
-        _, streams = served(world, None)
-        world.run(story(world))
-        assert [stream.received for stream in streams] == [b"\x00\x00\x01rest"]
+@in_world(seed=1)
+async def test_a_leading_zero_byte_selects_raft(world):
+    _, streams = await served(world, None)
+    host = world.host("server")
+    transport, _ = await world.host("client").runtime.network.connect_stream(
+        RawPeer, host.address, PORT, timeout=1.0
+    )
+    transport.write(b"\x00\x00")
+    await asyncio.sleep(1.0)
+    transport.write(b"\x01rest")
+    await asyncio.sleep(1.0)
+    transport.close()
+    assert [stream.received for stream in streams] == [b"\x00\x00\x01rest"]

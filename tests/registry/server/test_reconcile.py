@@ -4,6 +4,7 @@ import asyncio
 
 import msgspec
 import pytest
+from support.scenarios import run_by
 
 from lictor.raft.simulation.world import World
 from lictor.registry.cluster.reconciler import Reconciler
@@ -67,51 +68,45 @@ def play(story, *names):
         world.run(whole())
 
 
-def test_a_member_that_came_back_while_others_are_taken_out_stays():
-    async def story(reconciler, leader, pool):
-        for name in "ab":
-            reconciler.note(MemberEvent(MemberChange.LEAVE, pool.by_name.pop(name)))
-        reconciling = asyncio.ensure_future(reconciler.reconcile(full=False))
-        await asyncio.sleep(0)
-        pool.by_name["b"] = member("b")
-        reconciler.note(MemberEvent(MemberChange.JOIN, member("b")))
-        leader.turn.set()
-        await reconciling
-        assert leader.written == [(DeregisterEntity, "a")]
-
-    play(story, "a", "b")
+@run_by(play, "a", "b")
+async def test_a_member_that_came_back_while_others_are_taken_out_stays(reconciler, leader, pool):
+    for name in "ab":
+        reconciler.note(MemberEvent(MemberChange.LEAVE, pool.by_name.pop(name)))
+    reconciling = asyncio.ensure_future(reconciler.reconcile(full=False))
+    await asyncio.sleep(0)
+    pool.by_name["b"] = member("b")
+    reconciler.note(MemberEvent(MemberChange.JOIN, member("b")))
+    leader.turn.set()
+    await reconciling
+    assert leader.written == [(DeregisterEntity, "a")]
 
 
-def test_a_member_that_fails_during_reconciliation_is_not_forgotten():
-    async def story(reconciler, leader, pool):
-        def fail(name):
-            pool.by_name[name] = member(name, MemberStatus.FAILED)
-            reconciler.note(MemberEvent(MemberChange.FAILED, pool.by_name[name]))
+@run_by(play, "a", "b")
+async def test_a_member_that_fails_during_reconciliation_is_not_forgotten(reconciler, leader, pool):
+    def fail(name):
+        pool.by_name[name] = member(name, MemberStatus.FAILED)
+        reconciler.note(MemberEvent(MemberChange.FAILED, pool.by_name[name]))
 
-        fail("a")
-        reconciling = asyncio.ensure_future(reconciler.reconcile(full=False))
-        await asyncio.sleep(0)
-        fail("b")
-        leader.turn.set()
-        await reconciling
-        await reconciler.reconcile(full=False)
-        assert leader.written == [(RegisterEntity, "a"), (RegisterEntity, "b")]
-
-    play(story, "a", "b")
+    fail("a")
+    reconciling = asyncio.ensure_future(reconciler.reconcile(full=False))
+    await asyncio.sleep(0)
+    fail("b")
+    leader.turn.set()
+    await reconciling
+    await reconciler.reconcile(full=False)
+    assert leader.written == [(RegisterEntity, "a"), (RegisterEntity, "b")]
 
 
-def test_a_refused_member_does_not_block_the_others():
-    async def story(reconciler, leader, pool):
-        leader.turn.set()
-        leader.refuses = "a"
-        for name in "abc":
-            pool.by_name[name] = member(name, MemberStatus.FAILED)
-            reconciler.note(MemberEvent(MemberChange.FAILED, pool.by_name[name]))
-        reconciler.note(MemberEvent(MemberChange.LEAVE, pool.by_name.pop("c")))
-        await reconciler.reconcile(full=False)
-        assert leader.written == [(RegisterEntity, "b"), (DeregisterEntity, "c")]
-
-    play(story, "a", "b", "c")
+@run_by(play, "a", "b", "c")
+async def test_a_refused_member_does_not_block_the_others(reconciler, leader, pool):
+    leader.turn.set()
+    leader.refuses = "a"
+    for name in "abc":
+        pool.by_name[name] = member(name, MemberStatus.FAILED)
+        reconciler.note(MemberEvent(MemberChange.FAILED, pool.by_name[name]))
+    reconciler.note(MemberEvent(MemberChange.LEAVE, pool.by_name.pop("c")))
+    await reconciler.reconcile(full=False)
+    assert leader.written == [(RegisterEntity, "b"), (DeregisterEntity, "c")]
 
 
 @pytest.mark.parametrize("address", ["x", "y"])

@@ -2,7 +2,8 @@
 
 import asyncio
 
-from lictor.raft.simulation.world import World
+from support.scenarios import in_world
+
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands import SERVER, SetKey, decode
 from lictor.registry.server.replica import Replica
@@ -34,27 +35,24 @@ class Leader:
         return self.times[-1]
 
 
-def test_the_logs_time_goes_on_whatever_the_wall_clock_does():
+@in_world(seed=1)
+async def test_the_logs_time_goes_on_whatever_the_wall_clock_does(world):
     """Locks wait for it: a clock that was two hours ahead would hold them up for two hours."""
+    host = world.host("n")
+    clock, machine = host.clock, FSM()
+    clock.wall_error = 7_200.0
+    ahead = Leader(host.runtime, machine)
+    began = ahead.write()
+    clock.wall_error = 0.0
+    await clock.sleep(15.0)
+    passed = [ahead.write() - began]
 
-    async def story(host):
-        clock, machine = host.clock, FSM()
-        clock.wall_error = 7_200.0
-        ahead = Leader(host.runtime, machine)
-        began = ahead.write()
-        clock.wall_error = 0.0
-        await clock.sleep(15.0)
-        passed = [ahead.write() - began]
-
-        chunks = []
-        machine.snapshot()(chunks.append)
-        restarted = FSM()
-        restarted.rebuild(chunks)()
-        after = Leader(host.runtime, restarted)
-        passed.append(after.write() - began)
-        await clock.sleep(15.0)
-        passed.append(after.write() - began)
-        return [round(each / SECOND) for each in passed]
-
-    with World(seed=1) as world:
-        assert world.run(story(world.host("n"))) == [15, 15, 30]
+    chunks = []
+    machine.snapshot()(chunks.append)
+    restarted = FSM()
+    restarted.rebuild(chunks)()
+    after = Leader(host.runtime, restarted)
+    passed.append(after.write() - began)
+    await clock.sleep(15.0)
+    passed.append(after.write() - began)
+    assert [round(each / SECOND) for each in passed] == [15, 15, 30]

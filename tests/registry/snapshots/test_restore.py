@@ -4,6 +4,7 @@ import asyncio
 import struct
 
 import pytest
+from support.scenarios import run_by
 
 from lictor.raft.simulation.world import World
 from lictor.registry.errors import Refused, RegistryError
@@ -57,88 +58,77 @@ async def sent(host, archive, *, size=1000, **limits):
 
 
 @pytest.mark.parametrize(("keys", "size"), [(3, 1), (2000, 10), (30, 60_000), (3, 500_000)])
-def test_what_was_exported_is_imported_in_parts_of_whole_frames(keys, size):
-    async def story(host):
-        state = filled(keys, size)
-        upload = await sent(host, await archived(host, state), size=7777)
-        meta = await upload.check()
-        assert (meta.index, meta.term) == (keys, 3)
-        parts = [part async for part in upload.parts()]
-        for part in parts:
-            at = 0
-            while at < len(part):
-                at += 4 + struct.unpack_from(">I", part, at)[0]
-            assert at == len(part)
-        assert max(map(len, parts)) <= max(PART_BYTES, BATCH_BYTES + 2 * size)
-        assert State.restored(parts).kv.rows == state.kv.rows
-        await upload.close()
-        await upload.close()
-
-    play(story)
+@run_by(play)
+async def test_what_was_exported_is_imported_in_parts_of_whole_frames(host, *, keys, size):
+    state = filled(keys, size)
+    upload = await sent(host, await archived(host, state), size=7777)
+    meta = await upload.check()
+    assert (meta.index, meta.term) == (keys, 3)
+    parts = [part async for part in upload.parts()]
+    for part in parts:
+        at = 0
+        while at < len(part):
+            at += 4 + struct.unpack_from(">I", part, at)[0]
+        assert at == len(part)
+    assert max(map(len, parts)) <= max(PART_BYTES, BATCH_BYTES + 2 * size)
+    assert State.restored(parts).kv.rows == state.kv.rows
+    await upload.close()
+    await upload.close()
 
 
-def test_a_record_that_many_writes_have_made_long_is_imported_in_several_parts():
+@run_by(play)
+async def test_a_record_that_many_writes_have_made_long_is_imported_in_several_parts(host):
     """Each rule is a command, and all rules of one destination are one record."""
-
-    async def story(host):
-        machine = FSM()
-        for number in range(4):
-            rule = SourceIntention(
-                name=f"{number}{'x' * 700_000}", action="allow", precedence=9, type="consul"
-            )
-            machine.apply([(number + 1, encode(Entry(0, SERVER, SetIntention("web", rule))))])
-        upload = await sent(host, await archived(host, machine.state), size=100_000)
-        await upload.check()
-        parts = [part async for part in upload.parts()]
-        assert max(map(len, parts)) <= PART_LIMIT
-        assert State.restored(parts).intentions.rows == machine.state.intentions.rows
-        await upload.close()
-
-    play(story)
+    machine = FSM()
+    for number in range(4):
+        rule = SourceIntention(
+            name=f"{number}{'x' * 700_000}", action="allow", precedence=9, type="consul"
+        )
+        machine.apply([(number + 1, encode(Entry(0, SERVER, SetIntention("web", rule))))])
+    upload = await sent(host, await archived(host, machine.state), size=100_000)
+    await upload.check()
+    parts = [part async for part in upload.parts()]
+    assert max(map(len, parts)) <= PART_LIMIT
+    assert State.restored(parts).intentions.rows == machine.state.intentions.rows
+    await upload.close()
 
 
-def test_more_than_the_limit_is_refused_before_it_is_stored():
-    async def story(host):
-        archive = await archived(host, filled(100, 1000))
-        with pytest.raises(Refused, match="at most 5000 are read"):
-            await sent(host, archive, limit=5000)
-
-    play(story)
+@run_by(play)
+async def test_more_than_the_limit_is_refused_before_it_is_stored(host):
+    archive = await archived(host, filled(100, 1000))
+    with pytest.raises(Refused, match="at most 5000 are read"):
+        await sent(host, archive, limit=5000)
 
 
-def test_a_disk_error_is_reported():
-    async def story(host):
-        archive = await archived(host, filled(1, 1))
+@run_by(play)
+async def test_a_disk_error_is_reported(host):
+    archive = await archived(host, filled(1, 1))
 
-        def full(directory):
-            raise OSError(28, "No space left on device")
+    def full(directory):
+        raise OSError(28, "No space left on device")
 
-        host.disk.scratch = full
-        with pytest.raises(RegistryError, match="No space left on device"):
-            await sent(host, archive)
-        export = Export(
-            StateCopy(State()), Cluster(1, ()), host.runtime,
-            directory=None, known_leader=True, last_contact=0.0,
-        )  # fmt: skip
-        with pytest.raises(OSError, match="No space left"):
-            await export.prepare()
-        await export.close()
-
-    play(story)
-
-
-def test_exports_interleave_and_can_be_closed_at_any_time():
-    async def story(host):
-        state = filled(500, 1000)
-        first, second = await asyncio.gather(archived(host, state), archived(host, state))
-        assert first == second
-        export = Export(
-            StateCopy(state), Cluster(1, ()), host.runtime,
-            directory=None, known_leader=True, last_contact=0.0,
-        )  # fmt: skip
+    host.disk.scratch = full
+    with pytest.raises(RegistryError, match="No space left on device"):
+        await sent(host, archive)
+    export = Export(
+        StateCopy(State()), Cluster(1, ()), host.runtime,
+        directory=None, known_leader=True, last_contact=0.0,
+    )  # fmt: skip
+    with pytest.raises(OSError, match="No space left"):
         await export.prepare()
-        await export.next()
-        await export.close()
-        assert await export.next() == b""
+    await export.close()
 
-    play(story)
+
+@run_by(play)
+async def test_exports_interleave_and_can_be_closed_at_any_time(host):
+    state = filled(500, 1000)
+    first, second = await asyncio.gather(archived(host, state), archived(host, state))
+    assert first == second
+    export = Export(
+        StateCopy(state), Cluster(1, ()), host.runtime,
+        directory=None, known_leader=True, last_contact=0.0,
+    )  # fmt: skip
+    await export.prepare()
+    await export.next()
+    await export.close()
+    assert await export.next() == b""

@@ -5,6 +5,7 @@ import io
 from pathlib import Path
 
 import pytest
+from support.scenarios import run_by
 
 from lictor.raft.simulation.world import World
 from lictor.registry.errors import NoLeader
@@ -61,110 +62,94 @@ def story(scenario):
         world.run(with_server(world), limit=1e6)
 
 
-def test_snapshots_are_saved_at_once_then_hourly_and_pruned():
-    async def scenario(server):
-        await asyncio.sleep(10.0)
-        first = server.files()
-        assert len(first) == 1
-        await asyncio.sleep(2 * 3600.0)
-        assert (len(server.files()), server.files()[0]) == (3, first[0])
-        await asyncio.sleep(3600.0)
-        assert len(server.files()) == 3
-        assert first[0] not in server.files()
-        content = server.host.disk.read(HOURLY.directory / server.files()[-1])
-        assert verify(io.BytesIO(content)).version == 1
-
-    story(scenario)
+@run_by(story)
+async def test_snapshots_are_saved_at_once_then_hourly_and_pruned(server):
+    await asyncio.sleep(10.0)
+    first = server.files()
+    assert len(first) == 1
+    await asyncio.sleep(2 * 3600.0)
+    assert (len(server.files()), server.files()[0]) == (3, first[0])
+    await asyncio.sleep(3600.0)
+    assert len(server.files()) == 3
+    assert first[0] not in server.files()
+    content = server.host.disk.read(HOURLY.directory / server.files()[-1])
+    assert verify(io.BytesIO(content)).version == 1
 
 
-def test_only_the_leader_saves_snapshots():
-    async def scenario(server):
-        server.leads = False
-        await asyncio.sleep(7200.0)
-        assert server.files() == []
-        server.leads = True
-        await asyncio.sleep(10.0)
-        assert len(server.files()) == 1
-
-    story(scenario)
+@run_by(story)
+async def test_only_the_leader_saves_snapshots(server):
+    server.leads = False
+    await asyncio.sleep(7200.0)
+    assert server.files() == []
+    server.leads = True
+    await asyncio.sleep(10.0)
+    assert len(server.files()) == 1
 
 
-def test_snapshots_from_before_a_restart_count():
-    async def scenario(server):
-        await asyncio.sleep(1800.0)
-        again = asyncio.ensure_future(server.scheduler().run())
-        await asyncio.sleep(600.0)
-        assert len(server.files()) == 1
-        again.cancel()
-
-    story(scenario)
+@run_by(story)
+async def test_snapshots_from_before_a_restart_count(server):
+    await asyncio.sleep(1800.0)
+    again = asyncio.ensure_future(server.scheduler().run())
+    await asyncio.sleep(600.0)
+    assert len(server.files()) == 1
+    again.cancel()
 
 
-def test_files_of_others_are_left_alone():
-    async def scenario(server):
-        server.host.disk.write_atomic(HOURLY.directory / "consul-mine.snap", b"x")
-        server.host.disk.write_atomic(HOURLY.directory / "other-1.snap", b"x")
-        await asyncio.sleep(5 * 3600.0)
-        assert {"consul-mine.snap", "other-1.snap"} < set(server.files())
-        assert len(server.files()) == 5
-
-    story(scenario)
+@run_by(story)
+async def test_files_of_others_are_left_alone(server):
+    server.host.disk.write_atomic(HOURLY.directory / "consul-mine.snap", b"x")
+    server.host.disk.write_atomic(HOURLY.directory / "other-1.snap", b"x")
+    await asyncio.sleep(5 * 3600.0)
+    assert {"consul-mine.snap", "other-1.snap"} < set(server.files())
+    assert len(server.files()) == 5
 
 
 @pytest.mark.parametrize("failure", [NoLeader("No cluster leader"), OSError(28, "no space")])
-def test_a_failure_is_tried_again_soon(failure):
-    async def scenario(server):
-        server.failure = failure
-        await asyncio.sleep(30.0)
-        assert server.files() == []
-        server.failure = None
-        await asyncio.sleep(60.0)
-        assert len(server.files()) == 1
-
-    story(scenario)
+@run_by(story)
+async def test_a_failure_is_tried_again_soon(server, *, failure):
+    server.failure = failure
+    await asyncio.sleep(30.0)
+    assert server.files() == []
+    server.failure = None
+    await asyncio.sleep(60.0)
+    assert len(server.files()) == 1
 
 
-def test_a_full_disk_leaves_no_part_of_a_file():
-    async def scenario(server):
-        await asyncio.sleep(10.0)
-        before = server.files()
-        server.host.disk.failure = OSError(28, "no space left on the disk")
-        await asyncio.sleep(2 * 3600.0)
-        assert server.files() == before
-        server.host.disk.failure = None
-        await asyncio.sleep(70.0)
-        assert len(server.files()) == 2
-
-    story(scenario)
+@run_by(story)
+async def test_a_full_disk_leaves_no_part_of_a_file(server):
+    await asyncio.sleep(10.0)
+    before = server.files()
+    server.host.disk.failure = OSError(28, "no space left on the disk")
+    await asyncio.sleep(2 * 3600.0)
+    assert server.files() == before
+    server.host.disk.failure = None
+    await asyncio.sleep(70.0)
+    assert len(server.files()) == 2
 
 
-def test_a_clock_that_was_set_back_puts_the_next_off_by_one_interval_at_most():
-    async def scenario(server):
-        wall = server.host.runtime.clock.wall()
-        ahead = {file_name(HOURLY, wall + 1e7 + each) for each in range(HOURLY.retain)}
-        for name in ahead:
-            server.host.disk.write_atomic(HOURLY.directory / name, b"x")
-        await asyncio.sleep(4000.0)
-        assert set(server.files()) - ahead  # and the new file is not the one pruned
-
-    story(scenario)
+@run_by(story)
+async def test_a_clock_that_was_set_back_puts_the_next_off_by_one_interval_at_most(server):
+    wall = server.host.runtime.clock.wall()
+    ahead = {file_name(HOURLY, wall + 1e7 + each) for each in range(HOURLY.retain)}
+    for name in ahead:
+        server.host.disk.write_atomic(HOURLY.directory / name, b"x")
+    await asyncio.sleep(4000.0)
+    assert set(server.files()) - ahead  # and the new file is not the one pruned
 
 
-def test_an_unreadable_directory_is_retried():
-    async def scenario(server):
-        disk = server.host.disk
-        names = disk.names
+@run_by(story)
+async def test_an_unreadable_directory_is_retried(server):
+    disk = server.host.disk
+    names = disk.names
 
-        def fail(directory):
-            raise OSError(116, "Stale file handle")
+    def fail(directory):
+        raise OSError(116, "Stale file handle")
 
-        disk.names = fail
-        await asyncio.sleep(30.0)
-        disk.names = names
-        await asyncio.sleep(60.0)
-        assert len(server.files()) == 1
-
-    story(scenario)
+    disk.names = fail
+    await asyncio.sleep(30.0)
+    disk.names = names
+    await asyncio.sleep(60.0)
+    assert len(server.files()) == 1
 
 
 def test_file_names_encode_the_time_and_exclude_other_files():

@@ -6,6 +6,8 @@ from io import BytesIO
 from pathlib import Path
 from types import SimpleNamespace
 
+from support.scenarios import run_by
+
 from lictor.raft.membership import Configuration
 from lictor.raft.simulation.world import SimulatedDisk, World
 from lictor.registry.fsm.fsm import FSM
@@ -60,51 +62,44 @@ def play(story):
         return world.run(story(Leader(world.host("a").runtime)))
 
 
-def test_an_interrupted_restore_is_abandoned():
+@run_by(play)
+async def test_an_interrupted_restore_is_abandoned(leader):
     """After the caller disconnects, staged parts must not stay in every server's memory."""
-
-    async def story(leader):
-        upload = leader.snapshots.upload()
-        for piece in await leader.archive():
-            await upload.feed(piece)
-        leader.pause = 1.0
-        restoring = asyncio.ensure_future(leader.snapshots.restore(upload, SERVER))
-        await asyncio.sleep(2.5)
-        assert leader.machine.state.staged is not None
-        restoring.cancel()
-        await asyncio.gather(restoring, return_exceptions=True)
-        await asyncio.sleep(10.0)
-        assert leader.machine.state.staged is None
-        await upload.close()
-
-    play(story)
+    upload = leader.snapshots.upload()
+    for piece in await leader.archive():
+        await upload.feed(piece)
+    leader.pause = 1.0
+    restoring = asyncio.ensure_future(leader.snapshots.restore(upload, SERVER))
+    await asyncio.sleep(2.5)
+    assert leader.machine.state.staged is not None
+    restoring.cancel()
+    await asyncio.gather(restoring, return_exceptions=True)
+    await asyncio.sleep(10.0)
+    assert leader.machine.state.staged is None
+    await upload.close()
 
 
-def test_a_long_restore_is_not_closed_as_idle():
-    async def story(leader):
-        pieces = await leader.archive()
-        number = (await leader.snapshots.handle(OpenRestore())).number
-        for piece in pieces:
-            await leader.snapshots.handle(WriteChunk(number, piece))
-        leader.pause = IDLE_TIMEOUT
-        finishing = asyncio.ensure_future(leader.snapshots.handle(FinishRestore(number, SERVER)))
-        await asyncio.sleep(IDLE_TIMEOUT + 1.0)
-        await leader.snapshots.handle(OpenSnapshot(stale=True))
-        assert await finishing == {}
-        assert leader.machine.state.restored_at
-        await leader.snapshots.close()
-
-    play(story)
+@run_by(play)
+async def test_a_long_restore_is_not_closed_as_idle(leader):
+    pieces = await leader.archive()
+    number = (await leader.snapshots.handle(OpenRestore())).number
+    for piece in pieces:
+        await leader.snapshots.handle(WriteChunk(number, piece))
+    leader.pause = IDLE_TIMEOUT
+    finishing = asyncio.ensure_future(leader.snapshots.handle(FinishRestore(number, SERVER)))
+    await asyncio.sleep(IDLE_TIMEOUT + 1.0)
+    await leader.snapshots.handle(OpenSnapshot(stale=True))
+    assert await finishing == {}
+    assert leader.machine.state.restored_at
+    await leader.snapshots.close()
 
 
-def test_an_idle_export_is_removed_from_disk():
-    async def story(leader):
-        await leader.snapshots.handle(OpenSnapshot(stale=True))
-        await asyncio.sleep(2 * IDLE_TIMEOUT)
-        assert not leader.snapshots._open
-        await leader.snapshots.close()
-
-    play(story)
+@run_by(play)
+async def test_an_idle_export_is_removed_from_disk(leader):
+    await leader.snapshots.handle(OpenSnapshot(stale=True))
+    await asyncio.sleep(2 * IDLE_TIMEOUT)
+    assert not leader.snapshots._open
+    await leader.snapshots.close()
 
 
 def test_a_snapshot_is_made_in_memory_when_the_disk_is_full(monkeypatch):

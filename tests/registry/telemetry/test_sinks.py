@@ -6,8 +6,8 @@ import socket
 import pytest
 import uvloop
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
+from support.scenarios import in_world
 
-from lictor.raft.simulation.world import World
 from lictor.registry.telemetry import sinks as pushing
 from lictor.registry.telemetry.collector import MetricNames, PrefixFilter, Sample, Telemetry
 from lictor.registry.telemetry.sinks import PACKET, CounterDeltas, Sink, packets, push_metrics
@@ -103,49 +103,43 @@ def test_metrics_are_exported_under_native_and_consul_names():
     assert [one.name for one in telemetry(only).measured()] == ["consul.raft.last_index"]
 
 
-def test_metrics_are_pushed_every_ten_seconds_despite_an_unreachable_sink():
-    async def story(world):
-        received = []
+@in_world(seed=1)
+async def test_metrics_are_pushed_every_ten_seconds_despite_an_unreachable_sink(world):
+    received = []
 
-        class Statsd(asyncio.DatagramProtocol):
-            def datagram_received(self, data, addr):
-                received.append((asyncio.get_running_loop().time() - began, data))
+    class Statsd(asyncio.DatagramProtocol):
+        def datagram_received(self, data, addr):
+            received.append((asyncio.get_running_loop().time() - began, data))
 
-        here, there = world.host("a"), world.host("b")
-        await there.spawn(there.runtime.network.serve_datagrams(Statsd, there.address, 8125))
-        began = asyncio.get_running_loop().time()
-        sinks = [Sink("b", 9999, stream=True), Sink("b", 8125)]
-        measured = telemetry(MetricNames()).measured
-        telling = asyncio.ensure_future(here.spawn(push_metrics(sinks, measured, here.runtime)))
-        await asyncio.sleep(25.0)
-        telling.cancel()
-        assert [round(at) for at, _ in received] == [10, 20]
-        assert b"lictor_writes_total.a:2.000000|c\n" in received[0][1]
-        assert b"lictor_writes_total" not in received[1][1]
-        assert b"consul.raft.last_index:7.000000|g\n" in received[1][1]
-
-    with World(seed=1) as world:
-        world.run(story(world))
+    here, there = world.host("a"), world.host("b")
+    await there.spawn(there.runtime.network.serve_datagrams(Statsd, there.address, 8125))
+    began = asyncio.get_running_loop().time()
+    sinks = [Sink("b", 9999, stream=True), Sink("b", 8125)]
+    measured = telemetry(MetricNames()).measured
+    telling = asyncio.ensure_future(here.spawn(push_metrics(sinks, measured, here.runtime)))
+    await asyncio.sleep(25.0)
+    telling.cancel()
+    assert [round(at) for at, _ in received] == [10, 20]
+    assert b"lictor_writes_total.a:2.000000|c\n" in received[0][1]
+    assert b"lictor_writes_total" not in received[1][1]
+    assert b"consul.raft.last_index:7.000000|g\n" in received[1][1]
 
 
-def test_a_failed_collection_is_retried_at_the_next_interval():
-    async def story(world):
-        notifications = []
+@in_world(seed=1)
+async def test_a_failed_collection_is_retried_at_the_next_interval(world):
+    notifications = []
 
-        def measured():
-            notifications.append(world.now)
-            if len(notifications) == 1:
-                raise OSError(24, "Too many open files")
-            return []
+    def measured():
+        notifications.append(world.now)
+        if len(notifications) == 1:
+            raise OSError(24, "Too many open files")
+        return []
 
-        host = world.host("a")
-        telling = asyncio.ensure_future(host.spawn(push_metrics([], measured, host.runtime)))
-        await asyncio.sleep(25.0)
-        telling.cancel()
-        assert len(notifications) == 2
-
-    with World(seed=1) as world:
-        world.run(story(world))
+    host = world.host("a")
+    telling = asyncio.ensure_future(host.spawn(push_metrics([], measured, host.runtime)))
+    await asyncio.sleep(25.0)
+    telling.cancel()
+    assert len(notifications) == 2
 
 
 def test_dogstatsd_may_be_a_unix_socket(tmp_path, monkeypatch):

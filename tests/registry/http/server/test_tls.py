@@ -7,6 +7,7 @@ import ssl
 
 import pytest
 import trustme
+from support.scenarios import run_by
 
 from lictor.raft.simulation.world import World
 from lictor.registry.http.server.tls import PLAIN, TLSConnections
@@ -80,16 +81,14 @@ def play(scenario, context):
 OURS = Outgoing(client_context(), "localhost")
 
 
-def test_https_serves_the_api_and_releases_the_handshake_slot():
-    async def scenario(connect, arrivals):
-        transport, client = await connect(OURS)
-        transport.write(b"hello")
-        await asyncio.sleep(1.0)
-        assert client.received == b"hello"
-        assert len(arrivals) == 0  # from here on the connection is counted with all others
-        transport.close()
-
-    play(scenario, server_context)
+@run_by(play, server_context)
+async def test_https_serves_the_api_and_releases_the_handshake_slot(connect, arrivals):
+    transport, client = await connect(OURS)
+    transport.write(b"hello")
+    await asyncio.sleep(1.0)
+    assert client.received == b"hello"
+    assert len(arrivals) == 0  # from here on the connection is counted with all others
+    transport.close()
 
 
 @pytest.mark.parametrize("secured", [True, False], ids=["close_notify", "FIN"])
@@ -120,14 +119,12 @@ def test_half_close_after_the_last_request_is_answered(secured, monkeypatch):
     play(scenario, server_context)
 
 
-def test_plain_http_on_the_tls_port_gets_a_400():
-    async def scenario(connect, arrivals):
-        transport, client = await connect()
-        transport.write(b"GET /v1/status/leader HTTP/1.1\r\n\r\n")
-        await asyncio.sleep(1.0)
-        assert (client.received, client.lost.is_set()) == (PLAIN, True)
-
-    play(scenario, server_context)
+@run_by(play, server_context)
+async def test_plain_http_on_the_tls_port_gets_a_400(connect, arrivals):
+    transport, client = await connect()
+    transport.write(b"GET /v1/status/leader HTTP/1.1\r\n\r\n")
+    await asyncio.sleep(1.0)
+    assert (client.received, client.lost.is_set()) == (PLAIN, True)
 
 
 def test_a_certificate_is_needed_on_both_sides():

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 from prometheus_client import CollectorRegistry
 from support.memory_server import MemoryServer
+from support.scenarios import run_by
 
 from lictor.connect.ca import certificates
 from lictor.raft.simulation.world import World
@@ -89,15 +90,12 @@ def play(story, *, seed=1, **config):
         return world.run(whole(world), limit=400 * DAY)
 
 
-def test_the_first_leader_makes_one_root_and_the_next_keeps_it():
-    async def story(mesh):
-        first = mesh.roots
-        await mesh.ca.step_down()
-        await mesh.begin()
-        return first, mesh.roots
-
-    first, second = play(story)
-    assert first == second
+@run_by(play)
+async def test_the_first_leader_makes_one_root_and_the_next_keeps_it(mesh):
+    first = mesh.roots
+    await mesh.ca.step_down()
+    await mesh.begin()
+    assert mesh.roots == first
     assert len(first.roots) == 1
     assert first.roots[0].id == first.active_root_id
     assert first.trust_domain == f"{first.roots[0].external_trust_domain}.consul"
@@ -114,42 +112,31 @@ def test_a_request_just_after_the_first_election_waits_for_the_root():
         assert world.run(story(Mesh(world)), limit=DAY).active_root_id
 
 
-def test_a_state_that_is_restored_without_an_authority_gets_one_at_once():
+@run_by(play)
+async def test_a_state_that_is_restored_without_an_authority_gets_one_at_once(mesh):
     """As from a snapshot of Consul's, whose own is left out."""
-
-    async def story(mesh):
-        before = mesh.roots.active_root_id
-        mesh.server.machine.rebuild(State().snapshot().frames())()
-        assert not mesh.roots.roots
-        await asyncio.sleep(5.0)
-        return before, mesh.roots.active_root_id
-
-    before, after = play(story)
-    assert after not in {"", before}
+    before = mesh.roots.active_root_id
+    mesh.server.machine.rebuild(State().snapshot().frames())()
+    assert not mesh.roots.roots
+    await asyncio.sleep(5.0)
+    assert mesh.roots.active_root_id not in {"", before}
 
 
-def test_leadership_lost_and_regained_at_once_restarts_the_routine():
-    async def story(mesh):
-        leaving = mesh.ca.step_down()
-        mesh.ca.lead()
-        await leaving
-        await mesh.configure(PrivateKey=certificates.make_key())
-        await asyncio.sleep(7 * DAY)
-        return len(mesh.roots.roots)  # the duties go on: the old root was forgotten
-
-    assert play(story) == 1
+@run_by(play)
+async def test_leadership_lost_and_regained_at_once_restarts_the_routine(mesh):
+    leaving = mesh.ca.step_down()
+    mesh.ca.lead()
+    await leaving
+    await mesh.configure(PrivateKey=certificates.make_key())
+    await asyncio.sleep(7 * DAY)
+    assert len(mesh.roots.roots) == 1  # the duties go on: the old root was forgotten
 
 
-def test_the_configuration_file_sets_it_up():
-    async def story(mesh):
-        config = mesh.server.machine.answers.get(ReadCAConfiguration()).value
-        leaf, _, _ = await mesh.leaves.get("web")
-        return mesh.roots.trust_domain, config.config, leaf
-
-    domain, config, leaf = play(
-        story, cluster_id="AAAA2222-0000-0000-0000-000000000000", leaf_cert_ttl="24h"
-    )
-    assert domain == "aaaa2222-0000-0000-0000-000000000000.consul"
+@run_by(play, cluster_id="AAAA2222-0000-0000-0000-000000000000", leaf_cert_ttl="24h")
+async def test_the_configuration_file_sets_it_up(mesh):
+    config = mesh.server.machine.answers.get(ReadCAConfiguration()).value.config
+    leaf, _, _ = await mesh.leaves.get("web")
+    assert mesh.roots.trust_domain == "aaaa2222-0000-0000-0000-000000000000.consul"
     assert config["LeafCertTTL"] == "24h"
     assert "ClusterID" not in config
     validity = certificates.validity_of(certificates.read_certificate(leaf.cert_pem))
@@ -157,63 +144,53 @@ def test_the_configuration_file_sets_it_up():
 
 
 @pytest.mark.parametrize(("ttl", "seconds"), [("1ms", 2), ("10s", 10), ("1m", 60), ("5m", 300)])
-def test_short_lived_leaves_are_good_when_made_and_renewed_when_due(ttl, seconds):
-    async def story(mesh):
-        await mesh.configure(SkipValidate=True, LeafCertTTL=ttl)
-        first, _, _ = await mesh.leaves.get("web")
-        left = certificates.validity_of(certificates.read_certificate(first.cert_pem)).not_after
-        left -= mesh.wall
-        await asyncio.sleep(10 * seconds)
-        last, known, _ = await mesh.leaves.get("web")
-        serials = [int(leaf.serial_number.replace(":", ""), 16) for leaf in (first, last)]
-        return left, known, serials[1] - serials[0]
-
-    left, known, renewals = play(story)
+@run_by(play)
+async def test_short_lived_leaves_are_good_when_made_and_renewed_when_due(mesh, *, ttl, seconds):
+    await mesh.configure(SkipValidate=True, LeafCertTTL=ttl)
+    first, _, _ = await mesh.leaves.get("web")
+    left = certificates.validity_of(certificates.read_certificate(first.cert_pem)).not_after
+    left -= mesh.wall
+    await asyncio.sleep(10 * seconds)
+    last, known, _ = await mesh.leaves.get("web")
+    serials = [int(leaf.serial_number.replace(":", ""), 16) for leaf in (first, last)]
+    renewals = serials[1] - serials[0]
     assert left > seconds / 2
     assert known
     assert 10 <= renewals <= 20  # each at 60 to 90 percent of its life
 
 
-def test_serial_numbers_go_up_by_one():
-    async def story(mesh):
-        root = mesh.roots.roots[0].serial_number
-        leaves = [(await mesh.leaves.get(name))[0] for name in "abc"]
-        return [root, *(int(leaf.serial_number.replace(":", ""), 16) for leaf in leaves)]
-
-    serials = play(story)
+@run_by(play)
+async def test_serial_numbers_go_up_by_one(mesh):
+    root = mesh.roots.roots[0].serial_number
+    leaves = [(await mesh.leaves.get(name))[0] for name in "abc"]
+    serials = [root, *(int(leaf.serial_number.replace(":", ""), 16) for leaf in leaves)]
     assert serials == list(range(serials[0], serials[0] + 4))
 
 
-def test_a_leaf_is_kept_until_it_is_due():
-    async def story(mesh):
-        first, known, _ = await mesh.leaves.get("web")
-        await asyncio.sleep(30.0)
-        second, again, age = await mesh.leaves.get("web")
-        return first == second, known, again, round(age)
-
-    assert play(story) == (True, False, True, 30)
+@run_by(play)
+async def test_a_leaf_is_kept_until_it_is_due(mesh):
+    first, known, _ = await mesh.leaves.get("web")
+    await asyncio.sleep(30.0)
+    second, again, age = await mesh.leaves.get("web")
+    assert (first == second, known, again, round(age)) == (True, False, True, 30)
 
 
-def test_concurrent_requests_share_one_signing():
-    async def story(mesh):
-        got = await asyncio.gather(*(mesh.leaves.get("web") for _ in range(20)))
-        return len({leaf.serial_number for leaf, _, _ in got})
-
-    assert play(story) == 1
+@run_by(play)
+async def test_concurrent_requests_share_one_signing(mesh):
+    got = await asyncio.gather(*(mesh.leaves.get("web") for _ in range(20)))
+    assert len({leaf.serial_number for leaf, _, _ in got}) == 1
 
 
-def test_a_rotation_reaches_waiting_proxies_within_half_a_minute():
-    async def story(mesh):
-        leaf, _, _ = await mesh.leaves.get("web")
-        old = mesh.roots.active_root_id
-        waiting = asyncio.ensure_future(mesh.leaves.get("web", index=leaf.modify_index, wait=300.0))
-        await asyncio.sleep(1.0)
-        await mesh.configure(PrivateKey=certificates.make_key())
-        began = mesh.runtime.clock.now()
-        renewed, _, _ = await waiting
-        return mesh, old, renewed, mesh.runtime.clock.now() - began
-
-    mesh, old, renewed, took = play(story)
+@run_by(play)
+async def test_a_rotation_reaches_waiting_proxies_within_half_a_minute(mesh):
+    leaf, _, _ = await mesh.leaves.get("web")
+    old = mesh.roots.active_root_id
+    waiting = asyncio.ensure_future(mesh.leaves.get("web", index=leaf.modify_index, wait=300.0))
+    await asyncio.sleep(1.0)
+    await mesh.configure(PrivateKey=certificates.make_key())
+    began = mesh.runtime.clock.now()
+    renewed, _, _ = await waiting
+    took = mesh.runtime.clock.now() - began
     assert took <= 31.0
     roots = {root.id: root for root in mesh.roots.roots}
     assert len(roots) == 2
@@ -227,34 +204,28 @@ def test_a_rotation_reaches_waiting_proxies_within_half_a_minute():
     assert certificates.is_signed_by(above, certificates.read_certificate(roots[old].root_cert))
 
 
-def test_a_root_that_was_rotated_out_loses_its_key_and_then_its_place():
-    async def story(mesh):
-        old = mesh.roots.active_root_id
-        await mesh.configure(PrivateKey=certificates.make_key())
-        signers = mesh.server.machine.state.ca_signers.rows
-        before = signers[old].private_key
-        await asyncio.sleep(7 * DAY)
-        return before, old in signers, len(mesh.roots.roots)
-
-    assert play(story) == ("", False, 1)
+@run_by(play)
+async def test_a_root_that_was_rotated_out_loses_its_key_and_then_its_place(mesh):
+    old = mesh.roots.active_root_id
+    await mesh.configure(PrivateKey=certificates.make_key())
+    signers = mesh.server.machine.state.ca_signers.rows
+    before = signers[old].private_key
+    await asyncio.sleep(7 * DAY)
+    assert (before, old in signers, len(mesh.roots.roots)) == ("", False, 1)
 
 
-def test_the_same_settings_change_nothing():
-    async def story(mesh):
-        before = mesh.roots
-        await mesh.configure(LeafCertTTL="72h")
-        return before == mesh.roots
-
-    assert play(story)
+@run_by(play)
+async def test_the_same_settings_change_nothing(mesh):
+    before = mesh.roots
+    await mesh.configure(LeafCertTTL="72h")
+    assert before == mesh.roots
 
 
-def test_what_tests_say_of_the_providers_state_is_shown_and_stays():
-    async def story(mesh):
-        await mesh.configure(test_state={"a": "b", "c": 1})
-        await mesh.configure(LeafCertTTL="71h")
-        return mesh.server.machine.answers.get(ReadCAConfiguration()).value.state
-
-    assert play(story) == {"a": "b"}
+@run_by(play)
+async def test_what_tests_say_of_the_providers_state_is_shown_and_stays(mesh):
+    await mesh.configure(test_state={"a": "b", "c": 1})
+    await mesh.configure(LeafCertTTL="71h")
+    assert mesh.server.machine.answers.get(ReadCAConfiguration()).value.state == {"a": "b"}
 
 
 @pytest.mark.parametrize(
@@ -269,108 +240,91 @@ def test_what_tests_say_of_the_providers_state_is_shown_and_stays():
         ({"PrivateKey": "secret"}, "the private key cannot be read"),
     ],
 )
-def test_bad_settings_change_nothing(config, words):
-    async def story(mesh):
-        before = mesh.server.machine.answers.get(ReadCAConfiguration()).value
-        with pytest.raises(Refused, match=words) as failure:
-            await mesh.configure(**config)
-        assert "secret" not in str(failure.value)
-        return before == mesh.server.machine.answers.get(ReadCAConfiguration()).value
-
-    assert play(story)
+@run_by(play)
+async def test_bad_settings_change_nothing(mesh, *, config, words):
+    before = mesh.server.machine.answers.get(ReadCAConfiguration()).value
+    with pytest.raises(Refused, match=words) as failure:
+        await mesh.configure(**config)
+    assert "secret" not in str(failure.value)
+    assert before == mesh.server.machine.answers.get(ReadCAConfiguration()).value
 
 
-def test_too_many_concurrent_requests_are_rejected():
-    async def story(mesh):
-        await mesh.configure(CSRMaxPerSecond=1)
-        names = [f"s{number}" for number in range(5)]
-        return await asyncio.gather(*map(mesh.leaves.get, names), return_exceptions=True)
-
-    got = play(story)
+@run_by(play)
+async def test_too_many_concurrent_requests_are_rejected(mesh):
+    await mesh.configure(CSRMaxPerSecond=1)
+    names = [f"s{number}" for number in range(5)]
+    got = await asyncio.gather(*map(mesh.leaves.get, names), return_exceptions=True)
     assert sum(isinstance(each, Overloaded) for each in got) == 4
     assert str(got[-1]) == "Rate limit reached, try again later"
 
 
-def test_secrets_are_neither_in_the_history_nor_in_what_is_read():
-    async def story(mesh):
-        await mesh.configure(PrivateKey=certificates.make_key())
-        await mesh.leaves.get("web")
-        state = mesh.server.machine.state
-        return list(state.history.versions), msgspec.json.encode(mesh.roots)
-
-    tables, shown = play(story)
-    assert not {"ca-signers", "ca-config", "ca-trust"} & set(tables)
-    assert b"PRIVATE" not in shown
+@run_by(play)
+async def test_secrets_are_neither_in_the_history_nor_in_what_is_read(mesh):
+    await mesh.configure(PrivateKey=certificates.make_key())
+    await mesh.leaves.get("web")
+    state = mesh.server.machine.state
+    assert not {"ca-signers", "ca-config", "ca-trust"} & set(state.history.versions)
+    assert b"PRIVATE" not in msgspec.json.encode(mesh.roots)
 
 
-def test_a_snapshot_carries_the_authority():
-    async def story(mesh):
-        chunks = []
-        mesh.server.machine.snapshot()(chunks.append)
-        restored = State.restored(chunks)
-        mesh.server.machine.rebuild(chunks)()
-        leaf, _, _ = await mesh.leaves.get("web")
-        return len(restored.ca_signers.rows), leaf.service
-
-    assert play(story) == (1, "web")
+@run_by(play)
+async def test_a_snapshot_carries_the_authority(mesh):
+    chunks = []
+    mesh.server.machine.snapshot()(chunks.append)
+    restored = State.restored(chunks)
+    mesh.server.machine.rebuild(chunks)()
+    leaf, _, _ = await mesh.leaves.get("web")
+    assert (len(restored.ca_signers.rows), leaf.service) == (1, "web")
 
 
 @pytest.mark.slow
 @pytest.mark.soak
-def test_a_year_of_leaves_and_roots():
+@run_by(play)
+async def test_a_year_of_leaves_and_roots(mesh):
     """A root a quarter, leaves of three days: nobody ever holds a leaf that does not verify."""
-
-    async def story(mesh):
-        names = ("web", "db")
-        seen = {name: set() for name in names}
-        trusted = {}
-        for day in range(365):
-            if day % 90 == 45:
-                await mesh.configure(PrivateKey=certificates.make_key())
-            await asyncio.sleep(DAY)
-            now = mesh.wall
-            roots = {
-                root.id: certificates.read_certificate(root.root_cert) for root in mesh.roots.roots
-            }
-            for name in names:
-                leaf, known, _ = await mesh.leaves.get(name)
-                assert known or day == 0
-                seen[name].add(leaf.serial_number)
-                certificate = certificates.read_certificate(leaf.cert_pem)
-                validity = certificates.validity_of(certificate)
-                assert validity.not_before <= now < validity.not_after
-                active = roots[mesh.roots.active_root_id]
-                assert certificates.is_signed_by(certificate, active)
-            trusted.update(roots)
-        return {name: len(serials) for name, serials in seen.items()}, len(trusted), mesh
-
-    renewals, roots, mesh = play(story)
-    assert roots == 5
-    for count in renewals.values():
+    names = ("web", "db")
+    seen = {name: set() for name in names}
+    trusted = {}
+    for day in range(365):
+        if day % 90 == 45:
+            await mesh.configure(PrivateKey=certificates.make_key())
+        await asyncio.sleep(DAY)
+        now = mesh.wall
+        roots = {
+            root.id: certificates.read_certificate(root.root_cert) for root in mesh.roots.roots
+        }
+        for name in names:
+            leaf, known, _ = await mesh.leaves.get(name)
+            assert known or day == 0
+            seen[name].add(leaf.serial_number)
+            certificate = certificates.read_certificate(leaf.cert_pem)
+            validity = certificates.validity_of(certificate)
+            assert validity.not_before <= now < validity.not_after
+            active = roots[mesh.roots.active_root_id]
+            assert certificates.is_signed_by(certificate, active)
+        trusted.update(roots)
+    assert len(trusted) == 5
+    for count in map(len, seen.values()):
         assert 365 / 3 / 0.9 <= count <= 365 / 3 / 0.6 + 5
     assert len(mesh.roots.roots) == 1
     assert mesh.registry.get_sample_value("lictor_connect_root_lifetime_seconds") is None
 
 
-def test_leaves_are_counted():
-    async def story(mesh):
-        LeafMetrics(mesh.registry, mesh.leaves)
-        await mesh.leaves.get("a")
-        await asyncio.sleep(DAY)
-        await mesh.leaves.get("b")
-        sample = mesh.registry.get_sample_value
-        return sample("lictor_connect_leaves"), sample("lictor_connect_leaf_lifetime_seconds")
-
-    count, left = play(story)
+@run_by(play)
+async def test_leaves_are_counted(mesh):
+    LeafMetrics(mesh.registry, mesh.leaves)
+    await mesh.leaves.get("a")
+    await asyncio.sleep(DAY)
+    await mesh.leaves.get("b")
+    sample = mesh.registry.get_sample_value
+    count, left = sample("lictor_connect_leaves"), sample("lictor_connect_leaf_lifetime_seconds")
     assert count == 2
     assert 2 * DAY - 70 < left < 2 * DAY
 
 
-def test_a_root_near_its_end_is_counted_and_warned_of(capsys):
-    async def story(mesh):
-        await asyncio.sleep(3601.0)
-        return mesh.registry.get_sample_value("lictor_connect_root_lifetime_seconds")
-
-    left = play(story, RootCertTTL="100h")
+@run_by(play, RootCertTTL="100h")
+async def test_a_root_near_its_end_is_counted_and_warned_of(mesh, *, capsys):
+    await asyncio.sleep(3601.0)
+    left = mesh.registry.get_sample_value("lictor_connect_root_lifetime_seconds")
     assert 98 * 3600 < left < 100 * 3600
     assert "root expires soon" in capsys.readouterr().out

@@ -6,6 +6,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 from structlog.testing import capture_logs
 from support.memory_server import MemoryServer
+from support.scenarios import run_by
 
 from lictor.connect.ca import authority as rules
 from lictor.connect.ca import certificates
@@ -129,68 +130,58 @@ def test_a_leader_with_a_wrong_clock_is_asked_slowly_until_it_is_corrected(error
 
 
 @pytest.mark.parametrize("error", [4 * DAY, -4 * DAY])
-def test_a_leaf_that_works_is_not_replaced_by_one_that_does_not(error):
-    async def story(mesh):
-        await mesh.watch()
-        await mesh.set_clocks(error, 0)
-        await mesh.configure(PrivateKeyBits=384)
-        await asyncio.sleep(60)
-        assert mesh.signed > 1
-        assert len(mesh.watched) == 1
-        await mesh.set_clocks(0, 0)
-        assert len(mesh.watched) == 2
-        assert mesh.is_valid()
-
-    play(story)
+@run_by(play)
+async def test_a_leaf_that_works_is_not_replaced_by_one_that_does_not(mesh, *, error):
+    await mesh.watch()
+    await mesh.set_clocks(error, 0)
+    await mesh.configure(PrivateKeyBits=384)
+    await asyncio.sleep(60)
+    assert mesh.signed > 1
+    assert len(mesh.watched) == 1
+    await mesh.set_clocks(0, 0)
+    assert len(mesh.watched) == 2
+    assert mesh.is_valid()
 
 
 @pytest.mark.parametrize("error", [600, -68 * HOUR])
-def test_with_a_constant_skew_there_is_always_a_valid_leaf(error):
-    async def story(mesh):
-        await mesh.watch()
-        await mesh.set_clocks(error, 0)
-        for _ in range(4 * 24 * 12):
-            await asyncio.sleep(300)
-            assert mesh.is_valid()
-        assert 1 < mesh.signed <= 50  # at half of the four hours that are left
-
-    play(story)
-
-
-def test_a_root_from_a_clock_that_was_ahead_is_reissued_with_its_key():
-    async def story(mesh):
-        await mesh.watch()
-        (old,) = mesh.roots
-        await mesh.set_clocks(0, 0, then=2)
-        (new,) = mesh.roots
-        assert mesh.is_valid(new.root_cert)
+@run_by(play)
+async def test_with_a_constant_skew_there_is_always_a_valid_leaf(mesh, *, error):
+    await mesh.watch()
+    await mesh.set_clocks(error, 0)
+    for _ in range(4 * 24 * 12):
+        await asyncio.sleep(300)
         assert mesh.is_valid()
-        assert (new.signing_key_id, new.not_after) == (old.signing_key_id, old.not_after)
-        for leaf in mesh.watched:
-            certificates.read_certificate(leaf.cert_pem).verify_directly_issued_by(
-                certificates.read_certificate(new.root_cert)
-            )
-
-    play(story, error=4 * DAY)
+    assert 1 < mesh.signed <= 50  # at half of the four hours that are left
 
 
-def test_a_rotation_under_a_clock_that_was_ahead_is_repaired():
-    async def story(mesh):
-        await mesh.set_clocks(100 * DAY, 100 * DAY)
-        await mesh.configure(PrivateKeyBits=384)
-        await mesh.set_clocks(0, 0, then=2)
-        (active,) = (root for root in mesh.roots if root.active)
-        assert all(map(mesh.is_valid, (active.root_cert, *(active.intermediate_certs or ()))))
-        assert len(mesh.roots) == 2
+@run_by(play, error=4 * DAY)
+async def test_a_root_from_a_clock_that_was_ahead_is_reissued_with_its_key(mesh):
+    await mesh.watch()
+    (old,) = mesh.roots
+    await mesh.set_clocks(0, 0, then=2)
+    (new,) = mesh.roots
+    assert mesh.is_valid(new.root_cert)
+    assert mesh.is_valid()
+    assert (new.signing_key_id, new.not_after) == (old.signing_key_id, old.not_after)
+    for leaf in mesh.watched:
+        certificates.read_certificate(leaf.cert_pem).verify_directly_issued_by(
+            certificates.read_certificate(new.root_cert)
+        )
 
-    play(story)
+
+@run_by(play)
+async def test_a_rotation_under_a_clock_that_was_ahead_is_repaired(mesh):
+    await mesh.set_clocks(100 * DAY, 100 * DAY)
+    await mesh.configure(PrivateKeyBits=384)
+    await mesh.set_clocks(0, 0, then=2)
+    (active,) = (root for root in mesh.roots if root.active)
+    assert all(map(mesh.is_valid, (active.root_cert, *(active.intermediate_certs or ()))))
+    assert len(mesh.roots) == 2
 
 
-def test_a_supplied_root_that_is_not_valid_yet_is_refused():
-    async def story(mesh):
-        now = int(mesh.leader.wall())
-        root = rules.new_root(rules.Settings(), cluster_id="a", label="b", serial=1, now=now + DAY)
-        with pytest.raises(Refused, match="not valid yet"):
-            await mesh.configure(PrivateKey=root.private_key, RootCert=root.certificate)
-
-    play(story)
+@run_by(play)
+async def test_a_supplied_root_that_is_not_valid_yet_is_refused(mesh):
+    now = int(mesh.leader.wall())
+    root = rules.new_root(rules.Settings(), cluster_id="a", label="b", serial=1, now=now + DAY)
+    with pytest.raises(Refused, match="not valid yet"):
+        await mesh.configure(PrivateKey=root.private_key, RootCert=root.certificate)

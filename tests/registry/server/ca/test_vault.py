@@ -12,6 +12,7 @@ from prometheus_client import CollectorRegistry
 from structlog.testing import capture_logs
 from support.fake_vault import FakeVault
 from support.memory_server import MemoryServer
+from support.scenarios import run_by
 
 from lictor.connect.ca import certificates, spiffe
 from lictor.raft.simulation.world import World
@@ -81,34 +82,28 @@ def play(story, provider="vault", config=VAULT, prepare=lambda _: None):
     return logs
 
 
-def test_the_token_and_the_intermediate_are_renewed_under_one_root():
-    async def story(mesh):
-        first, keys = mesh.root, set()
-        assert not any(
-            row.private_key for row in mesh.server.machine.state.ca_signers.rows.values()
-        )
-        for _ in range(10):
-            assert await mesh.trusted_by(first)
-            keys.add(mesh.root.signing_key_id)
-            await asyncio.sleep(HOUR)
-        assert (mesh.root.id, len(keys), len(mesh.root.intermediate_certs)) == (first.id, 5, 1)
-
-    play(story, config={**VAULT, "leaf_cert_ttl": "1h", "intermediate_cert_ttl": "4h"})
+@run_by(play, config={**VAULT, "leaf_cert_ttl": "1h", "intermediate_cert_ttl": "4h"})
+async def test_the_token_and_the_intermediate_are_renewed_under_one_root(mesh):
+    first, keys = mesh.root, set()
+    assert not any(row.private_key for row in mesh.server.machine.state.ca_signers.rows.values())
+    for _ in range(10):
+        assert await mesh.trusted_by(first)
+        keys.add(mesh.root.signing_key_id)
+        await asyncio.sleep(HOUR)
+    assert (mesh.root.id, len(keys), len(mesh.root.intermediate_certs)) == (first.id, 5, 1)
 
 
-def test_switching_providers_cross_signs_in_both_directions():
-    async def story(mesh):
-        other = {**VAULT, "root_pki_path": "root2", "private_key_bits": 384}
-        for provider, config in (("vault", VAULT), ("vault", other), ("consul", {})):
-            old = mesh.root
-            await mesh.configure(provider, config)
-            assert mesh.root.id != old.id
-            assert await mesh.trusted_by(old, mesh.root)
-            new = mesh.root
-            await mesh.configure(provider, config)
-            assert (mesh.root.id, mesh.root.intermediate_certs) == (new.id, new.intermediate_certs)
-
-    play(story, "consul", {})
+@run_by(play, "consul", {})
+async def test_switching_providers_cross_signs_in_both_directions(mesh):
+    other = {**VAULT, "root_pki_path": "root2", "private_key_bits": 384}
+    for provider, config in (("vault", VAULT), ("vault", other), ("consul", {})):
+        old = mesh.root
+        await mesh.configure(provider, config)
+        assert mesh.root.id != old.id
+        assert await mesh.trusted_by(old, mesh.root)
+        new = mesh.root
+        await mesh.configure(provider, config)
+        assert (mesh.root.id, mesh.root.intermediate_certs) == (new.id, new.intermediate_certs)
 
 
 def test_vault_may_be_down_at_the_start_and_later():
@@ -143,49 +138,43 @@ def test_a_vault_that_lost_its_keys_gets_no_new_root_unasked():
     assert "Vault has another root" in repr(play(story))
 
 
-def test_only_an_agents_checked_names_are_passed_to_vault():
-    async def story(mesh):
-        domain = f"{mesh.root.external_trust_domain}.consul"
-        key = certificates.read_key(certificates.make_key())
+@run_by(play)
+async def test_only_an_agents_checked_names_are_passed_to_vault(mesh):
+    domain = f"{mesh.root.external_trust_domain}.consul"
+    key = certificates.read_key(certificates.make_key())
 
-        async def names_for(identity, name):
-            sans = [x509.UniformResourceIdentifier(identity.uri), x509.DNSName(name)]
-            builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
-            request = builder.add_extension(x509.SubjectAlternativeName(sans), critical=True)
-            await mesh.ca.sign(request.sign(key, SHA256()).public_bytes(Encoding.PEM).decode())
-            return mesh.vault.requests[-1][2]["alt_names"]
+    async def names_for(identity, name):
+        sans = [x509.UniformResourceIdentifier(identity.uri), x509.DNSName(name)]
+        builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
+        request = builder.add_extension(x509.SubjectAlternativeName(sans), critical=True)
+        await mesh.ca.sign(request.sign(key, SHA256()).public_bytes(Encoding.PEM).decode())
+        return mesh.vault.requests[-1][2]["alt_names"]
 
-        agent = spiffe.AgentIdentity(domain, "dc1", "n1")
-        assert await names_for(agent, "n1.example") == "localhost,n1.example"
-        assert await names_for(spiffe.ServiceIdentity(domain, "dc1", "web"), "n1.example") == ""
-        with pytest.raises(Refused, match="not a host name"):
-            await names_for(agent, "a,server.dc1.consul")
-
-    play(story)
+    agent = spiffe.AgentIdentity(domain, "dc1", "n1")
+    assert await names_for(agent, "n1.example") == "localhost,n1.example"
+    assert await names_for(spiffe.ServiceIdentity(domain, "dc1", "web"), "n1.example") == ""
+    with pytest.raises(Refused, match="not a host name"):
+        await names_for(agent, "a,server.dc1.consul")
 
 
-def test_a_wrong_token_changes_nothing_and_is_not_repeated():
-    async def story(mesh):
-        old = mesh.root
-        with pytest.raises(Refused, match="403 permission denied for <hidden>"):
-            await mesh.configure("vault", {**VAULT, "token": "hvs.wrong"})
-        assert mesh.root == old
-
-    play(story, "consul", {})
+@run_by(play, "consul", {})
+async def test_a_wrong_token_changes_nothing_and_is_not_repeated(mesh):
+    old = mesh.root
+    with pytest.raises(Refused, match="403 permission denied for <hidden>"):
+        await mesh.configure("vault", {**VAULT, "token": "hvs.wrong"})
+    assert mesh.root == old
 
 
 SHORT = {**VAULT, "leaf_cert_ttl": "1h", "intermediate_cert_ttl": "4h"}
 
 
 @pytest.mark.parametrize("path", ["lookup-self", "renew-self"])
-def test_a_new_token_that_cannot_be_renewed_is_refused(path):
-    async def story(mesh):
-        mesh.vault.denied = (path,)
-        with pytest.raises(Refused, match=f"auth/token/{path}: 403"):
-            await mesh.configure("vault", VAULT)
-        assert not mesh.vault.mounts
-
-    play(story, "consul", {})
+@run_by(play, "consul", {})
+async def test_a_new_token_that_cannot_be_renewed_is_refused(mesh, *, path):
+    mesh.vault.denied = (path,)
+    with pytest.raises(Refused, match=f"auth/token/{path}: 403"):
+        await mesh.configure("vault", VAULT)
+    assert not mesh.vault.mounts
 
 
 @pytest.mark.parametrize(("path", "hours"), [("lookup-self", 1), ("auth/token", 10)])
@@ -205,61 +194,53 @@ def test_a_stored_token_with_a_narrow_policy_keeps_working(path, hours):
     assert any(each["log_level"] == "error" for each in logs) == (path == "auth/token")
 
 
-def test_leaves_end_with_a_root_that_is_near_its_end():
-    async def story(mesh):
-        for _ in range(4):
-            assert await mesh.trusted_by(mesh.root)
-            await asyncio.sleep(HOUR / 2 - 10)
-        await asyncio.sleep(60)
-        with pytest.raises(Refused, match="root has expired"):
-            await mesh.configure("vault", VAULT)
-
-    play(story, config={**VAULT, "root_cert_ttl": "2h"})
-
-
-def test_only_our_replaced_issuers_are_removed_once_their_leaves_have_expired():
-    async def story(mesh):
-        mount = mesh.vault.mounts["inter"]
-        (first,) = mount["issuers"]
-        mount["keys"] |= {"theirs": {"key_name": ""}, "unused": {"key_name": "lictor-other-a"}}
-        mount["issuers"]["theirs"] = {"certificate": mesh.root.root_cert, "key_id": "theirs"}
-        await asyncio.sleep(3 * HOUR - 60)
-        assert (first in mount["issuers"], len(mount["keys"])) == (True, 4)
-        await asyncio.sleep(180)
-        assert (first in mount["issuers"], len(mount["keys"])) == (False, 3)
-        await asyncio.sleep(10 * HOUR)
-        assert (len(mount["issuers"]), len(mount["keys"])) == (2, 3)
-        assert "theirs" in mount["issuers"]
+@run_by(play, config={**VAULT, "root_cert_ttl": "2h"})
+async def test_leaves_end_with_a_root_that_is_near_its_end(mesh):
+    for _ in range(4):
         assert await mesh.trusted_by(mesh.root)
+        await asyncio.sleep(HOUR / 2 - 10)
+    await asyncio.sleep(60)
+    with pytest.raises(Refused, match="root has expired"):
+        await mesh.configure("vault", VAULT)
 
-    play(story, config=SHORT)
+
+@run_by(play, config=SHORT)
+async def test_only_our_replaced_issuers_are_removed_once_their_leaves_have_expired(mesh):
+    mount = mesh.vault.mounts["inter"]
+    (first,) = mount["issuers"]
+    mount["keys"] |= {"theirs": {"key_name": ""}, "unused": {"key_name": "lictor-other-a"}}
+    mount["issuers"]["theirs"] = {"certificate": mesh.root.root_cert, "key_id": "theirs"}
+    await asyncio.sleep(3 * HOUR - 60)
+    assert (first in mount["issuers"], len(mount["keys"])) == (True, 4)
+    await asyncio.sleep(180)
+    assert (first in mount["issuers"], len(mount["keys"])) == (False, 3)
+    await asyncio.sleep(10 * HOUR)
+    assert (len(mount["issuers"]), len(mount["keys"])) == (2, 3)
+    assert "theirs" in mount["issuers"]
+    assert await mesh.trusted_by(mesh.root)
 
 
 @pytest.mark.parametrize("error", [HOUR, -3 * HOUR])
-def test_an_intermediate_is_kept_while_the_clock_of_vault_is_wrong(error):
-    async def story(mesh):
-        first, mesh.vault.clock_error = mesh.root, error
-        await asyncio.sleep(2.5 * HOUR)
-        assert (mesh.root, len(mesh.vault.mounts["inter"]["keys"])) == (first, 2)
-        mesh.vault.clock_error = 0
-        await asyncio.sleep(62)
-        assert mesh.root.signing_key_id != first.signing_key_id
-        assert await mesh.trusted_by(first)
-
-    play(story, config=SHORT)
+@run_by(play, config=SHORT)
+async def test_an_intermediate_is_kept_while_the_clock_of_vault_is_wrong(mesh, *, error):
+    first, mesh.vault.clock_error = mesh.root, error
+    await asyncio.sleep(2.5 * HOUR)
+    assert (mesh.root, len(mesh.vault.mounts["inter"]["keys"])) == (first, 2)
+    mesh.vault.clock_error = 0
+    await asyncio.sleep(62)
+    assert mesh.root.signing_key_id != first.signing_key_id
+    assert await mesh.trusted_by(first)
 
 
-def test_an_intermediate_from_clocks_that_were_ahead_is_replaced():
-    async def story(mesh):
-        clock, keys = mesh.runtime.clock, {mesh.root.signing_key_id}
-        for error in (24 * HOUR, 0):
-            clock.wall_error = error
-            await asyncio.sleep(3)
-            keys.add(mesh.root.signing_key_id)
-            assert await mesh.trusted_by(mesh.root)
-        assert len(keys) == 3
-
-    play(story, config=SHORT, prepare=lambda mesh: mesh.vault.add_token(TOKEN, 100 * HOUR))
+@run_by(play, config=SHORT, prepare=lambda mesh: mesh.vault.add_token(TOKEN, 100 * HOUR))
+async def test_an_intermediate_from_clocks_that_were_ahead_is_replaced(mesh):
+    clock, keys = mesh.runtime.clock, {mesh.root.signing_key_id}
+    for error in (24 * HOUR, 0):
+        clock.wall_error = error
+        await asyncio.sleep(3)
+        keys.add(mesh.root.signing_key_id)
+        assert await mesh.trusted_by(mesh.root)
+    assert len(keys) == 3
 
 
 def test_an_auth_method_logs_in_again_and_namespaces_are_sent():

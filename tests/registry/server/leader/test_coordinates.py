@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 from support.catalog import Log, check, node, service
+from support.scenarios import in_world
 
-from lictor.raft.simulation.world import World
 from lictor.registry.agent.coordinates import interval, send_coordinates
 from lictor.registry.errors import NoLeader, Refused
 from lictor.registry.membership.coordinates import Coordinate
@@ -126,7 +126,8 @@ def test_an_invalid_coordinate_is_refused(place, why):
         CoordinateUpdates().note(place)
 
 
-def test_a_leader_writes_once_a_period_and_is_at_rest_otherwise():
+@in_world(seed=1)
+async def test_a_leader_writes_once_a_period_and_is_at_rest_otherwise(world):
     written = []
 
     async def submit(command):
@@ -134,28 +135,25 @@ def test_a_leader_writes_once_a_period_and_is_at_rest_otherwise():
         if len(written) == 1:
             raise NoLeader("lost")
 
-    async def story():
-        keeper = CoordinateBatcher(clock, submit, CoordinateLimits(period=5.0))
-        keeper.lead()
-        await clock.sleep(100)
-        keeper.note(at("a"))
-        await clock.sleep(1)
-        keeper.note(at("b"))
-        await clock.sleep(100)
-        keeper.note(at("c"))
-        await clock.sleep(100)
-        keeper.note(at("d"))
-        await keeper.step_down()
-        await clock.sleep(100)
-
-    with World(seed=1) as world:
-        clock = world.host("n").clock
-        began = clock.now()
-        world.run(story())
+    clock = world.host("n").clock
+    began = clock.now()
+    keeper = CoordinateBatcher(clock, submit, CoordinateLimits(period=5.0))
+    keeper.lead()
+    await clock.sleep(100)
+    keeper.note(at("a"))
+    await clock.sleep(1)
+    keeper.note(at("b"))
+    await clock.sleep(100)
+    keeper.note(at("c"))
+    await clock.sleep(100)
+    keeper.note(at("d"))
+    await keeper.step_down()
+    await clock.sleep(100)
     assert [(round(when - began), count) for when, count in written] == [(105, 2), (206, 1)]
 
 
-def test_the_coordinate_update_rate_scales_with_the_cluster():
+@in_world(seed=1)
+async def test_the_coordinate_update_rate_scales_with_the_cluster(world):
     notifications = []
 
     class Servers:
@@ -164,20 +162,14 @@ def test_the_coordinate_update_rate_scales_with_the_cluster():
             if len(notifications) == 2:
                 raise NoLeader("nobody")
 
-    async def story():
-        sending = host.spawn(
-            send_coordinates(
-                "n", lambda: (Coordinate(), 6400), Servers(), host.clock, host.runtime.rng
-            )
-        )
-        await host.clock.sleep(1500)
-        sending.cancel()
-        await asyncio.gather(sending, return_exceptions=True)
-
-    with World(seed=1) as world:
-        host = world.host("n")
-        began = host.clock.now()
-        world.run(story())
+    host = world.host("n")
+    began = host.clock.now()
+    sending = host.spawn(
+        send_coordinates("n", lambda: (Coordinate(), 6400), Servers(), host.clock, host.runtime.rng)
+    )
+    await host.clock.sleep(1500)
+    sending.cancel()
+    await asyncio.gather(sending, return_exceptions=True)
     assert 7 <= len(notifications) <= 15  # every 100 to 200 s
     assert {name for _, name in notifications} == {"n"}
     assert all(when > began for when, _ in notifications)

@@ -1,6 +1,7 @@
 """What a leader does, it does as long as it leads: no longer, and no less."""
 
 from support.catalog import OTHER, SESSION, session
+from support.scenarios import run_by
 
 from lictor.raft.simulation.world import World
 from lictor.registry.errors import Overloaded
@@ -18,180 +19,159 @@ def play(story):
         return world.run(story(world.host("n").clock))
 
 
-def test_a_routine_ends_with_leadership():
-    async def story(clock):
-        done = []
+@run_by(play)
+async def test_a_routine_ends_with_leadership(clock):
+    done = []
 
-        async def work():
-            while True:
-                await clock.sleep(1.0)
-                done.append(clock.now())
-
-        duty = LeaderRoutine("test")
-        duty.begin(work)
-        duty.begin(work)  # held already
-        await clock.sleep(2.5)
-        await duty.end()
-        assert not duty.is_running
-        await clock.sleep(5.0)
-        return len(done)
-
-    assert play(story) == 2
-
-
-def test_leadership_lost_and_regained_at_once_restarts_the_routine():
-    async def story(clock):
-        done = []
-
-        async def work():
-            while True:
-                await clock.sleep(1.0)
-                done.append(clock.now())
-
-        duty = LeaderRoutine("test")
-        duty.begin(work)
-        leaving = duty.end()
-        duty.begin(work)
-        await leaving
-        assert duty.is_running
-        await clock.sleep(2.5)
-        await duty.end()
-        return len(done)
-
-    assert play(story) == 2
-
-
-def test_sessions_expire_under_a_leader_that_had_just_stepped_down():
-    async def story(clock):
-        ended = []
-
-        async def submit(command):
-            ended.append(command)
-
-        machine = FSM()
-        machine.state.sessions.extend([session(SESSION, "n1", ttl="10s")])
-        keeper = SessionExpiry(machine, clock, submit)
-        keeper.lead()
-        leaving = keeper.step_down()
-        keeper.lead()
-        await leaving
-        await clock.sleep(60.0)
-        await keeper.step_down()
-        return ended
-
-    assert play(story) == [DestroySession(SESSION)]
-
-
-def test_sessions_that_are_due_together_end_together():
-    """Their locks are waited for, and each end is a write to disk."""
-
-    async def story(clock):
-        ended = []
-
-        async def submit(_):
+    async def work():
+        while True:
             await clock.sleep(1.0)
-            ended.append(clock.now() - began)
+            done.append(clock.now())
 
-        machine = FSM()
-        machine.state.sessions.extend([session(one, "n1", ttl="10s") for one in (SESSION, OTHER)])
-        keeper = SessionExpiry(machine, clock, submit)
-        began = clock.now()
-        keeper.lead()
-        await clock.sleep(25.0)
-        await keeper.step_down()
-        return ended
-
-    assert play(story) == [21.0, 21.0]
+    duty = LeaderRoutine("test")
+    duty.begin(work)
+    duty.begin(work)  # held already
+    await clock.sleep(2.5)
+    await duty.end()
+    assert not duty.is_running
+    await clock.sleep(5.0)
+    assert len(done) == 2
 
 
-def test_an_unparsable_ttl_does_not_stop_the_leader():
+@run_by(play)
+async def test_leadership_lost_and_regained_at_once_restarts_the_routine(clock):
+    done = []
+
+    async def work():
+        while True:
+            await clock.sleep(1.0)
+            done.append(clock.now())
+
+    duty = LeaderRoutine("test")
+    duty.begin(work)
+    leaving = duty.end()
+    duty.begin(work)
+    await leaving
+    assert duty.is_running
+    await clock.sleep(2.5)
+    await duty.end()
+    assert len(done) == 2
+
+
+@run_by(play)
+async def test_sessions_expire_under_a_leader_that_had_just_stepped_down(clock):
+    ended = []
+
+    async def submit(command):
+        ended.append(command)
+
+    machine = FSM()
+    machine.state.sessions.extend([session(SESSION, "n1", ttl="10s")])
+    keeper = SessionExpiry(machine, clock, submit)
+    keeper.lead()
+    leaving = keeper.step_down()
+    keeper.lead()
+    await leaving
+    await clock.sleep(60.0)
+    await keeper.step_down()
+    assert ended == [DestroySession(SESSION)]
+
+
+@run_by(play)
+async def test_sessions_that_are_due_together_end_together(clock):
+    """Their locks are waited for, and each end is a write to disk."""
+    ended = []
+
+    async def submit(_):
+        await clock.sleep(1.0)
+        ended.append(clock.now() - began)
+
+    machine = FSM()
+    machine.state.sessions.extend([session(one, "n1", ttl="10s") for one in (SESSION, OTHER)])
+    keeper = SessionExpiry(machine, clock, submit)
+    began = clock.now()
+    keeper.lead()
+    await clock.sleep(25.0)
+    await keeper.step_down()
+    assert ended == [21.0, 21.0]
+
+
+@run_by(play)
+async def test_an_unparsable_ttl_does_not_stop_the_leader(clock):
     """One that came with a restored snapshot would crash each new leader."""
+    ended = []
 
-    async def story(clock):
-        ended = []
+    async def submit(command):
+        ended.append(command)
 
-        async def submit(command):
-            ended.append(command)
-
-        machine = FSM()
-        odd = session(OTHER, "n1", ttl="soon")
-        machine.state.sessions.extend([odd, session(SESSION, "n1", ttl="10s")])
-        keeper = SessionExpiry(machine, clock, submit)
-        keeper.lead()
-        keeper.renew(odd)
-        await clock.sleep(60.0)
-        await keeper.step_down()
-        return ended
-
-    assert play(story) == [DestroySession(SESSION)]
+    machine = FSM()
+    odd = session(OTHER, "n1", ttl="soon")
+    machine.state.sessions.extend([odd, session(SESSION, "n1", ttl="10s")])
+    keeper = SessionExpiry(machine, clock, submit)
+    keeper.lead()
+    keeper.renew(odd)
+    await clock.sleep(60.0)
+    await keeper.step_down()
+    assert ended == [DestroySession(SESSION)]
 
 
-def test_a_session_that_is_renewed_while_another_is_ended_lives():
+@run_by(play)
+async def test_a_session_that_is_renewed_while_another_is_ended_lives(clock):
     """Many may be due at once, and each expiry is a write that a client waits for."""
     late = session(OTHER, "n1", ttl="10s")
+    ended = []
 
-    async def story(clock):
-        ended = []
+    async def submit(command):
+        if not ended:
+            keeper.renew(late)
+        ended.append((clock.now() - began, command))
 
-        async def submit(command):
-            if not ended:
-                keeper.renew(late)
-            ended.append((clock.now() - began, command))
-
-        machine = FSM()
-        machine.state.sessions.extend([session(SESSION, "n1", ttl="10s"), late])
-        keeper = SessionExpiry(machine, clock, submit)
-        began = clock.now()
-        keeper.lead()
-        await clock.sleep(60.0)
-        await keeper.step_down()
-        return ended
-
-    assert play(story) == [(20.0, DestroySession(SESSION)), (40.0, DestroySession(OTHER))]
+    machine = FSM()
+    machine.state.sessions.extend([session(SESSION, "n1", ttl="10s"), late])
+    keeper = SessionExpiry(machine, clock, submit)
+    began = clock.now()
+    keeper.lead()
+    await clock.sleep(60.0)
+    await keeper.step_down()
+    assert ended == [(20.0, DestroySession(SESSION)), (40.0, DestroySession(OTHER))]
 
 
-def test_a_session_that_is_renewed_while_it_cannot_be_ended_lives():
+@run_by(play)
+async def test_a_session_that_is_renewed_while_it_cannot_be_ended_lives(clock):
     due = session(SESSION, "n1", ttl="10s")
+    ended = []
 
-    async def story(clock):
-        ended = []
-
-        async def submit(command):
-            if not ended:
-                keeper.renew(due)
-                ended.append(clock.now() - began)
-                raise Overloaded("too many proposals are waiting")
+    async def submit(command):
+        if not ended:
+            keeper.renew(due)
             ended.append(clock.now() - began)
+            raise Overloaded("too many proposals are waiting")
+        ended.append(clock.now() - began)
 
-        machine = FSM()
-        machine.state.sessions.extend([due])
-        keeper = SessionExpiry(machine, clock, submit)
-        began = clock.now()
-        keeper.lead()
-        await clock.sleep(60.0)
-        await keeper.step_down()
-        return ended
-
-    assert play(story) == [20.0, 40.0]
+    machine = FSM()
+    machine.state.sessions.extend([due])
+    keeper = SessionExpiry(machine, clock, submit)
+    began = clock.now()
+    keeper.lead()
+    await clock.sleep(60.0)
+    await keeper.step_down()
+    assert ended == [20.0, 40.0]
 
 
-def test_coordinates_are_written_by_a_leader_that_had_just_stepped_down():
+@run_by(play)
+async def test_coordinates_are_written_by_a_leader_that_had_just_stepped_down(clock):
     place = NodeCoordinate(node="a", coord=Coordinate())
+    written = []
 
-    async def story(clock):
-        written = []
+    async def submit(command):
+        written.append(command)
 
-        async def submit(command):
-            written.append(command)
-
-        keeper = CoordinateBatcher(clock, submit, CoordinateLimits(period=5.0))
-        keeper.lead()
-        leaving = keeper.step_down()
-        keeper.lead()
-        await leaving
-        keeper.note(place)
-        await clock.sleep(60.0)
-        await keeper.step_down()
-        return written
-
-    assert play(story) == [UpdateCoordinates((place,))]
+    keeper = CoordinateBatcher(clock, submit, CoordinateLimits(period=5.0))
+    keeper.lead()
+    leaving = keeper.step_down()
+    keeper.lead()
+    await leaving
+    keeper.note(place)
+    await clock.sleep(60.0)
+    await keeper.step_down()
+    assert written == [UpdateCoordinates((place,))]
