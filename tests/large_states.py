@@ -5,20 +5,16 @@ from __future__ import annotations
 from hashlib import sha256
 from random import Random
 
+from support import catalog
+
 from lictor.registry.model.acl import ACLPolicy, ACLToken, AuthMethod, Link
 from lictor.registry.model.records import (
-    DEFAULT_WEIGHTS,
-    NO_CONNECT,
-    NO_PROXY,
-    CheckDefinition,
     HealthCheck,
     KVEntry,
     Node,
-    NodeService,
     ServiceInstance,
     ServiceIntentions,
     Session,
-    SourceIntention,
 )
 from lictor.registry.snapshots.archive import Meta, packed
 from lictor.registry.state.store import State
@@ -51,34 +47,25 @@ def key_of(number: int) -> str:
 
 
 def node(name: str, number: int) -> Node:
-    address = f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}"
-    return Node(
-        id="", name=name, address=address, datacenter="dc1", tagged_addresses=None, meta=None, **NEW
+    return catalog.node(
+        name, address=f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}", **NEW
     )
 
 
-def instance(node_name: str, name: str, id_: str) -> ServiceInstance:
-    service = NodeService(
-        id=id_, name=name, tags=("a", "b"), address="", meta={"version": "1"}, port=80,
-        weights=DEFAULT_WEIGHTS, enable_tag_override=False, proxy=NO_PROXY, connect=NO_CONNECT,
-        **NEW,
-    )  # fmt: skip
+def instance(node_name: str, name: str) -> ServiceInstance:
+    service = catalog.service(name, tags=("a", "b"), meta={"version": "1"}, **NEW)
     return ServiceInstance(node=node_name, service=service)
 
 
 def check(row: ServiceInstance) -> HealthCheck:
-    return HealthCheck(
-        node=row.node, check_id=f"service:{row.service.id}", name="up", status="passing", notes="",
-        output="<ok>", service_id=row.service.id, service_name=row.service.name,
-        service_tags=row.service.tags, type="", definition=CheckDefinition(), **NEW,
+    return catalog.check(
+        row.node, f"service:{row.service.id}", name="up", output="<ok>", service_id=row.service.id,
+        service_name=row.service.name, service_tags=row.service.tags, **NEW,
     )  # fmt: skip
 
 
 def session(id_: str, node_name: str) -> Session:
-    return Session(
-        id=id_, name="", node=node_name, lock_delay=15 * 10**9, behavior="release", ttl="",
-        node_checks=None, service_checks=None, **NEW,
-    )  # fmt: skip
+    return catalog.session(id_, node_name, node_checks=None, **NEW)
 
 
 def build(*, keys: int, records: int) -> State:
@@ -98,8 +85,8 @@ def build(*, keys: int, records: int) -> State:
         ]
     )  # fmt: skip
     state.nodes.extend([node(CROWDED, records), *(node(f"node-{n}", n) for n in numbers)])
-    rows = [instance(f"node-{n}", "web", "web") for n in numbers]
-    rows += [instance(CROWDED, f"service-{n}", f"service-{n}") for n in numbers]
+    rows = [instance(f"node-{n}", "web") for n in numbers]
+    rows += [instance(CROWDED, f"service-{n}") for n in numbers]
     state.services.extend(rows)
     state.checks.extend([check(row) for row in rows])
     state.sessions.extend([session(HOLDER, "node-0")])
@@ -116,10 +103,7 @@ def build(*, keys: int, records: int) -> State:
             for n in numbers
         ]
     )  # fmt: skip
-    sources = tuple(
-        SourceIntention(name=f"service-{n}", action="allow", precedence=9, type="consul")
-        for n in range(10)
-    )
+    sources = tuple(catalog.source_intention(f"service-{n}") for n in range(10))
     state.intentions.extend(
         [ServiceIntentions(name=f"service-{n}", sources=sources, **NEW) for n in numbers[::10]]
     )

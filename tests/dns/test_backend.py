@@ -79,10 +79,7 @@ THERE = [
 
 @pytest.fixture
 def there():
-    registry = FixtureRegistry()
-    for body in THERE:
-        registry.register(body)
-    return registry
+    return FixtureRegistry(*THERE)
 
 
 async def ask(world, name, qtype="A"):

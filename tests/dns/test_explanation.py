@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from dnslib import QTYPE, RCODE, DNSRecord
 from support.dns.fixture import row, svc
-from support.dns.responder import FixtureRegistry, ResponderHarness, question
+from support.dns.responder import ResponderHarness, question, responder_with
 from support.dns_cases import ROWS
 
 from lictor.dns.names import from_text
@@ -28,12 +28,8 @@ def instance(number, tags, status):
 
 
 def world(*more, recursors=(), **options):
-    registry = FixtureRegistry()
-    for each, (tags, status) in NODES.items():
-        registry.register(instance(each, tags, status))
-    for body in more:
-        registry.register(body)
-    return ResponderHarness(registry=registry, options=DNSOptions(**options), recursors=recursors)
+    instances = [instance(number, tags, status) for number, (tags, status) in NODES.items()]
+    return responder_with(*instances, *more, options=DNSOptions(**options), recursors=recursors)
 
 
 async def explained(world, name, qtype="A", *, tcp=False, edns=None):

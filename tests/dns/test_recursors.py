@@ -8,9 +8,10 @@ import dnslib
 import pytest
 from dnslib import QTYPE, RCODE, RR, DNSRecord
 from support.dns.fixture import row, svc
-from support.dns.loopback import HandClock
+from support.dns.loopback import loopback_runtime
 from support.dns.responder import FixtureRegistry, ResponderHarness, flags, question, short
 from support.dns_server import frame, read_frame, serving, tcp_client, udp_client
+from support.manual_clock import HandClock
 
 from lictor.dns.names import from_text
 from lictor.dns.options import DNSOptions
@@ -304,8 +305,6 @@ def test_other_recursors_are_refused(text):
 
 
 def test_the_order_of_recursors():
-    from support.dns.loopback import loopback_runtime
-
     texts = [f"10.0.0.{n}" for n in range(1, 6)] + ["10.0.0.1:53"]
     runtime = loopback_runtime()
     fixed = Recursors(texts, runtime, timeout=2.0)

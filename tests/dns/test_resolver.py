@@ -3,7 +3,7 @@
 import pytest
 from dnslib import DNSRecord
 from support.dns.fixture import row, svc
-from support.dns.responder import FixtureRegistry, ResponderHarness, question, short
+from support.dns.responder import FixtureRegistry, ResponderHarness, question, responder_with, short
 
 from lictor.dns import zone as zones
 from lictor.dns.options import DNSOptions
@@ -69,15 +69,8 @@ def test_the_service_label_may_be_left_out():
     assert parse("_web._tcp.dc2.consul") == zones.ServiceLookup("web", "", "dc2")
 
 
-def world_of(*bodies, **settings):
-    registry = FixtureRegistry()
-    for body in bodies:
-        registry.register(body)
-    return ResponderHarness(registry=registry, **settings)
-
-
 def test_a_node_name_that_is_no_domain_name_is_reached_by_address():
-    world = world_of(
+    world = responder_with(
         row("x" * 64, "10.6.0.1", svc("long", 5), NodeMeta={"a": "b"}),
         row("a..b", "10.6.0.2", svc("dots", 5)),
     )
@@ -91,9 +84,9 @@ def test_a_node_name_that_is_no_domain_name_is_reached_by_address():
 
 
 def test_an_invalid_address_is_omitted():
-    world = world_of(
+    world = responder_with(
         row("bad", "not..a name", svc("badaddr", 5)),
-        row("none", "", svc("noaddr", 5)),
+        row("none", "", svc("noaddr", 5), SkipNodeUpdate=True),
         row("zone", "fe80::1%eth0", svc("scoped", 5)),
     )
     for name in ("badaddr", "noaddr", "scoped"):
@@ -106,7 +99,7 @@ def test_an_invalid_address_is_omitted():
 
 
 def test_an_ipv4_mapped_address_is_an_a_record():
-    world = world_of(row("mapped", "::ffff:10.6.0.3", svc("mapped", 5)))
+    world = responder_with(row("mapped", "::ffff:10.6.0.3", svc("mapped", 5)))
     assert short(world.ask("mapped.service.consul").rr) == ["A 10.6.0.3"]
     reply = world.ask("mapped.service.consul", "AAAA")
     assert (reply.rr, len(reply.auth)) == ([], 1)
@@ -144,12 +137,12 @@ def test_what_zone_files_escape_is_in_no_name_that_is_found(service, found):
     """Consul compares with the question as a zone file would spell it."""
     label = service.encode()
     packet = question("X.service.consul").replace(b"\1X", bytes((len(label),)) + label)
-    reply = world_of(row("odd", "10.6.0.4", svc(service, 5))).send(packet)
+    reply = responder_with(row("odd", "10.6.0.4", svc(service, 5))).send(packet)
     assert reply[3] & 0xF == (0 if found else 3)
 
 
 def test_a_backslash_in_the_catalog_is_a_zone_file_escape():
-    world = world_of(row("b\\065ck\\slash", "10.6.0.5", svc("odd", 5)))
+    world = responder_with(row("b\\065ck\\slash", "10.6.0.5", svc("odd", 5)))
     assert short(world.ask("odd.service.consul", "SRV").rr) == [
         "SRV 1 1 5 bAckslash.node.dc1.consul."
     ]
@@ -157,7 +150,7 @@ def test_a_backslash_in_the_catalog_is_a_zone_file_escape():
 
 @pytest.mark.parametrize("tagged", [{"lan_ipv4": "10.6.0.99"}, {"lan_ipv6": "2001:db8::99"}])
 def test_a_target_names_its_node_only_where_that_leads_to_the_same_address(tagged):
-    world = world_of(row("tagged", "10.6.0.6", svc("tagged", 5), TaggedAddresses=tagged))
+    world = responder_with(row("tagged", "10.6.0.6", svc("tagged", 5), TaggedAddresses=tagged))
     ((address,), hexes) = tagged.values(), {"0a060063", "20010db8000000000000000000000099"}
     reply = world.ask("tagged.service.consul", "SRV")
     assert str(reply.rr[0].rdata.target).split(".")[0] in hexes
@@ -166,8 +159,8 @@ def test_a_target_names_its_node_only_where_that_leads_to_the_same_address(tagge
 
 def test_as_many_as_the_limit_are_measured_compressed():
     bodies = [row(f"same{n}", "10.6.2.1", svc("few", n, ID=f"f{n}")) for n in range(6)]
-    five = world_of(*bodies[:5], options=DNSOptions(udp_answer_limit=5))
-    six = world_of(*bodies, options=DNSOptions(udp_answer_limit=5))
+    five = responder_with(*bodies[:5], options=DNSOptions(udp_answer_limit=5))
+    six = responder_with(*bodies, options=DNSOptions(udp_answer_limit=5))
     assert len(five.ask("few.service.consul", "SRV").rr) == 5
     assert len(six.ask("few.service.consul", "SRV").rr) == 4
 
@@ -176,7 +169,7 @@ def test_as_many_as_the_limit_are_measured_compressed():
 def test_plain_udp_is_not_filled_to_the_last_byte(length, count):
     """Eight answers take 497 bytes and 506."""
     name = "a" * length
-    world = world_of(
+    world = responder_with(
         *(row(f"n{n}", f"10.6.3.{n}", svc(name, 1)) for n in range(8)),
         options=DNSOptions(udp_answer_limit=8, disable_compression=True),
     )
@@ -192,7 +185,7 @@ def test_a_service_without_a_name_does_not_exist():
 def test_instances_in_maintenance_are_omitted(service):
     check = {"CheckID": f"_{'service' if service else 'node'}_maintenance", "Name": "Maintenance"}
     state = {"Status": "critical", "ServiceID": service}
-    world = world_of(row("kept", "10.6.4.1", svc("busy", 1), {**check, **state}))
+    world = responder_with(row("kept", "10.6.4.1", svc("busy", 1), {**check, **state}))
     assert world.ask("busy.service.consul").header.rcode == 3
     assert short(world.ask("kept.node.consul").rr) == ["A 10.6.4.1"]
 
@@ -222,7 +215,7 @@ def test_names_that_are_not_text_are_just_unknown():
 
 def test_ns_names_are_lower_cased_and_plain():
     server = svc("consul", 8300)
-    world = world_of(row("N1-Up", "127.0.0.2", server), row("bad_node", "127.0.0.3", server))
+    world = responder_with(row("N1-Up", "127.0.0.2", server), row("bad_node", "127.0.0.3", server))
     names = {str(record.rdata) for record in world.ask("consul", "NS").rr}
     assert names == {"n1.node.dc1.consul.", "n1-up.node.dc1.consul."}
     assert short(world.ask("2.0.0.127.in-addr.arpa", "PTR").rr) == ["PTR N1-Up.node.dc1.consul."]
@@ -230,7 +223,7 @@ def test_ns_names_are_lower_cased_and_plain():
 
 def test_at_most_three_servers_are_named_and_not_always_the_same():
     server = svc("consul", 8300)
-    world = world_of(*(row(f"s{n}", f"10.6.1.{n}", server) for n in range(6)))
+    world = responder_with(*(row(f"s{n}", f"10.6.1.{n}", server) for n in range(6)))
     seen = set()
     for _ in range(40):
         reply = world.ask("consul", "NS")
@@ -243,7 +236,7 @@ def test_truncation_keeps_one_answer_at_least():
     world = ResponderHarness(options=DNSOptions(udp_answer_limit=0))
     assert len(world.ask("many.service.consul").rr) == 1
     name = ".".join(["l" * 60] * 3)
-    world = world_of(*(row(f"{name}.n{n}", f"10.6.2.{n}", svc("wide", n)) for n in range(9)))
+    world = responder_with(*(row(f"{name}.n{n}", f"10.6.2.{n}", svc("wide", n)) for n in range(9)))
     packet = question("wide.service.consul", "SRV", edns=600)
     reply = DNSRecord.parse(world.send(packet))
     assert 1 <= len(reply.rr) < 9
@@ -255,7 +248,7 @@ FAT = {f"m{n}": "x" * 120 for n in range(8)}
 
 
 def test_metadata_too_long_for_one_string_goes_on_in_the_next():
-    world = world_of(row("long", "10.6.3.1", NodeMeta={"k": LONG}))
+    world = responder_with(row("long", "10.6.3.1", NodeMeta={"k": LONG}))
     (record,) = world.ask("long.node.consul", "TXT").rr
     assert [len(part) for part in record.rdata.data] == [255, 47]
     assert b"".join(record.rdata.data).decode() == f"k={LONG}"
@@ -264,7 +257,7 @@ def test_metadata_too_long_for_one_string_goes_on_in_the_next():
 @pytest.mark.parametrize("enable_truncate", [True, False])
 @pytest.mark.parametrize("edns", [None, 512, 800])
 def test_no_reply_is_longer_than_the_client_takes(edns, enable_truncate):
-    world = world_of(
+    world = responder_with(
         row("fat", "10.6.3.2", svc("fat", 80), NodeMeta=FAT),
         options=DNSOptions(enable_truncate=enable_truncate),
     )
@@ -301,7 +294,7 @@ def addresses(world, name):
 
 
 def test_several_tags_are_all_wanted():
-    world = world_of(tagged(1, "eu", "v2"), tagged(2, "EU", "v1"), tagged(3, "us", "v2", "x"))
+    world = responder_with(tagged(1, "eu", "v2"), tagged(2, "EU", "v1"), tagged(3, "us", "v2", "x"))
     assert addresses(world, "eu.v2.api.service.consul") == ["1"]
     assert addresses(world, "V2.eu.api.service.consul") == ["1"]
     assert addresses(world, "x.v2.us.api.service.dc1.consul") == ["3"]
@@ -311,12 +304,12 @@ def test_several_tags_are_all_wanted():
 
 @pytest.mark.parametrize(("status", "found"), [("passing", ["2"]), ("critical", [])])
 def test_one_tag_with_dots_wins_healthy_or_not(status, found):
-    world = world_of(tagged(1, "eu", "v2"), tagged(2, "eu.v2", status=status))
+    world = responder_with(tagged(1, "eu", "v2"), tagged(2, "eu.v2", status=status))
     assert addresses(world, "eu.v2.api.service.consul") == found
 
 
 def test_a_tag_with_dots_that_comes_or_goes_changes_the_meaning_at_once():
-    world = world_of(tagged(1, "eu", "v2"))
+    world = responder_with(tagged(1, "eu", "v2"))
     assert addresses(world, "eu.v2.api.service.consul") == ["1"]
     world.registry.register(tagged(2, "eu.v2"))
     assert addresses(world, "eu.v2.api.service.consul") == ["2"]
@@ -325,7 +318,7 @@ def test_a_tag_with_dots_that_comes_or_goes_changes_the_meaning_at_once():
 
 
 def test_a_saved_filter_has_a_name():
-    world = world_of(tagged(1, "eu"), tagged(2, "us"), tagged(3, "eu", status="critical"))
+    world = responder_with(tagged(1, "eu"), tagged(2, "us"), tagged(3, "eu", status="critical"))
     world.registry.save_query("europe", "api", filter='Service.Tags contains "eu"', ttl="5s")
     reply = world.ask("europe.query.consul")
     assert short(reply.rr) == ["A 10.6.4.1"]

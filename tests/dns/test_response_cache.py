@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from support.dns.fixture import row, svc
-from support.dns.responder import FixtureRegistry, ResponderHarness, question, short
+from support.dns.responder import FixtureRegistry, ResponderHarness, question, responder_with, short
 
 from lictor.dns.options import DNSOptions
 from lictor.dns.response_cache import ResponseCache
@@ -110,10 +110,8 @@ def test_how_many_orders_are_cached(instances, size, expected):
 
 
 def perf_world(instances, **settings):
-    registry = FixtureRegistry()
-    for n in range(instances):
-        registry.register(row(f"p{n}", f"10.5.0.{n}", svc("perf", n)))
-    return ResponderHarness(registry=registry, **settings)
+    rows = [row(f"p{n}", f"10.5.0.{n}", svc("perf", n)) for n in range(instances)]
+    return responder_with(*rows, **settings)
 
 
 def served(world, packet, *, tcp=False):
@@ -250,10 +248,8 @@ def test_only_the_name_is_read_without_its_case():
 
 @pytest.mark.slow
 def test_a_service_of_a_thousand_shares_its_questions_evenly():
-    registry = FixtureRegistry()
-    for n in range(1000):
-        registry.register(row(f"p{n}", f"10.5.{n // 250}.{n % 250}", svc("big", n)))
-    world = ResponderHarness(registry=registry)
+    rows = [row(f"p{n}", f"10.5.{n // 250}.{n % 250}", svc("big", n)) for n in range(1000)]
+    world = responder_with(*rows)
     packet = question("big.service.consul")
     firsts = Counter()
     for _ in range(20_000):
@@ -266,10 +262,8 @@ def test_a_service_of_a_thousand_shares_its_questions_evenly():
 
 def test_addresses_that_two_instances_share_make_no_ring():
     """The one with two instances comes first twice as often."""
-    registry = FixtureRegistry()
-    for n in range(5):
-        registry.register(row(f"p{n}", f"10.5.0.{max(n, 1)}", svc("dup5", n)))
-    world = ResponderHarness(registry=registry)
+    rows = [row(f"p{n}", f"10.5.0.{max(n, 1)}", svc("dup5", n)) for n in range(5)]
+    world = responder_with(*rows)
     packet = question("dup5.service.consul")
     firsts = Counter()
     for _ in range(5000):

@@ -28,7 +28,7 @@ TYPES = ["A", "AAAA", "SRV", "TXT", "MX", "CNAME", "NS", "SOA", "PTR", "HTTPS", 
 def world():
     registry = FixtureRegistry()
     registry.register(row("a.example.org", "10.5.0.1"))
-    ports = [{"Name": "http", "Port": 80}, {"Name": "Admin", "Port": 81}]
+    ports = [{"Name": "http", "Port": 80, "Default": True}, {"Name": "Admin", "Port": 81}]
     registry.register(row("s1", "10.5.0.2", svc("shop", 80, Ports=ports)))
     registry.register(row("s2", "10.5.0.3", svc("shop", 80, Ports=ports[:1])))
     registry.save_query("q.dotted", "web")

@@ -6,14 +6,15 @@ import errno
 
 import pytest
 from dnslib import DNSRecord
-from support.dns.loopback import HandClock, LoopbackNetwork
 from support.dns.responder import FixtureRegistry, flags, question, short
 from support.dns_server import frame, read_frame, serving, tcp_client, udp_client
+from support.manual_clock import HandClock
 from support.polling import until
 
 from lictor.dns.options import DNSOptions
 from lictor.dns.server import IDLE_TIMEOUT
 from lictor.registry.errors import NoLeader
+from lictor.runtime.system import SystemNetwork
 
 
 async def test_answers_over_udp():
@@ -31,7 +32,7 @@ async def test_several_sockets_share_the_address_and_answer_alike():
     assert len(set(replies)) == 1
 
 
-class CrowdedNetwork(LoopbackNetwork):
+class CrowdedNetwork(SystemNetwork):
     """Of the ports that are free for streams, the first two are taken for datagrams."""
 
     taken = 2

@@ -1,35 +1,16 @@
 """The shipped server in a simulated world: idle connections, timeouts and lost packets, at once."""
 
-import asyncio
-
 from dnslib import RCODE, DNSRecord
 from prometheus_client import CollectorRegistry
 from support.dns.responder import question, shared_registry
+from support.dns_server import frame
+from support.polling import eventually
+from support.protocols import DatagramRecorder, Recorder
 from support.scenarios import in_world
 
 from lictor.dns.metrics import DNSMetrics
 from lictor.dns.options import DNSOptions
 from lictor.dns.server import DNSServer
-
-
-class Talker(asyncio.Protocol, asyncio.DatagramProtocol):
-    """Collects what it receives, over either transport."""
-
-    def __init__(self):
-        self.received = asyncio.Queue()
-        self.lost = asyncio.Event()
-
-    def connection_made(self, transport):
-        self.transport = transport
-
-    def data_received(self, data):
-        self.received.put_nowait(data[2:])
-
-    def datagram_received(self, data, addr):
-        self.received.put_nowait(data)
-
-    def connection_lost(self, exc):
-        self.lost.set()
 
 
 def server_on(host, **settings):
@@ -50,15 +31,15 @@ async def test_over_both_transports_and_the_idle_are_closed_after_eight_seconds(
     server = server_on(ours)
     _, port = await server.serve("0.0.0.0", 0)
     network = theirs.runtime.network
-    _, datagrams = await network.connect_datagrams(Talker, ours.address, port)
-    datagrams.transport.sendto(question("web.service.consul"))
-    assert len(DNSRecord.parse(await datagrams.received.get()).rr) == 2
+    _, datagrams = await network.connect_datagrams(DatagramRecorder, ours.address, port)
+    assert len(DNSRecord.parse(await datagrams.ask(question("web.service.consul"))).rr) == 2
 
-    _, stream = await network.connect_stream(Talker, ours.address, port, timeout=1.0)
+    _, stream = await network.connect_stream(Recorder, ours.address, port, timeout=1.0)
     packet = question("many.service.consul")
     began = theirs.clock.now()
-    stream.transport.write(len(packet).to_bytes(2) + packet)
-    assert len(DNSRecord.parse(await stream.received.get()).rr) == 30
+    stream.transport.write(frame(packet))
+    await eventually(lambda: stream.received, within=1.0)
+    assert len(DNSRecord.parse(stream.received[2:]).rr) == 30
     await stream.lost.wait()
     assert 8.0 <= theirs.clock.now() - began < 8.2
     await server.close()
@@ -69,10 +50,9 @@ async def test_a_recursor_that_is_not_there_costs_its_timeout_and_no_more(world)
     ours, theirs = world.host("a"), world.host("b")
     server = server_on(ours, recursors=["10.99.0.1", "10.99.0.2"])
     _, port = await server.serve("0.0.0.0", 0)
-    _, client = await theirs.runtime.network.connect_datagrams(Talker, ours.address, port)
+    _, client = await theirs.runtime.network.connect_datagrams(DatagramRecorder, ours.address, port)
     began = theirs.clock.now()
-    client.transport.sendto(question("www.example.com"))
-    reply = DNSRecord.parse(await client.received.get())
+    reply = DNSRecord.parse(await client.ask(question("www.example.com")))
     assert reply.header.rcode == RCODE.SERVFAIL
     assert 4.0 <= theirs.clock.now() - began < 4.2
     await server.close()
@@ -84,12 +64,12 @@ async def test_closing_cancels_pending_queries(world):
     server = server_on(ours, recursors=["10.99.0.1"])
     _, port = await server.serve("0.0.0.0", 0)
     network = theirs.runtime.network
-    _, stream = await network.connect_stream(Talker, ours.address, port, timeout=1.0)
+    _, stream = await network.connect_stream(Recorder, ours.address, port, timeout=1.0)
     packet = question("www.example.com")
-    stream.transport.write(len(packet).to_bytes(2) + packet)
+    stream.transport.write(frame(packet))
     await theirs.clock.sleep(0.1)
     began = theirs.clock.now()
     await server.close()
     await stream.lost.wait()
     assert theirs.clock.now() - began < 0.1
-    assert stream.received.empty()
+    assert stream.received == b""

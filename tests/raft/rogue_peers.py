@@ -3,6 +3,8 @@
 import asyncio
 from functools import partial
 
+from support.protocols import Recorder
+from support.raft_cluster import Ring
 from support.scenarios import run_by
 
 from lictor.raft.simulation.world import World
@@ -42,30 +44,10 @@ class Member:
         return self.content[offset : offset + size]
 
 
-class RawPeer(asyncio.Protocol):
-    def __init__(self):
-        self.received = b""
-        self.lost = asyncio.Event()
-
-    def connection_made(self, transport):
-        self.transport = transport
-
-    def data_received(self, data):
-        self.received += data
-
-    def connection_lost(self, exc):
-        self.lost.set()
-
+class RawPeer(Recorder):
     @property
     def answer(self):
         return decode_control(self.received[5], self.received[6:]) if self.received else None
-
-
-class Ring:
-    """Gossip keys."""
-
-    def __init__(self, *keys):
-        self.keys = keys
 
 
 async def member(

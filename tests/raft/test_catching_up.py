@@ -10,8 +10,7 @@ from lictor.raft.transport.tcp import PeerTransport
 
 async def leave_behind(cluster, world):
     """``n3`` is down while more is written than the log keeps."""
-    world.crash("n3")
-    del cluster.nodes["n3"], cluster.ledgers["n3"]
+    cluster.crash("n3")
     await asyncio.sleep(5.0)  # who was heard lately may still have all it lacks from the log
     for number in range(200):
         await cluster.write(b"%d" % number)

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from support.raft_cluster import PORT, RaftGroup, run_group, with_raft_group
+from support.raft_cluster import PORT, RaftGroup, Ring, run_group, with_raft_group
 from support.scenarios import in_world
 from support.soak import SOAK
 
@@ -18,8 +18,6 @@ from lictor.raft.membership import Change, ChangeKind, ChangeSet, Configuration
 from lictor.raft.messages import ReadIndex
 from lictor.raft.transport.handshake import Versions
 from lictor.raft.transport.tcp import PeerTransport
-
-from .rogue_peers import Ring
 
 
 @with_raft_group(seed=1)
@@ -67,8 +65,7 @@ async def test_a_cluster_is_upgraded_one_member_after_the_other(cluster, world):
         ("n1", Versions(2, 3)),
     )
     for number, (name, versions) in enumerate(steps):
-        world.crash(name)
-        del cluster.nodes[name], cluster.ledgers[name]
+        cluster.crash(name)
         await cluster.write(b"%d: without %s" % (number, name.encode()))
         cluster.versions[name] = versions
         await cluster.start(name)
@@ -86,8 +83,7 @@ async def test_a_pool_may_change_its_key_while_members_reconnect(cluster, world)
         if keys:
             cluster.keys = Ring(*keys)
         for name in ("n1", "n2", "n3"):
-            world.crash(name)
-            del cluster.nodes[name], cluster.ledgers[name]
+            cluster.crash(name)
             await asyncio.sleep(0.1)
             await cluster.start(name)
             if number > 1:

@@ -11,16 +11,6 @@ from lictor.raft.storage.sqlite import SqliteStorage
 from lictor.raft.transport.tcp import PeerTransport
 
 
-def stop(cluster, *names):
-    for name in names:
-        cluster.world.crash(name)
-        del cluster.nodes[name], cluster.ledgers[name]
-
-
-def storage_of(cluster, name):
-    return cluster.world.host(name).disk.storage()
-
-
 async def write(cluster, count=20):
     for number in range(count):
         await cluster.write(b"%d" % (len(cluster.acknowledged) + number))
@@ -37,16 +27,16 @@ async def assert_repaired(cluster):
 @pytest.mark.parametrize("is_emptied", [False, True])
 def test_the_leader_repairs_a_follower_without_an_election(is_emptied, threshold):
     async def scenario(cluster, world):
-        older = storage_of(cluster, "n2").image()
+        older = cluster.storage("n2").image()
         await write(cluster, 60)
         await cluster.settle()
         term = cluster.leader().term
-        stop(cluster, "n2")
-        storage_of(cluster, "n2").roll_back(None if is_emptied else older)
+        cluster.crash("n2")
+        cluster.storage("n2").roll_back(None if is_emptied else older)
         assert (await cluster.start("n2")).is_recovering
         await assert_repaired(cluster)
         assert cluster.leader().term == term
-        stop(cluster, "n1", "n2")
+        cluster.crash("n1", "n2")
         await cluster.start("n2")
         await write(cluster, 1)  # needs its vote, also after one more restart
 
@@ -59,17 +49,17 @@ async def test_a_damaged_member_does_not_elect_one_that_missed_the_writes(
     cluster, world, *, damaged
 ):
     intact = "n2" if damaged == "n1" else "n1"
-    older = storage_of(cluster, damaged).image()
-    stop(cluster, "n3")
+    older = cluster.storage(damaged).image()
+    cluster.crash("n3")
     await write(cluster)
-    stop(cluster, "n1", "n2")
-    storage_of(cluster, damaged).roll_back(older)
+    cluster.crash("n1", "n2")
+    cluster.storage(damaged).roll_back(older)
     await cluster.start("n3")
     for _ in range(2):  # a restart does not make it forget the loss
         await cluster.start(damaged)
         await asyncio.sleep(10.0)
         assert cluster.leader() is None
-        stop(cluster, damaged)
+        cluster.crash(damaged)
     await cluster.start(damaged)
     await cluster.start(intact)
     await assert_repaired(cluster)
@@ -78,8 +68,8 @@ async def test_a_damaged_member_does_not_elect_one_that_missed_the_writes(
 @with_raft_group(seed=3)
 async def test_a_damaged_member_of_three_does_not_vote(cluster, world):
     await write(cluster)
-    stop(cluster, "n1", "n2", "n3")
-    storage_of(cluster, "n2").roll_back()
+    cluster.crash("n1", "n2", "n3")
+    cluster.storage("n2").roll_back()
     await cluster.start("n1")
     await cluster.start("n2")
     await asyncio.sleep(10.0)
@@ -89,8 +79,8 @@ async def test_a_damaged_member_of_three_does_not_vote(cluster, world):
 @with_raft_group(seed=4, members=2)
 async def test_of_two_voters_the_damaged_one_elects_the_one_that_has_everything(cluster, world):
     await write(cluster)
-    stop(cluster, "n1", "n2")
-    storage_of(cluster, "n2").roll_back()
+    cluster.crash("n1", "n2")
+    cluster.storage("n2").roll_back()
     await cluster.start("n1")
     await cluster.start("n2")
     await assert_repaired(cluster)
@@ -98,11 +88,11 @@ async def test_of_two_voters_the_damaged_one_elects_the_one_that_has_everything(
 
 @with_raft_group(seed=5, members=2)
 async def test_two_damaged_voters_of_two_elect_no_leader(cluster, world):
-    older = {name: storage_of(cluster, name).image() for name in cluster.nodes}
+    older = {name: cluster.storage(name).image() for name in cluster.nodes}
     await write(cluster)
-    stop(cluster, *older)
+    cluster.crash(*older)
     for name, image in older.items():
-        storage_of(cluster, name).roll_back(image)
+        cluster.storage(name).roll_back(image)
         await cluster.start(name)
     await asyncio.sleep(10.0)
     assert cluster.leader() is None
@@ -110,10 +100,10 @@ async def test_two_damaged_voters_of_two_elect_no_leader(cluster, world):
 
 @with_raft_group(seed=6, members=1)
 async def test_a_single_member_refuses_to_start(cluster, world):
-    older = storage_of(cluster, "n1").image()
+    older = cluster.storage("n1").image()
     await write(cluster)
-    stop(cluster, "n1")
-    storage_of(cluster, "n1").roll_back(older)
+    cluster.crash("n1")
+    cluster.storage("n1").roll_back(older)
     with pytest.raises(CorruptStorage, match="was acknowledged"):
         await cluster.start("n1")
 
@@ -129,11 +119,11 @@ async def test_the_leader_shows_a_follower_that_its_whole_disk_is_an_older_copy(
             if not WithoutEntries.is_held:
                 super().send(messages)
 
-    storage = storage_of(cluster, "n2")
+    storage = cluster.storage("n2")
     older = storage.image()
     await write(cluster)
     await cluster.settle()
-    stop(cluster, "n2")
+    cluster.crash("n2")
     storage._durable.summary = older.summary  # the watermark goes back with it
     storage.roll_back(older)
     node = await cluster.start("n2", transport=WithoutEntries)
@@ -155,7 +145,7 @@ def test_a_leader_replaces_a_snapshot_file_that_was_damaged_while_it_ran(tmp_pat
     monkeypatch.setattr(Node, "__init__", on_disk)
 
     async def scenario(cluster, world):
-        stop(cluster, "n3")
+        cluster.crash("n3")
         disks["10.0.0.3:8300"].close()
         await asyncio.sleep(5.0)
         await write(cluster, 40)

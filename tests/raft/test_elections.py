@@ -13,17 +13,10 @@ QUICK = {"election_ticks": 12, "tick": 0.025, "snapshot_threshold": 50, "trailin
 """As quick as servers are set to be: an election timeout is 0.3 s."""
 
 
-def crash(cluster, *names):
-    for name in names:
-        cluster.world.crash(name)
-        cluster.nodes.pop(name, None)
-        cluster.ledgers.pop(name, None)
-
-
 def crash_leader(cluster):
     leader = cluster.leader()
     name = next(name for name, node in cluster.nodes.items() if node is leader)
-    crash(cluster, name)
+    cluster.crash(name)
     return name
 
 
@@ -80,7 +73,7 @@ async def test_a_member_votes_for_a_voter_whose_promotion_it_missed(cluster, wor
     for number in range(3):
         await cluster.write(b"by n1 and n3: %d" % number)
     assert node.node_id not in cluster.nodes["n2"].configuration.voters
-    crash(cluster, "n1")
+    cluster.crash("n1")
     await elects(cluster, seconds=3.0)
     assert node.is_leader
 
@@ -125,7 +118,7 @@ async def test_streams_of_a_member_that_lost_its_power_are_not_taken_for_good(cl
     await cluster.write(b"x")
     world.partition(["n2"])
     await asyncio.sleep(0.1)
-    crash(cluster, "n2")
+    cluster.crash("n2")
     await asyncio.sleep(0.1)
     world.heal()
     await cluster.start("n2")

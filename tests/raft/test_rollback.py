@@ -14,18 +14,9 @@ from lictor.raft.node.freshness import UNKNOWN_AGE
 COMPACTING = {"snapshot_threshold": 10, "trailing_logs": 2}
 
 
-def crash(cluster, name):
-    cluster.world.crash(name)
-    del cluster.nodes[name], cluster.ledgers[name]
-
-
-def storage(cluster, name):
-    return cluster.world.host(name).disk.storage()
-
-
 def replace_disk(cluster, name, image):
     """Put back a whole directory, with its watermark."""
-    disk = storage(cluster, name)
+    disk = cluster.storage(name)
     disk.roll_back(image)
     disk._durable.summary = disk._live.summary = image.summary
 
@@ -37,23 +28,21 @@ async def write(cluster, label, count):
 
 async def lose_writes(cluster, world, *, lost, later, how, new_term=False):
     """Commit ``lost`` writes on n1 and n2, roll n2 back, and commit ``later`` ones without n1."""
-    image = storage(cluster, "n2").image()
-    crash(cluster, "n3")
+    image = cluster.storage("n2").image()
+    cluster.crash("n3")
     if new_term:  # the rolled-back majority will elect another leader for the same term
         while cluster.leader() is cluster.nodes["n1"] and cluster.leader().term == image.hard.term:
             cluster.nodes["n1"].transfer(cluster.nodes["n2"].node_id)
             await asyncio.sleep(0.5)
     await write(cluster, b"lost", lost)
     await asyncio.sleep(0.1)
-    await world.host("n1").disk.run(storage(cluster, "n1").checkpoint)
-    storage(cluster, "n1")._durable.note = storage(
-        cluster, "n1"
-    )._live.note  # only the process ends
-    crash(cluster, "n2")
+    await world.host("n1").disk.run(cluster.storage("n1").checkpoint)
+    cluster.storage("n1")._durable.note = cluster.storage("n1")._live.note  # only the process ends
+    cluster.crash("n2")
     replace_disk(cluster, "n2", image)
     old = cluster.nodes["n1"], cluster.ledgers["n1"]
     if how == "crash":
-        crash(cluster, "n1")
+        cluster.crash("n1")
     else:
         world.pause("n1")
         del cluster.nodes["n1"]
@@ -83,7 +72,7 @@ def test_the_member_sets_its_log_aside_and_follows_the_leader(how, lost, later, 
                 assert not any(b"lost" in data for _, data in cluster.ledgers["n1"].commands)
         await cluster.settle()
         cluster.check()
-        [kept] = storage(cluster, "n1").diverged
+        [kept] = cluster.storage("n1").diverged
         assert kept.last >= lost
         assert not cluster.nodes["n1"].is_recovering
 
@@ -99,7 +88,7 @@ async def test_logs_that_differ_within_one_term_are_never_mixed(cluster, world, 
     await cluster.settle()
     cluster.acknowledged.clear()
     cluster.check()
-    assert any(storage(cluster, name).diverged for name in cluster.nodes)
+    assert any(cluster.storage(name).diverged for name in cluster.nodes)
 
 
 @with_raft_group(seed=1)
@@ -107,8 +96,8 @@ async def test_logs_that_were_spliced_and_end_alike_are_told_apart(cluster, worl
     await write(cluster, b"a", 40)
     await cluster.settle()
     for name in list(cluster.nodes):
-        crash(cluster, name)
-    disk = storage(cluster, "n3")
+        cluster.crash(name)
+    disk = cluster.storage("n3")
     for image in (disk._durable, disk._live):
         old = image.log[20]
         image.log[20] = make_entry(old.index, old.term, old.kind, b"of another cluster")
@@ -132,7 +121,7 @@ async def test_a_sole_voter_starts_although_a_leader_deposes_it_at_once(
         campaign(core)
         core.become_follower(core.term + 1, 99)
 
-    crash(cluster, "n1")
+    cluster.crash("n1")
     monkeypatch.setattr(Core, "campaign", campaign_and_lose)
     node = await asyncio.wait_for(cluster.start("n1"), 0.4)
     assert node.leader_id == 99
@@ -143,7 +132,7 @@ async def test_the_age_of_a_restarted_member_is_unknown_until_a_leader_confirms_
     await write(cluster, b"a", 5)
     await cluster.settle()
     for name in list(cluster.nodes):
-        crash(cluster, name)  # a power failure, which loses the latest commit index
+        cluster.crash(name)  # a power failure, which loses the latest commit index
     node = await cluster.start("n1")
     await asyncio.sleep(3)
     assert (node.last_contact(), node.is_replayed) == (UNKNOWN_AGE, False)

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 
+from support.raft_cluster import Ring
+
 from lictor.raft.transport.handshake import Handshake
 from lictor.registry.rpc.connection import Callee
 from lictor.registry.rpc.listener import PortMultiplexer
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.versions import VERSIONS
 from lictor.runtime.admission import AdmissionControl
-from lictor.runtime.rejections import Rejections
+from lictor.runtime.rejections import Reason, Rejections
 
 PORT = 8300
 
@@ -28,13 +30,6 @@ class Raft(asyncio.Protocol):
 
     def connection_lost(self, exc):
         self.arrival.leave()
-
-
-class Ring:
-    """Gossip keys."""
-
-    def __init__(self, *keys):
-        self.keys = keys
 
 
 def greeter(runtime, *keys, **settings):
@@ -67,9 +62,8 @@ async def served(world, handle, *keys, registry=None, **settings):
     return f"{host.address}:{PORT}", streams
 
 
-class RawPeer(asyncio.Protocol):
-    def __init__(self):
-        self.ended = asyncio.get_running_loop().create_future()
-
-    def connection_lost(self, exc):
-        self.ended.set_result(None)
+def refusals(registry):
+    """The number of refused streams, by reason."""
+    name = "lictor_raft_refused_streams_total"
+    counts = {each: registry.get_sample_value(name, {"reason": each.value}) for each in Reason}
+    return {reason: count for reason, count in counts.items() if count}

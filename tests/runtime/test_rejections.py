@@ -2,20 +2,13 @@
 
 from prometheus_client import CollectorRegistry
 from structlog.testing import capture_logs
+from support.manual_clock import HandClock
 
 from lictor.runtime.rejections import LINES, PAUSE, SOURCES, Reason, Rejections
 
 
-class Clock:
-    def __init__(self):
-        self.time = 100.0
-
-    def now(self):
-        return self.time
-
-
 def refusals():
-    clock, registry = Clock(), CollectorRegistry()
+    clock, registry = HandClock(), CollectorRegistry()
     return Rejections(clock, registry), clock, registry
 
 

@@ -5,64 +5,21 @@ import ssl
 
 import pytest
 import trustme
-from support.scenarios import run_by
+from support.protocols import Recorder
+from support.scenarios import in_world, run_by
+from support.tls_contexts import client_context, server_context
 
 from lictor.raft.simulation.world import World
 from lictor.runtime.tls import FIRST_BYTE, Outgoing, SecuredNetwork, SecureStream
 
 PORT = 8300
+NAME = "server.dc1.consul"
 CA = trustme.CA()
-SERVER = CA.issue_cert("server.dc1.consul")
 CLIENT = CA.issue_cert("client.dc1.consul")
 
 
-def server_context(*, verify=False):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    SERVER.configure_cert(context)
-    CA.configure_trust(context)
-    context.verify_mode = ssl.CERT_REQUIRED if verify else ssl.CERT_NONE
-    return context
-
-
-def client_context(*, ca=CA, certificate=CLIENT):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    ca.configure_trust(context)
-    if certificate is not None:
-        certificate.configure_cert(context)
-    return context
-
-
-class Recorder(asyncio.Protocol):
-    def __init__(self):
-        self.received = b""
-        self.events = []
-        self.lost = asyncio.Event()
-
-    def connection_made(self, transport):
-        self.transport = transport
-        self.events.append("made")
-
-    def data_received(self, data):
-        self.received += data
-
-    def eof_received(self):
-        self.events.append("eof")
-
-    def pause_writing(self):
-        self.events.append("pause")
-
-    def resume_writing(self):
-        self.events.append("resume")
-
-    def connection_lost(self, exc):
-        self.error = exc
-        self.events.append("lost")
-        self.lost.set()
-
-
 class Served:
-    def __init__(self, world, context):
-        self.world = world
+    def __init__(self, context):
         self.context = context
         self.streams = []
         self.failures = []
@@ -77,7 +34,7 @@ def play(scenario, *, server=None, outgoing=None):
     with World(seed=1) as world:
 
         async def story():
-            served = Served(world, server or server_context())
+            served = Served(server or server_context(CA, NAME))
             host = world.host("server")
             await host.runtime.network.serve_stream(served, host.address, PORT)
             runtime = world.host("client").runtime
@@ -93,7 +50,7 @@ def play(scenario, *, server=None, outgoing=None):
         world.run(story())
 
 
-OURS = Outgoing(client_context(), "server.dc1.consul")
+OURS = Outgoing(client_context(CA, CLIENT), NAME)
 
 
 @run_by(play, outgoing=OURS)
@@ -136,8 +93,8 @@ async def test_without_an_outgoing_side_streams_are_plain(served, connect):
 @pytest.mark.parametrize(
     ("outgoing", "expected"),
     [
-        (Outgoing(client_context(), "server.dc2.consul"), "Hostname mismatch"),
-        (Outgoing(client_context(ca=trustme.CA()), "server.dc1.consul"), "certificate verify"),
+        (Outgoing(client_context(CA, CLIENT), "server.dc2.consul"), "Hostname mismatch"),
+        (Outgoing(client_context(trustme.CA(), CLIENT), NAME), "certificate verify"),
     ],
 )
 def test_a_server_with_the_wrong_identity_is_rejected(outgoing, expected):
@@ -164,15 +121,11 @@ def test_a_client_without_a_certificate_of_ours_gets_nothing(certificate):
         assert served.streams[0].events == []
         assert len(served.failures) == 1
 
-    context = client_context(certificate=certificate)
-    play(
-        scenario,
-        server=server_context(verify=True),
-        outgoing=Outgoing(context, "server.dc1.consul"),
-    )
+    context = client_context(CA, certificate)
+    play(scenario, server=server_context(CA, NAME, verify=True), outgoing=Outgoing(context, NAME))
 
 
-@run_by(play, server=server_context(verify=True), outgoing=OURS)
+@run_by(play, server=server_context(CA, NAME, verify=True), outgoing=OURS)
 async def test_a_client_with_a_certificate_is_known_by_it(served, connect):
     await connect()
     await asyncio.sleep(1.0)
@@ -180,30 +133,30 @@ async def test_a_client_with_a_certificate_is_known_by_it(served, connect):
     assert ("DNS", "client.dc1.consul") in seen["subjectAltName"]
 
 
-@run_by(play, outgoing=OURS)
-async def test_a_silent_tls_handshake_times_out(served, connect):
-    host = served.world.host("mute")
-    await host.runtime.network.serve_stream(asyncio.Protocol, host.address, PORT)
-    client = served.world.host("client").runtime
+async def connect_to(world, factory, *, timeout):
+    """Connect with TLS to a server that speaks ``factory``'s protocol without it."""
+    host, client = world.host("plain"), world.host("client").runtime
+    await host.runtime.network.serve_stream(factory, host.address, PORT)
     network = SecuredNetwork(client.network, client.clock, lambda: OURS)
-    began = served.world.now
+    await network.connect_stream(Recorder, host.address, PORT, timeout=timeout)
+
+
+@in_world(seed=1)
+async def test_a_silent_tls_handshake_times_out(world):
+    began = world.now
     with pytest.raises(TimeoutError, match="TLS handshake"):
-        await network.connect_stream(Recorder, host.address, PORT, timeout=2.0)
-    assert served.world.now - began < 2.1
+        await connect_to(world, asyncio.Protocol, timeout=2.0)
+    assert world.now - began < 2.1
 
 
-@run_by(play, outgoing=OURS)
-async def test_a_plain_server_is_recognised(served, connect):
+@in_world(seed=1)
+async def test_a_plain_server_is_recognised(world):
     class Plain(asyncio.Protocol):
         def connection_made(self, transport):
             transport.write(b"220 hello, this is no TLS\r\n")
 
-    host = served.world.host("plain")
-    await host.runtime.network.serve_stream(Plain, host.address, PORT)
-    client = served.world.host("client").runtime
-    network = SecuredNetwork(client.network, client.clock, lambda: OURS)
     with pytest.raises(ssl.SSLError):
-        await network.connect_stream(Recorder, host.address, PORT, timeout=2.0)
+        await connect_to(world, Plain, timeout=2.0)
 
 
 @run_by(play, outgoing=OURS)
@@ -255,18 +208,9 @@ async def test_noise_after_the_handshake_ends_the_stream(served, connect):
     assert near.lost.is_set()
 
 
-@run_by(play, outgoing=OURS)
-async def test_every_stream_begins_with_its_protocol_byte(served, connect):
-    sent = []
-
-    class Listener(asyncio.Protocol):
-        def data_received(self, data):
-            sent.append(data)
-
-    host = served.world.host("ear")
-    await host.runtime.network.serve_stream(Listener, host.address, PORT)
-    client = served.world.host("client").runtime
-    network = SecuredNetwork(client.network, client.clock, lambda: OURS)
+@in_world(seed=1)
+async def test_every_stream_begins_with_its_protocol_byte(world):
+    far = Recorder()
     with pytest.raises(TimeoutError):
-        await network.connect_stream(Recorder, host.address, PORT, timeout=1.0)
-    assert sent[0][0] == FIRST_BYTE
+        await connect_to(world, lambda: far, timeout=1.0)
+    assert far.received[0] == FIRST_BYTE

@@ -22,15 +22,15 @@ from random import Random
 
 import structlog
 from prometheus_client import CollectorRegistry
-from support.dns.loopback import HandClock, Listening
 from support.dns.mutation import mutated, real
 from support.dns.responder import question, shared_registry
+from support.manual_clock import HandClock
 
 from lictor.dns.metrics import DNSMetrics
 from lictor.dns.options import DNSOptions
 from lictor.dns.server import DNSServer
 from lictor.dns.wire import MAX_MESSAGE, MalformedMessage, read_name
-from lictor.runtime.interfaces import Runtime
+from lictor.runtime.interfaces import BoundListener, Runtime
 
 PEER = ("192.0.2.1", 5353)
 FREQUENT = 0.15
@@ -147,12 +147,12 @@ class Wires:
 
     async def serve_stream(self, factory, host, port, *, backlog=1024):
         self.accept = factory
-        return Listening((host, 53), lambda: None)
+        return BoundListener((host, 53), lambda: None)
 
     async def serve_datagrams(self, factory, host, port, *, shared=False):
         self.datagrams, self.udp = factory(), Wire()
         self.datagrams.connection_made(self.udp)
-        return Listening((host, port), lambda: None), self.udp, self.datagrams
+        return BoundListener((host, port), lambda: None), self.udp, self.datagrams
 
     async def connect_stream(self, factory, host, port, *, timeout):
         protocol = factory()

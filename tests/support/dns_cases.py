@@ -1,6 +1,6 @@
 """DNS questions and their answers: Consul's, except as docs/deviations.md says."""
 
-SOA_TEXT = "SOA ns.consul. hostmaster.consul. 1700000100 3600 600 86400 0"
+SOA_TEXT = "SOA ns.consul. hostmaster.consul. 1700001000 3600 600 86400 0"
 NS_TEXT = "NS n1.node.dc1.consul."
 WEB_A = ["A 10.0.0.1", "A 10.9.9.9"]
 WEB_SRV = ["SRV 1 1 80 foo.node.dc1.consul.", "SRV 1 7 81 0a090909.addr.dc1.consul."]

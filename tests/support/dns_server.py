@@ -10,27 +10,13 @@ from lictor.dns.options import DNSOptions
 from lictor.dns.server import DNSServer
 from support.dns.loopback import loopback_runtime
 from support.dns.responder import shared_registry
-
-
-class Client(asyncio.DatagramProtocol):
-    def __init__(self):
-        self.replies = asyncio.Queue()
-
-    def connection_made(self, transport):
-        self.transport = transport
-
-    def datagram_received(self, data, addr):
-        self.replies.put_nowait(data)
-
-    async def ask(self, packet):
-        self.transport.sendto(packet)
-        return await self.replies.get()
+from support.protocols import DatagramRecorder
 
 
 @contextlib.asynccontextmanager
 async def udp_client(address):
     loop = asyncio.get_running_loop()
-    transport, client = await loop.create_datagram_endpoint(Client, remote_addr=address)
+    transport, client = await loop.create_datagram_endpoint(DatagramRecorder, remote_addr=address)
     try:
         yield client
     finally:

@@ -15,24 +15,15 @@ import msgspec
 
 from lictor.connect.intentions.flows import Flow
 from lictor.registry.errors import NoLeader, NotFound, RegistryError
-from lictor.registry.fsm.fsm import FSM
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.routing.interfaces import HTTPConfig
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.http.server.server import HTTPServer
-from lictor.registry.model.commands import SERVER, AnyCommand, Entry, Origin, RegisterEntity, encode
+from lictor.registry.model.commands import SERVER, AnyCommand, Origin, RegisterEntity
 from lictor.registry.model.operator import AnyOperatorRequest, ReportAudit
 from lictor.registry.model.questions import Mode, Question
 from lictor.registry.model.records import (
-    DEFAULT_WEIGHTS,
-    NO_CONNECT,
-    NO_DEFINITION,
-    NO_PROXY,
-    PASSING,
     SERF_HEALTH,
-    HealthCheck,
-    Node,
-    NodeService,
     Session,
 )
 from lictor.registry.queries.answer_cache import Answer
@@ -40,12 +31,12 @@ from lictor.registry.rpc.protocol import Area
 from lictor.registry.server.leader.flows import FlowBatcher, Retention
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import system_runtime
+from support.catalog import Log, check, node, service
 
-NODE = Node(
+NODE = node(
+    "n1",
     id="76b5e6a2-9739-0db7-67f7-51f904628fea",
-    name="n1",
     address="127.0.0.1",
-    datacenter="dc1",
     tagged_addresses={
         "lan": "127.0.0.1",
         "lan_ipv4": "127.0.0.1",
@@ -53,14 +44,10 @@ NODE = Node(
         "wan_ipv4": "127.0.0.1",
     },
     meta={"consul-network-segment": ""},
-    create_index=0,
-    modify_index=0,
 )
-CONSUL = NodeService(
-    id="consul",
-    name="consul",
+CONSUL = service(
+    "consul",
     tags=(),
-    address="",
     meta={
         "raft_version": "3",
         "serf_protocol_current": "2",
@@ -69,37 +56,22 @@ CONSUL = NodeService(
         "version": "1.8.7:",
     },
     port=8300,
-    weights=DEFAULT_WEIGHTS,
-    enable_tag_override=False,
-    proxy=NO_PROXY,
-    connect=NO_CONNECT,
-    create_index=0,
-    modify_index=0,
 )
-SERF = HealthCheck(
-    node="n1",
-    check_id=SERF_HEALTH,
+SERF = check(
+    "n1",
+    SERF_HEALTH,
     name="Serf Health Status",
-    status=PASSING,
-    notes="",
     output="Agent alive and reachable",
-    service_id="",
-    service_name="",
     service_tags=(),
-    type="",
-    definition=NO_DEFINITION,
-    create_index=0,
-    modify_index=0,
 )
 
 
-class MemoryServer:
+class MemoryServer(Log):
     """What the HTTP API needs of the servers, over one state."""
 
     def __init__(self, runtime: Runtime) -> None:
+        super().__init__()
         self._runtime = runtime
-        self.machine = FSM()
-        self.index = 0
         self.leads = True
         self.origins: list[Origin] = []
         self.reads = 0
@@ -116,13 +88,9 @@ class MemoryServer:
 
     def apply(self, command: AnyCommand, origin: Origin = SERVER) -> object:
         """Apply ``command`` at the next index; its result, or its error raised."""
-        self.index += 1
         self.origins.append(origin)
-        entry = encode(Entry(int(self._runtime.clock.wall() * 1e9), origin, command))
-        (result,) = self.machine.apply([(self.index, entry)])
-        if isinstance(result, Exception):
-            raise result
-        return result
+        self.time = int(self._runtime.clock.wall() * 1e9)
+        return self.commit(command, origin=origin)
 
     async def write(self, command: AnyCommand, origin: Origin = SERVER) -> object:
         if not self.leads:
@@ -145,7 +113,7 @@ class MemoryServer:
     def ask(self, question: Question) -> Answer:
         if not self.leads:
             raise NoLeader("No cluster leader")
-        return self.machine.answers.get(question)
+        return self.answers.get(question)
 
     def try_read(self, question: Question, mode: Mode = "default") -> Answer | None:
         if mode == "stale" or (mode == "default" and self.may_answer()):
@@ -160,7 +128,7 @@ class MemoryServer:
         if not self.leads and mode != "stale":
             raise NoLeader("No cluster leader")
         until = self._runtime.clock.now() + (wait or 300.0)
-        answer = self.machine.answers.get(question)
+        answer = self.answers.get(question)
         while index and answer.index <= index:
             answer.watchers += 1
             try:
@@ -169,7 +137,7 @@ class MemoryServer:
                 answer.watchers -= 1
             if not woken:
                 return answer
-            answer = self.machine.answers.get(question)
+            answer = self.answers.get(question)
         return answer
 
     async def report(self, flows: Sequence[Flow]) -> None:
@@ -203,7 +171,7 @@ class MemoryServer:
             raise NoLeader("No cluster leader")
 
     async def renew_session(self, session: str) -> Session:
-        found = self.machine.state.sessions.rows.get(session)
+        found = self.state.sessions.rows.get(session)
         if found is None:
             message = f"Session id '{session}' not found"
             raise NotFound(message)
@@ -250,13 +218,7 @@ class MemoryAgent:
             bare = msgspec.structs.replace(NODE, tagged_addresses=None, meta=None)
             self.server.apply(RegisterEntity(node=bare, service=CONSUL, checks=(SERF,)))
             self.server.apply(RegisterEntity(node=NODE))
-        self.config = HTTPConfig(
-            **{
-                "node_name": NODE.name,
-                "node_id": NODE.id,
-                **config,
-            }
-        )
+        self.config = HTTPConfig(**{"node_name": NODE.name, "node_id": NODE.id, **config})
         self.http = HTTPServer(
             self.config,
             runtime=self.runtime,

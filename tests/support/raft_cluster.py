@@ -16,6 +16,13 @@ from support.state_machines import Ledger
 PORT = 8300
 
 
+class Ring:
+    """Gossip keys."""
+
+    def __init__(self, *keys):
+        self.keys = keys
+
+
 class RaftGroup:
     """Servers on hosts ``n1``, ``n2``, ...; the first one bootstraps, the others are added."""
 
@@ -72,6 +79,15 @@ class RaftGroup:
         leader = self.leader()
         leader.introduce(member, address)
         return await leader.propose_change(ChangeSet((Change(kind, member, address),)))
+
+    def crash(self, *names):
+        for name in names:
+            self.world.crash(name)
+            self.nodes.pop(name, None)
+            self.ledgers.pop(name, None)
+
+    def storage(self, name):
+        return self.world.host(name).disk.storage()
 
     def leader(self):
         leaders = [node for node in self.nodes.values() if node.is_leader]

@@ -142,8 +142,7 @@ async def test_a_follower_is_throttled_only_on_a_saturated_host(
 @with_raft_group(seed=2, **SMALL)
 async def test_a_follower_hurries_when_the_majority_needs_it(cluster, world):
     async with returned(cluster, world) as node:
-        world.crash("n2")
-        del cluster.nodes["n2"], cluster.ledgers["n2"]
+        cluster.crash("n2")
         assert await reached(node, RETRY_ENTRIES) < 1.0
 
 

@@ -3,6 +3,7 @@ from pathlib import Path
 
 import pytest
 from aiohttp import ClientSession, web
+from support.protocols import DatagramRecorder, Echo, Recorder
 from support.scenarios import in_world
 from support.simulated_http import Connector
 from support.state_machines import Ledger, entries, make_node
@@ -11,41 +12,11 @@ from lictor.raft.messages import HardState
 from lictor.raft.simulation.world import Stalled, World
 
 
-class Recorder(asyncio.Protocol):
-    """Records what it receives; echoes if asked to."""
-
-    def __init__(self, *, echo=False):
-        self.echo = echo
-        self.received = []
-        self.lost = asyncio.Event()
-
-    def connection_made(self, transport):
-        self.transport = transport
-
-    def data_received(self, data):
-        self.received.append(data)
-        if self.echo:
-            self.transport.write(data)
-
-    def eof_received(self):
-        self.received.append(None)
-
-    def connection_lost(self, exc):
-        self.error = exc
-        self.lost.set()
-
-    def pause_writing(self):
-        self.received.append("pause")
-
-    def resume_writing(self):
-        self.received.append("resume")
-
-
 async def connected(a, b, *, echo=False):
     far = []
 
     def accept():
-        far.append(Recorder(echo=echo))
+        far.append(Echo() if echo else Recorder())
         return far[-1]
 
     listener = await b.runtime.network.serve_stream(accept, "0.0.0.0", 0)
@@ -103,9 +74,9 @@ async def test_streams_keep_their_order_and_both_ends_hear_the_end(world):
     near.transport.close()
     await far.lost.wait()
     sent = b"".join(b"%d." % number for number in range(20))
-    assert b"".join(near.received) == sent
-    assert b"".join(far.received[:-1]) == sent
-    assert (far.received[-1], far.error, near.error) == (None, None, None)
+    assert (near.received, near.events) == (sent, ["made", "lost"])
+    assert (far.received, far.events) == (sent, ["made", "eof", "lost"])
+    assert (far.error, near.error) == (None, None)
     assert far.transport.get_extra_info("peername")[0] == a.address
 
 
@@ -117,12 +88,12 @@ async def test_a_slow_reader_pauses_the_writer(world):
     near.transport.set_write_buffer_limits(high=1_000, low=100)
     near.transport.writelines([b"x" * 900, b"y" * 900])
     await a.clock.sleep(1.0)
-    assert near.received == ["pause"]
+    assert near.events == ["made", "pause"]
     assert near.transport.get_write_buffer_size() == 1_800
     far.transport.resume_reading()
     await a.clock.sleep(1.0)
-    assert near.received == ["pause", "resume"]
-    assert sum(map(len, far.received)) == 1_800
+    assert near.events == ["made", "pause", "resume"]
+    assert len(far.received) == 1_800
 
 
 def test_connecting_to_a_closed_port_or_a_dead_host_fails():
@@ -160,34 +131,26 @@ async def test_bytes_wait_for_a_partition_to_heal_but_not_for_ever(world):
     world.partition([a], [b])
     near.transport.write(b"late")
     await a.clock.sleep(5.0)
-    assert far.received == []
+    assert (far.received, far.events) == (b"", ["made"])
     world.heal()
     await a.clock.sleep(0.1)
-    assert far.received == [b"late"]
+    assert (far.received, far.events) == (b"late", ["made"])
     world.cut(a, b)
     near.transport.write(b"never")
     await near.lost.wait()
     assert isinstance(near.error, TimeoutError)
 
 
-class Datagrams(asyncio.DatagramProtocol):
-    def __init__(self):
-        self.got = []
-
-    def datagram_received(self, data, addr):
-        self.got.append((data, addr))
-
-
 @in_world(seed=1, loss=0.5)
 async def test_datagrams_arrive_with_their_source_or_are_lost(world):
     a, b = world.host("a"), world.host("b")
-    _, _, server = await b.runtime.network.serve_datagrams(Datagrams, "0.0.0.0", 53)
-    transport, _ = await a.runtime.network.connect_datagrams(Datagrams, "b", 53)
+    _, _, server = await b.runtime.network.serve_datagrams(DatagramRecorder, "0.0.0.0", 53)
+    transport, _ = await a.runtime.network.connect_datagrams(DatagramRecorder, "b", 53)
     for _ in range(200):
         transport.sendto(b"q")
     await a.clock.sleep(1.0)
-    assert 60 < len(server.got) < 140
-    assert server.got[0][1][0] == a.address
+    assert 60 < len(server.received) < 140
+    assert server.sources[0][0] == a.address
 
 
 @in_world()

@@ -5,6 +5,7 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
+from support.protocols import DatagramRecorder, Recorder
 from support.scenarios import in_world
 from support.state_machines import Ledger, entries, make_node
 
@@ -14,18 +15,10 @@ from lictor.raft.simulation.network import DATAGRAM_OVERHEAD, SOCKET_BUFFER
 from lictor.raft.simulation.world import World
 
 
-class Heard(asyncio.DatagramProtocol):
-    def __init__(self):
-        self.got = []
-
-    def datagram_received(self, data, addr):
-        self.got.append(data)
-
-
 async def listening(a, b):
     """A sender on ``a``, and what ``b`` hears."""
-    _, _, heard = await b.spawn(b.runtime.network.serve_datagrams(Heard, "0.0.0.0", 53))
-    transport, _ = await a.runtime.network.connect_datagrams(Heard, b.address, 53)
+    _, _, heard = await b.spawn(b.runtime.network.serve_datagrams(DatagramRecorder, "0.0.0.0", 53))
+    transport, _ = await a.runtime.network.connect_datagrams(DatagramRecorder, b.address, 53)
     return transport, heard
 
 
@@ -60,21 +53,13 @@ async def test_datagrams_wait_for_a_paused_host_until_its_buffer_is_full(world):
     for _ in range(300):
         transport.sendto(b"x" * 1_000)
     await asyncio.sleep(5.0)
-    assert heard.got == []
+    assert heard.received == []
     world.resume(b)
     await asyncio.sleep(0.1)
-    assert len(heard.got) == SOCKET_BUFFER // (1_000 + DATAGRAM_OVERHEAD)
+    assert len(heard.received) == SOCKET_BUFFER // (1_000 + DATAGRAM_OVERHEAD)
     transport.sendto(b"y")
     await asyncio.sleep(0.1)
-    assert heard.got[-1] == b"y"
-
-
-class Recorder(asyncio.Protocol):
-    def __init__(self):
-        self.received = b""
-
-    def data_received(self, data):
-        self.received += data
+    assert heard.received[-1] == b"y"
 
 
 @in_world()
@@ -151,7 +136,7 @@ async def test_datagrams_are_duplicated_and_overtaken(world):
         transport.sendto(b"%d" % number)
         await asyncio.sleep(0.003)
     await asyncio.sleep(1.0)
-    got = [int(each) for each in heard.got]
+    got = [int(each) for each in heard.received]
     assert 20 < sum(count > 1 for count in Counter(got).values()) < 70
     assert set(got) == set(range(200))
     assert got != sorted(got)
@@ -166,7 +151,7 @@ async def test_a_way_can_be_cut_in_one_direction_only(world):
     there.sendto(b"lost")
     back.sendto(b"heard")
     await asyncio.sleep(1.0)
-    assert (heard_by_b.got, heard_by_a.got) == ([], [b"heard"])
+    assert (heard_by_b.received, heard_by_a.received) == ([], [b"heard"])
 
 
 async def acknowledged(host, ledger, count):

@@ -6,17 +6,13 @@ from random import Random
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support.raft_cluster import Ring
 
 from lictor.raft.transport.frames import Challenge, Hello, Piece, Proof, Refused, Welcome
 from lictor.raft.transport.handshake import Handshake, Rejected, Versions
 from lictor.runtime.rejections import Reason
 
 OLD, NEW, ODD = b"o" * 32, b"n" * 16, b"x" * 24
-
-
-class Ring:
-    def __init__(self, *keys):
-        self.keys = keys
 
 
 def greeter(*keys, seed=1, cluster="dc1", purpose="raft", **settings):

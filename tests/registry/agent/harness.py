@@ -9,13 +9,14 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+from support.catalog import Log
+
 from lictor.registry.agent.agent import Agent
 from lictor.registry.agent.checks.result import ProbeFailed
 from lictor.registry.agent.checks.runner import Probers
 from lictor.registry.agent.identity import AgentIdentity
 from lictor.registry.errors import NoLeader, RegistryError
-from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import SERVER, Entry, encode
+from lictor.registry.model.commands import SERVER
 from lictor.registry.model.questions import NodeChecks, NodeServices
 from lictor.runtime.interfaces import Runtime
 
@@ -113,13 +114,12 @@ class MemoryDisk:
         return action()
 
 
-class FakeRegistry:
+class FakeRegistry(Log):
     """The servers' side: the real state machine, without Raft."""
 
     def __init__(self, clock: FakeClock) -> None:
-        self.machine = FSM()
+        super().__init__()
         self.clock = clock
-        self.index = 0
         self.commands: list[Any] = []
         self.leader = True
         self.refuse: dict[str, RegistryError] = {}
@@ -132,13 +132,9 @@ class FakeRegistry:
         service = getattr(command, "service", None)
         if service is not None and service.id in self.refuse:
             raise self.refuse[service.id]
-        self.index += 1
         self.commands.append(command)
-        entry = Entry(int(self.clock.wall() * 1e9), origin, command)
-        (result,) = self.machine.apply([(self.index, encode(entry))])
-        if isinstance(result, RegistryError):
-            raise result
-        return result
+        self.time = int(self.clock.wall() * 1e9)
+        return self.commit(command, origin=origin)
 
     async def read(self, question: Any, *, index: int = 0, wait: float = 0.0) -> Any:
         await asyncio.sleep(0)
@@ -153,11 +149,11 @@ class FakeRegistry:
         return answer
 
     def services(self, node: str = "n1") -> dict[str, Any]:
-        found: Any = self.machine.answers.get(NodeServices(node)).value
+        found: Any = self.value(NodeServices(node))
         return dict(found.services) if found else {}
 
     def checks(self, node: str = "n1") -> dict[str, Any]:
-        found: Any = self.machine.answers.get(NodeChecks(node)).value
+        found: Any = self.value(NodeChecks(node))
         return {check.check_id: check for check in found}
 
 

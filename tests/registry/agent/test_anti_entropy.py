@@ -3,25 +3,19 @@
 from __future__ import annotations
 
 from random import Random
-from typing import Any
 
 import msgspec
 import pytest
 
 from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
-from lictor.registry.model.definitions import ServiceDefinition
 from lictor.registry.model.records import CRITICAL
 
+from .builders import SECOND, service
 from .harness import AgentHarness
 
-SECOND = 1_000_000_000
 HOUR = 3600.0
 FULL = 120.0
 """Seconds within which a full sync comes: the interval and as much again at random."""
-
-
-def service(**fields: Any) -> ServiceDefinition:
-    return msgspec.convert(fields, ServiceDefinition)
 
 
 async def running(w: AgentHarness) -> None:

@@ -7,6 +7,7 @@ import json
 from pathlib import Path
 
 import pytest
+from support.catalog import SESSION, node, session
 
 from lictor.registry.agent.exec_process import KILLED, NOT_STARTED, RealCommands
 from lictor.registry.agent.remote_exec import (
@@ -19,11 +20,9 @@ from lictor.registry.agent.remote_exec import (
 )
 from lictor.registry.model.commands import CreateSession, DestroySession, LockKey, RegisterEntity
 from lictor.registry.model.questions import ListKeys
-from lictor.registry.model.records import Node, Session
 
 from .harness import FakeClock, FakeRegistry, settle
 
-SESSION = "11111111-2222-3333-4444-555555555555"
 PAYLOAD = json.dumps({"Prefix": "_rexec", "Session": SESSION}).encode()
 
 
@@ -76,16 +75,9 @@ class ExecHarness:
         self.exec = RemoteExec("n1", self.registry, self.clock, self.commands)
 
     async def ask(self, job: object) -> None:
-        node = Node(
-            id="", name="n2", address="10.0.0.2", datacenter="dc1", tagged_addresses=None,
-            meta=None, create_index=0, modify_index=0,
-        )  # fmt: skip
-        session = Session(
-            id=SESSION, name="", node="n2", lock_delay=0, behavior="delete", ttl="15s",
-            node_checks=(), service_checks=None, create_index=0, modify_index=0,
-        )  # fmt: skip
-        await self.registry.write(RegisterEntity(node))
-        await self.registry.write(CreateSession(session))
+        held = session(SESSION, "n2", lock_delay=0, behavior="delete", ttl="15s", node_checks=())
+        await self.registry.write(RegisterEntity(node("n2", address="10.0.0.2")))
+        await self.registry.write(CreateSession(held))
         await self.registry.write(
             LockKey(f"_rexec/{SESSION}/job", json.dumps(job).encode(), SESSION)
         )

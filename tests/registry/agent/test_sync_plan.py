@@ -6,26 +6,21 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support.catalog import Log, node
 
 from lictor.registry.agent.anti_entropy import scale
 from lictor.registry.agent.definitions import health_check, node_service
 from lictor.registry.agent.local_state import LocalService, LocalState
 from lictor.registry.agent.sync_plan import CHECKS_PER_COMMAND, Catalog, Changes, note, plan
-from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import SERVER, DeregisterEntity, Entry, RegisterEntity, encode
+from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
 from lictor.registry.model.definitions import CheckRules, ServiceDefinition
 from lictor.registry.model.questions import NodeChecks, NodeServices
-from lictor.registry.model.records import Node
 
-NODE = Node(
+NODE = node(
+    "N1",
     id="11111111-2222-3333-4444-555555555555",
-    name="N1",
-    address="10.0.0.1",
-    datacenter="dc1",
     tagged_addresses={"lan": "10.0.0.1"},
     meta={"consul-network-segment": ""},
-    create_index=0,
-    modify_index=0,
 )
 NAMES = ("a", "b", "consul")
 
@@ -66,34 +61,25 @@ def local_of(received):
     return local
 
 
-class CatalogHarness:
+class CatalogHarness(Log):
     """A real catalog."""
-
-    def __init__(self):
-        self.machine = FSM()
-        self.index = 0
-
-    def do(self, command):
-        self.index += 1
-        (result,) = self.machine.apply([(self.index, encode(Entry(1, SERVER, command)))])
-        assert not isinstance(result, Exception), result
 
     def fill(self, received):
         known = set()
         for each in received[0]:
             known.add(each["name"])
-            self.do(RegisterEntity(NODE, node_service(ServiceDefinition(**each))))
+            self.commit(RegisterEntity(NODE, node_service(ServiceDefinition(**each))))
         for each in received[1]:
             if not each["service"] or each["service"] in known:
                 record = health_check(
                     each["id"], CheckRules(status=each["status"]), "", node="N1", service=None
                 )
                 record = msgspec.structs.replace(record, service_id=each["service"])
-                self.do(RegisterEntity(NODE, None, (record,)))
+                self.commit(RegisterEntity(NODE, None, (record,)))
 
     def catalog(self):
-        found = self.machine.answers.get(NodeServices("N1")).value
-        held = self.machine.answers.get(NodeChecks("N1")).value
+        found = self.value(NodeServices("N1"))
+        held = self.value(NodeChecks("N1"))
         return Catalog(
             node=found.node if found else None,
             services=dict(found.services) if found else {},
@@ -110,7 +96,7 @@ def test_one_plan_fixes_the_catalog_and_the_next_is_empty(ours, theirs):
     kept = {name for name in ("consul",) if name in image.services}
     serf = image.checks.get("serfHealth")
     for command in plan(NODE, local, image):
-        world.do(command)
+        world.commit(command)
         note(image, command)
     assert plan(NODE, local, world.catalog()) == []
     assert plan(NODE, local, image) == []

@@ -3,6 +3,7 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from support.catalog import service
 
 from lictor.registry.agent.user_events import (
     RecentEvents,
@@ -14,26 +15,8 @@ from lictor.registry.agent.user_events import (
     index_of,
 )
 from lictor.registry.errors import Refused
-from lictor.registry.model.records import DEFAULT_WEIGHTS, NO_CONNECT, NO_PROXY, NodeService
 
 ID = "6a4e72da-c793-7608-96b5-b985a017a098"
-
-
-def service(name, *, tags=None):
-    return NodeService(
-        id=name,
-        name=name,
-        tags=tags,
-        address="",
-        meta=None,
-        port=80,
-        weights=DEFAULT_WEIGHTS,
-        enable_tag_override=False,
-        proxy=NO_PROXY,
-        connect=NO_CONNECT,
-        create_index=0,
-        modify_index=0,
-    )
 
 
 RECORDED = (

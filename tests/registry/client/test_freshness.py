@@ -5,11 +5,11 @@ import asyncio
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support import catalog
 
 from lictor.registry.agent.cache import Cache
 from lictor.registry.client import server_connection, subscriptions
 from lictor.registry.errors import NoLeader, NoToken, RegistryError
-from lictor.registry.model.acl import ACLToken
 from lictor.registry.model.commands import DeleteToken, SetToken
 from lictor.registry.model.questions import ReadKey, WithToken
 from lictor.registry.rpc.codec import question_of
@@ -171,10 +171,7 @@ async def test_the_cache_outlives_the_servers_and_knows_how_old_it_is(cluster, c
 async def test_the_cache_has_nothing_for_a_token_that_was_deleted(cluster, client):
     [server] = cluster.servers.values()
     server.asked = lambda call: WithToken(question_of(call), call.secret)
-    token = ACLToken(
-        accessor_id=SECRET.replace("1", "2"), secret_id=SECRET, description="", local=False,
-        create_index=0, modify_index=0,
-    )  # fmt: skip
+    token = catalog.token(secret_id=SECRET)
     cluster.apply(SetToken(token))
     cluster.put("a", b"1")
     cache = Cache(client, cluster.world.host("client").runtime)

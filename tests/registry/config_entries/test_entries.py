@@ -1,45 +1,26 @@
 """Config entry writes: CAS, discovery chain validation and intentions."""
 
 import pytest
+from support.catalog import Log, source_intention
 
 from lictor.connect.discovery.config_entries import links
 from lictor.registry.config_entries.bootstrap import founding_entries
 from lictor.registry.config_entries.validation import kind_of, read_entry, read_intentions
 from lictor.registry.errors import InvalidConfig, Refused
-from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands import (
     DeleteConfigEntry,
     DeleteIntention,
-    Entry,
-    Origin,
     SetConfigEntry,
     SetIntention,
     SetServiceIntentions,
-    encode,
 )
 from lictor.registry.model.questions import CompileChain, ListConfigEntries, ReadConfigEntry
-from lictor.registry.model.records import SourceIntention
 from lictor.registry.state.store import State
 
 
-class Registry:
-    def __init__(self):
-        self.machine = FSM()
-        self.index = 0
-
-    def do(self, command):
-        self.index += 1
-        entry = encode(Entry(self.index, Origin(), command))
-        (result,) = self.machine.apply([(self.index, entry)])
-        if isinstance(result, Exception):
-            raise result
-        return result
-
+class Registry(Log):
     def write(self, kind, name, *, cas=None, **more):
-        return self.do(SetConfigEntry(read_entry(kind, {"Name": name, **more}), cas))
-
-    def ask(self, question):
-        return self.machine.answers.get(question)
+        return self.commit(SetConfigEntry(read_entry(kind, {"Name": name, **more}), cas))
 
 
 @pytest.fixture
@@ -51,20 +32,20 @@ def test_compare_and_set(registry):
     assert registry.write("service-defaults", "a", cas=0)
     assert not registry.write("service-defaults", "a", cas=0, Protocol="http")
     assert registry.write("service-defaults", "a", cas=1, Protocol="http")
-    assert not registry.do(DeleteConfigEntry("service-defaults", "a", cas=1))
-    found = registry.ask(ReadConfigEntry("service-defaults", "a")).value
+    assert not registry.commit(DeleteConfigEntry("service-defaults", "a", cas=1))
+    found = registry.value(ReadConfigEntry("service-defaults", "a"))
     assert (found.protocol, found.create_index, found.modify_index) == ("http", 1, 3)
-    assert registry.do(DeleteConfigEntry("service-defaults", "a", cas=3))
+    assert registry.commit(DeleteConfigEntry("service-defaults", "a", cas=3))
 
 
 def test_a_write_that_would_break_a_chain_changes_nothing(registry):
     registry.write("service-defaults", "a", Protocol="http")
     registry.write("service-splitter", "a", Splits=[{"Weight": 100}])
     with pytest.raises(Refused, match="does not permit advanced routing"):
-        registry.do(DeleteConfigEntry("service-defaults", "a"))
+        registry.commit(DeleteConfigEntry("service-defaults", "a"))
     with pytest.raises(Refused, match="does not permit advanced routing"):
         registry.write("service-defaults", "a", Protocol="tcp")
-    assert registry.ask(ReadConfigEntry("service-defaults", "a")).value.protocol == "http"
+    assert registry.value(ReadConfigEntry("service-defaults", "a")).protocol == "http"
 
 
 def test_transitive_dependents_are_validated(registry):
@@ -84,42 +65,39 @@ def test_gateway_and_service_protocols_must_match(registry):
     registry.write("service-defaults", "a", Protocol="http")
     registry.write("ingress-gateway", "g", Listeners=[listener])
     with pytest.raises(Refused, match="does not match defined listener protocol"):
-        registry.do(DeleteConfigEntry("service-defaults", "a"))
+        registry.commit(DeleteConfigEntry("service-defaults", "a"))
 
 
 def test_a_chain_wakes_for_its_own_entries_only(registry):
     question = CompileChain("a", "dc1")
-    answer = registry.ask(question)
+    answer = registry.answers.get(question)
     registry.write("service-defaults", "other")
     assert answer.live
     registry.write("service-resolver", "a", ConnectTimeout="9s")
     assert not answer.live
-    node = next(iter(registry.ask(question).value.nodes.values()))
+    node = next(iter(registry.value(question).nodes.values()))
     assert node.resolver.connect_timeout == "9s"
 
 
-def rule(name, **more):
-    fields = {"action": "allow", "precedence": 9, "type": "consul", **more}
-    return SourceIntention(name=name, **fields)
-
-
 def test_intention_api_and_config_entry_share_records(registry):
-    registry.do(SetIntention("db", rule("web", legacy_id="1", legacy_create_time=7)))
-    (entry,) = registry.ask(ListConfigEntries("service-intentions")).value
+    registry.commit(
+        SetIntention("db", source_intention("web", legacy_id="1", legacy_create_time=7))
+    )
+    (entry,) = registry.value(ListConfigEntries("service-intentions"))
     assert [source.name for source in entry.sources] == ["web"]
     document = {"Name": "db", "Sources": [{"Name": "web", "Action": "deny"}, {"Name": "*",
                 "Action": "deny"}]}  # fmt: skip
     drafted = SetServiceIntentions(read_intentions(document))
-    registry.do(SetIntention("db", rule("*", legacy_id="2")))  # a concurrent write
-    registry.do(drafted)
-    found = registry.ask(ReadConfigEntry("service-intentions", "db")).value
+    registry.commit(SetIntention("db", source_intention("*", legacy_id="2")))  # a concurrent write
+    registry.commit(drafted)
+    found = registry.value(ReadConfigEntry("service-intentions", "db"))
     assert [(s.name, s.action, s.legacy_id) for s in found.sources] == [
         ("web", "deny", "1"),
         ("*", "deny", "2"),
     ]
-    registry.do(DeleteIntention("db", "web"))
-    registry.do(DeleteIntention("db", "*"))
-    assert registry.ask(ReadConfigEntry("service-intentions", "db")).value is None
+    registry.commit(DeleteIntention("db", "web"))
+    registry.commit(DeleteIntention("db", "*"))
+    assert registry.value(ReadConfigEntry("service-intentions", "db")) is None
 
 
 @pytest.mark.parametrize(
@@ -166,8 +144,8 @@ def test_bootstrap_entries_are_written_once(registry):
             },
         ]
     )
-    assert [registry.do(command) for command in commands] == [True, True]
-    assert [registry.do(command) for command in commands] == [False, False]
+    assert [registry.commit(command) for command in commands] == [True, True]
+    assert [registry.commit(command) for command in commands] == [False, False]
     with pytest.raises(InvalidConfig, match=r"config_entries.bootstrap\[0\]: invalid config entry"):
         founding_entries([{"Kind": "x"}])
 
@@ -198,14 +176,14 @@ def test_links_are_the_services_an_entry_names():
 def test_names_are_the_same_in_any_letter_case(registry):
     registry.write("service-defaults", "Web", Protocol="http")
     registry.write("service-defaults", "web", Protocol="grpc")
-    (entry,) = registry.ask(ListConfigEntries("service-defaults")).value
+    (entry,) = registry.value(ListConfigEntries("service-defaults"))
     assert (entry.name, entry.protocol) == ("web", "grpc")
-    assert registry.ask(CompileChain("WEB", "dc1")).value.protocol == "grpc"
-    registry.do(SetIntention("DB", rule("Web")))
+    assert registry.value(CompileChain("WEB", "dc1")).protocol == "grpc"
+    registry.commit(SetIntention("DB", source_intention("Web")))
     with pytest.raises(Refused, match="duplicate intention found: ALLOW default/Web => default/DB"):
-        registry.do(SetIntention("db", rule("web"), only_new=True))
-    registry.do(DeleteIntention("db", "WEB"))
-    assert registry.ask(ListConfigEntries("service-intentions")).value == []
+        registry.commit(SetIntention("db", source_intention("web"), only_new=True))
+    registry.commit(DeleteIntention("db", "WEB"))
+    assert registry.value(ListConfigEntries("service-intentions")) == []
 
 
 @pytest.mark.parametrize("name", ["web", "Web"])

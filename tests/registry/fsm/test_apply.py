@@ -50,11 +50,6 @@ from lictor.registry.state.store import State
 
 
 @pytest.fixture
-def log():
-    return Log()
-
-
-@pytest.fixture
 def live(log):
     """A log with one live node, ``n1``."""
     log.do(RegisterEntity(node("n1"), checks=(check("n1", "serfHealth"),)))

@@ -3,24 +3,17 @@
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support.catalog import Log
 
 from lictor.registry.fsm import chunking
-from lictor.registry.fsm.apply import apply
 from lictor.registry.fsm.chunking import steps, takes_steps
-from lictor.registry.model.commands import SERVER, DeleteKey, DeleteTree, Entry, SetKey, encode
-from lictor.registry.state.store import State
+from lictor.registry.model.commands import DeleteKey, DeleteTree, SetKey
 
 
-def state_of(keys):
-    state = State()
-    for index, key in enumerate(keys, 1):
-        carry_out(state, SetKey(key, b"x"), index)
-    return state
-
-
-def carry_out(state, command, index):
-    (result,), topics = apply(state, [(index, encode(Entry(0, SERVER, command)))])
-    return result, topics
+def log_of(keys):
+    log = Log()
+    log.commit(*(SetKey(key, b"x") for key in keys))
+    return log
 
 
 @pytest.fixture(autouse=True)
@@ -34,27 +27,24 @@ keys = st.lists(st.text("ab/\u00e9\U0010ffff", max_size=4), max_size=30, unique=
 @given(keys, st.text("ab/\U0010ffff", max_size=2), keys)
 @settings(derandomize=True, max_examples=200)
 def test_the_steps_delete_what_one_would_whatever_is_written_meanwhile(there, prefix, meanwhile):
-    state = state_of(there)
-    index = len(there)
+    log = log_of(there)
+    state = log.state
     written = set()
     for number, step in enumerate(steps(state, DeleteTree(prefix))):
         before = len(state.kv.rows)
-        index += 1
-        result, touched = carry_out(state, step, index)
-        assert result is True
+        assert log.do(step) is True
         gone = before - len(state.kv.rows)
         assert gone <= 3 + len(written)
-        assert len(touched) == gone + bool(gone)
+        assert len(log.touched) == gone + bool(gone)
         if number < len(meanwhile):
-            index += 1
-            carry_out(state, SetKey(meanwhile[number], b"y"), index)
+            log.do(SetKey(meanwhile[number], b"y"))
             written.add(meanwhile[number])
     left = set(state.kv.rows)
     assert left - written == {key for key in there if not key.startswith(prefix)} - written
 
 
 def test_a_small_tree_is_deleted_in_one_command():
-    state = state_of(["a/1", "a/2", "a/3", "b"])
+    state = log_of(["a/1", "a/2", "a/3", "b"]).state
     assert not takes_steps(state, DeleteTree("a/"))
     assert list(steps(state, DeleteTree("a/"))) == [DeleteTree("a/")]
     assert takes_steps(state, DeleteTree(""))

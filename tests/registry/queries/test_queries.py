@@ -31,10 +31,6 @@ def log():
     return made
 
 
-def value(log, question):
-    return log.answers.get(question).value
-
-
 @pytest.mark.parametrize("arguments", [{}, {"acl": None}])
 def test_a_query_without_an_acl_rule_does_not_load(arguments):
     with pytest.raises(TypeError):
@@ -49,34 +45,34 @@ def test_a_second_handler_for_a_question_does_not_load():
 
 
 def test_instances_come_by_node_and_id_in_any_letter_case(log):
-    rows = value(log, q.ServiceInstances("WEB"))
+    rows = log.value(q.ServiceInstances("WEB"))
     assert [(row.node, row.service_id) for row in rows] == [("A", "w1"), ("A", "w2"), ("b", "web")]
 
 
 def test_tags_are_compared_in_any_case_and_all_count(log):
-    assert len(value(log, q.ServiceInstances("web", tags=("v1",)))) == 2
-    assert len(value(log, q.ServiceInstances("web", tags=("v1", "X")))) == 1
-    assert value(log, q.ServiceInstances("web", tags=("",))) == []
+    assert len(log.value(q.ServiceInstances("web", tags=("v1",)))) == 2
+    assert len(log.value(q.ServiceInstances("web", tags=("v1", "X")))) == 1
+    assert log.value(q.ServiceInstances("web", tags=("",))) == []
 
 
 def test_node_metadata_filters(log):
-    assert len(value(log, q.ServiceInstances("web", node_meta=(("rack", "1"),)))) == 1
-    assert [n.name for n in value(log, q.ListNodes((("rack", "1"),)))] == ["b"]
-    assert list(value(log, q.NameServices((("rack", "2"),)))) == []
+    assert len(log.value(q.ServiceInstances("web", node_meta=(("rack", "1"),)))) == 1
+    assert [n.name for n in log.value(q.ListNodes((("rack", "1"),)))] == ["b"]
+    assert list(log.value(q.NameServices((("rack", "2"),)))) == []
 
 
 def test_each_spelling_of_a_service_is_listed_with_its_tags(log):
-    assert value(log, q.NameServices()) == {"Web": [], "web": ["V1", "x", "v1"]}
+    assert log.value(q.NameServices()) == {"Web": [], "web": ["V1", "x", "v1"]}
 
 
 def test_health_joins_node_checks_first_and_passing_takes_all_of_them(log):
-    health = value(log, q.ServiceHealth("web"))
+    health = log.value(q.ServiceHealth("web"))
     assert [[c.check_id for c in entry.checks] for entry in health] == [
         ["serfHealth", "c"],
         ["serfHealth"],
         [],
     ]
-    passing = value(log, q.ServiceHealth("web", passing=True))
+    passing = log.value(q.ServiceHealth("web", passing=True))
     assert [entry.service.id for entry in passing] == ["w2", "web"]
 
 
@@ -87,15 +83,15 @@ def test_lists_show_no_tags_as_an_empty_list(log):
 
 def test_mesh_instances_are_found_by_destination_service(log):
     log.do(RegisterEntity(node("b"), service=service("own", connect=Connect(native=True))))
-    assert [r.service_id for r in value(log, q.ServiceInstances("own", connect=True))] == ["own"]
-    assert value(log, q.ServiceInstances("web", connect=True)) == []
+    assert [r.service_id for r in log.value(q.ServiceInstances("own", connect=True))] == ["own"]
+    assert log.value(q.ServiceInstances("web", connect=True)) == []
 
 
 def test_checks_by_node_service_and_state(log):
-    assert [c.check_id for c in value(log, q.NodeChecks("a"))] == ["c", "serfHealth"]
-    assert [c.check_id for c in value(log, q.ServiceChecks("web"))] == ["c"]
-    assert [c.check_id for c in value(log, q.ChecksInState("warning"))] == ["c"]
-    assert len(value(log, q.ChecksInState("any"))) == 2
+    assert [c.check_id for c in log.value(q.NodeChecks("a"))] == ["c", "serfHealth"]
+    assert [c.check_id for c in log.value(q.ServiceChecks("web"))] == ["c"]
+    assert [c.check_id for c in log.value(q.ChecksInState("warning"))] == ["c"]
+    assert len(log.value(q.ChecksInState("any"))) == 2
 
 
 def test_an_unknown_node_is_null(log):
@@ -105,9 +101,9 @@ def test_an_unknown_node_is_null(log):
 def test_key_names_are_cut_after_the_first_separator(log):
     for key in ("foo", "foo/a/x", "foo/a/y", "foobar"):
         log.do(SetKey(key, b""))
-    assert value(log, q.NameKeys("foo", "/")) == ["foo", "foo/", "foobar"]
-    assert value(log, q.NameKeys("foo/", "/")) == ["foo/a/"]
-    assert value(log, q.NameKeys("foo/")) == ["foo/a/x", "foo/a/y"]
+    assert log.value(q.NameKeys("foo", "/")) == ["foo", "foo/", "foobar"]
+    assert log.value(q.NameKeys("foo/", "/")) == ["foo/a/"]
+    assert log.value(q.NameKeys("foo/")) == ["foo/a/x", "foo/a/y"]
 
 
 def test_listing_names_skips_keys_but_wakes_for_any_change(log, monkeypatch):
@@ -126,11 +122,11 @@ def test_listing_names_skips_keys_but_wakes_for_any_change(log, monkeypatch):
 
 def test_addresses_are_found_nodes_first(log):
     log.do(RegisterEntity(node("c", address="10.7.7.7"), service=service("s", address="10.8.8.8")))
-    assert value(log, q.FindAddress("10.7.7.7")) == q.AddressOwner("c")
-    assert value(log, q.FindAddress("10.8.8.8")) == q.AddressOwner("c", "s")
-    assert value(log, q.FindAddress("10.250.0.1")) is None
+    assert log.value(q.FindAddress("10.7.7.7")) == q.AddressOwner("c")
+    assert log.value(q.FindAddress("10.8.8.8")) == q.AddressOwner("c", "s")
+    assert log.value(q.FindAddress("10.250.0.1")) is None
     log.do(RegisterEntity(node("mapped", address="::ffff:10.0.0.54")))
-    assert value(log, q.FindAddress("10.0.0.54")) == q.AddressOwner("mapped")
+    assert log.value(q.FindAddress("10.0.0.54")) == q.AddressOwner("mapped")
 
 
 def test_json_is_escaped_and_sorted_as_go_does():
@@ -193,13 +189,13 @@ def test_a_new_answer_stays_when_watched_ones_fill_the_cache(log):
 
 
 def test_a_filter_keeps_matching_rows(log):
-    kept = value(log, q.Filtered(q.ServiceHealth("web"), 'Service.ID == "w2"'))
+    kept = log.value(q.Filtered(q.ServiceHealth("web"), 'Service.ID == "w2"'))
     assert [entry.service.id for entry in kept] == ["w2"]
-    of_node = value(log, q.Filtered(q.NodeServices("A"), "Service == Web"))
+    of_node = log.value(q.Filtered(q.NodeServices("A"), "Service == Web"))
     assert list(of_node.services) == ["w1"]
-    assert value(log, q.Filtered(q.NodeServices("nope"), "Service == Web")) is None
+    assert log.value(q.Filtered(q.NodeServices("nope"), "Service == Web")) is None
     with pytest.raises(Refused, match="Selector"):
-        value(log, q.Filtered(q.ListNodes(), "Bogus == 1"))
+        log.value(q.Filtered(q.ListNodes(), "Bogus == 1"))
 
 
 def test_question_size_counts_against_the_cache_limit(log):

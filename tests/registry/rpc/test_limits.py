@@ -4,7 +4,7 @@ import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from support.dns import fixture
+from support.catalog import node, service
 from support.scenarios import in_world
 
 from lictor.registry.errors import TooLarge
@@ -12,6 +12,7 @@ from lictor.registry.model.commands import (
     SERVER,
     ApplyOperations,
     KeyOperation,
+    RegisterEntity,
     SetKey,
 )
 from lictor.registry.model.questions import ReadKey, ServiceHealth
@@ -32,8 +33,7 @@ def read(question):
 
 
 def registration(tags):
-    service = fixture.svc("web", Tags=["t"] * tags)
-    return Write(fixture.command(fixture.row("n", "192.0.2.1", service)), SERVER)
+    return Write(RegisterEntity(node("n"), service("web", tags=("t",) * tags)), SERVER)
 
 
 CALLS = {

@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 from prometheus_client import CollectorRegistry
+from support.protocols import Recorder
 from support.scenarios import in_world
 
 from lictor.raft.transport.frames import HANDSHAKE_FRAME_LIMIT, Hello, Proof
@@ -17,7 +18,7 @@ from lictor.registry.rpc.protocol import Renew
 from lictor.runtime.admission import HANDSHAKE_TIMEOUT, STREAMS_PER_SOURCE, AdmissionControl
 from lictor.runtime.rejections import Reason, Rejections
 
-from ..calls import PORT, RawPeer, calling, greeter, served
+from ..calls import PORT, calling, greeter, refusals, served
 
 KEY, OTHER = b"k" * 32, b"o" * 32
 HELLO = handshake_frame(Hello("dc1", 0, 0, ""))
@@ -40,24 +41,11 @@ async def ask(world, address, *keys, **settings):
 async def raw_peer(world, payload, *, name="client"):
     """A peer that connects and sends ``said``."""
     transport, there = await world.host(name).runtime.network.connect_stream(
-        RawPeer, world.host("server").address, PORT, timeout=1.0
+        Recorder, world.host("server").address, PORT, timeout=1.0
     )
-    there.transport = transport
     transport.write(payload)
     await asyncio.sleep(0.1)
     return there
-
-
-def counted(registry):
-    return {
-        reason: count
-        for reason in Reason
-        if (
-            count := registry.get_sample_value(
-                "lictor_raft_refused_streams_total", {"reason": reason.value}
-            )
-        )
-    }
 
 
 @pytest.mark.parametrize(
@@ -110,9 +98,9 @@ async def test_each_refusal_is_counted_under_its_reason(world, *, payload, reaso
     registry = CollectorRegistry()
     await served(world, handle, registry=registry)
     there = await raw_peer(world, payload)
-    await asyncio.wait_for(there.ended, HANDSHAKE_TIMEOUT + 1.0)
+    await asyncio.wait_for(there.lost.wait(), HANDSHAKE_TIMEOUT + 1.0)
     await asyncio.sleep(1.0)
-    assert counted(registry) == {reason: 1.0}
+    assert refusals(registry) == {reason: 1.0}
     assert (len(world.gate.arrivals), world.gate.arrivals.held) == (0, 0)
 
 
@@ -127,7 +115,7 @@ async def test_a_peer_without_the_key_cannot_call(world):
     call = frame(1, Renew("x"))
     for hello in (HELLO, handshake_frame(Hello("dc1", 0, 0, "", nonce=b"n" * 32))):
         there = await raw_peer(world, PREFACE + hello + call)
-        await asyncio.wait_for(there.ended, 1.0)
+        await asyncio.wait_for(there.lost.wait(), 1.0)
     assert called == []
 
 
@@ -168,8 +156,8 @@ async def test_a_peer_that_does_not_read_is_paused_and_then_closed(world, *, mon
     first = carried_out
     assert first < 5  # the rest waits, unread, where it came from
     there.transport.resume_reading()  # what waited is read at once: too many outcomes to keep
-    await asyncio.wait_for(there.ended, 10.0)
-    assert counted(registry)[Reason.CROWDED] >= 1
+    await asyncio.wait_for(there.lost.wait(), 10.0)
+    assert refusals(registry)[Reason.CROWDED] >= 1
     assert len(world.gate.arrivals) == 0
 
 
@@ -186,5 +174,5 @@ async def test_early_connections_wait_until_the_port_is_open(world):
         raft=lambda arrival: asyncio.Protocol(),
         calls=lambda arrival: Callee(handle, ours, arrival),
     )
-    assert flood.ended.done()
+    assert flood.lost.is_set()
     assert await early == "x"

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from support.protocols import Recorder
 from support.scenarios import in_world
 
 from lictor.raft.transport.handshake import Versions
@@ -51,7 +52,7 @@ from lictor.registry.rpc.protocol import (
 )
 from lictor.registry.rpc.versions import is_known
 
-from ..calls import PORT, RawPeer, calling, served
+from ..calls import PORT, calling, served
 
 
 def test_frames_are_taken_off_the_front_wherever_they_were_cut():
@@ -358,10 +359,10 @@ async def test_unknown_protocols_are_rejected(world, *, payload):
     await served(world, handle)
     host = world.host("server")
     transport, raw_peer = await world.host("client").runtime.network.connect_stream(
-        RawPeer, host.address, PORT, timeout=1.0
+        Recorder, host.address, PORT, timeout=1.0
     )
     transport.write(payload)
-    await asyncio.wait_for(raw_peer.ended, 10.0)
+    await asyncio.wait_for(raw_peer.lost.wait(), 10.0)
 
 
 @in_world(seed=1)
@@ -369,7 +370,7 @@ async def test_a_leading_zero_byte_selects_raft(world):
     _, streams = await served(world, None)
     host = world.host("server")
     transport, _ = await world.host("client").runtime.network.connect_stream(
-        RawPeer, host.address, PORT, timeout=1.0
+        Recorder, host.address, PORT, timeout=1.0
     )
     transport.write(b"\x00\x00")
     await asyncio.sleep(1.0)

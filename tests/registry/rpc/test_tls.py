@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from prometheus_client import CollectorRegistry
+from support.protocols import Recorder
 
 from lictor.raft.simulation.world import World
 from lictor.raft.transport.frames import Hello, Refused, control_frame, decode_control
@@ -21,7 +22,7 @@ from lictor.runtime.admission import HANDSHAKE_TIMEOUT, AdmissionControl
 from lictor.runtime.rejections import Reason, Rejections
 from lictor.runtime.tls import SecuredNetwork
 
-from ..calls import PORT, Raft, RawPeer, greeter
+from ..calls import PORT, Raft, greeter, refusals
 from ..certificates import Authority, changed, configured, security
 
 
@@ -185,23 +186,18 @@ class Port:
     async def speak_raft(self, theirs):
         """Whether a Raft stream is accepted, and the rejection if it is not."""
         host, _, port = self.address.rpartition(":")
-        heard = []
-
-        class Ear(RawPeer):
-            def data_received(self, data):
-                heard.append(data)
-
-        transport, _ = await self.network(theirs).connect_stream(Ear, host, int(port), timeout=1.0)
+        transport, peer = await self.network(theirs).connect_stream(
+            Recorder, host, int(port), timeout=1.0
+        )
         transport.write(control_frame(Hello("dc1", 2, 1, "")))
         await asyncio.sleep(1.0)
         transport.abort()
         taken = [stream for stream in self.streams if stream.received]
-        return bool(taken), [decode_control(each[5], each[6:]) for each in heard]
+        sent = peer.received
+        return bool(taken), [decode_control(sent[5], sent[6:])] if sent else []
 
     def refused(self):
-        name = "lictor_raft_refused_streams_total"
-        counts = {each: self.registry.get_sample_value(name, {"reason": each}) for each in Reason}
-        return {reason: count for reason, count in counts.items() if count}
+        return refusals(self.registry)
 
 
 async def handle(call):
@@ -315,10 +311,10 @@ def test_broken_handshakes_hold_nothing(at, server, payload):
     async def scenario(port):
         host, _, number = port.address.rpartition(":")
         transport, there = await port.network(security()).connect_stream(
-            RawPeer, host, int(number), timeout=1.0
+            Recorder, host, int(number), timeout=1.0
         )
         transport.write(payload)
-        await asyncio.wait_for(there.ended, HANDSHAKE_TIMEOUT + 1.0)
+        await asyncio.wait_for(there.lost.wait(), HANDSHAKE_TIMEOUT + 1.0)
         return sum(port.refused().values())
 
     assert at(security(**server), scenario) == 1.0
@@ -329,9 +325,11 @@ def test_unknown_protocols_are_rejected_inside_tls_too(at, server):
         host, _, number = port.address.rpartition(":")
         network = port.network(security(**server, verify_outgoing=True))
         for words in (b"GET / HTTP/1.1\r\n\r\n", PREFACE[:2], b"\x16\x03\x01"):
-            transport, there = await network.connect_stream(RawPeer, host, int(number), timeout=1.0)
+            transport, there = await network.connect_stream(
+                Recorder, host, int(number), timeout=1.0
+            )
             transport.write(words)
-            await asyncio.wait_for(there.ended, HANDSHAKE_TIMEOUT + 1.0)
+            await asyncio.wait_for(there.lost.wait(), HANDSHAKE_TIMEOUT + 1.0)
         return port.refused()
 
     assert at(security(**server), scenario) == {Reason.MALFORMED: 2.0, Reason.SILENT: 1.0}

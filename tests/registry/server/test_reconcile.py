@@ -4,25 +4,25 @@ import asyncio
 
 import msgspec
 import pytest
+from support.catalog import Log
 from support.scenarios import run_by
 
 from lictor.raft.simulation.world import World
 from lictor.registry.cluster.reconciler import Reconciler
 from lictor.registry.errors import Refused
-from lictor.registry.fsm.fsm import FSM
 from lictor.registry.membership.events import Member, MemberChange, MemberEvent, MemberStatus
-from lictor.registry.model.commands import SERVER, DeregisterEntity, Entry, RegisterEntity, encode
+from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
 from lictor.registry.server.reconcile import Member as Agent
 from lictor.registry.server.reconcile import registrations
 
 from ..config_builders import config
 
 
-class Leader:
+class Leader(Log):
     """A server that leads, and takes its time over each write."""
 
     def __init__(self):
-        self.machine = FSM()
+        super().__init__()
         self.written = []
         self.refuses = ""
         self.turn = asyncio.Event()
@@ -33,7 +33,7 @@ class Leader:
         if node == self.refuses:
             raise Refused("the name is reserved")
         self.written.append((type(command), node))
-        self.machine.apply([(len(self.written), encode(Entry(0, SERVER, command)))])
+        self.do(command)
 
 
 class Members:
@@ -112,16 +112,16 @@ async def test_a_refused_member_does_not_block_the_others(reconciler, leader, po
 @pytest.mark.parametrize("address", ["x", "y"])
 def test_an_agents_own_node_fields_are_not_overwritten(address):
     """Gossip may be late: the agent is new to the leader, or was at another address before."""
-    machine = FSM()
+    log = Log()
     known = Agent(node_id="1", name="a", address="x", datacenter="dc1", version="1.8.7")
-    [met] = registrations(known, machine.state)
+    [met] = registrations(known, log.state)
     own = msgspec.structs.replace(met.node, address=address, meta={"rack": "2"})
-    [failed] = registrations(msgspec.structs.replace(known, alive=False), machine.state)
-    for index, command in enumerate([RegisterEntity(own), met, failed], 1):
-        assert machine.apply([(index, encode(Entry(0, SERVER, command)))]) == [True]
-    [failed_later] = registrations(msgspec.structs.replace(known, alive=False), machine.state)
-    machine.apply([(4, encode(Entry(0, SERVER, failed_later)))])
-    found = machine.state.nodes.rows["a"]
+    [failed] = registrations(msgspec.structs.replace(known, alive=False), log.state)
+    for command in (RegisterEntity(own), met, failed):
+        assert log.do(command) is True
+    [failed_later] = registrations(msgspec.structs.replace(known, alive=False), log.state)
+    log.do(failed_later)
+    found = log.state.nodes.rows["a"]
     assert (found.address, found.meta) == (address, {"rack": "2"})
 
 
@@ -129,17 +129,14 @@ def test_a_name_is_taken_from_a_node_that_is_surely_gone_and_from_no_other():
     def agent(node_id, address):
         return Agent(node_id=node_id, name="a", address=address, datacenter="dc1", version="1.8.7")
 
-    machine = FSM()
+    log = Log()
     first, anew, twin = (agent(*each) for each in (("1", "x"), ("2", "x"), ("3", "y")))
-    [command] = registrations(first, machine.state)
-    machine.apply([(1, encode(Entry(0, SERVER, command)))])
-    assert registrations(first, machine.state)[0].skip_node_update
-    assert len(registrations(twin, machine.state)) == 1
-    assert [len(each.checks) for each in registrations(anew, machine.state)] == [1, 1]
-    machine.state.restored_at = 2  # all of it is from a backup
-    taking = registrations(twin, machine.state)
-    results = machine.apply(
-        [(3 + at, encode(Entry(0, SERVER, each))) for at, each in enumerate(taking)]
-    )
-    assert results == [True, True]
-    assert machine.state.nodes.rows["a"].id == "3"
+    [command] = registrations(first, log.state)
+    log.do(command)
+    assert registrations(first, log.state)[0].skip_node_update
+    assert len(registrations(twin, log.state)) == 1
+    assert [len(each.checks) for each in registrations(anew, log.state)] == [1, 1]
+    log.state.restored_at = log.index = 2  # all of it is from a backup
+    taking = registrations(twin, log.state)
+    assert [log.do(each) for each in taking] == [True, True]
+    assert log.state.nodes.rows["a"].id == "3"

@@ -4,6 +4,7 @@ import asyncio
 import struct
 
 import pytest
+from support.catalog import Log
 from support.scenarios import run_by
 
 from lictor.raft.simulation.world import World
@@ -18,14 +19,9 @@ from lictor.registry.state.store import State
 
 
 def filled(keys, size):
-    machine = FSM()
-    machine.apply(
-        [
-            (number, encode(Entry(0, SERVER, SetKey(f"k{number}", b"v" * size))))
-            for number in range(1, keys + 1)
-        ]
-    )
-    return machine.state
+    log = Log()
+    log.commit(*(SetKey(f"k{number}", b"v" * size) for number in range(1, keys + 1)))
+    return log.state
 
 
 def play(story):

@@ -6,23 +6,22 @@ from io import BytesIO
 from pathlib import Path
 from types import SimpleNamespace
 
+from support.catalog import Log
 from support.scenarios import run_by
 
 from lictor.raft.membership import Configuration
 from lictor.raft.simulation.world import SimulatedDisk, World
-from lictor.registry.fsm.fsm import FSM
-from lictor.registry.model.commands import SERVER, AbandonRestore, Entry, SetKey, encode
+from lictor.registry.model.commands import SERVER, AbandonRestore, SetKey
 from lictor.registry.rpc.protocol import FinishRestore, OpenRestore, OpenSnapshot, WriteChunk
 from lictor.registry.snapshots.service import IDLE_TIMEOUT, Snapshots
 
 
-class Leader:
+class Leader(Log):
     """A server that leads, and takes ``pause`` seconds over each command."""
 
     def __init__(self, runtime):
+        super().__init__()
         self.pause = 0.0
-        self.index = 0
-        self.machine = FSM()
         self.snapshots = Snapshots(
             node=SimpleNamespace(
                 is_leader=True,
@@ -42,9 +41,7 @@ class Leader:
     async def propose(self, command, origin):
         if not isinstance(command, AbandonRestore):
             await asyncio.sleep(self.pause)
-        self.index += 1
-        [result] = self.machine.apply([(self.index, encode(Entry(0, origin, command)))])
-        return result
+        return self.do(command, origin)
 
     async def archive(self):
         for number in range(8):

@@ -85,8 +85,7 @@ def frames(state):
 
 
 def reloaded(log):
-    log.state = State.restored(frames(log.state))
-    log.answers.reset(log.state)
+    log.machine.rebuild(log.frames())()
 
 
 @pytest.mark.slow

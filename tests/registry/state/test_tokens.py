@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import msgspec
 import pytest
-from support.catalog import Log
+from support.catalog import Log, auth_method, policy, token, uid
 
 from lictor.registry.errors import PermissionDenied, Refused
 from lictor.registry.model.acl import (
     ANONYMOUS_ID,
     MANAGEMENT_ID,
-    ACLPolicy,
     ACLRole,
-    ACLToken,
-    AuthMethod,
     BindingRule,
     Link,
     ServiceIdentity,
@@ -37,33 +33,11 @@ from lictor.registry.state.store import State
 HOUR = 3600 * 1_000_000_000
 
 
-def uid(number):
-    return f"22222222-0000-0000-0000-{number:012}"
-
-
-def token(number=1, **changes):
-    plain = ACLToken(
-        accessor_id=uid(number), secret_id=uid(100 + number), description="", local=False,
-        create_index=0, modify_index=0,
-    )  # fmt: skip
-    return msgspec.structs.replace(plain, **changes)
-
-
-def policy(name):
-    return ACLPolicy(
-        id=uid(1000), name=name, description="", rules="", create_index=0, modify_index=0
-    )
-
-
 @pytest.fixture
 def log():
     log = Log()
     log.do(InitializeACL())
     return log
-
-
-def found(log, question):
-    return log.answers.get(question).value
 
 
 def test_initialization_creates_the_builtin_acl_records(log):
@@ -74,7 +48,7 @@ def test_initialization_creates_the_builtin_acl_records(log):
 
 def test_bootstrap_works_once_and_again_with_the_reset_index(log):
     assert log.do(BootstrapACL(token(1))) == uid(1)
-    made = found(log, ReadToken(uid(1)))
+    made = log.value(ReadToken(uid(1)))
     assert made.policies == (Link(id=MANAGEMENT_ID, name="global-management"),)
     at = log.index
     refused = log.do(BootstrapACL(token(2)))
@@ -87,25 +61,27 @@ def test_bootstrap_works_once_and_again_with_the_reset_index(log):
 def test_an_initial_management_token_consumes_the_bootstrap():
     log = Log()
     log.do(InitializeACL(token(1, secret_id="mine")))
-    assert found(log, ReadOwnToken("mine")).accessor_id == uid(1)
+    assert log.value(ReadOwnToken("mine")).accessor_id == uid(1)
     assert isinstance(log.do(BootstrapACL(token(2))), PermissionDenied)
     log.do(InitializeACL(token(3, secret_id="mine")))  # another leader
     assert uid(3) not in log.state.tokens.rows
 
 
 def test_links_are_by_name_or_id_and_follow_what_they_lead_to(log):
-    log.do(SetPolicy(policy("one")))
+    log.do(SetPolicy(policy(1000, name="one")))
     log.do(SetRole(ACLRole(id=uid(5), name="r", description="", create_index=0, modify_index=0)))
-    links = (Link(id="", name="ONE"), Link(id=policy("one").id))
+    links = (Link(id="", name="ONE"), Link(id=policy(1000, name="one").id))
     log.do(SetToken(token(policies=links, roles=(Link(id="", name="r"),))))
     seen = log.answers.get(ReadToken(uid(1)))
     assert [link.name for link in seen.value.policies] == ["one"]
-    log.do(SetPolicy(policy("renamed"), exists=True))
+    log.do(SetPolicy(policy(1000, name="renamed"), exists=True))
     assert not seen.live
-    assert [link.name for link in found(log, ReadToken(uid(1))).policies] == ["renamed"]
-    assert found(log, ListTokens(policy=policy("one").id)) == [found(log, ReadToken(uid(1)))]
-    log.do(DeletePolicy(policy("one").id))
-    assert found(log, ReadToken(uid(1))).policies == ()
+    assert [link.name for link in log.value(ReadToken(uid(1))).policies] == ["renamed"]
+    assert log.value(ListTokens(policy=policy(1000, name="one").id)) == [
+        log.value(ReadToken(uid(1)))
+    ]
+    log.do(DeletePolicy(policy(1000, name="one").id))
+    assert log.value(ReadToken(uid(1))).policies == ()
 
 
 def test_secret_and_expiration_are_immutable(log):
@@ -129,7 +105,7 @@ def test_only_expired_tokens_are_deleted(log):
     log.time = HOUR
     assert log.do(ExpireTokens()) == 1
     assert set(log.state.tokens.rows) == {ANONYMOUS_ID, uid(2), uid(3)}
-    assert found(log, ReadOwnToken(uid(101))) is None
+    assert log.value(ReadOwnToken(uid(101))) is None
 
 
 def test_identities_are_deduplicated_and_sorted(log):
@@ -152,7 +128,7 @@ def test_identities_are_deduplicated_and_sorted(log):
 
 
 def test_an_auth_method_takes_its_rules_and_tokens_with_it(log):
-    method = AuthMethod(name="M", type="jwt", config=None, create_index=0, modify_index=0)
+    method = auth_method("M")
     rule = BindingRule(
         id=uid(1), description="", auth_method="m", selector="", bind_type="service",
         bind_name="web", create_index=0, modify_index=0,
@@ -180,7 +156,7 @@ def test_secrets_are_in_no_history_topic_or_repr(log):
 
 def test_acl_records_survive_a_snapshot(log):
     log.do(BootstrapACL(token(1)))
-    log.do(SetPolicy(policy("one")))
+    log.do(SetPolicy(policy(1000, name="one")))
     chunks = []
     log.state.snapshot().write_to(chunks.append)
     restored = State.restored(chunks)

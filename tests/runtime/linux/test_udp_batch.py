@@ -4,10 +4,11 @@ import asyncio
 import socket
 
 import pytest
-from support.dns.loopback import LoopbackNetwork
+from support.protocols import DatagramRecorder
 
 from lictor.runtime.linux.mmsg import BATCH, MMSG, PACKET_SIZE
 from lictor.runtime.linux.udp_batch import BatchedNetwork, BatchedTransport
+from lictor.runtime.system import SystemNetwork
 
 pytestmark = pytest.mark.skipif(MMSG is None, reason="batches are for 64-bit Linux")
 
@@ -36,29 +37,16 @@ class Echo(asyncio.DatagramProtocol):
             self.transport.sendto(data, addr)
 
 
-class Collect(asyncio.DatagramProtocol):
-    def __init__(self):
-        self.packets = asyncio.Queue()
-
-    def connection_made(self, transport):
-        self.transport = transport
-
-    def datagram_received(self, data, addr):
-        self.packets.put_nowait(data)
-
-
 async def echoing(host="127.0.0.1", **settings):
-    return await BatchedNetwork(LoopbackNetwork()).serve_datagrams(
-        lambda: Echo(**settings), host, 0
-    )
+    return await BatchedNetwork(SystemNetwork()).serve_datagrams(lambda: Echo(**settings), host, 0)
 
 
 async def talk(address, packets, expected):
     loop = asyncio.get_running_loop()
-    transport, client = await loop.create_datagram_endpoint(Collect, remote_addr=address)
+    transport, client = await loop.create_datagram_endpoint(DatagramRecorder, remote_addr=address)
     for packet in packets:
         transport.sendto(packet)
-    got = [await client.packets.get() for _ in range(expected)]
+    got = [await client.unread.get() for _ in range(expected)]
     name = transport.get_extra_info("sockname")
     transport.close()
     return got, name
@@ -133,7 +121,7 @@ async def test_closing_notifies_the_protocol_once_and_frees_the_port():
 async def test_an_address_that_is_taken_is_an_error():
     listener, _, _ = await echoing()
     with pytest.raises(OSError, match="in use"):
-        await BatchedNetwork(LoopbackNetwork()).serve_datagrams(
+        await BatchedNetwork(SystemNetwork()).serve_datagrams(
             Echo, "127.0.0.1", listener.address[1]
         )
     await listener.close()
@@ -167,9 +155,7 @@ async def test_a_protocol_that_breaks_loses_its_packet_only():
     broken = []
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(lambda _, context: broken.append(context["exception"]))
-    listener, _, _ = await BatchedNetwork(LoopbackNetwork()).serve_datagrams(
-        Brittle, "127.0.0.1", 0
-    )
+    listener, _, _ = await BatchedNetwork(SystemNetwork()).serve_datagrams(Brittle, "127.0.0.1", 0)
     assert (await talk(listener.address, [b"break"], 1))[0] == [b"break"]
     assert (await talk(listener.address, [b"whole"], 1))[0] == [b"whole"]
     assert [str(error) for error in broken] == ["b'break'"]
@@ -185,15 +171,15 @@ class Prompt(Echo):
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0", "::"])
 async def test_ready_replies_leave_by_the_batch_behind_their_tags(host):
-    listener, _, _ = await BatchedNetwork(LoopbackNetwork()).serve_datagrams(Prompt, host, 0)
+    listener, _, _ = await BatchedNetwork(SystemNetwork()).serve_datagrams(Prompt, host, 0)
     packets = [b"%02d%b%b" % (n, b"a" * n, b"!" if n % 5 else b"?") for n in range(BATCH + 9)]
     expected = [packet.upper() if packet.endswith(b"!") else packet for packet in packets]
     target = ("::1" if host == "::" else "127.0.0.1", listener.address[1])
     loop = asyncio.get_running_loop()
-    transport, client = await loop.create_datagram_endpoint(Collect, remote_addr=target)
+    transport, client = await loop.create_datagram_endpoint(DatagramRecorder, remote_addr=target)
     for packet in packets:
         transport.sendto(packet)
-    got = [await client.packets.get() for _ in packets]
+    got = [await client.unread.get() for _ in packets]
     transport.close()
     assert sorted(got) == sorted(expected)
     await listener.close()
@@ -224,9 +210,7 @@ async def received(endpoint, count):
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0", "::1", "::"])
 async def test_many_replies_to_one_peer_are_packets_of_their_own(host):
-    listener, transport, _ = await BatchedNetwork(LoopbackNetwork()).serve_datagrams(
-        Prompt, host, 0
-    )
+    listener, transport, _ = await BatchedNetwork(SystemNetwork()).serve_datagrams(Prompt, host, 0)
     target = ("::1" if ":" in host else "127.0.0.1", listener.address[1])
     clients = crowd(target, clients=3, packets=40)
     for client, endpoint in enumerate(clients):
@@ -238,7 +222,7 @@ async def test_many_replies_to_one_peer_are_packets_of_their_own(host):
 
 
 async def test_packets_shorter_than_a_tag_are_no_question():
-    listener, _, echo = await BatchedNetwork(LoopbackNetwork()).serve_datagrams(
+    listener, _, echo = await BatchedNetwork(SystemNetwork()).serve_datagrams(
         Prompt, "127.0.0.1", 0
     )
     got, _ = await talk(listener.address, [b"!", b"12!", b"ab"], 3)
@@ -252,7 +236,7 @@ async def test_a_reply_that_cannot_be_sent_does_not_stop_those_behind_it():
         def replies(self, packets):
             return [bytes(70_000) if packet == b"long" else packet for packet in packets]
 
-    listener, transport, _ = await BatchedNetwork(LoopbackNetwork()).serve_datagrams(
+    listener, transport, _ = await BatchedNetwork(SystemNetwork()).serve_datagrams(
         Long, "127.0.0.1", 0
     )
     assert (await talk(listener.address, [b"00long", b"01ok"], 1))[0] == [b"01ok"]
@@ -261,7 +245,7 @@ async def test_a_reply_that_cannot_be_sent_does_not_stop_those_behind_it():
 
 
 async def test_sockets_that_share_an_address_divide_the_peers():
-    network = BatchedNetwork(LoopbackNetwork())
+    network = BatchedNetwork(SystemNetwork())
     listener, transport, first = await network.serve_datagrams(Echo, "127.0.0.1", 0, shared=True)
     _, another, second = await network.serve_datagrams(Echo, *listener.address, shared=True)
     for number in range(64):

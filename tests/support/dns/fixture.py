@@ -1,27 +1,14 @@
 """Fixture F: a catalog with every case that DNS distinguishes.
 
 Each row is a body of ``PUT /v1/catalog/register``, so that a real Consul can be loaded with the
-same; :func:`state_of` loads our state from it.
+same; ``FixtureRegistry`` loads our state from it.
 """
 
-from lictor.registry.fsm import apply as applying
-from lictor.registry.membership.coordinates import Coordinate
-from lictor.registry.model import commands
-from lictor.registry.model.records import (
-    DEFAULT_WEIGHTS,
-    NO_CONNECT,
-    NO_DEFINITION,
-    NO_PROXY,
-    HealthCheck,
-    Node,
-    NodeCoordinate,
-    NodeService,
-    Proxy,
-    ServiceAddress,
-    ServicePort,
-    Weights,
-)
-from lictor.registry.state.store import State
+import json
+
+from lictor.registry.compat.json_decode import decode
+from lictor.registry.http.api.catalog_bodies import RegisterBody
+from lictor.registry.http.api.catalog_register import registration
 
 
 def row(node, address, service=None, check=None, **node_fields):
@@ -123,112 +110,6 @@ FIXTURE = [
 SERVER = {**AGENT, "Service": svc("consul", 8300)}
 
 
-def command(body, datacenter="dc1"):
-    """The command that a registration ``body`` becomes."""
-    node = Node(
-        id="",
-        name=body["Node"],
-        address=body["Address"],
-        datacenter=datacenter,
-        tagged_addresses=body.get("TaggedAddresses"),
-        meta=body.get("NodeMeta"),
-        create_index=0,
-        modify_index=0,
-    )
-    given = body.get("Service")
-    check = body.get("Check")
-    checks = ()
-    if check:
-        checks = (
-            HealthCheck(
-                node=body["Node"],
-                check_id=check["CheckID"],
-                name=check["Name"],
-                status=check["Status"],
-                notes="",
-                output="",
-                service_id=check.get("ServiceID", ""),
-                service_name="",
-                service_tags=(),
-                type="",
-                definition=NO_DEFINITION,
-                create_index=0,
-                modify_index=0,
-            ),
-        )
-    return commands.RegisterEntity(
-        node=node, service=_service(given) if given else None, checks=checks
-    )
-
-
-def _service(given):
-    weights = given.get("Weights")
-    tagged = given.get("TaggedAddresses")
-    proxy = given.get("Proxy")
-    return NodeService(
-        kind=given.get("Kind", ""),
-        id=given["ID"],
-        name=given["Service"],
-        tags=tuple(given.get("Tags", ())),
-        address=given.get("Address", ""),
-        tagged_addresses=tagged
-        and {
-            key: ServiceAddress(address=one["Address"], port=one["Port"])
-            for key, one in tagged.items()
-        },
-        meta=None,
-        port=given["Port"],
-        ports=tuple(ServicePort(name=it["Name"], port=it["Port"]) for it in given.get("Ports", ())),
-        weights=Weights(passing=weights["Passing"], warning=weights["Warning"])
-        if weights
-        else DEFAULT_WEIGHTS,
-        enable_tag_override=False,
-        proxy=Proxy(
-            destination_service_name=proxy["DestinationServiceName"],
-            mesh_gateway=NO_PROXY.mesh_gateway,
-            expose=NO_PROXY.expose,
-        )
-        if proxy
-        else NO_PROXY,
-        connect=NO_CONNECT,
-        create_index=0,
-        modify_index=0,
-    )
-
-
-def register(state, body):
-    """Apply the registration ``body``; return the touched topics."""
-    result, topics = _apply(state, command(body))
-    assert result is True
-    return topics
-
-
-def _apply(state, command_):
-    entry = commands.Entry(time=0, origin=commands.SERVER, command=command_)
-    (result,), topics = applying.apply(state, [(state.index + 1, commands.encode(entry))])
-    return result, topics
-
-
-def save_query(state, query):
-    """Apply the prepared query; return the touched topics."""
-    return _apply(state, commands.SetQuery(query))[1]
-
-
-def place(state, where):
-    """Apply where nodes are, on a line; return the touched topics."""
-    places = tuple(
-        NodeCoordinate(node=node, coord=Coordinate(vec=(at, *(0.0,) * 7), height=0.0))
-        for node, at in where.items()
-    )
-    return _apply(state, commands.UpdateCoordinates(places))[1]
-
-
-def deregister(state, node, service_id=""):
-    return _apply(state, commands.DeregisterEntity(node=node, service_id=service_id))[1]
-
-
-def loaded_state(bodies=(SERVER, *FIXTURE)):
-    state = State()
-    for body in bodies:
-        register(state, body)
-    return state
+def command(body):
+    """The command that the HTTP API makes of the registration ``body``."""
+    return registration(decode(json.dumps(body).encode(), RegisterBody), "dc1")

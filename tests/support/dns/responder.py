@@ -11,20 +11,22 @@ from lictor.dns.recursors import Recursors
 from lictor.dns.responder import Responder
 from lictor.dns.zone import Zone
 from lictor.registry.errors import NoLeader
-from lictor.registry.queries.answer_cache import AnswerCache
+from lictor.registry.model.commands import DeregisterEntity, SetQuery, UpdateCoordinates
 from lictor.registry.rpc.protocol import Area
+from support.catalog import Log, coordinate
 from support.prepared_queries import query
 
-from .fixture import deregister, loaded_state, place, register, save_query
+from .fixture import FIXTURE, SERVER, command
 from .loopback import loopback_runtime
 
 
-class FixtureRegistry:
-    """The registry, as one process has it."""
+class FixtureRegistry(Log):
+    """A registry with fixture F and the registration ``bodies``."""
 
-    def __init__(self, state=None):
-        self.state = state or loaded_state()
-        self.answers = AnswerCache(self.state)
+    def __init__(self, *bodies):
+        super().__init__()
+        for body in (SERVER, *FIXTURE, *bodies):
+            self.register(body)
         self.may = True
         self.error = None
         self.stale_error = None
@@ -62,17 +64,17 @@ class FixtureRegistry:
         return self.heard
 
     def register(self, body):
-        self.answers.touch(register(self.state, body))
+        assert self.do(command(body)) is True
 
     def save_query(self, name, service, **wanted):
         number = len(self.state.queries.rows) + 1
-        self.answers.touch(save_query(self.state, query(number, name, service, **wanted)))
+        self.do(SetQuery(query(number, name, service, **wanted)))
 
     def place(self, **where):
-        self.answers.touch(place(self.state, where))
+        self.do(UpdateCoordinates(tuple(coordinate(*each) for each in where.items())))
 
     def deregister(self, node, service_id=""):
-        self.answers.touch(deregister(self.state, node, service_id))
+        self.do(DeregisterEntity(node=node, service_id=service_id))
 
 
 @functools.cache
@@ -110,6 +112,11 @@ class ResponderHarness:
     def ask(self, name, qtype="A", *, tcp=False, edns=None, rd=True):
         """The reply to one question, parsed by dnslib."""
         return DNSRecord.parse(self.send(question(name, qtype, edns=edns, rd=rd), tcp=tcp))
+
+
+def responder_with(*bodies, **settings):
+    """A responder over a registry of its own, with fixture F and the registration ``bodies``."""
+    return ResponderHarness(registry=FixtureRegistry(*bodies), **settings)
 
 
 TYPES = {"HTTPS": 65, "IXFR": 251, "AXFR": 252, "ANY": 255}

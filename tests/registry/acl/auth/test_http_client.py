@@ -2,12 +2,12 @@
 
 import asyncio
 import gzip
-import ssl
 from contextlib import asynccontextmanager
 
 import pytest
 import trustme
 from aiohttp import web
+from support.tls_contexts import server_context
 
 from lictor.registry.acl.auth.http_client import MAX_BYTES, RealHTTPClient
 from lictor.registry.errors import Refused
@@ -44,8 +44,7 @@ async def serving(*, secure=False):
                 await asyncio.sleep(0)
         return response
 
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    CA.issue_cert("127.0.0.1").configure_cert(context)
+    context = server_context(CA, "127.0.0.1")
     runner = web.ServerRunner(web.Server(answer))
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=context if secure else None).start()

@@ -7,11 +7,11 @@ import json
 import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from support.catalog import auth_method
 
 from lictor.raft.simulation.world import World
 from lictor.registry.acl.auth import jwks, validator
 from lictor.registry.errors import Overloaded, PermissionDenied, Refused
-from lictor.registry.model.acl import AuthMethod
 
 BASE = "https://id.example"
 KEY, NEW_KEY = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
@@ -57,8 +57,7 @@ class Provider:
 
     def prove(self, token, config=JWKS):
         kind = "kubernetes" if "Host" in config else "jwt"
-        method = AuthMethod(name="m", type=kind, config=config, create_index=0, modify_index=0)
-        return self.prover.prove(method, token)
+        return self.prover.prove(auth_method("m", kind, config), token)
 
     def refusal(self, token=None, config=JWKS):
         """Why the login is refused; empty where it succeeds."""

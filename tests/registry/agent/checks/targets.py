@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import ssl
 
 import msgspec
+from support.tls_contexts import server_context
 
 from lictor.registry.model.definitions import CheckRules
 
@@ -75,8 +75,7 @@ def reply(status, body=b"hello", **headers):
 
 
 def server_tls(authority, name):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    authority.issue_cert(name).configure_cert(context)
+    context = server_context(authority, name)
     context.set_alpn_protocols(["h2", "http/1.1"])
     return context
 

@@ -23,18 +23,11 @@ async def warm(client, path):
     return await client.request("GET", path)
 
 
-@pytest.fixture
-async def agent():
-    async with MemoryAgent() as agent:
-        agent.response_cache = agent.http.response_cache
-        yield agent
-
-
 async def test_a_repeated_read_is_served_from_the_cache_with_the_same_bytes(agent, client):
     await agent.put("/v1/kv/a", b"x")
     first = await warm(client, "/v1/kv/a")
     second = await client.request("GET", "/v1/kv/a")
-    assert agent.response_cache.hits == 1
+    assert agent.http.response_cache.hits == 1
     assert [line for line in first.lines if not line.startswith("Date")] == [
         line for line in second.lines if not line.startswith("Date")
     ]
@@ -57,7 +50,7 @@ async def test_a_repeated_read_is_served_from_the_cache_with_the_same_bytes(agen
 async def test_plain_reads_are_cached(agent, client, path):
     await agent.put("/v1/kv/a", b"x")
     answers = [await client.request("GET", path) for _ in range(4)]
-    assert agent.response_cache.hits == 2
+    assert agent.http.response_cache.hits == 2
     assert len({(answer.status, answer.body) for answer in answers}) == 1
 
 
@@ -77,7 +70,7 @@ async def test_responses_that_depend_on_more_than_the_state_are_not_cached(agent
     await agent.put("/v1/kv/a", b"x")
     for _ in range(3):
         await client.request("GET", path)
-    assert (agent.response_cache.hits, len(agent.response_cache)) == (0, 0)
+    assert (agent.http.response_cache.hits, len(agent.http.response_cache)) == (0, 0)
 
 
 async def test_a_change_is_seen_by_the_very_next_request(agent, client):
@@ -86,7 +79,7 @@ async def test_a_change_is_seen_by_the_very_next_request(agent, client):
         await client.request("PUT", "/v1/kv/a", value)
         for _ in range(3):
             assert (await client.request("GET", "/v1/kv/a?raw")).body == value
-    assert agent.response_cache.hits == 5  # the third read of each value
+    assert agent.http.response_cache.hits == 5  # the third read of each value
 
 
 async def test_writes_on_the_same_connection_leave_other_responses_cached(agent, client):
@@ -94,7 +87,7 @@ async def test_writes_on_the_same_connection_leave_other_responses_cached(agent,
     await client.request("PUT", "/v1/kv/b", b"x" * 3000)
     await client.request("GET", "/v1/kv/a")
     await client.request("GET", "/v1/kv/a")
-    assert agent.response_cache.hits == 2
+    assert agent.http.response_cache.hits == 2
 
 
 async def test_a_deposed_leader_does_not_serve_from_the_cache(agent, client):
@@ -102,7 +95,7 @@ async def test_a_deposed_leader_does_not_serve_from_the_cache(agent, client):
     agent.server.leads = False
     received = await client.request("GET", "/v1/kv/a")
     assert (received.status, received.text) == (500, "No cluster leader")
-    assert agent.response_cache.hits == 0
+    assert agent.http.response_cache.hits == 0
 
 
 async def test_pipelined_requests_are_answered_in_their_order(agent, client):
@@ -137,7 +130,7 @@ async def test_a_cached_read_waits_for_an_earlier_pipelined_request(agent, clien
     client.send(head("GET", "/v1/kv/a?raw"))
     for _ in range(50):
         await asyncio.sleep(0)
-    assert agent.response_cache.hits == 0
+    assert agent.http.response_cache.hits == 0
     await agent.put("/v1/kv/b", b"b")
     agent.server.index = 1000
     await agent.put("/v1/kv/b", b"c")
@@ -155,7 +148,7 @@ async def test_a_body_that_looks_like_a_known_read_is_a_body(agent, client):
     client.send(trap)
     assert (await client.receive()).body == b"true"
     assert (await client.request("GET", "/v1/kv/b?raw")).body == trap
-    assert agent.response_cache.hits == 0
+    assert agent.http.response_cache.hits == 0
 
 
 async def test_a_head_in_pieces_is_put_together(agent, client):
@@ -168,7 +161,7 @@ async def test_a_head_in_pieces_is_put_together(agent, client):
             await asyncio.sleep(0)
         client.send(whole[at:])
         assert (await client.receive()).body == b"a"
-    assert agent.response_cache.hits == 4
+    assert agent.http.response_cache.hits == 4
 
 
 async def test_a_client_that_does_not_read_is_not_served_ahead(agent):
@@ -180,7 +173,7 @@ async def test_a_client_that_does_not_read_is_not_served_ahead(agent):
         client.send(head("GET", "/v1/kv/a?raw"))
         await client.writer.drain()
         await asyncio.sleep(0)
-    assert agent.response_cache.hits < 50
+    assert agent.http.response_cache.hits < 50
     assert connection._transport.get_write_buffer_size() < 20_000_000
     client.writer.transport.abort()
 
@@ -198,10 +191,10 @@ async def test_without_a_lease_concurrent_reads_share_one_confirmation(agent):
     agent.server.leases = False
     clients = [await agent.connect() for _ in range(20)]
     early = [await client.request("GET", "/v1/kv/a") for client in clients[:2]]
-    agent.server.confirmations, hits, reads = 0, agent.response_cache.hits, agent.server.reads
+    agent.server.confirmations, hits, reads = 0, agent.http.response_cache.hits, agent.server.reads
     answers = await asyncio.gather(*(client.request("GET", "/v1/kv/a") for client in clients))
     assert {answer.body for answer in [*early, *answers]} == {first.body}
-    assert agent.response_cache.hits - hits == 20
+    assert agent.http.response_cache.hits - hits == 20
     assert agent.server.reads == reads  # no request took the general path
     assert 1 <= agent.server.confirmations < 20
     for client in clients:
@@ -257,21 +250,21 @@ async def test_a_cached_stale_read_has_current_staleness_headers(agent, client):
         seen.append(answer.headers["X-Consul-Lastcontact"])
         assert answer.headers["X-Consul-Knownleader"] == "false"
     assert seen == ["0", "250", "1500"]
-    assert agent.response_cache.hits == 2
+    assert agent.http.response_cache.hits == 2
 
 
 async def test_what_is_asked_once_is_neither_cached_nor_watched(agent, client):
     before = len(agent.server.machine.answers)
     for number in range(50):
         assert (await client.request("GET", f"/v1/kv/{number}")).status == 404
-    assert (len(agent.response_cache), len(agent.server.machine.answers)) == (0, before)
+    assert (len(agent.http.response_cache), len(agent.server.machine.answers)) == (0, before)
 
 
 async def test_a_trace_header_or_a_new_connection_is_still_a_hit(agent, client):
     await warm(client, "/v1/kv/a")
     await client.request("GET", "/v1/kv/a", headers={"X-Request-Id": "1"})
     closing = await agent.get("/v1/kv/a", Connection="close")
-    assert (agent.response_cache.hits, closing.headers["Connection"]) == (2, "close")
+    assert (agent.http.response_cache.hits, closing.headers["Connection"]) == (2, "close")
 
 
 @pytest.mark.parametrize(
@@ -287,7 +280,7 @@ async def test_a_header_that_affects_the_response_is_in_the_key(agent, client, n
     await agent.put("/v1/kv/a", b"x")
     await warm(client, "/v1/kv/a")
     received = await client.request("GET", "/v1/kv/a", headers={name: value})
-    assert (received.status, agent.response_cache.hits) == (status, 0)
+    assert (received.status, agent.http.response_cache.hits) == (status, 0)
 
 
 def test_every_header_that_a_handler_reads_is_in_the_key_or_not_for_a_cached_read():

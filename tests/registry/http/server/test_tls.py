@@ -7,7 +7,9 @@ import ssl
 
 import pytest
 import trustme
+from support.protocols import Echo, Recorder
 from support.scenarios import run_by
+from support.tls_contexts import client_context, server_context
 
 from lictor.raft.simulation.world import World
 from lictor.registry.http.server.tls import PLAIN, TLSConnections
@@ -19,57 +21,19 @@ PORT = 8501
 CA = trustme.CA()
 
 
-def server_context(name="localhost", *, verify=False):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    CA.issue_cert(name).configure_cert(context)
-    CA.configure_trust(context)
-    context.verify_mode = ssl.CERT_REQUIRED if verify else ssl.CERT_NONE
-    return context
-
-
-def client_context(certificate=None):
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    CA.configure_trust(context)
-    if certificate is not None:
-        certificate.configure_cert(context)
-    return context
-
-
-class Echo(asyncio.Protocol):
-    """An echo protocol in place of HTTP."""
-
-    def connection_made(self, transport):
-        self.transport = transport
-
-    def data_received(self, data):
-        self.transport.write(data)
-
-
-class Client(asyncio.Protocol):
-    def __init__(self):
-        self.received = b""
-        self.lost = asyncio.Event()
-
-    def data_received(self, data):
-        self.received += data
-
-    def connection_lost(self, exc):
-        self.lost.set()
-
-
-def play(scenario, context):
+def play(scenario, context=lambda: server_context(CA), *, api=Echo):
     with World(seed=1) as world:
 
         async def story():
             host = world.host("server")
             arrivals = AdmissionControl(Rejections(host.runtime.clock), patience=5.0, per_source=10)
-            factory = TLSConnections(Echo, context, arrivals)
+            factory = TLSConnections(api, context, arrivals)
             await host.runtime.network.serve_stream(factory, host.address, PORT)
 
             async def connect(outgoing=None):
                 runtime = world.host("client").runtime
                 network = SecuredNetwork(runtime.network, runtime.clock, lambda: outgoing)
-                return await network.connect_stream(Client, host.address, PORT, timeout=1.0)
+                return await network.connect_stream(Recorder, host.address, PORT, timeout=1.0)
 
             await scenario(connect, arrivals)
             await asyncio.sleep(6.0)
@@ -78,10 +42,10 @@ def play(scenario, context):
         world.run(story())
 
 
-OURS = Outgoing(client_context(), "localhost")
+OURS = Outgoing(client_context(CA), "localhost")
 
 
-@run_by(play, server_context)
+@run_by(play)
 async def test_https_serves_the_api_and_releases_the_handshake_slot(connect, arrivals):
     transport, client = await connect(OURS)
     transport.write(b"hello")
@@ -92,7 +56,7 @@ async def test_https_serves_the_api_and_releases_the_handshake_slot(connect, arr
 
 
 @pytest.mark.parametrize("secured", [True, False], ids=["close_notify", "FIN"])
-def test_half_close_after_the_last_request_is_answered(secured, monkeypatch):
+def test_half_close_after_the_last_request_is_answered(secured):
     class Slow(Echo):
         def data_received(self, data):
             loop = asyncio.get_running_loop()
@@ -115,11 +79,10 @@ def test_half_close_after_the_last_request_is_answered(secured, monkeypatch):
         assert client.received == b"hello"
         assert client.lost.is_set()
 
-    monkeypatch.setitem(globals(), "Echo", Slow)
-    play(scenario, server_context)
+    play(scenario, api=Slow)
 
 
-@run_by(play, server_context)
+@run_by(play)
 async def test_plain_http_on_the_tls_port_gets_a_400(connect, arrivals):
     transport, client = await connect()
     transport.write(b"GET /v1/status/leader HTTP/1.1\r\n\r\n")
@@ -141,15 +104,15 @@ def test_a_certificate_is_needed_on_both_sides():
 
     async def known(connect, arrivals):
         certificate = CA.issue_cert("cli.dc1.consul")
-        transport, client = await connect(Outgoing(client_context(certificate), "localhost"))
+        transport, client = await connect(Outgoing(client_context(CA, certificate), "localhost"))
         transport.write(b"hello")
         await asyncio.sleep(1.0)
         assert client.received == b"hello"
         transport.close()
 
     play(without, lambda: None)
-    play(anonymous, lambda: server_context(verify=True))
-    play(known, lambda: server_context(verify=True))
+    play(anonymous, lambda: server_context(CA, verify=True))
+    play(known, lambda: server_context(CA, verify=True))
 
 
 def test_a_new_certificate_applies_to_the_next_connection():
@@ -164,7 +127,7 @@ def test_a_new_certificate_applies_to_the_next_connection():
         assert client.received == b"still here"
         transport.close()
 
-    play(scenario, lambda: server_context(names.pop(0)))
+    play(scenario, lambda: server_context(CA, names.pop(0)))
 
 
 def test_pending_handshakes_are_limited_and_time_out():
@@ -181,6 +144,6 @@ def test_pending_handshakes_are_limited_and_time_out():
         await asyncio.sleep(5.0)
         assert all(client.lost.is_set() for _, client in crowd)
 
-    play(scenario, server_context)
+    play(scenario)
     assert noted.count(Reason.CROWDED) == 5
     assert noted.count(Reason.SILENT) == 10

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from support.catalog import Log, check, node, service
+from support.catalog import Log, check, coordinate, node, service
 from support.prepared_queries import query
 
-from lictor.registry.membership.coordinates import Coordinate
 from lictor.registry.model.commands import RegisterEntity, SetQuery, UpdateCoordinates
 from lictor.registry.model.prepared_query import QueryFailover
 from lictor.registry.model.questions import ExecuteQuery, FindAddress, FindInstances
-from lictor.registry.model.records import NodeCoordinate
 from lictor.registry.queries.prepared.execute import (
     Caller,
     Elsewhere,
@@ -54,11 +52,6 @@ def names(found):
     return [instance.node.name for instance in found]
 
 
-def at(name, where):
-    vec = (where, *(0.0,) * 7)
-    return NodeCoordinate(node=name, coord=Coordinate(vec=vec, height=0.0))
-
-
 @pytest.fixture
 def four():
     """Instances on n1 to n4; n4 has no coordinate, and the others lie on a line."""
@@ -73,7 +66,7 @@ def four():
                     checks=(check(f"n{number}", "c", service_id="web"),),
                 )
             )
-        places = tuple(at(f"n{number}", number / 10) for number in (1, 2, 3))
+        places = tuple(coordinate(f"n{number}", number / 10) for number in (1, 2, 3))
         cluster.do(UpdateCoordinates(places))
         return cluster
 
@@ -194,5 +187,5 @@ def test_distances_follow_the_nodes(four):
     cluster = four()
     answer = cluster.answers.get(ExecuteQuery("q", near="n1"))
     assert answer.value.distances == (-1.0, pytest.approx(0.1), pytest.approx(0.2), float("inf"))
-    cluster.do(UpdateCoordinates((at("n2", 0.9),)))
+    cluster.do(UpdateCoordinates((coordinate("n2", 0.9),)))
     assert not answer.live

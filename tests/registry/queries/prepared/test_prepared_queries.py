@@ -2,7 +2,7 @@
 
 import msgspec
 import pytest
-from support.catalog import Log, check, node, service
+from support.catalog import SESSION, check, node, service, session
 from support.prepared_queries import identifier, query
 
 from lictor.registry.errors import Refused
@@ -15,15 +15,7 @@ from lictor.registry.model.commands import (
     SetQuery,
 )
 from lictor.registry.model.questions import ExecuteQuery, ExplainQuery, ListQueries, ReadQuery
-from lictor.registry.model.records import Session
 from lictor.registry.queries.prepared.templates import problem
-
-SESSION = "11111111-2222-3333-4444-555555555555"
-
-
-@pytest.fixture
-def log():
-    return Log()
 
 
 def put(log, *queries):
@@ -31,12 +23,8 @@ def put(log, *queries):
         log.do(SetQuery(one, problem=problem(one)))
 
 
-def asked(log, question):
-    return log.answers.get(question).value
-
-
 def explained(log, name):
-    found = asked(log, ExplainQuery(name))
+    found = log.value(ExplainQuery(name))
     return found and found.service.service
 
 
@@ -81,11 +69,11 @@ def test_the_id_wins_over_the_name_over_the_longest_prefix(log):
 )
 def test_invalid_queries_are_refused(log, second, expected):
     put(log, query(1, "one"), query(9, "", prefix=True))
-    before = asked(log, ListQueries())
+    before = log.value(ListQueries())
     refusal = log.do(SetQuery(second, problem=problem(second)))
     assert isinstance(refusal, Refused)
     assert str(refusal) == expected
-    assert asked(log, ListQueries()) == before
+    assert log.value(ListQueries()) == before
 
 
 def test_a_missing_query_cannot_be_modified(log):
@@ -97,33 +85,18 @@ def test_a_missing_query_cannot_be_modified(log):
 
 def test_writing_the_same_again_still_moves_the_index(log):
     put(log, query(1, "a"))
-    (first,) = asked(log, ReadQuery(identifier(1)))
+    (first,) = log.value(ReadQuery(identifier(1)))
     put(log, query(1, "a"))
-    (second,) = asked(log, ReadQuery(identifier(1)))
+    (second,) = log.value(ReadQuery(identifier(1)))
     assert second == msgspec.structs.replace(first, modify_index=first.modify_index + 1)
 
 
 def test_a_session_takes_its_queries_with_it(log):
     log.do(RegisterEntity(node("n1")))
-    log.do(
-        CreateSession(
-            Session(
-                id=SESSION,
-                name="",
-                node="n1",
-                lock_delay=0,
-                behavior="release",
-                ttl="",
-                node_checks=(),
-                service_checks=None,
-                create_index=0,
-                modify_index=0,
-            )
-        )
-    )
+    log.do(CreateSession(session(SESSION, "n1", lock_delay=0, node_checks=())))
     put(log, query(1, "", session=SESSION), query(2, "stays"))
     log.do(DestroySession(SESSION))
-    assert [one.id for one in asked(log, ListQueries())] == [identifier(2)]
+    assert [one.id for one in log.value(ListQueries())] == [identifier(2)]
 
 
 @pytest.fixture
@@ -160,7 +133,7 @@ def three(log):
 )
 def test_instance_selection(three, wanted, found):
     put(three, query(1, "q", "Web", **wanted))
-    match = asked(three, ExecuteQuery("q"))
+    match = three.value(ExecuteQuery("q"))
     assert sorted(instance.node.name for instance in match.nodes) == found
 
 
@@ -175,7 +148,7 @@ def test_an_answer_lives_until_the_query_or_what_it_finds_changes(three):
     answer = three.answers.get(ExecuteQuery("geo-x"))
     put(three, query(3, "geo-x", "db"))
     assert not answer.live
-    assert asked(three, ExecuteQuery("geo-x")).query.service.service == "db"
+    assert three.value(ExecuteQuery("geo-x")).query.service.service == "db"
 
 
 def test_groups_of_the_name(log):
@@ -193,6 +166,6 @@ def test_a_filter_is_one_condition_more(log):
         query(1, "one", filter='Service.Meta.env == "prod" and Node.Node != "n1"'),
         query(2, "pre-", filter='Node.Node == "${name.suffix}"', prefix=True),
     )
-    found = asked(log, ExecuteQuery("one"))
+    found = log.value(ExecuteQuery("one"))
     assert [each.node.name for each in found.nodes] == ["n3"]
-    assert asked(log, ExecuteQuery("pre-n1")).nodes == ()
+    assert log.value(ExecuteQuery("pre-n1")).nodes == ()

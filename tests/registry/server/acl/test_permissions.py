@@ -4,14 +4,14 @@ from typing import get_args
 
 import pytest
 from msgspec.structs import replace
-from support.catalog import Log, check, node, service, session
+from support.catalog import Log, check, node, policy, service, session, token
 from support.prepared_queries import query
 
 from lictor.registry.acl.authorizer import Grant, compile_rights
 from lictor.registry.errors import NoToken, PermissionDenied, Refused
 from lictor.registry.model import operator
 from lictor.registry.model import questions as q
-from lictor.registry.model.acl import ANONYMOUS_ID, ACLPolicy, ACLToken, Link
+from lictor.registry.model.acl import ANONYMOUS_ID, Link
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import (
     ApplyOperations,
@@ -48,14 +48,7 @@ class StateWithToken(Log):
     """A state, and one token whose rules can be changed."""
 
     def allow(self, rules, *, datacenters=()):
-        self.do(
-            SetPolicy(
-                ACLPolicy(
-                    id=POLICY, name="p", description="", rules=rules, datacenters=datacenters,
-                    create_index=0, modify_index=0,
-                )
-            )
-        )  # fmt: skip
+        self.do(SetPolicy(policy(id=POLICY, name="p", rules=rules, datacenters=datacenters)))
 
     def see(self, question, *, secret=SECRET, manner=DENY):
         return self.answers.get(q.WithToken(question, secret, manner))
@@ -69,16 +62,15 @@ def world():
     made.do(SetKey("a/x", b"1"))
     made.do(SetKey("b", b"1"))
     made.allow("")
-    token = ACLToken(
-        accessor_id="33333333-3333-3333-3333-333333333333",
-        secret_id=SECRET,
-        description="",
-        policies=(Link(id=POLICY),),
-        local=False,
-        create_index=0,
-        modify_index=0,
+    made.do(
+        SetToken(
+            token(
+                accessor_id="33333333-3333-3333-3333-333333333333",
+                secret_id=SECRET,
+                policies=(Link(id=POLICY),),
+            )
+        )
     )
-    made.do(SetToken(token))
     return made
 
 

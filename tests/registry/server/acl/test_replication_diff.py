@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-from support.catalog import Log
+from support.catalog import Log, policy, token, uid
 
-from lictor.registry.model.acl import ANONYMOUS_ID, ACLPolicy, ACLToken, Link
+from lictor.registry.model.acl import ANONYMOUS_ID, Link
 from lictor.registry.model.commands import (
     CopyPolicies,
     CopyTokens,
@@ -15,25 +14,6 @@ from lictor.registry.model.commands import (
 )
 from lictor.registry.model.questions import ListPolicies, ListTokens
 from lictor.registry.server.acl.replication_diff import BATCH_BYTES, copies
-
-
-def uid(number):
-    return f"22222222-0000-0000-0000-{number:012}"
-
-
-def policy(number, **changes):
-    plain = ACLPolicy(
-        id=uid(number), name=f"p{number}", description="", rules="", create_index=0, modify_index=0
-    )
-    return replace(plain, **changes)
-
-
-def token(number, **changes):
-    plain = ACLToken(
-        accessor_id=uid(number), secret_id=uid(100 + number), description="", local=False,
-        create_index=0, modify_index=0,
-    )  # fmt: skip
-    return replace(plain, **changes)
 
 
 def test_only_what_differs_is_written_whatever_its_indexes():

@@ -8,11 +8,12 @@ from dataclasses import replace
 import jwt
 import pytest
 from acceptance.acl_login_cases import KEY, OTHER_KEY, PEM, rule, whole
+from support import catalog
 from support.memory_server import MemoryServer
 from support.polling import until
 
 from lictor.registry.errors import NoToken, PermissionDenied, Refused
-from lictor.registry.model.acl import ANONYMOUS_ID, ACLToken, AuthMethod, BindingRule
+from lictor.registry.model.acl import ANONYMOUS_ID, BindingRule
 from lictor.registry.model.commands import SERVER, SetAuthMethod, SetBindingRule, SetToken
 from lictor.registry.model.operator import BootstrapToken, LogIn, LogOut
 from lictor.registry.server.acl.token_lifecycle import RESET_FILE, TokenLifecycle
@@ -73,10 +74,7 @@ def keeper(server, *, web=None, **options):
 
 async def test_a_new_leader_writes_built_in_tokens_and_expires_tokens(server):
     tokens = server.machine.state.tokens
-    token = ACLToken(
-        accessor_id="22222222-0000-0000-0000-000000000001", secret_id=SECRET, description="",
-        local=False, create_index=0, modify_index=0,
-    )  # fmt: skip
+    token = catalog.token(secret_id=SECRET)
     keeping = keeper(server, management="mine")
     keeping.lead()
     await until(lambda: len(tokens.rows) == 2)
@@ -110,11 +108,7 @@ async def test_the_reset_file_allows_another_bootstrap(server, tmp_path):
 
 
 def by(server, kind, **config):
-    server.apply(
-        SetAuthMethod(
-            AuthMethod(name="j", type=kind, config=config, create_index=0, modify_index=0)
-        )
-    )
+    server.apply(SetAuthMethod(catalog.auth_method("j", kind, config)))
 
 
 def bind(server, name, **changes):

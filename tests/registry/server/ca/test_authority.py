@@ -5,6 +5,7 @@ import asyncio
 import msgspec
 import pytest
 from prometheus_client import CollectorRegistry
+from support.catalog import ca_configuration
 from support.memory_server import MemoryServer
 from support.scenarios import run_by
 
@@ -14,7 +15,6 @@ from lictor.registry.agent.leaf_certs import LeafCerts
 from lictor.registry.agent.leaf_metrics import LeafMetrics
 from lictor.registry.errors import Overloaded, Refused
 from lictor.registry.model.questions import ReadCAConfiguration, ReadCARoots
-from lictor.registry.model.records import CAConfiguration
 from lictor.registry.server.ca.authority import CAManager
 from lictor.registry.server.ca.metrics import AuthorityMetrics
 from lictor.registry.state.store import State
@@ -56,23 +56,14 @@ class Mesh:
 
     @property
     def roots(self):
-        return self.server.machine.answers.get(ReadCARoots()).value
+        return self.server.value(ReadCARoots())
 
     @property
     def wall(self):
         return self.runtime.clock.wall()
 
     async def configure(self, **config):
-        await self.ca.configure(
-            CAConfiguration(
-                provider="consul",
-                config=config,
-                state=None,
-                force_without_cross_signing=False,
-                create_index=0,
-                modify_index=0,
-            )
-        )
+        await self.ca.configure(ca_configuration(config))
 
 
 def play(story, *, seed=1, **config):
@@ -134,7 +125,7 @@ async def test_leadership_lost_and_regained_at_once_restarts_the_routine(mesh):
 
 @run_by(play, cluster_id="AAAA2222-0000-0000-0000-000000000000", leaf_cert_ttl="24h")
 async def test_the_configuration_file_sets_it_up(mesh):
-    config = mesh.server.machine.answers.get(ReadCAConfiguration()).value.config
+    config = mesh.server.value(ReadCAConfiguration()).config
     leaf, _, _ = await mesh.leaves.get("web")
     assert mesh.roots.trust_domain == "aaaa2222-0000-0000-0000-000000000000.consul"
     assert config["LeafCertTTL"] == "24h"
@@ -225,7 +216,7 @@ async def test_the_same_settings_change_nothing(mesh):
 async def test_what_tests_say_of_the_providers_state_is_shown_and_stays(mesh):
     await mesh.configure(test_state={"a": "b", "c": 1})
     await mesh.configure(LeafCertTTL="71h")
-    assert mesh.server.machine.answers.get(ReadCAConfiguration()).value.state == {"a": "b"}
+    assert mesh.server.value(ReadCAConfiguration()).state == {"a": "b"}
 
 
 @pytest.mark.parametrize(
@@ -242,11 +233,11 @@ async def test_what_tests_say_of_the_providers_state_is_shown_and_stays(mesh):
 )
 @run_by(play)
 async def test_bad_settings_change_nothing(mesh, *, config, words):
-    before = mesh.server.machine.answers.get(ReadCAConfiguration()).value
+    before = mesh.server.value(ReadCAConfiguration())
     with pytest.raises(Refused, match=words) as failure:
         await mesh.configure(**config)
     assert "secret" not in str(failure.value)
-    assert before == mesh.server.machine.answers.get(ReadCAConfiguration()).value
+    assert before == mesh.server.value(ReadCAConfiguration())
 
 
 @run_by(play)

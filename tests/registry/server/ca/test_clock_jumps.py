@@ -5,6 +5,7 @@ import asyncio
 import pytest
 from prometheus_client import CollectorRegistry
 from structlog.testing import capture_logs
+from support.catalog import ca_configuration
 from support.memory_server import MemoryServer
 from support.scenarios import run_by
 
@@ -14,7 +15,6 @@ from lictor.raft.simulation.world import World
 from lictor.registry.agent.leaf_certs import LeafCerts
 from lictor.registry.errors import Refused
 from lictor.registry.model.questions import ReadCARoots
-from lictor.registry.model.records import CAConfiguration
 from lictor.registry.server.ca.authority import CAManager
 from lictor.registry.server.ca.metrics import AuthorityMetrics
 
@@ -70,13 +70,10 @@ class Mesh:
 
     @property
     def roots(self):
-        return self.server.machine.answers.get(ReadCARoots()).value.roots
+        return self.server.value(ReadCARoots()).roots
 
     async def configure(self, **config):
-        await self.ca.configure(
-            CAConfiguration(provider="consul", config=config, state=None, create_index=0,
-                            force_without_cross_signing=False, modify_index=0)
-        )  # fmt: skip
+        await self.ca.configure(ca_configuration(config))
 
 
 def play(story, *, error=0):

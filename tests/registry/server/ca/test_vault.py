@@ -10,6 +10,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
 from prometheus_client import CollectorRegistry
 from structlog.testing import capture_logs
+from support.catalog import ca_configuration
 from support.fake_vault import FakeVault
 from support.memory_server import MemoryServer
 from support.scenarios import run_by
@@ -18,7 +19,6 @@ from lictor.connect.ca import certificates, spiffe
 from lictor.raft.simulation.world import World
 from lictor.registry.errors import Refused
 from lictor.registry.model.questions import ReadCARoots
-from lictor.registry.model.records import CAConfiguration
 from lictor.registry.server.ca.authority import CAManager
 from lictor.registry.server.ca.metrics import AuthorityMetrics
 from lictor.registry.server.ca.validation import checked
@@ -43,14 +43,11 @@ class Mesh:
 
     @property
     def root(self):
-        roots = self.server.machine.answers.get(ReadCARoots()).value.roots
+        roots = self.server.value(ReadCARoots()).roots
         return next((root for root in roots if root.active), None)
 
     async def configure(self, provider, config, *, force=False):
-        await self.ca.configure(
-            CAConfiguration(provider=provider, config=config, state=None, create_index=0,
-                            force_without_cross_signing=force, modify_index=0)
-        )  # fmt: skip
+        await self.ca.configure(ca_configuration(config, provider, force=force))
 
     async def trusted_by(self, *roots):
         """Whether a new leaf's chain leads to each of ``roots``."""

@@ -2,7 +2,6 @@
 
 import msgspec
 import pytest
-from support.catalog import Log
 
 from lictor.connect.intentions.flows import Flow
 from lictor.connect.intentions.path_patterns import ANY_PATH
@@ -31,11 +30,6 @@ def asked(path, **changes):
 
 def record(*flows, kept=100, oldest=0, patterns=64):
     return RecordFlows(flows, kept=kept, oldest=oldest, patterns=patterns)
-
-
-@pytest.fixture
-def log():
-    return Log()
 
 
 def listed(log, question=None):

@@ -1,0 +1,7 @@
+import pytest
+from support.catalog import Log
+
+
+@pytest.fixture
+def log():
+    return Log()
