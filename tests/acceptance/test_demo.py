@@ -6,6 +6,8 @@ import os
 import re
 import signal
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -47,10 +49,12 @@ ELSEWHERE = {
 """Variables for the user's other commands, which the demo must ignore."""
 
 
-def demo(tmp_path: Path, *arguments: str) -> subprocess.Popen[str]:
+@contextmanager
+def demo(tmp_path: Path, *arguments: str) -> Iterator[subprocess.Popen[str]]:
+    """A running demo. If it outlives the block, it is ended as by a user, with its agents."""
     binary = os.environ.get("ACCEPTANCE_AGENT") == "consul" and processes.consul_binary()
     shell = {k: v for k, v in os.environ.items() if not k.startswith(("CONSUL_", "LICTOR_"))}
-    return subprocess.Popen(
+    process = subprocess.Popen(
         [
             *processes.lictor_command(),
             "demo",
@@ -62,17 +66,16 @@ def demo(tmp_path: Path, *arguments: str) -> subprocess.Popen[str]:
         stderr=subprocess.STDOUT,
         text=True,
     )
-
-
-def end(process: subprocess.Popen[str]) -> None:
-    """End a demo as a user would, so that a failing test leaves no agent behind."""
-    if process.poll() is None:
-        process.terminate()
+    with process:
         try:
-            process.wait(timeout=20)
+            yield process
         finally:
-            process.kill()
-    process.stdout.close()
+            process.terminate()
+            try:
+                process.wait(timeout=20)
+            finally:
+                process.kill()
+    assert_nothing_is_left(tmp_path)
 
 
 def children_with(text: str) -> list[int]:
@@ -105,41 +108,39 @@ def assert_nothing_is_left(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_tour_runs_through_and_ends_with_0(tmp_path):
-    process = demo(tmp_path, "-tour", "-mesh=false")
-    try:
-        output, _ = process.communicate(timeout=100)
-    finally:
-        end(process)
+@pytest.mark.parametrize(
+    ("flags", "steps", "seconds"),
+    [
+        pytest.param(["-mesh=false"], STEPS, 100, id="registry"),
+        pytest.param([], MESH_STEPS, 400, id="mesh", marks=pytest.mark.soak),
+    ],
+)
+def test_the_tour_runs_through_and_ends_with_0(tmp_path, flags, steps, seconds):
+    with demo(tmp_path, "-tour", *flags) as process:
+        output, _ = process.communicate(timeout=seconds)
     assert process.returncode == 0, output
-    for step in STEPS:
+    for step in steps:
         assert re.search(step, output), output
     assert "Traceback" not in output
-    assert_nothing_is_left(tmp_path)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_a_signal_ends_everything_it_started(tmp_path, number):
-    process = demo(tmp_path)
-    try:
+    with demo(tmp_path) as process:
         output = read_until(process, "server-3")
         for _ in attempts("three servers", seconds=20):
             if len(children_with(str(tmp_path))) == 3:
                 break
         process.send_signal(number)
         rest, _ = process.communicate(timeout=30)
-    finally:
-        end(process)
     assert process.returncode == 0, output + rest
     assert "Traceback" not in rest
-    assert_nothing_is_left(tmp_path)
 
 
 @pytest.mark.slow
 def test_after_the_tour_a_server_that_the_user_kills_comes_back(tmp_path):
-    process = demo(tmp_path, "-mesh=false")
-    try:
+    with demo(tmp_path, "-mesh=false") as process:
         output = read_until(process, "Ctrl-C stops everything")
         assert "$ unset CONSUL_HTTP_ADDR CONSUL_HTTP_SSL\n" in output
         kill = re.findall(r"kill -9 (\d+) ", output)[-1]
@@ -149,35 +150,13 @@ def test_after_the_tour_a_server_that_the_user_kills_comes_back(tmp_path):
         assert len(children_with(str(tmp_path))) == 5, output
         process.send_signal(signal.SIGINT)
         rest, _ = process.communicate(timeout=30)
-    finally:
-        end(process)
     assert process.returncode == 0, output + rest
-    assert_nothing_is_left(tmp_path)
-
-
-@pytest.mark.slow
-@pytest.mark.soak
-def test_the_tour_of_the_mesh_keeps_every_promise(tmp_path):
-    process = demo(tmp_path, "-tour")
-    try:
-        output, _ = process.communicate(timeout=400)
-    finally:
-        end(process)
-    assert process.returncode == 0, output
-    for step in MESH_STEPS:
-        assert re.search(step, output), output
-    assert "Traceback" not in output
-    assert_nothing_is_left(tmp_path)
 
 
 @pytest.mark.slow
 def test_an_agent_that_cannot_run_ends_the_demo_with_its_log(tmp_path):
-    process = demo(tmp_path, "-agent-binary=/bin/false")
-    try:
+    with demo(tmp_path, "-agent-binary=/bin/false") as process:
         output, _ = process.communicate(timeout=30)
-    finally:
-        end(process)
     assert process.returncode == 1
     assert "exited unexpectedly (exit code 1)" in output
     assert "Traceback" not in output
-    assert_nothing_is_left(tmp_path)

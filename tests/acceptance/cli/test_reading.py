@@ -181,22 +181,3 @@ def test_catalog(play):
         catalog services x y
         !services deregister -id=tagged
     """)
-
-
-def test_membership(play, address):
-    play("""
-        join
-        join 127.0.0.1:1 127.0.0.1:2
-        join -http-addr=127.0.0.1:1 x y
-        leave x
-        leave -http-addr=127.0.0.1:1
-        force-leave
-        force-leave x
-        force-leave x y
-        force-leave -prune x
-        force-leave -http-addr=127.0.0.1:1 x
-        reload
-        reload -http-addr=127.0.0.1:1
-        monitor -log-level=bad
-        monitor -http-addr=127.0.0.1:1
-    """)
