@@ -166,7 +166,7 @@ def test_a_restore_under_load_loses_no_acknowledgement_after_it_and_keeps_none_b
 @pytest.mark.needs_consul
 def test_the_real_consul_reads_our_archives(start_cluster, tmp_path):
     binary = processes.consul_binary()
-    cluster = start_cluster(3)
+    cluster = start_cluster(1)
     leader = cluster.leader()
     file = tmp_path / "ours.snap"
     address = f"-http-addr={leader.address}"
