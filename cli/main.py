@@ -162,7 +162,7 @@ def _invoke(found: click.Command, context: click.Context, rest: list[str]) -> in
     except BadFlag as mistake:
         echo(mistake.message, err=True)
         if isinstance(found, Command):
-            echo_block(found.mistake(), err=True)
+            echo_block(found.flag_error_help(), err=True)
         return mistake.code
     except UsageError as misuse:
         if misuse.message:

@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from . import zone as zones
-from .context import Asked, Context
+from .context import Context, DNSQuestion
 from .names import Name, texts
 from .options import DNSOptions
 from .records import AAAA, ANY, CNAME, A, Record
@@ -33,34 +33,39 @@ class Aliases:
         self,
         zone: zones.Zone,
         options: DNSOptions,
-        resolve: Callable[[Asked, Context], Reply],
+        resolve: Callable[[DNSQuestion, Context], Reply],
         *,
         recurses: bool,
     ) -> None:
         self._zone = zone
         self._resolve = resolve
         self._recurses = recurses
-        self._most = max(1, min(options.udp_answer_limit, MAX_UDP_ANSWERS))
+        self._max_answers = max(1, min(options.udp_answer_limit, MAX_UDP_ANSWERS))
 
     def follow(
-        self, target: Name, asked: Asked, context: Context, reply: Reply, ttl: int | None
+        self,
+        target: Name,
+        dns_question: DNSQuestion,
+        context: Context,
+        reply: Reply,
+        ttl: int | None,
     ) -> Sequence[Record]:
         """The records that ``target`` has for the question, with ``ttl`` if one is given.
 
         ANY questions get the addresses of both families.
         """
-        chain = (*asked.chain, asked.name.lower())
-        if asked.qtype == CNAME or len(chain) > MAX_CHAIN or target.lower() in chain:
+        chain = (*dns_question.chain, dns_question.name.lower())
+        if dns_question.qtype == CNAME or len(chain) > MAX_CHAIN or target.lower() in chain:
             return ()
         lookup = zones.parse(texts(target), ANY, self._zone)
         found: list[Record] = []
-        for qtype in (A, AAAA) if asked.qtype == ANY else (asked.qtype,):
+        for qtype in (A, AAAA) if dns_question.qtype == ANY else (dns_question.qtype,):
             if isinstance(lookup, zones.OutOfZone | zones.ReverseLookup):
                 found += self._outside(target, qtype, context, reply)
             else:
-                question = Asked(target, qtype, chain)
+                question = DNSQuestion(target, qtype, chain)
                 found += self._inside(
-                    question, lookup, context, reply, is_answer=qtype == asked.qtype
+                    question, lookup, context, reply, is_answer=qtype == dns_question.qtype
                 )
         if ttl is not None:
             found = [msgspec.structs.replace(record, ttl=ttl) for record in found]
@@ -78,22 +83,22 @@ class Aliases:
 
     def _inside(
         self,
-        asked: Asked,
+        question: DNSQuestion,
         lookup: zones.Lookup,
         context: Context,
         reply: Reply,
         *,
         is_answer: bool,
     ) -> Sequence[Record]:
-        key = asked.name, asked.qtype
+        key = question.name, question.qtype
         if key in reply.listed_aliases:
             return reply.listed_aliases[key]
         is_list = isinstance(lookup, _LISTS)
         if is_list and len(reply.listed_aliases) >= MAX_LISTED_ALIASES:
             return ()
         # as many instances as for UDP without EDNS, whatever the client's transport
-        silent = msgspec.structs.replace(context, trace=NO_TRACE, enough=self._most)
-        chased = self._resolve(asked, silent)
+        silent = msgspec.structs.replace(context, trace=NO_TRACE, enough=self._max_answers)
+        chased = self._resolve(question, silent)
         reply.depends_on += chased.depends_on
         reply.missing |= chased.missing
         reply.uncacheable |= chased.uncacheable

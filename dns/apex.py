@@ -50,11 +50,11 @@ class Apex:
         )
 
     def servers(
-        self, instances: Sequence[CheckServiceNode], place: DatacenterNames, ttl: int
+        self, instances: Sequence[CheckServiceNode], datacenter: DatacenterNames, ttl: int
     ) -> Iterator[tuple[Record, Record | None]]:
         """The NS records of the first of ``instances``, each with its glue if it has any."""
         for instance in instances[:MAX_SERVERS]:
-            target = below(instance.node.name.lower(), place.nodes)
+            target = below(instance.node.name.lower(), datacenter.nodes)
             if target is None:
                 continue
             ip = parse_ip(node_address(instance.node, ANY))

@@ -76,8 +76,8 @@ class AsyncQuery:
         for _ in range(MAX_ROUNDS):
             wall = self._clock.wall()
             context = Context(
-                self._ask, self._ask_remote, self._places, order, wall, enough, self._outside,
-                client, trace,
+                self._ask, self._ask_remote, self._known_datacenters, order, wall, enough,
+                self._outside, client, trace,
             )  # fmt: skip
             try:
                 reply = self._resolver.resolve(query, context)
@@ -104,7 +104,7 @@ class AsyncQuery:
             raise found
         return found
 
-    def _places(self) -> Sequence[str]:
+    def _known_datacenters(self) -> Sequence[str]:
         if self._datacenters is None:
             raise NeedsDatacenters
         return self._datacenters

@@ -38,7 +38,7 @@ class Context(msgspec.Struct, frozen=True):
     """Receives every decision."""
 
 
-class Asked(msgspec.Struct, frozen=True):
+class DNSQuestion(msgspec.Struct, frozen=True):
     """The question being resolved: the client's, or a CNAME target."""
 
     name: Name

@@ -64,10 +64,10 @@ def explain(evidence: Evidence) -> DNSExplanation:
 
 def _given(evidence: Evidence) -> list[ConsideredInstance]:
     """The instances that had a record, including truncated ones."""
-    places = {id(record): place for place, record in enumerate(evidence.answers)}
+    positions = {id(record): position for position, record in enumerate(evidence.answers)}
     found = []
     for instance, record in evidence.trace.given:
-        cut = cut_at(places[id(record)], evidence.reply.cuts)
+        cut = cut_at(positions[id(record)], evidence.reply.cuts)
         reason = cut.rule if cut is not None else ""
         found.append(_shown(evidence, instance, reason=reason, record=record_text(record)))
     return sorted(found, key=lambda one: not one.answered)
@@ -77,9 +77,9 @@ def _left_out(evidence: Evidence) -> list[ConsideredInstance]:
     return [_shown(evidence, *each) for each in evidence.trace.left_out]
 
 
-def cut_at(place: int, cuts: Sequence[Cut]) -> Cut | None:
-    """The cut that removed the answer at index ``place``; ``None`` if it remains."""
-    return next((cut for cut in cuts if place >= cut.kept), None)
+def cut_at(position: int, cuts: Sequence[Cut]) -> Cut | None:
+    """The cut that removed the answer at index ``position``; ``None`` if it remains."""
+    return next((cut for cut in cuts if position >= cut.kept), None)
 
 
 def _shown(

@@ -48,10 +48,10 @@ def unescaped(octets: bytes) -> bytes:
 
     Source: RFC 1035, section 5.1.
     """
-    return _ESCAPE.sub(_meant, octets) if b"\\" in octets else octets
+    return _ESCAPE.sub(_decode_escape, octets) if b"\\" in octets else octets
 
 
-def _meant(escape: re.Match[bytes]) -> bytes:
+def _decode_escape(escape: re.Match[bytes]) -> bytes:
     what = escape[1]
     return bytes((int(what) & 0xFF,)) if len(what) == 3 else what
 
@@ -89,11 +89,11 @@ def texts(name: Name) -> tuple[str, ...]:
     """
     spelt = [label.lower().decode("latin-1") for label in labels(name)]
     if _SPECIAL.search("".join(spelt)):
-        spelt = [_SPECIAL.sub(_spell, label) for label in spelt]
+        spelt = [_SPECIAL.sub(_encode_escape, label) for label in spelt]
     return tuple(spelt)
 
 
-def _spell(special: re.Match[str]) -> str:
+def _encode_escape(special: re.Match[str]) -> str:
     octet = special[0]
     return f"\\{octet}" if " " <= octet <= "~" else f"\\{ord(octet):03}"
 

@@ -86,7 +86,7 @@ class NegativeCache:
         lowered = label.lower()
         if answer is None or not answer.live or lowered in listing.names or not _is_plain(lowered):
             return None
-        answer.asked = True
+        answer.was_read = True
         return head + label + tail
 
     def store(self, key: bytes, wire: bytes, listing: Listing, second: int) -> None:
@@ -95,10 +95,10 @@ class NegativeCache:
             self._templates.clear()
             self._second = second
         end = _LABEL_AT + key[NAME_OFFSET]
-        has_room = (
+        has_capacity = (
             len(self._templates) < MAX_TEMPLATES and len(key) + len(wire) <= MAX_TEMPLATE_BYTES
         )
-        if has_room and _is_plain(key[_LABEL_AT:end].lower()):
+        if has_capacity and _is_plain(key[_LABEL_AT:end].lower()):
             self._templates[key[:_LABEL_AT] + key[end:]] = wire[:_LABEL_AT], wire[end:], listing
 
     def clear(self) -> None:

@@ -9,9 +9,9 @@ from lictor.registry.model.questions import FindAddress, Question
 from lictor.registry.queries.answer_cache import Answer
 from lictor.registry.queries.prepared.execute import (
     Caller,
-    Elsewhere,
     Execution,
     NameDatacenters,
+    QueryDatacenter,
     execute,
 )
 
@@ -42,7 +42,7 @@ def executed(
             return found
         if isinstance(step, NameDatacenters):
             value = context.datacenters()
-        elif isinstance(step, Elsewhere):
+        elif isinstance(step, QueryDatacenter):
             value = _elsewhere(step, context, reply)
         else:
             if isinstance(step, FindAddress):
@@ -53,7 +53,7 @@ def executed(
             value = answer.value
 
 
-def _elsewhere(step: Elsewhere, context: Context, reply: Reply) -> object:
+def _elsewhere(step: QueryDatacenter, context: Context, reply: Reply) -> object:
     """The result from a failover datacenter; empty if it is unreachable."""
     reply.uncacheable = True
     try:

@@ -205,9 +205,9 @@ def _belongs(packet: bytes, reply: bytes) -> bool:
     if reply[4:6] == b"\0\0":
         return True
     try:
-        asked, end = wire.read_name(packet, wire.HEADER_SIZE)
+        name, end = wire.read_name(packet, wire.HEADER_SIZE)
         echoed, echoed_end = wire.read_name(reply, wire.HEADER_SIZE)
     except MalformedMessage:
         return False
     same_type = packet[end : end + 4] == reply[echoed_end : echoed_end + 4]
-    return same_type and asked.lower() == echoed.lower()
+    return same_type and name.lower() == echoed.lower()

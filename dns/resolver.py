@@ -19,7 +19,7 @@ from lictor.registry.queries.prepared.execute import Caller
 from . import zone as zones
 from .aliases import Aliases
 from .apex import SERVER_SERVICE, Apex, nameable
-from .context import Asked, Context
+from .context import Context, DNSQuestion
 from .datacenters import DatacenterNames, names_of
 from .names import Name, below, texts
 from .nonterminals import NonTerminals, parents
@@ -28,7 +28,7 @@ from .prepared_query import executed
 from .records import AAAA, ANY, DS, NS, PTR, SOA, TXT, A, Record, address, ptr, texts_of_meta
 from .reply import Reply
 from .selection import at_port, healthy, trace_filtered, trace_untagged
-from .service_records import Found, ServiceRecords
+from .service_records import InstanceSet, ServiceRecords
 from .ttls import NEVER, TTL, TTLs
 from .wire import NOERROR, NOTIMP, NXDOMAIN, REFUSED, Query
 from .zone import Lookup, Zone
@@ -81,27 +81,27 @@ class Resolver:
         """
         subnet = query.edns.subnet if query.edns is not None else None
         if subnet is None:
-            asked = Asked(query.name, query.qtype)
+            question = DNSQuestion(query.name, query.qtype)
         else:
-            asked = Asked(query.name, query.qtype, (), subnet.prefix, subnet.text)
+            question = DNSQuestion(query.name, query.qtype, (), subnet.prefix, subnet.text)
         resolver = self._alternate
         if (
             resolver is None
             or zones.domain_of(texts(query.name), self._zone) != self._zone.alt_domain
         ):
             resolver = self
-        return resolver.lookup(asked, context, is_internet=query.question.endswith(_CLASSES))
+        return resolver.lookup(question, context, is_internet=query.question.endswith(_CLASSES))
 
-    def lookup(self, asked: Asked, context: Context, *, is_internet: bool = True) -> Reply:
-        """The reply to ``asked`` with names in this resolver's domain; raises as above."""
-        lookup = zones.parse(texts(asked.name), asked.qtype, self._zone)
+    def lookup(self, question: DNSQuestion, context: Context, *, is_internet: bool = True) -> Reply:
+        """The reply to ``question`` with names in this resolver's domain; raises as above."""
+        lookup = zones.parse(texts(question.name), question.qtype, self._zone)
         # the apex's DS record belongs to the parent zone: RFC 4035, 3.1.4
-        if asked.qtype == DS and self._recurses and isinstance(lookup, zones.ZoneLookup):
+        if question.qtype == DS and self._recurses and isinstance(lookup, zones.ZoneLookup):
             lookup = zones.OutOfZone()
         context.trace.read(lookup)
         reply = Reply()
         if is_internet or isinstance(lookup, zones.OutOfZone):
-            RESOLVE[type(lookup)](self, lookup, asked, context, reply)
+            RESOLVE[type(lookup)](self, lookup, question, context, reply)
         else:
             reply.rcode, reply.authoritative = REFUSED, False
             reply.reason = "the zone only has records of class IN"
@@ -109,7 +109,7 @@ class Resolver:
 
     # -- one method per lookup ---------------------------------------------------------------------
 
-    def outside(self, _: Lookup, __: Asked, ___: Context, reply: Reply) -> None:
+    def outside(self, _: Lookup, __: DNSQuestion, ___: Context, reply: Reply) -> None:
         """An out-of-zone name, which only a recursor can answer."""
         reply.rcode = REFUSED
         reply.authoritative = False
@@ -117,24 +117,24 @@ class Resolver:
         reply.reason = "the name is outside the zone"
 
     def no_such_name(
-        self, lookup: zones.NoSuchName, _: Asked, context: Context, reply: Reply
+        self, lookup: zones.NoSuchName, _: DNSQuestion, context: Context, reply: Reply
     ) -> None:
         """An in-zone name that cannot exist."""
         self._deny(reply, context, lookup.reason)
 
-    def transfer(self, _: Lookup, __: Asked, ___: Context, reply: Reply) -> None:
+    def transfer(self, _: Lookup, __: DNSQuestion, ___: Context, reply: Reply) -> None:
         """Reject a zone transfer."""
         reply.rcode = NOTIMP
         reply.reason = "zone transfers are not supported"
 
-    def zone(self, _: Lookup, asked: Asked, context: Context, reply: Reply) -> None:
+    def zone(self, _: Lookup, question: DNSQuestion, context: Context, reply: Reply) -> None:
         """The zone's SOA, or its NS records, with glue."""
-        if asked.qtype not in (SOA, NS, ANY):
+        if question.qtype not in (SOA, NS, ANY):
             self._no_data(reply, context, NO_TYPE)
             return
-        if asked.qtype != NS:
+        if question.qtype != NS:
             self._add_soa(reply.answers, reply, context)
-        servers = reply.authority if asked.qtype == SOA else reply.answers
+        servers = reply.authority if question.qtype == SOA else reply.answers
         answer = context.ask(q.ServiceHealth(SERVER_SERVICE))
         reply.depends_on.append(answer)
         found = self._healthy(answer.value, context)
@@ -148,14 +148,16 @@ class Resolver:
         if not reply.answers:
             self._no_data(reply, context, "the DNS token may not read the servers")
 
-    def empty(self, lookup: zones.EmptyLookup, _: Asked, context: Context, reply: Reply) -> None:
+    def empty(
+        self, lookup: zones.EmptyLookup, _: DNSQuestion, context: Context, reply: Reply
+    ) -> None:
         """A name that only has names below it, if there is a route to its datacenter."""
         probe = q.ServiceHealth(SERVER_SERVICE)
         if self._is_local(lookup.datacenter) or self._ask(probe, lookup.datacenter, context, reply):
             self._no_data(reply, context, NAMES_BELOW)
 
     def service(
-        self, lookup: zones.ServiceLookup, asked: Asked, context: Context, reply: Reply
+        self, lookup: zones.ServiceLookup, dns_question: DNSQuestion, context: Context, reply: Reply
     ) -> None:
         """A service's healthy instances.
 
@@ -179,37 +181,37 @@ class Resolver:
             return
         if not (answer.value or tags or lookup.connect) and self._is_local(lookup.datacenter):
             reply.absent_from = _SERVICES
-        if context.trace.wanted and tags:
+        if context.trace.enabled and tags:
             untagged = msgspec.structs.replace(question, tags=())
             everybody = self._ask(untagged, lookup.datacenter, context, reply)
             trace_untagged(everybody.value if everybody else (), question.tags, context.trace)
         instances, if_empty = answer.value, NO_TAGGED if tags else NO_INSTANCE
         if instances and lookup.port:
             instances, if_empty = at_port(instances, lookup.port, context.trace), NO_PORT
-        self._services(instances, lookup, asked, context, reply, if_empty=if_empty)
+        self._services(instances, lookup, dns_question, context, reply, if_empty=if_empty)
 
     def ingress(
-        self, lookup: zones.IngressLookup, asked: Asked, context: Context, reply: Reply
+        self, lookup: zones.IngressLookup, dns_question: DNSQuestion, context: Context, reply: Reply
     ) -> None:
         """The healthy ingress gateways of a service."""
         question = q.ServiceHealth(lookup.name, ingress=True)
         answer = self._ask(question, lookup.datacenter, context, reply)
         if answer is not None:
-            self._services(answer.value, lookup, asked, context, reply, if_empty=NO_GATEWAY)
+            self._services(answer.value, lookup, dns_question, context, reply, if_empty=NO_GATEWAY)
 
     def virtual(
-        self, lookup: zones.VirtualLookup, asked: Asked, context: Context, reply: Reply
+        self, lookup: zones.VirtualLookup, question: DNSQuestion, context: Context, reply: Reply
     ) -> None:
         """The virtual IP of a service for transparent proxying."""
         answer = context.ask(q.ReadVirtualAddress(lookup.name))
         reply.depends_on.append(answer)
         if answer.value:
-            self._one_address(IPv4Address(answer.value), asked, context, reply)
+            self._one_address(IPv4Address(answer.value), question, context, reply)
         else:
             self._deny(reply, context, NO_VIRTUAL)
 
     def query(
-        self, lookup: zones.QueryLookup, asked: Asked, context: Context, reply: Reply
+        self, lookup: zones.QueryLookup, question: DNSQuestion, context: Context, reply: Reply
     ) -> None:
         """The result of a prepared query, which applies its own health filter."""
 
@@ -219,7 +221,7 @@ class Resolver:
         caller = Caller(
             datacenter=lookup.datacenter or self._zone.datacenter,
             node=self._zone.node,
-            address=asked.subnet or context.client,
+            address=question.subnet or context.client,
         )
         found = executed(lookup.name, caller, ask, context, reply)
         if found is None:
@@ -230,21 +232,23 @@ class Resolver:
             else:
                 self._deny(reply, context, f'there is no prepared query "{lookup.name}"')
             return
-        wanted = found.query.service
-        if context.trace.wanted:
-            everybody = ask(q.ServiceHealth(wanted.service, connect=wanted.connect))
-            trace_filtered(everybody.value if everybody else (), wanted, context.trace)
+        criteria = found.query.service
+        if context.trace.enabled:
+            everybody = ask(q.ServiceHealth(criteria.service, connect=criteria.connect))
+            trace_filtered(everybody.value if everybody else (), criteria, context.trace)
         if found.distances:
             reply.uncacheable = True  # coordinate changes are not reported
-        ttl = self._ttls.query(found.query.dns.ttl, wanted.service)
+        ttl = self._ttls.query(found.query.dns.ttl, criteria.service)
         ordered = found.arranged(context.order)
-        self._instances(ordered, found.datacenter, ttl, asked, context, reply)
+        self._instances(ordered, found.datacenter, ttl, question, context, reply)
         if ordered:
-            reply.scope = asked.subnet_bits
+            reply.scope = question.subnet_bits
 
-    def node(self, lookup: zones.NodeLookup, asked: Asked, context: Context, reply: Reply) -> None:
+    def node(
+        self, lookup: zones.NodeLookup, question: DNSQuestion, context: Context, reply: Reply
+    ) -> None:
         """A node's address and metadata."""
-        qtype = asked.qtype
+        qtype = question.qtype
         answer = self._ask(q.ReadNode(lookup.name), lookup.datacenter, context, reply)
         if answer is None:
             return
@@ -259,21 +263,23 @@ class Resolver:
             return
         ttl = self._trace_ttl(self._ttls.node, context)
         if qtype != TXT:
-            place = self._place(lookup.datacenter)
-            self._listing.node(node, place, ttl, asked, context, reply)
+            datacenter = self._datacenter_names(lookup.datacenter)
+            self._listing.node(node, datacenter, ttl, question, context, reply)
         if qtype in (TXT, ANY):
-            reply.answers += texts_of_meta(asked.name, ttl, node.meta)
+            reply.answers += texts_of_meta(question.name, ttl, node.meta)
         elif qtype in (A, AAAA) and self._options.enable_additional_node_meta_txt:
-            reply.additional += texts_of_meta(asked.name, ttl, node.meta)
+            reply.additional += texts_of_meta(question.name, ttl, node.meta)
         if not reply.answers:
             self._no_data(reply, context, NO_TYPE)
 
-    def addr(self, lookup: zones.AddrLookup, asked: Asked, context: Context, reply: Reply) -> None:
+    def addr(
+        self, lookup: zones.AddrLookup, question: DNSQuestion, context: Context, reply: Reply
+    ) -> None:
         """The address encoded in the name."""
-        self._one_address(lookup.address, asked, context, reply)
+        self._one_address(lookup.address, question, context, reply)
 
     def reverse(
-        self, lookup: zones.ReverseLookup, asked: Asked, context: Context, reply: Reply
+        self, lookup: zones.ReverseLookup, question: DNSQuestion, context: Context, reply: Reply
     ) -> None:
         """A PTR record: the node with the address, else a service.
 
@@ -295,17 +301,17 @@ class Resolver:
             reply.reason = (
                 NAMES_BELOW if lookup.network else "no node and no service has the address"
             )
-        elif asked.qtype in (PTR, ANY):
-            reply.answers.append(ptr(asked.name, target))
+        elif question.qtype in (PTR, ANY):
+            reply.answers.append(ptr(question.name, target))
             self._trace_ttl(NEVER, context)
         else:
             reply.reason = NO_TYPE
 
     def _one_address(
-        self, ip: IPv4Address | IPv6Address, asked: Asked, context: Context, reply: Reply
+        self, ip: IPv4Address | IPv6Address, question: DNSQuestion, context: Context, reply: Reply
     ) -> None:
-        record = address(asked.name.lower(), self._ttls.node.seconds, ip)
-        if asked.qtype in (record.type, ANY):
+        record = address(question.name.lower(), self._ttls.node.seconds, ip)
+        if question.qtype in (record.type, ANY):
             self._trace_ttl(self._ttls.node, context)
             reply.answers.append(record)
         else:
@@ -349,7 +355,7 @@ class Resolver:
         self,
         instances: Sequence[CheckServiceNode],
         lookup: zones.ServiceLookup | zones.IngressLookup,
-        asked: Asked,
+        question: DNSQuestion,
         context: Context,
         reply: Reply,
         *,
@@ -361,13 +367,13 @@ class Resolver:
             return
         found = context.order(self._healthy(instances, context))
         ttl = self._ttls.service(lookup.name)
-        self._instances(found, lookup.datacenter, ttl, asked, context, reply)
+        self._instances(found, lookup.datacenter, ttl, question, context, reply)
 
     def _healthy(
         self, instances: Sequence[CheckServiceNode], context: Context
     ) -> list[CheckServiceNode]:
         known, found = self._selected
-        if instances is not known or context.trace.wanted:
+        if instances is not known or context.trace.enabled:
             found = healthy(instances, context.trace, only_passing=self._options.only_passing)
             self._selected = instances, found
         return found
@@ -377,7 +383,7 @@ class Resolver:
         instances: Sequence[CheckServiceNode],
         datacenter: str,
         ttl: TTL,
-        asked: Asked,
+        question: DNSQuestion,
         context: Context,
         reply: Reply,
     ) -> None:
@@ -387,8 +393,10 @@ class Resolver:
             self._deny(reply, context, "no instance is left to answer with")
             return
         reply.orders = len(instances)
-        found = Found(instances, self._trace_ttl(ttl, context), self._place(datacenter))
-        self._listing.fill(found, asked, context, reply)
+        found = InstanceSet(
+            instances, self._trace_ttl(ttl, context), self._datacenter_names(datacenter)
+        )
+        self._listing.fill(found, question, context, reply)
         if not reply.answers:
             self._no_data(reply, context, "no instance has a record of this type")
 
@@ -416,7 +424,7 @@ class Resolver:
     def _is_local(self, datacenter: str) -> bool:
         return datacenter in ("", self._zone.datacenter.lower())
 
-    def _place(self, datacenter: str) -> DatacenterNames:
+    def _datacenter_names(self, datacenter: str) -> DatacenterNames:
         if self._is_local(datacenter):
             return self._here
         return names_of(datacenter, self._zone, use_wan=self._options.translate_wan_addrs)
@@ -441,7 +449,7 @@ class Resolver:
         reply.second = int(context.wall)
 
 
-RESOLVE: Final[dict[type[Lookup], Callable[[Resolver, Any, Asked, Context, Reply], None]]] = {
+RESOLVE: Final[dict[type[Lookup], Callable[[Resolver, Any, DNSQuestion, Context, Reply], None]]] = {
     zones.OutOfZone: Resolver.outside,
     zones.NoSuchName: Resolver.no_such_name,
     zones.ZoneLookup: Resolver.zone,

@@ -32,7 +32,7 @@ from .resolver import Resolver
 from .response_cache import ResponseCache
 from .shuffle import MAX_PERMUTED, Shuffler, ring_of
 from .trace import RecordingTrace
-from .truncation import MAX_TCP_ANSWERS, enough, fit, shorten, udp_size
+from .truncation import MAX_TCP_ANSWERS, fit, overflow_count, shorten, udp_size
 from .zone import Zone
 
 log = structlog.get_logger("dns")
@@ -264,7 +264,7 @@ class Responder:
         """
         if shuffler.turn == 1 and query.qtype in _RING_TYPES:
             return 1 + MAX_TCP_ANSWERS
-        return enough(query, self._options, tcp=tcp)
+        return overflow_count(query, self._options, tcp=tcp)
 
     def _async_query(self) -> AsyncQuery:
         return AsyncQuery(self._resolver, self._source, self._recursors, self._runtime.clock)

@@ -21,7 +21,7 @@ from typing import Final, TypeAlias
 from lictor.registry.queries.answer_cache import Answer
 
 from .negative_cache import NegativeCache
-from .shuffle import TURNS_BYTES, Ring, Shuffler, orders_wanted, turns
+from .shuffle import TURNS_BYTES, Ring, Shuffler, orders_to_cache, turns
 from .wire import NAME_OFFSET
 
 CacheKey: TypeAlias = bytes | tuple[bytes, bytes, bytes]
@@ -47,15 +47,15 @@ def fold(key: bytes) -> tuple[bytes, bytes, bytes] | None:
 class CachedResponse:
     """One cached reply in several record orders, without ids."""
 
-    __slots__ = ("answers", "cost", "second", "shuffler", "turns", "wanted", "wires")
+    __slots__ = ("answers", "cost", "desired_orders", "second", "shuffler", "turns", "wires")
 
     def __init__(
-        self, answers: tuple[Answer, ...], second: int, wanted: int, shuffler: Shuffler
+        self, answers: tuple[Answer, ...], second: int, desired_orders: int, shuffler: Shuffler
     ) -> None:
         self.answers = answers
         self.second = second
         """The Unix time that the reply contains; 0 if none."""
-        self.wanted = wanted
+        self.desired_orders = desired_orders
         """How many orders it should have."""
         self.shuffler = shuffler
         self.wires: list[bytes] = []
@@ -121,7 +121,7 @@ class ResponseCache:
                 if not answer.live:
                     wire = None
                     break
-                answer.asked = True
+                answer.was_read = True
             if wire is None or not may_answer or (entry.second and entry.second != now):
                 self._drop(folded or key)
                 found.append(None)
@@ -172,7 +172,7 @@ class ResponseCache:
             entry = None
         if entry is None:
             entry = CachedResponse(
-                tuple(answers), second, orders_wanted(instances, len(wire)), shuffler
+                tuple(answers), second, orders_to_cache(instances, len(wire)), shuffler
             )
             self._entries[cache_key] = entry
             self._charge(entry, _OVERHEAD + len(key))
@@ -184,7 +184,7 @@ class ResponseCache:
         else:
             entry.wires.append(wire)
             self._charge(entry, len(wire))
-            if len(entry.wires) >= entry.wanted:
+            if len(entry.wires) >= entry.desired_orders:
                 entry.turns = turns(entry.wires, instances, self._rng)
         if entry.turns is not None and instances > 1:
             self._charge(entry, TURNS_BYTES)

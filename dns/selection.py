@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from lictor.registry.model.prepared_query import QueryService
 from lictor.registry.model.records import CheckServiceNode
 from lictor.registry.queries.handlers.catalog import missing_tags
-from lictor.registry.queries.prepared.selection import objections
+from lictor.registry.queries.prepared.selection import exclusion_reasons
 
 from .instances import answerable, excluding_check
 from .trace import Trace
@@ -19,7 +19,7 @@ def healthy(
     instances: Sequence[CheckServiceNode], trace: Trace, *, only_passing: bool
 ) -> list[CheckServiceNode]:
     """The instances that no check excludes."""
-    if trace.wanted:
+    if trace.enabled:
         for instance in instances:
             check = excluding_check(instance, only_passing=only_passing)
             if check is not None:
@@ -45,17 +45,17 @@ def trace_untagged(
     instances: Iterable[CheckServiceNode], tags: Iterable[str], trace: Trace
 ) -> None:
     """Trace the ``instances`` that lack one of ``tags``."""
-    wanted = frozenset(tag.lower() for tag in tags)
+    required = frozenset(tag.lower() for tag in tags)
     for instance in instances:
-        if missing := missing_tags(instance.service, wanted):
+        if missing := missing_tags(instance.service, required):
             trace.omit(instance, f"lacks the tag {', '.join(sorted(missing))}")
 
 
 def trace_filtered(
-    instances: Iterable[CheckServiceNode], wanted: QueryService, trace: Trace
+    instances: Iterable[CheckServiceNode], criteria: QueryService, trace: Trace
 ) -> None:
     """Trace the ``instances`` that a prepared query filters out."""
-    objection = objections(wanted)
+    objection = exclusion_reasons(criteria)
     for instance in instances:
         if reason := objection(instance):
             trace.omit(instance, reason)

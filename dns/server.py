@@ -279,9 +279,9 @@ class _UDPListener(asyncio.DatagramProtocol):
         transport = self._transport
         if transport is None:
             return
-        kept = self._find(data[2:])
-        if kept is not None:
-            transport.sendto(data[:2] + kept, addr)
+        cached = self._find(data[2:])
+        if cached is not None:
+            transport.sendto(data[:2] + cached, addr)
             return
         if not self._server.work.offer(addr, self._answer(transport, data, addr), len(data)):
             self._server.dropped()
@@ -389,9 +389,9 @@ class _Connection(asyncio.Protocol):
 
     def _answer_one(self, packet: bytes) -> None:
         self._server.used(self)
-        kept = self._find(packet[2:])
-        if kept is not None:
-            self._send(packet[:2] + kept)
+        cached = self._find(packet[2:])
+        if cached is not None:
+            self._send(packet[:2] + cached)
             return
         reply = self._server.respond(packet, tcp=True, client=self.client)
         if isinstance(reply, bytes):

@@ -10,7 +10,7 @@ import msgspec
 
 from lictor.registry.model.records import CheckServiceNode, Node
 
-from .context import Asked, Context
+from .context import Context, DNSQuestion
 from .datacenters import DatacenterNames
 from .instances import node_address, service_address, service_port, weight
 from .names import Name, below
@@ -19,7 +19,7 @@ from .records import ANY, SRV, Record, address, cname, parse_ip, srv, texts_of_m
 from .reply import Reply
 from .wire import MAX_MESSAGE
 
-Follow: TypeAlias = Callable[[Name, Asked, Context, Reply, int | None], Sequence[Record]]
+Follow: TypeAlias = Callable[[Name, DNSQuestion, Context, Reply, int | None], Sequence[Record]]
 """Returns the records of a CNAME target, with our TTL if one is given."""
 
 MIN_RECORD: Final = 12
@@ -31,18 +31,18 @@ OTHER_TYPE: Final = "its address is not of the type asked for"
 NO_TARGET: Final = "its SRV target is not a valid domain name"
 SAME_ADDRESS: Final = "duplicates another instance's address"
 SAME_PORT: Final = "duplicates another instance's node, address and port"
-ALIAS_BESIDE: Final = "has a domain name for its address, and others have addresses"
+ALIAS_AMONG_ADDRESSES: Final = "has a domain name for its address, and others have addresses"
 SECOND_ALIAS: Final = "has a domain name for its address, and another CNAME is in the answer"
 
 
-class Found(msgspec.Struct, frozen=True):
+class InstanceSet(msgspec.Struct, frozen=True):
     """Instances to answer with."""
 
     instances: Sequence[CheckServiceNode]
     """In the order in which they are answered."""
     ttl: int
     """Seconds."""
-    place: DatacenterNames
+    datacenter: DatacenterNames
 
 
 class ServiceRecords:
@@ -52,45 +52,49 @@ class ServiceRecords:
         self._options = options
         self._follow = follow
 
-    def fill(self, found: Found, asked: Asked, context: Context, reply: Reply) -> None:
+    def fill(
+        self, found: InstanceSet, question: DNSQuestion, context: Context, reply: Reply
+    ) -> None:
         """Answer with ``found``."""
-        if asked.qtype == SRV:
-            self._services(found, asked, context, reply)
+        if question.qtype == SRV:
+            self._services(found, question, context, reply)
         else:
-            self._addresses(found, asked, context, reply)
+            self._addresses(found, question, context, reply)
 
     def node(
         self,
         node: Node,
-        place: DatacenterNames,
+        datacenter: DatacenterNames,
         ttl: int,
-        asked: Asked,
+        question: DNSQuestion,
         context: Context,
         reply: Reply,
     ) -> None:
         """Answer with the address of ``node`` itself."""
-        text = node_address(node, asked.qtype, use_wan=place.use_wan)
+        text = node_address(node, question.qtype, use_wan=datacenter.use_wan)
         if (ip := parse_ip(text)) is not None:
-            record = address(asked.name, ttl, ip)
-            if asked.qtype in (record.type, ANY):
+            record = address(question.name, ttl, ip)
+            if question.qtype in (record.type, ANY):
                 reply.answers.append(record)
-        elif (target := place.target(text)) is not None:
-            reply.answers.append(cname(asked.name, ttl, target))
-            reply.answers += self._follow(target, asked, context, reply, None)
+        elif (target := datacenter.target(text)) is not None:
+            reply.answers.append(cname(question.name, ttl, target))
+            reply.answers += self._follow(target, question, context, reply, None)
 
-    def _addresses(self, found: Found, asked: Asked, context: Context, reply: Reply) -> None:
+    def _addresses(
+        self, found: InstanceSet, question: DNSQuestion, context: Context, reply: Reply
+    ) -> None:
         """One address record per instance; a CNAME only if no instance has an address."""
         limit = min(self._options.a_record_limit or context.enough, context.enough)
         trace = context.trace
         seen: set[str] = set()
         aliases: list[tuple[CheckServiceNode, Name]] = []
         for at, instance in enumerate(found.instances):
-            decided = _address(instance, found, asked, seen)
+            decided = _address(instance, found, question, seen)
             if isinstance(decided, Record):
                 reply.answers.append(decided)
                 trace.give(instance, decided)
                 if len(reply.answers) >= limit:
-                    if trace.wanted:
+                    if trace.enabled:
                         for left in found.instances[at + 1 :]:
                             trace.omit(left, f"a_record_limit is {limit}")
                     break
@@ -98,26 +102,28 @@ class ServiceRecords:
                 aliases.append((instance, decided))
             else:
                 trace.omit(instance, decided)
-        why = ALIAS_BESIDE
+        why = ALIAS_AMONG_ADDRESSES
         if aliases and not reply.answers:
             instance, target = aliases.pop(0)
-            record = cname(asked.name, found.ttl, target)
+            record = cname(question.name, found.ttl, target)
             trace.give(instance, record)
             reply.answers.append(record)
-            reply.answers += self._follow(target, asked, context, reply, found.ttl)
+            reply.answers += self._follow(target, question, context, reply, found.ttl)
             why = SECOND_ALIAS
         for instance, _ in aliases:
             trace.omit(instance, why)
 
-    def _services(self, found: Found, asked: Asked, context: Context, reply: Reply) -> None:
+    def _services(
+        self, found: InstanceSet, question: DNSQuestion, context: Context, reply: Reply
+    ) -> None:
         """One SRV record each, with glue and the metadata of its node."""
         ttl = found.ttl
-        addresses = msgspec.structs.replace(asked, qtype=ANY)
+        addresses = msgspec.structs.replace(question, qtype=ANY)
         seen: set[tuple[str, str, int]] = set()
         # metadata that exceeds a message would all be dropped, so stop building it
-        meta_room = MAX_MESSAGE if self._options.enable_additional_node_meta_txt else -1
+        meta_budget = MAX_MESSAGE if self._options.enable_additional_node_meta_txt else -1
         for instance in found.instances:
-            ip, decided = _service(instance, found, asked, seen)
+            ip, decided = _service(instance, found, question, seen)
             if isinstance(decided, str):
                 context.trace.omit(instance, decided)
                 continue
@@ -128,43 +134,49 @@ class ServiceRecords:
                 reply.additional.append(address(target, ttl, ip))
             reply.answers.append(decided)
             context.trace.give(instance, decided)
-            own_name = below(instance.node.name, found.place.nodes)
-            if meta_room >= 0 and own_name is not None:
+            own_name = below(instance.node.name, found.datacenter.nodes)
+            if meta_budget >= 0 and own_name is not None:
                 meta = texts_of_meta(own_name, ttl, instance.node.meta)
-                meta_room -= sum(MIN_RECORD + len(record.head) for record in meta)
+                meta_budget -= sum(MIN_RECORD + len(record.head) for record in meta)
                 reply.additional += meta
             if len(reply.answers) >= context.enough:
                 break
 
 
 def _address(
-    instance: CheckServiceNode, found: Found, asked: Asked, seen: set[str]
+    instance: CheckServiceNode, found: InstanceSet, question: DNSQuestion, seen: set[str]
 ) -> Record | Name | str:
     """The address record of ``instance``, its CNAME target, or the reason to omit it.
 
     ``seen`` holds the addresses of earlier instances.
     """
-    text, _ = _chosen(instance, found.place, asked)
+    text, _ = _chosen(instance, found.datacenter, question)
     if not text:
         return NO_ADDRESS
     if text in seen:
         return SAME_ADDRESS
     seen.add(text)
     if (ip := parse_ip(text)) is None:
-        return found.place.target(text) or NO_NAME
-    record = address(asked.name, found.ttl, ip)
-    return record if asked.qtype in (record.type, ANY) else OTHER_TYPE
+        return found.datacenter.target(text) or NO_NAME
+    record = address(question.name, found.ttl, ip)
+    return record if question.qtype in (record.type, ANY) else OTHER_TYPE
 
 
 def _service(
-    instance: CheckServiceNode, found: Found, asked: Asked, seen: set[tuple[str, str, int]]
+    instance: CheckServiceNode,
+    found: InstanceSet,
+    question: DNSQuestion,
+    seen: set[tuple[str, str, int]],
 ) -> tuple[IPv4Address | IPv6Address | None, Record | str]:
     """The target's IP (``None`` for a CNAME), and the SRV record or the reason to omit it.
 
     ``seen`` holds the node, address and port of earlier instances.
     """
-    name, port = instance.node.name, service_port(instance.service, use_wan=found.place.use_wan)
-    text, is_spelt = _chosen(instance, found.place, asked)
+    name, port = (
+        instance.node.name,
+        service_port(instance.service, use_wan=found.datacenter.use_wan),
+    )
+    text, is_spelt = _chosen(instance, found.datacenter, question)
     if not text:
         return None, NO_ADDRESS
     key = (name.lower(), text, port)
@@ -173,19 +185,21 @@ def _service(
     seen.add(key)
     ip = parse_ip(text)
     if ip is None:
-        target = found.place.target(text)
+        target = found.datacenter.target(text)
     else:
-        target = None if is_spelt else below(name, found.place.nodes)
-        target = target or below(ip.packed.hex(), found.place.addresses)
+        target = None if is_spelt else below(name, found.datacenter.nodes)
+        target = target or below(ip.packed.hex(), found.datacenter.addresses)
     if target is None:
         return ip, NO_NAME if ip is None else NO_TARGET
-    return ip, srv(asked.name, found.ttl, weight=weight(instance), port=port, target=target)
+    return ip, srv(question.name, found.ttl, weight=weight(instance), port=port, target=target)
 
 
-def _chosen(instance: CheckServiceNode, place: DatacenterNames, asked: Asked) -> tuple[str, bool]:
+def _chosen(
+    instance: CheckServiceNode, datacenter: DatacenterNames, question: DNSQuestion
+) -> tuple[str, bool]:
     """An instance's address, and whether the SRV target encodes it instead of naming the node."""
-    own = service_address(instance.service, asked.qtype, use_wan=place.use_wan)
-    if own and (parse_ip(own) or place.target(own.lower()) != asked.name.lower()):
+    own = service_address(instance.service, question.qtype, use_wan=datacenter.use_wan)
+    if own and (parse_ip(own) or datacenter.target(own.lower()) != question.name.lower()):
         return own, True
-    text = node_address(instance.node, asked.qtype, use_wan=place.use_wan)
+    text = node_address(instance.node, question.qtype, use_wan=datacenter.use_wan)
     return text, text != instance.node.address

@@ -62,10 +62,10 @@ class Shuffler:
                 at = self.turn = 0
             chosen = self._base[at:] + self._base[:at]
         self.turn += 1
-        return [items[place] for place in chosen]
+        return [items[position] for position in chosen]
 
 
-def orders_wanted(instances: int, size: int) -> int:
+def orders_to_cache(instances: int, size: int) -> int:
     """How many orders to cache of a reply with ``instances`` and ``size`` bytes."""
     if instances < 2:
         return 1
@@ -96,7 +96,7 @@ class Ring:
     in the message depends on their position.
     """
 
-    __slots__ = ("_all", "_head", "_places", "_records", "_rest", "_shown", "_size", "_tail")
+    __slots__ = ("_all", "_head", "_positions", "_records", "_rest", "_shown", "_size", "_tail")
 
     def __init__(self, records: Sequence[bytes], *, shown: int, head: bytes, tail: bytes) -> None:
         self._size = len(records[0])
@@ -105,8 +105,8 @@ class Ring:
         self._head = head
         self._tail = tail
         self._rest = len(head) + len(tail)
-        self._places = len(records)
-        self._all = self._places * (self._rest + self._shown)
+        self._positions = len(records)
+        self._all = self._positions * (self._rest + self._shown)
         """Bytes of all its replies, which are prebuilt if that is small."""
 
     @property
@@ -117,12 +117,14 @@ class Ring:
     def turns(self, rng: Random) -> Iterator[bytes]:
         """Yield replies from random starts, until the ring should be rebuilt."""
         if self._all <= ORDERS_BYTES:
-            return turns([self._reply(place) for place in range(self._places)], self._places, rng)
-        draws = (rng.random() for _ in range(self._places * ORDER_USES))
-        return (self._reply(int(draw * self._places)) for draw in draws)
+            return turns(
+                [self._reply(position) for position in range(self._positions)], self._positions, rng
+            )
+        draws = (rng.random() for _ in range(self._positions * ORDER_USES))
+        return (self._reply(int(draw * self._positions)) for draw in draws)
 
-    def _reply(self, place: int) -> bytes:
-        start = place * self._size
+    def _reply(self, position: int) -> bytes:
+        start = position * self._size
         return self._head + self._records[start : start + self._shown] + self._tail
 
 

@@ -16,7 +16,7 @@ from .zone import Lookup
 class Trace:
     """Receives and discards the decisions about one question. CNAME targets are not traced."""
 
-    wanted = False
+    enabled = False
     """Whether to compute details that the reply itself does not need."""
 
     def read(self, lookup: Lookup) -> None:
@@ -41,7 +41,7 @@ NO_TRACE: Final = Trace()
 class RecordingTrace(Trace):
     """A trace that records the decisions."""
 
-    wanted = True
+    enabled = True
 
     def __init__(self) -> None:
         self.lookup: Lookup | None = None

@@ -39,19 +39,19 @@ def udp_size(query: Query) -> int:
     return min(max(advertised, PLAIN_SIZE), MAX_UDP_SIZE)
 
 
-def _most(query: Query) -> int:
+def _max_answers(query: Query) -> int:
     """Maximum answers over TCP; no datagram holds more."""
     return MAX_TCP_SRV_ANSWERS if query.qtype == SRV else MAX_TCP_ANSWERS
 
 
-def enough(query: Query, options: DNSOptions, *, tcp: bool) -> int:
+def overflow_count(query: Query, options: DNSOptions, *, tcp: bool) -> int:
     """An answer count that is certain to be truncated in a reply to ``query``."""
     if tcp:
-        return 1 + _most(query)
+        return 1 + _max_answers(query)
     size = udp_size(query)
     if size == PLAIN_SIZE:
         return 1 + max(1, min(options.udp_answer_limit, MAX_UDP_ANSWERS))
-    return 1 + min(size // MIN_ANSWER, _most(query))
+    return 1 + min(size // MIN_ANSWER, _max_answers(query))
 
 
 def shorten(reply: Reply, query: Query, options: DNSOptions, *, opt: bytes, tcp: bool) -> None:
@@ -60,22 +60,24 @@ def shorten(reply: Reply, query: Query, options: DNSOptions, *, opt: bytes, tcp:
     glue = _by_owner(reply.additional)
     compress = not options.disable_compression
     if tcp:
-        limit = _most(query)
+        limit = _max_answers(query)
         size = MAX_TCP_SIZE
     else:
         size = udp_size(query)
         limit = (
-            min(options.udp_answer_limit, MAX_UDP_ANSWERS) if size == PLAIN_SIZE else _most(query)
+            min(options.udp_answer_limit, MAX_UDP_ANSWERS)
+            if size == PLAIN_SIZE
+            else _max_answers(query)
         )
         size -= 0 if opt else RESERVED_BYTES
     if limit < before:
         is_plain = not tcp and udp_size(query) == PLAIN_SIZE
         compress = compress and not is_plain  # Consul then measures it uncompressed
-        kept = max(limit, 1)
-        del reply.answers[kept:]
+        count = max(limit, 1)
+        del reply.answers[count:]
         reply.additional = reachable(reply.answers, glue)
         rule = "udp_answer_limit" if is_plain else "over TCP" if tcp else "as over TCP"
-        reply.cuts.append(Cut(kept, f"at most {kept} answers: {rule}"))
+        reply.cuts.append(Cut(count, f"at most {count} answers: {rule}"))
 
     if len(reply.answers) > 1:
         total = _size(reply, query, opt, compress=compress)
@@ -147,22 +149,22 @@ def _size(reply: Reply, query: Query, opt: bytes, *, compress: bool) -> int:
 def _by_owner(records: list[Record]) -> Glue:
     found: Glue = {}
     for record in records:
-        kept = found.setdefault(record.owner.lower(), [])
-        if not kept or (len(kept) == 1 and {kept[0].type, record.type} == {A, AAAA}):
-            kept.append(record)
+        retained = found.setdefault(record.owner.lower(), [])
+        if not retained or (len(retained) == 1 and {retained[0].type, record.type} == {A, AAAA}):
+            retained.append(record)
     return found
 
 
 def reachable(answers: list[Record], glue: Glue) -> list[Record]:
     """The ``glue`` records for the SRV targets, following CNAMEs."""
-    kept: Glue = {}
+    retained: Glue = {}
     for answer in answers:
         if answer.type != SRV:
             continue
         target = answer.names[0].lower()
-        while target not in kept and (records := glue.get(target)) is not None:
-            kept[target] = records
+        while target not in retained and (records := glue.get(target)) is not None:
+            retained[target] = records
             if records[0].type != CNAME:
                 break
             target = records[0].names[0].lower()
-    return [record for records in kept.values() for record in records]
+    return [record for records in retained.values() for record in records]

@@ -227,8 +227,10 @@ def parse_query(packet: bytes) -> Query | Rejected:
 def _rejected(
     ident: int, flags: int, rcode: int, question: bytes = b"", opt: bytes = b""
 ) -> Rejected:
-    kept = flags & (OPCODE | TC | RD | RA | AD | CD)
-    head = _header.pack(ident, QR | kept | rcode & 0xF, 1 if question else 0, 0, 0, 1 if opt else 0)
+    echoed = flags & (OPCODE | TC | RD | RA | AD | CD)
+    head = _header.pack(
+        ident, QR | echoed | rcode & 0xF, 1 if question else 0, 0, 0, 1 if opt else 0
+    )
     return Rejected(head + question + opt, rcode)
 
 

@@ -264,8 +264,8 @@ def test_no_test_module_is_imported():
 
 def test_the_lock_names_every_dependency_exactly_once_and_no_host():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    wanted = [*project["dependencies"], *project["optional-dependencies"]["dev"]]
-    names = {canonical(re.split(r"[<>=!~\[; ]", each)[0]) for each in wanted}
+    required = [*project["dependencies"], *project["optional-dependencies"]["dev"]]
+    names = {canonical(re.split(r"[<>=!~\[; ]", each)[0]) for each in required}
     lines = (ROOT / "requirements.lock").read_text().splitlines()
     locked = [re.fullmatch(r"([\w.-]+)==[\w.+!]+", line) for line in lines]
     assert all(locked), [line for line, match in zip(lines, locked, strict=True) if not match]

@@ -37,7 +37,7 @@ from lictor.cli.main import run
 
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
 
-PATIENCE = 10.0
+TIMEOUT = 10.0
 """Seconds to wait for the documented output: the catalog is updated after the agent."""
 
 
@@ -128,8 +128,8 @@ def with_ports(text: str, agent: Agent) -> str:
     return text.replace("8500", str(agent.ports.http)).replace("8600", str(agent.ports.dns))
 
 
-def matches(actual: str, wanted: str) -> bool:
-    pattern = ".*".join(re.escape(part) for part in wanted.strip().split("..."))
+def matches(actual: str, expected: str) -> bool:
+    pattern = ".*".join(re.escape(part) for part in expected.strip().split("..."))
     return re.fullmatch(pattern, actual.strip(), re.DOTALL) is not None
 
 
@@ -146,7 +146,7 @@ def test_console_blocks(page, request, path_with_lictor, tmp_path):
     for command in commands(page):
         if check_without_running(command, page):
             continue
-        deadline = time.monotonic() + PATIENCE  # noqa: TID251
+        deadline = time.monotonic() + TIMEOUT  # noqa: TID251
         while True:
             done = subprocess.run(
                 ["bash", "-c", with_ports(command.text, agent)],
@@ -317,7 +317,7 @@ def test_an_agent_exports_its_metrics_as_documented(agent):
 
 
 @pytest.mark.parametrize(
-    ("actual", "wanted", "same"),
+    ("actual", "expected", "same"),
     [
         ("one\ntwo\n", "one\ntwo", True),
         ("one two three", "one ... three", True),
@@ -327,8 +327,8 @@ def test_an_agent_exports_its_metrics_as_documented(agent):
         ("", "", True),
     ],
 )
-def test_an_ellipsis_matches_any_output(actual, wanted, same):
-    assert matches(actual, wanted) is same
+def test_an_ellipsis_matches_any_output(actual, expected, same):
+    assert matches(actual, expected) is same
 
 
 def container_commands() -> list[list[str]]:
@@ -341,13 +341,13 @@ def container_commands() -> list[list[str]]:
 
 @pytest.mark.acceptance
 def test_containers_run_commands_with_flags_they_have():
-    wanted: dict[tuple[str, ...], set[str]] = {}
+    expected: dict[tuple[str, ...], set[str]] = {}
     for words in container_commands():
         command = tuple(takewhile(lambda word: not word.startswith("-"), words))
-        flags = wanted.setdefault(command, set())
+        flags = expected.setdefault(command, set())
         flags.update(word.split("=")[0] for word in words if word.startswith("-"))
-    assert "-data-dir" in wanted["agent",]
-    for command, flags in wanted.items():
+    assert "-data-dir" in expected["agent",]
+    for command, flags in expected.items():
         shown = help_of(*command)
         assert [flag for flag in flags if not re.search(rf"{flag}\b", shown)] == []
 

@@ -28,7 +28,7 @@ def test_three_members_share_a_dictionary_over_real_sockets(example, tmp_path):
     assert asyncio.run(example["real"](tmp_path, ports)) == ("green", ["blue"] * 3)
 
 
-def test_they_share_it_in_a_world_where_the_leader_crashes(example):
+def test_three_members_share_a_dictionary_through_a_simulated_leader_crash(example):
     for seed in (1, 2):
         outcome, seconds = example["simulated"](seed)
         assert outcome == ("green", "blue")

@@ -194,8 +194,8 @@ class Client:
         """Send one request and read the whole response. Raises as :meth:`get`."""
         with self.open(method, path, query, body=body, timeout=timeout) as response:
             content = bytearray()
-            while piece := response.read1():
-                content += piece
+            while chunk := response.read1():
+                content += chunk
                 if len(content) > MAX_ANSWER_BYTES:
                     raise AgentError(f"The answer is longer than {MAX_ANSWER_BYTES} bytes")
             return Response(bytes(content), response.headers)
@@ -231,10 +231,10 @@ class Client:
                 raise AgentError(f"{where}: invalid address or server name") from error
             with connected, closing((answer := Body(connected)).message) as message:
                 connected.settimeout(timeout)
-                for piece in (
+                for chunk in (
                     chain([head], content) if isinstance(content, Upload) else [head + content]
                 ):
-                    connected.sendall(piece)
+                    connected.sendall(chunk)
                 answer.read_head()
                 response = Stream(answer)
                 if message.status != OK:

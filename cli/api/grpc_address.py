@@ -55,11 +55,11 @@ def grpc_address(agent: Client, values: Mapping[str, Any]) -> GRPCAddress:
     if scheme not in {"", "http", "https", "unix"}:
         raise Failure(f"==> Unknown scheme in the gRPC address: {text}")
     if scheme == "unix" and rest:
-        place = Address(host="", port=0, path=rest)
+        target = Address(host="", port=0, path=rest)
     else:
-        place = parse_address("-grpc-addr", rest, host="127.0.0.1")
+        target = parse_address("-grpc-addr", rest, host="127.0.0.1")
     if scheme == "http" or (scheme != "https" and not own_ca):
-        return GRPCAddress(place, ())
+        return GRPCAddress(target, ())
     if not ca:
         raise Failure("==> gRPC uses TLS, but there is no CA to trust: set -grpc-ca-file")
     path = Path(ca)
@@ -69,7 +69,7 @@ def grpc_address(agent: Client, values: Mapping[str, Any]) -> GRPCAddress:
         raise Failure(f"==> Error loading the gRPC CA: {open_error(error, ca)}") from error
     if not files:
         raise Failure(f"==> Error loading the gRPC CA: {ca} has no files")
-    return GRPCAddress(place, tuple(files))
+    return GRPCAddress(target, tuple(files))
 
 
 def _advertised(agent: Client, *, has_ca: bool) -> str:

@@ -40,15 +40,15 @@ class Message:
         self.complete = self.keep_alive = False
         self._parser = httptools.HttpResponseParser(self)
 
-    def feed(self, piece: bytes) -> None:
+    def feed(self, chunk: bytes) -> None:
         """Parse the next bytes; none mean that the connection was closed. Raises BadResponse."""
-        if not piece:
+        if not chunk:
             if not self.status or {"content-length", "transfer-encoding"} & self.headers.keys():
                 raise BadResponse("EOF")
             self.complete = True
-        self.received += len(piece)
+        self.received += len(chunk)
         try:
-            self._parser.feed_data(piece)
+            self._parser.feed_data(chunk)
         except httptools.HttpParserCallbackError as error:  # a signal handler raised in a callback
             raise (error.__context__ or error) from None
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
@@ -69,10 +69,10 @@ class Message:
         if not self.status and (status := self._parser.get_status_code()) >= OK:
             self.status = status
 
-    def on_body(self, piece: bytes) -> None:
+    def on_body(self, chunk: bytes) -> None:
         """Add to the body."""
         if not self.complete:
-            self.body += piece
+            self.body += chunk
 
     def on_message_complete(self) -> None:
         """Record the end."""

@@ -99,21 +99,21 @@ def all_intentions(agent: Client) -> list[Intention]:
     return agent.get(INTENTIONS).decode(list[Intention])
 
 
-def find(among: list[Intention], wanted: Intention) -> Intention | None:
-    """The one with the same source and destination as ``wanted``."""
-    ends = (wanted.source, wanted.destination)
+def find(among: list[Intention], intention: Intention) -> Intention | None:
+    """The one with the same source and destination as ``intention``."""
+    ends = (intention.source, intention.destination)
     return next((one for one in among if (one.source, one.destination) == ends), None)
 
 
-def refuse_duplicate(among: list[Intention], wanted: Intention) -> None:
-    """Stop the new intention ``wanted`` from overwriting an existing one.
+def refuse_duplicate(among: list[Intention], intention: Intention) -> None:
+    """Stop the new ``intention`` from overwriting an existing one.
 
     Servers match names case-insensitively, so they would overwrite one that differs only in case.
 
     Raises:
         Refused: one has the same source and destination; in a server's wording.
     """
-    ends = (wanted.source.lower(), wanted.destination.lower())
+    ends = (intention.source.lower(), intention.destination.lower())
     for one in among:
         if (one.source.lower(), one.destination.lower()) == ends:
             source = f"{one.source_ns or 'default'}/{one.source_name}"

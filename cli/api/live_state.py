@@ -20,8 +20,8 @@ from .folder import KV, Item, entry_item
 
 INVENTORY_PREFIX: Final = "lictor/apply/"
 
-BATCH: Final = input_limits.TXN_OPERATIONS.most
-BATCH_BYTES: Final = input_limits.TXN_BODY.most // 2
+BATCH: Final = input_limits.TXN_OPERATIONS.maximum
+BATCH_BYTES: Final = input_limits.TXN_BODY.maximum // 2
 """Of keys and values in one transaction, before base64."""
 
 CONFLICT: Final = 409

@@ -238,7 +238,7 @@ class Semaphore(Exclusion):
         while not cancelled.is_set():
             entries, seen = self._read(index, wait=WAIT)
             entry = self._own(entries)
-            others = self._living(entries) - {self._session}
+            others = self._live_holders(entries) - {self._session}
             if len(others) >= self._limit:
                 index = self._wait_behind(seen, cancelled)
                 continue
@@ -276,9 +276,9 @@ class Semaphore(Exclusion):
 
     @override
     def _is_held(self, entries: list[Entry]) -> bool:
-        return self._session in self._living(entries)
+        return self._session in self._live_holders(entries)
 
-    def _living(self, entries: list[Entry]) -> set[str]:
+    def _live_holders(self, entries: list[Entry]) -> set[str]:
         """The holders whose session still holds their own key. Raises as :meth:`_listed`."""
         return self._listed(entries) & {one.session for one in entries if one.session}
 
@@ -289,7 +289,7 @@ class Semaphore(Exclusion):
         """
         delayed = set()
         query = {"acquire": self._session, "flags": str(SEMAPHORE_FLAGS)}
-        for holder in sorted(self._listed(entries) - self._living(entries)):
+        for holder in sorted(self._listed(entries) - self._live_holders(entries)):
             key = f"{self.prefix}/{holder}"
             if self._write(key, query):
                 self._agent.delete(f"/v1/kv/{key}")

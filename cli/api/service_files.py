@@ -14,7 +14,7 @@ from lictor.cli.console.errors import Failure
 from lictor.cli.console.terminal import echo
 from lictor.registry.config import sources
 from lictor.registry.config.definitions import service
-from lictor.registry.config.fates import check_fates, no_effect
+from lictor.registry.config.ignored_settings import no_effect, warn_about_ignored
 from lictor.registry.config.warnings import about_service
 from lictor.registry.errors import InvalidConfig
 
@@ -44,7 +44,7 @@ def _defined_at(path: Path) -> list[dict[str, Any]]:
         [path], config_format=None, read=Path.read_bytes, names=os.listdir, warn=_warn
     )
     given = [each for layer in layers for each in layer.get("services", ())]
-    check_fates({"services": given}, sources.FILE, warn=_warn)
+    warn_about_ignored({"services": given}, sources.FILE, warn=_warn)
     for key in sorted({key for layer in layers for key in layer} - {"services"}):
         _warn(no_effect(key, "This command reads only services."))
     defined = [service(each) for each in given]

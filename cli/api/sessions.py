@@ -105,11 +105,11 @@ def session(
     Raises:
         AgentError: it cannot be created.
     """
-    wanted = {"Name": name, "TTL": f"{timing.ttl:g}s", **(more or {})}
+    body = {"Name": name, "TTL": f"{timing.ttl:g}s", **(more or {})}
     if behavior != "release":  # the default
-        wanted["Behavior"] = behavior
+        body["Behavior"] = behavior
     sent = now()
-    identity = agent.put("/v1/session/create", body=wanted).decode(Identified).id
+    identity = agent.put("/v1/session/create", body=body).decode(Identified).id
     held = Session(agent, identity, timing, sent=sent)
     ended = threading.Event()
     threading.Thread(target=held.keep_renewed, args=(ended,), daemon=True).start()

@@ -16,9 +16,9 @@ def client_context(settings: Settings) -> ssl.SSLContext:
     context = new_context(ssl.PROTOCOL_TLS_CLIENT, verify=settings.verify)
     if settings.verify and not (settings.ca_file or settings.ca_path):
         context.load_default_certs()
-    for place, kind in ((settings.ca_file, "File"), (settings.ca_path, "Path")):
-        if place:
-            _load_authorities(context, place, kind)
+    for location, kind in ((settings.ca_file, "File"), (settings.ca_path, "Path")):
+        if location:
+            _load_authorities(context, location, kind)
     if bool(settings.client_cert) != bool(settings.client_key):
         raise BadSettings("both client cert and client key must be provided")
     if settings.client_cert:
@@ -31,8 +31,8 @@ def client_context(settings: Settings) -> ssl.SSLContext:
     return context
 
 
-def _load_authorities(context: ssl.SSLContext, place: str, kind: str) -> None:
-    path = Path(place)
+def _load_authorities(context: ssl.SSLContext, location: str, kind: str) -> None:
+    path = Path(location)
     files = sorted(one for one in path.iterdir() if one.is_file()) if path.is_dir() else [path]
     for one in files:
         try:

@@ -101,14 +101,14 @@ class Endpoint:
         return connected
 
 
-def _dial_tcp(wanted: str, port: int, timeout: float) -> socket.socket:
+def _dial_tcp(target: str, port: int, timeout: float) -> socket.socket:
     try:
-        name = wanted or "localhost"  # as bytes, it needs no IDNA codec, which is slow to import
+        name = target or "localhost"  # as bytes, it needs no IDNA codec, which is slow to import
         found = socket.getaddrinfo(
             name.encode() if name.isascii() else name, port, type=socket.SOCK_STREAM
         )
     except (socket.gaierror, UnicodeError) as error:
-        raise DialFailed(f"dial tcp: lookup {wanted}: no such host") from error
+        raise DialFailed(f"dial tcp: lookup {target}: no such host") from error
     # IPv4 first: Go names the address it tried first, and an agent's own default is IPv4
     found.sort(key=lambda one: one[0] != socket.AF_INET)
     failure: DialFailed | None = None
@@ -127,7 +127,7 @@ def _dial_tcp(wanted: str, port: int, timeout: float) -> socket.socket:
         else:
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             return connected
-    raise failure or DialFailed(f"dial tcp: lookup {wanted}: no such host")
+    raise failure or DialFailed(f"dial tcp: lookup {target}: no such host")
 
 
 def _open_tunnel(connected: socket.socket, authority: str, proxy: HTTPProxy) -> None:

@@ -34,8 +34,8 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
     from lictor.cli.daemon.gc_tuning import paused
 
     with paused():
-        from lictor.cli.daemon.host_env import load_here
-        from lictor.cli.daemon.preflight import check_settings, doubts
+        from lictor.cli.daemon.host_env import load_on_host
+        from lictor.cli.daemon.preflight import check_settings, startup_warnings
         from lictor.registry.config import Loaded
         from lictor.registry.errors import InvalidConfig
 
@@ -45,7 +45,7 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
     paths = [Path(path) for path in values[PATHS]]
 
     def read() -> Loaded:
-        loaded = load_here(
+        loaded = load_on_host(
             paths=paths,
             fragments=values["hcl"],
             flags=settings(values),
@@ -53,7 +53,7 @@ def _run(args: tuple[str, ...], **values: Any) -> int:
             config_format=values["config_format"],
         )
         check_settings(loaded.config)
-        return Loaded(loaded.config, (*loaded.warnings, *doubts(loaded.config)))
+        return Loaded(loaded.config, (*loaded.warnings, *startup_warnings(loaded.config)))
 
     with reloads_blocked():
         try:

@@ -19,7 +19,7 @@ from lictor.cli.console.terminal import echo, echo_block, echo_data
 from lictor.registry.model.audit import AuditRecord, BrokenChain, ExportEnd
 from lictor.registry.model.audit import verify as verify_chain
 
-from .base import Group, at_most
+from .base import Group, limit_arguments
 
 AUDIT: Final = "/v1/lictor/audit"
 PAGE: Final = 1000
@@ -56,7 +56,7 @@ def list_(agent: Client, args: tuple[str, ...], after: str, limit: int, format: 
     $ lictor audit list -limit=200
     """
     as_json = wants_json(format)
-    at_most(args, 0)
+    limit_arguments(args, 0)
     with error_prefix("Error reading the audit log"):
         response = agent.get(AUDIT, {"after": after or None, "limit": str(limit)})
         records = response.decode(list[AuditRecord])
@@ -87,7 +87,7 @@ def export(agent: Client, args: tuple[str, ...], after: int) -> None:
 
     $ lictor audit export > audit.jsonl
     """
-    at_most(args, 0)
+    limit_arguments(args, 0)
     for line in _exported(agent, after):
         echo_data(line)
 
@@ -101,7 +101,7 @@ def verify(agent: Client, args: tuple[str, ...]) -> None:
 
     $ lictor audit verify /var/log/lictor/audit.jsonl
     """
-    at_most(args, 1)
+    limit_arguments(args, 1)
     try:
         found, has_end = verify_chain(_read(args[0]) if args else _exported(agent, 0))
     except BrokenChain as error:

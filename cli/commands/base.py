@@ -71,7 +71,7 @@ class Command(click.Command):
     @override
     def get_help(self, ctx: click.Context) -> str:
         """The full help text of this command."""
-        parts = [f"Usage: {ctx.command_path} {self.usage}", _laid_out(self.text)]
+        parts = [f"Usage: {ctx.command_path} {self.usage}", _indent_help(self.text)]
         for title, flags in (
             ("HTTP API Options", [one for one in self.flags if one.http]),
             ("Command Options", [one for one in self.flags if not one.http]),
@@ -80,7 +80,7 @@ class Command(click.Command):
                 parts += [title, "\n\n".join(_describe(one) for one in _sorted(flags))]
         return "\n\n".join(parts) + "\n"
 
-    def mistake(self) -> str:
+    def flag_error_help(self) -> str:
         """The flag list that is printed after a flag error."""
         return go_dump(self.flags)
 
@@ -116,7 +116,7 @@ class Group(click.Group):
         return "\n\n".join(
             [
                 f"Usage: {ctx.command_path} <subcommand> [options] [args]",
-                _laid_out(self.text),
+                _indent_help(self.text),
                 "Subcommands:\n" + "\n".join(lines),
             ]
         )
@@ -136,7 +136,9 @@ def command(
     return make
 
 
-def at_most(args: tuple[str, ...], limit: int, *, prefix: str = "", expected: str = "") -> None:
+def limit_arguments(
+    args: tuple[str, ...], limit: int, *, prefix: str = "", expected: str = ""
+) -> None:
     """Reject more than ``limit`` arguments.
 
     Raises:
@@ -146,7 +148,7 @@ def at_most(args: tuple[str, ...], limit: int, *, prefix: str = "", expected: st
         raise Failure(f"{prefix}Too many arguments (expected {expected or limit}, got {len(args)})")
 
 
-def _laid_out(text: str) -> str:
+def _indent_help(text: str) -> str:
     """Indent ``text`` for a terminal. A paragraph that starts with ``$`` is an example."""
     paragraphs = inspect.cleandoc(text).split("\n\n")
     return "\n\n".join(

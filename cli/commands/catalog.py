@@ -12,7 +12,7 @@ from lictor.cli.console.flags import BOOL, PAIR, TEXT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data, escape
 
-from .base import Group, at_most
+from .base import Group, limit_arguments
 from .history import timeline
 
 SHORT_ID = 8
@@ -66,7 +66,7 @@ def datacenters(agent: Client, args: tuple[str, ...], format: str) -> None:
     $ lictor catalog datacenters
     """
     as_json = wants_json(format)
-    at_most(args, 0)
+    limit_arguments(args, 0)
     with error_prefix("Error listing datacenters"):
         names = agent.get("/v1/catalog/datacenters").decode(list[str])
     if as_json:
@@ -103,7 +103,7 @@ def nodes(
     $ lictor catalog nodes -node-meta=rack=a7
     """
     as_json = wants_json(format)
-    at_most(args, 0)
+    limit_arguments(args, 0)
     query = {
         "filter": filter or None,
         "near": near or None,
@@ -164,7 +164,7 @@ def services(
     $ lictor catalog services -node=web-1
     """
     as_json = wants_json(format)
-    at_most(args, 0)
+    limit_arguments(args, 0)
     if node:
         with error_prefix("Error listing services for node"):
             answer = agent.get(f"/v1/catalog/node/{node}")

@@ -173,11 +173,11 @@ def _add(
             message = f"Listener on port {port} already configured with conflicting protocol"
             raise Failure(f'{message} "{listener["Protocol"]}"')
         services = listener.setdefault("Services", [])
-        for place, one in enumerate(services):
+        for position, one in enumerate(services):
             if one["Name"] == exposed["Name"]:
                 message = f'Updating service definition for "{exposed["Name"]}"'
                 echo(f"{message} on listener with port {port}")
-                services[place] = exposed
+                services[position] = exposed
                 return
         services.append(exposed)
         return
@@ -185,14 +185,14 @@ def _add(
 
 
 def _allow(agent: Client, source: str, destination: str) -> None:
-    wanted = between(source, destination, action="allow", meta={}, description="")
+    intention = between(source, destination, action="allow", meta={}, description="")
     with error_prefix("Error creating intention"):
         there = all_intentions(agent)
-        existing = find(there, wanted)
+        existing = find(there, intention)
         if existing is None:
-            refuse_duplicate(there, wanted)
+            refuse_duplicate(there, intention)
         elif existing.decision == "allow":
             echo(f'Intention already exists for "{source}" -> "{destination}"')
             return
-        write(agent, wanted, existing)
+        write(agent, intention, existing)
     echo(f'Successfully set up intention for "{source}" -> "{destination}"')

@@ -18,7 +18,7 @@ from lictor.connect.proxycfg.agent_responses import CARoots, LeafCert
 from lictor.connect.xds.client import CERTIFICATE_PROVIDER, IDENTITY_KEY, PROXYLESS_KEY, TOKEN_KEY
 from lictor.connect.xds.resources.base import BadSetting
 
-from .base import Command, at_most
+from .base import Command, limit_arguments
 
 LEAF_FILE: Final = "leaf.pem"
 """The key and its certificates in one file, so that they are replaced together."""
@@ -40,7 +40,7 @@ def _run(agent: Client, args: tuple[str, ...], **values: Any) -> None:
 
     $ lictor connect grpc-bootstrap -service web -cert-dir certs -out xds.json -watch
     """
-    at_most(args, 0)
+    limit_arguments(args, 0)
     service = values["service"]
     directory = Path(values["cert_dir"]).absolute() if values["cert_dir"] else None
     if directory and not service:

@@ -29,10 +29,10 @@ QUERY_PREFIX: Final = f"{QUERY}/"
 
 def _upstream(text: str) -> UpstreamSpec:
     """Parse ``name[.query]:[host:]port``. Raises ValueError, in Consul's wording."""
-    name, colon, place = text.partition(":")
+    name, colon, address = text.partition(":")
     if not colon:
         raise ValueError(f'Upstream value should be name:addr in "{text}"')
-    host, _, port = place.rpartition(":")
+    host, _, port = address.rpartition(":")
     if not port.isascii() or not port.isdecimal():
         raise ValueError(f'strconv.ParseInt: parsing "{port}": invalid syntax')
     bind = Address(host=host.strip("[]") or LOOPBACK, port=int(port))
@@ -170,8 +170,8 @@ def _described(values: Mapping[str, Any]) -> tuple[ProxySpec, Registration | Non
                 " -service and -listen"
             )
         registration = Registration(id=proxy_id, name=name, service=service, address=public)
-    wanted = ProxySpec(proxy_id, service, public, app, values["upstream"])
-    return wanted, registration
+    spec = ProxySpec(proxy_id, service, public, app, values["upstream"])
+    return spec, registration
 
 
 def _address(text: str) -> Address:

@@ -16,7 +16,7 @@ from lictor.connect.telemetry import StreamStatus
 from lictor.connect.xds.resource import SERVICES
 from lictor.connect.xds.status import CLOSED, REJECTED
 
-from .base import at_most, command
+from .base import command, limit_arguments
 
 
 @command(
@@ -37,7 +37,7 @@ def proxy_status(agent: Client, args: tuple[str, ...], format: str) -> int:
     $ lictor connect proxy-status
     $ lictor connect proxy-status web-sidecar-proxy
     """
-    at_most(args, 1)
+    limit_arguments(args, 1)
     as_json = wants_json(format)
     with error_prefix("Error reading the xDS streams"):
         streams = agent.get("/v1/lictor/xds").decode(list[StreamStatus])

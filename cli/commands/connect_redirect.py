@@ -90,7 +90,7 @@ def _run(agent: Client, args: tuple[str, ...], **values: Any) -> int:
     elif not inbound:
         raise Failure("either -proxy-id or -proxy-inbound-port are required")
     require_linux("Traffic redirection")
-    wanted = Redirection(
+    redirection = Redirection(
         proxy_uid=values["proxy_uid"],
         inbound_port=inbound,
         outbound_port=outbound or OUTBOUND_PORT,
@@ -101,7 +101,7 @@ def _run(agent: Client, args: tuple[str, ...], **values: Any) -> int:
         exclude_outbound_cidrs=tuple(values["exclude_outbound_cidr"]),
         exclude_uids=tuple(values["exclude_uid"]),
     )
-    _install(wanted, ["nsenter", f"--net={values['netns']}", "--"] if values["netns"] else [])
+    _install(redirection, ["nsenter", f"--net={values['netns']}", "--"] if values["netns"] else [])
     echo("Successfully applied traffic redirection rules")
     return 0
 
@@ -143,23 +143,23 @@ def _entry(agent: Client, kind: str, name: str) -> dict[str, Any]:
     return next((each for each in entries if each["Name"].lower() == name.lower()), {})
 
 
-def _install(wanted: Redirection, inside: list[str]) -> None:
+def _install(redirection: Redirection, inside: list[str]) -> None:
     """Install the rules of both IP versions; ``inside`` is the prefix that enters the namespace."""
-    if why := _restore(wanted, 4, inside):
+    if why := _restore(redirection, 4, inside):
         raise Failure(f"Error setting up traffic redirection rules: {why}")
-    if why := _restore(wanted, 6, inside):
+    if why := _restore(redirection, 6, inside):
         addresses = _call([*inside, "cat", "/proc/net/if_inet6"]).stdout.splitlines()
         if any(not line.endswith(" lo") for line in addresses):  # it would bypass the proxy
             raise Failure(f"Error setting up traffic redirection rules for IPv6: {why}")
         echo(f"Warning: IPv6 is not redirected; no interface uses it now: {why}", err=True)
 
 
-def _restore(wanted: Redirection, version: int, inside: list[str]) -> str:
+def _restore(redirection: Redirection, version: int, inside: list[str]) -> str:
     """Install the rules of one IP version; return the error, if any."""
     tool = "iptables" if version == 4 else "ip6tables"
     check = [*inside, tool, "-w", "-t", "nat", "-C"]
     missing = [hook for hook in HOOKS if _call([*check, *hook.split()]).returncode]
-    rules = restore_input(wanted, version, missing)
+    rules = restore_input(redirection, version, missing)
     done = _call([*inside, f"{tool}-restore", "-w", "--noflush"], rules)
     return (done.stderr.strip() or f"exit status {done.returncode}") if done.returncode else ""
 

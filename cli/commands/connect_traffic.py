@@ -18,7 +18,7 @@ from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data, escape, is_terminal
 from lictor.connect.telemetry import Edge, percentile, success_rate
 
-from .base import at_most, command
+from .base import command, limit_arguments
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -28,7 +28,7 @@ FIGURES: Final = ("RPS", "Success", "Denied", "P50", "P95", "P99")
 NO_TRAFFIC: Final = "No traffic in the last minute. Proxies report every five seconds."
 TRUNCATED: Final = "Warning: the mesh has more edges than the servers keep; some are missing."
 
-ORDERS: Final = {
+SORT_KEYS: Final = {
     "rate": lambda edge: -edge.rate,
     "success": lambda edge: 1.0 if edge.success_rate is None else edge.success_rate,
     "latency": lambda edge: -(edge.p99 or 0.0),
@@ -89,18 +89,18 @@ def top(agent: Client, args: tuple[str, ...], sort: str) -> None:
 
     $ lictor connect top -sort=latency
     """
-    if sort not in ORDERS:
-        raise Failure(f"Invalid -sort, valid orders are {{{'|'.join(ORDERS)}}}")
+    if sort not in SORT_KEYS:
+        raise Failure(f"Invalid -sort, valid orders are {{{'|'.join(SORT_KEYS)}}}")
     found, index = _read(agent, args)
     if not is_terminal():
-        rows = _edge_rows(sorted(found.edges, key=ORDERS[sort]))
+        rows = _edge_rows(sorted(found.edges, key=SORT_KEYS[sort]))
         _print(rows, names=3, truncated=found.truncated)
         return
     from rich.live import Live
 
     with suppress(KeyboardInterrupt), Live(auto_refresh=False, screen=True) as live:
         while True:
-            rows = _edge_rows(sorted(found.edges, key=ORDERS[sort]))[: live.console.height - 2]
+            rows = _edge_rows(sorted(found.edges, key=SORT_KEYS[sort]))[: live.console.height - 2]
             table = _table(rows, names=3)
             table.caption = f"Last minute, by {sort}. Ctrl-C quits." if found.edges else NO_TRAFFIC
             live.update(table, refresh=True)
@@ -137,7 +137,7 @@ def _sum(group: Sequence[Edge]) -> Edge:
 
 
 def _read(agent: Client, args: tuple[str, ...], *, index: str = "") -> tuple[Traffic, str]:
-    at_most(args, 1)
+    limit_arguments(args, 1)
     query = {"service": args[0] if args else None, "index": index or None}
     with error_prefix("Error reading traffic"):
         response = agent.get(TRAFFIC, query | ({"wait": "10s"} if index else {}))
@@ -174,8 +174,8 @@ def _table(rows: Sequence[Sequence[str]], *, names: int) -> Table:
     from rich.text import Text
 
     table = Table(box=None, pad_edge=False, caption_justify="left")
-    for place, title in enumerate(rows[0]):
-        table.add_column(title, justify="left" if place < names else "right", no_wrap=True)
+    for column, title in enumerate(rows[0]):
+        table.add_column(title, justify="left" if column < names else "right", no_wrap=True)
     for row in rows[1:]:
         style = "" if row[names + 1] in {"100.00%", "-"} else "yellow"
         table.add_row(*(Text(escape(cell)) for cell in row), style=style)  # Text: no markup

@@ -94,11 +94,9 @@ def debug(
     directory = Path(output or f"lictor-debug-{int(_now().timestamp())}")
     packed = Path(f"{directory}.tar.gz")
     shown = packed if archive else directory
-    for place in (directory, shown):
-        if place.exists():
-            raise Failure(
-                f"==> Capture validation failed: output directory already exists: {place}"
-            )
+    for path in (directory, shown):
+        if path.exists():
+            raise Failure(f"==> Capture validation failed: output directory already exists: {path}")
     echo("==> Starting debugger and capturing static information...")
     for label, value in (
         ("Agent Version", version),
@@ -111,13 +109,13 @@ def debug(
     try:
         make_directory(directory)
         _write(directory / "index.json", _index(version, duration, interval, targets))
-        _take_static(agent, directory, targets)
+        _capture_static(agent, directory, targets)
         if since:
-            _take_now(agent, directory, targets)
+            _capture_once(agent, directory, targets)
             if LOGS in targets:
                 echo_error("==> No log was captured: with -since, take it from the agent's output")
         else:
-            _take_repeatedly(agent, directory, targets, duration=duration, interval=interval)
+            _capture_periodically(agent, directory, targets, duration=duration, interval=interval)
         if archive:
             _pack(directory, packed)
         else:
@@ -160,51 +158,51 @@ def _index(version: str, duration: float, interval: float, targets: list[str]) -
     return to_json(facts, indent="\t").encode()
 
 
-def _take_static(agent: Client, directory: Path, targets: list[str]) -> None:
+def _capture_static(agent: Client, directory: Path, targets: list[str]) -> None:
     for target in targets:
         if target in STATIC:
             path, _, query = STATIC[target].partition("?")
             wan = {"wan": "1"} if query else {}
-            _take(agent, path, directory / f"{target}.json", wan)
+            _capture(agent, path, directory / f"{target}.json", wan)
 
 
-def _take_now(agent: Client, place: Path, targets: list[str]) -> None:
+def _capture_once(agent: Client, path: Path, targets: list[str]) -> None:
     if METRICS in targets:
-        _take(agent, "/v1/agent/metrics", place / "metrics.json")
+        _capture(agent, "/v1/agent/metrics", path / "metrics.json")
     if PROFILES in targets:
         for profile in PROFILED:
-            _take(agent, f"/debug/pprof/{profile}", place / f"{profile}.prof")
+            _capture(agent, f"/debug/pprof/{profile}", path / f"{profile}.prof")
 
 
-def _take_repeatedly(
+def _capture_periodically(
     agent: Client, directory: Path, targets: list[str], *, duration: float, interval: float
 ) -> None:
     echo(f"==> Beginning capture interval {_now():%Y-%m-%d %H:%M:%S.%f} +0000 UTC (0)")
     for count in range(1, int(duration // interval) + 1):
-        place = directory / str(int(_now().timestamp()))
-        place.mkdir(mode=0o700, exist_ok=True)
+        path = directory / str(int(_now().timestamp()))
+        path.mkdir(mode=0o700, exist_ok=True)
         with (
-            _following_log(agent, place / "consul.log", wanted=LOGS in targets),
-            _sampling(agent, place, interval, wanted=PROFILES in targets),
+            _following_log(agent, path / "consul.log", enabled=LOGS in targets),
+            _sampling(agent, path, interval, enabled=PROFILES in targets),
         ):
-            _take_now(agent, place, targets)
+            _capture_once(agent, path, targets)
             echo(f"==> Capture successful {_now():%Y-%m-%d %H:%M:%S} +0000 UTC ({count})")
             pause(interval)
 
 
 @contextmanager
-def _sampling(agent: Client, place: Path, interval: float, *, wanted: bool) -> Iterator[None]:
+def _sampling(agent: Client, path: Path, interval: float, *, enabled: bool) -> Iterator[None]:
     """Sample the CPU profile during the block, which lasts ``interval`` seconds."""
 
     def take(profile: str, name: str) -> None:
         try:
-            _take(agent, f"/debug/pprof/{profile}", place / name, {"seconds": f"{interval:.0f}"})
+            _capture(agent, f"/debug/pprof/{profile}", path / name, {"seconds": f"{interval:.0f}"})
         except Failure as failure:
             echo(failure.message, err=True)
 
     threads = [
         threading.Thread(target=take, args=named, daemon=True)
-        for named in (SAMPLED.items() if wanted else ())
+        for named in (SAMPLED.items() if enabled else ())
     ]
     for thread in threads:
         thread.start()
@@ -213,24 +211,24 @@ def _sampling(agent: Client, place: Path, interval: float, *, wanted: bool) -> I
         thread.join()
 
 
-def _take(agent: Client, path: str, place: Path, query: Query | None = None) -> None:
+def _capture(agent: Client, path: str, destination: Path, query: Query | None = None) -> None:
     """Save one response. An error status is reported, and the capture continues."""
     try:
         body = agent.get(path, query).body
     except Refused as refused:
-        echo_error(f"==> Capture of {place.name} failed: {refused}")
+        echo_error(f"==> Capture of {destination.name} failed: {refused}")
         return
     except AgentError as error:
         raise Failure(f"==> Capture failed: {error}") from error
-    if place.suffix == ".json":
-        with error_prefix(f"==> Capture of {place.name} failed"):
+    if destination.suffix == ".json":
+        with error_prefix(f"==> Capture of {destination.name} failed"):
             body = to_json(decode(body, object), indent="\t").encode()
-    _write(place, body)
+    _write(destination, body)
 
 
 @contextmanager
-def _following_log(agent: Client, place: Path, *, wanted: bool) -> Iterator[None]:
-    """Copy the agent's log to ``place`` while the block runs."""
+def _following_log(agent: Client, path: Path, *, enabled: bool) -> Iterator[None]:
+    """Copy the agent's log to ``path`` while the block runs."""
     ended = threading.Event()
     writing = threading.Lock()
 
@@ -238,15 +236,15 @@ def _following_log(agent: Client, place: Path, *, wanted: bool) -> Iterator[None
         query = {"loglevel": "DEBUG"}
         try:
             with agent.open("GET", "/v1/agent/monitor", query, timeout=None) as log:
-                while piece := log.read1(CHUNK_BYTES):
+                while chunk := log.read1(CHUNK_BYTES):
                     with writing:
                         if ended.is_set():
                             return
-                        _write(place, piece)
+                        _write(path, chunk)
         except AgentError as error:
             echo_error(f"==> Capture of the log failed: {error}")
 
-    if wanted:
+    if enabled:
         threading.Thread(target=follow, daemon=True).start()
     try:
         yield
@@ -256,9 +254,9 @@ def _following_log(agent: Client, place: Path, *, wanted: bool) -> Iterator[None
             ended.set()
 
 
-def _write(place: Path, content: bytes) -> None:
+def _write(path: Path, content: bytes) -> None:
     """Append to a file that only its owner may read."""
-    descriptor = os.open(place, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     with open(descriptor, "ab") as file:  # noqa: PTH123  (a descriptor has no path)
         file.write(content)
 

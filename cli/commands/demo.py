@@ -28,14 +28,14 @@ from lictor.cli.demo.cluster_tour import ClusterTour
 from lictor.cli.demo.context import DemoContext
 from lictor.cli.demo.example_service import ExampleService, Sidecar, serving
 from lictor.cli.demo.gateway_tour import has_envoy, show_gateway
-from lictor.cli.demo.load import trickling
+from lictor.cli.demo.load import light_load
 from lictor.cli.demo.mesh_tour import MeshTour
 from lictor.cli.demo.narrator import say
 from lictor.cli.demo.plot import require_matplotlib
 from lictor.cli.demo.topology import APPS, LOOPBACK, MEMBERS, App
 from lictor.runtime.system import SystemClock
 
-from .base import at_most, command
+from .base import command, limit_arguments
 
 START_ATTEMPTS: Final = 3
 """Another process may take a free port before an agent binds it; the demo then tries others."""
@@ -61,7 +61,7 @@ def demo(
     $ lictor demo -tour
     $ lictor demo -tour -mesh=false
     """
-    at_most(args, 0)
+    limit_arguments(args, 0)
     if plot and not mesh:
         raise Failure("-plot needs the mesh and cannot be used with -mesh=false")
     if mesh:
@@ -72,12 +72,12 @@ def demo(
     agent_command = [agent_binary] if agent_binary else own_command()
     with _ending_on_signals(), _without_settings() as forgotten:
         try:
-            _play(agent_command, forgotten, mesh=mesh, plot=plot, stay=not (tour or once))
+            _run_demo(agent_command, forgotten, mesh=mesh, plot=plot, stay=not (tour or once))
         except KeyboardInterrupt:
             echo("", "The demo has stopped all its processes.")
 
 
-def _play(
+def _run_demo(
     agent_command: list[str], forgotten: Iterable[str], *, mesh: bool, plot: str, stay: bool
 ) -> None:
     """Run the demo. All its processes have stopped when this returns or raises."""
@@ -96,16 +96,16 @@ def _play(
         took = clock.now() - began
         if stay:
             if mesh:  # so that the topology has traffic to show
-                running.enter_context(trickling(tour.scene.url(*tour.scene.instances("web"))))
+                running.enter_context(light_load(tour.context.url(*tour.context.instances("web"))))
             tour.guide(forgotten)
-            tour.scene.cluster.supervise(say)
+            tour.context.cluster.supervise(say)
         echo("", f"The tour finished in {took:.0f} s; stopping all processes.")
 
 
 def _show(tour: ClusterTour, plot: str) -> None:
     """Run all steps after the first, plotting to ``plot`` if set. Raises Failure if one fails."""
     tour.register()
-    mesh = MeshTour(tour.scene) if tour.scene.sidecars else None
+    mesh = MeshTour(tour.context) if tour.context.sidecars else None
     if mesh:
         mesh.start()
     tour.look_up()
@@ -116,7 +116,7 @@ def _show(tour: ClusterTour, plot: str) -> None:
         tour.decide()
         return
     mesh.connect()
-    show_gateway(tour.scene)
+    show_gateway(tour.context)
     mesh.forbid()
     mesh.balance()
     if plot:
@@ -144,11 +144,13 @@ def _started(
     """Start a cluster, which ``running`` stops, and wait for a leader. Raises Failure."""
     envoy = bool(sidecars) and agent_command == own_command() and has_envoy()
     for attempt in range(1, START_ATTEMPTS + 1):
-        place = directory / f"attempt-{attempt}"
-        place.mkdir()
+        attempt_directory = directory / f"attempt-{attempt}"
+        attempt_directory.mkdir()
         ports = choose_ports(MEMBERS, usual=attempt == 1)
         with ExitStack() as trial:
-            cluster = trial.enter_context(cluster_of(agent_command, place, ports, envoy=envoy))
+            cluster = trial.enter_context(
+                cluster_of(agent_command, attempt_directory, ports, envoy=envoy)
+            )
             tour = ClusterTour(
                 DemoContext(cluster, services, sidecars, click.get_current_context().obj)
             )

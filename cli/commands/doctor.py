@@ -14,7 +14,7 @@ from lictor.cli.console.errors import AgentError
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_data, echo_styled
 
-from .base import at_most, command
+from .base import command, limit_arguments
 
 DOCTOR: Final = "/v1/lictor/doctor"
 
@@ -66,7 +66,7 @@ def doctor(agent: Client, args: tuple[str, ...], format: str) -> int:
     $ lictor doctor -format=json
     """
     as_json = wants_json(format)
-    at_most(args, 0)
+    limit_arguments(args, 0)
     diagnosis = _diagnose(agent)
     if as_json:
         echo_data(to_json(msgspec.to_builtins(diagnosis)))

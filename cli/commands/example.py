@@ -17,7 +17,7 @@ from lictor.cli.demo.cluster import wait_until
 from lictor.cli.demo.example_service import ExampleService, Sidecar
 from lictor.cli.demo.topology import LOOPBACK
 
-from .base import at_most, command
+from .base import command, limit_arguments
 
 AGENT_TIMEOUT: Final = 60.0
 """Seconds to wait for the agent to become reachable."""
@@ -52,12 +52,14 @@ def example(
     $ lictor example -name=web -sidecar-port=21000 -upstream=api:9191 &
     $ lictor connect proxy -sidecar-for=web
     """
-    at_most(args, 0)
-    asked, colon, asked_at = upstream.partition(":")
-    if upstream and (not colon or not asked_at.isdecimal() or not sidecar_port):
+    limit_arguments(args, 0)
+    upstream_name, colon, upstream_port = upstream.partition(":")
+    if upstream and (not colon or not upstream_port.isdecimal() or not sidecar_port):
         raise Failure(f"-upstream must be name:port and requires -sidecar-port; got {upstream!r}")
-    sidecar = Sidecar(sidecar_port, asked, int(asked_at or 0)) if sidecar_port else None
-    url = f"http://{LOOPBACK}:{asked_at}/" if upstream else ""
+    sidecar = (
+        Sidecar(sidecar_port, upstream_name, int(upstream_port or 0)) if sidecar_port else None
+    )
+    url = f"http://{LOOPBACK}:{upstream_port}/" if upstream else ""
     address = address_towards(agent)
     try:
         service = ExampleService(name, id or name, host=address, port=port, upstream=url)

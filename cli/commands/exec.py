@@ -118,28 +118,28 @@ def exec(  # noqa: A001  (the command's name)
     with error_prefix("Error querying Consul agent"):
         identity = agent.identity()
     progress = VerboseOutput(verbose)
-    place = ""
+    job_prefix = ""
     try:
         with termination_interrupts(), error_prefix("Failed to create session"):
             name, binding = _binding(agent, identity, progress)
             with session(agent, name, behavior="delete", more=binding) as created:
                 held = created.id
-                progress.say(f"Created remote execution session: {held}")
-                place = "/".join(part for part in (prefix.strip("/"), held) if part)
-                _upload(agent, f"{place}/job", held, job)
-                progress.say("Uploaded remote execution spec")
+                progress.log(f"Created remote execution session: {held}")
+                job_prefix = "/".join(part for part in (prefix.strip("/"), held) if part)
+                _upload(agent, f"{job_prefix}/job", held, job)
+                progress.log("Uploaded remote execution spec")
                 time.sleep(max(wait_repl, 0))
                 with error_prefix("Failed to fire event"):
                     payload = {"Prefix": prefix, "Session": held}
                     answer = agent.put(f"/v1/event/fire/{EVENT}", query, body=payload)
-                    progress.say(f"Fired remote execution event: {answer.decode(FiredEvent).id}")
-                return _follow(agent, f"{place}/", wait=wait, progress=progress)
+                    progress.log(f"Fired remote execution event: {answer.decode(FiredEvent).id}")
+                return _follow(agent, f"{job_prefix}/", wait=wait, progress=progress)
     except KeyboardInterrupt:
         raise Silent from None
     finally:
-        if place:
+        if job_prefix:
             with suppress(AgentError):  # the session's end deletes what is left
-                agent.delete(f"/v1/kv/{place}", {"recurse": ""})
+                agent.delete(f"/v1/kv/{job_prefix}", {"recurse": ""})
 
 
 def _job(args: tuple[str, ...], *, shell: bool, wait: float) -> Job:
@@ -169,7 +169,7 @@ def _binding(
     own, there = identity.datacenter, agent.settings.datacenter
     if there in {"", own}:
         return "Remote Exec", {}
-    progress.say("Remote exec in foreign datacenter, using Session TTL")
+    progress.log("Remote exec in foreign datacenter, using Session TTL")
     try:
         found = agent.get("/v1/health/service/consul", {"passing": "1"}).decode(list[Instance])
     except AgentError as error:
@@ -178,7 +178,7 @@ def _binding(
     if not found:
         raise AgentError("Failed to find Consul server in remote datacenter")
     node = found[0].node.node
-    progress.say(f"Binding session to remote node {node}@{there}")
+    progress.log(f"Binding session to remote node {node}@{there}")
     name = f"Remote Exec via {identity.node_name}@{own}"
     return name, {"Node": node, "NodeChecks": []}
 
@@ -192,10 +192,10 @@ def _upload(agent: Client, key: str, held: str, job: Job) -> None:
 # -- answers --------------------------------------------------------------------------------------
 
 
-def _follow(agent: Client, place: str, *, wait: float, progress: VerboseOutput) -> int:
+def _follow(agent: Client, prefix: str, *, wait: float, progress: VerboseOutput) -> int:
     """Print reports until none arrives for ``wait`` seconds, then a summary."""
     updates: queue.SimpleQueue[Update] = queue.SimpleQueue()
-    threading.Thread(target=_listen, args=(agent, place, wait, updates), daemon=True).start()
+    threading.Thread(target=_listen, args=(agent, prefix, wait, updates), daemon=True).start()
     began = time.monotonic()  # noqa: TID251  (a command has no runtime)
     acknowledged: set[str] = set()
     codes: dict[str, int] = {}
@@ -212,15 +212,15 @@ def _follow(agent: Client, place: str, *, wait: float, progress: VerboseOutput) 
             echo(report, err=True)
         elif report.what == "ack":
             acknowledged.add(report.node)
-            progress.say(f"==> {report.node}: acknowledged")
+            progress.log(f"==> {report.node}: acknowledged")
         elif report.what == "exit":
             _note_end(report, codes)
         elif report.value:
             echo_block(_prefixed(report))
         else:
-            progress.say(f"==> {report.node}: heartbeat received")
+            progress.log(f"==> {report.node}: heartbeat received")
     echo(f"{len(codes)} / {len(acknowledged)} node(s) completed / acknowledged")
-    progress.say(f"Completed in {time.monotonic() - began:.2f} seconds")  # noqa: TID251
+    progress.log(f"Completed in {time.monotonic() - began:.2f} seconds")  # noqa: TID251
     return REMOTE_FAILED if any(codes.values()) or len(codes) < len(acknowledged) else 0
 
 
@@ -240,14 +240,14 @@ def _prefixed(report: Report) -> str:
     return "\n".join(f"    {escape(report.node)}: {line}" for line in lines).rstrip()
 
 
-def _listen(agent: Client, place: str, wait: float, updates: queue.SimpleQueue[Update]) -> None:
-    """Queue every new key under ``place``, until a request fails."""
-    seen = {f"{place}job"}
+def _listen(agent: Client, prefix: str, wait: float, updates: queue.SimpleQueue[Update]) -> None:
+    """Queue every new key under ``prefix``, until a request fails."""
+    seen = {f"{prefix}job"}
     index: str | None = None
     while True:
         query = {"keys": "", "wait": f"{round(wait * 1000)}ms", "index": index}
         try:
-            answer = agent.get(f"/v1/kv/{place}", query)
+            answer = agent.get(f"/v1/kv/{prefix}", query)
             keys, index = answer.decode(list[str]), answer.index
         except Refused as refused:
             if refused.status != 404:
@@ -260,11 +260,11 @@ def _listen(agent: Client, place: str, wait: float, updates: queue.SimpleQueue[U
         for key in keys:
             if key not in seen:
                 seen.add(key)
-                updates.put(_read(agent, place, key))
+                updates.put(_read(agent, prefix, key))
 
 
-def _read(agent: Client, place: str, key: str) -> Update:
-    name = key.removeprefix(place)
+def _read(agent: Client, prefix: str, key: str) -> Update:
+    name = key.removeprefix(prefix)
     found = re.fullmatch(r"(.+?)/(?:(ack|exit)|(out)/.+)", name)
     if found is None:
         return f"Unknown key '{name}', ignoring."

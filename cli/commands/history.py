@@ -16,7 +16,7 @@ from lictor.cli.console.flags import BOOL, TEXT, UINT, flag
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import as_text, echo, echo_block, echo_data, echo_styled
 
-from .base import at_most, command
+from .base import command, limit_arguments
 
 HISTORY: Final = "/v1/lictor/history"
 ROLLBACK: Final = "/v1/lictor/rollback/kv"
@@ -250,7 +250,7 @@ def timeline(agent: Client, args: tuple[str, ...], limit: int, format: str) -> N
     $ lictor catalog timeline web
     """
     as_json = wants_json(format)
-    at_most(args, 1)
+    limit_arguments(args, 1)
     response = _revisions(agent, f"health/{_required(''.join(args), 'SERVICE')}", limit)
     with error_prefix("Error reading the history"):
         changes = response.decode(list[dict[str, int | str]])
@@ -273,7 +273,7 @@ def _required(value: str, name: str) -> str:
 
 
 def _key(args: tuple[str, ...], *, recurse: bool = False) -> str:
-    at_most(args, 1, prefix="Error! ")
+    limit_arguments(args, 1, prefix="Error! ")
     if not args:
         raise Failure("Error! Missing KEY argument")
     key = args[0].removeprefix("/")
@@ -281,7 +281,7 @@ def _key(args: tuple[str, ...], *, recurse: bool = False) -> str:
 
 
 def _entry(args: tuple[str, ...], kind: str, name: str) -> str:
-    at_most(args, 0)
+    limit_arguments(args, 0)
     return f"config/{_required(kind, '-kind')}/{_required(name, '-name')}"
 
 

@@ -121,15 +121,17 @@ def create(
     if file:
         if not args:
             raise Failure("Error: -file needs at least one file")
-        wanted = [_from_file(path) for path in args]
-        if (allow or deny) and any(one.action != ("deny" if deny else "allow") for one in wanted):
+        intentions = [_from_file(path) for path in args]
+        if (allow or deny) and any(
+            one.action != ("deny" if deny else "allow") for one in intentions
+        ):
             raise Failure("Error: with -file, the action is the file's; -allow or -deny differs")
     elif len(args) != 2:
         raise Failure("Error: Must specify two arguments: source and destination")
     else:
         action = "deny" if deny else "allow"
-        wanted = [between(*args, action=action, meta=dict(meta), description=description)]
-    for one in wanted:
+        intentions = [between(*args, action=action, meta=dict(meta), description=description)]
+    for one in intentions:
         failing = (
             "Error looking up intention for replacement with source"
             f' "{one.source}" and destination "{one.destination}"'
@@ -158,9 +160,9 @@ def _from_file(path: str) -> Intention:
 
 
 def _look_up(agent: Client, source: str, destination: str) -> Intention:
-    wanted = between(source, destination, action="", meta={}, description="")
+    intention = between(source, destination, action="", meta={}, description="")
     with error_prefix("Error"):
-        found = find(all_intentions(agent), wanted)
+        found = find(all_intentions(agent), intention)
     if found is None:
         raise Failure(
             f'Error: Intention with source "{source}" and destination "{destination}" not found.'

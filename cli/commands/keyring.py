@@ -21,7 +21,7 @@ KEY_BYTES: Final = 32
 MAX_RELAY: Final = 5
 
 
-class Ring(msgspec.Struct, frozen=True, rename="pascal"):
+class Keyring(msgspec.Struct, frozen=True, rename="pascal"):
     """The keys of one gossip pool, with the number of members that have each."""
 
     wan: bool = msgspec.field(name="WAN", default=False)
@@ -118,11 +118,11 @@ def _list(agent: Client, query: dict[str, str | None], *, primary: bool, as_json
         echo(f"==> Gathering installed {'primary ' if primary else ''}encryption keys...")
     with error_prefix("error"):
         answer = agent.get("/v1/operator/keyring", query)
-        rings = answer.decode(list[Ring])
+        keyrings = answer.decode(list[Keyring])
     if as_json:
         echo_data(to_json(answer.value()))
         return
-    for ring in rings:
-        echo("", ring.title)
-        for key, count in sorted(((ring.primary_keys if primary else ring.keys) or {}).items()):
-            echo(f"  {key} [{count}/{ring.num_nodes}]")
+    for pool in keyrings:
+        echo("", pool.title)
+        for key, count in sorted(((pool.primary_keys if primary else pool.keys) or {}).items()):
+            echo(f"  {key} [{count}/{pool.num_nodes}]")

@@ -16,7 +16,7 @@ from lictor.cli.console.progress import progress
 from lictor.cli.console.terminal import as_text, echo, echo_data, escape, is_terminal
 
 from . import history
-from .base import Group, at_most
+from .base import Group, limit_arguments
 
 kv = Group(
     "kv",
@@ -97,7 +97,7 @@ def get(
     With -format=json, prints the API's response.
     """
     as_json = wants_json(format)
-    at_most(args, 1)
+    limit_arguments(args, 1)
     key = args[0].removeprefix("/") if args else ""
     if not key and not (keys or recurse):
         raise Failure("Error! Missing KEY argument")
@@ -126,12 +126,12 @@ def _show(entries: list[Entry], *, base64: bool, detailed: bool, recurse: bool) 
         return
     for entry in entries:
         if recurse:
-            echo_data(escape(entry.key).encode() + b":" + _in_row(entry, base64=base64))
+            echo_data(escape(entry.key).encode() + b":" + _row_value(entry, base64=base64))
         else:
             echo_data(entry.shown(base64=base64))
 
 
-def _in_row(entry: Entry, *, base64: bool) -> bytes:
+def _row_value(entry: Entry, *, base64: bool) -> bytes:
     """A value within a row: escaped to one line on a terminal, raw bytes in a pipe."""
     value = entry.shown(base64=base64)
     return escape(as_text(value)).encode() if is_terminal() else value
@@ -159,7 +159,7 @@ def _details(entry: Entry, *, base64: bool) -> bytes:
         ("Session", entry.session or "-"),
     ]
     lines = [f"{name:<17}{escape(text)}".encode() for name, text in rows]
-    value = f"{'Value':<17}".encode() + _in_row(entry, base64=base64)
+    value = f"{'Value':<17}".encode() + _row_value(entry, base64=base64)
     return b"\n".join([*lines, value if entry.value else value.rstrip()])
 
 
@@ -195,7 +195,7 @@ def put(
         $ lictor kv put -cas -modify-index=844 redis/maxconns 6
         $ lictor kv put -cas -modify-index=0 redis/maxconns 5
     """
-    at_most(args, 2, prefix="Error! ", expected="1 or 2")
+    limit_arguments(args, 2, prefix="Error! ", expected="1 or 2")
     if not args:
         raise Failure("Error! Missing KEY argument")
     key = args[0]
@@ -256,7 +256,7 @@ def delete(
 
         $ lictor kv delete -recurse redis/
     """
-    at_most(args, 1)
+    limit_arguments(args, 1)
     key = args[0].removeprefix("/") if args else ""
     if not key and not recurse:
         raise Failure("Error! Missing KEY argument")
@@ -284,7 +284,7 @@ def export(agent: Client, args: tuple[str, ...], format: str) -> None:
     $ lictor kv export vault/ > vault.json
     """
     wants_json(format)  # JSON in either format
-    at_most(args, 1)
+    limit_arguments(args, 1)
     key = args[0].removeprefix("/") if args else ""
     body = _read(agent, key, {"recurse": ""})
     entries = decode(body or b"[]", list[Entry])
@@ -305,7 +305,7 @@ def import_(agent: Client, args: tuple[str, ...], prefix: str) -> None:
         $ lictor kv import @vault.json
         $ lictor kv export app/ | lictor kv import -prefix=copy/ -
     """
-    at_most(args, 1, prefix="Error! ")
+    limit_arguments(args, 1, prefix="Error! ")
     if not args:
         raise Failure("Error! Missing DATA argument")
     entries = _importable(read_text(args[0]))

@@ -78,11 +78,11 @@ def lock(
     ):
         if n == 1:
             exclusion: Exclusion = Lock(agent, prefix, held.id, retries=monitor_retry)
-            progress.say(f"Setting up lock at path: {exclusion.key}")
+            progress.log(f"Setting up lock at path: {exclusion.key}")
         else:
             exclusion = Semaphore(agent, prefix, held.id, retries=monitor_retry, limit=n)
-            progress.say(f"Setting up semaphore (limit {n}) at prefix: {exclusion.prefix}")
-        progress.say("Attempting lock acquisition")
+            progress.log(f"Setting up semaphore (limit {n}) at prefix: {exclusion.prefix}")
+        progress.log("Attempting lock acquisition")
         _acquire(exclusion, timeout)
         held.begin_use()
         # After an exception nothing is released: destroying the session starts the lock delay.
@@ -96,7 +96,7 @@ def lock(
             interrupts=interrupts,
         )
         expired = now() >= held.expires
-        is_back = _give_back(exclusion, progress)
+        is_back = _release(exclusion, progress)
         if expired:
             raise Failure(f"Lock lost: its session could not be renewed for {TIMING.ttl:g}s")
     if not is_back:
@@ -149,7 +149,7 @@ def _run(
     child: Subprocess | None = None
     reason = ""
     try:
-        progress.say("Starting handler")
+        progress.log("Starting handler")
         with interrupts.deferred():
             if held.is_lost():  # the line above may have blocked
                 raise AgentError("the session could not be renewed")
@@ -178,17 +178,17 @@ def _run(
         return False
     if reason:
         try:
-            progress.say(reason)
+            progress.log(reason)
         finally:
-            child.stop(progress.say)
+            child.stop(progress.log)
     fault = child.wait()
     if fault:
         echo(f"Error running handler: {fault}", err=True)
-    progress.say("Child terminated" if reason else "Child terminated, releasing lock")
+    progress.log("Child terminated" if reason else "Child terminated, releasing lock")
     return fault is None or bool(reason)  # a child that we stopped has not failed
 
 
-def _give_back(exclusion: Exclusion, progress: VerboseOutput) -> bool:
+def _release(exclusion: Exclusion, progress: VerboseOutput) -> bool:
     """Release ``exclusion`` and delete its key if unused; return whether neither failed."""
     try:
         exclusion.release()
@@ -200,5 +200,5 @@ def _give_back(exclusion: Exclusion, progress: VerboseOutput) -> bool:
     except AgentError as error:
         echo_error(f"Lock cleanup failed: {error}")
         return False
-    progress.say("Cleanup succeeded" if removed else "Cleanup aborted, lock in use")
+    progress.log("Cleanup succeeded" if removed else "Cleanup aborted, lock in use")
     return True

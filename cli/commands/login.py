@@ -50,16 +50,16 @@ def login(
     if not bearer_token_file:
         raise Failure("Missing required '-bearer-token-file' flag")
     try:
-        bearer = decode_text(Path(bearer_token_file).read_bytes()).strip()
+        bearer_token = decode_text(Path(bearer_token_file).read_bytes()).strip()
     except OSError as error:
         raise Failure(open_error(error, bearer_token_file)) from error
     except NotText as error:
         raise Failure(f"The bearer token in {bearer_token_file} is not valid UTF-8") from error
-    if not bearer:
+    if not bearer_token:
         raise Failure(f"No bearer token found in {bearer_token_file}")
-    wanted = {"AuthMethod": method, "BearerToken": bearer, "Meta": dict(meta) or None}
+    body = {"AuthMethod": method, "BearerToken": bearer_token, "Meta": dict(meta) or None}
     with error_prefix("Error logging in"):
-        token = agent.post("/v1/acl/login", body=wanted).decode(Token)
+        token = agent.post("/v1/acl/login", body=body).decode(Token)
     try:
         with saving(Path(token_sink_file)) as file:
             file.write(token.secret_id.encode())

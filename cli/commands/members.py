@@ -93,7 +93,7 @@ def members(
     """
     as_json = wants_json(format)
     try:
-        wanted = compile_pattern(status)
+        pattern = compile_pattern(status)
     except ValueError as error:
         raise Failure(f"Failed to compile status regexp: {error}") from error
     query = {"segment": segment, "wan": "1" if wan else None, "filter": filter or None}
@@ -102,7 +102,7 @@ def members(
         # A client agent has no WAN pool, and responds with null.
         everyone = answer.decode(list[Member] | None) or []  # type: ignore[arg-type]
     chosen = sorted(
-        (one for one in everyone if wanted.search(one.state)),
+        (one for one in everyone if pattern.search(one.state)),
         key=lambda one: (one.kind != "server", one.tags.get("segment", ""), one.name),
     )
     if not chosen:

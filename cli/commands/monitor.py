@@ -34,8 +34,8 @@ def monitor(agent: Client, args: tuple[str, ...], log_level: str, log_json: bool
         error_prefix("Error starting monitor"),
         agent.open("GET", "/v1/agent/monitor", query, timeout=None) as stream,
     ):
-        while piece := stream.read1(CHUNK_BYTES):
-            echo_block(decoder.decode(piece), end="")
+        while chunk := stream.read1(CHUNK_BYTES):
+            echo_block(decoder.decode(chunk), end="")
         echo("")
         echo(
             "Remote side ended the monitor! This usually means that the",

@@ -216,9 +216,9 @@ def set_config(agent: Client, args: tuple[str, ...], **given: object) -> None:
         for name, value in given.items()
         if value is not None and value is not ...
     }
-    wanted = msgspec.structs.replace(now, **changes)
+    desired = msgspec.structs.replace(now, **changes)
     with error_prefix("Error setting Autopilot configuration"):
-        done = agent.put(CONFIGURATION, {"cas": str(now.modify_index)}, body=wanted).decode(bool)
+        done = agent.put(CONFIGURATION, {"cas": str(now.modify_index)}, body=desired).decode(bool)
     if not done:
         raise Failure("Configuration could not be atomically updated, please try again")
     echo("Configuration updated!")

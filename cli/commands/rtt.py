@@ -73,15 +73,15 @@ def rtt(agent: Client, args: tuple[str, ...], wan: bool, format: str) -> None:
         second = f"{config.node_name}.{config.datacenter}" if wan else config.node_name
     if wan and not ("." in first and "." in second):
         raise Failure("Node names must be specified as <node name>.<datacenter> with -wan")
-    places = _wide(agent) if wan else _local(agent)
-    if wan and second not in places:
+    coordinates = _wide(agent) if wan else _local(agent)
+    if wan and second not in coordinates:
         # Consul looks for both in one area, and names the first when either is missing.
         raise Failure(f'Could not find a coordinate for node "{first}"')
     for name in (first, second):
-        if name not in places:
+        if name not in coordinates:
             raise Failure(f'Could not find a coordinate for node "{name}"')
     with parsing_response():
-        distance_ms = places[first].distance_to(places[second]) * 1000
+        distance_ms = coordinates[first].distance_to(coordinates[second]) * 1000
     source = "WAN" if wan else "LAN"
     if as_json:
         echo_data(to_json({"Nodes": [first, second], "Pool": source, "RTTMillis": distance_ms}))

@@ -69,7 +69,7 @@ def register(
     if args and (name or id):
         raise Failure("Service registration requires arguments or -id, not both.")
     if args:
-        wanted = read_definitions(args)
+        definitions = read_definitions(args)
     else:
         described: dict[str, Any] = {
             "Kind": kind,
@@ -82,8 +82,8 @@ def register(
             "Meta": dict(meta),
             "TaggedAddresses": {key: _host_and_port(text) for key, text in tagged_address},
         }
-        wanted = [{key: value for key, value in described.items() if value}]
-    for one in wanted:
+        definitions = [{key: value for key, value in described.items() if value}]
+    for one in definitions:
         label = one.get("Name", "")
         with error_prefix(f'Error registering service "{label}"'):
             agent.put("/v1/agent/service/register", body=one)
@@ -114,8 +114,8 @@ def deregister(agent: Client, args: tuple[str, ...], id: str) -> None:
         raise Failure("Service deregistration requires at least one argument or -id.")
     if args and id:
         raise Failure("Service deregistration requires arguments or -id, not both.")
-    wanted = [{"ID": id}] if id else read_definitions(args)
-    for one in wanted:
+    definitions = [{"ID": id}] if id else read_definitions(args)
+    for one in definitions:
         name = one.get("ID") or one.get("Name") or ""
         with error_prefix(f'Error registering service "{one.get("Name", "")}"'):
             agent.put(f"/v1/agent/service/deregister/{name}")

@@ -28,7 +28,7 @@ from lictor.cli.console.progress import progress
 from lictor.cli.console.terminal import echo, echo_block, echo_data
 from lictor.registry.snapshots.archive import Damaged, Meta, is_consul_archive, verify
 
-from .base import Group, at_most
+from .base import Group, limit_arguments
 
 if TYPE_CHECKING:
     from lictor.registry.snapshots.losses import Loss
@@ -98,7 +98,7 @@ def snapshot_agent(
 
     from .snapshot_agent import SnapshotRunner
 
-    at_most(args, 0)
+    limit_arguments(args, 0)
     directory = Path(local_path)
     if not directory.is_dir():
         raise Failure(f"-local-path is not a directory: {local_path}")
@@ -136,7 +136,7 @@ def _not_written(error: OSError) -> Failure:
 def _only(args: tuple[str, ...]) -> str:
     if not args:
         raise Failure("Missing FILE argument")
-    at_most(args, 1)
+    limit_arguments(args, 1)
     return args[0]
 
 
@@ -147,10 +147,10 @@ def _download(agent: Client, file: BinaryIO) -> None:
     ):
         if answer.headers.get(KNOWN_LEADER) == "false":
             echo("Warning: the server has no leader, and may lack the latest writes", err=True)
-        while piece := answer.read(CHUNK_BYTES):
-            advance(len(piece))
+        while chunk := answer.read(CHUNK_BYTES):
+            advance(len(chunk))
             try:
-                file.write(piece)
+                file.write(chunk)
             except OSError as error:  # or the client would report a broken connection
                 raise _not_written(error) from error
 

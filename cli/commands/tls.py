@@ -135,7 +135,7 @@ def create_cert(
     $ lictor tls cert create -server -node=server-1 -additional-dnsname=consul.example.com
     $ lictor tls cert create -client
     """
-    from .tls_certs import CLIENT_AUTH, SERVER_AUTH, CannotIssue, Pair, Wanted, issue
+    from .tls_certs import CLIENT_AUTH, SERVER_AUTH, CannotIssue, CertificateSpec, Pair, issue
 
     if sum((server, client, cli)) != 1:
         raise Failure("Please provide either -server, -client, or -cli")
@@ -151,16 +151,16 @@ def create_cert(
         _warn()
     echo(f"==> Using {authority} and {authority_key}")
     usages = {"server": [SERVER_AUTH, CLIENT_AUTH], "client": [CLIENT_AUTH, SERVER_AUTH], "cli": []}
-    wanted = Wanted(
+    spec = CertificateSpec(
         names=[*own, *([f"{node}.{own[0]}"] if node else ()), *additional_dnsname, LOCALHOST],
         addresses=[*map(_address, additional_ipaddress), *(() if cli else (LOOPBACK,))],
         usages=usages[kind],
     )
-    _check_names(wanted.names)
-    if len(wanted.names[0]) > MAX_COMMON_NAME:
-        raise Failure(f"{wanted.names[0]} is longer than {MAX_COMMON_NAME} characters")
+    _check_names(spec.names)
+    if len(spec.names[0]) > MAX_COMMON_NAME:
+        raise Failure(f"{spec.names[0]} is longer than {MAX_COMMON_NAME} characters")
     try:
-        pair = issue(signer, wanted, days=days, now=datetime.now(UTC))
+        pair = issue(signer, spec, days=days, now=datetime.now(UTC))
     except CannotIssue as error:
         raise Failure(str(error)) from error
     _save(pair, certificate, private)

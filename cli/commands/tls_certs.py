@@ -20,7 +20,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 Address: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
 
-ORGANISATION: Final = "Lictor"
+ORGANIZATION: Final = "Lictor"
 SERVER_AUTH: Final = ExtendedKeyUsageOID.SERVER_AUTH
 CLIENT_AUTH: Final = ExtendedKeyUsageOID.CLIENT_AUTH
 
@@ -38,7 +38,7 @@ class Pair:
 
 
 @dataclass(frozen=True)
-class Wanted:
+class CertificateSpec:
     """The contents of a certificate. The first name is also its common name."""
 
     names: Sequence[str]
@@ -59,9 +59,9 @@ def make_authority(
     serial = x509.random_serial_number()
     name = x509.Name(
         [
-            x509.NameAttribute(NameOID.ORGANIZATION_NAME, ORGANISATION),
+            x509.NameAttribute(NameOID.ORGANIZATION_NAME, ORGANIZATION),
             x509.NameAttribute(
-                NameOID.COMMON_NAME, common_name or f"{ORGANISATION} Agent CA {serial}"
+                NameOID.COMMON_NAME, common_name or f"{ORGANIZATION} Agent CA {serial}"
             ),
         ]
     )
@@ -80,7 +80,7 @@ def make_authority(
     return _pair(builder.sign(key, hashes.SHA256()), key)
 
 
-def issue(authority: Pair, wanted: Wanted, *, days: int, now: datetime) -> Pair:
+def issue(authority: Pair, spec: CertificateSpec, *, days: int, now: datetime) -> Pair:
     """A certificate signed by ``authority``, valid for ``days``.
 
     Raises:
@@ -88,18 +88,18 @@ def issue(authority: Pair, wanted: Wanted, *, days: int, now: datetime) -> Pair:
     """
     issuer, issuer_key = _read(authority)
     key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, wanted.names[0])])
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, spec.names[0])])
     serial = x509.random_serial_number()
     builder = _builder(name, issuer.subject, key.public_key(), serial, days=days, now=now)
     builder = builder.add_extension(
         x509.BasicConstraints(ca=False, path_length=None), critical=True
     )
     builder = builder.add_extension(_key_usage(signs_certificates=False), critical=True)
-    if wanted.usages:
-        builder = builder.add_extension(x509.ExtendedKeyUsage(wanted.usages), critical=False)
+    if spec.usages:
+        builder = builder.add_extension(x509.ExtendedKeyUsage(spec.usages), critical=False)
     builder = builder.add_extension(_authority_identifier(issuer_key.public_key()), critical=False)
-    alternatives: list[x509.GeneralName] = [x509.DNSName(one) for one in wanted.names]
-    alternatives += [x509.IPAddress(one) for one in wanted.addresses]
+    alternatives: list[x509.GeneralName] = [x509.DNSName(one) for one in spec.names]
+    alternatives += [x509.IPAddress(one) for one in spec.addresses]
     builder = builder.add_extension(x509.SubjectAlternativeName(alternatives), critical=False)
     return _pair(builder.sign(issuer_key, hashes.SHA256()), key)
 

@@ -14,7 +14,7 @@ from lictor.cli.console.errors import Failure
 from lictor.cli.console.flags import TEXT, flag
 from lictor.cli.console.terminal import echo
 
-from .base import Group, at_most
+from .base import Group, limit_arguments
 
 DEFAULT_PORTS: Final = "8600,8500,8501,8502,8503,8301,8302,8300"
 CONNECT_TIMEOUT: Final = 3.0
@@ -49,7 +49,7 @@ def check_ports(args: tuple[str, ...], host: str, ports: str) -> int:
 
     $ lictor troubleshoot ports -host=10.0.0.1 -ports=8300,8301
     """
-    at_most(args, 0)
+    limit_arguments(args, 0)
     words = [word.strip() for word in (ports or DEFAULT_PORTS).split(",")]
     for word in words:
         if not (word.isascii() and word.isdigit() and len(word) < 6 and 0 < int(word) < 65536):
@@ -78,7 +78,7 @@ def upstreams(args: tuple[str, ...], envoy_admin_endpoint: str) -> None:
 
     $ lictor troubleshoot upstreams -envoy-admin-endpoint=127.0.0.1:19000
     """
-    at_most(args, 0)
+    limit_arguments(args, 0)
     found = EnvoyAdmin(envoy_admin_endpoint).upstreams()
     explicit = list(dict.fromkeys(each.envoy_id for each in found if each.envoy_id))
     transparent = [each for each in found if not each.envoy_id]
@@ -105,7 +105,7 @@ def proxy(
 
     $ lictor troubleshoot proxy -upstream-envoy-id=db
     """
-    at_most(args, 0)
+    limit_arguments(args, 0)
     if bool(upstream_envoy_id) == bool(upstream_ip):
         raise Failure("Must specify either -upstream-envoy-id or -upstream-ip")
     admin = EnvoyAdmin(envoy_admin_endpoint)

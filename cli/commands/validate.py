@@ -26,8 +26,8 @@ def validate(
     $ lictor validate /etc/lictor.d
     """
     # Imported lazily: it takes 100 ms, which -h does not need.
-    from lictor.cli.daemon.host_env import load_here
-    from lictor.cli.daemon.preflight import check_host, check_settings, doubts
+    from lictor.cli.daemon.host_env import load_on_host
+    from lictor.cli.daemon.preflight import check_host, check_settings, startup_warnings
     from lictor.registry.errors import InvalidConfig
 
     if not args:
@@ -35,7 +35,9 @@ def validate(
     if config_format not in {"", "hcl", "json"}:
         raise Failure("-config-format must be either 'hcl' or 'json")
     try:
-        loaded = load_here(paths=[Path(path) for path in args], config_format=config_format or None)
+        loaded = load_on_host(
+            paths=[Path(path) for path in args], config_format=config_format or None
+        )
         check_settings(loaded.config)
         if not skip_host_checks:
             check_host(loaded.config)
@@ -43,6 +45,6 @@ def validate(
         raise Failure(f"Config validation failed: {error}") from error
     if quiet:
         return
-    for warning in (*loaded.warnings, *doubts(loaded.config)):
+    for warning in (*loaded.warnings, *startup_warnings(loaded.config)):
         echo(warning, err=True)
     echo("Configuration is valid!")

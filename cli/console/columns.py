@@ -15,8 +15,8 @@ def columns(rows: Iterable[Sequence[str]]) -> str:
     table = [[escape(cell.strip()) for cell in row] for row in rows]
     widths = [0] * max((len(row) for row in table), default=0)
     for row in table:
-        for place, cell in enumerate(row):
-            widths[place] = max(widths[place], len(cell))
+        for column, cell in enumerate(row):
+            widths[column] = max(widths[column], len(cell))
     return "\n".join(_line(row, widths) for row in table)
 
 

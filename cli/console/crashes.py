@@ -38,17 +38,17 @@ def describe(error: BaseException) -> str:
     if isinstance(error, Failure):
         return error.message
     if isinstance(error, OSError):
-        place = f"{error.filename}: " if error.filename else ""
-        return f"Error: {place}{go_error(error)}"
+        location = f"{error.filename}: " if error.filename else ""
+        return f"Error: {location}{go_error(error)}"
     if isinstance(error, RecursionError):
         return "Error: the input is nested too deeply"
     if isinstance(error, MemoryError):
         return "Error: out of memory"
     if isinstance(error, UnicodeEncodeError | UnicodeDecodeError):
         return f"Error: the input is not valid {error.encoding.upper()}: {error.reason}"
-    place, entry = "", error.__traceback__
+    location, entry = "", error.__traceback__
     while entry is not None:
-        place = f" at {PurePath(entry.tb_frame.f_code.co_filename).name}:{entry.tb_lineno}"
+        location = f" at {PurePath(entry.tb_frame.f_code.co_filename).name}:{entry.tb_lineno}"
         entry = entry.tb_next
-    cause = f"{type(error).__name__}{place}: {str(error)[:MAX_CAUSE]}"
+    cause = f"{type(error).__name__}{location}: {str(error)[:MAX_CAUSE]}"
     return f"Internal error: {cause} (set {TRACEBACK}=1 for the traceback)"

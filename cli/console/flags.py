@@ -78,7 +78,7 @@ def text_named(name: str) -> Kind[str]:
     return Kind(name, str)
 
 
-def _in_short(read: Callable[[str], T]) -> Callable[[str], T]:
+def _with_short_error(read: Callable[[str], T]) -> Callable[[str], T]:
     """Wrap ``read`` to report only ``parse error``, as Go's built-in flag types do."""
 
     def read_or_complain(text: str) -> T:
@@ -111,12 +111,12 @@ def _split_pair(text: str) -> tuple[str, str]:
 
 TEXT: Final = text_named("string")
 VALUE: Final = text_named("value")
-BOOL: Final = Kind("", _in_short(parse_bool))
+BOOL: Final = Kind("", _with_short_error(parse_bool))
 SWITCH: Final = Kind("", parse_bool)
 """Like the ``LONG_`` kinds, this reports the parser's full error, as Consul's flag types do."""
 INT: Final = Kind("int", _between(-(2**63), 2**63 - 1))
 UINT: Final = Kind("uint", _between(0, 2**64 - 1))
-DURATION: Final = Kind("duration", _in_short(parse_duration))
+DURATION: Final = Kind("duration", _with_short_error(parse_duration))
 LONG_UINT: Final = Kind("value", parse_uint)
 LONG_DURATION: Final = Kind("value", parse_duration)
 PAIR: Final = Kind("value", _split_pair)

@@ -102,24 +102,24 @@ class Subprocess:
         return f"signal: {signal.strsignal(-code) or -code}".lower()
 
     def stop(
-        self, say: Callable[[str], None] = lambda _: None, *, number: int = signal.SIGTERM
+        self, log: Callable[[str], None] = lambda _: None, *, number: int = signal.SIGTERM
     ) -> None:
         """Signal the process tree, kill it after the grace period, and wait for it to exit.
 
-        ``say`` reports each step after it is taken, because output may block or fail.
+        ``log`` reports each step after it is taken, because output may block or fail.
         """
         pid = self._process.pid
         kill_at = self._supervision.terminate(number)
         try:
-            say(f"Terminating child pid {pid}")
+            log(f"Terminating child pid {pid}")
         finally:
             while self._is_running() and now() < kill_at:
                 time.sleep(POLL)
             stubborn = self._is_running()
             gone = not stubborn or self._supervision.kill(self._process)
         if stubborn:
-            say(f"Child did not exit after grace period of {self._grace:g}s")
-            say(f"Killing child pid {pid}")
+            log(f"Child did not exit after grace period of {self._grace:g}s")
+            log(f"Killing child pid {pid}")
         if not gone:
             raise Failure(f"Error killing child pid {pid}: some of its processes cannot be killed")
 

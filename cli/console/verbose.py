@@ -13,7 +13,7 @@ class VerboseOutput:
 
     verbose: bool
 
-    def say(self, text: str) -> None:
+    def log(self, text: str) -> None:
         """Print a line on stdout in verbose mode."""
         if self.verbose:
             echo(text)

@@ -21,7 +21,7 @@ from lictor.registry.cluster.pools import lan_pool, wan_pool
 from lictor.registry.cluster.tags import agent_tags
 from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.config.reload import reload
-from lictor.registry.config_entries.bootstrap import founding_entries
+from lictor.registry.config_entries.bootstrap import bootstrap_commands
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.http.server.server import HTTPServer
 from lictor.registry.membership.events import Event
@@ -108,7 +108,7 @@ class RunningAgent:
         """
         reloaded = reload(self.config, self._grpc.served(read_again))
         others = recursors(reloaded.config)
-        founding = founding_entries(reloaded.config.config_entries.bootstrap)
+        bootstrap_entries = bootstrap_commands(reloaded.config.config_entries.bootstrap)
         watches = self._watches_of(reloaded.config)
         self.port.apply_config(reloaded.config)
         await self.host.apply_config(reloaded.config)
@@ -116,7 +116,7 @@ class RunningAgent:
         self._http.admit(reloaded.config.limits.http_max_conns_per_client)
         self._grpc.limit(reloaded.config.limits.grpc_max_conns_per_client)
         if isinstance(self.server, Server):
-            self.server.leader.set_bootstrap_entries(founding)
+            self.server.leader.set_bootstrap_entries(bootstrap_entries)
         self._telemetry.names.rules = rules(reloaded.config)
         LOGS.show_from(reloaded.config.log_level)
         if "watches" in reloaded.applied or not self.http_addresses:  # with the new certificate
@@ -237,15 +237,15 @@ class RunningAgent:
             OSError: an address cannot be bound.
         """
         for address in with_ipv4(self.config.listeners.http):
-            place = await self._serve_http("HTTP", address)
-            self.http_addresses.append(place)
-            log.info("http listener started", address=place.host, port=place.port)
+            bound = await self._serve_http("HTTP", address)
+            self.http_addresses.append(bound)
+            log.info("http listener started", address=bound.host, port=bound.port)
         secured = self.port.security.https
         for address in with_ipv4(self.config.listeners.https):
-            place = await self._serve_http("HTTPS", address, secured)
-            self.https_addresses.append(place)
+            bound = await self._serve_http("HTTPS", address, secured)
+            self.https_addresses.append(bound)
             if secured() is None:
-                log.warning("https without a certificate", port=place.port)
+                log.warning("https without a certificate", port=bound.port)
         for address in with_ipv4(self.config.listeners.dns):
             with listener_errors("DNS", address):
                 self.dns_addresses.append(await self._dns.serve(address.host, address.port))

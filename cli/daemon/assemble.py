@@ -33,7 +33,7 @@ from lictor.registry.cluster.affiliation import AffiliationFile
 from lictor.registry.cluster.identity import ClusterIdentity
 from lictor.registry.cluster.pools import load_keyring
 from lictor.registry.config import AgentConfig, InvalidConfig, Listen
-from lictor.registry.config_entries.bootstrap import founding_entries
+from lictor.registry.config_entries.bootstrap import bootstrap_commands
 from lictor.registry.datadir.checksums import ChecksummedDisk
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.http.server.server import HTTPServer
@@ -331,7 +331,7 @@ def _assemble_server(
             period=timings.flow_update_period,
         ),
         history=history_retention(config),
-        bootstrap_entries=founding_entries(config.config_entries.bootstrap),
+        bootstrap_entries=bootstrap_commands(config.config_entries.bootstrap),
         authority=authority,
         tokens=lifecycle,
         primary=primary,
@@ -414,12 +414,12 @@ def _assemble_agent(
         dns_backend = TokenScopedBackend(server, lambda: tokens.dns, server.acl_settings)
 
     async def cached(question: Question) -> tuple[Answer, float]:
-        asked = (
+        scoped = (
             dns_backend.attach_token(question)
             if isinstance(dns_backend, TokenScopedBackend)
             else question
         )
-        found = await cache.get(asked)
+        found = await cache.get(scoped)
         return found.answer, found.age
 
     dns = DNSServer(

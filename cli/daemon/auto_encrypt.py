@@ -51,8 +51,8 @@ def only_signing(
     """A server's ``handle``, restricted to what a peer without a certificate may ask."""
 
     async def restricted(call: Call) -> Outcome:
-        asked = call.call if isinstance(call, AuthenticatedCall) else call
-        if not (isinstance(asked, SignLeaf) and _is_for_agent(asked.request)):
+        inner = call.call if isinstance(call, AuthenticatedCall) else call
+        if not (isinstance(inner, SignLeaf) and _is_for_agent(inner.request)):
             raise PermissionDenied("Permission denied: only an agent's certificate is issued here")
         return await handle(call)
 

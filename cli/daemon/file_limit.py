@@ -16,12 +16,12 @@ MACOS_OPEN_MAX: Final = 10240
 def raise_file_limit() -> None:
     """Raise the soft limit to the hard limit: each blocking query holds a descriptor."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = max(soft, MACOS_OPEN_MAX) if hard == resource.RLIM_INFINITY else hard
-    if soft in (hard, wanted):
+    desired = max(soft, MACOS_OPEN_MAX) if hard == resource.RLIM_INFINITY else hard
+    if soft in (hard, desired):
         return
     try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+        resource.setrlimit(resource.RLIMIT_NOFILE, (desired, hard))
     except (OSError, ValueError) as error:
         log.warning("limit of open files not raised", limit=soft, hard=hard, error=str(error))
     else:
-        log.info("raised the limit of open files", was=soft, limit=wanted)
+        log.info("raised the limit of open files", was=soft, limit=desired)

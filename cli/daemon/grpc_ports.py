@@ -78,14 +78,14 @@ class GRPCPorts:
         """
         config = self._config
         by_default = config.dev and config.ports.grpc == DEV_PORT
-        wanted = [name for name in ("grpc", "grpc_tls") if getattr(config.listeners, name)]
-        if wanted and not all(map(find_spec, ("grpc", "xds"))):
-            quiet = by_default and wanted == ["grpc"]
-            self._turn_off(wanted, "Lictor is installed without the extra `envoy`", quiet=quiet)
+        configured = [name for name in ("grpc", "grpc_tls") if getattr(config.listeners, name)]
+        if configured and not all(map(find_spec, ("grpc", "xds"))):
+            quiet = by_default and configured == ["grpc"]
+            self._turn_off(configured, "Lictor is installed without the extra `envoy`", quiet=quiet)
             return
         if config.listeners.grpc_tls and not has_certificate:
             self._turn_off(["grpc_tls"], "tls.grpc has no certificate")
-        if not set(wanted) - self._off:
+        if not set(configured) - self._off:
             return
         with _environment(GRPC_ENV):
             from lictor.connect.xds.server import grpc_server

@@ -118,7 +118,10 @@ class GRPCRelay:
         self._path = path
         self._descriptors = descriptors
         admission = partial(
-            AdmissionControl, rejections, patience=HANDSHAKE_STEP, ungreeted_limit=MAX_HANDSHAKES
+            AdmissionControl,
+            rejections,
+            handshake_timeout=HANDSHAKE_STEP,
+            ungreeted_limit=MAX_HANDSHAKES,
         )
         self.tcp = admission()
         self._unix = admission(per_source=0)

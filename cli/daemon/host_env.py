@@ -21,12 +21,12 @@ _SIOCGIFFLAGS: Final = 0x8913
 _SIOCGIFNETMASK: Final = 0x891B
 _FLAGS: Final = {"up": 1, "broadcast": 2, "loopback": 8, "point-to-point": 16, "multicast": 4096}
 _IFREQ_SIZE: Final = 40
-_MOST_ADDRESSES: Final = 1024
+_MAX_ADDRESSES: Final = 1024
 _IPV6_TABLE: Final = Path("/proc/net/if_inet6")
 _ROUTES: Final = Path("/proc/net/route")
 
 
-def load_here(
+def load_on_host(
     *,
     paths: Sequence[Path],
     fragments: Sequence[str] = (),
@@ -84,32 +84,32 @@ def _portable_addresses() -> list[InterfaceAddress]:
 
 
 def _ipv4_addresses() -> list[InterfaceAddress]:
-    table = array.array("B", bytes(_IFREQ_SIZE * _MOST_ADDRESSES))
+    table = array.array("B", bytes(_IFREQ_SIZE * _MAX_ADDRESSES))
     address, size = table.buffer_info()
     default = _default_interface()
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asked:
-        answer = fcntl.ioctl(asked.fileno(), _SIOCGIFCONF, struct.pack("iL", size, address))
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        answer = fcntl.ioctl(probe.fileno(), _SIOCGIFCONF, struct.pack("iL", size, address))
         used, _ = struct.unpack("iL", answer)
         rows = table.tobytes()[:used]
         found = []
         for at in range(0, used, _IFREQ_SIZE):
             row = rows[at : at + _IFREQ_SIZE]  # the interface name, then its address
             name = row[:16].partition(b"\0")[0].decode()
-            mask = fcntl.ioctl(asked.fileno(), _SIOCGIFNETMASK, row)[20:24]
+            mask = fcntl.ioctl(probe.fileno(), _SIOCGIFNETMASK, row)[20:24]
             found.append(
                 InterfaceAddress(
                     name,
                     socket.inet_ntoa(row[20:24]),
                     size=int.from_bytes(mask).bit_count(),
-                    flags=_flags(asked, name),
+                    flags=_flags(probe, name),
                     is_default=name == default,
                 )
             )
     return found
 
 
-def _flags(asked: socket.socket, name: str) -> frozenset[str]:
-    row = fcntl.ioctl(asked.fileno(), _SIOCGIFFLAGS, name.encode().ljust(_IFREQ_SIZE, b"\0"))
+def _flags(probe: socket.socket, name: str) -> frozenset[str]:
+    row = fcntl.ioctl(probe.fileno(), _SIOCGIFFLAGS, name.encode().ljust(_IFREQ_SIZE, b"\0"))
     bits = int.from_bytes(row[16:18], sys.byteorder)
     return frozenset(flag for flag, bit in _FLAGS.items() if bits & bit)
 
@@ -128,7 +128,7 @@ def _ipv6_addresses() -> list[InterfaceAddress]:
         return []
     found = []
     default = _default_interface()
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asked:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         for line in _IPV6_TABLE.read_text().splitlines():
             digits, _, size, *_, name = line.split()
             address = ipaddress.IPv6Address(int(digits, 16))
@@ -138,7 +138,7 @@ def _ipv6_addresses() -> list[InterfaceAddress]:
                         name,
                         str(address),
                         size=int(size, 16),
-                        flags=_flags(asked, name),
+                        flags=_flags(probe, name),
                         is_default=name == default,
                     )
                 )

@@ -126,9 +126,9 @@ def _system(wall: float) -> dict[str, Any]:
 
 def _host_id() -> str:
     """The DMI product UUID (readable by root), else the machine ID, else the boot ID."""
-    for place in ("/sys/class/dmi/id/product_uuid", "/etc/machine-id"):
+    for path in ("/sys/class/dmi/id/product_uuid", "/etc/machine-id"):
         try:
-            found = _read(place).strip().lower()
+            found = _read(path).strip().lower()
         except OSError:
             continue
         if found:
@@ -156,7 +156,7 @@ def _disk() -> dict[str, Any]:
 
 def _filesystem() -> str:
     mounts = [line.split() for line in _read("/proc/mounts").splitlines()]
-    return next((kind for _, place, kind, *_ in mounts if place == str(ROOT)), "")
+    return next((kind for _, mount_point, kind, *_ in mounts if mount_point == str(ROOT)), "")
 
 
 def _read(path: str) -> str:

@@ -18,7 +18,7 @@ from typing import BinaryIO, Final
 DEFAULT_NAME: Final = "consul.log"
 """The file name used when the path is a directory with a trailing slash."""
 
-A_DAY: Final = 86_400.0
+DAY: Final = 86_400.0
 
 
 class LogFile:
@@ -41,12 +41,12 @@ class LogFile:
             OSError: the file cannot be created.
         """
         directory, _, name = path.rpartition("/")
-        place = Path(directory or ("/" if path.startswith("/") else "."), name or DEFAULT_NAME)
-        self._directory = place.parent
-        self._stem, self._suffix = place.stem, place.suffix or ".log"
+        location = Path(directory or ("/" if path.startswith("/") else "."), name or DEFAULT_NAME)
+        self._directory = location.parent
+        self._stem, self._suffix = location.stem, location.suffix or ".log"
         self._wall = wall
         self._max_bytes = max_bytes
-        self._max_age = max_age or A_DAY
+        self._max_age = max_age or DAY
         self._max_files = max_files
         self._turn = threading.Lock()
         self._size = 0

@@ -23,7 +23,7 @@ LEVELS: Final = {
 }  # fmt: skip
 """Level names that operators may use, and their weight."""
 
-WHOLE_PROCESSES: Final = frozenset({"agent", "proxy"})
+TOP_LEVEL_LOGGERS: Final = frozenset({"agent", "proxy"})
 """Top-level logger names; all others get the prefix ``agent.``."""
 
 _NAMES: Final = {
@@ -73,8 +73,8 @@ class Logs:
         def render(logger: _Log, method: str, event: MutableMapping[str, Any]) -> str:
             at = datetime.fromtimestamp(wall(), UTC)
             weight = LEVELS[_NAMES.get(method, "ERROR")]
-            for wanted, as_json, follow in tuple(self._followers.values()):
-                if weight >= wanted:
+            for min_level, as_json, follow in tuple(self._followers.values()):
+                if weight >= min_level:
                     follow(_shown(logger, method, event, at, json=as_json))
             if weight < self._level:
                 raise structlog.DropEvent
@@ -124,7 +124,7 @@ class Logs:
 
     def _open(self) -> None:
         """Filter at the lowest level that any output needs; lower levels cost almost nothing."""
-        lowest = min([self._level, *(wanted for wanted, _, _ in self._followers.values())])
+        lowest = min([self._level, *(min_level for min_level, _, _ in self._followers.values())])
         lowest = max(lowest, LEVELS["DEBUG"])  # structlog has no lower level
         wrapper = structlog.make_filtering_bound_logger(lowest)
         structlog.configure(**{**structlog.get_config(), "wrapper_class": wrapper})
@@ -186,7 +186,7 @@ def _as_json(logger: _Log, method: str, event: MutableMapping[str, Any], at: dat
 
 
 def _module(logger: _Log) -> str:
-    return logger.name if logger.name in WHOLE_PROCESSES else f"agent.{logger.name}"
+    return logger.name if logger.name in TOP_LEVEL_LOGGERS else f"agent.{logger.name}"
 
 
 def _quoted(value: object) -> str:

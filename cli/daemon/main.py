@@ -39,10 +39,10 @@ from .systemd import Notifier
 
 log = structlog.get_logger("agent")
 
-LEAVING: Final = 0
+EXIT_LEFT: Final = 0
 """The exit code after a graceful leave."""
 
-STAYING: Final = 1
+EXIT_NOT_LEFT: Final = 1
 """The exit code after a stop without leaving, as with Consul's servers, or after a failed join. A
 process supervisor may restart the agent."""
 
@@ -158,7 +158,7 @@ async def _serve(
         signal.SIGTERM: not config.leave_on_terminate,
     }
     for number, stay in stays.items():  # first, so that a stop during startup is graceful too
-        loop.add_signal_handler(number, end.signal, STAYING if stay else LEAVING)
+        loop.add_signal_handler(number, end.signal, EXIT_NOT_LEFT if stay else EXIT_LEFT)
     notifier = Notifier(runtime.clock)
     reloads = Reloads(notifier)
     loop.add_signal_handler(signal.SIGHUP, reloads.ask)
@@ -169,8 +169,8 @@ async def _serve(
     agent = await start_agent(
         config,
         runtime,
-        stop=lambda: end.ask(LEAVING),
-        give_up=lambda: end.ask(STAYING),
+        stop=lambda: end.ask(EXIT_LEFT),
+        give_up=lambda: end.ask(EXIT_NOT_LEFT),
         read_config=read_config,
     )
     reloads.begin(agent)
@@ -197,8 +197,8 @@ async def _serve(
             log.error("server stopped on a fatal error", error=str(agent.failed.result()))
             return 1
         code = end.code.result()
-        log.info("requesting shutdown", leaving=code == LEAVING)
-        if code == LEAVING:
+        log.info("requesting shutdown", leaving=code == EXIT_LEFT)
+        if code == EXIT_LEFT:
             await agent.leave()
         return code
     finally:
@@ -252,8 +252,8 @@ def _encryption(config: AgentConfig, agent: RunningAgent) -> str:
 
 def banner(config: AgentConfig, agent: RunningAgent) -> list[str]:
     """The startup banner: the agent's identity and listen addresses."""
-    http = ", ".join(place.text for place in agent.http_addresses) or "off"
-    https = ", ".join(place.text for place in agent.https_addresses) or "off"
+    http = ", ".join(address.text for address in agent.http_addresses) or "off"
+    https = ", ".join(address.text for address in agent.https_addresses) or "off"
     dns = ", ".join(f"{host}:{port}" for host, port in agent.dns_addresses) or "off"
     grpc = (*agent.config.listeners.grpc, *agent.config.listeners.grpc_tls)
     rows = {
@@ -265,7 +265,7 @@ def banner(config: AgentConfig, agent: RunningAgent) -> list[str]:
         "Data": "in memory only" if config.dev else config.data_dir,
         "HTTP": http,
         "HTTPS": https,
-        "gRPC": ", ".join(place.text for place in grpc) or "off",
+        "gRPC": ", ".join(address.text for address in grpc) or "off",
         "DNS": dns,
         "Encrypt": _encryption(config, agent),
     }

@@ -53,14 +53,14 @@ def raft_config(config: AgentConfig, node_id: str) -> RaftConfig:
 
 def schedule(config: AgentConfig) -> Schedule | None:
     """The schedule of automatic snapshots, if they are enabled."""
-    wanted = config.snapshot_agent
-    if not wanted.local_storage.path:
+    settings = config.snapshot_agent
+    if not settings.local_storage.path:
         return None
     return Schedule(
-        directory=Path(wanted.local_storage.path),
-        interval=wanted.snapshot.interval or SNAPSHOT_INTERVAL,
-        retain=wanted.snapshot.retain,
-        prefix=wanted.snapshot.prefix,
+        directory=Path(settings.local_storage.path),
+        interval=settings.snapshot.interval or SNAPSHOT_INTERVAL,
+        retain=settings.snapshot.retain,
+        prefix=settings.snapshot.prefix,
     )
 
 

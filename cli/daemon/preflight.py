@@ -16,10 +16,10 @@ from lictor.registry.agent.registrations import validate_configured
 from lictor.registry.agent.sidecar import with_sidecar
 from lictor.registry.config import AgentConfig, InvalidConfig
 from lictor.registry.config.cloud_join import PROVIDERS, parse_query
-from lictor.registry.config.fates import no_effect
+from lictor.registry.config.ignored_settings import no_effect
 from lictor.registry.config.keys import OBSOLETE
 from lictor.registry.config.startup_checks import check_start
-from lictor.registry.config_entries.bootstrap import founding_entries
+from lictor.registry.config_entries.bootstrap import bootstrap_commands
 from lictor.registry.errors import RegistryError
 from lictor.registry.rpc.tls import Security
 from lictor.runtime.system import SystemDisk
@@ -39,7 +39,7 @@ def check_settings(config: AgentConfig) -> None:
     recursors(config)
     sinks(config)
     if config.server:
-        founding_entries(config.config_entries.bootstrap)
+        bootstrap_commands(config.config_entries.bootstrap)
         _check_ca(config)
     if config.enable_syslog and config.syslog_facility.upper() not in FACILITIES:
         raise InvalidConfig(f"invalid syslog facility: {config.syslog_facility}")
@@ -70,11 +70,11 @@ def check_host(config: AgentConfig) -> None:
     with closing(SystemDisk()) as disk:
         Security(config.tls, datacenter=config.datacenter, domain=config.domain, disk=disk)
     ui_files(config)
-    if any(place.is_unix for place in (*config.listeners.http, *config.listeners.https)):
+    if any(address.is_unix for address in (*config.listeners.http, *config.listeners.https)):
         permissions(config.unix_sockets)
 
 
-def _about_ca(provider: str, given: Mapping[str, Any]) -> Iterator[str]:
+def _ca_warnings(provider: str, given: Mapping[str, Any]) -> Iterator[str]:
     from lictor.registry.server.ca.config import NAMES, plain
     from lictor.registry.server.ca.validation import checked  # loads OpenSSL
 
@@ -90,10 +90,10 @@ def _about_ca(provider: str, given: Mapping[str, Any]) -> Iterator[str]:
         yield f"connect.ca_config: a new cluster cannot create its CA: {error}"
 
 
-def doubts(config: AgentConfig) -> Iterator[str]:
+def startup_warnings(config: AgentConfig) -> Iterator[str]:
     """Warnings that need more than the configuration package knows."""
     if config.server and config.connect.enabled and config.connect.ca_config:
-        yield from _about_ca(config.connect.ca_provider or "consul", config.connect.ca_config)
+        yield from _ca_warnings(config.connect.ca_provider or "consul", config.connect.ca_config)
     services, checks = configured_definitions(config)
     known = {each.instance_id for service in services for each in with_sidecar(service)}
     for check in checks:

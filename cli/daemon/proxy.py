@@ -115,7 +115,7 @@ async def _serve(address: AgentAddress, plan: Plan, runtime: Runtime, logger: Ac
             agent, clock, partial(_status, feed), supervisor.report, partial(_serves_http, feed)
         )
         running = asyncio.ensure_future(supervisor.run())
-        duties = [
+        tasks = [
             asyncio.ensure_future(feed.run()),
             asyncio.ensure_future(reporter.run()),
             asyncio.ensure_future(report_flows(agent, clock, supervisor.flows)),
@@ -124,10 +124,10 @@ async def _serve(address: AgentAddress, plan: Plan, runtime: Runtime, logger: Ac
         registered: list[asyncio.Task[None]] = []
         if plan.registration is not None:
             registered = [asyncio.ensure_future(stay_registered(agent, clock, plan.registration))]
-            duties += registered
+            tasks += registered
         ended = asyncio.ensure_future(stopping.wait())
         try:
-            await asyncio.wait([ended, running, *duties], return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait([ended, running, *tasks], return_when=asyncio.FIRST_COMPLETED)
             write_stdout("==> Lictor Connect proxy shutdown")
             await cancel_and_wait(*registered)  # deregister first, so no new connections arrive
             supervisor.drain()
@@ -136,9 +136,9 @@ async def _serve(address: AgentAddress, plan: Plan, runtime: Runtime, logger: Ac
                 report_once(agent, supervisor.flows), reporter.report(stopped=True)
             )
         finally:
-            for task in (ended, running, *duties):
+            for task in (ended, running, *tasks):
                 task.cancel()
-            results = await asyncio.gather(running, *duties, return_exceptions=True)
+            results = await asyncio.gather(running, *tasks, return_exceptions=True)
             if admin is not None:
                 admin.close()
     for result in results:

@@ -52,7 +52,7 @@ class Workers:
         self._grace = grace
         self._size = size
         self._memory = shared_memory(size) if size > 1 else None
-        self._together = None if self._memory is None else map_shared_memory(self._memory, 0, size)
+        self._shared = None if self._memory is None else map_shared_memory(self._memory, 0, size)
         self._children: set[_Child] = set()
         asyncio.get_running_loop().add_signal_handler(signal.SIGCHLD, self._reap)
         gc.collect()
@@ -84,8 +84,8 @@ class Workers:
             pid, status = os.waitpid(child.pid, os.WNOHANG)
             if pid:
                 self._children.remove(child)
-                if self._together is not None:
-                    self._together.forget(child.number)
+                if self._shared is not None:
+                    self._shared.forget(child.number)
                 child.code = os.waitstatus_to_exitcode(status)
                 child.ended.set()
 
@@ -126,9 +126,9 @@ def _reset_signals(grace: float) -> None:
         prctl(PR_SET_NAME, b"lictor worker")
 
 
-def _close_all_but(kept: set[int]) -> None:
+def _close_all_but(keep: set[int]) -> None:
     first = 3
-    for fd in sorted(kept):
+    for fd in sorted(keep):
         os.closerange(first, fd)
         first = fd + 1
     os.closerange(first, os.sysconf("SC_OPEN_MAX"))

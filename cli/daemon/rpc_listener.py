@@ -32,10 +32,10 @@ class RPCListener:
 
 async def serve_calls(address: Listen, port: RPCPort, network: Network) -> RPCListener:
     """Listen at ``address``; for ``::``, also on all IPv4 addresses. Raises OSError."""
-    found = RPCListener(await network.serve_stream(port.gate, *address))
+    found = RPCListener(await network.serve_stream(port.multiplexer, *address))
     try:
         for beside in with_ipv4([Listen(address.host, found.address[1])])[1:]:
-            found.add(await network.serve_stream(port.gate, *beside))
+            found.add(await network.serve_stream(port.multiplexer, *beside))
     except OSError:
         await found.close()
         raise

@@ -69,7 +69,7 @@ class RPCPort:
         self._refusals = Rejections(runtime.clock, metrics)
         self.arrivals = AdmissionControl(
             self._refusals,
-            patience=config.limits.rpc_handshake_timeout,
+            handshake_timeout=config.limits.rpc_handshake_timeout,
             per_source=config.limits.rpc_max_conns_per_client,
         )
         self.limiter = RateLimiter(runtime.clock)
@@ -78,7 +78,7 @@ class RPCPort:
         metrics.register(self.limiter)
         self.descriptors = DescriptorBudget(runtime.clock)
         """Shared by all listeners of the agent."""
-        self.gate = PortMultiplexer(self.arrivals, self.security, self.descriptors)
+        self.multiplexer = PortMultiplexer(self.arrivals, self.security, self.descriptors)
         self._raft: ProtocolFactory | None = None
 
     def budgeted(self, runtime: Runtime, priority: Priority) -> Runtime:
@@ -93,10 +93,14 @@ class RPCPort:
 
     def callers(self, datacenter: str = "") -> ConnectionPool:
         """A connection pool for RPC to the servers of ``datacenter``, by default our own."""
-        greeter, clock = self._handshake(RPC, datacenter), self._runtime.clock
+        handshake, clock = self._handshake(RPC, datacenter), self._runtime.clock
         network = SecuredNetwork(self._plain, clock, partial(self._outgoing, datacenter))
         return ConnectionPool(
-            network, clock, greeter, self._refusals, on_other_cluster=self.identity.doubt
+            network,
+            clock,
+            handshake,
+            self._refusals,
+            on_other_cluster=self.identity.request_recheck,
         )
 
     def _outgoing(self, datacenter: str) -> Outgoing | None:
@@ -110,33 +114,33 @@ class RPCPort:
         """A connection pool for certificate requests. It presents no certificate."""
         clock = self._runtime.clock
         network = SecuredNetwork(self._plain, clock, self.security.anonymous)
-        greeter = self._handshake(RPC)
-        return ConnectionPool(network, clock, greeter, self._refusals, AUTO_ENCRYPT_PREFACE)
+        handshake = self._handshake(RPC)
+        return ConnectionPool(network, clock, handshake, self._refusals, AUTO_ENCRYPT_PREFACE)
 
     def open_raft(self, transport: PeerTransport) -> None:
         """Start accepting Raft streams for ``transport``. RPC connections wait."""
         self._raft = transport.accept
-        self.gate.open(raft=self._raft)
+        self.multiplexer.open(raft=self._raft)
 
     def open_rpc(self, server: Server) -> None:
         """Start accepting RPC for ``server``, which must have started: before, it has no state."""
         assert self._raft is not None
-        greeter = self._handshake(RPC)
+        handshake = self._handshake(RPC)
         begin = limited(server.begin, self.limiter, is_leader=lambda: server.raft.is_leader)
 
         def calls(arrival: AdmittedConnection) -> Callee:
-            return Callee(server.handle, greeter, arrival, server, begin)
+            return Callee(server.handle, handshake, arrival, server, begin)
 
         signing = self._serve_auto_encrypt(server) if self._config.auto_encrypt.allow_tls else None
-        self.gate.open(raft=self._raft, calls=calls, auto_encrypt=signing)
+        self.multiplexer.open(raft=self._raft, calls=calls, auto_encrypt=signing)
 
     def _serve_auto_encrypt(self, server: Server) -> ProtocolFactory:
         from .auto_encrypt import only_signing, trust_roots  # loads cryptography
 
         self.security.before_auto_encrypt = lambda: trust_roots(self.security, server.machine.state)
-        handle, greeter = only_signing(server.handle), self._handshake(RPC)
+        handle, handshake = only_signing(server.handle), self._handshake(RPC)
         begin = limited(lambda *_: False, self.limiter, is_leader=lambda: server.raft.is_leader)
-        return lambda arrival: Callee(handle, greeter, arrival, None, begin)
+        return lambda arrival: Callee(handle, handshake, arrival, None, begin)
 
     def apply_config(self, config: AgentConfig) -> None:
         """Apply a reloaded configuration, and reread its TLS files.

@@ -41,7 +41,7 @@ DEFAULT_DNS: Final = 8600
 FIRST_PORT, LAST_PORT = 20_000, 31_900
 """The range for random ports, below the kernel's ephemeral range."""
 
-DRAWS: Final = 500
+PORT_DRAWS: Final = 500
 
 POLL: Final = 0.1
 """Seconds between polls."""
@@ -72,7 +72,7 @@ def free_ports(count: int) -> list[int]:
     chooser = random.SystemRandom()
     with ExitStack() as held:
         ports: list[int] = []
-        for _ in range(DRAWS):
+        for _ in range(PORT_DRAWS):
             if len(ports) == count:
                 return ports
             port = chooser.randrange(FIRST_PORT, LAST_PORT)
@@ -106,8 +106,8 @@ def choose_ports(members: Sequence[Member], *, usual: bool = True) -> dict[str, 
     each = len(Ports.__struct_fields__)
     drawn = free_ports(each * len(members))
     chosen = {
-        one.name: Ports(*drawn[place * each : (place + 1) * each])
-        for place, one in enumerate(members)
+        one.name: Ports(*drawn[position * each : (position + 1) * each])
+        for position, one in enumerate(members)
     }
     for one in members:
         if one.published and usual:

@@ -77,16 +77,16 @@ class DemoContext:
 
     def all_pass(self) -> bool:
         """Whether every instance is healthy."""
-        wanted: dict[str, set[str]] = {}
+        expected: dict[str, set[str]] = {}
         for one in APPS:
-            wanted.setdefault(one.name, set()).add(one.identity)
-        return all(self.are_found(name, those) for name, those in wanted.items())
+            expected.setdefault(one.name, set()).add(one.identity)
+        return all(self.resolves_to(name, those) for name, those in expected.items())
 
-    def has_leader(self, asked: Client) -> bool:
+    def has_leader(self, client: Client) -> bool:
         """Whether an agent responds and knows a leader."""
         self.cluster.check()
         try:
-            return bool(asked.get("/v1/status/leader").value())
+            return bool(client.get("/v1/status/leader").value())
         except AgentError:
             return False
 
@@ -120,7 +120,7 @@ class DemoContext:
         )
         return {entry.service.identity: entry.service.port for entry in entries}
 
-    def are_found(self, service: str, identities: Collection[str]) -> bool:
+    def resolves_to(self, service: str, identities: Collection[str]) -> bool:
         """Whether exactly these instances of ``service`` are found, over HTTP and over DNS.
 
         DNS may be served by a follower that lags the leader briefly.

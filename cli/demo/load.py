@@ -101,7 +101,7 @@ def loading(url: str, *, clients: int = CLIENTS) -> Iterator[Load]:
 
 
 @contextmanager
-def trickling(url: str) -> Iterator[None]:
+def light_load(url: str) -> Iterator[None]:
     """Send a few requests a second to ``url`` until the block ends, and record nothing."""
     over = threading.Event()
 
@@ -116,12 +116,12 @@ def trickling(url: str) -> Iterator[None]:
         over.set()
 
 
-def load_for(url: str, seconds: float, *, least: int = 0) -> Sequence[Request]:
-    """Run the load for ``seconds``, or up to three times as long to reach ``least`` requests."""
+def load_for(url: str, seconds: float, *, min_requests: int = 0) -> Sequence[Request]:
+    """Run the load for ``seconds``, or up to three times as long to reach ``min_requests``."""
     with loading(url) as load:
         for _ in range(3):
             time.sleep(seconds)
-            if len(load.requests) >= least:
+            if len(load.requests) >= min_requests:
                 break
     return load.requests
 

@@ -44,51 +44,51 @@ POLICIES: Final = ("round_robin", "peak_ewma")
 class MeshTour:
     """The steps, in order. ``measured`` has the requests under each policy, for a plot."""
 
-    def __init__(self, scene: DemoContext) -> None:
-        self.scene = scene
-        (self.web,) = scene.instances("web")
-        self.replicas = scene.instances("api")
+    def __init__(self, context: DemoContext) -> None:
+        self.context = context
+        (self.web,) = context.instances("web")
+        self.replicas = context.instances("api")
         self.measured: dict[str, Sequence[Request]] = {}
 
     def start(self) -> None:
         """Start the sidecars, which become ready during the next steps."""
-        scene = self.scene
+        context = self.context
         say("Set their protocol to HTTP, and start a sidecar for each:")
         speak = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
-        scene.run("config write", str(self._write(speak, "http.json")))
-        for sidecar in scene.cluster.sidecars.values():
-            show(f"{scene.program} {' '.join(sidecar.arguments)}")
-        scene.cluster.start_sidecars()
+        context.run("config write", str(self._write(speak, "http.json")))
+        for sidecar in context.cluster.sidecars.values():
+            show(f"{context.program} {' '.join(sidecar.arguments)}")
+        context.cluster.start_sidecars()
 
     def connect(self) -> None:
         """Send a request through the sidecars."""
-        scene = self.scene
-        scene.title(
+        context = self.context
+        context.title(
             "web calls api, and api calls db, through sidecars with mutual TLS",
             "Each service calls a local port. The sidecars discover and authenticate each other.",
         )
-        scene.wait_for("a response from db", lambda: "db-1" in self._ask(), SIDECAR_TIMEOUT)
-        show(f"curl {scene.url(self.web)}/")
+        context.wait_for("a response from db", lambda: "db-1" in self._ask(), SIDECAR_TIMEOUT)
+        show(f"curl {context.url(self.web)}/")
         for line in self._ask().splitlines():
             say(line)
 
     def forbid(self) -> None:
         """Deny and allow traffic, and verify each change."""
-        scene = self.scene
-        scene.title(
+        context = self.context
+        context.title(
             "Intentions take effect immediately",
             "Every api instance denies web within a second, and allows it again just as fast.",
         )
-        scene.run("intention create", "-deny", "web", "api")
+        context.run("intention create", "-deny", "web", "api")
         self._until_web(reaches=False)
-        scene.run("intention check", "web", "api", negative=True)
-        scene.run("intention delete", "web", "api")
+        context.run("intention check", "web", "api", negative=True)
+        context.run("intention delete", "web", "api")
         self._until_web(reaches=True)
 
     def plan(self) -> None:
         """Preview what a draft intention would break."""
-        scene = self.scene
-        scene.title(
+        context = self.context
+        context.title(
             "Preview what an intention would break before you write it",
             "The draft allows only web to call db, but the sidecars have seen api call it.",
         )
@@ -98,18 +98,18 @@ class MeshTour:
             "Sources": [{"Name": "web", "Action": "allow"}, {"Name": "*", "Action": "deny"}],
         }
         path = self._write(draft, "draft.json")
-        scene.wait_for("the sidecars to report their flows", self._has_flows, FLOWS_TIMEOUT)
-        scene.run("intention plan", str(path), negative=True)
+        context.wait_for("the sidecars to report their flows", self._has_flows, FLOWS_TIMEOUT)
+        context.run("intention plan", str(path), negative=True)
         say("The exit code is 2, so a script would stop here. Nothing was written.")
 
     def balance(self) -> None:
         """Slow one replica, and compare the traffic shares under both policies."""
-        scene, slow = self.scene, self.replicas[-1]
-        scene.title(
+        context, slow = self.context, self.replicas[-1]
+        context.title(
             f"{slow.identity} becomes slow, and load balancing avoids it",
             f"With round_robin every third request waits {SLOW} s for it; with peak_ewma few do.",
         )
-        show(f"curl -X POST {scene.url(slow)}/slow")
+        show(f"curl -X POST {context.url(slow)}/slow")
         slow.delay = SLOW
         shares = {}
         for policy in POLICIES:
@@ -118,31 +118,31 @@ class MeshTour:
                 "Name": "api",
                 "LoadBalancer": {"Policy": policy},
             }
-            scene.run("config write", str(self._write(entry, f"{policy}.json")))
+            context.run("config write", str(self._write(entry, f"{policy}.json")))
             for _ in range(ATTEMPTS):
                 shares[policy] = self._share_of(slow, policy)
                 if shares[policy] < MOVED * shares["round_robin"] or policy == "round_robin":
                     break
                 say("Other load on this machine slows all instances; retrying.")
-        show(f"curl -X POST {scene.url(slow)}/fast")
+        show(f"curl -X POST {context.url(slow)}/fast")
         slow.delay = 0.0
         if shares["peak_ewma"] >= MOVED * shares["round_robin"]:
             raise Failure(f"The traffic did not move away from {slow.identity}: {shares}")
 
     def _share_of(self, slow: ExampleService, policy: str) -> float:
         """Measure the fraction of requests that ``slow`` receives."""
-        url = self.scene.url(self.web)
+        url = self.context.url(self.web)
         # Warm up, uncounted, while the new policy reaches the sidecar.
         load_for(url, 1.0)
-        self.measured[policy] = load_for(url, LOAD_SECONDS, least=LOAD_REQUESTS)
+        self.measured[policy] = load_for(url, LOAD_SECONDS, min_requests=LOAD_REQUESTS)
         tally = self._tally(self.measured[policy])
         say(f"{policy:<12} {tally}")
         return tally.shares[slow.identity]
 
     def rotate(self) -> None:
         """Rotate the root certificate under load."""
-        scene = self.scene
-        scene.title(
+        context = self.context
+        context.title(
             "The root certificate is rotated without a failed request",
             "The old root cross-signs the new one, so both are trusted while certificates change.",
         )
@@ -150,8 +150,10 @@ class MeshTour:
         with self.under_load():
             config = {"Provider": "consul", "Config": {"PrivateKeyBits": 384}}
             path = self._write(config, "ca.json")
-            scene.run("connect ca set-config", f"-config-file={path}")
-            scene.wait_for("web's new certificate", lambda: self._serial() != before, LEAF_TIMEOUT)
+            context.run("connect ca set-config", f"-config-file={path}")
+            context.wait_for(
+                "web's new certificate", lambda: self._serial() != before, LEAF_TIMEOUT
+            )
 
     def draw(self, path: Path) -> None:
         """Plot what :meth:`balance` measured."""
@@ -161,7 +163,7 @@ class MeshTour:
     @contextmanager
     def under_load(self) -> Iterator[None]:
         """Keep web under load during the block. Raises Failure if any request fails."""
-        with loading(self.scene.url(self.web)) as load:
+        with loading(self.context.url(self.web)) as load:
             yield
             # A failure may appear shortly after the change.
             time.sleep(AFTERMATH)
@@ -175,9 +177,9 @@ class MeshTour:
 
     def _ask(self) -> str:
         """The response body of web, even if it could not reach api."""
-        self.scene.cluster.check()
+        self.context.cluster.check()
         try:
-            with LOCAL_OPENER.open(f"{self.scene.url(self.web)}/", timeout=ASK_TIMEOUT) as answer:
+            with LOCAL_OPENER.open(f"{self.context.url(self.web)}/", timeout=ASK_TIMEOUT) as answer:
                 return str(answer.read().decode())
         except urllib.error.HTTPError as refused:
             with refused:
@@ -185,7 +187,7 @@ class MeshTour:
 
     def _until_web(self, *, reaches: bool) -> None:
         """Poll until web does or does not reach api, and print how long that took."""
-        scene, clock = self.scene, SystemClock()
+        context, clock = self.context, SystemClock()
         began, answer = clock.now(), ""
 
         def everywhere() -> bool:
@@ -197,28 +199,28 @@ class MeshTour:
                     return False
             return True
 
-        show(f"curl {scene.url(self.web)}/")
+        show(f"curl {context.url(self.web)}/")
         what = "a response from api" if reaches else "web to be denied"
-        scene.wait_for(what, everywhere, HEALTH_TIMEOUT)
+        context.wait_for(what, everywhere, HEALTH_TIMEOUT)
         for line in answer.splitlines():
             say(line)
         say(f"That took {clock.now() - began:.1f} s.")
 
     def _write(self, content: object, name: str) -> Path:
         """Write a JSON file to the demo's directory, and print the equivalent command."""
-        path = self.scene.cluster.directory / name
+        path = self.context.cluster.directory / name
         text = msgspec.json.encode(content).decode()
         show(f"echo '{text}' > {path}")
         path.write_text(text, encoding="utf-8")
         return path
 
     def _has_flows(self) -> bool:
-        flows = self.scene.client.get("/v1/lictor/flows", {"destination": "db"}).value()
+        flows = self.context.client.get("/v1/lictor/flows", {"destination": "db"}).value()
         return bool(flows)
 
     def _serial(self) -> str:
         """The serial number of web's leaf certificate."""
-        leaf = self.scene.client.get("/v1/agent/connect/ca/leaf/web").decode(_Leaf)
+        leaf = self.context.client.get("/v1/agent/connect/ca/leaf/web").decode(_Leaf)
         return leaf.serial
 
 

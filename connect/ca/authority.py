@@ -123,9 +123,10 @@ class Settings:
         if self.intermediate_ttl < MIN_INTERMEDIATE_TTL:
             raise BadSettings("Intermediate Cert TTL must be greater or equal than 3h")
         if self.intermediate_ttl < 3 * self.leaf_ttl:
-            least = _go_hours(3 * self.leaf_ttl)
+            minimum = _go_hours(3 * self.leaf_ttl)
             message = (
-                f"Intermediate Cert TTL must be greater or equal than 3 * LeafCertTTL (>={least})."
+                f"Intermediate Cert TTL must be greater or equal than 3 * LeafCertTTL "
+                f"(>={minimum})."
             )
             raise BadSettings(message)
 
@@ -170,7 +171,7 @@ def new_root(settings: Settings, *, cluster_id: str, label: str, serial: int, no
     if settings.root_certificate:
         certificate = certificates.read_certificate(settings.root_certificate)
         _check_root(certificate, now=now)
-        if not certificates.belong_together(certificate, key):
+        if not certificates.key_matches(certificate, key):
             raise Unusable("the root certificate does not belong to the private key")
         return Root(certificates.certificate_pem(certificate), key_pem)
     pem = certificates.make_root(

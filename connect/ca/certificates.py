@@ -137,7 +137,7 @@ def validity_of(certificate: x509.Certificate) -> Validity:
 
 def fingerprint(certificate: x509.Certificate) -> str:
     """The SHA-1 of the whole certificate, as colon-joined hex."""
-    return colons(certificate.fingerprint(hashes.SHA1()))  # noqa: S303 - an identifier, not for security
+    return colon_hex(certificate.fingerprint(hashes.SHA1()))  # noqa: S303 - an identifier, not for security
 
 
 def key_id(key: PublicKey) -> bytes:
@@ -157,19 +157,19 @@ def public_key_of(certificate: x509.Certificate) -> PublicKey:
     raise Unusable("the certificate's key is neither RSA nor elliptic")
 
 
-def belong_together(certificate: x509.Certificate, key: PrivateKey) -> bool:
+def key_matches(certificate: x509.Certificate, key: PrivateKey) -> bool:
     """Whether ``certificate`` has the public key of ``key``."""
     return _spki(public_key_of(certificate)) == _spki(key.public_key())
 
 
-def colons(data: bytes) -> str:
+def colon_hex(data: bytes) -> str:
     """``data`` as colon-joined lower-case hex."""
     return data.hex(":")
 
 
 def serial_text(serial: int) -> str:
     """A serial number as the API shows it: ``01:0a``."""
-    return colons(serial.to_bytes(max(1, (serial.bit_length() + 7) // 8), "big"))
+    return colon_hex(serial.to_bytes(max(1, (serial.bit_length() + 7) // 8), "big"))
 
 
 # -- requests --------------------------------------------------------------------------------------

@@ -51,10 +51,10 @@ class MeshConnector(aiohttp.TCPConnector):
         if not host.endswith(DOMAIN):
             return await super()._create_connection(req, traces, timeout)
         service, _, datacenter = host.removesuffix(DOMAIN).partition(".")
-        patience = {"timeout": timeout.sock_connect} if timeout.sock_connect else {}
+        timeout_option = {"timeout": timeout.sock_connect} if timeout.sock_connect else {}
         try:
             _, protocol = await self._mesh.open(
-                self._factory, service, datacenter=datacenter, **patience
+                self._factory, service, datacenter=datacenter, **timeout_option
             )
         except MeshFailure as error:
             raise aiohttp.ClientConnectorError(req.connection_key, error) from error

@@ -102,11 +102,11 @@ class Dialer:
             NotReady: the agent has not supplied our identity yet.
         """
         state = self._state
-        wanted = (service, datacenter or state.snapshot.datacenter)
+        expected = (service, datacenter or state.snapshot.datacenter)
 
         def verify(stream: AuthorizedStream) -> ServiceIdentity:
             identity = state.identity_in(stream)
-            if (identity.service, identity.datacenter) != wanted:
+            if (identity.service, identity.datacenter) != expected:
                 raise Unwelcome(f"{identity.uri} and not {service}")
             return identity
 

@@ -13,7 +13,7 @@ from prometheus_client.registry import CollectorRegistry
 
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.config_entries import RequestNormalization
-from lictor.connect.discovery.request_normalization import Rejection, kept_headers, normalize
+from lictor.connect.discovery.request_normalization import Rejection, filter_headers, normalize
 from lictor.connect.intentions import paths
 from lictor.connect.intentions.flows import TCP, Flows
 from lictor.connect.intentions.permissions import AMBIGUOUS, AMBIGUOUS_FIELD, Request
@@ -48,7 +48,7 @@ class MeshListener:
         clock, bounds = state.runtime.clock, state.bounds
         self._arrivals = AdmissionControl(
             Rejections(clock, CollectorRegistry(), metric="lictor_mesh_refused_connections_total"),
-            patience=bounds.handshake_timeout,
+            handshake_timeout=bounds.handshake_timeout,
             per_source=0,
             ungreeted_limit=bounds.max_handshakes,
         )
@@ -90,10 +90,10 @@ class MeshListener:
     ) -> Listener:
         """:meth:`serve` for protocols; for ``requests`` see :meth:`server_context`."""
         context = self.server_context(requests=requests)
-        most = self._state.bounds.max_connections
+        limit = self._state.bounds.max_connections
 
         def incoming() -> asyncio.BaseProtocol:
-            return Incoming(context, factory(), self._arrivals, most=most)
+            return Incoming(context, factory(), self._arrivals, limit=limit)
 
         listener = await self._state.runtime.network.serve_stream(incoming, host, port)
         self._listeners.append(listener)
@@ -132,7 +132,7 @@ class MeshListener:
         its query is read only for a JWT, whose claims the result has. If permissions match on
         paths, an ambiguous path is denied, and so is one whose segments are changed by
         normalization, because the framework routes by the raw path. Ambiguous headers are denied
-        likewise, and so are those that permissions match on but :meth:`kept_headers` drops. An
+        likewise, and so are those that permissions match on but :meth:`filter_headers` drops. An
         allowed request counts against the service's rate limits.
 
         A request that is not allowed should be answered with the ``status`` of the result.
@@ -151,16 +151,18 @@ class MeshListener:
             reason, location = result
             status = 307 if location else 400
             return Admission(allowed=False, reason=reason, status=status, location=location)
-        kept, target = result
+        filtered, target = result
         rbac, rewritten = state.rbac, target.as_written != sent.as_written
-        if (target.ambiguous or target.moved or rewritten) and rbac.looks_at_paths(source):
+        if (target.ambiguous or target.moved or rewritten) and rbac.matches_on_path(source):
             return Admission(allowed=False, reason=AMBIGUOUS)
-        dropped = {name.lower().replace("_", "-") for name, _ in set(given) - set(kept)}
-        if rbac.has_ambiguous_header(source, kept) or not dropped.isdisjoint(rbac.fields(source)):
+        dropped = {name.lower().replace("_", "-") for name, _ in set(given) - set(filtered)}
+        if rbac.has_ambiguous_header(source, filtered) or not dropped.isdisjoint(
+            rbac.fields(source)
+        ):
             return Admission(allowed=False, reason=AMBIGUOUS_FIELD)
-        request = Request(method=method, path=target.path, headers=_together(kept))
+        request = Request(method=method, path=target.path, headers=_join_repeated(filtered))
         clock = state.runtime.clock
-        tokens = rbac.jwt.tokens(target.text, kept, now=clock.wall()) if rbac.jwt else None
+        tokens = rbac.jwt.tokens(target.text, filtered, now=clock.wall()) if rbac.jwt else None
         admission = rbac.permit(source, request, tokens)
         self._note(source, admission, HTTP, request)
         if admission.allowed and (why := state.limiter.refusal(request, clock.now())):
@@ -169,7 +171,7 @@ class MeshListener:
 
     def kept_headers(self, headers: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
         """The headers of a request that the ``mesh`` entry lets the application see."""
-        return kept_headers(self._normalization(), tuple(headers.items()))
+        return filter_headers(self._normalization(), tuple(headers.items()))
 
     def peer_of(self, connection: asyncio.StreamWriter | asyncio.BaseTransport) -> ServiceIdentity:
         """The identity of the peer.
@@ -194,7 +196,7 @@ class MeshListener:
 
     def _admission(self, source: str, *, requests: bool) -> Admission:
         rbac = self._state.rbac
-        return rbac.may_ask(source) if requests else rbac.admit(source)
+        return rbac.admit_http(source) if requests else rbac.admit(source)
 
     def _reauthorize(self) -> None:
         """Revoke connections that are no longer allowed; a stale policy revokes none."""
@@ -223,7 +225,7 @@ class MeshListener:
         )
 
 
-def _together(headers: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
+def _join_repeated(headers: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
     """Join repeated headers (RFC 9110, section 5.3), so that no value hides another."""
     found: dict[str, str] = {}
     for name, value in headers:

@@ -13,14 +13,14 @@ from lictor.connect.discovery.chain import Chain, ChainResolver, Node
 from lictor.connect.proxycfg.snapshot import Upstream
 
 
-def order_for(upstream: Upstream, rng: Random) -> tuple[str, ...]:
+def failover_order(upstream: Upstream, rng: Random) -> tuple[str, ...]:
     """The cluster names for one connection; the first cluster with endpoints is used."""
     chain = upstream.chain
     return upstream.order if chain is None else _end(chain, rng).targets
 
 
-def orders(upstream: Upstream) -> Iterator[tuple[str, ...]]:
-    """Every order that :func:`order_for` can return."""
+def failover_orders(upstream: Upstream) -> Iterator[tuple[str, ...]]:
+    """Every order that :func:`failover_order` can return."""
     if upstream.chain is None:
         yield upstream.order
         return

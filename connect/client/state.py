@@ -36,7 +36,7 @@ from lictor.registry.acl.auth.provider_keys import load_key_set
 from lictor.runtime.interfaces import Runtime
 
 from .errors import NotReady
-from .routing import order_for, orders
+from .routing import failover_order, failover_orders
 from .tls import AuthorizedStream, Unwelcome
 
 log = structlog.get_logger("mesh")
@@ -74,15 +74,15 @@ class MeshState:
         self.on_policy: Callable[[], None] = lambda: None
         self._followed: OrderedDict[Name, float] = OrderedDict()
         """Per upstream, the time until which missing endpoints may still arrive."""
-        self._ways: dict[Name, dict[tuple[str, ...], EndpointSelector]] = {}
+        self._selectors: dict[Name, dict[tuple[str, ...], EndpointSelector]] = {}
         self._contexts: Contexts | None = None
         self._snapshot: Snapshot | None = None
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
         self._feed = ConfigWatcher(
             agent,
             runtime.clock,
             runtime.rng,
-            self._wanted(),
+            self._desired_spec(),
             self._take,
             bounds=bounds,
             fail_closed_after=fail_closed_after,
@@ -156,19 +156,19 @@ class MeshState:
         """
         clock, rng = self.runtime.clock, self.runtime.rng
         self._follow(name)
-        patience = min(self._followed[name], until)
+        deadline = min(self._followed[name], until)
         while (upstream := self._upstream(name)) is None or not _any_endpoint(upstream):
-            if not await self._next(patience):
+            if not await self._next(deadline):
                 break
         if upstream is None:
             upstream = Upstream(name=name[0], datacenter=name[1], bind=NO_ADDRESS)
-        order = order_for(upstream, rng)
-        ways = self._ways.setdefault(name, {})
-        if order not in ways:
-            ways[order] = EndpointSelector(
+        order = failover_order(upstream, rng)
+        selectors = self._selectors.setdefault(name, {})
+        if order not in selectors:
+            selectors[order] = EndpointSelector(
                 clock.now, rng, msgspec.structs.replace(upstream, order=order)
             )
-        return ways[order]
+        return selectors[order]
 
     # -- internals ---------------------------------------------------------------------------------
 
@@ -177,11 +177,11 @@ class MeshState:
             self._followed[name] = self.runtime.clock.now() + ENDPOINTS_TIMEOUT
             if len(self._followed) > MAX_WATCHED:
                 gone, _ = self._followed.popitem(last=False)
-                self._ways.pop(gone, None)
-            self._feed.want(self._wanted())
+                self._selectors.pop(gone, None)
+            self._feed.want(self._desired_spec())
         self._followed.move_to_end(name)
 
-    def _wanted(self) -> ProxySpec:
+    def _desired_spec(self) -> ProxySpec:
         return ProxySpec(
             proxy_id=self.service,
             service=self.service,
@@ -197,7 +197,7 @@ class MeshState:
 
     async def _next(self, until: float) -> bool:
         """Wait for the next snapshot; return whether one arrived."""
-        return await self.runtime.clock.wait(self._news, until=until)
+        return await self.runtime.clock.wait(self._changed, until=until)
 
     def _take(self, snapshot: Snapshot) -> None:
         """Apply ``snapshot``."""
@@ -213,13 +213,13 @@ class MeshState:
         if snapshot.native_rate_limits != self.limiter.limits:
             self.limiter = RateLimiter(snapshot.native_rate_limits)
         for upstream in snapshot.upstreams:
-            ways = self._ways.get((upstream.name, upstream.datacenter), {})
-            for order in set(ways) - set(orders(upstream)):
-                del ways[order]
-            for order, way in ways.items():
+            selectors = self._selectors.get((upstream.name, upstream.datacenter), {})
+            for order in set(selectors) - set(failover_orders(upstream)):
+                del selectors[order]
+            for order, way in selectors.items():
                 way.update(msgspec.structs.replace(upstream, order=order))
-        news, self._news = self._news, asyncio.Event()
-        news.set()
+        changed, self._changed = self._changed, asyncio.Event()
+        changed.set()
 
 
 def _any_endpoint(upstream: Upstream) -> bool:

@@ -28,20 +28,20 @@ class Incoming(SecureStream):
         inner: asyncio.BaseProtocol,
         arrivals: AdmissionControl,
         *,
-        most: int,
+        limit: int,
     ) -> None:
-        """``arrivals`` holds all inbound streams, at most ``most``."""
+        """``arrivals`` holds all inbound streams, at most ``limit``."""
         super().__init__(
             context, inner, server_side=True, failed=self._refused, ready=self._authorized
         )
         self._arrivals = arrivals
-        self._most = most
+        self._limit = limit
         self._arrival: AdmittedConnection | None = None
 
     @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         accepted = cast("asyncio.Transport", transport)  # as in src/lictor/runtime/tls.py
-        if len(self._arrivals) >= self._most:
+        if len(self._arrivals) >= self._limit:
             accepted.abort()
             return
         self._arrival = self._arrivals.admit(accepted)

@@ -116,7 +116,7 @@ def compile_chain(
 
 
 @dataclass(frozen=True, slots=True)
-class _Place:
+class _TargetKey:
     """The fields that identify a target."""
 
     service: str
@@ -151,7 +151,7 @@ class _Compiler:
         override = self.overrides.protocol
         # an override to tcp disables routing and splitting, leaving only the resolver
         routable = not override or override in HTTP_LIKE
-        start = self._assemble() if routable else self._resolver(self._place(self.service, ""))
+        start = self._assemble() if routable else self._resolver(self._target_key(self.service, ""))
         protocol = self.protocol
         if override and override != protocol:
             self.customized.add("protocol")
@@ -172,7 +172,7 @@ class _Compiler:
 
     # -- protocols ---------------------------------------------------------------------------------
 
-    def _meet(self, service: str) -> None:
+    def _check_protocol(self, service: str) -> None:
         """Reject a service whose protocol differs from the first one's."""
         if service in self.met:
             return
@@ -201,7 +201,7 @@ class _Compiler:
         router = self.entries.router(self.service)
         if router is None:
             return self._splitter_or_resolver(self.service)
-        self._meet(self.service)
+        self._check_protocol(self.service)
         name = f"{self.service}.{NAMESPACE}"
         self.path[f"router:{name}"] = None
         routes = []
@@ -209,13 +209,13 @@ class _Compiler:
             destination = route.destination or traffic.RouteDestination()
             service = destination.service or self.service
             if destination.service_subset:
-                onward = self._resolver(self._place(service, destination.service_subset))
+                onward = self._resolver(self._target_key(service, destination.service_subset))
             else:
                 onward = self._splitter_or_resolver(service)
             mirrored = ""
             if (mirror := destination.mirror) is not None:
-                place = self._place(mirror.service or self.service, mirror.service_subset)
-                mirrored = self._resolver(place)
+                key = self._target_key(mirror.service or self.service, mirror.service_subset)
+                mirrored = self._resolver(key)
             routes.append(ChainRoute(definition=route, next_node=onward, mirror_node=mirrored))
         return self._add(Node(type="router", name=name, routes=tuple(routes)))
 
@@ -238,7 +238,7 @@ class _Compiler:
         """Build the node of ``service``; yields each child service and is sent its node."""
         splitter = self.entries.splitter(service)
         if splitter is None:
-            return self._resolver(self._place(service, ""))
+            return self._resolver(self._target_key(service, ""))
         key = f"splitter:{service}.{NAMESPACE}"
         if key in self.path:
             shown = " -> ".join([*self.path, key])
@@ -251,7 +251,7 @@ class _Compiler:
         for split in splitter.splits or ():
             name = split.service or service
             if name == service or split.service_subset:
-                onward = self._resolver(self._place(name, split.service_subset))
+                onward = self._resolver(self._target_key(name, split.service_subset))
             else:
                 onward = yield name
             given = split if split.request_headers or split.response_headers else None
@@ -260,12 +260,12 @@ class _Compiler:
         name = f"{service}.{NAMESPACE}"
         return self._add(Node(type="splitter", name=name, splits=tuple(splits)))
 
-    def _resolver(self, place: _Place, *, is_failover: bool = False) -> str:
-        place, resolver = self._resolved(place)
-        key = f"resolver:{place.id}"
+    def _resolver(self, target_key: _TargetKey, *, is_failover: bool = False) -> str:
+        target_key, resolver = self._resolved(target_key)
+        key = f"resolver:{target_key.id}"
         if key in self.nodes and not is_failover:
             return key
-        target = self._target(place, resolver)
+        target = self._target(target_key, resolver)
         if is_failover:
             return target
         timeout = self._connect_timeout(resolver)
@@ -276,68 +276,68 @@ class _Compiler:
             connect_timeout=timeout,
             request_timeout=resolver.request_timeout if resolver else "",
             target=target,
-            failover=self._failover(place, resolver),
+            failover=self._failover(target_key, resolver),
         )
         balancer = resolver.load_balancer if resolver else None
         return self._add(
-            Node(type="resolver", name=place.id, resolver=shown, load_balancer=balancer)
+            Node(type="resolver", name=target_key.id, resolver=shown, load_balancer=balancer)
         )
 
     def _connect_timeout(self, resolver: traffic.ServiceResolver | None) -> GoDuration:
-        wanted = self.overrides.connect_timeout
-        overridden = wanted and not wanted.startswith("-")
-        return GoDuration(wanted) if overridden else _own_timeout(resolver)
+        override = self.overrides.connect_timeout
+        overridden = override and not override.startswith("-")
+        return GoDuration(override) if overridden else _own_timeout(resolver)
 
-    def _resolved(self, place: _Place) -> tuple[_Place, traffic.ServiceResolver | None]:
-        """Follow redirects and default subsets from ``place``; also return the final resolver."""
+    def _resolved(self, key: _TargetKey) -> tuple[_TargetKey, traffic.ServiceResolver | None]:
+        """Follow redirects and default subsets from ``key``; also return the final resolver."""
         seen: dict[str, None] = {}
         while True:
             self._step()
-            self._meet(place.service)
-            if place.id in seen:
-                shown = " -> ".join([*seen, place.id])
+            self._check_protocol(key.service)
+            if key.id in seen:
+                shown = " -> ".join([*seen, key.id])
                 message = f"detected circular resolver redirect: [{shown}]"
                 raise NoChain(message)
-            seen[place.id] = None
-            resolver = self.entries.resolver(place.service)
+            seen[key.id] = None
+            resolver = self.entries.resolver(key.service)
             if resolver is None:
-                if place.subset:
-                    raise NoChain(_no_subset(place))
-                return place, None
+                if key.subset:
+                    raise NoChain(_no_subset(key))
+                return key, None
             if resolver.redirect is not None:
-                after = _redirected(place, resolver.redirect)
-                if after != place:
-                    place = after
+                after = _redirected(key, resolver.redirect)
+                if after != key:
+                    key = after
                     continue
-            if not place.subset and resolver.default_subset:
-                place = _Place(place.service, resolver.default_subset, place.datacenter)
+            if not key.subset and resolver.default_subset:
+                key = _TargetKey(key.service, resolver.default_subset, key.datacenter)
                 seen.clear()
                 continue
-            if place.subset and place.subset not in resolver.subsets:
-                raise NoChain(_no_subset(place))
-            return place, resolver
+            if key.subset and key.subset not in resolver.subsets:
+                raise NoChain(_no_subset(key))
+            return key, resolver
 
-    def _target(self, place: _Place, resolver: traffic.ServiceResolver | None) -> str:
-        if place.id in self.targets:
-            return place.id
-        defaults = self.entries.defaults(place.service)
+    def _target(self, key: _TargetKey, resolver: traffic.ServiceResolver | None) -> str:
+        if key.id in self.targets:
+            return key.id
+        defaults = self.entries.defaults(key.service)
         sni = service_sni(
-            place.service,
-            subset=place.subset,
-            datacenter=place.datacenter,
+            key.service,
+            subset=key.subset,
+            datacenter=key.datacenter,
             trust_domain=self.trust_domain,
         )
         external = defaults.external_sni if defaults else ""
         if external and resolver:
-            _check_external(place.service, resolver)
-        subset = resolver.subsets.get(place.subset) if resolver else None
-        self.targets[place.id] = Target(
-            id=place.id,
-            service=place.service,
-            service_subset=place.subset,
+            _check_external(key.service, resolver)
+        subset = resolver.subsets.get(key.subset) if resolver else None
+        self.targets[key.id] = Target(
+            id=key.id,
+            service=key.service,
+            service_subset=key.subset,
             namespace=NAMESPACE,
-            datacenter=place.datacenter,
-            mesh_gateway=MeshGateway() if external else self._mesh_gateway(place, defaults),
+            datacenter=key.datacenter,
+            mesh_gateway=MeshGateway() if external else self._mesh_gateway(key, defaults),
             subset=subset or traffic.Subset(),
             external=bool(external),
             sni=external or sni,
@@ -345,7 +345,7 @@ class _Compiler:
             prioritize_by_locality=self._locality(resolver),
             connect_timeout=self._connect_timeout(resolver),
         )
-        return place.id
+        return key.id
 
     def _locality(
         self, resolver: traffic.ServiceResolver | None
@@ -355,8 +355,8 @@ class _Compiler:
         shared = self.entries.proxy_defaults()
         return shared.prioritize_by_locality if shared else None
 
-    def _mesh_gateway(self, place: _Place, defaults: ServiceDefaults | None) -> MeshGateway:
-        if place.datacenter == self.home:
+    def _mesh_gateway(self, key: _TargetKey, defaults: ServiceDefaults | None) -> MeshGateway:
+        if key.datacenter == self.home:
             return MeshGateway()
         shared = self.entries.proxy_defaults()
         mode = (defaults.mesh_gateway.mode if defaults else "") or (
@@ -368,19 +368,19 @@ class _Compiler:
         return MeshGateway(mode=mode)
 
     def _failover(
-        self, place: _Place, resolver: traffic.ServiceResolver | None
+        self, key: _TargetKey, resolver: traffic.ServiceResolver | None
     ) -> ChainFailover | None:
         if resolver is None:
             return None
-        given = resolver.failover.get(place.subset) or resolver.failover.get(WILDCARD)
+        given = resolver.failover.get(key.subset) or resolver.failover.get(WILDCARD)
         if given is None:
             return None
         found = []
-        for onward in _failover_places(place, given):
-            if onward == place:
+        for onward in _failover_keys(key, given):
+            if onward == key:
                 continue
             target = self._resolver(onward, is_failover=True)
-            if target != place.id:
+            if target != key.id:
                 found.append(target)
         shared = self.entries.proxy_defaults()
         policy = given.policy or (shared.failover_policy if shared else None)
@@ -401,8 +401,8 @@ class _Compiler:
         }
         return struct_hash(GoStruct("", fields))[:8]
 
-    def _place(self, service: str, subset: str) -> _Place:
-        return _Place(service, subset, self.datacenter)
+    def _target_key(self, service: str, subset: str) -> _TargetKey:
+        return _TargetKey(service, subset, self.datacenter)
 
     def _add(self, node: Node) -> str:
         self._step()
@@ -451,29 +451,29 @@ def _check_external(service: str, resolver: traffic.ServiceResolver) -> None:
             raise NoChain(message)
 
 
-def _redirected(place: _Place, redirect: traffic.Redirect) -> _Place:
-    service = redirect.service or place.service
-    subset = redirect.service_subset or (place.subset if service == place.service else "")
-    return _Place(service, subset, redirect.datacenter or place.datacenter)
+def _redirected(key: _TargetKey, redirect: traffic.Redirect) -> _TargetKey:
+    service = redirect.service or key.service
+    subset = redirect.service_subset or (key.subset if service == key.service else "")
+    return _TargetKey(service, subset, redirect.datacenter or key.datacenter)
 
 
-def _failover_places(place: _Place, given: traffic.Failover) -> list[_Place]:
+def _failover_keys(key: _TargetKey, given: traffic.Failover) -> list[_TargetKey]:
     if given.targets:
-        return [_elsewhere(place, target) for target in given.targets]
-    service = given.service or place.service
-    subset = given.service_subset or (place.subset if service == place.service else "")
-    where = given.datacenters or (place.datacenter,)
-    return [_Place(service, subset, datacenter) for datacenter in where]
+        return [_failover_key(key, target) for target in given.targets]
+    service = given.service or key.service
+    subset = given.service_subset or (key.subset if service == key.service else "")
+    where = given.datacenters or (key.datacenter,)
+    return [_TargetKey(service, subset, datacenter) for datacenter in where]
 
 
-def _elsewhere(place: _Place, target: traffic.FailoverTarget) -> _Place:
-    service = target.service or place.service
-    subset = target.service_subset or (place.subset if service == place.service else "")
-    return _Place(service, subset, target.datacenter or place.datacenter)
+def _failover_key(key: _TargetKey, target: traffic.FailoverTarget) -> _TargetKey:
+    service = target.service or key.service
+    subset = target.service_subset or (key.subset if service == key.service else "")
+    return _TargetKey(service, subset, target.datacenter or key.datacenter)
 
 
-def _no_subset(place: _Place) -> str:
-    return f'service "{place.service}" does not have a subset named "{place.subset}"'
+def _no_subset(key: _TargetKey) -> str:
+    return f'service "{key.service}" does not have a subset named "{key.subset}"'
 
 
 def _rest(service: str) -> traffic.Route:

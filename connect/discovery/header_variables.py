@@ -51,8 +51,8 @@ def _port(address: str) -> str:
 
 def _header(headers: Sequence[tuple[str, str]], names: str) -> str:
     """The value of the first of ``names``, which question marks separate, that is present."""
-    for wanted in names.lower().split("?"):
-        if values := [value for name, value in headers if name.lower() == wanted]:
+    for candidate in names.lower().split("?"):
+        if values := [value for name, value in headers if name.lower() == candidate]:
             return ",".join(values)
     return ""
 
@@ -102,9 +102,11 @@ def expand(value: str, facts: RequestFacts) -> str:
     """``value`` with its variables replaced. Unknown ones stay as they are written."""
 
     def replacement(found: re.Match[str]) -> str:
-        name, argument, most = found.groups()
+        name, argument, max_length = found.groups()
         if name not in VALUES:
             return found[0]
-        return CONTROL.sub("", VALUES[name](facts, argument or ""))[: int(most) if most else None]
+        return CONTROL.sub("", VALUES[name](facts, argument or ""))[
+            : int(max_length) if max_length else None
+        ]
 
     return VARIABLE.sub(replacement, value)

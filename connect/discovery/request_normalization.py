@@ -27,7 +27,7 @@ class Rejection(NamedTuple):
     location: str = ""
 
 
-def kept_headers(settings: RequestNormalization | None, headers: Headers) -> Headers:
+def filter_headers(settings: RequestNormalization | None, headers: Headers) -> Headers:
     """``headers`` without those that ``settings`` drop."""
     if settings is None or settings.headers_with_underscores_action != "DROP_HEADER":
         return headers
@@ -43,7 +43,7 @@ def normalize(
     rejects = settings.headers_with_underscores_action == "REJECT_REQUEST"
     if rejects and any("_" in name for name, _ in headers):
         return Rejection("a header name contains an underscore")
-    headers = kept_headers(settings, headers)
+    headers = filter_headers(settings, headers)
     path, action = target.raw or target.path, settings.path_with_escaped_slashes_action
     if _ESCAPED_SLASH.search(path):
         if action == "REJECT_REQUEST":

@@ -330,7 +330,7 @@ def in_chain(chain: Chain, protocol: str) -> Iterator[Use]:
 def without_locality(chain: Chain) -> Iterator[Use]:
     """The further uses in ``chain`` for a caller whose locality is unknown."""
     for target in chain.targets.values():
-        if (wanted := target.prioritize_by_locality) and wanted.mode == "failover":
+        if (prioritize := target.prioritize_by_locality) and prioritize.mode == "failover":
             yield Use(NO_LOCALITY, f"PrioritizeByLocality of {target.service}")
 
 

@@ -143,8 +143,8 @@ class Tokens:
         for reference in requirement.providers:
             try:
                 claims = self._token(reference.name.lower()).claims
-                for wanted in reference.verify_claims:
-                    _check_claim(claims, wanted)
+                for required in reference.verify_claims:
+                    _check_claim(claims, required)
             except InvalidToken as error:
                 reasons.append(f"provider {reference.name}: {error}")
             else:
@@ -200,8 +200,8 @@ def _tokens_at(location: Location, query: str, headers: Headers) -> list[str]:
     return [value.strip().strip('"') for key, _, value in cookies if key.strip() == name]
 
 
-def _values(headers: Headers, wanted: str) -> list[str]:
-    return [value for name, value in headers if name.lower() == wanted]
+def _values(headers: Headers, header: str) -> list[str]:
+    return [value for name, value in headers if name.lower() == header]
 
 
 def _check_registered(claims: Mapping[str, Any], provider: JWTProvider, now: float) -> None:
@@ -220,12 +220,12 @@ def _check_registered(claims: Mapping[str, Any], provider: JWTProvider, now: flo
         raise InvalidToken("the token is for another audience (aud)")
 
 
-def _check_claim(claims: Mapping[str, Any], wanted: ClaimVerification) -> None:
+def _check_claim(claims: Mapping[str, Any], required: ClaimVerification) -> None:
     found: Any = claims
-    for key in wanted.path:
+    for key in required.path:
         found = found.get(key) if isinstance(found, Mapping) else None
-    if not _has(found, wanted.value):
-        raise InvalidToken(f'the claim {".".join(wanted.path)} is not "{wanted.value}"')
+    if not _has(found, required.value):
+        raise InvalidToken(f'the claim {".".join(required.path)} is not "{required.value}"')
 
 
 def _has(claim: object, value: str) -> bool:

@@ -123,10 +123,10 @@ def _width(name: str, namespace: str) -> int:
 
 def ordered(rules: Iterable[RuleT]) -> list[RuleT]:
     """``rules`` in evaluation order: by precedence, then source, then destination."""
-    return sorted(rules, key=order)
+    return sorted(rules, key=sort_key)
 
 
-def order(rule: Rule) -> tuple[int, str, str, str, str]:
+def sort_key(rule: Rule) -> tuple[int, str, str, str, str]:
     """The sort key of :func:`ordered`."""
     return (-_rank(rule), rule.source_ns, rule.source, rule.destination_ns, rule.destination)
 
@@ -161,7 +161,7 @@ def matching(
     )
 
 
-def is_about(rule: Rule, namespace: str, source: str) -> bool:
+def applies_to(rule: Rule, namespace: str, source: str) -> bool:
     """Whether ``rule`` applies to ``source``, case-sensitively."""
     return rule.source in {source, WILDCARD} and rule.source_ns in {namespace, WILDCARD}
 
@@ -189,7 +189,7 @@ def decide(
     """
     rule = _deciding(rules, (source_ns, source), (destination_ns, destination))
     if rule is None or not rule.permissions or request is None:
-        verdict = _outright(rule, default_allow, index)
+        verdict = _l4_verdict(rule, default_allow, index)
     else:
         verdict = _by_permission(rule, first_match(rule.permissions, request), default_allow, index)
     for requirement in _required(verdict):
@@ -213,10 +213,10 @@ def providers_in(jwt: JWTRequirement | None, permissions: Iterable[Permission] |
 
 def _required(verdict: Verdict) -> tuple[JWTRequirement, ...]:
     """The JWT requirements on which an allowing ``verdict`` depends."""
-    rule, place = verdict.rule, verdict.permission
+    rule, position = verdict.rule, verdict.permission
     if rule is None or not verdict.allowed:
         return ()
-    own = None if place is None else (rule.permissions or ())[place].jwt
+    own = None if position is None else (rule.permissions or ())[position].jwt
     return tuple(filter(None, (rule.jwt, own))) if rule.jwt or own else ()
 
 
@@ -236,11 +236,11 @@ def possible_verdicts(
     """Every verdict that :func:`decide` could return for a request like ``seen``."""
     rule = _deciding(rules, (DEFAULT_NS, source), (DEFAULT_NS, destination))
     if rule is None or not rule.permissions:
-        found = [_outright(rule, default_allow, index)]
+        found = [_l4_verdict(rule, default_allow, index)]
     else:
         found = [
-            _by_permission(rule, place, default_allow, index)
-            for place in possible_matches(rule.permissions, seen)
+            _by_permission(rule, position, default_allow, index)
+            for position in possible_matches(rule.permissions, seen)
         ]
     return found + [
         _without_jwt(each, "flows do not record tokens") for each in found if _required(each)
@@ -253,10 +253,10 @@ def _deciding(
     """The first rule that matches the source and destination, each given with its namespace."""
     namespace, name = destination
     among = matching(rules, by="destination", name=name, namespace=namespace)
-    return next((rule for rule in among if is_about(rule, *source)), None)
+    return next((rule for rule in among if applies_to(rule, *source)), None)
 
 
-def _outright(rule: Rule | None, default_allow: bool, index: int) -> Verdict:  # noqa: FBT001
+def _l4_verdict(rule: Rule | None, default_allow: bool, index: int) -> Verdict:  # noqa: FBT001
     """The verdict without evaluating HTTP permissions."""
     if rule is None:
         return Verdict(default_allow, None, 0, index)
@@ -268,13 +268,13 @@ def _outright(rule: Rule | None, default_allow: bool, index: int) -> Verdict:  #
 
 def _by_permission(
     rule: Rule,
-    place: int | None,
+    position: int | None,
     default_allow: bool,  # noqa: FBT001
     index: int,
 ) -> Verdict:
-    """The verdict of the permission at index ``place``, or the default if none matched."""
+    """The verdict of the permission at index ``position``, or the default if none matched."""
     rank = _rank(rule)
-    if place is None:
+    if position is None:
         return Verdict(default_allow, rule, rank, index, layer=7)
-    allowed = (rule.permissions or ())[place].action == "allow"
-    return Verdict(allowed, rule, rank, index, permission=place, layer=7)
+    allowed = (rule.permissions or ())[position].action == "allow"
+    return Verdict(allowed, rule, rank, index, permission=position, layer=7)

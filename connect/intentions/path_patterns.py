@@ -64,12 +64,12 @@ def matches(http: HTTPPermission, seen: Seen) -> bool | None:
 
 def possible_matches(permissions: tuple[Permission, ...], seen: Seen) -> Iterator[int | None]:
     """Every result that ``first_match`` could return for a request like ``seen``."""
-    for place, permission in enumerate(permissions):
+    for position, permission in enumerate(permissions):
         if permission.http is None:
             continue
         found = matches(permission.http, seen)
         if found is not False:
-            yield place
+            yield position
         if found:
             return
     yield None

@@ -135,13 +135,13 @@ def _unescaped(match: re.Match[str]) -> str:
 
 def _resolved(path: str) -> str:
     """Resolve empty and dot segments; ``..`` at the root stays at the root."""
-    kept: list[str] = []
+    resolved: list[str] = []
     segments = path.split("/")[1:]
     for segment in segments:
         if segment == "..":
-            if kept:
-                kept.pop()
+            if resolved:
+                resolved.pop()
         elif segment not in {"", "."}:
-            kept.append(segment)
+            resolved.append(segment)
     within = segments[-1] in {"", ".", ".."}
-    return "/" + "/".join(kept) + ("/" if within and kept else "")
+    return "/" + "/".join(resolved) + ("/" if within and resolved else "")

@@ -123,13 +123,13 @@ class Request(Record, frozen=True, kw_only=True):
 
 def first_match(permissions: tuple[Permission, ...], request: Request) -> int | None:
     """The index of the first permission that matches ``request``, or ``None``."""
-    for place, permission in enumerate(permissions):
+    for position, permission in enumerate(permissions):
         if permission.http is not None and permission.http.matches(request):
-            return place
+            return position
     return None
 
 
-def look_at_paths(permissions: Iterable[Permission]) -> bool:
+def match_on_path(permissions: Iterable[Permission]) -> bool:
     """Whether any permission matches on the path."""
     return any(
         one.http is not None

@@ -56,7 +56,7 @@ def changes(
     after: Iterable[Rule],
     default_allow: bool,
 ) -> list[Change]:
-    """Changes to ``flows`` (see :func:`together`), in order, if ``after`` replaces ``before``."""
+    """Sorted changes to ``flows`` (see :func:`merge_flows`) if ``after`` replaces ``before``."""
     old, new = _Rules(before), _Rules(after)
     found: list[Change] = []
     for flow in flows:
@@ -83,7 +83,7 @@ class _Rules:
         return [rule for pair in pairs for rule in self._by_pair.get(pair, ())]
 
 
-def together(flows: Iterable[Flow]) -> list[Flow]:
+def merge_flows(flows: Iterable[Flow]) -> list[Flow]:
     """``flows``, merging those that differ only in whether they were allowed."""
     found: dict[tuple[str, ...], Flow] = {}
     for flow in flows:
@@ -93,7 +93,7 @@ def together(flows: Iterable[Flow]) -> list[Flow]:
     return list(found.values())
 
 
-def in_order(found: Iterable[Change]) -> list[Change]:
+def sort_changes(found: Iterable[Change]) -> list[Change]:
     """``found``, most severe and most frequent first."""
     return sorted(
         found,

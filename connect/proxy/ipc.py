@@ -115,13 +115,13 @@ class Frames:
     def __init__(self) -> None:
         self._buffer = bytearray()
 
-    def feed(self, piece: bytes) -> list[bytes]:
-        """Add ``piece`` and return the bodies of the completed frames.
+    def feed(self, chunk: bytes) -> list[bytes]:
+        """Add ``chunk`` and return the bodies of the completed frames.
 
         Raises:
             BadFrame: a length prefix exceeds the limit.
         """
-        self._buffer += piece
+        self._buffer += chunk
         whole = []
         while len(self._buffer) >= HEADER_BYTES:
             size = int.from_bytes(self._buffer[:HEADER_BYTES], "big")

@@ -131,7 +131,7 @@ async def watch(
 async def _ask(agent: Agent, question: Question, since: str) -> Reply:
     try:
         return await agent.request(
-            "GET", question.path, _asked(question, since), timeout=WAIT * 17 / 16 + GRACE
+            "GET", question.path, _query_parameters(question, since), timeout=WAIT * 17 / 16 + GRACE
         )
     except AgentRefusal as refusal:
         # Consul 1.8 does not know the newer kinds of config entries
@@ -141,7 +141,7 @@ async def _ask(agent: Agent, question: Question, since: str) -> Reply:
         raise
 
 
-def _asked(question: Question, since: str) -> dict[str, str]:
+def _query_parameters(question: Question, since: str) -> dict[str, str]:
     query = dict(question.query)
     if question.every:
         return query

@@ -43,17 +43,17 @@ class KeySets:
 
     def follow(self, group: asyncio.TaskGroup, providers: Iterable[JWTProvider]) -> None:
         """Start and cancel loading to match ``providers``."""
-        wanted = {each.name: each for each in providers}
+        desired = {each.name: each for each in providers}
         for name, (source, task) in tuple(self._tasks.items()):
-            if name not in wanted or wanted[name].json_web_key_set != source:
+            if name not in desired or desired[name].json_web_key_set != source:
                 task.cancel()
                 del self._tasks[name]
                 self.keys.pop(name, None)
                 self.failing.pop(name, None)
                 self.pending.discard(name)
-        for name in wanted.keys() - self._tasks.keys():
-            task = group.create_task(self._refresh(wanted[name]))
-            self._tasks[name] = (wanted[name].json_web_key_set, task)
+        for name in desired.keys() - self._tasks.keys():
+            task = group.create_task(self._refresh(desired[name]))
+            self._tasks[name] = (desired[name].json_web_key_set, task)
             self.pending.add(name)
 
     async def _refresh(self, provider: JWTProvider) -> None:

@@ -34,44 +34,50 @@ class Redirection:
     exclude_uids: tuple[str, ...] = ()
 
 
-def restore_input(wanted: Redirection, version: int, hooks: list[str]) -> str:
+def restore_input(redirection: Redirection, version: int, hooks: list[str]) -> str:
     """The input of ``iptables-restore --noflush`` for IP ``version``, adding ``hooks``.
 
     Declaring a chain empties it, so this replaces earlier rules in one step.
     """
-    networks = [each for each in wanted.exclude_outbound_cidrs if each.version == version]
+    networks = [each for each in redirection.exclude_outbound_cidrs if each.version == version]
     rules = [
         # without --syn, a connection that is already open would be redirected in midstream
-        f"{REDIRECT} -p tcp --syn -j REDIRECT --to-ports {wanted.outbound_port}",
-        f"{IN_REDIRECT} -p tcp --syn -j REDIRECT --to-ports {wanted.inbound_port}",
+        f"{REDIRECT} -p tcp --syn -j REDIRECT --to-ports {redirection.outbound_port}",
+        f"{IN_REDIRECT} -p tcp --syn -j REDIRECT --to-ports {redirection.inbound_port}",
         *(
             f"{OUTPUT} -m owner --uid-owner {uid} -j RETURN"
-            for uid in (wanted.proxy_uid, *wanted.exclude_uids)
+            for uid in (redirection.proxy_uid, *redirection.exclude_uids)
         ),
-        *(f"{OUTPUT} -p tcp --dport {port} -j RETURN" for port in wanted.exclude_outbound_ports),
+        *(
+            f"{OUTPUT} -p tcp --dport {port} -j RETURN"
+            for port in redirection.exclude_outbound_ports
+        ),
         *(
             f"{OUTPUT} -d {network} -j RETURN"
             for network in ("127.0.0.0/8" if version == 4 else "::1/128", *networks)
         ),
         f"{OUTPUT} -j {REDIRECT}",
-        *(f"{INBOUND} -p tcp --dport {port} -j RETURN" for port in wanted.exclude_inbound_ports),
+        *(
+            f"{INBOUND} -p tcp --dport {port} -j RETURN"
+            for port in redirection.exclude_inbound_ports
+        ),
         f"{INBOUND} -p tcp -j {IN_REDIRECT}",
-        *_dns_rules(wanted, version),
+        *_dns_rules(redirection, version),
         *hooks,
     ]
     chains = (f":{name} - [0:0]" for name in (INBOUND, IN_REDIRECT, OUTPUT, REDIRECT, DNS))
     return "\n".join(["*nat", *chains, *(f"-A {rule}" for rule in rules), "COMMIT", ""])
 
 
-def _dns_rules(wanted: Redirection, version: int) -> list[str]:
+def _dns_rules(redirection: Redirection, version: int) -> list[str]:
     """As in Consul: an address alone gets all queries; with a port, only its own move there."""
-    address = wanted.dns_ip or (IPv4Address("127.0.0.1") if wanted.dns_port else None)
+    address = redirection.dns_ip or (IPv4Address("127.0.0.1") if redirection.dns_port else None)
     if address is None or address.version != version:
         return []
     match, target = "", str(address)
-    if wanted.dns_port:
+    if redirection.dns_port:
         match = f" -d {address}"
-        target = f"{address if version == 4 else f'[{address}]'}:{wanted.dns_port}"
+        target = f"{address if version == 4 else f'[{address}]'}:{redirection.dns_port}"
     return [
         f"{DNS} -p {protocol}{match} --dport 53 -j DNAT --to-destination {target}"
         for protocol in ("udp", "tcp")

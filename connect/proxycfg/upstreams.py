@@ -192,8 +192,8 @@ def _prioritized(
     endpoints: tuple[Endpoint, ...], target: Target, own: Locality
 ) -> tuple[Endpoint, ...]:
     """``endpoints`` with their priority for a caller in ``own``, if the target asks for it."""
-    wanted = target.prioritize_by_locality
-    if wanted is None or wanted.mode != "failover" or own == Locality():
+    prioritize = target.prioritize_by_locality
+    if prioritize is None or prioritize.mode != "failover" or own == Locality():
         return endpoints
     return tuple(
         msgspec.structs.replace(

@@ -159,9 +159,9 @@ class ConfigWatcher:
             rejected=self._rejected,
         )
 
-    def want(self, wanted: ProxySpec) -> None:
+    def want(self, spec: ProxySpec) -> None:
         """Replace the proxy definition. Only for a watcher that was given a fixed one."""
-        self._responses.spec = wanted
+        self._responses.spec = spec
         self._settled = False
         self._watches.changed.set()
 
@@ -339,11 +339,11 @@ class ConfigWatcher:
         return not settings.get("ACLsEnabled") or settings.get("ACLDefaultPolicy") != "deny"
 
     async def _probe_default(self) -> bool | None:
-        wanted, roots = self._responses.spec, self._responses.roots
-        if wanted is None or roots is None:
+        spec, roots = self._responses.spec, self._responses.roots
+        if spec is None or roots is None:
             return None
         unknown = ServiceIdentity(roots.trust_domain, "none", uuid4(self._rng))
-        body = {"Target": wanted.service, "ClientCertURI": unknown.uri, "ClientCertSerial": ""}
+        body = {"Target": spec.service, "ClientCertURI": unknown.uri, "ClientCertSerial": ""}
         reply = await self._agent.request(
             "POST",
             "/v1/agent/connect/authorize",

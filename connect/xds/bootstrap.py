@@ -101,7 +101,7 @@ def bootstrap(options: Options) -> JSON:
     }
     if options.token:
         agent["initial_metadata"] = [{"key": TOKEN_HEADER, "value": options.token}]
-    patient = ADS | {"initial_fetch_timeout": "0s"}  # not ready before it is configured
+    blocking_ads = ADS | {"initial_fetch_timeout": "0s"}  # not ready before it is configured
     document: JSON = {
         "admin": _admin(options),
         "node": {
@@ -119,8 +119,8 @@ def bootstrap(options: Options) -> JSON:
         "stats_sinks": [*_stats_sinks(options), *_extra(config, "envoy_extra_stats_sinks_json")],
         "stats_config": _stats_config(options),
         "dynamic_resources": {
-            "lds_config": patient,
-            "cds_config": patient,
+            "lds_config": blocking_ads,
+            "cds_config": blocking_ads,
             "ads_config": {
                 "api_type": "DELTA_GRPC",
                 "transport_api_version": "V3",

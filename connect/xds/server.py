@@ -51,7 +51,7 @@ MAX_TEXT: Final = 1024
 FIRST_REQUEST_TIMEOUT: Final = 10.0
 MAX_CLOSED: Final = 64
 """Streams that the agent closed, kept for the status until their proxy connects again."""
-CLOSED_FOR: Final = 120.0
+CLOSED_RETENTION: Final = 120.0
 """Seconds after which they are forgotten: a proxy that still runs retries much sooner."""
 
 
@@ -137,7 +137,9 @@ class XDSServer:
     def streams(self) -> list[StreamStatus]:
         """The open streams, and those that the agent closed last."""
         found = [each.status() for sessions in self._sessions.values() for each in sessions]
-        found += (each for at, each in self._closed.values() if self._clock.now() < at + CLOSED_FOR)
+        found += (
+            each for at, each in self._closed.values() if self._clock.now() < at + CLOSED_RETENTION
+        )
         return sorted(found, key=lambda each: each.proxy_id)
 
     async def close(self) -> None:

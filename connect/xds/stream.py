@@ -216,24 +216,24 @@ class Stream:
         needs_clusters = self.delta and type_url in {LISTENER, ROUTES}
         return not (needs_clusters and self._is_busy(CLUSTER))  # I2
 
-    def _wanted(self, type_url: str) -> dict[str, Resource]:
+    def _subscribed(self, type_url: str) -> dict[str, Resource]:
         """The subscribed resources that exist; fallbacks stand in for rejected ones."""
         assert self._resources is not None
         subscription, existing = self.subscriptions[type_url], self._resources[type_url]
         names = existing.keys() if subscription.wildcard else subscription.names & existing.keys()
-        wanted = {name: existing[name] for name in sorted(names)}
+        subscribed = {name: existing[name] for name in sorted(names)}
         for name, rejection in list(subscription.rejected.items()):
-            resource = wanted.get(name)
+            resource = subscribed.get(name)
             if resource is None or resource.version != rejection.version:
                 del subscription.rejected[name]
             elif resource.fallback is not None:
-                wanted[name] = resource.fallback
-        return wanted
+                subscribed[name] = resource.fallback
+        return subscribed
 
     def _changed(self, type_url: str) -> list[Resource]:
         held = self.subscriptions[type_url].held
-        wanted = self._wanted(type_url)
-        return [each for name, each in wanted.items() if held.get(name) != each.version]
+        subscribed = self._subscribed(type_url)
+        return [each for name, each in subscribed.items() if held.get(name) != each.version]
 
     def _updates(self, type_url: str, now: float) -> list[Response]:
         subscription, changed = self.subscriptions[type_url], self._changed(type_url)
@@ -260,8 +260,8 @@ class Stream:
 
     def _remove(self, type_url: str) -> tuple[str, ...]:
         """The names to report as removed or missing; they count as reported."""
-        subscription, wanted = self.subscriptions[type_url], self._wanted(type_url)
-        gone = (subscription.held.keys() | subscription.names) - wanted.keys()
+        subscription, subscribed = self.subscriptions[type_url], self._subscribed(type_url)
+        gone = (subscription.held.keys() | subscription.names) - subscribed.keys()
         removed = tuple(sorted(name for name in gone if subscription.held.get(name) != ""))
         for name in gone:
             subscription.held.pop(name, None)
@@ -272,15 +272,15 @@ class Stream:
     def _state_of_the_world(
         self, type_url: str, changed: list[Resource], now: float
     ) -> list[Response]:
-        subscription, wanted = self.subscriptions[type_url], self._wanted(type_url)
+        subscription, subscribed = self.subscriptions[type_url], self._subscribed(type_url)
         subscription.dirty = False
         complete = type_url in WILDCARD_TYPES  # for these, leaving a resource out removes it
-        removes = complete and bool(subscription.held.keys() - wanted.keys())
+        removes = complete and bool(subscription.held.keys() - subscribed.keys())
         if not (changed or removes or subscription.owed):
             return []
         nonce = self._response(type_url, changed, now).nonce
-        subscription.held = {name: each.version for name, each in wanted.items()}
-        return [Response(type_url, nonce, tuple(wanted.values() if complete else changed))]
+        subscription.held = {name: each.version for name, each in subscribed.items()}
+        return [Response(type_url, nonce, tuple(subscribed.values() if complete else changed))]
 
     def _response(self, type_url: str, resources: list[Resource], now: float) -> Response:
         subscription = self.subscriptions[type_url]

@@ -165,14 +165,14 @@ class Election:
             return True  # the leader from before the restart is unknown, but may hold a lease
         return core.leader is not None and core.election_elapsed < core.config.election_ticks
 
-    def dismiss(self, message: RequestVote | PreVote) -> None:
+    def reject_non_member(self, message: RequestVote | PreVote) -> None:
         """On the leader, reply with Goodbye to a candidate that is not a member."""
         core = self._core
         leadership = core.leadership
         if leadership is not None and message.sender not in leadership.progress:
             core.send(Goodbye(core.id, message.sender, core.term, "no member of this cluster"))
 
-    def consider(self, message: RequestVote | PreVote) -> None:
+    def on_vote_request(self, message: RequestVote | PreVote) -> None:
         """Grant or refuse a vote. Learners vote too: they may have been promoted unknowingly."""
         core = self._core
         free = core.vote == 0 and core.leader is None

@@ -191,17 +191,17 @@ class Core:
         self._count_tick()
         return True
 
-    def quiet_ticks(self, most: int) -> int:
-        """The number of coming ticks that only advance timers; at most ``most``."""
+    def quiet_ticks(self, limit: int) -> int:
+        """The number of coming ticks that only advance timers; at most ``limit``."""
         leadership = self.leadership
         if leadership is not None:
             left = self.config.election_ticks - self.election_elapsed
             left = min(left, leadership.ticks_to_heartbeat(left))
         elif self.is_storing_vote:
-            return most  # V4
+            return limit  # V4
         else:
-            left = self.election.ticks_to_campaign(most + 1)
-        return max(0, min(most, left - 1))
+            left = self.election.ticks_to_campaign(limit + 1)
+        return max(0, min(limit, left - 1))
 
     def miss_ticks(self, count: int) -> None:
         """Report ticks lost to a stall. They advance the heartbeat timer, and no other.
@@ -479,7 +479,7 @@ class Core:
             self._on_older_term(message)
             return
         if isinstance(message, (RequestVote, PreVote)):
-            self.election.consider(message)
+            self.election.on_vote_request(message)
             return
         handler = self.STEPS[self.role].get(type(message))
         if handler is not None:
@@ -490,7 +490,7 @@ class Core:
         if isinstance(message, RequestVote | PreVote):
             forced = isinstance(message, RequestVote) and message.transfer
             if not forced and self.election.keeps_a_lease():
-                self.election.dismiss(message)
+                self.election.reject_non_member(message)
                 return False
         if isinstance(message, PreVote):
             return True
@@ -520,7 +520,7 @@ class Core:
         if not self.detect_conflict(message.index, message.term):
             self.add_read(ReadState(message.context, message.index))
 
-    def _on_rival(self, message: AppendEntries | Heartbeat) -> None:
+    def _on_second_leader(self, message: AppendEntries | Heartbeat) -> None:
         """End a term that has two leaders, because a voter's storage was rolled back."""
         self.become_follower(message.term + 1, None)
 
@@ -558,8 +558,8 @@ class Core:
         Role.PRE_CANDIDATE: _CANDIDATE_STEPS,
         Role.CANDIDATE: _CANDIDATE_STEPS,
         Role.LEADER: {
-            AppendEntries: _on_rival,
-            Heartbeat: _on_rival,
+            AppendEntries: _on_second_leader,
+            Heartbeat: _on_second_leader,
             AppendEntriesReply: _lead_append_reply,
             HeartbeatReply: _lead_heartbeat_reply,
             ReadIndex: _lead_read_index,

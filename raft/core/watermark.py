@@ -95,8 +95,8 @@ class Summary(msgspec.Struct, frozen=True):
         if entries:
             position = Position(entries[-1].term, entries[-1].index)
             if configurations[-1][0] >= entries[0].index:
-                kept = [each for each in configurations[1:] if each[0] < entries[0].index]
-                configurations = (configurations[0], *kept)
+                retained = [each for each in configurations[1:] if each[0] < entries[0].index]
+                configurations = (configurations[0], *retained)
             change = int(EntryKind.CHANGE)
             for entry in entries:
                 if entry.kind == change:

@@ -31,13 +31,15 @@ PERIOD: Final = 60.0
 
 
 class CatchupThrottle:
-    """Decides how long a member pauses. It never pauses while ``is_wanted``, such as by readers."""
+    """Decides how long a member pauses. It never pauses while ``has_waiters``, such as readers."""
 
-    def __init__(self, config: RaftConfig, clock: Clock, *, is_wanted: Callable[[], bool]) -> None:
+    def __init__(
+        self, config: RaftConfig, clock: Clock, *, has_waiters: Callable[[], bool]
+    ) -> None:
         self._clock = clock
-        self._is_wanted = is_wanted
+        self._has_waiters = has_waiters
         self._batch = config.max_append_entries
-        self._standstill = 2 * config.heartbeat_ticks * config.tick_interval
+        self._idle_timeout = 2 * config.heartbeat_ticks * config.tick_interval
         self.missed = 0
         """The highest index that was committed while this member lagged by more than a batch."""
         self._committed = 0
@@ -65,9 +67,9 @@ class CatchupThrottle:
         now = self._clock.now()
         if (
             index > self.missed  # P1
-            or now - self._advanced > self._standstill  # P2
+            or now - self._advanced > self._idle_timeout  # P2
             or now - self._began > MAX_THROTTLE  # P3
-            or self._is_wanted()
+            or self._has_waiters()
         ):
             return 0.0
         if self._clock.is_crowded():

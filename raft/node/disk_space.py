@@ -21,12 +21,12 @@ IDLE_BEFORE_CHECKPOINT = 1.0
 
 
 class DiskSpace:
-    """The free space of a member's disk, which counts as full below ``least`` bytes."""
+    """The free space of a member's disk, which counts as full below ``min_free`` bytes."""
 
-    def __init__(self, storage: Storage, thread: StorageThread, *, least: int) -> None:
+    def __init__(self, storage: Storage, thread: StorageThread, *, min_free: int) -> None:
         self._storage = storage
         self._thread = thread
-        self._least = least
+        self._min_free = min_free
         self._next_check = 0.0
         self.is_short = False
         """Whether the disk is almost full, as of the last check."""
@@ -52,7 +52,7 @@ class DiskSpace:
             return storage.free_bytes(), storage.disk_bytes()
 
         free, size = await self._thread.run(check)
-        was_short, self.is_short = self.is_short, free < min(self._least, size // LARGEST_SHARE)
+        was_short, self.is_short = self.is_short, free < min(self._min_free, size // LARGEST_SHARE)
         if self.is_short and not was_short:
             log.error("disk is almost full", free_bytes=free)
             return True

@@ -115,7 +115,7 @@ class Driver:
         self.proposals = Proposals(loop)
         self.reads = reads
         self._waiters = ApplyWaiters(loop)
-        self.throttle = CatchupThrottle(config, clock, is_wanted=self._is_wanted)
+        self.throttle = CatchupThrottle(config, clock, has_waiters=self._has_waiters)
         self.snapshots = Snapshotter(
             config,
             storage,
@@ -142,7 +142,7 @@ class Driver:
             clock,
             metrics,
             core=lambda: self.core,
-            has_chores=self._has_chores,
+            has_periodic_tasks=self._has_periodic_tasks,
             wake=self.wakeup.set,
         )
         self.writer = LogWriter(
@@ -153,7 +153,7 @@ class Driver:
             on_full=self._on_full_disk,
             log=lambda: self.core.log,
         )
-        self.space = DiskSpace(storage, thread, least=config.min_free_bytes)
+        self.space = DiskSpace(storage, thread, min_free=config.min_free_bytes)
         self.freshness = Freshness()
         self.loaded_index = core.log.last_index if core.lost is None else inf
         """The most that was applied before the start: the end of the log, unless it lost some."""
@@ -218,7 +218,7 @@ class Driver:
     def unreachable(self, member: int) -> None:
         """Report that the last messages to ``member`` may be lost."""
         self.core.report_unreachable(member)
-        if not self.snapshots.is_asked_by(member):
+        if not self.snapshots.is_fetched_by(member):
             self.core.report_snapshot(member, installed=False)  # the offer may be lost, too
         self.wakeup.set()
 
@@ -308,7 +308,7 @@ class Driver:
             self.wakeup.set()
         if self._ticker.take():
             core.tick()
-            self._run_chores(now)
+            self._run_periodic_tasks(now)
         self._follow_leadership()
         if core.leader != self._followed:
             self._followed = core.leader
@@ -353,10 +353,10 @@ class Driver:
         if not self.closing and not self.writer.in_flight:  # else sent when the write ends
             self._send(flush=True)
 
-    def _has_chores(self, now: float) -> bool:
+    def _has_periodic_tasks(self, now: float) -> bool:
         return bool(self.reads) or bool(self._waiters) or self.space.is_due(now)
 
-    def _run_chores(self, now: float) -> None:
+    def _run_periodic_tasks(self, now: float) -> None:
         self.reads.requeue(now, after=self._config.election_timeout)
         if self._waiters:
             self._waiters.expire(now)
@@ -387,7 +387,7 @@ class Driver:
 
     # -- applying and snapshots ------------------------------------------------------------------
 
-    def _is_wanted(self) -> bool:
+    def _has_waiters(self) -> bool:
         """Whether anything waits for committed entries to be applied here."""
         return self.core.leadership is not None or bool(self.reads or self._waiters) or self.closing
 
@@ -397,7 +397,7 @@ class Driver:
         That competes with the writing thread for the GIL, so a follower does it only for readers or
         once the write proves slow.
         """
-        return self._is_wanted() or self.writer.elapsed(self._clock.now()) > SLOW_WRITE
+        return self._has_waiters() or self.writer.elapsed(self._clock.now()) > SLOW_WRITE
 
     async def _apply_meanwhile(self) -> None:
         """Apply what was committed since the write in flight began."""

@@ -132,11 +132,11 @@ class Reads:
     def __init__(self, loop: asyncio.AbstractEventLoop, *, first: int) -> None:
         self._loop = loop
         self._new: list[_Read] = []
-        self._asked: dict[int, list[_Read]] = {}
+        self._in_flight: dict[int, list[_Read]] = {}
         self._context = first
 
     def __bool__(self) -> bool:
-        return bool(self._new or self._asked)
+        return bool(self._new or self._in_flight)
 
     def add(self, deadline: float) -> asyncio.Future[int]:
         """Queue a read whose index must be known by ``deadline``."""
@@ -160,30 +160,30 @@ class Reads:
                 waiting.append(read)
         if waiting:
             self._context += 1
-            self._asked[self._context] = waiting
+            self._in_flight[self._context] = waiting
             with suppress(NotLeader):  # there may be a leader before their deadline
                 core.read_index(self._context)
 
     def answer(self, states: Iterable[ReadState]) -> None:
         """Resolve the reads whose index is known."""
         for state in states:
-            for read in self._asked.pop(state.context, ()):
+            for read in self._in_flight.pop(state.context, ()):
                 if not read.future.done():
                     read.future.set_result(state.index)
 
     def requeue(self, now: float, *, after: float) -> None:
         """Requeue the requests that are older than ``after`` seconds: they may be lost."""
-        for context, reads in list(self._asked.items()):
+        for context, reads in list(self._in_flight.items()):
             if now - reads[0].started > after:
-                self._new.extend(self._asked.pop(context))
+                self._new.extend(self._in_flight.pop(context))
 
     def abort(self) -> None:
         """Fail every read with NotLeader."""
-        for reads in [self._new, *self._asked.values()]:
+        for reads in [self._new, *self._in_flight.values()]:
             for read in reads:
                 _fail(read.future, NotLeader(None))
         self._new = []
-        self._asked.clear()
+        self._in_flight.clear()
 
 
 class ApplyWaiters:

@@ -157,9 +157,9 @@ class Node:
 
     def _on_conflict(self) -> None:
         self._expected_cluster = self.cluster_id
-        self._restart = asyncio.get_running_loop().create_task(self._start_over())
+        self._restart = asyncio.get_running_loop().create_task(self._reset_after_conflict())
 
-    async def _start_over(self) -> None:
+    async def _reset_after_conflict(self) -> None:
         """Set aside a log that conflicts with the leader's, and catch up from an empty state."""
         driver, storage = self._driver, self._storage
         reason = driver.core.conflict
@@ -180,13 +180,13 @@ class Node:
             # the leader's term may not be stored yet
             hard = HardState(driver.core.term, driver.core.vote, driver.core.log.applied)
             await self._thread.run(lambda: storage.save(hard, []))
-            place, recovered = await self._thread.run(lambda: storage.set_aside(reason))
+            path, recovered = await self._thread.run(lambda: storage.set_aside(reason))
             self._started = await self._drive(recovered)
         except StorageError as error:
             self.failed.set_result(StorageError(f"{reason}; its files were not set aside: {error}"))
             return
         swap()
-        log.error("raft files set aside; catching up with the leader", files_moved_to=place)
+        log.error("raft files set aside; catching up with the leader", files_moved_to=path)
 
     def _confirm_freshness(self, leads: bool) -> None:  # noqa: FBT001 - the listener signature
         if leads:
@@ -408,13 +408,13 @@ class Node:
     async def snapshot_piece(
         self, member: int, header: SnapshotHeader, offset: int, size: int
     ) -> bytes:
-        """Read a piece of the snapshot that ``member`` fetches.
+        """Read a chunk of the snapshot that ``member`` fetches.
 
         Raises:
             StorageError: the snapshot no longer exists.
         """
         now = self._clock.now()
-        return await self._driver.snapshots.piece(member, header, offset, size, now=now)
+        return await self._driver.snapshots.read_chunk(member, header, offset, size, now=now)
 
     def address_of(self, member: int) -> str | None:
         """``host:port`` of ``member``: from :meth:`introduce`, or else from the configuration."""

@@ -91,14 +91,14 @@ class Snapshotter:
         self._throttle = throttle
         self.latest = latest
         """The current snapshot."""
-        most = disk_bytes // DISK_SHARE
-        self._snapshot_bytes = min(config.snapshot_bytes, most)
-        self._trailing_bytes = min(config.trailing_bytes, most // 2)
+        limit = disk_bytes // DISK_SHARE
+        self._snapshot_bytes = min(config.snapshot_bytes, limit)
+        self._trailing_bytes = min(config.trailing_bytes, limit // 2)
         self.is_taking = False
         self.is_fetching = False
         """Whether a fetch is running; a second offer is not fetched meanwhile."""
         self._pull: asyncio.Future[None] | None = None
-        self._asked: dict[int, float] = {}
+        self._fetched_at: dict[int, float] = {}
         self._begun: dict[int, SnapshotHeader] = {}
         """The snapshot that each follower began to fetch last."""
         self.is_damaged = False
@@ -168,8 +168,8 @@ class Snapshotter:
             if core.leadership is not None:
                 # a follower that is catching up needs the log after its snapshot
                 needed = core.leadership.needed(index)
-                most = self._snapshot_bytes // 2  # so that the next snapshot is not due at once
-                bound = core.log.trailing(index, entries=index, size_bytes=most)
+                limit = self._snapshot_bytes // 2  # so that the next snapshot is not due at once
+                bound = core.log.trailing(index, entries=index, size_bytes=limit)
                 compact_to = min(compact_to, max(needed, bound))
             await self._thread.run(
                 lambda: self._storage.keep_snapshot(header, compact_to=compact_to)
@@ -239,7 +239,7 @@ class Snapshotter:
         whole = False
         self._pull = pull = asyncio.ensure_future(
             transport.fetch_snapshot(
-                member, header, lambda piece: self._thread.aside(lambda: incoming.write(piece))
+                member, header, lambda chunk: self._thread.aside(lambda: incoming.write(chunk))
             )
         )
         try:
@@ -253,7 +253,7 @@ class Snapshotter:
             self._pull = None
             await self._thread.aside(incoming.finish if whole else incoming.abandon)
 
-    async def piece(
+    async def read_chunk(
         self, member: int, header: SnapshotHeader, offset: int, size: int, *, now: float
     ) -> bytes:
         """Bytes of a snapshot that ``member`` fetches.
@@ -263,7 +263,7 @@ class Snapshotter:
         Raises:
             StorageError: there is no such snapshot any more, or it is damaged.
         """
-        self._asked[member] = now
+        self._fetched_at[member] = now
         is_suspect = offset == 0 and self._begun.get(member) == header == self.latest
         if offset == 0:
             self._begun[member] = header
@@ -281,20 +281,20 @@ class Snapshotter:
                 log.warning("replacing a damaged snapshot", error=str(error))
             raise
 
-    def is_asked_by(self, member: int) -> bool:
-        """Whether ``member`` has fetched a piece recently."""
-        return member in self._asked
+    def is_fetched_by(self, member: int) -> bool:
+        """Whether ``member`` has fetched a chunk recently."""
+        return member in self._fetched_at
 
     def expire_offers(self, core: Core, now: float) -> None:
         """Probe a follower again that was offered a snapshot and does not fetch it."""
         leadership = core.leadership
         if leadership is None:
-            self._asked.clear()
+            self._fetched_at.clear()
             self._begun.clear()
             return
         for member, progress in leadership.progress.items():
             if progress.state is not ProgressState.SNAPSHOT:
-                self._asked.pop(member, None)
-            elif now - self._asked.setdefault(member, now) > FETCH_TIMEOUT:
-                del self._asked[member]
+                self._fetched_at.pop(member, None)
+            elif now - self._fetched_at.setdefault(member, now) > FETCH_TIMEOUT:
+                del self._fetched_at[member]
                 leadership.snapshot_ended(member, installed=False)

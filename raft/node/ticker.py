@@ -23,8 +23,8 @@ log = structlog.get_logger("raft")
 class Ticker:
     """Produces the ticks of one member, and calls ``wake`` when the driver must take one.
 
-    ``core`` is a function because bootstrapping replaces the core. ``has_chores`` says whether the
-    driver needs the next tick even if it is quiet.
+    ``core`` is a function because bootstrapping replaces the core. ``has_periodic_tasks`` says
+    whether the driver needs the next tick even if it is quiet.
     """
 
     def __init__(
@@ -34,7 +34,7 @@ class Ticker:
         metrics: RaftMetrics,
         *,
         core: Callable[[], Core],
-        has_chores: Callable[[float], bool],
+        has_periodic_tasks: Callable[[float], bool],
         wake: Callable[[], None],
     ) -> None:
         self._config = config
@@ -42,7 +42,7 @@ class Ticker:
         self._clock = clock
         self._metrics = metrics
         self._core = core
-        self._has_chores = has_chores
+        self._has_periodic_tasks = has_periodic_tasks
         self._wake = wake
         self._counted = 0.0
         """The time up to which ticks are counted."""
@@ -81,7 +81,7 @@ class Ticker:
             self.count_quiet(now)
             self._core().miss_ticks(int(max(0.0, now - due) / interval))
             self._counted = now
-            if self._is_due or self._has_chores(now) or not self._core().tick_quietly():
+            if self._is_due or self._has_periodic_tasks(now) or not self._core().tick_quietly():
                 self._is_due = True
                 self._wake()
 

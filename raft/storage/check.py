@@ -240,7 +240,7 @@ def _read(directory: Path) -> _Database:
         with found.noting_fault():
             found.entries.extend(schema.entries(db))
         schema.check_structure(db)
-        if any(not header.startswith(wanted, offset) for offset, wanted in _HEADER.items()):
+        if any(not header.startswith(expected, offset) for offset, expected in _HEADER.items()):
             raise CorruptStorage("its header is damaged")
     return found
 

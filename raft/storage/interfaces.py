@@ -15,7 +15,7 @@ from lictor.raft.messages import Entry, HardState, SnapshotHeader, TermStart, is
 
 from .snapshot_files import Encoder
 
-SNAPSHOTS_KEPT: Final = 2
+SNAPSHOTS_RETAINED: Final = 2
 
 DIVERGED: Final = "diverged-"
 """Begins the name of a directory with files that conflicted with the leader's log."""
@@ -217,15 +217,15 @@ def salvage(
     replaced; the leader detects that as for any follower.
     """
     base = last = position_of(snapshot, ())
-    kept: list[Entry] = []
+    retained: list[Entry] = []
     for entry in entries:
-        if entry.index <= base.last_index and not kept:
+        if entry.index <= base.last_index and not retained:
             continue
         if entry.index != last.last_index + 1 or entry.term < last.term or not is_intact(entry):
             break
-        kept.append(entry)
+        retained.append(entry)
         last = Position(entry.term, entry.index)
     hard = mark.raised(hard)
     vote = hard.vote if hard.term >= last.term else 0
     hard = HardState(max(hard.term, last.term), vote, base.last_index)
-    return Recovered(mark.node_id, hard, snapshot, kept, replace(mark, recovering=True))
+    return Recovered(mark.node_id, hard, snapshot, retained, replace(mark, recovering=True))

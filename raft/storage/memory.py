@@ -16,7 +16,7 @@ from lictor.raft.membership import Configuration
 from lictor.raft.messages import Entry, HardState, SnapshotHeader, size_of
 
 from .interfaces import (
-    SNAPSHOTS_KEPT,
+    SNAPSHOTS_RETAINED,
     CommitNote,
     Recovered,
     check_recovered,
@@ -74,19 +74,19 @@ class _Incoming:
     ) -> None:
         self._staged = staged
         self._header = header
-        self._pieces: list[bytes] = []
+        self._chunks: list[bytes] = []
 
     def write(self, piece: bytes) -> None:
-        self._pieces.append(piece)
+        self._chunks.append(piece)
 
     def finish(self) -> None:
         header = self._header
-        if max(1, sum(map(len, self._pieces))) != header.size:
+        if max(1, sum(map(len, self._chunks))) != header.size:
             raise CorruptStorage(f"the snapshot at {header.index} has another size")
-        self._staged[header.term, header.index] = tuple(self._pieces)
+        self._staged[header.term, header.index] = tuple(self._chunks)
 
     def abandon(self) -> None:
-        self._pieces.clear()
+        self._chunks.clear()
 
 
 Transaction = Callable[[DiskImage], None]
@@ -243,19 +243,19 @@ class MemoryStorage:
 
     def save(self, hard: HardState | None, entries: Sequence[Entry]) -> None:
         """Replace the log from the first index of ``entries`` on, and the hard state."""
-        kept = tuple(entries)
+        retained = tuple(entries)
 
         def write(state: DiskImage) -> None:
-            if kept:
-                state.truncate(kept[0].index)
-                for entry in kept:
+            if retained:
+                state.truncate(retained[0].index)
+                for entry in retained:
                     state.log[entry.index] = entry
-                state.last = kept[-1].index
+                state.last = retained[-1].index
             if hard is not None:
                 state.hard = hard
-            state.summary = state.summary.saved(hard, kept)
+            state.summary = state.summary.saved(hard, retained)
 
-        self._transact(write, size=size_of(kept))
+        self._transact(write, size=size_of(retained))
 
     def write_snapshot(
         self, index: int, term: int, configuration: Configuration, encoder: Encoder
@@ -280,7 +280,7 @@ class MemoryStorage:
 
         def write(state: DiskImage) -> None:
             state.snapshots[header.index] = (header, chunks)
-            for old in sorted(state.snapshots)[:-SNAPSHOTS_KEPT]:
+            for old in sorted(state.snapshots)[:-SNAPSHOTS_RETAINED]:
                 del state.snapshots[old]
             state.compact(min(min(state.snapshots), compact_to))
 
@@ -289,8 +289,8 @@ class MemoryStorage:
     def install_snapshot(self, header: SnapshotHeader, hard: HardState) -> None:
         """Replace the log and all snapshots by ``header``."""
         name = (header.term, header.index)
-        kept = self._live.snapshots.get(header.index, (header, ()))[1]  # on a retry
-        chunks = self._staged.get(name, kept) if header.size else ()
+        retained = self._live.snapshots.get(header.index, (header, ()))[1]  # on a retry
+        chunks = self._staged.get(name, retained) if header.size else ()
 
         def write(state: DiskImage) -> None:
             state.log.clear()

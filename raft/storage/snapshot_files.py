@@ -30,7 +30,7 @@ Encoder = Callable[[Write], None]
 MAGIC = b"lictor-snapshot-1\n"
 RECORD_LIMIT = 1024 * 1024
 """Maximum size of a record, in bytes."""
-RECORD_GOAL = 64 * 1024
+RECORD_TARGET_BYTES = 64 * 1024
 """Smaller writes are buffered into records of this size, in bytes."""
 
 SYNC_BYTES = 2 * 1024 * 1024
@@ -84,7 +84,7 @@ class _Records:
     def write(self, chunk: bytes) -> None:
         self._gathered.append(chunk)
         self._gathered_bytes += len(chunk)
-        if self._gathered_bytes >= RECORD_GOAL:
+        if self._gathered_bytes >= RECORD_TARGET_BYTES:
             self._flush()
 
     def finish(self) -> bytes:
@@ -136,7 +136,7 @@ class SnapshotFiles:
         except BaseException:
             partial.unlink(missing_ok=True)  # it may be what has filled the disk
             raise
-        _put_in_place(self._directory, partial, name)
+        _rename_into_place(self._directory, partial, name)
         return SnapshotHeader(index, term, configuration, records.size, digest)
 
     def receive(self, header: SnapshotHeader) -> IncomingFile:
@@ -183,7 +183,7 @@ class SnapshotFiles:
         """
         return _records(self.path(header), header)
 
-    def piece(self, header: SnapshotHeader, offset: int, size: int) -> bytes:
+    def read_chunk(self, header: SnapshotHeader, offset: int, size: int) -> bytes:
         """Raw bytes of the file for sending; fewer than ``size`` at its end.
 
         Raises:
@@ -197,19 +197,19 @@ class SnapshotFiles:
         except OSError as error:
             raise _unreadable(path, error) from error
 
-    def remove_all_but(self, kept: Iterable[SnapshotHeader]) -> None:
-        """Remove every file that is not in ``kept``, including unfinished ones."""
-        names = {file_name(header.index, header.term) for header in kept}
+    def remove_all_but(self, retained: Iterable[SnapshotHeader]) -> None:
+        """Remove every file that is not in ``retained``, including unfinished ones."""
+        names = {file_name(header.index, header.term) for header in retained}
         for path in sorted(self._directory.iterdir()):
             if path.name not in names:
                 path.unlink()
 
-    def remove_older(self, kept: Iterable[SnapshotHeader]) -> None:
-        """Remove the snapshots that ``kept`` replaces.
+    def remove_older(self, retained: Iterable[SnapshotHeader]) -> None:
+        """Remove the snapshots that ``retained`` replaces.
 
         Unfinished and newer files stay: they are being written, or are about to be installed.
         """
-        names = {file_name(header.index, header.term) for header in kept}
+        names = {file_name(header.index, header.term) for header in retained}
         for path in sorted(self._directory.glob("*.snap")):
             if path.name < max(names) and path.name not in names:
                 path.unlink()
@@ -245,7 +245,7 @@ class IncomingFile:
         except BaseException:
             self._partial.unlink(missing_ok=True)
             raise
-        _put_in_place(self._directory, self._partial, self._name)
+        _rename_into_place(self._directory, self._partial, self._name)
 
     def abandon(self) -> None:
         """Discard what was received."""
@@ -255,7 +255,7 @@ class IncomingFile:
             self._partial.unlink(missing_ok=True)
 
 
-def _put_in_place(directory: Path, partial: Path, name: str) -> None:
+def _rename_into_place(directory: Path, partial: Path, name: str) -> None:
     partial.replace(directory / name)
     sync_directory(directory)
 

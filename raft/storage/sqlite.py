@@ -40,7 +40,7 @@ from .check import Findings, examine
 from .commit_file import CommitFile
 from .interfaces import (
     DIVERGED,
-    SNAPSHOTS_KEPT,
+    SNAPSHOTS_RETAINED,
     CommitNote,
     IncomingSnapshot,
     Recovered,
@@ -157,10 +157,10 @@ class SqliteStorage:
     def _quarantine(self, usable: SnapshotHeader | None) -> Path:
         """Move the database, and every snapshot file but ``usable``, into a new directory."""
         target = self._new_directory("damaged-")
-        kept = self._files.path(usable) if usable is not None else None
+        retained = self._files.path(usable) if usable is not None else None
         database = [self._directory / WAL, self._directory / DATABASE]
         for path in [*database, *self._files.paths()]:
-            if path != kept and path.exists():
+            if path != retained and path.exists():
                 path.replace(target / path.name)
         sync_directory(target)
         sync_directory(self._directory)
@@ -276,18 +276,18 @@ class SqliteStorage:
 
         def write(db: sqlite3.Connection) -> list[SnapshotHeader]:
             schema.insert_snapshot(db, header)
-            kept = schema.snapshots(db)[:SNAPSHOTS_KEPT]
-            oldest = kept[-1].index
+            retained = schema.snapshots(db)[:SNAPSHOTS_RETAINED]
+            oldest = retained[-1].index
             db.execute("DELETE FROM snapshot WHERE idx < ?", (oldest,))
             db.execute("DELETE FROM log WHERE idx <= ?", (min(oldest, compact_to),))  # S3
-            return kept
+            return retained
 
         try:
-            kept = self._guarded(_transaction(write))
+            retained = self._guarded(_transaction(write))
         except DiskFull:
             self._files.path(header).unlink()  # it may be what has filled the disk
             raise
-        self._remove_old_snapshots(kept)
+        self._remove_old_snapshots(retained)
 
     def install_snapshot(self, header: SnapshotHeader, hard: HardState) -> None:
         """Replace the log and all snapshots by ``header``."""
@@ -307,7 +307,7 @@ class SqliteStorage:
 
     def snapshot_piece(self, header: SnapshotHeader, offset: int, size: int) -> bytes:
         """Raw bytes of a snapshot for sending; fewer than ``size`` at its end."""
-        return self._files.piece(header, offset, size)
+        return self._files.read_chunk(header, offset, size)
 
     def checkpoint(self) -> None:
         """Move the write-ahead log into the database file, as far as that needs no waiting."""
@@ -388,8 +388,8 @@ class SqliteStorage:
                 missing -= file.write(zeros[:missing])
             sync_file(file.fileno(), data_only=True)
 
-    def _remove_old_snapshots(self, kept: Sequence[SnapshotHeader]) -> None:
+    def _remove_old_snapshots(self, retained: Sequence[SnapshotHeader]) -> None:
         try:
-            self._files.remove_older(kept)
+            self._files.remove_older(retained)
         except OSError as error:  # the next snapshot or start removes them
             log.warning("old snapshots not removed", error=str(error))

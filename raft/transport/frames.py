@@ -80,7 +80,7 @@ class Fetch(msgspec.Struct, frozen=True, array_like=True, tag=4):
     offset: int
 
 
-class Piece(msgspec.Struct, frozen=True, array_like=True, tag=5):
+class SnapshotChunk(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """Bytes of a snapshot; empty at its end."""
 
     offset: int
@@ -94,7 +94,9 @@ class Identity(msgspec.Struct, frozen=True, array_like=True, tag=8):
     cluster_id: Annotated[int, msgspec.Meta(ge=0)]
 
 
-Control: TypeAlias = Hello | Welcome | Refused | Fetch | Piece | Challenge | Proof | Identity
+Control: TypeAlias = (
+    Hello | Welcome | Refused | Fetch | SnapshotChunk | Challenge | Proof | Identity
+)
 
 _decoder: msgspec.msgpack.Decoder[Control] = msgspec.msgpack.Decoder(Control)
 _encoder = msgspec.msgpack.Encoder()

@@ -30,7 +30,7 @@ class Receiver(Protocol):
     async def snapshot_piece(
         self, member: int, header: SnapshotHeader, offset: int, size: int
     ) -> bytes:
-        """Read a piece of the snapshot that ``member`` fetches.
+        """Read a chunk of the snapshot that ``member`` fetches.
 
         Raises:
             RaftError: the snapshot no longer exists.

@@ -23,8 +23,8 @@ class SendQueue:
     def __init__(self, peer: int) -> None:
         self.peer = peer
         self.stream: Stream | None = None
-        self.wanted = asyncio.Event()
-        self.nudge = asyncio.Event()
+        self.has_messages = asyncio.Event()
+        self.reconnect_now = asyncio.Event()
         """Set when the peer has connected to us, to reconnect at once."""
         self.waiting: list[AnyMessage] = []
         self.task: asyncio.Task[None] | None = None

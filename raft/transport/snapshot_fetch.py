@@ -14,10 +14,10 @@ from lictor.raft.errors import MalformedMessage
 from lictor.raft.messages import SnapshotHeader
 from lictor.runtime.interfaces import Clock
 
-from .frames import Fetch, Piece, control_frame, decode_control
+from .frames import Fetch, SnapshotChunk, control_frame, decode_control
 from .stream import Frames, Stream
 
-PIECE_BYTES = 256 * 1024
+CHUNK_BYTES = 256 * 1024
 """Bytes of a snapshot in one frame."""
 FETCH_TIMEOUT = 10.0
 """Seconds to wait for one piece."""
@@ -30,9 +30,9 @@ Connect = Callable[[asyncio.Event, Callable[[Stream, Frames], None]], Awaitable[
 """Opens a stream. The event is set when it is lost, and the function receives its frames."""
 
 
-def piece_frame(offset: int, content: bytes) -> bytes:
-    """The frame of one piece."""
-    return control_frame(Piece(offset, crc32(content), content))
+def chunk_frame(offset: int, content: bytes) -> bytes:
+    """The frame of one chunk."""
+    return control_frame(SnapshotChunk(offset, crc32(content), content))
 
 
 class SnapshotUnavailable(ConnectionError):
@@ -110,17 +110,17 @@ class SnapshotFetch:
 
     async def _take(self, kind: int, payload: bytes) -> bool:
         """Handle one piece; return whether more may follow."""
-        piece = decode_control(kind, payload)
-        if not isinstance(piece, Piece):
+        chunk = decode_control(kind, payload)
+        if not isinstance(chunk, SnapshotChunk):
             raise SnapshotUnavailable("the peer refused the snapshot request")
-        if piece.offset != self._offset:
+        if chunk.offset != self._offset:
             raise ConnectionError("a snapshot piece has the wrong offset")
-        if crc32(piece.content) != piece.crc or len(piece.content) > PIECE_BYTES:
+        if crc32(chunk.content) != chunk.crc or len(chunk.content) > CHUNK_BYTES:
             raise ConnectionError("a snapshot piece is damaged")
-        if not piece.content:
+        if not chunk.content:
             return False
-        if piece.offset + len(piece.content) > self._header.size:
+        if chunk.offset + len(chunk.content) > self._header.size:
             raise SnapshotUnavailable("the snapshot is longer than its header says")
-        await self._write(piece.content)
-        self._offset += len(piece.content)
+        await self._write(chunk.content)
+        self._offset += len(chunk.content)
         return True

@@ -42,7 +42,7 @@ from .frames import (
 from .handshake import Handshake, OutboundHandshake, Rejected
 from .interfaces import ClusterMember, Receiver
 from .send_queue import SendQueue
-from .snapshot_fetch import PIECE_BYTES, SnapshotFetch, piece_frame
+from .snapshot_fetch import CHUNK_BYTES, SnapshotFetch, chunk_frame
 from .stream import Frames, Stream
 
 log = structlog.get_logger("raft")
@@ -149,7 +149,7 @@ class PeerTransport:
             stream = link.stream
             if stream is None:
                 link.keep(message)
-                link.wanted.set()
+                link.has_messages.set()
                 lost[message.to] = None
             elif stream.queued_bytes > QUEUE_LIMIT and stuck(stream, message):
                 lost[message.to] = None
@@ -173,17 +173,17 @@ class PeerTransport:
         """Connect when there is something to send, and again when the stream breaks."""
         backoff = Backoff(*RETRY_DELAYS)
         while True:
-            await link.wanted.wait()
+            await link.has_messages.wait()
             if self._receiver is None or self._receiver.address_of(link.peer) is None:
-                link.wanted.clear()  # until there is something new to send, and an address
+                link.has_messages.clear()  # until there is something new to send, and an address
                 link.waiting.clear()
                 continue
             if await self._stay_connected(link):
                 backoff.reset()
                 continue
-            link.nudge.clear()
+            link.reconnect_now.clear()
             pause = backoff.next() * self._rng.uniform(0.5, 1.0)
-            await self._clock.wait(link.nudge, until=self._clock.now() + pause)
+            await self._clock.wait(link.reconnect_now, until=self._clock.now() + pause)
 
     async def _stay_connected(self, link: SendQueue) -> bool:
         """Use one stream until it breaks; return whether the peer had accepted it."""
@@ -196,7 +196,7 @@ class PeerTransport:
         for message in link.waiting:
             stream.send(message_frame(message))
         link.waiting.clear()
-        link.wanted.clear()
+        link.has_messages.clear()
         await lost.wait()
         link.stream = None
         if self._receiver is not None:
@@ -321,7 +321,7 @@ class PeerTransport:
             stream.establish(hello.sender)
             receiver.introduce(hello.sender, hello.address)
             if hello.sender in self._links:
-                self._links[hello.sender].nudge.set()
+                self._links[hello.sender].reconnect_now.set()
         stream.send(control_frame(answer))
 
     def _admit(self, peer: int, stream: Stream) -> None:
@@ -366,13 +366,13 @@ class PeerTransport:
         if stream.fetching or stream.queued_bytes > QUEUE_LIMIT:
             raise Rejected(Reason.CROWDED, "the previous piece is still being sent")
         stream.fetching = True
-        self._tasks.start(self._serve_piece(stream, control))
+        self._tasks.start(self._serve_chunk(stream, control))
 
-    async def _serve_piece(self, stream: Stream, fetch: Fetch) -> None:
+    async def _serve_chunk(self, stream: Stream, fetch: Fetch) -> None:
         assert self._receiver is not None
         try:
             content = await self._receiver.snapshot_piece(
-                stream.peer, fetch.snapshot, fetch.offset, PIECE_BYTES
+                stream.peer, fetch.snapshot, fetch.offset, CHUNK_BYTES
             )
         except RaftError as error:
             log.info("snapshot not served", peer=stream.peer, reason=str(error))
@@ -380,7 +380,7 @@ class PeerTransport:
             return
         finally:
             stream.fetching = False
-        stream.send(piece_frame(fetch.offset, content))
+        stream.send(chunk_frame(fetch.offset, content))
 
     async def fetch_snapshot(
         self, member: int, header: SnapshotHeader, write: Callable[[bytes], Awaitable[None]]

@@ -17,7 +17,7 @@ from lictor.registry.errors import Refused
 from lictor.registry.hcl import Blocks, MalformedHCL, parse, parse_json, put
 from lictor.registry.limits import input_limits
 
-MAX_RULES_LENGTH: Final = input_limits.RULES.most
+MAX_RULES_LENGTH: Final = input_limits.RULES.maximum
 """Characters in a policy's rules. A Lictor limit that bounds parsing time."""
 
 Access: TypeAlias = Literal["read", "list", "write", "deny"]
@@ -132,7 +132,7 @@ def check_size(text: str) -> None:
     Raises:
         TooLarge: they have too many tokens.
     """
-    if input_limits.RULE_TOKENS.most < len(text) <= MAX_RULES_LENGTH:
+    if input_limits.RULE_TOKENS.maximum < len(text) <= MAX_RULES_LENGTH:
         with suppress(MalformedHCL):
             items_of(text, input_limits.RULE_TOKENS)
 

@@ -178,9 +178,9 @@ class Agent:
             service or a sidecar finds no port.
         """
         self._registrations.validate(services, checks)
-        wanted = [each for definition in services for each in with_sidecar(definition)]
-        wanted_ids = {each.instance_id for each in wanted}
-        named = {check_id for each in wanted for check_id, _ in service_checks(each)}
+        desired = [each for definition in services for each in with_sidecar(definition)]
+        desired_ids = {each.instance_id for each in desired}
+        named = {check_id for each in desired for check_id, _ in service_checks(each)}
         named |= {definition.id or definition.name for definition in checks}
         now = self._clock.now()
         for check_id, check in list(self.local.checks.items()):
@@ -188,7 +188,7 @@ class Agent:
             if own and check_id not in named:
                 self._apply(self.local.remove_check(check_id, now=now))
         for service_id, service in list(self.local.services.items()):
-            if service.source == "local" and service_id not in wanted_ids:
+            if service.source == "local" and service_id not in desired_ids:
                 self._apply(self.local.remove_service(service_id, now=now))
         if identity is not None:
             self.identity = self._registrations.identity = identity

@@ -301,7 +301,7 @@ class AntiEntropy:
             if self._default_token is None:
                 await self._write(SyncBatch(command, (None,)))
                 continue
-            for portion in self._tokens.portions(command):
+            for portion in self._tokens.batches(command):
                 if not await self._write(portion):
                     self._denied.update(_owners(portion.command))
 

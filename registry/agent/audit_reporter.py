@@ -54,24 +54,24 @@ class AuditReporter:
 
     async def _send(self) -> None:
         while self._pending:
-            order = ReportAudit(tuple(self._pending[:BATCH]), self._left_out)
+            request = ReportAudit(tuple(self._pending[:BATCH]), self._left_out)
             try:
-                await self._operate(order)
+                await self._operate(request)
             except PermissionDenied:  # a retry would only hold up the later ones
-                self._left_out += len(order.requests) + order.left_out
+                self._left_out += len(request.requests) + request.left_out
             except RegistryError as error:
                 log.debug("audit events not sent", error=str(error))
                 await self._clock.sleep(RETRY_INTERVAL)
                 continue
-            del self._pending[: len(order.requests)]
-            self._left_out -= order.left_out
+            del self._pending[: len(request.requests)]
+            self._left_out -= request.left_out
             await self._clock.sleep(INTERVAL)
 
-    async def _operate(self, order: ReportAudit) -> None:
+    async def _operate(self, request: ReportAudit) -> None:
         """Send with the agent token, or else anonymously: the leader then records less."""
         if self._tokens is not None and self._tokens.agent:
             try:
-                await self._servers.with_token(self._tokens.agent).operate(order)
+                await self._servers.with_token(self._tokens.agent).operate(request)
             except PermissionDenied as error:
                 if not self._is_denied:
                     log.warning("audit report blocked by ACLs", error=str(error))
@@ -79,4 +79,4 @@ class AuditReporter:
             else:
                 self._is_denied = False
                 return
-        await self._servers.operate(order)
+        await self._servers.operate(request)

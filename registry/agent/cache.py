@@ -107,7 +107,7 @@ class _Entry:
         self.changed = asyncio.Event()
         self.waiting = 0
         """Requests blocked on this entry."""
-        self.wanted = asyncio.Event()
+        self.retry_now = asyncio.Event()
         """Set by a request that finds it failing, to cut the backoff short."""
         self.task: asyncio.Task[None] | None = None
 
@@ -159,7 +159,7 @@ class Cache:
         whole, only_passing = _unfiltered(question)
         entry = self._entry(whole, token)
         if entry.error is not None:
-            entry.wanted.set()
+            entry.retry_now.set()
         waited = False
         highest = 0
         until = self._clock.now() + (min(wait, MAX_WAIT) if wait > 0 else DEFAULT_WAIT)
@@ -259,9 +259,9 @@ class Cache:
                 entry.answer, entry.passing = answer, None
                 entry.notify()
             index = max(answer.index, 1)
-            if answer.asked:  # also used by the fast path
+            if answer.was_read:  # also used by the fast path
                 entry.used_at = clock.now()
-                answer.asked = False
+                answer.was_read = False
             if clock.now() - entry.used_at > TTL:
                 self._entries.pop(key, None)
                 return
@@ -270,9 +270,9 @@ class Cache:
         """Wait about ``delay`` seconds, or only the first retry's if a request wants the entry."""
         jitter = self._rng.uniform(0.75, 1.25)
         until = self._clock.now() + delay * jitter
-        entry.wanted.clear()
+        entry.retry_now.clear()
         await self._clock.sleep(FIRST_RETRY * jitter)
-        await self._clock.wait(entry.wanted, until=until)
+        await self._clock.wait(entry.retry_now, until=until)
 
     def _evict(self) -> None:
         """Evict the least recently used entries over the limit, except those with waiters."""

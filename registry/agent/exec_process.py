@@ -17,9 +17,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from .remote_exec import CHUNK_BYTES, Job, Take
+from .remote_exec import CHUNK_BYTES, Job, OutputSink
 
-Give = Callable[[bytes], None]
+OnOutput = Callable[[bytes], None]
 
 NOT_STARTED: Final = 255
 KILLED: Final = -1
@@ -28,7 +28,7 @@ KILLED: Final = -1
 class RealCommands:
     """Runs each job as the agent's user, in a new process session."""
 
-    async def run(self, job: Job, take: Take) -> int:
+    async def run(self, job: Job, take: OutputSink) -> int:
         """See :class:`~.remote_exec.Commands`."""
         loop = asyncio.get_running_loop()
         ended: asyncio.Future[int] = loop.create_future()
@@ -50,7 +50,7 @@ class RealCommands:
         return await ended
 
 
-def _run(job: Job, take: Give) -> int:
+def _run(job: Job, take: OnOutput) -> int:
     if job.args:
         return _follow(job.args, take)
     shell = os.environ.get("SHELL") or "/bin/sh"
@@ -66,7 +66,7 @@ def _run(job: Job, take: Give) -> int:
         Path(name).unlink(missing_ok=True)
 
 
-def _follow(command: Sequence[str], give: Give) -> int:
+def _follow(command: Sequence[str], give: OnOutput) -> int:
     """Run ``command`` until it exits and its output pipe is closed."""
     try:
         process = subprocess.Popen(  # noqa: S603  (to run what was asked for is the task)

@@ -14,9 +14,9 @@ from lictor.registry.backend.token_scoped import TokenScopedBackend
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.cluster.keyring import (
     KeyringPool,
+    all_keyrings,
     operate_keyrings,
     operate_remote_keyrings,
-    united,
 )
 from lictor.registry.config import AgentConfig, debug_config
 from lictor.registry.config.exposure import self_check
@@ -25,7 +25,7 @@ from lictor.registry.membership.coordinates import Coordinate
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import UserEvent as GossipedEvent
 from lictor.registry.membership.pool import Pool
-from lictor.registry.model.operator import ChangeRings, ListRings, Ring, SelfCheck
+from lictor.registry.model.operator import ChangeKeyrings, ListKeyrings, Ring, SelfCheck
 from lictor.registry.server.server import Server
 from lictor.runtime.interfaces import Runtime
 
@@ -43,7 +43,7 @@ from .remote_exec import RemoteExec
 from .responses import ShownMember
 from .resync import sync_on_new_epoch
 from .tokens import AgentTokens
-from .user_events import PREFIX, RecentEvents, UserEvent, concerns, decode, encode, index_of
+from .user_events import PREFIX, RecentEvents, UserEvent, decode, encode, filters_match, index_of
 from .xds import XDSAccess
 
 if TYPE_CHECKING:
@@ -175,7 +175,7 @@ class AgentFacade(Agent):
             log.warning("malformed user event", name=gossiped.name)
             return
         services = [service.record for service in self.local.services.values()]
-        if not concerns(event, self.identity.node_name, services):
+        if not filters_match(event, self.identity.node_name, services):
             return
         if event.name == EXEC:  # never listed among the recent events
             if self._config.disable_remote_exec:
@@ -232,10 +232,10 @@ class AgentFacade(Agent):
         Raises:
             Refused: this is not a server, or not every member responded.
         """
-        order = ListRings(relay_factor)
+        request = ListKeyrings(relay_factor)
         if local_only:
-            return united([await operate_keyrings(self._rings()[-1:], order)])
-        return await self._run_keyring_operation(order, token)
+            return all_keyrings([await operate_keyrings(self._keyring_pools()[-1:], request)])
+        return await self._run_keyring_operation(request, token)
 
     async def change_keys(
         self, operation: str, key: str, *, relay_factor: int, token: str = ""
@@ -245,21 +245,21 @@ class AgentFacade(Agent):
         Raises:
             Refused: this is not a server, or a member failed.
         """
-        await self._run_keyring_operation(ChangeRings(operation, key, relay_factor), token)
+        await self._run_keyring_operation(ChangeKeyrings(operation, key, relay_factor), token)
 
     async def _run_keyring_operation(
-        self, order: ListRings | ChangeRings, token: str
+        self, request: ListKeyrings | ChangeKeyrings, token: str
     ) -> list[Ring]:
         """Run a keyring operation in this and every other datacenter."""
         own, server = self._config.datacenter, self._server.with_token(token)
-        here = operate_keyrings(self._rings(), order)
+        here = operate_keyrings(self._keyring_pools(), request)
         others = [area.datacenter for area in await server.areas() if area.datacenter != own]
         there = [
-            operate_remote_keyrings(each, server.for_datacenter(each), order) for each in others
+            operate_remote_keyrings(each, server.for_datacenter(each), request) for each in others
         ]
-        return united(await asyncio.gather(here, *there))
+        return all_keyrings(await asyncio.gather(here, *there))
 
-    def _rings(self) -> list[KeyringPool]:
+    def _keyring_pools(self) -> list[KeyringPool]:
         """The pools whose keyrings a server manages, the LAN pool last."""
         if isinstance(self._server, RemoteServers):
             raise Refused("keyring operations must run against a server node")

@@ -260,8 +260,8 @@ class LeafCerts:
         if self._tasks:
             return
         loop = asyncio.get_running_loop()
-        for duty in (self._renew_when_due, self._follow_roots):
-            self._tasks.append(loop.create_task(duty()))
+        for routine in (self._renew_when_due, self._follow_roots):
+            self._tasks.append(loop.create_task(routine()))
 
     async def _renew_when_due(self) -> None:
         clock = self._clock

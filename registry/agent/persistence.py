@@ -103,7 +103,7 @@ class Persistence:
 
     def __init__(self, disk: Disk, data_dir: Path) -> None:
         self._disk = disk
-        self._in_order = asyncio.Lock()
+        self._write_lock = asyncio.Lock()
         self._due: dict[Path, Callable[[], None]] = {}
         self._failed: dict[Path, Callable[[], None]] = {}
         """The changes that could not be written, and that no later one has replaced."""
@@ -170,7 +170,7 @@ class Persistence:
     async def flush(self) -> None:
         """Write the queued changes; if one fails, raise its OSError after writing the rest."""
         due, self._due = self._due, {}
-        if not due and not self._in_order.locked():
+        if not due and not self._write_lock.locked():
             return
         error = await asyncio.shield(self._write(due))
         if error is not None:
@@ -188,7 +188,7 @@ class Persistence:
     async def _write(self, due: dict[Path, Callable[[], None]]) -> OSError | None:
         """Run ``due`` a few at a time: Raft's log shares the storage thread."""
         first: OSError | None = None
-        async with self._in_order:
+        async with self._write_lock:
             actions = list(due.items())  # only now: an earlier write may have replaced a failed one
             for start in range(0, len(actions), FILES_AT_ONCE):
                 some = actions[start : start + FILES_AT_ONCE]

@@ -101,12 +101,14 @@ class Registrations:
         """
         validate_service(definition)
         sidecar = self._sidecar(definition)
-        wanted = [definition] if sidecar is None else [definition, sidecar]
-        for each in wanted:
+        definitions = [definition] if sidecar is None else [definition, sidecar]
+        for each in definitions:
             validate_addresses(each)
             self._allow_scripts(each.all_checks, source)
-        known = {each.instance_id for each in wanted if each.instance_id in self._local.services}
-        for each in wanted:
+        known = {
+            each.instance_id for each in definitions if each.instance_id in self._local.services
+        }
+        for each in definitions:
             self._effects.authorized(each.instance_id, caller)
             self._put_service(
                 each,
@@ -115,12 +117,12 @@ class Registrations:
                 sidecar=each is sidecar,
                 replace_existing_checks=replace_existing_checks,
             )
-        services = (self._local.services[each.instance_id] for each in wanted)
+        services = (self._local.services[each.instance_id] for each in definitions)
         return [service for service in services if service.record.id not in known]
 
     def _sidecar(self, definition: ServiceDefinition) -> ServiceDefinition | None:
-        asked = definition.connect.sidecar_service if definition.connect else None
-        if asked is None:
+        requested = definition.connect.sidecar_service if definition.connect else None
+        if requested is None:
             return None
         own = sidecar_id(definition.instance_id)
         services = self._local.services
@@ -128,7 +130,7 @@ class Registrations:
         ports = range(self.identity.sidecar_min_port, self.identity.sidecar_max_port + 1)
         port = current.record.port if current and current.sidecar else 0
         taken: set[int] = set()
-        if not asked.port and port not in ports:  # at most once for each port of the range
+        if not requested.port and port not in ports:  # at most once for each port of the range
             taken = {each.record.port for name, each in services.items() if name != own}
         return sidecar_of(definition, taken=taken, current=port, ports=ports)
 

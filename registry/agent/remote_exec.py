@@ -41,7 +41,7 @@ MIN_HEARTBEAT_INTERVAL: Final = 0.5
 MAX_JOBS: Final = 32
 """Limit on concurrent commands."""
 
-Take = Callable[[bytes], Coroutine[Any, Any, None]]
+OutputSink = Callable[[bytes], Coroutine[Any, Any, None]]
 
 log = structlog.get_logger("agent")
 
@@ -70,7 +70,7 @@ _job = msgspec.json.Decoder(Job)
 class Commands(Protocol):
     """Runs jobs."""
 
-    async def run(self, job: Job, take: Take) -> int:
+    async def run(self, job: Job, take: OutputSink) -> int:
         """Run ``job``, streaming its output to ``take``, and return its exit code.
 
         255 if it could not be started, -1 if a signal ended it. The job survives cancellation of
@@ -122,12 +122,12 @@ class Output:
 
 
 class JobReporter:
-    """Reports a running command in keys below ``place``, for as long as ``session`` lives."""
+    """Reports a running command in keys below ``prefix``, for as long as ``session`` lives."""
 
     def __init__(
-        self, place: str, session: str, output: Output, registry: Registry, clock: Clock
+        self, prefix: str, session: str, output: Output, registry: Registry, clock: Clock
     ) -> None:
-        self._place = place
+        self._prefix = prefix
         self._session = session
         self._output = output
         self._registry = registry
@@ -143,7 +143,7 @@ class JobReporter:
         Raises:
             RegistryError: the write failed, most likely because the session has ended.
         """
-        command = LockKey(f"{self._place}/{name}", value, self._session)
+        command = LockKey(f"{self._prefix}/{name}", value, self._session)
         return bool(await self._registry.write(command))
 
     async def take(self, data: bytes) -> None:
@@ -214,8 +214,8 @@ class RemoteExec:
             return
         job = _job.decode(found.value or b"")
         output = Output(silence=job.wait / NANOSECONDS, now=self._clock.now())
-        place = f"{directory}/{self._node}"
-        reporter = JobReporter(place, call.session, output, self._registry, self._clock)
+        prefix = f"{directory}/{self._node}"
+        reporter = JobReporter(prefix, call.session, output, self._registry, self._clock)
         if not await reporter.write("ack", b""):
             log.warning("exec not acknowledged", session=call.session)
             return

@@ -66,7 +66,7 @@ class Tokens:
             self._callers.pop(id_, None)
         return Removal(kind=kind, id=id_, service_id=service_id, tokens=tokens)
 
-    def portions(self, command: AnyCommand) -> Iterator[SyncBatch]:
+    def batches(self, command: AnyCommand) -> Iterator[SyncBatch]:
         """``command`` in parts, without what was deregistered since it was planned."""
         if not isinstance(command, RegisterEntity):
             yield SyncBatch(command, (None,))

@@ -144,7 +144,7 @@ def _compiled(pattern: str) -> Matches:
     return matcher(pattern, size_bytes=PATTERN_BYTES) if pattern else lambda _: True
 
 
-def concerns(event: UserEvent, node: str, services: Iterable[NodeService]) -> bool:
+def filters_match(event: UserEvent, node: str, services: Iterable[NodeService]) -> bool:
     """Whether the event's filters match ``node`` and its ``services``; invalid ones never do."""
     try:
         if not _compiled(event.node_filter)(node):

@@ -66,13 +66,13 @@ MAX_SOCKET_PATH: Final = 107
 
 def check_type(rules: CheckRules) -> str:
     """The catalog's name for the type of a check; TTL if no other type matches."""
-    return next((kind for kind, asked in CHECK_TYPES if asked(rules)), "ttl")
+    return next((kind for kind, applies in CHECK_TYPES if applies(rules)), "ttl")
 
 
 def check_problem(rules: CheckRules) -> str:
     """What is wrong with how a check is to be run; empty when nothing is."""
     alias = bool(rules.alias_node or rules.alias_service)
-    run = any(asked(rules) for kind, asked in CHECK_TYPES if kind != "alias")
+    run = any(applies(rules) for kind, applies in CHECK_TYPES if kind != "alias")
     if rules.interval > 0 and rules.ttl > 0:
         return "Interval and TTL cannot both be specified"
     if run and not alias and rules.interval <= 0:

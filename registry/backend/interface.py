@@ -22,7 +22,7 @@ from lictor.registry.model.responses import IssuedLeaf
 from lictor.registry.queries.answer_cache import Answer
 from lictor.registry.rpc.protocol import Area
 from lictor.registry.snapshots.losses import LeftOut
-from lictor.registry.snapshots.save import Pieces
+from lictor.registry.snapshots.save import ArchiveReader
 
 
 class Reader(Protocol):
@@ -194,7 +194,7 @@ class Backend(LocalReader, Registry, Datacenters, Operator, LeafSigner, Coordina
     async def refresh(self) -> None:
         """Fetch ``leader_address`` and ``peers`` again, if they come over RPC."""
 
-    async def open_snapshot(self, *, stale: bool = False) -> Pieces:
+    async def open_snapshot(self, *, stale: bool = False) -> ArchiveReader:
         """Save a snapshot archive; with ``stale``, from any server's state.
 
         Raises:

@@ -12,7 +12,7 @@ from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import AnyCommand, Origin
 from lictor.registry.rpc.protocol import AuthenticatedCall
 from lictor.registry.snapshots.losses import LeftOut
-from lictor.registry.snapshots.save import Pieces
+from lictor.registry.snapshots.save import ArchiveReader
 
 from .interface import Backend
 
@@ -30,7 +30,9 @@ class Servers(Backend, Protocol):
         """Start a write without a task, for the token ``secret`` if one is given."""
 
     @override
-    async def open_snapshot(self, *, stale: bool = False, secret: str | None = None) -> Pieces:
+    async def open_snapshot(
+        self, *, stale: bool = False, secret: str | None = None
+    ) -> ArchiveReader:
         """Save a snapshot, for the token ``secret`` if one is given."""
 
     @override

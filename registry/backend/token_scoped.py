@@ -15,7 +15,7 @@ from lictor.registry.model.questions import Mode, Question, WithToken
 from lictor.registry.queries.answer_cache import Answer
 from lictor.registry.rpc.protocol import Area, AuthenticatableCall, AuthenticatedCall, SignLeaf
 from lictor.registry.snapshots.losses import LeftOut
-from lictor.registry.snapshots.save import Pieces
+from lictor.registry.snapshots.save import ArchiveReader
 
 from .interface import Backend
 from .servers import Servers
@@ -95,7 +95,7 @@ class TokenScopedBackend(WriteAPI):
         """The result of a finished :meth:`propose`."""
         return self._servers.outcome(proposed)
 
-    async def open_snapshot(self, *, stale: bool = False) -> Pieces:
+    async def open_snapshot(self, *, stale: bool = False) -> ArchiveReader:
         """Save a snapshot archive."""
         return await self._servers.open_snapshot(stale=stale, secret=self._secret())
 

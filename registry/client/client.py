@@ -49,7 +49,7 @@ from lictor.registry.rpc.protocol import (
 )
 from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.snapshots.remote import open_remote, restore_remote
-from lictor.registry.snapshots.save import Pieces
+from lictor.registry.snapshots.save import ArchiveReader
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Runtime
 
@@ -288,7 +288,7 @@ class RemoteServers(WriteAPI):
         await uplink.attached()
         await copies.get(question, until=until)
         await uplink.confirm(mode)
-        is_fresh = uplink.is_responsive if mode == "stale" else not copies.is_doubtful(question)
+        is_fresh = uplink.is_responsive if mode == "stale" else not copies.is_unconfirmed(question)
         found = copies.find(question)  # again: the earlier one may be outdated
         if found is not None and is_fresh:
             return found
@@ -389,7 +389,9 @@ class RemoteServers(WriteAPI):
 
     # -- RPC ---------------------------------------------------------------------------------------
 
-    async def open_snapshot(self, *, stale: bool = False, secret: str | None = None) -> Pieces:
+    async def open_snapshot(
+        self, *, stale: bool = False, secret: str | None = None
+    ) -> ArchiveReader:
         """Save a snapshot, for the token ``secret`` if one is given."""
         return await open_remote(self._callers, self._failover.call, stale=stale, secret=secret)
 
@@ -452,7 +454,9 @@ class RelayedServers(RemoteServers):
         return answer
 
     @override
-    async def open_snapshot(self, *, stale: bool = False, secret: str | None = None) -> Pieces:
+    async def open_snapshot(
+        self, *, stale: bool = False, secret: str | None = None
+    ) -> ArchiveReader:
         """Always raise ``Refused``: a snapshot is streamed from one server and is not relayed."""
         raise Refused(LOCAL_ONLY)
 

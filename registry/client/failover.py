@@ -79,12 +79,12 @@ class ServerFailover:
         self._relaying_until = 0.0
         """Until when calls are relayed to the leader through another server right away."""
 
-    def in_order(self, call: Call) -> list[str]:
+    def servers_for(self, call: Call) -> list[str]:
         """The server addresses in the order to try them for ``call``."""
         addresses = self._rotation.order(rpc_addresses(self._servers))
-        asked = plain_call(call)
-        first = self._leader if isinstance(asked, LEADER_CALLS) else ""
-        if isinstance(asked, Read) and asked.mode == "stale" and self._uplink.is_attached:
+        inner = plain_call(call)
+        first = self._leader if isinstance(inner, LEADER_CALLS) else ""
+        if isinstance(inner, Read) and inner.mode == "stale" and self._uplink.is_attached:
             first = self._uplink.address  # so that the answer's staleness is known
         if first in addresses:
             addresses.remove(first)
@@ -95,7 +95,7 @@ class ServerFailover:
         """The server for the one-off read ``call``; empty if none is known."""
         address, until = self._reader
         if stale or now >= until:
-            address = next(iter(self.in_order(call)), "")
+            address = next(iter(self.servers_for(call)), "")
             if not stale:
                 self._reader = (address, now + READER_PERIOD)
         return address
@@ -122,7 +122,7 @@ class ServerFailover:
             self._limiter.admit(operation_of(call))
         until = self._clock.now() + self._hold
         while True:
-            addresses = self.in_order(call)
+            addresses = self.servers_for(call)
             if not addresses:
                 raise NoServers(NO_SERVERS)
             found = await self._ask_each(addresses, call)

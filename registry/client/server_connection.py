@@ -215,7 +215,7 @@ class ServerConnection:
             attachment, at, begun = self._attachment, self._clock.now(), self.copies.begun
             self.fences += 1
             try:
-                outcome = await self._asked(caller, Fence(mode))
+                outcome = await self._send_fence(caller, Fence(mode))
             except Unavailable:
                 self.lost(caller)
                 if self._clock.now() >= until:
@@ -231,7 +231,7 @@ class ServerConnection:
                     self.copies.prove(begun, fence.as_of)
                 return
 
-    async def _asked(self, caller: Caller, fence: Fence) -> Outcome:
+    async def _send_fence(self, caller: Caller, fence: Fence) -> Outcome:
         """Send a fence; ``Unavailable`` if the connection ends or is abandoned meanwhile."""
         call_id, outcome = caller.begin(fence)
         self._fencing[outcome] = None

@@ -27,13 +27,13 @@ class ServerList:
     def order(self, known: Iterable[str]) -> list[str]:
         """The ``known`` addresses in order; a new one is inserted anywhere but first."""
         alive = set(known)
-        kept = [address for address in self._order if address in alive]
-        for address in sorted(alive.difference(kept)):
-            kept.insert(self._rng.randint(1, len(kept)) if kept else 0, address)
+        retained = [address for address in self._order if address in alive]
+        for address in sorted(alive.difference(retained)):
+            retained.insert(self._rng.randint(1, len(retained)) if retained else 0, address)
         if not self._order:
-            self._rng.shuffle(kept)
-        self._order = kept
-        return list(kept)
+            self._rng.shuffle(retained)
+        self._order = retained
+        return list(retained)
 
     def failed(self, address: str) -> None:
         """Try ``address`` last from now on."""
@@ -48,5 +48,5 @@ class ServerList:
     def stay(self, *, agents: int, servers: int) -> float:
         """Seconds until the next rebalance in a cluster of this size."""
         spread = agents / (NEW_CONNECTIONS * max(1, servers))
-        least = max(REBALANCE_INTERVAL, spread)
-        return least + self._rng.uniform(0, least / 2)
+        min_interval = max(REBALANCE_INTERVAL, spread)
+        return min_interval + self._rng.uniform(0, min_interval / 2)

@@ -42,8 +42,19 @@ IDLE_TIMEOUT: Final = 60.0
 
 class _Copy:
     __slots__ = (
-        "answer", "as_of", "asked_at", "begun", "call_id", "caller", "doubtful", "error", "known",
-        "question", "ready", "size", "watched_at",
+        "answer",
+        "as_of",
+        "begun",
+        "call_id",
+        "caller",
+        "error",
+        "known",
+        "last_read_at",
+        "question",
+        "ready",
+        "size",
+        "unconfirmed",
+        "watched_at",
     )  # fmt: skip
 
     def __init__(self, question: Question, now: float) -> None:
@@ -58,19 +69,19 @@ class _Copy:
         """The sequence number of its watch."""
         self.watched_at = now
         """When that watch was sent. Its update is no older, however late it is read."""
-        self.doubtful = False
+        self.unconfirmed = False
         """Whether the last fence failed to confirm the answer."""
         self.size = 0
-        self.asked_at = now
+        self.last_read_at = now
         self.ready = asyncio.Event()
         """Set when there is an answer, or an error instead."""
         self.error: RegistryError | None = None
 
     @property
-    def is_wanted(self) -> bool:
+    def is_in_use(self) -> bool:
         """Whether it was read since it arrived, or has a waiter."""
         answer = self.answer
-        return answer is None or answer.asked or answer.watchers > 0
+        return answer is None or answer.was_read or answer.watchers > 0
 
 
 def _is_same(one: Answer, other: Answer) -> bool:
@@ -129,7 +140,7 @@ class Subscriptions:
         copy = self._copies.get(question)
         if copy is None or copy.answer is None:
             return None
-        copy.answer.asked = True
+        copy.answer.was_read = True
         self._copies.move_to_end(question)
         return copy.answer
 
@@ -158,13 +169,13 @@ class Subscriptions:
             raise type(copy.error)(str(copy.error))
         if copy.answer is None:
             raise NoLeader("No cluster leader")
-        copy.answer.asked = True
+        copy.answer.was_read = True
         return copy.answer
 
-    def is_doubtful(self, question: Question) -> bool:
+    def is_unconfirmed(self, question: Question) -> bool:
         """Whether the copy may be older than the last fence guarantees."""
         copy = self._copies.get(question)
-        return copy is not None and copy.doubtful
+        return copy is not None and copy.unconfirmed
 
     def prove(self, begun: int, as_of: int) -> None:
         """Apply the reply to a fence that was sent after watch number ``begun``.
@@ -173,10 +184,10 @@ class Subscriptions:
         is doubtful: it may have changed before that watch arrived. Its answer is invalidated.
         """
         for copy in tuple(self._unproven):
-            copy.doubtful = copy.begun > begun and copy.as_of < as_of
+            copy.unconfirmed = copy.begun > begun and copy.as_of < as_of
             if copy.begun <= begun:
                 del self._unproven[copy]
-            elif copy.doubtful and copy.answer is not None:
+            elif copy.unconfirmed and copy.answer is not None:
                 old = copy.answer
                 copy.answer = old.renewed()
                 old.drop()
@@ -200,11 +211,11 @@ class Subscriptions:
         now = self._clock.now()
         idle: list[_Copy] = []
         for copy in self._copies.values():
-            if copy.is_wanted:
-                copy.asked_at = now
+            if copy.is_in_use:
+                copy.last_read_at = now
                 if copy.answer is not None:
-                    copy.answer.asked = False
-            elif now - copy.asked_at >= IDLE_TIMEOUT:
+                    copy.answer.was_read = False
+            elif now - copy.last_read_at >= IDLE_TIMEOUT:
                 idle.append(copy)
         self._drop(idle)
 
@@ -270,9 +281,9 @@ class Subscriptions:
         self.changes += 1
         self._on_update(reading, copy.watched_at)
         old = copy.answer
-        wanted = copy.is_wanted
+        in_use = copy.is_in_use
         answer = answer_of(copy.question, reading, self.owner)
-        copy.known, copy.as_of, copy.doubtful = (
+        copy.known, copy.as_of, copy.unconfirmed = (
             reading.version or reading.index,
             reading.as_of,
             False,
@@ -281,12 +292,12 @@ class Subscriptions:
             # the same empty result from another server, evaluated at another index
             self._watch(copy)
             return
-        answer.asked = False
+        answer.was_read = False
         copy.answer = answer
         self._bytes += len(reading.value) - copy.size
         copy.size = len(reading.value)
         copy.ready.set()
-        if wanted:
+        if in_use:
             self._watch(copy)
         else:
             self._forget(copy)

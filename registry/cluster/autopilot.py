@@ -109,7 +109,7 @@ class Promotion(msgspec.Struct, frozen=True):
     reason: str
 
 
-def unseen(configuration: Configuration, raft_id: int) -> ServerMember:
+def unknown_to_gossip(configuration: Configuration, raft_id: int) -> ServerMember:
     """A Raft member that gossip does not know."""
     return ServerMember(
         raft_id=raft_id,
@@ -138,7 +138,7 @@ def assess(
     led = stats[leader]
     found: dict[int, Health] = {}
     for member in configuration.members:
-        server = seen.get(member) or unseen(configuration, member)
+        server = seen.get(member) or unknown_to_gossip(configuration, member)
         own = stats.get(member)
         reason = unhealthy_reason(server.status, own, led=led, settings=settings)
         previous = before.get(member)

@@ -32,7 +32,7 @@ from .autopilot import (
     promotion,
     removal,
     settings_of,
-    unseen,
+    unknown_to_gossip,
 )
 from .bootstrap import IDENTITY_SINCE, foreign_reason, joining, leaving, replaced, rollback_reason
 from .metrics import AutopilotMetrics
@@ -129,7 +129,9 @@ class AutopilotLoop:
             members = self._server.raft.configuration.members
             for each in seen:
                 if each.status == FAILED and each.raft_id not in members:
-                    await self._make_leave(each.name)  # it was replaced, or never was a member
+                    await self._remove_from_gossip(
+                        each.name
+                    )  # it was replaced, or never was a member
         return await self._clean_up(settings, expect)
 
     async def settings(self) -> AutopilotSettings:
@@ -296,14 +298,14 @@ class AutopilotLoop:
         self._last_reason = ""
         log.info("removing dead server", member=server.name, reason=decision.reason)
         if server.name:
-            await self._make_leave(server.name)
+            await self._remove_from_gossip(server.name)
         change = leaving(self._server.raft.configuration, server.raft_id)
         if change is not None:
             await self._make(change)
         self._next_cleanup = self._clock.now()  # there may be more
         return True
 
-    async def _make_leave(self, name: str) -> None:
+    async def _remove_from_gossip(self, name: str) -> None:
         try:
             await self._force_leave(name)
         except MembershipError as error:  # Raft need not wait until gossip has spread it
@@ -319,7 +321,7 @@ class AutopilotLoop:
         dead = []
         for member in configuration.members:
             found = self.health.get(member)
-            server = found.server if found is not None else unseen(configuration, member)
+            server = found.server if found is not None else unknown_to_gossip(configuration, member)
             if found is not None and found.stats is not None:
                 self._missing.pop(member, None)
             elif server.status == FAILED:

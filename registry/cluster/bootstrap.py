@@ -15,7 +15,7 @@ IDENTITY_SINCE: Final = 4
 """The first format version whose servers store a cluster ID."""
 
 
-class Founders(msgspec.Struct, frozen=True):
+class BootstrapPeers(msgspec.Struct, frozen=True):
     """The servers that bootstrap a cluster together."""
 
     servers: tuple[ServerInfo, ...]
@@ -38,7 +38,7 @@ class Founders(msgspec.Struct, frozen=True):
         return [server.raft_id for server in self.servers]
 
 
-def founders(me: ServerInfo, alive: Iterable[ServerInfo]) -> Founders | str:
+def bootstrap_peers(me: ServerInfo, alive: Iterable[ServerInfo]) -> BootstrapPeers | str:
     """The servers that bootstrap a cluster with ``me``, or why it must wait.
 
     All servers of the datacenter must expect the same number, and that many must be present. The
@@ -61,7 +61,7 @@ def founders(me: ServerInfo, alive: Iterable[ServerInfo]) -> Founders | str:
     chosen = sorted(waiting.values(), key=lambda server: server.raft_id)[: me.expect]
     if me not in chosen:
         return "other servers bootstrap the cluster"
-    return Founders(tuple(chosen))
+    return BootstrapPeers(tuple(chosen))
 
 
 def foreign_reason(configuration: Configuration, status: ServerStatus) -> str:
@@ -139,7 +139,7 @@ def replaced(configuration: Configuration, alive: Iterable[ServerInfo]) -> Chang
     """
     servers = list(alive)
     here = {server.raft_id for server in servers}
-    places = {server.node_id for server in servers if server.node_id} | {
+    identities = {server.node_id for server in servers if server.node_id} | {
         server.rpc_address
         for server in servers
         if server.raft_id not in configuration.all_voters and not server.read_replica
@@ -147,7 +147,7 @@ def replaced(configuration: Configuration, alive: Iterable[ServerInfo]) -> Chang
     for member in configuration.members:
         if member in here:
             continue
-        if configuration.address(member) in places or configuration.name(member) in places:
+        if configuration.address(member) in identities or configuration.name(member) in identities:
             return leaving(configuration, member)
     return None
 

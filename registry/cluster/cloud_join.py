@@ -168,13 +168,13 @@ def _pod_address(pod: Any, *, host_network: bool) -> str:
     host: str = (status.host_ip if host_network else status.pod_ip) or ""
     if status.phase != "Running" or is_unready or not host:
         return ""
-    wanted = (pod.metadata.annotations or {}).get(PORT_ANNOTATION, "")
-    if not wanted:
+    annotation = (pod.metadata.annotations or {}).get(PORT_ANNOTATION, "")
+    if not annotation:
         return host
     for port in (port for container in pod.spec.containers for port in container.ports or ()):
-        if port.name == wanted:
+        if port.name == annotation:
             return Listen(host, (host_network and port.host_port) or port.container_port).text
-    if wanted.isdecimal():
-        return Listen(host, int(wanted)).text
-    log.warning("pod has no such port", pod=pod.metadata.name, port=wanted)
+    if annotation.isdecimal():
+        return Listen(host, int(annotation)).text
+    log.warning("pod has no such port", pod=pod.metadata.name, port=annotation)
     return ""

@@ -36,7 +36,7 @@ from lictor.runtime.tasks import cancel_and_wait
 
 from .autopilot import LEFT, ServerMember
 from .autopilot_loop import AutopilotLoop
-from .bootstrap import Founders, founders
+from .bootstrap import BootstrapPeers, bootstrap_peers
 from .cloud_join import join_addresses
 from .identity import ClusterIdentity
 from .keyring import KeyringPool
@@ -105,7 +105,7 @@ class Cluster:
         identity.on_change = self._on_adoption
         self._search = ServerSearch(config, runtime, pool, identity) if server is None else None
         self.federation = (
-            WANPool(config, runtime.clock, wan, neighbours=pool.members, offload=runtime.offload)
+            WANPool(config, runtime.clock, wan, neighbors=pool.members, offload=runtime.offload)
             if wan
             else None
         )
@@ -131,8 +131,10 @@ class Cluster:
                 on_foreign=identity.report,
                 metrics=AutopilotMetrics(metrics or CollectorRegistry()),
             )
-            ring = KeyringPool(pool, config.datacenter, wan=False)
-            self._operator = Operator(server, autopilot=self._autopilot, seen=self._seen, ring=ring)
+            keyring = KeyringPool(pool, config.datacenter, wan=False)
+            self._operator = Operator(
+                server, autopilot=self._autopilot, seen=self._seen, keyring=keyring
+            )
         self._tasks: list[asyncio.Task[None]] = []
         self._waiting_for = ""
         self._announced = False
@@ -156,7 +158,7 @@ class Cluster:
             if event.change is MemberChange.JOIN and self._info(member) is not None:
                 self._met_server()
             if self.federation is not None:
-                self.federation.look()
+                self.federation.trigger_flood_join()
         self._changed.set()
 
     async def start(self, *, give_up: Callable[[], None]) -> None:
@@ -194,7 +196,7 @@ class Cluster:
         try:
             await self._pool.join(self._config.start_join)
         except MembershipError:
-            search = self._search if self.identity.doubted.is_set() else None
+            search = self._search if self.identity.recheck_requested.is_set() else None
             if search is None or not await search.search():  # the servers may have been rebuilt
                 raise
 
@@ -418,8 +420,8 @@ class Cluster:
         me = next((each for each in everybody if each.raft_id == server.raft.node_id), None)
         if me is None:
             return
-        found = founders(me, everybody)
-        if not isinstance(found, Founders):
+        found = bootstrap_peers(me, everybody)
+        if not isinstance(found, BootstrapPeers):
             self.founders = ()
             self._wait_for(found)
             return

@@ -41,7 +41,7 @@ class ClusterIdentity:
         """Gives a server's cluster ID, once Raft has started."""
         self.on_change: Callable[[], None] = lambda: None
         """Called when a client agent has adopted an ID."""
-        self.doubted = asyncio.Event()
+        self.recheck_requested = asyncio.Event()
         """Set when there is a sign that a client agent's servers may be gone."""
         self._servers: dict[str, Member] = {}
         """The live servers in the pool."""
@@ -81,7 +81,7 @@ class ClusterIdentity:
         member = max(foreign, key=is_server)
         reason = f"is part of cluster {cluster_id_of(member.tags):016x}, not of {ours:016x}"
         self.report(member.name, member.address, f"it {reason}")
-        self.doubt()
+        self.request_recheck()
         return f"Member '{member.name}' {reason}"
 
     def report(self, name: str, address: str, reason: str) -> None:
@@ -124,7 +124,7 @@ class ClusterIdentity:
         if has_own and self.cluster_id:
             self._store(self.affiliation.with_servers(servers))
         if successor or not has_own:  # what gossip has said of the other servers may be outdated
-            self.doubt()
+            self.request_recheck()
 
     @property
     def has_own_server(self) -> bool:
@@ -148,9 +148,9 @@ class ClusterIdentity:
 
     # -- a client agent's affiliation --------------------------------------------------------------
 
-    def doubt(self) -> None:
+    def request_recheck(self) -> None:
         """Have a client agent check whether its cluster still exists."""
-        self.doubted.set()
+        self.recheck_requested.set()
 
     def _adopt_first(self, members: Sequence[Member]) -> None:
         if self._file is None or self.cluster_id:

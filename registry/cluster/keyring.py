@@ -19,7 +19,7 @@ from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.keyring_queries import KeyringReport
 from lictor.registry.membership.pool import Pool
-from lictor.registry.model.operator import ChangeRings, ListRings, Ring, Rings
+from lictor.registry.model.operator import ChangeKeyrings, Keyrings, ListKeyrings, Ring
 
 if TYPE_CHECKING:
     from lictor.registry.backend.interface import Operator
@@ -47,68 +47,70 @@ CHANGES: Final[dict[str, Change]] = {
 }
 
 
-async def operate_keyrings(rings: Sequence[KeyringPool], order: ListRings | ChangeRings) -> Rings:
+async def operate_keyrings(
+    pools: Sequence[KeyringPool], request: ListKeyrings | ChangeKeyrings
+) -> Keyrings:
     """List or change the keys of each pool; a failure in one does not stop the others."""
-    if isinstance(order, ListRings):
-        return await _list(rings, order)
-    return await _change(rings, order)
+    if isinstance(request, ListKeyrings):
+        return await _list(pools, request)
+    return await _change(pools, request)
 
 
-async def _list(rings: Sequence[KeyringPool], order: ListRings) -> Rings:
+async def _list(pools: Sequence[KeyringPool], request: ListKeyrings) -> Keyrings:
     found: list[Ring] = []
     failures: list[str] = []
-    for ring in rings:
+    for pool in pools:
         try:
-            report = await ring.pool.list_keys(relay_factor=order.relay_factor)
+            report = await pool.pool.list_keys(relay_factor=request.relay_factor)
         except MembershipError as error:
-            failures.append(f"{ring.title} error: {error}")
+            failures.append(f"{pool.title} error: {error}")
             continue
-        failures += _failures(ring, report)
+        failures += _failures(pool, report)
         found.append(
             Ring(
-                wan=ring.wan,
-                datacenter=ring.datacenter,
+                wan=pool.wan,
+                datacenter=pool.datacenter,
                 segment="",
                 keys=report.keys,
                 primary_keys=report.primary_keys,
                 num_nodes=report.members,
             )
         )
-    return Rings(rings=tuple(found), failures=tuple(failures))
+    return Keyrings(rings=tuple(found), failures=tuple(failures))
 
 
-async def _change(rings: Sequence[KeyringPool], order: ChangeRings) -> Rings:
+async def _change(pools: Sequence[KeyringPool], request: ChangeKeyrings) -> Keyrings:
     failures: list[str] = []
-    text = order.key.replace("\r", "").replace("\n", "")
+    text = request.key.replace("\r", "").replace("\n", "")
     at = base64_error(text)
-    for ring in rings:
+    for pool in pools:
         if at is not None:
-            failures.append(f"{ring.title} error: illegal base64 data at input byte {at}")
+            failures.append(f"{pool.title} error: illegal base64 data at input byte {at}")
             continue
         try:
             key = base64.b64decode(text)
-            report = await CHANGES[order.operation](ring.pool, key, order.relay_factor)
+            report = await CHANGES[request.operation](pool.pool, key, request.relay_factor)
         except (MembershipError, binascii.Error) as error:
-            failures.append(f"{ring.title} error: {error}")
+            failures.append(f"{pool.title} error: {error}")
             continue
-        failures += _failures(ring, report)
-    return Rings(failures=tuple(failures))
+        failures += _failures(pool, report)
+    return Keyrings(failures=tuple(failures))
 
 
 async def operate_remote_keyrings(
-    datacenter: str, servers: Operator | None, order: ListRings | ChangeRings
-) -> Rings:
+    datacenter: str, servers: Operator | None, request: ListKeyrings | ChangeKeyrings
+) -> Keyrings:
     """The same in another datacenter, through its ``servers`` (``None`` if none is alive)."""
     try:
         if servers is None:
             raise Refused("No path to datacenter")
-        found: Rings = await servers.operate(order)
+        found: Keyrings = await servers.operate(request)
     except RegistryError as error:
-        return Rings(failures=(f"{datacenter} (LAN) error: {error}",))
+        return Keyrings(failures=(f"{datacenter} (LAN) error: {error}",))
     return found
 
 
-def united(parts: Sequence[Rings]) -> list[Ring]:
+def all_keyrings(parts: Sequence[Keyrings]) -> list[Ring]:
     """The keyrings of all ``parts``.
 
     Raises:
@@ -117,12 +119,12 @@ def united(parts: Sequence[Rings]) -> list[Ring]:
     failures = [failure for part in parts for failure in part.failures]
     if failures:
         raise Refused(multierror(failures))
-    return [ring for part in parts for ring in part.rings]
+    return [keyring for part in parts for keyring in part.rings]
 
 
-def _failures(ring: KeyringPool, report: KeyringReport) -> list[str]:
+def _failures(pool: KeyringPool, report: KeyringReport) -> list[str]:
     failure = report.failure()
     if failure is None:
         return []
     messages = [f"{name}: {message}" for name, message in sorted(report.messages.items())]
-    return [f"{ring.title} error: {failure}", *messages]
+    return [f"{pool.title} error: {failure}", *messages]

@@ -13,10 +13,10 @@ from lictor.registry.compat.url import quoted
 from lictor.registry.errors import Overloaded, Refused, Unavailable
 from lictor.registry.model.operator import (
     AnyOperatorRequest,
-    ChangeRings,
+    ChangeKeyrings,
     HealthReport,
+    ListKeyrings,
     ListPeers,
-    ListRings,
     OperatorRequest,
     Peer,
     Peers,
@@ -39,7 +39,7 @@ from .autopilot import (
     ServerMember,
     Stats,
     failure_tolerance,
-    unseen,
+    unknown_to_gossip,
 )
 from .autopilot_loop import AutopilotLoop
 from .bootstrap import leaving
@@ -64,27 +64,27 @@ class Operator:
         *,
         autopilot: AutopilotLoop,
         seen: Callable[[], Sequence[ServerMember]],
-        ring: KeyringPool,
+        keyring: KeyringPool,
     ) -> None:
-        """``ring`` is the LAN pool."""
+        """``keyring`` is the LAN pool."""
         self._server = server
-        self._ring = ring
+        self._keyring = keyring
         self._autopilot = autopilot
         self._seen = seen
 
-    async def execute(self, order: AnyOperatorRequest) -> object:
-        """Execute ``order``; the result type is in ``operator.RESULTS``.
+    async def execute(self, request: AnyOperatorRequest) -> object:
+        """Execute ``request``; the result type is in ``operator.RESULTS``.
 
         Raises:
             NotLeader: only the leader can.
             RegistryError: it failed; the text is Consul's.
         """
-        if isinstance(order, ListRings | ChangeRings):
-            return await operate_keyrings([self._ring], order)
+        if isinstance(request, ListKeyrings | ChangeKeyrings):
+            return await operate_keyrings([self._keyring], request)
         raft = self._server.raft
-        if not raft.is_leader and not (isinstance(order, ListPeers) and order.stale):
+        if not raft.is_leader and not (isinstance(request, ListPeers) and request.stale):
             raise NotLeader(raft.leader_id)
-        return await self._ORDERS[type(order)](self, order)
+        return await self._HANDLERS[type(request)](self, request)
 
     # -- queries -----------------------------------------------------------------------------------
 
@@ -97,7 +97,7 @@ class Operator:
         known = {each.raft_id: each for each in self._seen()}
         peers = []
         for member in configuration.members:
-            server = known.get(member) or unseen(configuration, member)
+            server = known.get(member) or unknown_to_gossip(configuration, member)
             peers.append(
                 Peer(
                     id=configuration.name(member) or server.node_id or f"{member:x}",
@@ -208,8 +208,8 @@ class Operator:
 
     # -- changes -----------------------------------------------------------------------------------
 
-    async def _remove_peer(self, order: RemovePeer) -> bool:
-        member = self._member(order.id, order.address)
+    async def _remove_peer(self, request: RemovePeer) -> bool:
+        member = self._member(request.id, request.address)
         raft = self._server.raft
         change = leaving(raft.configuration, member)
         if change is None:
@@ -240,8 +240,8 @@ class Operator:
         )
         raise Refused(f"{named} was not found in the Raft configuration")
 
-    async def _transfer_leader(self, order: TransferLeader) -> bool:
-        to = self._member(order.id, None) if order.id else None
+    async def _transfer_leader(self, request: TransferLeader) -> bool:
+        to = self._member(request.id, None) if request.id else None
         raft = self._server.raft
         if to == raft.node_id:
             raise Refused("cannot transfer leadership to itself")
@@ -255,7 +255,7 @@ class Operator:
             raise Refused("leadership transfer timeout")
         return True
 
-    _ORDERS: Final[dict[type[OperatorRequest], Callable[[Any, Any], Any]]] = {
+    _HANDLERS: Final[dict[type[OperatorRequest], Callable[[Any, Any], Any]]] = {
         ListPeers: _list_peers,
         ReadHealth: _read_health,
         ReadState: _read_state,

@@ -121,9 +121,9 @@ class Reconciler:
         if self._excludes(member):
             return  # it was new when it joined the pool, and has chosen another cluster since
         if member.status in ALIVE:
-            wanted = self._as_member(member)
-            if not is_registered(wanted, state):
-                for command in registrations(wanted, state):
+            desired = self._as_member(member)
+            if not is_registered(desired, state):
+                for command in registrations(desired, state):
                     await self._server.write(command)
         elif member.status is MemberStatus.FAILED:
             check = health_of(member.name, state)

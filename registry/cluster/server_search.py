@@ -54,11 +54,13 @@ class ServerSearch:
         while True:
             if identity.has_own_server or not is_searching:
                 backoff.reset()
-                await identity.doubted.wait()
-            elif not await clock.wait(identity.doubted, until=clock.now() + backoff.delay):
+                await identity.recheck_requested.wait()
+            elif not await clock.wait(
+                identity.recheck_requested, until=clock.now() + backoff.delay
+            ):
                 backoff.next()
             await clock.sleep(FIRST_PAUSE + rng.uniform(0, PAUSE_PER_MEMBER * self._pool.size))
-            identity.doubted.clear()
+            identity.recheck_requested.clear()
             is_searching = True
             await self.search()
 

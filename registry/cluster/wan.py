@@ -43,15 +43,15 @@ class WANPool:
         clock: Clock,
         pool: Pool,
         *,
-        neighbours: Callable[[], list[Member]],
+        neighbors: Callable[[], list[Member]],
         offload: Offload,
     ) -> None:
-        """``neighbours`` returns the LAN members."""
+        """``neighbors`` returns the LAN members."""
         self._config = config
         self._clock = clock
         self.pool = pool
         self._offload = offload
-        self._neighbours = neighbours
+        self._neighbors = neighbors
         self._changed = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -73,7 +73,7 @@ class WANPool:
             await self.pool.leave()
         await self.pool.close()
 
-    def look(self) -> None:
+    def trigger_flood_join(self) -> None:
         """Trigger a flood join after a LAN member event."""
         self._changed.set()
 
@@ -114,7 +114,7 @@ class WANPool:
         """Name and WAN address of each LAN server that is not in the WAN pool."""
         present = {member.name for member in self.pool.members() if member.status in PRESENT}
         found = []
-        for member in self._neighbours():
+        for member in self._neighbors():
             port = member.tags.get("wan_join_port", "")
             name = f"{member.name}.{self._config.datacenter}"
             if member.status is MemberStatus.ALIVE and port.isdigit() and name not in present:
@@ -127,13 +127,13 @@ class WANPool:
     def areas(self) -> list[Area]:
         """The datacenters that have servers, by median round-trip time and then by name."""
         own = self.pool.coordinate
-        places: dict[str, list[NodeCoordinate]] = {}
+        coordinates: dict[str, list[NodeCoordinate]] = {}
         distances: dict[str, list[float]] = {}
         for member in self.pool.members():
             datacenter = member.tags.get("dc", "")
             if member.status not in KNOWN or not datacenter:
                 continue
-            found = places.setdefault(datacenter, [])
+            found = coordinates.setdefault(datacenter, [])
             is_own = member.name == f"{self._config.node_name}.{self._config.datacenter}"
             coordinate = own if is_own else self.pool.coordinate_of(member.name)
             if coordinate is not None:
@@ -145,7 +145,7 @@ class WANPool:
             known = sorted(distances.get(datacenter, ()))
             return (known[len(known) // 2] if known else inf, datacenter)
 
-        return [Area(name, tuple(places[name])) for name in sorted(places, key=distance)]
+        return [Area(name, tuple(coordinates[name])) for name in sorted(coordinates, key=distance)]
 
     def servers(self, datacenter: str) -> list[ServerInfo]:
         """The live servers of ``datacenter``."""

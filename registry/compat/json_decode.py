@@ -82,9 +82,9 @@ class _Mismatch(Exception):
         self.path = ""
 
 
-def _expected(wanted: str, value: Value) -> _Mismatch:
+def _expected(expected: str, value: Value) -> _Mismatch:
     kinds = {Number: "a number", str: "a string", bool: "a boolean", Object: "an object"}
-    return _Mismatch(f"expected {wanted}, got {kinds.get(type(value), 'an array')}")
+    return _Mismatch(f"expected {expected}, got {kinds.get(type(value), 'an array')}")
 
 
 def decode(body: bytes, type_: type[T], *, strict: bool = True, empty_is_null: bool = False) -> T:
@@ -98,7 +98,7 @@ def decode(body: bytes, type_: type[T], *, strict: bool = True, empty_is_null: b
         InvalidDuration: a duration is invalid.
         TooLarge: it exceeds a limit.
     """
-    if len(body) > input_limits.JSON_VALUES.most:
+    if len(body) > input_limits.JSON_VALUES.maximum:
         check_structure(body)
     made: T = json_fast.read(body, type_)
     if made is not json_fast.REFUSED:
@@ -175,15 +175,15 @@ def _bool(value: Value) -> bool:
     return value
 
 
-def _integer(least: int, most: int) -> Callable[[Value], int]:
+def _integer(minimum: int, maximum: int) -> Callable[[Value], int]:
     def read(value: Value) -> int:
         if not isinstance(value, Number):
             raise _expected("an integer", value)
         digits = value.removeprefix("-")
         # Python refuses to convert very long numbers, which are out of range anyway
-        if len(digits) <= 20 and digits.isdigit() and least <= int(value) <= most:
+        if len(digits) <= 20 and digits.isdigit() and minimum <= int(value) <= maximum:
             return int(value)
-        raise _Mismatch(f"expected an integer from {least} to {most}")
+        raise _Mismatch(f"expected an integer from {minimum} to {maximum}")
 
     return read
 

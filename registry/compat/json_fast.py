@@ -29,7 +29,7 @@ _UINT: Final = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 _NEVER: Final = Annotated[int, msgspec.Meta(gt=0, lt=0)]
 """A type that matches no value."""
 
-_AS_IT_IS: Final[frozenset[Any]] = frozenset({str, bool, float, bytes})
+_UNCONVERTED: Final[frozenset[Any]] = frozenset({str, bool, float, bytes})
 
 _unsigned: set[Any] = set()
 _twins: set[type] = set()
@@ -77,11 +77,11 @@ def _wire_type(hint: Any, limit: input_limits.Limit | None = None) -> Any:
     fitting = _unbounded(hint)
     if limit is None or fitting is _NEVER:
         return fitting
-    return Annotated[fitting, msgspec.Meta(max_length=limit.most)]
+    return Annotated[fitting, msgspec.Meta(max_length=limit.maximum)]
 
 
 def _unbounded(hint: Any) -> Any:
-    if hint in _AS_IT_IS:
+    if hint in _UNCONVERTED:
         return hint
     if hint is int:
         return _INT

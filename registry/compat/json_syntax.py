@@ -78,7 +78,10 @@ def check_structure(body: bytes) -> None:
         InvalidJson: it nests too deeply.
         TooLarge: it has too many values.
     """
-    if len(body) <= JSON_VALUES.most and body.count(b"[") + body.count(b"{") <= JSON_DEPTH.most:
+    if (
+        len(body) <= JSON_VALUES.maximum
+        and body.count(b"[") + body.count(b"{") <= JSON_DEPTH.maximum
+    ):
         return
     marks = body.replace(b"\\\\", b"").replace(b'\\"', b"").translate(None, _NOT_STRUCTURE)
     values = depth = in_string = 0
@@ -91,7 +94,7 @@ def check_structure(body: bytes) -> None:
         if ended:
             del depths[depths.index(0, 1) + 1 :]
             outside = outside[: len(depths) - 1]
-        if max(depths) > JSON_DEPTH.most:
+        if max(depths) > JSON_DEPTH.maximum:
             raise InvalidJson(JSON_DEPTH.exceeded())
         values += len(outside) - outside.count(b"]") - outside.count(b"}")
         JSON_VALUES.check(values)

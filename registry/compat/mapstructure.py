@@ -97,8 +97,8 @@ class _Decoder:
                 continue
             field = known.get(_plain(key))
             if field is None or field.name in found:
-                place = f"{path}.{key}" if path else key
-                message = f'invalid config key "{place}"'
+                field_path = f"{path}.{key}" if path else key
+                message = f'invalid config key "{field_path}"'
                 feature = None if field else unsupported.feature_of(key, type_.__name__)
                 if feature is not None and feature.is_requested(plain(part)):
                     unknown.append(f"{message}, {feature.reason}")

@@ -15,7 +15,7 @@ _SIMPLE: Final = {
 }  # fmt: skip
 _SHOWN: Final = {char: f"\\{letter}" for letter, char in _SIMPLE.items()}
 
-_PIECE: Final = re.compile(
+_TOKEN: Final = re.compile(
     r"(?P<plain>[^\\\n\"]+)"
     r"|\\(?:(?P<simple>[abfnrtv\\\"])"
     r"|(?P<byte>x[0-9a-fA-F]{2}|[0-3][0-7]{2})"
@@ -45,21 +45,21 @@ def string_value(literal: str) -> str | None:
     value = bytearray()
     at = 0
     while at < len(inner):
-        piece = _PIECE.match(inner, at)
-        if piece is None:
+        token = _TOKEN.match(inner, at)
+        if token is None:
             return None
-        at = piece.end()
-        if piece["byte"]:
+        at = token.end()
+        if token["byte"]:
             value.append(
-                int(piece["byte"][1:], 16) if piece["byte"][0] == "x" else int(piece["byte"], 8)
+                int(token["byte"][1:], 16) if token["byte"][0] == "x" else int(token["byte"], 8)
             )
-        elif piece["point"]:
-            point = int(piece["point"], 16)
+        elif token["point"]:
+            point = int(token["point"], 16)
             if point > 0x10FFFF:
                 return None
             value += ("\ufffd" if 0xD800 <= point < 0xE000 else chr(point)).encode()
         else:
-            value += (piece["plain"] or _SIMPLE[piece["simple"]]).encode()
+            value += (token["plain"] or _SIMPLE[token["simple"]]).encode()
     return value.decode(errors="surrogateescape")
 
 

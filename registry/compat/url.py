@@ -75,7 +75,7 @@ def parse_query(raw: str) -> Query:
     """
     values: dict[str, list[str]] = {}
     if raw:
-        parts = raw.replace(";", "&").split("&", input_limits.QUERY_PARAMETERS.most)
+        parts = raw.replace(";", "&").split("&", input_limits.QUERY_PARAMETERS.maximum)
         input_limits.QUERY_PARAMETERS.check(len(parts))
         for part in parts:
             if part:

@@ -16,7 +16,7 @@ from . import sources, validation
 from .agent import AgentConfig, Listen, Listeners, Timings
 from .build import DEV, build
 from .debug import debug_config
-from .fates import check_fates, no_effect
+from .ignored_settings import no_effect, warn_about_ignored
 from .legacy import migrate
 from .templates import InterfaceAddress, Interfaces
 from .warnings import notices, open_port_warnings
@@ -97,7 +97,7 @@ def load(
         given = sources.merge(given, layer)
     _refuse_two_uis(given)
     migrate(given, warn=warnings.append)
-    check_fates(given, sources.FILE, warn=warnings.append)
+    warn_about_ignored(given, sources.FILE, warn=warnings.append)
     config = build(sources.merge(merged, given), dev=dev, hostname=hostname, interfaces=interfaces)
     if dev and not config.node_id:
         config = msgspec.structs.replace(config, node_id=uuid4(rng))

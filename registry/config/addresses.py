@@ -118,13 +118,13 @@ def detect_advertised(bind: str, interfaces: Interfaces) -> str:
     return found[0]
 
 
-def listen_at(places: Sequence[str], port: int) -> tuple[Listen, ...]:
-    """A listen address for each of ``places``; none if ``port`` is disabled."""
+def listen_at(hosts: Sequence[str], port: int) -> tuple[Listen, ...]:
+    """A listen address for each of ``hosts``; none if ``port`` is disabled."""
     if port <= 0:
         return ()
     return tuple(
-        Listen(place.removeprefix("unix://"), 0)
-        if place.startswith("unix://")
-        else Listen(place, port)
-        for place in places
+        Listen(host.removeprefix("unix://"), 0)
+        if host.startswith("unix://")
+        else Listen(host, port)
+        for host in hosts
     )

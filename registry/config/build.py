@@ -23,7 +23,7 @@ from .addresses import (
 )
 from .agent import AgentConfig, Listen, Listeners, Timings
 from .keys import Section, fields
-from .legacy import look, put
+from .legacy import lookup, put
 from .schema import ListOf
 from .templates import Interfaces, InvalidAddress
 
@@ -103,25 +103,25 @@ def _fill_in(merged: dict[str, Any], *, hostname: str) -> None:
     merged.setdefault("skip_leave_on_interrupt", server)
     if merged.get("bootstrap_expect") == 1 and not merged.get("bootstrap"):
         merged["bootstrap"], merged["bootstrap_expect"] = True, 0
-    if look(merged, "ui_config.dir"):
+    if lookup(merged, "ui_config.dir"):
         put(merged, "ui_config.enabled", True)  # noqa: FBT003 - the setting's value
-    for name, value in (look(merged, "tls.defaults") or {}).items():
+    for name, value in (lookup(merged, "tls.defaults") or {}).items():
         for path in (f"tls.{interface}.{name}" for interface in ("internal_rpc", "https", "grpc")):
-            if look(merged, path) is None:
+            if lookup(merged, path) is None:
                 put(merged, path, value)
-    if look(merged, "auto_encrypt.allow_tls"):
+    if lookup(merged, "auto_encrypt.allow_tls"):
         put(merged, "connect.enabled", True)  # noqa: FBT003 - the setting's value
-    if look(merged, "auto_encrypt.tls"):
+    if lookup(merged, "auto_encrypt.tls"):
         put(merged, "tls.internal_rpc.verify_outgoing", True)  # noqa: FBT003 - likewise
     _fold_numbers(merged)
 
 
 def _fold_numbers(merged: dict[str, Any]) -> None:
     """Normalizes "disabled" and "unlimited" to -1."""
-    for name, port in (look(merged, "ports") or {}).items():
+    for name, port in (lookup(merged, "ports") or {}).items():
         if port <= 0 and not name.endswith("_port"):
             put(merged, f"ports.{name}", -1)
-    if (look(merged, "limits.rpc_rate") or 0) < 0:
+    if (lookup(merged, "limits.rpc_rate") or 0) < 0:
         put(merged, "limits.rpc_rate", -1.0)
 
 
@@ -270,14 +270,14 @@ class _Resolver:
 
     def _listen(self, name: str, clients: list[str]) -> tuple[Listen, ...]:
         path, text = f"addresses.{name}", getattr(self._config.addresses, name)
-        places = self._expand(path, text) or clients
-        for place in places:
-            if place.startswith("unix://"):
+        addresses = self._expand(path, text) or clients
+        for address in addresses:
+            if address.startswith("unix://"):
                 if name == "dns":
                     raise InvalidConfig("DNS address cannot be a unix socket")
-            elif not is_ip(place):
-                self._errors.append(f"{path}: invalid ip address: {place}")
-        return listen_at(places, getattr(self._config.ports, name))
+            elif not is_ip(address):
+                self._errors.append(f"{path}: invalid ip address: {address}")
+        return listen_at(addresses, getattr(self._config.ports, name))
 
     def _advertised(self, bind: str) -> str:
         families = self._one("advertise_addr_ipv4"), self._one("advertise_addr_ipv6")

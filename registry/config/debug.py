@@ -55,11 +55,11 @@ def _constant(value: Any) -> Reading:
 
 def _listen(name: str, *networks: str) -> Reading:
     def read(config: AgentConfig) -> list[str]:
-        places: tuple[Listen, ...] = getattr(config.listeners, name)
+        addresses: tuple[Listen, ...] = getattr(config.listeners, name)
         return [
-            place.text if place.is_unix else f"{network}://{place.text}"
+            address.text if address.is_unix else f"{network}://{address.text}"
             for network in networks
-            for place in places
+            for address in addresses
         ]
 
     return read
@@ -67,8 +67,8 @@ def _listen(name: str, *networks: str) -> Reading:
 
 def _one(listen: Callable[[AgentConfig], Listen | None]) -> Reading:
     def read(config: AgentConfig) -> str:
-        place = listen(config)
-        return f"tcp://{place.text}" if place else ""
+        address = listen(config)
+        return f"tcp://{address.text}" if address else ""
 
     return read
 

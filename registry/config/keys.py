@@ -35,7 +35,7 @@ class Key(NamedTuple):
     default: str = ""
     """A description of the default, if it differs from the field's."""
 
-    fate: Literal["implemented", "refused", "ignored"] = "implemented"
+    support: Literal["implemented", "refused", "ignored"] = "implemented"
     """A refused setting is an error, an ignored one a warning."""
 
     unless: tuple[object, ...] = ()
@@ -44,12 +44,12 @@ class Key(NamedTuple):
 
 def ignored(reason: str, *, unless: tuple[object, ...] = ()) -> Key:
     """A setting without effect. One that restricts access must be refused instead."""
-    return Key(reason, fate="ignored", unless=unless)
+    return Key(reason, support="ignored", unless=unless)
 
 
 def refused(reason: str, *, unless: tuple[object, ...] = ("", False, [])) -> Key:
     """A setting of a feature that is not built."""
-    return Key(reason, fate="refused", unless=unless)
+    return Key(reason, support="refused", unless=unless)
 
 
 ENTERPRISE: Final = ignored("It belongs to Consul Enterprise.")

@@ -51,23 +51,23 @@ _TLS_VERSIONS: Final = {f"tls1{minor}": f"TLSv1_{minor}" for minor in range(4)}
 def migrate(merged: dict[str, Any], *, warn: Callable[[str], None]) -> None:
     """Moves each deprecated setting of ``merged`` to its current name, unless that is set too."""
     legacy_acls = "acl_datacenter" in merged
-    wants_certificates = look(merged, "tls.defaults.verify_incoming") is not None
+    wants_certificates = lookup(merged, "tls.defaults.verify_incoming") is not None
     if merged.get("verify_incoming") and not wants_certificates:
         # As in Consul, the deprecated name does not apply to gRPC: Envoy has no such certificate.
-        put(merged, "tls.grpc.verify_incoming", bool(look(merged, "tls.grpc.verify_incoming")))
+        put(merged, "tls.grpc.verify_incoming", bool(lookup(merged, "tls.grpc.verify_incoming")))
     for old, new, _ in LEGACY:
         value = take(merged, old)
         if value is None:
             continue
         if new != "read_replica":  # Consul 1.8 knows no other name
             warn(f"The '{old}' field is deprecated. Use the '{new}' field instead.")
-        if look(merged, new) is None:
+        if lookup(merged, new) is None:
             put(merged, new, _TLS_VERSIONS.get(value, value) if "min_version" in old else value)
-    if legacy_acls and look(merged, "acl.enabled") is None:
+    if legacy_acls and lookup(merged, "acl.enabled") is None:
         put(merged, "acl.enabled", True)  # noqa: FBT003 - the setting's value
 
 
-def look(values: dict[str, Any], path: str) -> Any:
+def lookup(values: dict[str, Any], path: str) -> Any:
     """The value at ``path``; ``None`` when it is not set."""
     inner: Any = values
     for name in path.split("."):

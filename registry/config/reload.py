@@ -41,12 +41,12 @@ def reload(running: AgentConfig, read_again: AgentConfig) -> Reloaded:
 
 
 def _merge(
-    running: SectionT, wanted: SectionT, applied: list[str], ignored: list[str], prefix: str = ""
+    running: SectionT, desired: SectionT, applied: list[str], ignored: list[str], prefix: str = ""
 ) -> SectionT:
     taken: dict[str, object] = {}
     for field in fields(type(running)):
         path = prefix + field.name
-        before, after = getattr(running, field.name), getattr(wanted, field.name)
+        before, after = getattr(running, field.name), getattr(desired, field.name)
         if before == after:
             continue
         if field.section is not None:

@@ -14,7 +14,7 @@ from lictor.registry.errors import InvalidConfig
 from .agent import AgentConfig
 from .decode import decode
 from .definitions import CHECK, SERVICE
-from .fates import no_effect
+from .ignored_settings import no_effect
 from .legacy import LEGACY, put, take
 from .schema import Kind, ListOf, MapOf, Shape, shape_of
 

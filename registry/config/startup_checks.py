@@ -68,31 +68,31 @@ def _problems(config: AgentConfig) -> Iterator[str]:
 
 
 def _joining(config: AgentConfig) -> Iterator[str]:
-    for path, places in (
+    for path, addresses in (
         ("retry_join", config.retry_join),
         ("retry_join_wan", config.retry_join_wan),
     ):
-        for place in places:
+        for address in addresses:
             try:
-                parse_query(place)
+                parse_query(address)
             except InvalidConfig as error:
                 yield f"{path}: {error}"
-    if any("=" in place for place in (*config.start_join, *config.start_join_wan)):
+    if any("=" in address for address in (*config.start_join, *config.start_join_wan)):
         yield "cloud auto-join works in retry_join and retry_join_wan only"
 
 
 def _auto_encrypt(config: AgentConfig) -> Iterator[str]:
-    wanted, rpc = config.auto_encrypt, config.tls.internal_rpc
-    if wanted.tls and config.server:
+    settings, rpc = config.auto_encrypt, config.tls.internal_rpc
+    if settings.tls and config.server:
         yield "auto_encrypt.tls can only be used on a client."
-    if wanted.tls and not (rpc.ca_file or rpc.ca_path):
+    if settings.tls and not (rpc.ca_file or rpc.ca_path):
         yield "auto_encrypt.tls needs ca_file or ca_path, to verify the servers."
-    if wanted.allow_tls and not (rpc.cert_file and rpc.key_file):
+    if settings.allow_tls and not (rpc.cert_file and rpc.key_file):
         yield "auto_encrypt.allow_tls needs the server's own cert_file and key_file."
-    for address in wanted.ip_san:
+    for address in settings.ip_san:
         if not is_ip(address):
             yield f'auto_encrypt.ip_san: "{address}" is not an IP address'
-    for name in wanted.dns_san:
+    for name in settings.dns_san:
         if not _DNS_NAME.fullmatch(name):
             yield f'auto_encrypt.dns_san: "{name}" is not a DNS name'
 

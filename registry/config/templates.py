@@ -126,15 +126,15 @@ def _words(part: str) -> list[str]:
 
 # -- functions ------------------------------------------------------------------------------------
 
-_Found = list[InterfaceAddress]
-_Value = str | _Found
+_Addresses = list[InterfaceAddress]
+_Value = str | _Addresses
 
 
-def _private(found: Iterable[InterfaceAddress]) -> _Found:
+def _private(found: Iterable[InterfaceAddress]) -> _Addresses:
     return [one for one in found if one.is_forwardable and _is_of("6890", one)]
 
 
-def _public(found: Iterable[InterfaceAddress]) -> _Found:
+def _public(found: Iterable[InterfaceAddress]) -> _Addresses:
     return [one for one in found if one.is_forwardable and not _is_of("6890", one)]
 
 
@@ -142,45 +142,45 @@ def _is_of(rfc: str, one: InterfaceAddress) -> bool:
     return any(one.ip in block for block in RFCS[rfc] if block.version == one.ip.version)
 
 
-def _default(found: Sequence[InterfaceAddress]) -> _Found:
+def _default(found: Sequence[InterfaceAddress]) -> _Addresses:
     return [one for one in found if one.is_default]
 
 
-def _named(found: Iterable[InterfaceAddress], name: str) -> _Found:
+def _named(found: Iterable[InterfaceAddress], name: str) -> _Addresses:
     return _sort([one for one in found if re.search(name, one.interface)], "type,size")
 
 
-def _include(found: _Found, what: str, wanted: str) -> _Found:
-    return [one for one in found if _matches(one, what, wanted)]
+def _include(found: _Addresses, what: str, expected: str) -> _Addresses:
+    return [one for one in found if _matches(one, what, expected)]
 
 
-def _exclude(found: _Found, what: str, wanted: str) -> _Found:
-    return [one for one in found if not _matches(one, what, wanted)]
+def _exclude(found: _Addresses, what: str, expected: str) -> _Addresses:
+    return [one for one in found if not _matches(one, what, expected)]
 
 
-def _matches(one: InterfaceAddress, what: str, wanted: str) -> bool:
+def _matches(one: InterfaceAddress, what: str, expected: str) -> bool:
     match what:
         case "address":
-            return re.search(wanted, one.address) is not None
+            return re.search(expected, one.address) is not None
         case "name":
-            return re.search(wanted, one.interface) is not None
+            return re.search(expected, one.interface) is not None
         case "network":
-            networks = [ipaddress.ip_network(text, strict=False) for text in wanted.split("|")]
+            networks = [ipaddress.ip_network(text, strict=False) for text in expected.split("|")]
             return any(one.ip in network for network in networks)
         case "rfc" | "rfcs":
-            return any(_is_of(number, one) for number in wanted.split("|"))
+            return any(_is_of(number, one) for number in expected.split("|"))
         case "size":
-            return one.size == int(wanted.removeprefix("/"))
+            return one.size == int(expected.removeprefix("/"))
         case "type":
-            return wanted.lower() in {"ip", f"ipv{one.ip.version}"}
+            return expected.lower() in {"ip", f"ipv{one.ip.version}"}
         case "flag" | "flags":
             flags = one.flags | ({"forwardable"} if one.is_forwardable else set())
-            return not flags.isdisjoint(wanted.lower().split("|"))
+            return not flags.isdisjoint(expected.lower().split("|"))
         case _:
             raise ValueError(f'template: sockaddr.Parse:1: invalid selector "{what}"')
 
 
-_ORDERS: Final[dict[str, Callable[[InterfaceAddress], int | str]]] = {
+_SORT_KEYS: Final[dict[str, Callable[[InterfaceAddress], int | str]]] = {
     "address": lambda one: int(one.ip),
     "default": lambda one: not one.is_default,
     "name": lambda one: one.interface,
@@ -190,32 +190,32 @@ _ORDERS: Final[dict[str, Callable[[InterfaceAddress], int | str]]] = {
 }
 
 
-def _sort(found: _Found, by: str) -> _Found:
+def _sort(found: _Addresses, by: str) -> _Addresses:
     for key in reversed(by.split(",")):  # the first key is the most significant
-        order = _ORDERS.get(key.strip().removeprefix("-").removeprefix("+"))
-        if order is None:
+        sort_key = _SORT_KEYS.get(key.strip().removeprefix("-").removeprefix("+"))
+        if sort_key is None:
             raise ValueError(f'template: sockaddr.Parse:1: unknown sort key "{key}"')
-        found = sorted(found, key=order, reverse=key.strip().startswith("-"))
+        found = sorted(found, key=sort_key, reverse=key.strip().startswith("-"))
     return found
 
 
-def _unique(found: _Found, by: str) -> _Found:
+def _unique(found: _Addresses, by: str) -> _Addresses:
     return list({_attribute(one, by): one for one in reversed(found)}.values())[::-1]
 
 
-def _offset(found: _Found, number: str) -> _Found:
+def _offset(found: _Addresses, number: str) -> _Addresses:
     return found[int(number) :]
 
 
-def _limit(found: _Found, number: str) -> _Found:
+def _limit(found: _Addresses, number: str) -> _Addresses:
     return found[: int(number)]
 
 
-def _join(found: _Found, name: str, separator: str) -> str:
+def _join(found: _Addresses, name: str, separator: str) -> str:
     return separator.join(_attribute(one, name) for one in found)
 
 
-def _attr(found: _Found, name: str) -> str:
+def _attr(found: _Addresses, name: str) -> str:
     return _attribute(found[0], name) if found else ""
 
 
@@ -233,17 +233,17 @@ def _attribute(one: InterfaceAddress, name: str) -> str:
             raise ValueError(f'template: sockaddr.Parse:1: unsupported attribute "{name}"')
 
 
-def _one_of(found: _Found, name: str) -> str:
+def _one_of(found: _Addresses, name: str) -> str:
     """Without a forwardable address, falls back to loopback, where Consul returns nothing."""
     named = _named(found, name)
     return _first([one for one in named if one.is_forwardable] or named)
 
 
-def _first(found: _Found) -> str:
+def _first(found: _Addresses) -> str:
     return _attr(found, "address")
 
 
-def _all(found: _Found) -> str:
+def _all(found: _Addresses) -> str:
     return _join(found, "address", " ")
 
 
@@ -257,7 +257,7 @@ _PLAIN: Final[dict[str, Callable[..., str]]] = {
 }
 """Functions that return addresses directly."""
 
-_SOURCES: Final[dict[str, Callable[..., _Found]]] = {
+_SOURCES: Final[dict[str, Callable[..., _Addresses]]] = {
     "GetAllInterfaces": list,
     "GetDefaultInterfaces": _default,
     "GetPrivateInterfaces": lambda found: _sort(_private(found), "default,type,size"),

@@ -16,8 +16,8 @@ from lictor.registry.errors import InvalidConfig, InvalidRequest
 from .addresses import is_any
 from .agent import AgentConfig
 
-LEAF_TTL_SHORTEST: Final = 3600.0
-LEAF_TTL_LONGEST: Final = 8760 * 3600.0
+MIN_LEAF_TTL: Final = 3600.0
+MAX_LEAF_TTL: Final = 8760 * 3600.0
 META_PAIRS: Final = 64
 META_KEY: Final = 128
 META_VALUE: Final = 512
@@ -182,8 +182,8 @@ def _limits(config: AgentConfig) -> Iterator[str]:
         if value < 0:
             yield f"{path} cannot be {value}. {_NOT_NEGATIVE}"
     if not 1 <= (sockets := config.dns_config.udp_sockets) <= MAX_UDP_SOCKETS:
-        most = MAX_UDP_SOCKETS
-        yield f"dns_config.udp_sockets cannot be {sockets}. Must be between 1 and {most}"
+        limit = MAX_UDP_SOCKETS
+        yield f"dns_config.udp_sockets cannot be {sockets}. Must be between 1 and {limit}"
     if (mode := config.limits.request_limits.mode) not in _LIMIT_MODES:
         yield (
             f'limits.request_limits.mode cannot be "{mode}". '
@@ -265,9 +265,9 @@ def _leaf_problems(ca_config: dict[str, Any]) -> Iterator[str]:
     except durations.InvalidDuration as error:
         yield f"error decoding config: leaf_cert_ttl: {error}"
         return
-    if ttl < LEAF_TTL_SHORTEST:
+    if ttl < MIN_LEAF_TTL:
         yield "leaf cert TTL must be greater or equal than 1h0m0s"
-    if ttl > LEAF_TTL_LONGEST:
+    if ttl > MAX_LEAF_TTL:
         yield "leaf cert TTL must be less than 8760h0m0s"
 
 
@@ -332,17 +332,17 @@ def _listeners(config: AgentConfig) -> Iterator[str]:
     """No two interfaces may share an address and a port."""
     listeners, ports = config.listeners, config.ports
     taken: dict[str, str] = {}
-    for name, places in (
+    for name, addresses in (
         ("DNS", listeners.dns),
         ("HTTP", listeners.http),
         ("HTTPS", listeners.https),
         ("gRPC", listeners.grpc),
         ("gRPC TLS", listeners.grpc_tls),
     ):
-        for place in places:
-            if place.text in taken:
-                yield f"{name} address {place.text} already configured for {taken[place.text]}"
-            taken[place.text] = name
+        for address in addresses:
+            if address.text in taken:
+                yield f"{name} address {address.text} already configured for {taken[address.text]}"
+            taken[address.text] = name
     advertised = [
         ("RPC Advertise", config.advertise_lan, ports.server),
         ("Serf Advertise LAN", config.advertise_lan, ports.serf_lan),
@@ -350,7 +350,7 @@ def _listeners(config: AgentConfig) -> Iterator[str]:
     if config.server and ports.serf_wan > 0:
         advertised.append(("Serf Advertise WAN", config.advertise_wan, ports.serf_wan))
     for name, host, port in advertised:
-        place_text = f"{host}:{port}"
-        if place_text in taken:
-            yield f"{name} address {place_text} already configured for {taken[place_text]}"
-        taken[place_text] = name
+        address_text = f"{host}:{port}"
+        if address_text in taken:
+            yield f"{name} address {address_text} already configured for {taken[address_text]}"
+        taken[address_text] = name

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from .agent import AgentConfig
 from .exposure import open_port_reason
-from .fates import no_effect
+from .ignored_settings import no_effect
 
 """Relative to the data directory."""
 

@@ -12,7 +12,7 @@ from lictor.registry.model.records import ServiceIntentions
 from .validation import kind_of, read_entry
 
 
-def founding_entries(documents: Iterable[Mapping[str, Any]]) -> tuple[AnyCommand, ...]:
+def bootstrap_commands(documents: Iterable[Mapping[str, Any]]) -> tuple[AnyCommand, ...]:
     """The commands that write ``documents``, each only if the entry does not exist yet.
 
     Raises:

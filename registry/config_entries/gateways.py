@@ -120,9 +120,9 @@ def _ingress_problems(entry: IngressGateway) -> Iterator[str]:
         services = listener.services or ()
         if sds.cluster_name and not sds.cert_resource and not all(one.sds for one in services):
             yield f"{where}.TLS.SDS.CertResource is required unless every service has its own"
-        for place, service in enumerate(services):
+        for position, service in enumerate(services):
             problems = _ingress_service_problems(service, listener.protocol, sds)
-            yield from below(f"{where}.Services[{place}]", problems)
+            yield from below(f"{where}.Services[{position}]", problems)
 
 
 def _ingress_service_problems(

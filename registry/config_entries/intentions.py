@@ -104,8 +104,8 @@ def check_permissions(
             f"{where}.Permissions cannot be specified on intentions with wildcarded destinations"
         )
     checked = []
-    for place, permission in enumerate(permissions):
-        here = f"{where}.Permissions[{place}]"
+    for position, permission in enumerate(permissions):
+        here = f"{where}.Permissions[{position}]"
         if permission.action not in ACTIONS:
             refuse(f"{here}.Action must be set to 'allow' or 'deny'")
         if permission.http is None or permission.http == HTTPPermission():

@@ -56,9 +56,9 @@ def check_requirement(requirement: JWTRequirement | None, where: str) -> None:
     for at, provider in enumerate(requirement.providers):
         if not provider.name:
             raise Refused(f"{where}.Providers[{at}].Name: JWT provider name is required")
-        for place, claim in enumerate(provider.verify_claims):
+        for position, claim in enumerate(provider.verify_claims):
             if not claim.path or not all(claim.path):
-                raise Refused(f"{where}.Providers[{at}].VerifyClaims[{place}].Path is required")
+                raise Refused(f"{where}.Providers[{at}].VerifyClaims[{position}].Path is required")
 
 
 def _provider_problems(entry: JWTProvider) -> Iterator[str]:
@@ -101,8 +101,8 @@ def _remote_problems(remote: RemoteJWKS) -> Iterator[str]:
         if retry.num_retries < 0:
             yield "RetryPolicy.NumRetries cannot be negative"
         backoff = retry.retry_policy_back_off or RetryBackOff()
-        base, most = parse(backoff.base_interval or "0"), parse(backoff.max_interval or "0")
-        if base < 0 or (most and most < base):
+        base, max_interval = parse(backoff.base_interval or "0"), parse(backoff.max_interval or "0")
+        if base < 0 or (max_interval and max_interval < base):
             yield "RetryPolicy.RetryPolicyBackOff: BaseInterval must be between 0 and MaxInterval"
     if remote.jwks_cluster is not None:
         yield from (f"JWKSCluster.{each}" for each in _cluster_problems(remote.jwks_cluster))

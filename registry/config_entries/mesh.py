@@ -74,13 +74,13 @@ def _mesh_problems(settings: MeshSettings) -> Iterator[str]:
 
 def tls_problems(tls: DirectionalTLS | GatewayTLS | ListenerTLS) -> Iterator[str]:
     """Validation errors of TLS versions and cipher suites."""
-    least, most = tls.tls_min_version, tls.tls_max_version
-    for name, version in (("TLSMinVersion", least), ("TLSMaxVersion", most)):
+    min_version, max_version = tls.tls_min_version, tls.tls_max_version
+    for name, version in (("TLSMinVersion", min_version), ("TLSMaxVersion", max_version)):
         if version not in (*AUTO, *VERSIONS):
             yield f"{name} must be one of TLS_AUTO, {', '.join(VERSIONS)}"
-    if least in VERSIONS and most in VERSIONS and least > most:
-        yield f"TLSMinVersion {least} is greater than TLSMaxVersion {most}"
-    if tls.cipher_suites and least == "TLSv1_3":
+    if min_version in VERSIONS and max_version in VERSIONS and min_version > max_version:
+        yield f"TLSMinVersion {min_version} is greater than TLSMaxVersion {max_version}"
+    if tls.cipher_suites and min_version == "TLSv1_3":
         yield "CipherSuites only apply to TLS 1.2 and earlier, and TLSMinVersion is TLSv1_3"
     for suite in tls.cipher_suites:
         if suite not in CIPHER_SUITES:
@@ -96,8 +96,8 @@ def check_exported(entry: ExportedServices) -> ExportedServices:
             refuse(f"Services[{at}]: service name cannot be empty")
         if not service.consumers:
             refuse(f"Services[{at}]: must have at least one consumer")
-        for place, consumer in enumerate(service.consumers):
-            where = f"Services[{at}].Consumers[{place}]"
+        for position, consumer in enumerate(service.consumers):
+            where = f"Services[{at}].Consumers[{position}]"
             given = (consumer.partition, consumer.peer, consumer.sameness_group)
             if sum(map(bool, given)) != 1:
                 refuse(f"{where}: must define exactly one of Peer, Partition, or SamenessGroup")

@@ -90,9 +90,9 @@ def _check_redirect(entry: ServiceResolver) -> None:
             if value:
                 refuse(f"Redirect.{field} defined without Redirect.Service")
         return
-    wanted = redirect.service_subset
-    if redirect.service == entry.name and wanted and wanted not in entry.subsets:
-        refuse(f'Redirect.ServiceSubset "{wanted}" is not a valid subset of "{entry.name}"')
+    subset = redirect.service_subset
+    if redirect.service == entry.name and subset and subset not in entry.subsets:
+        refuse(f'Redirect.ServiceSubset "{subset}" is not a valid subset of "{entry.name}"')
 
 
 def _check_failover(entry: ServiceResolver) -> None:
@@ -108,9 +108,9 @@ def _check_failover(entry: ServiceResolver) -> None:
             or failover.targets
         ):
             refuse(f"{name} one of Service, ServiceSubset, Namespace, or Datacenters is required")
-        wanted = failover.service_subset
-        if wanted and failover.service in {"", entry.name} and wanted not in entry.subsets:
-            refuse(f'{name}.ServiceSubset "{wanted}" is not a valid subset of "{failover.service}"')
+        target = failover.service_subset
+        if target and failover.service in {"", entry.name} and target not in entry.subsets:
+            refuse(f'{name}.ServiceSubset "{target}" is not a valid subset of "{failover.service}"')
         if "" in failover.datacenters:
             refuse(f"{name}.Datacenters: found empty datacenter")
 
@@ -132,10 +132,14 @@ def _resolver_problems(entry: ServiceResolver) -> Iterator[str]:
         for at, target in enumerate(failover.targets):
             if target == FailoverTarget():
                 yield f"{name}.Targets[{at}]: a target must not be empty"
-            wanted = target.service_subset
-            if wanted and target.service in {"", entry.name} and wanted not in entry.subsets:
+            subset_name = target.service_subset
+            if (
+                subset_name
+                and target.service in {"", entry.name}
+                and subset_name not in entry.subsets
+            ):
                 yield (
-                    f'{name}.Targets[{at}].ServiceSubset "{wanted}" is not a valid subset of'
+                    f'{name}.Targets[{at}].ServiceSubset "{subset_name}" is not a valid subset of'
                     f' "{target.service or entry.name}"'
                 )
     if entry.load_balancer is not None:
@@ -173,11 +177,11 @@ def _balancer_problems(balancer: LoadBalancer) -> Iterator[str]:
 
 def _size_problems(balancer: LoadBalancer) -> Iterator[str]:
     if (ring := balancer.ring_hash_config) is not None:
-        least, most = ring.minimum_ring_size, ring.maximum_ring_size
-        for name, size in (("MinimumRingSize", least), ("MaximumRingSize", most)):
+        min_size, max_size = ring.minimum_ring_size, ring.maximum_ring_size
+        for name, size in (("MinimumRingSize", min_size), ("MaximumRingSize", max_size)):
             if not 0 <= size <= MAX_RING_SIZE:
                 yield f"RingHashConfig.{name} must be between 0 and {MAX_RING_SIZE}"
-        if most and least > most:
+        if max_size and min_size > max_size:
             yield "RingHashConfig.MinimumRingSize must not exceed MaximumRingSize"
     choices = balancer.least_request_config.choice_count if balancer.least_request_config else 0
     if choices and not 2 <= choices <= MAX_UINT32:

@@ -139,14 +139,16 @@ def version_skew(facts: Facts) -> Iterator[Finding]:
             versions[member.version].append(member.name)
     fix = "Finish the upgrade: the servers one at a time, then the client agents."
     if len(versions) > 1:
-        listed = (f"{version} on {_some(names)}" for version, names in sorted(versions.items()))
+        listed = (
+            f"{version} on {_first_names(names)}" for version, names in sorted(versions.items())
+        )
         yield warning("agents", "; ".join(listed), fix)
     for server in () if isinstance(facts.servers, Unknown) else facts.servers:
         if server.reachable and server.format_version < FORMAT_VERSION:
             yield warning(server.name, "it is older, so newer settings cannot be written", fix)
 
 
-def _some(names: list[str]) -> str:
+def _first_names(names: list[str]) -> str:
     more = len(names) - MAX_NAMES
     return ", ".join(sorted(names)[:MAX_NAMES]) + (f" and {more} more" if more > 0 else "")
 

@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 
 from lictor.registry.errors import Refused
 
-from .compiler import Unsuitable, compiled
+from .compiler import FieldMismatch, compiled
 from .fields import (
     CATALOG_SERVICE_FIELDS,
     CHECK_FIELDS,
@@ -69,7 +69,7 @@ def compile_filter(text: str, fields: Fields) -> Callable[[Any], bool]:
         return _everything
     try:
         return compiled(parse(text), fields)
-    except (Malformed, Unsuitable) as error:
+    except (Malformed, FieldMismatch) as error:
         raise Refused(PREFIX + str(error)) from None
 
 

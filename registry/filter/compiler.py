@@ -42,7 +42,7 @@ _ALLOWED: Final = {
 }
 
 
-class Unsuitable(Exception):
+class FieldMismatch(Exception):
     """The expression is well formed but does not fit the fields."""
 
 
@@ -54,8 +54,8 @@ def compiled(expression: Expression, fields: Fields) -> Predicate:
     """
     tests = list(_matches(expression))
     patterns = [each.value for each in tests if each.operator is Operator.MATCHES]
-    if sum(map(input_limits.unicode_classes, patterns)) > input_limits.UNICODE_CLASSES.most:
-        raise Unsuitable(input_limits.UNICODE_CLASSES.exceeded())
+    if sum(map(input_limits.unicode_classes, patterns)) > input_limits.UNICODE_CLASSES.maximum:
+        raise FieldMismatch(input_limits.UNICODE_CLASSES.exceeded())
     holds = _compiled(expression, fields, MAX_PATTERN_BYTES // max(len(patterns), 1))
     units = 1 + len(tests) // TESTS_PER_UNIT
 
@@ -99,7 +99,7 @@ def _match(match: Match, fields: Fields, share: int) -> Predicate:
     if operator not in _ALLOWED[kind]:
         name = operator.value[match.negated]
         selector = quoted(".".join(match.selector))
-        raise Unsuitable(f'Invalid match operator "{name}" for selector {selector}')
+        raise FieldMismatch(f'Invalid match operator "{name}" for selector {selector}')
     holds = _test(match, field, share)
     predicate = (lambda value: not holds(value)) if match.negated else holds
     for step in reversed(steps):
@@ -121,7 +121,7 @@ def _selected(match: Match, fields: Fields) -> tuple[Field, list[Step]]:
             steps.append(_any_of)
             field = field.item
         if not isinstance(field, Members) or name not in field.named:
-            raise Unsuitable(f"Selector {quoted('.'.join(match.selector[:depth]))} is not valid")
+            raise FieldMismatch(f"Selector {quoted('.'.join(match.selector[:depth]))} is not valid")
         attribute, field = field.named[name]
         steps.append(_member(attribute))
     return field, steps
@@ -151,20 +151,20 @@ def _any_of(inner: Predicate) -> Predicate:
 
 def _test(match: Match, field: Field, share: int) -> Predicate:
     """The test of the selected value, before negation."""
-    wanted = match.value
+    expected = match.value
     if match.operator is Operator.EMPTY:
         return lambda value: not value
     if match.operator is Operator.MATCHES:
-        found = _pattern(wanted, share)
+        found = _pattern(expected, share)
 
         def matches(value: str | None) -> bool:
-            spend(1 + len(wanted) * len(value or "") // PATTERN_STEPS_PER_UNIT)
+            spend(1 + len(expected) * len(value or "") // PATTERN_STEPS_PER_UNIT)
             return found(value or "")
 
         return matches
     if match.operator is Operator.IN:
         nothing: Container[str] = "" if isinstance(field, Scalar) and field.kind == "string" else ()
-        return lambda value: wanted in (value or nothing)
+        return lambda value: expected in (value or nothing)
     zero, parsed = _coerced(match, field)
     return lambda value: (value or zero) == parsed
 
@@ -174,7 +174,7 @@ def _pattern(pattern: str, share: int) -> Callable[[str], bool]:
         return matcher(pattern, size_bytes=share)
     except ValueError as error:
         sentence = f"Failed to compile regular expression {quoted(pattern)}: {error}"
-        raise Unsuitable(sentence) from None
+        raise FieldMismatch(sentence) from None
 
 
 def _coerced(match: Match, field: Field) -> tuple[object, object]:
@@ -191,4 +191,4 @@ def _coerced(match: Match, field: Field) -> tuple[object, object]:
     except ValueError as error:
         selector = quoted(".".join(match.selector))
         sentence = f"Failed to coerce value {quoted(match.value)} for selector {selector}: {error}"
-        raise Unsuitable(sentence) from None
+        raise FieldMismatch(sentence) from None

@@ -20,10 +20,10 @@ from lictor.registry.limits import input_limits
 
 from .expressions import And, Expression, Match, Not, Operator, Or
 
-MAX_SIZE_BYTES: Final = input_limits.FILTER.most
+MAX_SIZE_BYTES: Final = input_limits.FILTER.maximum
 """The longest expression. A Lictor limit; Consul was seen to accept 100 kB."""
 
-MAX_DEPTH: Final = input_limits.FILTER_DEPTH.most
+MAX_DEPTH: Final = input_limits.FILTER_DEPTH.maximum
 """The deepest nesting of parentheses and ``not``. A Lictor limit.
 
 Consul's time was seen to grow about fourfold with the fourth and the fifth parenthesis.
@@ -96,7 +96,7 @@ class _Parser:
         self._text = text
         self._explains = explains
         self._farthest = 0 if explains else len(text) + 1
-        self._wanted: set[str] = set()
+        self._expected: set[str] = set()
         self._errors: dict[str, None] = {}
         self._depth = 0
 
@@ -112,16 +112,16 @@ class _Parser:
             raise Malformed("\n".join(self._errors))
         if not self._explains:
             raise _NoMatch
-        *most, last = sorted(self._wanted - {"EOF"}) + ["EOF"] * ("EOF" in self._wanted)
-        wanted = f"{', '.join(most)} or {last}" if most else last
-        raise Malformed(f"{position(text, self._farthest)}: no match found, expected: {wanted}")
+        *others, last = sorted(self._expected - {"EOF"}) + ["EOF"] * ("EOF" in self._expected)
+        expected = f"{', '.join(others)} or {last}" if others else last
+        raise Malformed(f"{position(text, self._farthest)}: no match found, expected: {expected}")
 
-    def _miss(self, at: int, wanted: str) -> None:
+    def _miss(self, at: int, expected: str) -> None:
         if at > self._farthest:
             self._farthest = at
-            self._wanted = set()
+            self._expected = set()
         if at == self._farthest:
-            self._wanted.add(wanted)
+            self._expected.add(expected)
 
     def _report(self, at: int, rule: str, sentence: str) -> None:
         self._errors[f'{position(self._text, at)}: rule "{rule}": {sentence}'] = None

@@ -21,7 +21,7 @@ from .scanner import (
     string_value,
 )
 
-MAX_DEPTH: Final = input_limits.RULE_DEPTH.most
+MAX_DEPTH: Final = input_limits.RULE_DEPTH.maximum
 """Maximum nesting of objects and lists, to bound recursion."""
 
 MAX_NUMBER_LENGTH: Final = 40
@@ -155,8 +155,8 @@ class _Reader:
             case "EOF":
                 raise _EndOfText
             case kind:
-                place = self.scanner.position(token.at)
-                raise self._error(token, f"Unknown token: {place} {kind} {token.text}")
+                position = self.scanner.position(token.at)
+                raise self._error(token, f"Unknown token: {position} {kind} {token.text}")
 
     def _literal(self, token: Token) -> Any:
         match token.kind:

@@ -114,13 +114,13 @@ class _Tree:
             if self._next.kind == "COMMA":
                 self._take()
             elif self._next.kind == "COMMENT":
-                self._place(found, self._comment())
+                self._attach_comment(found, self._comment())
             elif (item := self._item(found, depth)).value != "":  # the text may end after the "="
                 found.append(item)
         return found
 
     @staticmethod
-    def _place(found: list[_Item | _Comment], comment: _Comment) -> None:
+    def _attach_comment(found: list[_Item | _Comment], comment: _Comment) -> None:
         """Attaches a comment to the item on the same line; its other lines stand alone."""
         before = found[-1] if found else None
         if isinstance(before, _Item) and before.last == comment.first and not before.tail:

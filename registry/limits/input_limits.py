@@ -22,20 +22,20 @@ MIB: Final = 1024 * KIB
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """An upper bound: ``what`` may have at most ``most`` of ``unit``."""
+    """An upper bound: ``what`` may have at most ``maximum`` of ``unit``."""
 
     what: str
-    most: int
+    maximum: int
     unit: str
 
     def exceeded(self, where: str = "") -> str:
         """The error message; ``where`` names the field."""
-        place = f" ({where})" if where else ""
-        return f"{self.what}{place} exceeds the limit of {self.most} {self.unit}"
+        location = f" ({where})" if where else ""
+        return f"{self.what}{location} exceeds the limit of {self.maximum} {self.unit}"
 
     def check(self, amount: int, where: str = "") -> None:
         """Raise :class:`TooLarge` if ``amount`` exceeds the limit."""
-        if amount > self.most:
+        if amount > self.maximum:
             raise TooLarge(self.exceeded(where))
 
 
@@ -159,7 +159,7 @@ def check_entry(document: object) -> None:
 
 def _check_field(value: object, field: str, counted: Counter[str]) -> None:
     if isinstance(value, str):
-        if len(value) > NAME.most and (limit := of_text(field)) is not None:
+        if len(value) > NAME.maximum and (limit := of_text(field)) is not None:
             limit.check(len(value), field)
     elif isinstance(value, list):
         name = _plain(field)

@@ -98,10 +98,10 @@ class RateLimiter(Collector):
     def configure(self, limits: RateLimits) -> None:
         """Apply ``limits`` from now on. A limit that did not change keeps its bucket as it is."""
         now, known = self._clock.now(), {bucket.limit: bucket for bucket in self._buckets.values()}
-        wanted: dict[Operation, Limit | None] = {"read": limits.read, "write": limits.write}
+        desired: dict[Operation, Limit | None] = {"read": limits.read, "write": limits.write}
         self._buckets = {
             operation: known.setdefault(limit, TokenBucket(limit, now=now))
-            for operation, limit in wanted.items()
+            for operation, limit in desired.items()
             if limit is not None
         }
         self._enforcing = limits.enforcing

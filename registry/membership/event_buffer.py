@@ -23,7 +23,7 @@ class RecentEntries(Generic[EntryT]):
     def __init__(self, size: int) -> None:
         self._size = size
         self._slots: dict[int, tuple[int, list[EntryT]]] = {}
-        self.least = 0
+        self.min_time = 0
         """Entries older than this Lamport time are ignored."""
 
     def take(self, ltime: int, entry: EntryT, *, newest: int) -> bool:
@@ -32,7 +32,7 @@ class RecentEntries(Generic[EntryT]):
         Raises:
             MalformedMessage: too many entries have the same Lamport time.
         """
-        if ltime < self.least or (newest > self._size and ltime < newest - self._size):
+        if ltime < self.min_time or (newest > self._size and ltime < newest - self._size):
             return False
         index = ltime % self._size
         at, entries = self._slots.get(index, (ltime, []))

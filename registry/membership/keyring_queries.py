@@ -92,10 +92,10 @@ def answer_internal(
         MalformedMessage: the query is malformed.
     """
     if name in KEY_QUERIES:
-        return _fitting(_answer_keys(name, payload, keyring), limit)
+        return _encode_truncated(_answer_keys(name, payload, keyring), limit)
     if name == CONFLICT:
-        asked = payload.decode("utf-8", "replace")
-        known = member(asked) if asked != own_name else None
+        conflicting_name = payload.decode("utf-8", "replace")
+        known = member(conflicting_name) if conflicting_name != own_name else None
         return encode(_conflict_member(known)) if known is not None else None
     return None  # a ping is answered by its ack; unknown queries are ignored
 
@@ -108,12 +108,12 @@ def _answer_keys(name: str, payload: bytes, keyring: Keyring | None) -> KeyRespo
     if name == LIST:
         keys = tuple([encode_key(key) for key in keyring.keys])
         return KeyResponse(result=True, keys=keys, primary_key=keys[0])
-    wanted = decode(payload)
-    if not isinstance(wanted, KeyRequest):
+    request = decode(payload)
+    if not isinstance(request, KeyRequest):
         raise MalformedMessage("wrong key request")
     change = {INSTALL: keyring.install, USE: keyring.use, REMOVE: keyring.remove}[name]
     try:
-        change(wanted.key)
+        change(request.key)
     except KeyringError as error:
         return KeyResponse(message=str(error))
     return KeyResponse(result=True)
@@ -132,7 +132,7 @@ def write_failed_response(error: OSError) -> bytes:
     return encode(KeyResponse(message=f"Failed to write keyring file: {error}"))
 
 
-def _fitting(response: KeyResponse, limit: int) -> bytes:
+def _encode_truncated(response: KeyResponse, limit: int) -> bytes:
     """Encode ``response``, truncating the key list to fit, with a notice."""
     content = encode(response)
     total = len(response.keys)

@@ -90,11 +90,11 @@ def decompress_chunks(content: bytes, *, limit: int) -> Iterator[bytes]:
     width = FIRST_WIDTH
     bits = held = position = 0
     length = len(content)
-    pieces: list[bytes] = []
+    chunks: list[bytes] = []
     for count in itertools.count(1):
         if not count % CODES_PER_CHUNK:
-            yield b"".join(pieces)
-            pieces.clear()
+            yield b"".join(chunks)
+            chunks.clear()
         while held < width:
             if position == length:
                 raise MalformedMessage("wrong compression", "no end code")
@@ -110,20 +110,20 @@ def decompress_chunks(content: bytes, *, limit: int) -> Iterator[bytes]:
             continue
         if code == END:
             break
-        piece = table[code] if code < len(table) else _coming(code, table, last)
-        size += len(piece)
+        chunk = table[code] if code < len(table) else _next_entry(code, table, last)
+        size += len(chunk)
         if size > limit:
             raise MalformedMessage("oversized", f"more than {limit} bytes when decompressed")
-        pieces.append(piece)
+        chunks.append(chunk)
         if last is not None and len(table) <= LAST_CODE:
-            table.append(last + piece[:1])
-        last = piece
+            table.append(last + chunk[:1])
+        last = chunk
         if len(table) == 1 << width and width < LAST_WIDTH:
             width += 1
-    yield b"".join(pieces)
+    yield b"".join(chunks)
 
 
-def _coming(code: int, table: list[bytes], last: bytes | None) -> bytes:
+def _next_entry(code: int, table: list[bytes], last: bytes | None) -> bytes:
     """The value of ``code`` when it is the next entry to be added to ``table``."""
     if code != len(table) or last is None:
         raise MalformedMessage("wrong compression", "invalid code")

@@ -152,12 +152,12 @@ class MemberStates:
         peer.incarnation = suspect.incarnation
         peer.state, peer.changed = State.SUSPECT, now
         config, members = self._config, len(self._peers)
-        least = suspicion.shortest(config.suspicion_mult, members, config.probe_interval)
+        min_timeout = suspicion.shortest(config.suspicion_mult, members, config.probe_interval)
         peer.suspicion = suspicion.Suspicion(
             suspect.from_node,
             awaited=suspicion.awaited_confirmations(config.suspicion_mult, members),
-            least=least,
-            most=least * config.suspicion_max_timeout_mult,
+            min_timeout=min_timeout,
+            max_timeout=min_timeout * config.suspicion_max_timeout_mult,
             now=now,
         )
         self._await_refutation(peer)
@@ -197,6 +197,6 @@ def check_alive(alive: Alive) -> None:
     if alive.vsn:
         if not 3 <= len(alive.vsn) <= MAX_VERSIONS:
             raise MalformedMessage("wrong versions")
-        least, most = alive.vsn[0], alive.vsn[1]
-        if not 0 < least <= most:
+        min_version, max_version = alive.vsn[0], alive.vsn[1]
+        if not 0 < min_version <= max_version:
             raise MalformedMessage("wrong versions")

@@ -1,7 +1,7 @@
 """The SWIM member table, and the round-robin probe order.
 
 Invariants
-    P1  ``_ring`` has each name of ``by_name`` exactly once, in random order.
+    P1  ``_probe_order`` has each name of ``by_name`` exactly once, in random order.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class Peers:
         self.by_name: dict[str, Peer] = {}
         self._own_name = own_name
         self._rng = rng
-        self._ring: list[str] = []
+        self._probe_order: list[str] = []
         self._position = 0
 
     def __len__(self) -> int:
@@ -87,43 +87,43 @@ class Peers:
     def add(self, peer: Peer) -> None:
         """Add ``peer`` at a random position in the probe order."""
         self.by_name[peer.name] = peer
-        self._ring.insert(self._rng.randint(0, len(self._ring)), peer.name)
+        self._probe_order.insert(self._rng.randint(0, len(self._probe_order)), peer.name)
 
     def next_to_probe(self, *, forget_before: float) -> Peer | None:
         """The next member to probe that may be alive; ``None`` if there is none.
 
         At the end of a round, members that were gone before ``forget_before`` are removed.
         """
-        for _ in range(len(self._ring) + 1):
-            if self._position >= len(self._ring):
-                self._begin_again(forget_before)
-                if not self._ring:
+        for _ in range(len(self._probe_order) + 1):
+            if self._position >= len(self._probe_order):
+                self._reset_probe_order(forget_before)
+                if not self._probe_order:
                     return None
-            peer = self.by_name[self._ring[self._position]]
+            peer = self.by_name[self._probe_order[self._position]]
             self._position += 1
             if peer.name != self._own_name and not peer.gone:
                 return peer
         return None
 
-    def _begin_again(self, forget_before: float) -> None:
+    def _reset_probe_order(self, forget_before: float) -> None:
         for name, peer in list(self.by_name.items()):
             if peer.gone and name != self._own_name and peer.changed < forget_before:
                 del self.by_name[name]
-        self._ring = list(self.by_name)  # P1
-        self._rng.shuffle(self._ring)
+        self._probe_order = list(self.by_name)  # P1
+        self._rng.shuffle(self._probe_order)
         self._position = 0
 
     def choose(self, count: int, fits: Callable[[Peer], bool]) -> list[Peer]:
         """Up to ``count`` random other members that satisfy ``fits``; the search is bounded."""
-        ring = self._ring
-        if len(ring) <= FULL_SCAN_LIMIT:
+        probe_order = self._probe_order
+        if len(probe_order) <= FULL_SCAN_LIMIT:
             fitting = [peer for peer in self if peer.name != self._own_name and fits(peer)]
             return self._rng.sample(fitting, min(count, len(fitting)))
         chosen: dict[str, Peer] = {}
-        for _ in range(3 * len(ring)):
+        for _ in range(3 * len(probe_order)):
             if len(chosen) == count:
                 break
-            peer = self.by_name[ring[int(self._rng.random() * len(ring))]]
+            peer = self.by_name[probe_order[int(self._rng.random() * len(probe_order))]]
             if peer.name != self._own_name and peer.name not in chosen and fits(peer):
                 chosen[peer.name] = peer
         return list(chosen.values())

@@ -174,20 +174,22 @@ class Pool:
         """Whether it was in a pool with others before this start, and so rejoins them."""
         return bool(self._before)
 
-    async def _rejoin(self, places: tuple[MemberAddress, ...]) -> None:
+    async def _rejoin(self, addresses: tuple[MemberAddress, ...]) -> None:
         """Rejoin through any member from the snapshot."""
         while self.size == 1:
-            for place in self._rng.sample(places, min(REJOIN_ATTEMPTS, len(places))):
-                host = f"[{place.host}]" if ":" in place.host else place.host
+            for address in self._rng.sample(addresses, min(REJOIN_ATTEMPTS, len(addresses))):
+                host = f"[{address.host}]" if ":" in address.host else address.host
                 try:
-                    await self.join([f"{host}:{place.port}"])
+                    await self.join([f"{host}:{address.port}"])
                 except (OSError, MembershipError) as error:
-                    log.debug("previous member unreachable", member=place.name, error=str(error))
+                    log.debug("previous member unreachable", member=address.name, error=str(error))
                 else:
-                    log.info("rejoined pool", pool=self._pool, member=place.name)
+                    log.info("rejoined pool", pool=self._pool, member=address.name)
                     return
             log.warning(
-                "rejoin failed, no previous member reachable", pool=self._pool, members=len(places)
+                "rejoin failed, no previous member reachable",
+                pool=self._pool,
+                members=len(addresses),
             )
             await self._runtime.clock.sleep(self._config.reconnect_interval)
 

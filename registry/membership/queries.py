@@ -80,12 +80,12 @@ def _matches(content: bytes, name: str, tags: Mapping[str, str]) -> bool:
     if kind == FILTER_NAMES:
         return name in wire.read_strings(content[1:])
     if kind == FILTER_TAG:
-        wanted = wire.unpack(TagFilter, content[1:])
-        if len(wanted.expr) > MAX_EXPRESSION:
+        tag_filter = wire.unpack(TagFilter, content[1:])
+        if len(tag_filter.expr) > MAX_EXPRESSION:
             raise MalformedMessage("wrong filter")
         try:
             # linear in time, whatever the expression; Serf's expressions are RE2's, too
-            return matcher(wanted.expr, size_bytes=PATTERN_SIZE)(tags.get(wanted.tag, ""))
+            return matcher(tag_filter.expr, size_bytes=PATTERN_SIZE)(tags.get(tag_filter.tag, ""))
         except ValueError as error:
             raise MalformedMessage("wrong filter", str(error)) from error
     raise MalformedMessage("wrong filter")

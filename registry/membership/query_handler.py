@@ -83,7 +83,7 @@ class QueryHandler:
         """Restore the clock from a snapshot; earlier queries are ignored."""
         if time > 0:
             self.clock.witness(time - 1)
-        self._seen.least = time
+        self._seen.min_time = time
 
     def ask(
         self,

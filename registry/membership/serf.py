@@ -174,7 +174,7 @@ class Serf:
         for each, time in ((self.clock, clock), (self.event_clock, event_clock)):
             if time > 0:
                 each.witness(time - 1)
-        self._seen_events.least = event_clock
+        self._seen_events.min_time = event_clock
         self.queries.remember(query_clock)
 
     def next_deadline(self) -> float | None:
@@ -412,7 +412,7 @@ class Serf:
             except MalformedMessage as error:  # over the limit; the rest is still merged
                 self._drop(error.reason)
         if join and self.ignoring_old_events:
-            self._seen_events.least = max(self._seen_events.least, state.event_ltime)
+            self._seen_events.min_time = max(self._seen_events.min_time, state.event_ltime)
             return
         for at in filter(None, state.events):
             for event in at.events:

@@ -62,13 +62,13 @@ def members_to_persist(members: list[Member], own: str, rng: Random) -> tuple[Me
     """The members to persist: live ones, then failed ones; a sample if there are too many."""
     chosen: list[MemberAddress] = []
     for status in (MemberStatus.ALIVE, MemberStatus.FAILED):
-        places = [
+        addresses = [
             MemberAddress(member.name, member.address, member.port)
             for member in members
             if member.status is status and member.name != own
         ]
         remaining = MAX_MEMBERS - len(chosen)
-        chosen += places if len(places) <= remaining else rng.sample(places, remaining)
+        chosen += addresses if len(addresses) <= remaining else rng.sample(addresses, remaining)
     return tuple(chosen)
 
 

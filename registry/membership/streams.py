@@ -214,7 +214,7 @@ class _PlainReader:
                 return self._read_compressed(chunk)
             self._unpacker.feed(chunk)
             return self._read()
-        except wire.NOT_YET:
+        except wire.INCOMPLETE:
             if self._kind != Kind.COMPRESSED and self._fed - self._value_start > wire.MAX_VALUE:
                 raise MalformedMessage("oversized", "a value") from None
             return None

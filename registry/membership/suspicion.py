@@ -19,20 +19,20 @@ def shortest(mult: int, members: int, interval: float) -> float:
 
 def awaited_confirmations(mult: int, members: int) -> int:
     """Confirmations needed to reach the minimum timeout; 0 if the pool is too small for them."""
-    wanted = mult - 2
-    return wanted if members - 2 >= wanted else 0
+    expected = mult - 2
+    return expected if members - 2 >= expected else 0
 
 
 class Suspicion:
     """One suspicion of one incarnation of a member."""
 
     def __init__(
-        self, accuser: str, *, awaited: int, least: float, most: float, now: float
+        self, accuser: str, *, awaited: int, min_timeout: float, max_timeout: float, now: float
     ) -> None:
         self._accusers = {accuser}
         self._awaited = max(0, awaited)
-        self._least = least
-        self._most = most
+        self._min_timeout = min_timeout
+        self._max_timeout = max_timeout
         self._since = now
 
     @property
@@ -50,7 +50,10 @@ class Suspicion:
     def deadline(self) -> float:
         """When the member is dead unless it refutes before."""
         if not self._awaited:
-            return self._since + self._least
+            return self._since + self._min_timeout
         share = log(self.confirmations + 1) / log(self._awaited + 1)
-        timeout = floor(TICKS * (self._most - share * (self._most - self._least))) / TICKS
-        return self._since + max(self._least, timeout)
+        timeout = (
+            floor(TICKS * (self._max_timeout - share * (self._max_timeout - self._min_timeout)))
+            / TICKS
+        )
+        return self._since + max(self._min_timeout, timeout)

@@ -366,8 +366,8 @@ def check_protocols(states: Iterable[MemberState]) -> None:
     for state in states:
         if state.state != State.ALIVE or len(state.vsn) < 3:
             continue
-        least, most, current = state.vsn[:3]
-        if not (PROTOCOL_MIN <= current <= PROTOCOL_MAX and least <= PROTOCOL <= most):
+        min_version, max_version, current = state.vsn[:3]
+        if not (PROTOCOL_MIN <= current <= PROTOCOL_MAX and min_version <= PROTOCOL <= max_version):
             message = (
                 f"Node '{state.name}' protocol version ({current}) is incompatible: "
                 f"[{PROTOCOL_MIN}, {PROTOCOL_MAX}]"

@@ -113,7 +113,7 @@ class Cursor:
         while True:
             try:
                 return read()
-            except NOT_YET:
+            except INCOMPLETE:
                 if self._fed >= len(self._content):
                     raise MalformedMessage("not msgpack", "it is cut off") from None
                 if self._fed - start > MAX_VALUE:
@@ -165,7 +165,7 @@ MALFORMED: Final = (
 """What msgpack raises for bytes that are not its format."""
 
 
-NOT_YET: Final = msgpack.OutOfData
+INCOMPLETE: Final = msgpack.OutOfData
 """What an unpacker raises until it was fed a whole value."""
 
 

@@ -54,16 +54,16 @@ class TransferLeader(OperatorRequest, frozen=True, tag="TransferLeader"):
     id: str = ""
 
 
-class ListRings(OperatorRequest, frozen=True, tag="ListRings"):
-    """List the datacenter's gossip keys. Any server answers. Result: :class:`Rings`."""
+class ListKeyrings(OperatorRequest, frozen=True, tag="ListRings"):
+    """List the datacenter's gossip keys. Any server answers. Result: :class:`Keyrings`."""
 
     relay_factor: int = 0
 
 
-class ChangeRings(OperatorRequest, frozen=True, tag="ChangeRings"):
+class ChangeKeyrings(OperatorRequest, frozen=True, tag="ChangeRings"):
     """``install``, ``use`` or ``remove`` a gossip key (base64) on all members.
 
-    Any server handles it. Result: :class:`Rings`, without keyrings.
+    Any server handles it. Result: :class:`Keyrings`, without keyrings.
     """
 
     operation: str
@@ -162,8 +162,8 @@ class ReportAudit(OperatorRequest, frozen=True, tag="ReportAudit"):
     """How many more the agent could not queue."""
 
 
-TokenOrder: TypeAlias = BootstrapToken | LogIn | LogOut
-MeshOrder: TypeAlias = ReportProxy | ListProxies | ReadTraffic
+TokenRequest: TypeAlias = BootstrapToken | LogIn | LogOut
+MeshRequest: TypeAlias = ReportProxy | ListProxies | ReadTraffic
 
 AnyOperatorRequest: TypeAlias = (
     ListPeers
@@ -171,13 +171,13 @@ AnyOperatorRequest: TypeAlias = (
     | ReadState
     | RemovePeer
     | TransferLeader
-    | ListRings
-    | ChangeRings
+    | ListKeyrings
+    | ChangeKeyrings
     | ReadReplication
     | ReadServers
     | ReportAudit
-    | TokenOrder
-    | MeshOrder
+    | TokenRequest
+    | MeshRequest
 )
 
 
@@ -268,7 +268,7 @@ class Ring(Record, frozen=True, kw_only=True):
     num_nodes: int
 
 
-class Rings(Record, frozen=True, kw_only=True):
+class Keyrings(Record, frozen=True, kw_only=True):
     """The result of a keyring operation."""
 
     rings: tuple[Ring, ...] = ()
@@ -357,8 +357,8 @@ RESULTS: Final[dict[type[OperatorRequest], Any]] = {
     ReadState: StateReport,
     RemovePeer: bool,
     TransferLeader: bool,
-    ListRings: Rings,
-    ChangeRings: Rings,
+    ListKeyrings: Keyrings,
+    ChangeKeyrings: Keyrings,
     ReadReplication: Replication,
     BootstrapToken: ACLToken,
     LogIn: ACLToken,

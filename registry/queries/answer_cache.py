@@ -54,9 +54,24 @@ class Answer:
     """The answer to one question at one state. Only :class:`AnswerCache` may modify it."""
 
     __slots__ = (
-        "_body", "_changed", "_length", "_listeners", "_owner", "_packed",
-        "asked", "counted", "evaluated_at", "filtered", "index", "live", "question", "topics",
-        "value", "version", "watchers", "weight",
+        "_body",
+        "_changed",
+        "_length",
+        "_listeners",
+        "_owner",
+        "_packed",
+        "counted",
+        "evaluated_at",
+        "filtered",
+        "index",
+        "live",
+        "question",
+        "topics",
+        "value",
+        "version",
+        "was_read",
+        "watchers",
+        "weight",
     )  # fmt: skip
 
     def __init__(
@@ -77,7 +92,7 @@ class Answer:
         """False once a dependency has changed."""
         self.watchers = 0
         """The number of waiting watchers, maintained by the watchers."""
-        self.asked = True
+        self.was_read = True
         """Set on every cache hit; cleared by code that tracks usage."""
         self.weight = 0
         """Work units that its evaluation took; see :mod:`~.budget`."""
@@ -212,8 +227,8 @@ def evaluate(state: State, question: Question, owner: AnswerCache) -> Answer:
 def _coarse(topics: set[Topic]) -> set[Topic]:
     """``topics``, with one for the whole table in place of very many of that table."""
     counts = Counter(topic[0] for topic in metered(topics))
-    most = MAX_TOPICS // len(counts)
-    return {topic if counts[topic[0]] <= most else topic[:1] for topic in metered(topics)}
+    limit = MAX_TOPICS // len(counts)
+    return {topic if counts[topic[0]] <= limit else topic[:1] for topic in metered(topics)}
 
 
 class Changes:

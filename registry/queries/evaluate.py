@@ -79,8 +79,8 @@ def split_filter(question: q.Question) -> tuple[q.Question, Callable[[Any], obje
 
 def _matching(value: Any, matches: Callable[[Any], bool]) -> object:
     if isinstance(value, NodeWithServices):
-        kept = {name: service for name, service in value.services.items() if matches(service)}
-        return NodeWithServices(node=value.node, services=kept)
+        filtered = {name: service for name, service in value.services.items() if matches(service)}
+        return NodeWithServices(node=value.node, services=filtered)
     if isinstance(value, NodeServiceList):
         services = tuple(filter(matches, value.services or ())) if value.node is not None else None
         return NodeServiceList(node=value.node, services=services)

@@ -93,7 +93,7 @@ class Evaluator:
         Raises:
             RegistryError: the question is refused.
         """
-        asked_at = self._answers.state.index
+        request_index = self._answers.state.index
         while (answer := self.find(question, watched=watched)) is None:
             if question not in self._long:
                 await self._next_iteration()
@@ -103,10 +103,10 @@ class Evaluator:
             try:
                 answer = await self._join(question, evaluation)
             except RegistryError:
-                if evaluation.index >= asked_at:
+                if evaluation.index >= request_index:
                     raise
             else:
-                if answer.live or evaluation.index >= asked_at:
+                if answer.live or evaluation.index >= request_index:
                     break
         return answer
 

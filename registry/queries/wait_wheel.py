@@ -95,11 +95,11 @@ class WaitWheel:
             self._queue.append((wait, is_changed))
         elif not wait.done():
             if not self._ended:
-                wait.get_loop().call_soon(self._go_on)
+                wait.get_loop().call_soon(self._resume_waiters)
             self._ended += 1
             wait.set_result(is_changed)
 
-    def _go_on(self) -> None:
+    def _resume_waiters(self) -> None:
         self._ended = 0
         while self._queue and self._ended < self._wake_at_once:
             wait, is_changed = self._queue.popleft()

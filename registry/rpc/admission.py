@@ -46,18 +46,18 @@ def operation_of_question(question: Question) -> Operation | None:
     Token resolution is exempt: an agent would take a refusal for a server outage, and apply
     ``acl.down_policy``.
     """
-    asked = question.question if isinstance(question, WithToken) else question
-    return None if isinstance(asked, ReadRights) else "read"
+    inner = question.question if isinstance(question, WithToken) else question
+    return None if isinstance(inner, ReadRights) else "read"
 
 
 def operation_of(call: Call) -> Operation | None:
     """What ``call`` counts as; ``None`` if it is exempt."""
-    asked = plain_call(call)
-    if isinstance(asked, Read):
-        return operation_of_question(asked.question)
-    if isinstance(asked, Fence):  # it stands for cached reads; a stale one is only a ping
-        return None if asked.mode == "stale" else "read"
-    return OPERATIONS.get(type(asked.order if isinstance(asked, Operate) else asked))
+    inner = plain_call(call)
+    if isinstance(inner, Read):
+        return operation_of_question(inner.question)
+    if isinstance(inner, Fence):  # it stands for cached reads; a stale one is only a ping
+        return None if inner.mode == "stale" else "read"
+    return OPERATIONS.get(type(inner.order if isinstance(inner, Operate) else inner))
 
 
 def limited(begin: Begin, limiter: RateLimiter, *, is_leader: Callable[[], bool]) -> Begin:

@@ -146,14 +146,14 @@ def decode_outcome(payload: bytes) -> Outcome:
 
 def reading_call(question: q.Question, *, mode: q.Mode, index: int, wait: float) -> Read:
     """The :class:`Read` call for ``question``."""
-    asked, expression, near, secret, at = _parts(question)
-    return Read(asked, expression, mode, index, wait, near, secret, at)
+    inner, expression, near, secret, at = _parts(question)
+    return Read(inner, expression, mode, index, wait, near, secret, at)
 
 
 def watch_call(question: q.Question, *, index: int, as_of: int) -> Watch:
     """The :class:`Watch` call for ``question``."""
-    asked, expression, near, secret, at = _parts(question)
-    return Watch(asked, expression, index, as_of, near, secret, at)
+    inner, expression, near, secret, at = _parts(question)
+    return Watch(inner, expression, index, as_of, near, secret, at)
 
 
 def can_ask(question: q.Question) -> bool:
@@ -186,12 +186,12 @@ def _parts(question: q.Question) -> tuple[q.Question, str, str, str, tuple[int, 
 
 def question_of(call: Read | Watch) -> q.Question:
     """The query in ``call``, without its token."""
-    asked: q.Question = call.question
+    inner: q.Question = call.question
     if call.expression:
-        asked = q.Filtered(asked, call.expression)
+        inner = q.Filtered(inner, call.expression)
     if call.near:
-        asked = q.Near(asked, call.near)
-    return asked if call.at is None else q.At(asked, *call.at)
+        inner = q.Near(inner, call.near)
+    return inner if call.at is None else q.At(inner, *call.at)
 
 
 def value_of(question: q.Question, reading: Reading) -> Any:
@@ -200,16 +200,18 @@ def value_of(question: q.Question, reading: Reading) -> Any:
 
 
 @cache
-def _result_decoder(asked: type[q.Question]) -> msgspec.msgpack.Decoder[Any]:
-    return msgspec.msgpack.Decoder(RESULTS[asked])
+def _result_decoder(question_type: type[q.Question]) -> msgspec.msgpack.Decoder[Any]:
+    return msgspec.msgpack.Decoder(RESULTS[question_type])
 
 
 def answer_of(question: q.Question, reading: Reading, owner: AnswerCache) -> Answer:
     """The result in ``reading``. A long list is decoded lazily."""
-    asked = type(q.plain_question(question))
+    question_type = type(q.plain_question(question))
     answer: Answer
-    if len(reading.value) > WHOLE_BYTES and asked is not q.ReadKey:
-        answer = PackedAnswer(question, bytes(reading.value), RESULTS[asked], reading.index, owner)
+    if len(reading.value) > WHOLE_BYTES and question_type is not q.ReadKey:
+        answer = PackedAnswer(
+            question, bytes(reading.value), RESULTS[question_type], reading.index, owner
+        )
     else:
         answer = Answer(question, value_of(question, reading), reading.index, set(), owner)
     answer.filtered = reading.filtered

@@ -195,8 +195,8 @@ class Caller(_Framed):
         transport = self.transport
         if self.lost or transport is None or transport.is_closing():
             raise Unavailable("rpc error making call: EOF")
-        asked = plain_call(call)
-        waits = isinstance(asked, Read) and asked.index > 0
+        inner = plain_call(call)
+        waits = isinstance(inner, Read) and inner.index > 0
         max_calls = MAX_CALLS * 3 // 4 if waits else MAX_CALLS
         if len(self._calls) >= max_calls or transport.get_write_buffer_size() > MAX_QUEUED:
             raise Overloaded("rpc error making call: too many calls are in flight")

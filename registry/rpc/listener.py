@@ -75,7 +75,7 @@ class PortMultiplexer:
         self._raft: ProtocolFactory | None = None
         self._calls: ProtocolFactory | None = None
         self._auto_encrypt: ProtocolFactory | None = None
-        self._waiting: dict[_Undecided, None] = {}
+        self._waiting: dict[_ProtocolDetector, None] = {}
 
     def open(
         self,
@@ -96,7 +96,7 @@ class PortMultiplexer:
 
     def __call__(self) -> asyncio.Protocol:
         """The protocol of a new connection."""
-        return _Undecided(self)
+        return _ProtocolDetector(self)
 
     def admit(self, transport: asyncio.Transport) -> AdmittedConnection | None:
         """Admit a new connection. When descriptors are short, it replaces a pending handshake."""
@@ -158,20 +158,22 @@ class PortMultiplexer:
             return None
         raise Rejected(Reason.MALFORMED, "neither Raft nor RPC")
 
-    def wait(self, undecided: _Undecided) -> None:
+    def wait(self, undecided: _ProtocolDetector) -> None:
         """Retry ``undecided`` once the port is open."""
         self._waiting[undecided] = None
 
-    def forget(self, undecided: _Undecided) -> None:
+    def forget(self, undecided: _ProtocolDetector) -> None:
         """``undecided`` is decided, or has ended."""
         self._waiting.pop(undecided, None)
 
 
-class _Undecided(asyncio.Protocol):
+class _ProtocolDetector(asyncio.Protocol):
     """Buffers a new connection until its first bytes identify the protocol to hand it to."""
 
-    def __init__(self, gate: PortMultiplexer, arrival: AdmittedConnection | None = None) -> None:
-        self._gate = gate
+    def __init__(
+        self, multiplexer: PortMultiplexer, arrival: AdmittedConnection | None = None
+    ) -> None:
+        self._multiplexer = multiplexer
         self._transport: asyncio.Transport | None = None
         self._arrival = arrival
         """``None`` after the handover."""
@@ -183,9 +185,9 @@ class _Undecided(asyncio.Protocol):
         transport = cast("asyncio.Transport", transport)  # uvloop's does not subclass it
         self._transport = transport
         if not self._is_secured:
-            self._arrival = self._gate.admit(transport)
+            self._arrival = self._multiplexer.admit(transport)
         if self._arrival is not None:
-            self._gate.wait(self)
+            self._multiplexer.wait(self)
 
     @override
     def data_received(self, data: bytes) -> None:
@@ -198,18 +200,18 @@ class _Undecided(asyncio.Protocol):
         arrival, transport = self._arrival, self._transport
         assert arrival is not None
         assert transport is not None
-        if not self._first or (not self._is_secured and self._gate.needs_more(self._first)):
+        if not self._first or (not self._is_secured and self._multiplexer.needs_more(self._first)):
             return
         try:
-            context = None if self._is_secured else self._gate.secure(self._first)
+            context = None if self._is_secured else self._multiplexer.secure(self._first)
             if context is not None:
                 self._become(self._secured(context, arrival), transport, self._first)
                 return
-            taker = self._gate.choose(self._first, transport.get_extra_info("ssl_object"))
+            taker = self._multiplexer.choose(self._first, transport.get_extra_info("ssl_object"))
             if taker is None and len(self._first) > WAITING_LIMIT:
                 raise Rejected(Reason.NOT_READY, "too much data before the port is open")
         except Rejected as error:
-            self._gate.forget(self)
+            self._multiplexer.forget(self)
             arrival.refuse(error.reason, str(error))
             transport.write(_rejection(self._first, str(error)))
             close_gracefully(transport)
@@ -218,13 +220,13 @@ class _Undecided(asyncio.Protocol):
             return
         if self._first[0] == FIRST_BYTE:
             self._become(taker(arrival), transport, self._first)
-        elif self._gate.descriptors.admit(transport, Priority.RPC):
+        elif self._multiplexer.descriptors.admit(transport, Priority.RPC):
             self._become(taker(arrival), transport, self._first[len(PREFACE) :])
         else:
-            self._gate.forget(self)
+            self._multiplexer.forget(self)
 
     def _become(self, chosen: asyncio.Protocol, transport: asyncio.Transport, rest: bytes) -> None:
-        self._gate.forget(self)
+        self._multiplexer.forget(self)
         self._arrival = None
         transport.set_protocol(chosen)
         chosen.connection_made(transport)
@@ -237,12 +239,12 @@ class _Undecided(asyncio.Protocol):
                 arrival.refuse(Reason.TLS, describe_tls_error(error))
             arrival.leave()
 
-        inner = _Undecided(self._gate, arrival)
+        inner = _ProtocolDetector(self._multiplexer, arrival)
         return SecureStream(context, inner, server_side=True, failed=failed)
 
     @override
     def connection_lost(self, exc: Exception | None) -> None:
-        self._gate.forget(self)
+        self._multiplexer.forget(self)
         if self._arrival is not None:
             self._arrival.leave()
 

@@ -71,7 +71,7 @@ class Watched(Protocol):
     def last_contact(self) -> float:
         """Seconds since the last contact with the leader."""
 
-    def asked(self, call: Watch) -> Question:
+    def scoped_question(self, call: Watch) -> Question:
         """The query in ``call``, restricted to what its token may read."""
 
     async def confirm(self, mode: Mode = "default") -> None:
@@ -138,7 +138,9 @@ class Subscriber:
         elif len(self._watches) >= MAX_WATCHES or self._watched.all_watches >= MAX_ALL_WATCHES:
             self._reply(call_id, failed(Overloaded("too many answers are watched")))
         else:
-            watch = _Watch(self, call_id, self._watched.asked(call), call.index, call.as_of)
+            watch = _Watch(
+                self, call_id, self._watched.scoped_question(call), call.index, call.as_of
+            )
             self._watches[call_id] = watch
             self._watched.all_watches += 1
             self.examine_soon(watch)

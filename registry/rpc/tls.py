@@ -273,7 +273,9 @@ class Security:
         try:
             content = self._disk.read(path)
         except OSError as error:
-            raise InvalidConfig(f"Error loading from {path}: open {path}: {_why(error)}") from error
+            raise InvalidConfig(
+                f"Error loading from {path}: open {path}: {_reason(error)}"
+            ) from error
         try:
             add_trust_anchors(context, content)
         except (ssl.SSLError, ValueError) as error:
@@ -294,7 +296,7 @@ class Security:
             try:
                 content = self._disk.read(Path(path))
             except OSError as error:
-                raise InvalidConfig(f"{failed}: open {path}: {_why(error)}") from error
+                raise InvalidConfig(f"{failed}: open {path}: {_reason(error)}") from error
             if b"-----BEGIN " not in content:
                 what = "certificate" if path == interface.cert_file else "key"
                 raise InvalidConfig(f"{failed}: tls: failed to find any PEM data in {what} input")
@@ -322,14 +324,14 @@ def _names(stream: ssl.SSLObject | None) -> list[tuple[str, str]]:
     return [(kind.lower(), str(name).lower()) for kind, name in names]
 
 
-def _why(error: OSError) -> str:
+def _reason(error: OSError) -> str:
     return (error.strerror or str(error)).lower()
 
 
 def _suites(names: str) -> str:
     """OpenSSL's cipher list for Go's ``names``; raises InvalidConfig for an unknown one."""
-    wanted = [name.strip() for name in names.split(",") if name.strip()]
-    for name in wanted:
+    requested = [name.strip() for name in names.split(",") if name.strip()]
+    for name in requested:
         if name not in SUITES:
             raise InvalidConfig(f"unsupported cipher suite: {name}")
-    return ":".join(SUITES[name] for name in wanted)
+    return ":".join(SUITES[name] for name in requested)

@@ -19,9 +19,9 @@ from lictor.registry.model.format_version import (
     for_version,
 )
 from lictor.registry.model.operator import (
-    ChangeRings,
+    ChangeKeyrings,
+    ListKeyrings,
     ListProxies,
-    ListRings,
     ReadReplication,
     ReadServers,
     ReadTraffic,
@@ -52,8 +52,8 @@ longer than a call, and forwarding to the server's own leader.
 
 ADDED: Final[dict[int, tuple[type, ...]]] = {
     2: (
-        ListRings,
-        ChangeRings,
+        ListKeyrings,
+        ChangeKeyrings,
         ReadReplication,
         CopyPolicies,
         CopyRoles,

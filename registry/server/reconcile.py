@@ -84,19 +84,19 @@ def registrations(member: Member, state: State) -> list[RegisterEntity]:
     is
     known to be gone, it is marked as failed first; otherwise it would hold the name forever.
     """
-    wanted = registration(member, state)
+    desired = registration(member, state)
     former = state.nodes.rows.get(member.name.lower())
     health = health_of(member.name, state)
     if former is None or health is None or health.status == CRITICAL or not member.alive:
-        return [wanted]
+        return [desired]
     if (
         former.id in {"", member.node_id}
         or not member.node_id
         or not _is_gone(former, member, state)
     ):
-        return [wanted]
+        return [desired]
     failed = _serf_health(msgspec.structs.replace(member, alive=False))
-    return [RegisterEntity(former, None, (failed,), skip_node_update=True), wanted]
+    return [RegisterEntity(former, None, (failed,), skip_node_update=True), desired]
 
 
 def _is_gone(former: Node, member: Member, state: State) -> bool:
@@ -158,16 +158,16 @@ def health_of(name: str, state: State) -> HealthCheck | None:
 
 def is_registered(member: Member, state: State) -> bool:
     """Whether the catalog already has what :func:`registration` would write."""
-    wanted = registration(member, state)
-    if not wanted.skip_node_update:
+    desired = registration(member, state)
+    if not desired.skip_node_update:
         return False
     name = member.name.lower()
-    if wanted.service is not None:
-        row = state.services.rows.get((name, wanted.service.id))
-        if row is None or _unstamped(row.service) != wanted.service:
+    if desired.service is not None:
+        row = state.services.rows.get((name, desired.service.id))
+        if row is None or _unstamped(row.service) != desired.service:
             return False
     check = health_of(member.name, state)
-    return check is not None and _unstamped(check) == wanted.checks[0]
+    return check is not None and _unstamped(check) == desired.checks[0]
 
 
 def _unstamped(record: RecordT) -> RecordT:

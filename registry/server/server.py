@@ -34,11 +34,11 @@ from lictor.registry.errors import NoLeader, Overloaded, Refused, RegistryError,
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import AnyCommand, Origin
 from lictor.registry.model.operator import (
-    MeshOrder,
+    MeshRequest,
     ReadReplication,
     ReportAudit,
     SelfCheck,
-    TokenOrder,
+    TokenRequest,
 )
 from lictor.registry.model.responses import Settled
 from lictor.registry.queries import Mode, Question, WithToken
@@ -87,7 +87,7 @@ from lictor.registry.rpc.protocol import (
 )
 from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.snapshots.remote import open_remote, restore_remote
-from lictor.registry.snapshots.save import Pieces
+from lictor.registry.snapshots.save import ArchiveReader
 from lictor.registry.snapshots.service import Snapshots
 
 from .acl.enforcer import ACLEnforcer, Authorized
@@ -210,7 +210,7 @@ class Server(WriteAPI):
         if isinstance(call, Renew | UpdateCoordinate | Report | SignLeaf | ConfigureAuthority):
             return await self.leader.execute(call)
         if isinstance(call, Operate):
-            if isinstance(call.order, TokenOrder | ReadReplication | MeshOrder | ReportAudit):
+            if isinstance(call.order, TokenRequest | ReadReplication | MeshRequest | ReportAudit):
                 return await self.leader.operate(call.order, accessor)
             if (gossip := self._gossip()) is None:
                 raise NotLeader(None)
@@ -290,7 +290,9 @@ class Server(WriteAPI):
 
     # -- snapshots --------------------------------------------------------------------------------
 
-    async def open_snapshot(self, *, stale: bool = False, secret: str | None = None) -> Pieces:
+    async def open_snapshot(
+        self, *, stale: bool = False, secret: str | None = None
+    ) -> ArchiveReader:
         """Save a snapshot, for the token ``secret`` if one is given."""
         if stale:
             await self.confirm("stale")
@@ -313,8 +315,8 @@ class Server(WriteAPI):
         origin = cast(FinishRestore, attributed.call).origin
         upload = self.snapshots.upload()
         try:
-            async for piece in pieces:
-                await upload.feed(piece)
+            async for chunk in pieces:
+                await upload.feed(chunk)
             return await self.snapshots.restore(upload, origin)
         except NotLeader as error:
             raise NoLeader("No cluster leader") from error
@@ -345,7 +347,7 @@ class Server(WriteAPI):
 
     def _begin_read(self, call: Read, respond: Callable[[Outcome], None]) -> bool:
         try:
-            answer = self.try_read(self.asked(call), call.mode)
+            answer = self.try_read(self.scoped_question(call), call.mode)
             if answer is None or answer.is_large:
                 return False
             outcome: Outcome = returned(self._reading(answer, answer.packed))
@@ -366,7 +368,7 @@ class Server(WriteAPI):
             outcome = failed(error)
         respond(outcome)
 
-    def asked(self, call: Read | Watch) -> Question:
+    def scoped_question(self, call: Read | Watch) -> Question:
         """The question in ``call``, scoped to the call's token."""
         question = question_of(call)
         return (
@@ -407,7 +409,9 @@ class Server(WriteAPI):
             return failed(error)
 
     async def _serve_read(self, call: Read) -> Reading:
-        answer = await self.read(self.asked(call), mode=call.mode, index=call.index, wait=call.wait)
+        answer = await self.read(
+            self.scoped_question(call), mode=call.mode, index=call.index, wait=call.wait
+        )
         return self._reading(answer, await self.evaluator.packed(answer))
 
     def _reading(self, answer: Answer, packed: bytes) -> Reading:

@@ -4,7 +4,7 @@ Written and read as streams, since a snapshot may be larger than memory. An arch
 if every checksum matches. Error texts are those observed on Consul.
 
 Invariants
-    A1  For any input, memory is bounded by :data:`PIECE_BYTES` and the limits below, and output by
+    A1  For any input, memory is bounded by :data:`CHUNK_BYTES` and the limits below, and output by
         ``limit`` bytes.
 """
 
@@ -33,7 +33,7 @@ MAX_TEXT_BYTES: Final = 4 << 20
 MAX_PADDING_BYTES: Final = 1 << 20
 """Zero bytes allowed after the archive's end: tar pads to its blocking factor."""
 
-PIECE_BYTES: Final = 256 * 1024
+CHUNK_BYTES: Final = 256 * 1024
 GZIP_HEADER_BYTES: Final = 10
 GZIP_MAGIC: Final = b"\x1f\x8b\x08"
 GZIP_LEVEL: Final = 3
@@ -100,8 +100,8 @@ def packed(meta: Meta, state: Iterable[bytes], *, sha256: str, wall: float) -> I
         [bytes(2 * BLOCK)],
     )
     for part in parts:
-        for piece in part:
-            compressed = zipper.compress(piece)
+        for chunk in part:
+            compressed = zipper.compress(chunk)
             if compressed:
                 yield compressed
     yield zipper.flush()
@@ -140,17 +140,17 @@ class Unpacker:
         self.size = 0
         """Bytes of ``state.bin`` so far."""
 
-    def feed(self, piece: bytes) -> None:
+    def feed(self, chunk: bytes) -> None:
         """Consume the next bytes of the archive."""
-        self._fed += len(piece)
-        self._zipped += piece
+        self._fed += len(chunk)
+        self._zipped += chunk
         while self._zipped:
             if self._inflater is None:
                 if len(self._zipped) < GZIP_HEADER_BYTES:
                     return
                 if not self._zipped.startswith(GZIP_MAGIC):
                     first = self._fed == len(self._zipped)
-                    doing = "failed to decompress snapshot: " if first else self._doing
+                    doing = "failed to decompress snapshot: " if first else self._current_step
                     raise Damaged(f"{doing}gzip: invalid header")
                 self._inflater = zlib.decompressobj(wbits=31)
             self._inflate()
@@ -158,19 +158,19 @@ class Unpacker:
     def _inflate(self) -> None:
         inflater = self._inflater
         try:
-            content = inflater.decompress(self._zipped, PIECE_BYTES)
+            content = inflater.decompress(self._zipped, CHUNK_BYTES)
         except zlib.error as error:
             at = self._fed - len(self._zipped)
             reason = "gzip: invalid checksum" if "check" in str(error) else ""
             fault = reason or f"flate: corrupt input before offset {max(at, 1)}"
-            raise Damaged(self._doing + fault) from error
+            raise Damaged(self._current_step + fault) from error
         self._zipped = inflater.unused_data if inflater.eof else inflater.unconsumed_tail
         if inflater.eof:
             self._inflater = None  # another member may follow, as in Go
         self._untar(content)
 
     @property
-    def _doing(self) -> str:
+    def _current_step(self) -> str:
         if self._ended:
             return ""
         if self._entry is not None:
@@ -206,7 +206,7 @@ class Unpacker:
                 entry.name += "/"  # as the header has it
             if entry.size >= 0:
                 return entry
-        raise Damaged(self._doing + "archive/tar: invalid tar header")
+        raise Damaged(self._current_step + "archive/tar: invalid tar header")
 
     def _open_entry(self, block: bytes) -> None:
         if not any(block):
@@ -215,7 +215,7 @@ class Unpacker:
         entry = self._parse_header(block)
         if entry.type in _EXTENSIONS:
             if entry.size > MAX_TEXT_BYTES:
-                raise Damaged(self._doing + "archive/tar: header field too long")
+                raise Damaged(self._current_step + "archive/tar: header field too long")
         elif entry.type not in _FILES or entry.name not in {META, STATE, SUMS}:
             message = f'failed to read snapshot file: unexpected file "{entry.name}" in snapshot'
             raise Damaged(message)
@@ -234,8 +234,8 @@ class Unpacker:
     def _keep(self, part: bytes) -> None:
         entry = self._entry
         assert entry is not None
-        wanted = self._left - (-entry.size % BLOCK)
-        part = part[: max(0, wanted)]
+        remaining = self._left - (-entry.size % BLOCK)
+        part = part[: max(0, remaining)]
         if entry.type in _EXTENSIONS:
             return
         if entry.name in self._digests:
@@ -272,7 +272,8 @@ class Unpacker:
         if self._zipped or self._inflater is not None or self._left or self._blocks:
             begun = self._inflater is not None or self._fed > len(self._zipped)
             raise Damaged(
-                (self._doing if begun else "failed to decompress snapshot: ") + "unexpected EOF"
+                (self._current_step if begun else "failed to decompress snapshot: ")
+                + "unexpected EOF"
             )
         if not self._is_zero:
             raise Damaged(f"{self._padding} unread uncompressed bytes remain")
@@ -306,8 +307,8 @@ def verify(file: IO[bytes], write: Callable[[bytes], Any] = len) -> Meta:
         Damaged: it is not a complete, valid snapshot.
     """
     unpacker = Unpacker(write)
-    while piece := file.read(PIECE_BYTES):
-        unpacker.feed(piece)
+    while chunk := file.read(CHUNK_BYTES):
+        unpacker.feed(chunk)
     return unpacker.finish()
 
 
@@ -320,7 +321,7 @@ def is_consul_archive(archive: bytes) -> bool:
     """Whether Consul saved ``archive``, of which :data:`PROBE_BYTES` are enough."""
     start = bytearray()
     with suppress(Damaged):  # whatever reads all of it reports that
-        Unpacker(lambda piece: start.extend(b"" if start else piece[:1])).feed(
+        Unpacker(lambda chunk: start.extend(b"" if start else chunk[:1])).feed(
             archive[:PROBE_BYTES]
         )
     return is_consul_state(bytes(start))

@@ -56,8 +56,8 @@ class Restore:
         left_out: LeftOut = {}
         try:
             with suppress(_DryRunEnded):
-                async with aclosing(self._for_the_leader(received)) as pieces:
-                    left_out = await restore(pieces)
+                async with aclosing(self._for_the_leader(received)) as chunks:
+                    left_out = await restore(chunks)
                 log_losses(self.report.losses)
         finally:
             await self._upload.close()
@@ -66,19 +66,19 @@ class Restore:
     async def _for_the_leader(self, received: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
         """The archive to restore. An empty chunk keeps the transfer open during long work."""
         head = bytearray()
-        while len(head) < PROBE_BYTES and (piece := await anext(received, None)) is not None:
-            head += piece
+        while len(head) < PROBE_BYTES and (chunk := await anext(received, None)) is not None:
+            head += chunk
             yield b""
         start = bytes(head)
         is_consul = await self._runtime.disk.run_aside(lambda: is_consul_archive(start))
         if not is_consul and not self._dry_run:
             yield start
-            async for piece in received:
-                yield piece
+            async for chunk in received:
+                yield chunk
             return
         await self._upload.feed(start)
-        async for piece in received:
-            await self._upload.feed(piece)
+        async for chunk in received:
+            await self._upload.feed(chunk)
             yield b""
         async for _ in self._upload.check_in_steps():
             yield b""
@@ -87,5 +87,5 @@ class Restore:
             raise _DryRunEnded
         if self.report.refused:
             raise LossNotAccepted(self.report.losses)
-        async for piece in self._upload.archive():
-            yield piece
+        async for chunk in self._upload.archive():
+            yield chunk

@@ -25,15 +25,15 @@ from lictor.registry.rpc.protocol import (
     WriteChunk,
 )
 
-from .archive import PIECE_BYTES
+from .archive import CHUNK_BYTES
 from .losses import LeftOut
 
 CallAnyServer = Callable[[Call], Awaitable[tuple[str, Returned]]]
 """Sends a call to a suitable server; returns its address and the result."""
 
 
-class RemotePieces:
-    """An archive streamed from a server. See :class:`~.save.Pieces`."""
+class RemoteArchiveReader:
+    """An archive streamed from a server. See :class:`~.save.ArchiveReader`."""
 
     def __init__(
         self, callers: ConnectionPool, address: str, opened: TransferHandle, secret: str | None
@@ -46,8 +46,8 @@ class RemotePieces:
 
     async def next(self) -> bytes:
         """The next chunk; empty at the end."""
-        piece: bytes = await self._server.call(ReadChunk(self._number), bytes)
-        return piece
+        chunk: bytes = await self._server.call(ReadChunk(self._number), bytes)
+        return chunk
 
     async def close(self) -> None:
         """Release the archive on the server."""
@@ -88,28 +88,28 @@ def _with_token(call: SnapshotCall, secret: str | None) -> Call:
 
 async def open_remote(
     callers: ConnectionPool, somewhere: CallAnyServer, *, stale: bool, secret: str | None = None
-) -> RemotePieces:
+) -> RemoteArchiveReader:
     """Open a snapshot archive on a server, authorized by the token ``secret``."""
     address, returned = await somewhere(_with_token(OpenSnapshot(stale=stale), secret))
-    return RemotePieces(callers, address, result_of(returned, TransferHandle), secret)
+    return RemoteArchiveReader(callers, address, result_of(returned, TransferHandle), secret)
 
 
 async def restore_remote(
     callers: ConnectionPool,
     somewhere: CallAnyServer,
-    pieces: AsyncIterator[bytes],
+    chunks: AsyncIterator[bytes],
     origin: Origin,
     *,
     secret: str | None = None,
 ) -> LeftOut:
-    """Upload the archive in ``pieces`` to the leader and restore it; return what was skipped."""
+    """Upload the archive in ``chunks`` to the leader and restore it; return what was skipped."""
     address, returned = await somewhere(_with_token(OpenRestore(), secret))
     number = result_of(returned, TransferHandle).number
     server = _Server(callers, address, secret)
     try:
-        async for piece in pieces:
-            for start in range(0, len(piece) or 1, PIECE_BYTES):  # an empty one is a keep-alive
-                await server.call(WriteChunk(number, piece[start : start + PIECE_BYTES]))
+        async for chunk in chunks:
+            for start in range(0, len(chunk) or 1, CHUNK_BYTES):  # an empty one is a keep-alive
+                await server.call(WriteChunk(number, chunk[start : start + CHUNK_BYTES]))
         left_out: LeftOut = await server.call(FinishRestore(number, origin), LeftOut)
     except BaseException:
         with suppress(OSError, RegistryError):

@@ -22,7 +22,7 @@ from lictor.registry.state.snapshots import Loader, StateCopy
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Disk, Runtime
 
-from .archive import PIECE_BYTES, STATE_LIMIT, Damaged, Meta, Unpacker, is_consul_state, packed
+from .archive import CHUNK_BYTES, STATE_LIMIT, Damaged, Meta, Unpacker, is_consul_state, packed
 from .losses import Loss, counted, line, listed
 
 log = structlog.get_logger("snapshot")
@@ -63,17 +63,17 @@ class Upload:
         self.has_history = False
         """Set by :meth:`check`, like ``losses``."""
 
-    async def feed(self, piece: bytes) -> None:
+    async def feed(self, chunk: bytes) -> None:
         """Consume the next bytes.
 
         Raises:
             Refused: the archive is invalid.
             RegistryError: the disk failed.
         """
-        await self._aside(lambda: self._feed(piece))
+        await self._aside(lambda: self._feed(chunk))
 
-    def _feed(self, piece: bytes) -> None:
-        self._begun().feed(piece)
+    def _feed(self, chunk: bytes) -> None:
+        self._begun().feed(chunk)
 
     def _begun(self) -> Unpacker:
         if self._unpacker is None:
@@ -131,8 +131,8 @@ class Upload:
 
         reader = Reader(State())
         for chunk in chunks:
-            for start in range(0, len(chunk), PIECE_BYTES):
-                reader.feed(chunk[start : start + PIECE_BYTES])
+            for start in range(0, len(chunk), CHUNK_BYTES):
+                reader.feed(chunk[start : start + CHUNK_BYTES])
                 yield True
         copied = StateCopy(reader.finish())
         theirs, self._file = self._file, self._disk.scratch(self._directory)
@@ -148,15 +148,15 @@ class Upload:
     def _chunks(self, size: int) -> Iterator[bytes]:
         assert self._file is not None
         self._file.seek(0)
-        while piece := self._file.read(size):
-            yield piece
+        while chunk := self._file.read(size):
+            yield chunk
 
     async def archive(self) -> AsyncIterator[bytes]:
         """The Consul snapshot that :meth:`check` converted, as an archive in Lictor's format."""
         digest = self._converted.hexdigest()
-        pieces = packed(self._meta, self._chunks(PIECE_BYTES), sha256=digest, wall=0)
-        while piece := await self._aside(lambda: next(pieces, b"")):
-            yield piece
+        chunks = packed(self._meta, self._chunks(CHUNK_BYTES), sha256=digest, wall=0)
+        while chunk := await self._aside(lambda: next(chunks, b"")):
+            yield chunk
 
     async def parts(self) -> AsyncIterator[bytes]:
         """The state in parts for the log. Call :meth:`check` first."""
@@ -166,10 +166,10 @@ class Upload:
 
     def _parts(self) -> Iterator[bytes]:
         buffer = bytearray()
-        for piece in self._chunks(PIECE_BYTES):
-            buffer += piece
+        for chunk in self._chunks(CHUNK_BYTES):
+            buffer += chunk
             while end := _whole_frames(buffer):
-                if end < PART_BYTES and len(buffer) < PIECE_BYTES:
+                if end < PART_BYTES and len(buffer) < CHUNK_BYTES:
                     break
                 yield from _cut(buffer, end)
         while end := _whole_frames(buffer):

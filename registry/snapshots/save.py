@@ -23,13 +23,13 @@ import msgspec
 from lictor.registry.state.snapshots import StateCopy
 from lictor.runtime.interfaces import Runtime
 
-from .archive import PIECE_BYTES, Meta, Peer, Peers, packed
+from .archive import CHUNK_BYTES, Meta, Peer, Peers, packed
 
 FRAMES_PER_STEP: Final = 32
 """Frames written in one step."""
 
 
-class Pieces(Protocol):
+class ArchiveReader(Protocol):
     """An archive that is read chunk by chunk."""
 
     @property
@@ -118,7 +118,7 @@ class Export:
         self._file.seek(0)
         self._archive = packed(
             self.meta,
-            iter(partial(self._file.read, PIECE_BYTES), b""),
+            iter(partial(self._file.read, CHUNK_BYTES), b""),
             sha256=self._digest.hexdigest(),
             wall=self._wall,
         )
@@ -137,21 +137,21 @@ class Export:
         return True
 
     async def next(self) -> bytes:
-        """See :class:`Pieces`."""
+        """See :class:`ArchiveReader`."""
         return await self._disk.run_aside(self._take)
 
     def _take(self) -> bytes:
         taken: list[bytes] = []
         size = 0
-        for piece in self._archive:
-            taken.append(piece)
-            size += len(piece)
-            if size >= PIECE_BYTES:
+        for chunk in self._archive:
+            taken.append(chunk)
+            size += len(chunk)
+            if size >= CHUNK_BYTES:
                 break
         return b"".join(taken)
 
     async def close(self) -> None:
-        """See :class:`Pieces`."""
+        """See :class:`ArchiveReader`."""
         file, self._file = self._file, None
         self._frames, self._archive = None, iter(())
         if file is not None:

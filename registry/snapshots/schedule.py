@@ -114,8 +114,8 @@ class SnapshotScheduler:
         try:
             file = await self._disk.run_aside(lambda: self._disk.replacing(path))
             try:
-                while piece := await export.next():
-                    await self._disk.run_aside(partial(file.write, piece))
+                while chunk := await export.next():
+                    await self._disk.run_aside(partial(file.write, chunk))
                 await self._disk.run_aside(file.commit)
             except BaseException:
                 await self._disk.run_aside(file.abandon)
@@ -127,11 +127,11 @@ class SnapshotScheduler:
         return path
 
     async def _prune(self) -> None:
-        kept = self._schedule.retain
-        if kept <= 0:
+        retain = self._schedule.retain
+        if retain <= 0:
             return
         own = [name for name in await self._names() if made_at(self._schedule, name) is not None]
         own.sort(key=self._made_at)
-        for name in own[:-kept]:
+        for name in own[:-retain]:
             path = self._schedule.directory / name
             await self._disk.run_aside(partial(self._disk.remove, path))

@@ -248,9 +248,9 @@ class Snapshots:
         if len(self._open) >= MAX_OPEN:
             raise Overloaded("too many snapshots are being sent")
 
-    def _keep(self, pieces: Export | Upload) -> int:
+    def _keep(self, transfer: Export | Upload) -> int:
         self._next += 1
-        self._touch(self._next, pieces)
+        self._touch(self._next, transfer)
         self._watches.start(self._watch(self._next))
         return self._next
 
@@ -264,10 +264,10 @@ class Snapshots:
             else:
                 await self._close(number)
 
-    def _touch(self, number: int, pieces: Export | Upload) -> None:
-        self._open[number] = (pieces, self._runtime.clock.now())
+    def _touch(self, number: int, transfer: Export | Upload) -> None:
+        self._open[number] = (transfer, self._runtime.clock.now())
 
     async def _close(self, number: int) -> None:
-        pieces, _ = self._open.pop(number, (None, 0.0))
-        if pieces is not None:
-            await pieces.close()
+        transfer, _ = self._open.pop(number, (None, 0.0))
+        if transfer is not None:
+            await transfer.close()

@@ -54,7 +54,7 @@ def set_authority(tx: Transaction, command: SetAuthority) -> bool:
 
 
 @command(acl=management)
-def forget_root(tx: Transaction, command: PruneRoot) -> bool:
+def prune_root(tx: Transaction, command: PruneRoot) -> bool:
     """Remove a root, unless it is the active one."""
     root = tx.state.ca_roots.rows.get(command.id)
     if root is None or root.active:

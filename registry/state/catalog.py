@@ -71,32 +71,32 @@ def ensure_node(tx: Transaction, command: RegisterEntity) -> Node:
         Refused: the name belongs to a healthy node.
     """
     nodes = tx.state.nodes
-    wanted = command.node
-    existing = nodes.rows.get(wanted.name.lower())
+    desired = command.node
+    existing = nodes.rows.get(desired.name.lower())
     if existing is not None and command.skip_node_update:
         return existing
-    if wanted.id:
-        _claim_name(tx, wanted, existing)
-        for other in list(nodes.by("id", wanted.id)):
-            if other.name.lower() != wanted.name.lower():
+    if desired.id:
+        _claim_name(tx, desired, existing)
+        for other in list(nodes.by("id", desired.id)):
+            if other.name.lower() != desired.name.lower():
                 remove_node(tx, other.name.lower())
-    return tx.put(nodes, wanted)
+    return tx.put(nodes, desired)
 
 
-def _claim_name(tx: Transaction, wanted: Node, existing: Node | None) -> None:
+def _claim_name(tx: Transaction, desired: Node, existing: Node | None) -> None:
     """Refuse a name that another healthy node holds.
 
     Source: observed; healthy means a serfHealth check that is not critical.
     """
-    if existing is None or not existing.id or existing.id == wanted.id:
+    if existing is None or not existing.id or existing.id == desired.id:
         return
-    health = tx.state.checks.rows.get((wanted.name.lower(), SERF_HEALTH))
+    health = tx.state.checks.rows.get((desired.name.lower(), SERF_HEALTH))
     if health is not None and health.status != CRITICAL:
-        known = any(tx.state.nodes.by("id", wanted.id))
-        moving = f" ({wanted.address})" if known else ""
+        known = any(tx.state.nodes.by("id", desired.id))
+        moving = f" ({desired.address})" if known else ""
         raise Refused(
-            f'failed inserting node: Error while renaming Node ID: "{wanted.id}"{moving}: '
-            f"Node name {wanted.name} is reserved by node {existing.id} "
+            f'failed inserting node: Error while renaming Node ID: "{desired.id}"{moving}: '
+            f"Node name {desired.name} is reserved by node {existing.id} "
             f"with name {existing.name} ({existing.address})"
         )
 

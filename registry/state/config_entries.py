@@ -85,7 +85,7 @@ def set_entry(tx: Transaction, command: SetConfigEntry) -> bool:
     """
     entry = command.entry
     key = (KIND_OF[type(entry)], entry.name.lower())
-    if not _is_at(tx.state.config_entries.rows.get(key), command.cas):
+    if not _cas_matches(tx.state.config_entries.rows.get(key), command.cas):
         return False
     _check_name(tx, key[0], entry.name)
     tx.put(tx.state.config_entries, entry)
@@ -102,13 +102,13 @@ def delete_entry(tx: Transaction, command: DeleteConfigEntry) -> bool:
         Refused: a discovery chain or a gateway would become invalid.
     """
     if command.kind == INTENTIONS:
-        if not _is_at(tx.state.intentions.rows.get(command.name.lower()), command.cas):
+        if not _cas_matches(tx.state.intentions.rows.get(command.name.lower()), command.cas):
             return False
         tx.delete(tx.state.intentions, command.name.lower())
         return True
     key = (command.kind, command.name.lower())
     old = tx.state.config_entries.rows.get(key)
-    if not _is_at(old, command.cas):
+    if not _cas_matches(old, command.cas):
         return False
     if old is not None:
         if command.kind == jwt_providers.KIND:
@@ -133,7 +133,7 @@ def set_intentions(tx: Transaction, command: SetServiceIntentions) -> bool:
     """
     entry = command.entry
     old = tx.state.intentions.rows.get(entry.name.lower())
-    if not _is_at(old, command.cas):
+    if not _cas_matches(old, command.cas):
         return False
     jwt_providers.check_references(tx, entry)
     known = {(rule.ns.lower(), rule.name.lower()): rule for rule in old.sources} if old else {}
@@ -157,7 +157,7 @@ def _succeed(old: SourceIntention | None, rule: SourceIntention) -> SourceIntent
     )
 
 
-def _is_at(old: AnyConfigEntry | None, cas: int | None) -> bool:
+def _cas_matches(old: AnyConfigEntry | None, cas: int | None) -> bool:
     return cas is None or (old.modify_index if old else 0) == cas
 
 

@@ -117,7 +117,7 @@ def read_entry(view: View, kind: str, name: str) -> AnyConfigEntry | None:
     """One entry."""
     if kind == INTENTIONS:
         return view.get(view.state.intentions, name.lower())
-    view.at_least(view.state.config_entries.index)
+    view.raise_index(view.state.config_entries.index)
     return view.get(view.state.config_entries, (kind, name.lower()))
 
 
@@ -129,7 +129,7 @@ def list_entries(view: View, kind: str) -> list[AnyConfigEntry]:
         found.extend(rules)
     else:
         table = view.state.config_entries
-        view.at_least(table.index)
+        view.raise_index(table.index)
         entries = view.by(table, "kind", kind) if kind else view.all(table)
         found.extend(entries)
     return sorted(found, key=lambda entry: (kind_of(entry), entry.name.lower()))
@@ -145,7 +145,7 @@ def exported(view: View, peer: str) -> list[str]:
         if any(peer in {"", consumer.peer} for consumer in service.consumers or ())
     }
     if WILDCARD in names:
-        names.update(_typical(view))
+        names.update(_typical_services(view))
     return sorted(names - {WILDCARD})
 
 
@@ -168,7 +168,7 @@ def chain_of(
     Raises:
         Refused: the entries conflict, which validation on write should prevent.
     """
-    view.at_least(view.state.config_entries.index)
+    view.raise_index(view.state.config_entries.index)
     try:
         chain = compile_chain(
             ViewEntries(view),
@@ -194,7 +194,7 @@ def chain_of(
 
 def gateway_services(view: View, gateway: str) -> list[GatewayService]:
     """The services linked to ``gateway``, by name and port; wildcards are expanded."""
-    view.at_least(view.state.config_entries.index)
+    view.raise_index(view.state.config_entries.index)
     found: list[GatewayService] = []
     for kind in (INGRESS, TERMINATING):
         entry = view.get(view.state.config_entries, (kind, gateway.lower()))
@@ -229,7 +229,7 @@ def _ingress_services(view: View, entry: IngressGateway) -> list[GatewayService]
                 row = _ingress_row(entry, listener, service, service.name)
                 found[listener.port, service.name] = row
                 continue
-            for name in _typical(view):
+            for name in _typical_services(view):
                 if protocol_of(ViewEntries(view), name) == listener.protocol:
                     row = _ingress_row(entry, listener, service, name)
                     found.setdefault((listener.port, name), row)
@@ -261,7 +261,7 @@ def _terminating_services(view: View, entry: TerminatingGateway) -> list[Gateway
         else:
             found += [
                 _terminating_row(entry, service, name)
-                for name in sorted({*_typical(view), *external_destinations(view)})
+                for name in sorted({*_typical_services(view), *external_destinations(view)})
                 if name not in named
             ]
     return found
@@ -290,7 +290,7 @@ def external_destinations(view: View) -> list[str]:
     return [each.name for each in entries if isinstance(each, ServiceDefaults) and each.destination]
 
 
-def _typical(view: View) -> list[str]:
+def _typical_services(view: View) -> list[str]:
     """The names of services that are neither proxies nor gateways, nor the servers themselves."""
     names = {
         row.service.name

@@ -48,10 +48,10 @@ def set_policy(tx: Transaction, command: SetPolicy) -> str:
     return tx.put(policies, policy, anew=True).id
 
 
-def _check_name(what: str, name: str, wanted: re.Pattern[str]) -> None:
+def _check_name(what: str, name: str, pattern: re.Pattern[str]) -> None:
     if not name:
         raise Refused(f"Invalid {what}: no Name is set")
-    if not wanted.fullmatch(name):
+    if not pattern.fullmatch(name):
         raise Refused(
             f"Invalid {what}: invalid Name. Only alphanumeric characters, '-' and '_' are allowed"
         )

@@ -77,7 +77,7 @@ def no_such_query(id_: str) -> str:
     return f"Cannot modify non-existent prepared query: '{id_}'"
 
 
-def find_query(view: View, wanted: str) -> PreparedQuery | None:
+def find_query(view: View, id_or_name: str) -> PreparedQuery | None:
     """The query of that id, else of that name, else the template with the longest such prefix.
 
     Source: Consul's order of lookups; names match in any letter case.
@@ -86,13 +86,13 @@ def find_query(view: View, wanted: str) -> PreparedQuery | None:
         Refused: it is the ID of a template, which has no name to fill in.
     """
     queries = view.state.queries
-    if UUID_TEXT.fullmatch(wanted):
-        found = view.get(queries, wanted.lower())
+    if UUID_TEXT.fullmatch(id_or_name):
+        found = view.get(queries, id_or_name.lower())
         if found is not None:
             if is_template(found):
                 raise Refused("prepared query templates can only be resolved up by name, not by ID")
             return found
-    name = wanted.lower()
+    name = id_or_name.lower()
     named = view.by(queries, "name", name)
     if named:
         return named[0]

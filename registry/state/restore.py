@@ -32,7 +32,7 @@ def stage(tx: Transaction, command: StageRestore) -> bool:
     Raises:
         Refused: the part is out of order, or cannot be decoded; the latter ends the restore.
     """
-    staged = _under_way(tx, command.id, command.part)
+    staged = _staged_restore(tx, command.id, command.part)
     try:
         staged.loader.feed(command.frames)
     except ValueError as error:
@@ -49,7 +49,7 @@ def complete(tx: Transaction, command: CompleteRestore) -> bool:
     Raises:
         Refused: parts are missing. The state is unchanged.
     """
-    staged = _under_way(tx, command.id, command.parts)
+    staged = _staged_restore(tx, command.id, command.parts)
     tx.state.staged = None
     try:
         restored = staged.loader.finish()
@@ -68,7 +68,7 @@ def abandon(tx: Transaction, command: AbandonRestore) -> bool:
     return True
 
 
-def _under_way(tx: Transaction, id_: str, parts: int) -> Staged:
+def _staged_restore(tx: Transaction, id_: str, parts: int) -> Staged:
     staged = tx.state.staged
     if staged is None or staged.id != id_:
         raise Refused("Raft error when restoring snapshot: another restore began")

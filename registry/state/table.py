@@ -275,15 +275,15 @@ class Table(Generic[R]):
             before = entries_of(old) if old is not None else ()
             if not now and not before:
                 continue
-            kept = set(now)
-            for entry in kept:
+            retained = set(now)
+            for entry in retained:
                 self._writable(name, entry)[key] = record
-            gone = set(before) - kept
+            gone = set(before) - retained
             for entry in gone:
                 self._leave(name, entry, key)
             if name in self._private:
                 continue
-            for entry in (*kept, *gone):
+            for entry in (*retained, *gone):
                 self._changed[name, entry] = index
                 touched.append((self.name, name, entry))
         return touched

@@ -49,7 +49,7 @@ def max_ttl(command: SetToken | SetAuthMethod) -> int:
 
 
 @command(acl=management)
-def found(tx: Transaction, command: InitializeACL) -> bool:
+def initialize_acls(tx: Transaction, command: InitializeACL) -> bool:
     """Create global-management, the anonymous token and the initial management token."""
     state = tx.state
     if MANAGEMENT_ID not in state.policies.rows:
@@ -79,7 +79,7 @@ def found(tx: Transaction, command: InitializeACL) -> bool:
         )
     first = command.management
     if first is not None and not _holders(tx, first.secret_id):
-        _make_first(tx, first)
+        _create_management_token(tx, first)
     return tx.has_changed
 
 
@@ -105,10 +105,10 @@ def bootstrap(tx: Transaction, command: BootstrapACL) -> str:
             )
     if _holders(tx, command.token.secret_id):
         raise Refused("Invalid Token: SecretID is already in use")
-    return _make_first(tx, command.token)
+    return _create_management_token(tx, command.token)
 
 
-def _make_first(tx: Transaction, token: ACLToken) -> str:
+def _create_management_token(tx: Transaction, token: ACLToken) -> str:
     everything = msgspec.structs.replace(
         token, policies=(Link(id=MANAGEMENT_ID),), type="management", created_at=tx.time
     )

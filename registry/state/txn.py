@@ -30,7 +30,7 @@ from .permissions import catalog as permissions
 from .permissions import claims
 from .permissions.check import PermissionCheck, Requirement
 from .store import Transaction
-from .txn_reads import KEY_WRITES, Found, bare, check_lookup, read, settle
+from .txn_reads import KEY_WRITES, StepResult, bare, check_lookup, read, settle
 from .view import View
 
 
@@ -81,7 +81,7 @@ def apply_operations(tx: Transaction, command: ApplyOperations) -> Settled:
     return settled
 
 
-def _step(tx: Transaction, step: Operation) -> list[Found]:
+def _step(tx: Transaction, step: Operation) -> list[StepResult]:
     if isinstance(step, KeyOperation):
         return _key_step(tx, step)
     if isinstance(step, NodeOperation):
@@ -94,7 +94,7 @@ def _unless(done: bool, failure: str) -> None:  # noqa: FBT001  # the result of 
         raise Refused(failure)
 
 
-def _key_step(tx: Transaction, step: KeyOperation) -> list[Found]:
+def _key_step(tx: Transaction, step: KeyOperation) -> list[StepResult]:
     verb, key = step.verb, step.key
     if verb not in KEY_WRITES:
         return read(View(tx.state), step)
@@ -125,22 +125,22 @@ def _delete_keys(tx: Transaction, step: KeyOperation) -> None:
         _unless(done, f'failed to delete key "{step.key}", index is stale')
 
 
-def _compare(verb: str, what: str, found: int, wanted: int) -> None:
+def _compare(verb: str, what: str, found: int, expected: int) -> None:
     """Refuse a CAS ``verb`` if the record's index is not the expected one.
 
     ``found`` is 0 for a missing record, which can be created but not deleted.
     """
     nothing = verb == "delete-cas" and not found
-    if verb in {"cas", "delete-cas"} and (found != wanted or nothing):
+    if verb in {"cas", "delete-cas"} and (found != expected or nothing):
         action = "set" if verb == "cas" else "delete"
         raise Refused(f"failed to {action} {what}, index is stale")
 
 
-def _node_step(tx: Transaction, step: NodeOperation) -> list[Found]:
+def _node_step(tx: Transaction, step: NodeOperation) -> list[StepResult]:
     node, view = step.node, View(tx.state)
-    wanted = GetNode(node.id, node.name)
+    lookup = GetNode(node.id, node.name)
     if step.verb == "get":
-        return read(view, wanted)
+        return read(view, lookup)
     if step.verb not in {"set", "cas", "delete", "delete-cas"}:
         raise Refused(f'unknown Node verb "{step.verb}"')
     if node.id and step.verb != "set":
@@ -151,7 +151,7 @@ def _node_step(tx: Transaction, step: NodeOperation) -> list[Found]:
     _compare(step.verb, f'node "{node.name}"', at, node.modify_index)
     if step.verb in {"set", "cas"}:
         catalog.ensure_node(tx, RegisterEntity(node=node))
-        return read(view, wanted)
+        return read(view, lookup)
     if (
         named is not None
     ):  # as in Consul: the ID selects the node to compare, the name the one to delete
@@ -159,11 +159,11 @@ def _node_step(tx: Transaction, step: NodeOperation) -> list[Found]:
     return []
 
 
-def _service_step(tx: Transaction, step: ServiceOperation) -> list[Found]:
+def _service_step(tx: Transaction, step: ServiceOperation) -> list[StepResult]:
     service, view = step.service, View(tx.state)
-    wanted = GetService(step.node, service.id)
+    lookup = GetService(step.node, service.id)
     if step.verb == "get":
-        return read(view, wanted)
+        return read(view, lookup)
     if step.verb not in {"set", "cas", "delete", "delete-cas"}:
         raise Refused(f'unknown Service verb "{step.verb}"')
     row = tx.state.services.rows.get((step.node.lower(), service.id))
@@ -178,17 +178,17 @@ def _service_step(tx: Transaction, step: ServiceOperation) -> list[Found]:
         if not service.id:
             raise Refused("failed inserting service: object missing primary index")
         catalog.ensure_service(tx, node, service)
-        return read(view, wanted)
+        return read(view, lookup)
     catalog.remove_service(tx, step.node.lower(), service.id)
     return []
 
 
-def _check_step(tx: Transaction, step: CheckOperation) -> list[Found]:
+def _check_step(tx: Transaction, step: CheckOperation) -> list[StepResult]:
     check, view = step.check, View(tx.state)
     name = check.node.lower()
-    wanted = GetCheck(check.node, check.check_id)
+    lookup = GetCheck(check.node, check.check_id)
     if step.verb == "get":
-        return read(view, wanted)
+        return read(view, lookup)
     if step.verb not in {"set", "cas", "delete", "delete-cas"}:
         raise Refused(f'unknown Check verb "{step.verb}"')
     old = tx.state.checks.rows.get((name, check.check_id))
@@ -206,4 +206,4 @@ def _check_step(tx: Transaction, step: CheckOperation) -> list[Found]:
     if not check.check_id:
         raise Refused("failed inserting check: object missing primary index")
     catalog.ensure_check(tx, node, check)
-    return read(view, wanted)
+    return read(view, lookup)

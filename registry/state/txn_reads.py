@@ -19,7 +19,7 @@ from lictor.registry.model.responses import OperationFailed, Settled
 from .view import View
 
 S = TypeVar("S")
-Found: TypeAlias = dict[str, Any]
+StepResult: TypeAlias = dict[str, Any]
 """One record keyed by its kind, such as ``{"KV": entry}``."""
 
 KEY_WRITES: Final = frozenset(
@@ -28,21 +28,21 @@ KEY_WRITES: Final = frozenset(
 """The KV verbs that write. Any other verb, known or not, counts as a read."""
 
 
-def settle(steps: Sequence[S], carry_out: Callable[[S], Iterable[Found]]) -> Settled:
+def settle(steps: Sequence[S], carry_out: Callable[[S], Iterable[StepResult]]) -> Settled:
     """Run every operation, even after a failure, so that all errors are reported."""
-    results: list[Found] = []
+    results: list[StepResult] = []
     errors: list[OperationFailed] = []
-    for place, step in enumerate(steps):
+    for position, step in enumerate(steps):
         try:
             results.extend(carry_out(step))
         except Refused as error:
-            errors.append(OperationFailed(op_index=place, what=str(error)))
+            errors.append(OperationFailed(op_index=position, what=str(error)))
     if errors:
         return Settled(results=None, errors=tuple(errors))
     return Settled(results=tuple(results), errors=None)
 
 
-def read(view: View, step: Reading) -> list[Found]:
+def read(view: View, step: Reading) -> list[StepResult]:
     """Run one read operation.
 
     Raises:
@@ -109,7 +109,7 @@ def find_check(view: View, step: GetCheck) -> HealthCheck:
     return check
 
 
-def bare(entry: KVEntry) -> Found:
+def bare(entry: KVEntry) -> StepResult:
     """``entry`` without its value, as all operations but reads return it."""
     return {"KV": msgspec.structs.replace(entry, value=None)}
 
@@ -121,7 +121,7 @@ def _missing(step: KeyOperation) -> KVEntry:
     return KVEntry(lock_index=0, key=step.key, flags=0, value=None, create_index=0, modify_index=0)
 
 
-def _read_key(view: View, step: KeyOperation) -> list[Found]:
+def _read_key(view: View, step: KeyOperation) -> list[StepResult]:
     key = step.key
     if step.verb == "get-tree":
         return [{"KV": entry} for entry in metered(view.prefix(view.state.kv, key))]

@@ -72,17 +72,17 @@ class View:
     def watch(self, table: Table[R]) -> None:
         """Depend on every change to ``table``."""
         self.topics.add((table.name,))
-        self.at_least(table.index)
+        self.raise_index(table.index)
 
     def prefix(self, table: Table[R], prefix: str) -> list[R]:
         """The records whose key begins with ``prefix``, by ascending key."""
         self.topics.add((table.name, "prefix", prefix))
-        self.at_least(max(table.floor, table.tombstone_index(prefix)))
+        self.raise_index(max(table.floor, table.tombstone_index(prefix)))
         rows: list[R] = []
         for batch in batches(map(table.rows.__getitem__, table.prefix_keys(prefix))):
             if table.bulk is not None:
                 spend(table.bulk(batch))
-            self.at_least(max(map(table.modified, batch)))
+            self.raise_index(max(map(table.modified, batch)))
             rows += batch
         return rows
 
@@ -93,13 +93,13 @@ class View:
         """
         if not table.has_many(prefix):
             self.topics.add((table.name, "prefix", prefix))
-            self.at_least(max(table.floor, table.tombstone_index(prefix)))
+            self.raise_index(max(table.floor, table.tombstone_index(prefix)))
             rows = map(table.rows.__getitem__, table.prefix_keys(prefix))
-            self.at_least(max(map(table.modified, rows), default=0))
+            self.raise_index(max(map(table.modified, rows), default=0))
         else:
             self.topics.add((table.name, "prefix", prefix))
-            self.at_least(table.index)
+            self.raise_index(table.index)
 
-    def at_least(self, index: int) -> None:
+    def raise_index(self, index: int) -> None:
         """Raise the index of the answer to ``index``."""
         self.index = max(self.index, index)

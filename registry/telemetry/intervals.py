@@ -26,9 +26,9 @@ class Delta(NamedTuple):
     total: float
     rate: float
     """``total`` per second."""
-    least: float
-    most: float
-    """With ``least``, the bounds of a histogram's values, estimated from its buckets."""
+    minimum: float
+    maximum: float
+    """With ``minimum``, the bounds of a histogram's values, estimated from its buckets."""
 
 
 class Intervals:
@@ -58,12 +58,12 @@ def _grown(now: Cumulative, before: Cumulative | None, seconds: float) -> Delta 
     if times <= 0:
         return None
     total = now.total - (before.total if before else 0)
-    least = most = total / times
+    minimum = maximum = total / times
     if now.buckets and times > 1:
         old = before.buckets if before else {}
         added = {bound: count - old.get(bound, 0) for bound, count in now.buckets.items()}
-        least = max((bound for bound, count in added.items() if not count), default=0.0)
-        most = min(total, *(bound for bound, count in added.items() if count == times), inf)
+        minimum = max((bound for bound, count in added.items() if not count), default=0.0)
+        maximum = min(total, *(bound for bound, count in added.items() if count == times), inf)
     return Delta(
-        now.name, now.labels, bool(now.buckets), times, total, total / seconds, least, most
+        now.name, now.labels, bool(now.buckets), times, total, total / seconds, minimum, maximum
     )

@@ -45,23 +45,23 @@ class Sink(NamedTuple):
     """Tags for every line; ``None`` if the sink has no tags, and labels go into the name."""
 
     @classmethod
-    def at(cls, place: str, *, stream: bool = False, tags: Sequence[str] | None = None) -> Sink:
+    def at(cls, address: str, *, stream: bool = False, tags: Sequence[str] | None = None) -> Sink:
         """Parse ``host``, ``host:port``, ``[v6]:port`` or, with ``tags``, ``unix:///path``.
 
         Raises:
             ValueError: the port or the path is invalid.
         """
         named = None if tags is None else tuple(tags)
-        scheme, _, path = place.partition("://")
+        scheme, _, path = address.partition("://")
         if named is not None and scheme in ("unix", "unixgram"):
             if not path.startswith("/") or "\0" in path:
-                raise ValueError(f"{place}: the socket needs an absolute path")
+                raise ValueError(f"{address}: the socket needs an absolute path")
             return cls(path, 0, tags=named)
-        host, colon, port = place.rpartition(":")
+        host, colon, port = address.rpartition(":")
         if not colon or port.endswith("]"):
-            host, port = place, str(STATSD_PORT)
+            host, port = address, str(STATSD_PORT)
         if not (port.isascii() and port.isdigit() and 0 < int(port) < 65_536):
-            raise ValueError(f"{place}: invalid port")
+            raise ValueError(f"{address}: invalid port")
         return cls(host.strip("[]"), int(port), stream=stream, tags=named)
 
     def line(self, one: Sample) -> str:

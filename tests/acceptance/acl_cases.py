@@ -20,7 +20,7 @@ def uid(number: int) -> str:
     return f"22222222-0000-0000-0000-{number:012}"
 
 
-def asked(
+def acl_request(
     method: str,
     path: str,
     body: Any = None,
@@ -37,7 +37,7 @@ def asked(
 
 def story_of(name: str, *steps: Step | tuple[Any, ...]) -> Story:
     """A story of such requests."""
-    made = tuple(step if isinstance(step, Step) else asked(*step) for step in steps)
+    made = tuple(step if isinstance(step, Step) else acl_request(*step) for step in steps)
     return Story(name, made, free_indexes="leaders write other things when they take office")
 
 
@@ -183,7 +183,7 @@ TOKENS = [
             },
         ),
         ("GET", f"token/{uid(1)}"),
-        asked("GET", "token/self", token=uid(2)),
+        acl_request("GET", "token/self", token=uid(2)),
         ("GET", "tokens?policy={tp1}"),
         ("GET", "tokens?policy={tp2}&role=" + MISSING),
         ("GET", "tokens?policy=zz"),
@@ -209,7 +209,7 @@ TOKENS = [
         ("DELETE", f"token/{uid(1)}"),
         ("GET", f"token/{uid(1)}"),
         ("DELETE", f"token/{uid(1)}"),
-        asked("GET", "token/self", token=uid(2)),
+        acl_request("GET", "token/self", token=uid(2)),
         ("DELETE", "policy/{tp2}"),
     ),
     story_of(
@@ -280,7 +280,9 @@ TOKENS = [
         ("PUT", "token", {"ExpirationTTL": 3600000000000, "AccessorID": uid(1)}),
         ("DELETE", f"token/{uid(1)}"),
         ("PUT", "token", {"ExpirationTTL": "1h", "ExpirationTime": "2036-01-02T03:04:05Z"}),
-        asked("PUT", "token", {"ExpirationTime": "2016-01-02T03:04:05Z"}, differs="how long ago"),
+        acl_request(
+            "PUT", "token", {"ExpirationTime": "2016-01-02T03:04:05Z"}, differs="how long ago"
+        ),
         ("PUT", "token", {"ExpirationTime": "x"}),
         ("PUT", "token", {"CreateTime": "x"}),
         ("PUT", "token", {"CreateTime": "2016-01-02T03:04:05Z", "AccessorID": uid(1)}),
@@ -305,7 +307,7 @@ TOKENS = [
         ("DELETE", "token/"),
         ("DELETE", "token/zz"),
         ("PUT", "token", {"AccessorID": uid(1), "SecretID": uid(2), "Policies": [{"ID": GLOBAL}]}),
-        asked("DELETE", f"token/{uid(1)}", token=uid(2)),
+        acl_request("DELETE", f"token/{uid(1)}", token=uid(2)),
         ("DELETE", f"token/{uid(1)}"),
     ),
 ]
@@ -385,7 +387,7 @@ OTHERS = [
         "replication-and-bootstrap",
         ("GET", "replication"),
         ("GET", "replication?dc=nope"),
-        asked("GET", "replication", token=""),
+        acl_request("GET", "replication", token=""),
         ("PUT", "bootstrap"),
         ("PUT", "bootstrap?dc=nope"),
         ("PUT", "bootstrap", b"{"),
@@ -415,7 +417,7 @@ OTHERS = [
             "old",
         ),
         ("GET", "info/{old}"),
-        asked("GET", "token/self", token="{old}", differs="it has no accessor yet"),
+        acl_request("GET", "token/self", token="{old}", differs="it has no accessor yet"),
         ("GET", "rules/translate/{old}"),
         ("PUT", "update", {"ID": "{old}", "Name": "older", "Type": "client", "Rules": ""}),
         ("GET", "info/{old}"),

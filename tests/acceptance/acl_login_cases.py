@@ -9,7 +9,7 @@ import jwt
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from acceptance.acl_cases import MISSING, asked, story_of
+from acceptance.acl_cases import MISSING, acl_request, story_of
 from acceptance.differential import Step
 
 KEY = ec.generate_private_key(ec.SECP256R1())
@@ -51,10 +51,10 @@ def whole(**claims: Any) -> str:
     return proof(**{"iat": NOW, "exp": NOW + 1000, **claims})
 
 
-def login(bearer: str, by: str = "j", keep: str = "", **more: Any) -> Step:
+def login(bearer_token: str, by: str = "j", keep: str = "", **more: Any) -> Step:
     """A login, for which no token is needed."""
-    body = {"AuthMethod": by, "BearerToken": bearer, **more}
-    return asked("POST", "login", body, keep, token="")
+    body = {"AuthMethod": by, "BearerToken": bearer_token, **more}
+    return acl_request("POST", "login", body, keep, token="")
 
 
 STORIES = [
@@ -193,12 +193,12 @@ STORIES = [
         login(""),
         login("x"),
         login(whole(), Bogus=1),
-        asked("POST", "login", b"", token=""),
-        asked("POST", "login", {}, token=""),
+        acl_request("POST", "login", b"", token=""),
+        acl_request("POST", "login", {}, token=""),
         ("GET", "login"),
         ("POST", "logout"),
-        asked("POST", "logout", token=""),
-        asked("POST", "logout", token=MISSING),
+        acl_request("POST", "logout", token=""),
+        acl_request("POST", "logout", token=MISSING),
         ("GET", "logout"),
         *(("DELETE", f"auth-method/{name}") for name in ("j", "aud", "strict")),
         ("DELETE", "role/{role}"),

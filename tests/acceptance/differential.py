@@ -24,7 +24,7 @@ from support.error_wording import without_reasons
 from support.newer_fields import NEWER_HEADERS, as_in_1_8
 
 UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}", re.IGNORECASE)
-SAID_INDEX = re.compile(r"(current modify index |reset index: )\d+")
+INDEX_IN_MESSAGE = re.compile(r"(current modify index |reset index: )\d+")
 INSTANT = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
 ADDRESS = re.compile(r"127\.0\.0\.1:\d+")
 INDEX_NAMES = {"CreateIndex", "ModifyIndex", "PrimaryModifyIndex", "Index"}
@@ -150,7 +150,7 @@ class Masks:
         text = UUID.sub(lambda found: self.name("id", found.group()), text)
         text = FINGERPRINT.sub(lambda found: self.name("fingerprint", found.group()), text)
         text = INSTANT.sub("<instant>", text)
-        text = SAID_INDEX.sub(r"\1<index>", text)
+        text = INDEX_IN_MESSAGE.sub(r"\1<index>", text)
         return ADDRESS.sub("<address>", text)
 
     def value(self, value: Any, name: str = "") -> Any:
@@ -237,7 +237,7 @@ def _body_lines(received: Received, masks: Masks) -> list[str]:
     ]
 
 
-class Play:
+class StoryRun:
     """One telling of one story to one agent."""
 
     def __init__(self, base_url: str, story: Story) -> None:
@@ -268,7 +268,7 @@ class Play:
 
 def differences(story: Story, ours: str, theirs: str) -> list[str]:
     """What ``ours`` answers otherwise than ``theirs``, as a diff a step; empty when nothing."""
-    left, right = Play(theirs, story), Play(ours, story)
+    left, right = StoryRun(theirs, story), StoryRun(ours, story)
     found: list[str] = []
     for step in story.steps:
         expected, got = left.step(step), right.step(step)

@@ -15,7 +15,7 @@ def key(text: str) -> bytes:
     return json.dumps({"Key": text}).encode()
 
 
-def place(node: str, *vec: float, segment: str = "") -> bytes:
+def coordinate_body(node: str, *vec: float, segment: str = "") -> bytes:
     coord = {"Vec": [*vec, *[0] * (8 - len(vec))], "Error": 1, "Height": 0.0001}
     return json.dumps({"Node": node, "Segment": segment, "Coord": coord}).encode()
 
@@ -137,9 +137,9 @@ COORDINATES = [
                 b"[]",
             )
         ),
-        ("PUT", "/v1/coordinate/update?dc=nope", place("n1")),
-        ("PUT", "/v1/coordinate/update?ns=x", place("c-nobody")),
-        ("PUT", "/v1/coordinate/update", place("")),
+        ("PUT", "/v1/coordinate/update?dc=nope", coordinate_body("n1")),
+        ("PUT", "/v1/coordinate/update?ns=x", coordinate_body("c-nobody")),
+        ("PUT", "/v1/coordinate/update", coordinate_body("")),
     ),
     gets(
         "where datacenters are",
@@ -191,12 +191,12 @@ PLACED = [
             )
             for node in NODES
         ),
-        ("PUT", "/v1/coordinate/update", place("c-b", 0.010)),
-        ("PUT", "/v1/coordinate/update", place("C-A", 0.020)),
-        ("PUT", "/v1/coordinate/update", place("C-c", 0.011)),
-        ("PUT", "/v1/coordinate/update", place("c-far", 1.5, 0.25)),
-        ("PUT", "/v1/coordinate/update", place("c-far", 1.5, 0.125, segment="c-seg")),
-        ("PUT", "/v1/coordinate/update", place("c-nobody", 1.5)),
+        ("PUT", "/v1/coordinate/update", coordinate_body("c-b", 0.010)),
+        ("PUT", "/v1/coordinate/update", coordinate_body("C-A", 0.020)),
+        ("PUT", "/v1/coordinate/update", coordinate_body("C-c", 0.011)),
+        ("PUT", "/v1/coordinate/update", coordinate_body("c-far", 1.5, 0.25)),
+        ("PUT", "/v1/coordinate/update", coordinate_body("c-far", 1.5, 0.125, segment="c-seg")),
+        ("PUT", "/v1/coordinate/update", coordinate_body("c-nobody", 1.5)),
         free_indexes="one agent writes its own coordinate in between",
     ),
     gets(

@@ -9,7 +9,7 @@ from __future__ import annotations
 from acceptance.differential import Story
 from acceptance.http_cases import story
 
-NOBODY = "11111111-1111-1111-1111-111111111111"
+UNKNOWN_ID = "11111111-1111-1111-1111-111111111111"
 NAMESPACE = {"X-Consul-Namespace": "x"}
 
 
@@ -46,9 +46,9 @@ STORIES = [
         ("GET", "/v1/agent/connect/ca/roots?dc=nowhere"),
         ("GET", "/v1/agent/connect/ca/leaf/f?dc=nowhere"),
         ("PUT", "/v1/connect/ca/configuration", b"x"),
-        ("PUT", f"/v1/session/renew/{NOBODY}?index=x"),
+        ("PUT", f"/v1/session/renew/{UNKNOWN_ID}?index=x"),
         ("PUT", "/v1/session/renew/?index=x&ns=x"),
-        ("PUT", f"/v1/session/renew/{NOBODY}?stale&consistent"),
+        ("PUT", f"/v1/session/renew/{UNKNOWN_ID}?stale&consistent"),
         ("PUT", "/v1/session/renew/x?ns=x"),
         ("GET", "/v1/config/service-defaults?ns=x&index=x"),
         ("GET", "/v1/config/bogus?ns=x"),
@@ -139,9 +139,9 @@ STORIES = [
     ),
     txn(
         "fine: transactions",
-        '[{"Node":{"Verb":"set","Node":{"Node":"f-1","Address":"x","ID":"' + NOBODY + '"}}}]',
-        '[{"Node":{"Verb":"delete","Node":{"Node":"f-2","ID":"' + NOBODY + '"}}}]',
-        '[{"Node":{"Verb":"get","Node":{"Node":"f-2","ID":"' + NOBODY + '"}}}]',
+        '[{"Node":{"Verb":"set","Node":{"Node":"f-1","Address":"x","ID":"' + UNKNOWN_ID + '"}}}]',
+        '[{"Node":{"Verb":"delete","Node":{"Node":"f-2","ID":"' + UNKNOWN_ID + '"}}}]',
+        '[{"Node":{"Verb":"get","Node":{"Node":"f-2","ID":"' + UNKNOWN_ID + '"}}}]',
         '[{"Service":{"Verb":"delete","Node":"f-1","Service":{"Service":"x",'
         '"Meta":{"consul-x":"y"}}}}]',
         '[{"Service":{"Verb":"x","Node":"f-1","Service":{"Service":"x","Meta":{"consul-x":"y"}}}}]',

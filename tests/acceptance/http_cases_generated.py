@@ -288,7 +288,7 @@ def _spoilt(rng: Random, value: Any) -> Any:
         return {**value, name: _spoilt(rng, value[name])}
     if isinstance(value, list) and value and rng.random() < 0.9:
         at = rng.randrange(len(value))
-        return [_spoilt(rng, one) if place == at else one for place, one in enumerate(value)]
+        return [_spoilt(rng, one) if position == at else one for position, one in enumerate(value)]
     return rng.choice(WRONG)
 
 

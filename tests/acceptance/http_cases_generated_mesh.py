@@ -30,8 +30,8 @@ def _some(rng: Random, names: dict[str, Sequence[Any]], *, share: float = 0.3) -
     return {name: rng.choice(values) for name, values in names.items() if rng.random() < share}
 
 
-def _few(rng: Random, make: Make, *, most: int = 3) -> list[dict[str, Any]]:
-    return [make(rng) for _ in range(rng.randint(0, most))]
+def _few(rng: Random, make: Make, *, maximum: int = 3) -> list[dict[str, Any]]:
+    return [make(rng) for _ in range(rng.randint(0, maximum))]
 
 
 def _defaults(rng: Random) -> dict[str, Any]:
@@ -118,12 +118,12 @@ def _ingress(rng: Random) -> dict[str, Any]:
         return {
             "Port": rng.choice([8080, 8081, 0]),
             "Protocol": rng.choice(PROTOCOLS),
-            "Services": _few(rng, served, most=2),
+            "Services": _few(rng, served, maximum=2),
         }
 
     return {
         "Kind": "ingress-gateway",
-        "Listeners": _few(rng, listener, most=2),
+        "Listeners": _few(rng, listener, maximum=2),
         **_some(rng, {"TLS": [{"Enabled": True}, {}]}),
     }
 
@@ -175,7 +175,7 @@ def _spoilt(rng: Random, value: Any) -> Any:
         return {**value, name: _spoilt(rng, value[name])}
     if isinstance(value, list) and value and rng.random() < 0.9:
         at = rng.randrange(len(value))
-        return [_spoilt(rng, one) if place == at else one for place, one in enumerate(value)]
+        return [_spoilt(rng, one) if position == at else one for position, one in enumerate(value)]
     return rng.choice(WRONG)
 
 
@@ -191,7 +191,7 @@ def _settled(value: Any, *, within: bool = False) -> Any:
     return "" if value is None and within else value
 
 
-def _said(rng: Random, value: Any) -> bytes:
+def _encoded(rng: Random, value: Any) -> bytes:
     """``value`` as JSON, as it is or with something wrong in it."""
     return json.dumps(
         (_settled(_spoilt(rng, value)) or {}) if rng.random() < 0.25 else value
@@ -199,7 +199,7 @@ def _said(rng: Random, value: Any) -> bytes:
 
 
 def _body(rng: Random, value: Any) -> bytes:
-    """:func:`_said`, at times in another spelling."""
+    """:func:`_encoded`, at times in another spelling."""
     luck = rng.random()
     if luck < 0.25:
         value = _settled(_spoilt(rng, value)) or {}
@@ -363,7 +363,7 @@ def _authority(rng: Random, seed: int, at: int, steps: int) -> Story:
             **_some(rng, {"ForceWithoutCrossSigning": [True, False], "State": [{"a": "b"}, {}]},
                     share=0.1),
         }  # fmt: skip
-        made += [Step("PUT", AUTHORITY, _said(rng, body)), Step("GET", AUTHORITY)]
+        made += [Step("PUT", AUTHORITY, _encoded(rng, body)), Step("GET", AUTHORITY)]
     usual = {"LeafCertTTL": "72h", "IntermediateCertTTL": "8760h", "RotationPeriod": "2160h"}
     back = json.dumps({"Provider": "consul", "Config": usual}).encode()
     made.append(Step("PUT", AUTHORITY, back))
@@ -388,7 +388,7 @@ def _upstream(rng: Random) -> dict[str, Any]:
 def _proxy(rng: Random) -> dict[str, Any]:
     return _some(rng, {
         "Config": [{"bind_address": "127.0.0.1"}, {"protocol": "http", "n": 1.5}, {}, None],
-        "Upstreams": [_few(rng, _upstream, most=2)],
+        "Upstreams": [_few(rng, _upstream, maximum=2)],
         "Expose": [{"Checks": True}, {"Paths": [{"Path": "/x", "LocalPathPort": 1}]}],
         "DestinationServiceName": SERVICES, "DestinationServiceID": ["mm-a"],
         "LocalServiceAddress": ["127.0.0.1"], "LocalServicePort": [80],

@@ -8,7 +8,7 @@ from acceptance.differential import Story
 from acceptance.http_cases import story
 
 TEMPLATE = {"Type": "name_prefix_match"}
-NOBODY = "11111111-1111-1111-1111-111111111112"
+UNKNOWN_ID = "11111111-1111-1111-1111-111111111112"
 
 
 def body(name: str, service: object = None, **more: object) -> bytes:
@@ -21,17 +21,17 @@ def refused(name: str, *bodies: bytes) -> Story:
     return story(name, *(("POST", "/v1/query", one) for one in bodies), ("GET", "/v1/query"))
 
 
-def template(name: str, service: object, *asked: str, **options: object) -> tuple:
+def template(name: str, service: object, *query_name: str, **options: object) -> tuple:
     """Steps that make a template, explain it for names, and delete it again."""
     return (
         ("POST", "/v1/query", body(name, service, Template={**TEMPLATE, **options}), "q"),
-        *(("GET", f"/v1/query/{one}/explain") for one in asked),
+        *(("GET", f"/v1/query/{one}/explain") for one in query_name),
         ("DELETE", "/v1/query/{q}"),
     )
 
 
-def interpolated(text: str, *asked: str, regexp: str = "") -> tuple:
-    return template("Pq-", {"Service": text}, *(asked or ("pq-Abc-1",)), Regexp=regexp)
+def interpolated(text: str, *name: str, regexp: str = "") -> tuple:
+    return template("Pq-", {"Service": text}, *(name or ("pq-Abc-1",)), Regexp=regexp)
 
 
 def node(name: str, service_id: str, *, tags: list[str], status: str = "", meta: str = "") -> tuple:
@@ -95,7 +95,7 @@ STORIES = [
         body("pq-a", Namespace="x"),
         body("pq-a", ID="x"),
         body("pq-a", Session="abc"),
-        body("pq-a", Session=NOBODY),
+        body("pq-a", Session=UNKNOWN_ID),
         body("pq-a", DNS={"TTL": "abc"}),
         body("pq-a", DNS={"TTL": "-5s"}),
         body("pq-a", DNS={"TTL": 5}),
@@ -154,10 +154,10 @@ STORIES = [
         ("GET", "/v1/query"),
         ("GET", "/v1/query/"),
         ("GET", "/v1/query/x"),
-        ("GET", f"/v1/query/{NOBODY}"),
-        ("GET", f"/v1/query/{NOBODY}/execute"),
-        ("GET", f"/v1/query/{NOBODY}/explain"),
-        ("GET", f"/v1/query/{NOBODY}/bogus"),
+        ("GET", f"/v1/query/{UNKNOWN_ID}"),
+        ("GET", f"/v1/query/{UNKNOWN_ID}/execute"),
+        ("GET", f"/v1/query/{UNKNOWN_ID}/explain"),
+        ("GET", f"/v1/query/{UNKNOWN_ID}/bogus"),
         ("GET", "/v1/query/execute"),
         ("GET", "/v1/query/explain"),
         ("GET", "/v1/query/a/b/execute"),
@@ -189,10 +189,10 @@ STORIES = [
         ("PUT", "/v1/query/x", b""),
         ("PUT", "/v1/query/x", b"{}"),
         ("PUT", "/v1/query/", b"{}"),
-        ("PUT", f"/v1/query/{NOBODY}", b"{}"),
-        ("PUT", f"/v1/query/{NOBODY}", body("pq-x")),
-        ("DELETE", f"/v1/query/{NOBODY}"),
-        ("DELETE", f"/v1/query/{NOBODY}?dc=nowhere"),
+        ("PUT", f"/v1/query/{UNKNOWN_ID}", b"{}"),
+        ("PUT", f"/v1/query/{UNKNOWN_ID}", body("pq-x")),
+        ("DELETE", f"/v1/query/{UNKNOWN_ID}"),
+        ("DELETE", f"/v1/query/{UNKNOWN_ID}?dc=nowhere"),
         ("DELETE", "/v1/query/x"),
         ("DELETE", "/v1/query/"),
         ("POST", "/v1/query?dc=nowhere", body("pq-x")),
@@ -216,7 +216,7 @@ STORIES = [
         ("PUT", "/v1/query/{other}", body("pq-two")),
         ("PUT", "/v1/query/{other}", body("{q}")),
         ("PUT", "/v1/query/{other}", b"null "[:0] + b"{}"),
-        ("PUT", "/v1/query/{other}", body("pq-other", Session=NOBODY)),
+        ("PUT", "/v1/query/{other}", body("pq-other", Session=UNKNOWN_ID)),
         ("PUT", "/v1/query/{other}", body("pq-other", Template={"Type": "x"})),
         ("DELETE", "/v1/query/{other}"),
         ("DELETE", "/v1/query/{other}"),

@@ -52,13 +52,13 @@ DURATION = odd(["10s", "1m", "1h"], DURATIONS)
 ADDRESS = odd(["10.0.0.1", "10.0.0.2", "::1", "db.example"], ["", "0.0.0.0", "::", "x y", 5])
 
 
-def some(value: Value, most: int = 3) -> Value:
+def some(value: Value, maximum: int = 3) -> Value:
     """A list of them, or none."""
 
     def made(rng: Random) -> Any:
         if rng.random() < 0.1:
             return rng.choice([None, [], {}, "x"])
-        return [value(rng) for _ in range(rng.randint(0, most))]
+        return [value(rng) for _ in range(rng.randint(0, maximum))]
 
     return made
 
@@ -698,13 +698,13 @@ def _path(rng: Random, template: str, kept: list[str]) -> str:
 
 
 def _query(rng: Random, own: list[str]) -> str:
-    wanted = rng.sample(own, k=min(len(own), rng.choice([0, 0, 1, 1, 2, 3])))
-    wanted += rng.sample(COMMON, k=rng.choice([0, 0, 0, 1, 1, 2]))
-    rng.shuffle(wanted)
+    chosen = rng.sample(own, k=min(len(own), rng.choice([0, 0, 1, 1, 2, 3])))
+    chosen += rng.sample(COMMON, k=rng.choice([0, 0, 0, 1, 1, 2]))
+    rng.shuffle(chosen)
     shown = [
         f"filter={quote(_filter(rng, FILTERS[text[7:]]))}" if text[:7] == "filter=" and text[7:]
         else text
-        for text in wanted
+        for text in chosen
     ]  # fmt: skip
     return "?" + "&".join(shown) if shown else ""
 

@@ -20,7 +20,7 @@ from typing import Any
 from acceptance.background_clients import BackgroundClients
 from acceptance.processes import Agent, Response
 
-PATIENCE = 5.0
+TIMEOUT = 5.0
 """Seconds a client waits for an answer."""
 TTL = 120
 """Seconds that a session lives unless it is renewed. No fault lasts so long."""
@@ -36,7 +36,7 @@ def ask(agent: Agent, method: str, path: str, body: object = None) -> Response |
     """The response, if there is one with a definite outcome."""
     try:
         sent = None if body is None else json.dumps(body)
-        answer = agent.request(method, path, sent, timeout=PATIENCE)
+        answer = agent.request(method, path, sent, timeout=TIMEOUT)
     except RESIGNS:
         return None
     return answer if answer.status in {200, 404, 409} else None
@@ -76,17 +76,17 @@ class Holders(BackgroundClients):
 
     def _session(self, agent: Agent) -> str | None:
         """A new session, which only its TTL can end."""
-        wanted = {"Node": NODE, "TTL": f"{TTL}s", "LockDelay": "0s", "NodeChecks": [], "Checks": []}
-        answer = self._until(agent, "PUT", "/v1/session/create", wanted)
+        body = {"Node": NODE, "TTL": f"{TTL}s", "LockDelay": "0s", "NodeChecks": [], "Checks": []}
+        answer = self._until(agent, "PUT", "/v1/session/create", body)
         return answer.json()["ID"] if answer is not None else None
 
     def _hold(self, agent: Agent, rng: random.Random) -> None:
-        kept, renewed = self._session(agent), time.monotonic()
+        session, renewed = self._session(agent), time.monotonic()
         while not self.is_over:
             if time.monotonic() - renewed > RENEW_EVERY:
-                answer = ask(rng.choice(self._agents), "PUT", f"/v1/session/renew/{kept}")
+                answer = ask(rng.choice(self._agents), "PUT", f"/v1/session/renew/{session}")
                 if answer is not None:
-                    assert answer.status == 200, f"session {kept} was lost: {answer.text}"
+                    assert answer.status == 200, f"session {session} was lost: {answer.text}"
                     renewed = time.monotonic()
                     self.counts["renewals"] += 1
             self._lock_once(agent, f"lock/{rng.randrange(LOCKS)}", rng)

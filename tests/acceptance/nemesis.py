@@ -43,7 +43,7 @@ from lictor.raft.simulation.linearizability import Act, Operation, Undecided, fi
 CLIENTS_PER_SERVER = 2
 KEYS = 4
 KEYS_CHANGE_EVERY = 2.5
-PATIENCE = 5.0
+TIMEOUT = 5.0
 """Seconds a client waits for an answer."""
 SETTLE = 90.0
 RESIGNS = (OSError, http.client.HTTPException)
@@ -93,7 +93,7 @@ class Clients(BackgroundClients):
             ConnectionRefusedError: it surely was not.
         """
         try:
-            answer = agent.request("PUT", f"/v1/kv/{key}{query}", value, timeout=PATIENCE)
+            answer = agent.request("PUT", f"/v1/kv/{key}{query}", value, timeout=TIMEOUT)
         except ConnectionRefusedError:
             self.outcomes["refused"] += 1
             time.sleep(0.05)
@@ -142,7 +142,7 @@ class Clients(BackgroundClients):
         """ModifyIndex and value, 0 and ``None`` where there is no such key."""
         invoked = time.monotonic()
         try:
-            answer = agent.request("GET", f"/v1/kv/{key}{query}", timeout=PATIENCE)
+            answer = agent.request("GET", f"/v1/kv/{key}{query}", timeout=TIMEOUT)
         except RESIGNS:
             time.sleep(0.05)
             return None
@@ -358,7 +358,7 @@ def settled(network: Network) -> None:
                 break
 
 
-def check_kept(network: Network, promised: dict[str, str]) -> None:
+def check_writes_survived(network: Network, promised: dict[str, str]) -> None:
     """Every acknowledged write of a key that only one client wrote is on every server."""
     for machine in network.machines:
         answer = machine.agent.request("GET", "/v1/kv/own/?recurse&consistent", timeout=30.0)
@@ -427,7 +427,7 @@ def play(
         for agent in agents:
             for key in sorted({each.key for each in clients.history})[-2 * KEYS :]:
                 assert clients.read(agent, key, "?consistent") is not None
-        check_kept(network, clients.promised)
+        check_writes_survived(network, clients.promised)
         check_indexes(clients.indexes)
         undecided = check_history(clients.history)
         print(

@@ -296,7 +296,7 @@ class Agent:
         assert self.process is not None, "not running"
         self.process.send_signal(signal.SIGCONT)
 
-    def processor_time(self) -> float:
+    def cpu_time(self) -> float:
         """Seconds of processor time that the process has had, in the kernel too."""
         assert self.process is not None, "not running"
         stat = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()

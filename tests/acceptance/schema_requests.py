@@ -67,7 +67,7 @@ NAMES: Mapping[str, tuple[str, ...]] = {
 
 
 @dataclass(frozen=True)
-class Asked:
+class GeneratedRequest:
     """One request."""
 
     method: str
@@ -122,7 +122,7 @@ class RequestBuilder:
         self._rng = rng
         self._names = NAMES
 
-    def request(self, case: Any, ids: Mapping[str, str]) -> Asked:
+    def request(self, case: Any, ids: Mapping[str, str]) -> GeneratedRequest:
         """``case`` for an agent that has chosen these ``ids``; one in five stays as it is."""
         own = [made for kind, made in ids.items() if f"/{kind}/" in self._path]
         self._names = {
@@ -135,7 +135,7 @@ class RequestBuilder:
         bent = self._rng.random() < 0.8
         token = self._rng.choice([*[MANAGEMENT] * 18, SECRET, "unknown"]) if bent else MANAGEMENT
         path, query = self._path_of(case, bent=bent), self._query_of(case, bent=bent)
-        return Asked(self._method, path, query, self._body_of(case, bent=bent), token)
+        return GeneratedRequest(self._method, path, query, self._body_of(case, bent=bent), token)
 
     def _path_of(self, case: Any, *, bent: bool) -> str:
         def filled(match: re.Match[str]) -> str:
@@ -197,26 +197,26 @@ class RequestBuilder:
                 sample[name] += str(self._rng.randrange(1000))
         if self._rng.random() < 0.15:
             return sample
-        pieces = [holder[key] for holder, key in _places([made_up])]
+        chunks = [holder[key] for holder, key in _locations([made_up])]
         if isinstance(sample, dict) and isinstance(made_up, dict) and self._rng.random() < 0.6:
             chosen = self._rng.sample(list(made_up), min(len(made_up), self._rng.randint(1, 3)))
             return sample | {key: made_up[key] for key in chosen}
-        holder, key = self._rng.choice(list(_places(sample)))
-        holder[key] = self._rng.choice(pieces)
+        holder, key = self._rng.choice(list(_locations(sample)))
+        holder[key] = self._rng.choice(chunks)
         return sample
 
 
-def _places(value: Any) -> Iterator[tuple[Any, Any]]:
+def _locations(value: Any) -> Iterator[tuple[Any, Any]]:
     """Every list or object in ``value``, with each of its keys."""
     if isinstance(value, dict | list):
         for key in list(value) if isinstance(value, dict) else range(len(value)):
             yield value, key
-            yield from _places(value[key])
+            yield from _locations(value[key])
 
 
 def _on_loopback(body: Any) -> Any:
     body = copy.deepcopy(body)
-    for holder, key in _places(body):
+    for holder, key in _locations(body):
         if str(key).lower() in REACHED and isinstance(holder[key], str) and holder[key]:
             holder[key] = REACHED[key.lower()]  # I1
     return body

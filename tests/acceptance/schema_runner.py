@@ -19,7 +19,7 @@ from typing import Any
 
 from schemathesis import GenerationMode
 
-from acceptance.schema_requests import LEAVE, Asked, RequestBuilder, cases
+from acceptance.schema_requests import LEAVE, GeneratedRequest, RequestBuilder, cases
 from acceptance.schema_state import MANAGEMENT, PopulatedAgent
 
 STREAMS = frozenset({"/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/lictor/stream"})
@@ -77,7 +77,7 @@ class Observation:
 
     verdict: Verdict
     operation: str
-    asked: Asked
+    asked: GeneratedRequest
     ours: Answer
     theirs: Answer | None
     logged: str
@@ -91,14 +91,16 @@ class Observation:
         return f"=== {self.verdict.value}\n{self.asked}\n{answers}\n{self.logged[-1500:]}"
 
 
-def send(side: PopulatedAgent, asked: Asked) -> Answer:
+def send(side: PopulatedAgent, request: GeneratedRequest) -> Answer:
     """The answer to one request; of a stream, its head alone."""
     agent = side.agent
     with closing(http.client.HTTPConnection(agent.host, agent.ports.http, timeout=15)) as line:
         try:
-            line.request(asked.method, asked.target, asked.body, {"X-Consul-Token": asked.token})
+            line.request(
+                request.method, request.target, request.body, {"X-Consul-Token": request.token}
+            )
             with line.getresponse() as answer:
-                endless = asked.path in STREAMS and answer.status == 200
+                endless = request.path in STREAMS and answer.status == 200
                 return Answer(answer.status, "" if endless else answer.read().decode("latin-1"))
         except (OSError, http.client.HTTPException) as error:
             return Answer(NO_ANSWER, repr(error))
@@ -129,10 +131,10 @@ class Runner:
                 if operation.label == LEAVE and self.done[LEAVE]:
                     return
 
-    def _try(self, operation: Any, asked: Asked) -> None:
+    def _try(self, operation: Any, request: GeneratedRequest) -> None:
         compared = operation.definition.raw["x-since"] == "1.8"
         diverged = self._diverged
-        ours, theirs = self._ask(asked, compared=compared)
+        ours, theirs = self._ask(request, compared=compared)
         logged = self._ours.news()
         if _is_broken(ours) or "Traceback" in logged:
             verdict = Verdict.BROKEN
@@ -141,62 +143,66 @@ class Runner:
         elif theirs is None:
             verdict = Verdict.UNCOMPARED if compared else Verdict.NEWER_ENDPOINT
         else:
-            verdict = self._compare(asked, ours, theirs, diverged=diverged)
+            verdict = self._compare(request, ours, theirs, diverged=diverged)
         self.asked[operation.label] += 1
         self.done[operation.label] += verdict is Verdict.DONE
         self.verdicts[verdict] += 1
         if verdict not in {Verdict.DONE, Verdict.REFUSED, Verdict.ALIKE, Verdict.UNCOMPARED}:
             logged = logged if verdict is Verdict.BROKEN else ""
             self.observations.append(
-                Observation(verdict, operation.label, asked, ours, theirs, logged)
+                Observation(verdict, operation.label, request, ours, theirs, logged)
             )
         if ours.status == NO_ANSWER or (theirs and theirs.text.startswith(GONE)):
             self._restore()
 
-    def _ask(self, asked: Asked, *, compared: bool = True) -> tuple[Answer, Answer | None]:
+    def _ask(
+        self, request: GeneratedRequest, *, compared: bool = True
+    ) -> tuple[Answer, Answer | None]:
         """Our answer, and Consul's where it was a write or a 500."""
-        ours, theirs = send(self._ours, asked), None
-        writes = asked.method != "GET"
+        ours, theirs = send(self._ours, request), None
+        writes = request.method != "GET"
         if self._theirs and compared and (writes or ours.status == 500):
-            theirs = send(self._theirs, _translated(asked, self._ours.ids, self._theirs.ids))
+            theirs = send(self._theirs, _translated(request, self._ours.ids, self._theirs.ids))
         taken = [answer is not None and answer.status == 200 for answer in (ours, theirs)]
         self._written |= writes and any(taken)
         self._diverged |= writes and taken[0] != taken[1]
         return ours, theirs
 
-    def _compare(self, asked: Asked, ours: Answer, theirs: Answer, *, diverged: bool) -> Verdict:
+    def _compare(
+        self, request: GeneratedRequest, ours: Answer, theirs: Answer, *, diverged: bool
+    ) -> Verdict:
         if theirs.status == 500:
             return Verdict.ALIKE
         if theirs.status == NO_ANSWER:
             return Verdict.CONSUL_FAILS
         if theirs.status == 403 and ours.text.startswith(BEFORE_AUTHORIZATION):
             return Verdict.INVALID_FIRST
-        if diverged and not self._differs_anew(asked):
+        if diverged and not self._differs_anew(request):
             return Verdict.DIVERGED
-        older = _as_of_old(asked, self._unheeded(asked))
+        older = _as_of_old(request, self._unheeded(request))
         if theirs == UNPRINTABLE:
             older = replace(older, path=re.sub(r"(%[89A-F][0-9A-F])+", "x", older.path))
-        if older != asked and not self._differs_anew(older):
+        if older != request and not self._differs_anew(older):
             return Verdict.NEWER_FIELD
         return Verdict.UNLIKE
 
-    def _unheeded(self, asked: Asked) -> frozenset[str]:
+    def _unheeded(self, request: GeneratedRequest) -> frozenset[str]:
         """The parameters that 1.8.7 does not know here; whether it filters, it is asked."""
         assert self._theirs is not None
-        if asked.method == "DELETE" and asked.path.startswith("/v1/config/"):
+        if request.method == "DELETE" and request.path.startswith("/v1/config/"):
             return NEWER_PARAMETERS | {"cas"}
-        if asked.path.startswith("/v1/agent/force-leave/"):
+        if request.path.startswith("/v1/agent/force-leave/"):
             return NEWER_PARAMETERS | {"wan"}
-        nonsense = replace(asked, query=(("filter", "("),), token=MANAGEMENT)
-        if asked.method == "GET" and send(self._theirs, nonsense).status != 500:
+        nonsense = replace(request, query=(("filter", "("),), token=MANAGEMENT)
+        if request.method == "GET" and send(self._theirs, nonsense).status != 500:
             return NEWER_PARAMETERS | {"filter"}
         return NEWER_PARAMETERS
 
-    def _differs_anew(self, asked: Asked) -> bool:
+    def _differs_anew(self, request: GeneratedRequest) -> bool:
         """Whether we alone answer 500 when both have just been restored."""
         before = self._ours.ids
         self._restore()
-        ours, theirs = self._ask(_translated(asked, before, self._ours.ids))
+        ours, theirs = self._ask(_translated(request, before, self._ours.ids))
         return ours.status == 500 and theirs is not None and theirs.status != 500
 
     def _restore(self) -> None:
@@ -210,30 +216,32 @@ def _is_broken(answer: Answer) -> bool:
     return silent or answer.status == NO_ANSWER
 
 
-def _translated(asked: Asked, ours: dict[str, str], theirs: dict[str, str]) -> Asked:
-    """``asked`` with the ids that another agent has chosen for the same records."""
+def _translated(
+    request: GeneratedRequest, ours: dict[str, str], theirs: dict[str, str]
+) -> GeneratedRequest:
+    """``request`` with the ids that another agent has chosen for the same records."""
 
     def summary(text: str) -> str:
         for kind, made in ours.items():
             text = text.replace(made, theirs[kind])
         return text
 
-    query = tuple((name, summary(text)) for name, text in asked.query)
-    body = asked.body and summary(asked.body.decode("latin-1")).encode("latin-1")
-    return replace(asked, path=summary(asked.path), query=query, body=body)
+    query = tuple((name, summary(text)) for name, text in request.query)
+    body = request.body and summary(request.body.decode("latin-1")).encode("latin-1")
+    return replace(request, path=summary(request.path), query=query, body=body)
 
 
-def _as_of_old(asked: Asked, unheeded: frozenset[str]) -> Asked:
-    """``asked`` without what is newer than 1.8.7."""
-    query = tuple(pair for pair in asked.query if pair[0] not in unheeded)
+def _as_of_old(request: GeneratedRequest, unheeded: frozenset[str]) -> GeneratedRequest:
+    """``request`` without what is newer than 1.8.7."""
+    query = tuple(pair for pair in request.query if pair[0] not in unheeded)
     try:
-        whole = json.loads(asked.body or b"")
+        whole = json.loads(request.body or b"")
     except ValueError:
-        return replace(asked, query=query)
-    newer = NEWER_MEMBERS | ({"Filter"} if asked.path.startswith("/v1/query") else set())
+        return replace(request, query=query)
+    newer = NEWER_MEMBERS | ({"Filter"} if request.path.startswith("/v1/query") else set())
     older = json.loads(
-        asked.body or b"",
+        request.body or b"",
         object_pairs_hook=lambda pairs: {k: v for k, v in pairs if k not in newer},
     )
-    body = asked.body if older == whole else json.dumps(older).encode()
-    return replace(asked, query=query, body=body)
+    body = request.body if older == whole else json.dumps(older).encode()
+    return replace(request, query=query, body=body)

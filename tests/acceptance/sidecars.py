@@ -22,7 +22,7 @@ from support.polling import attempts, wait_for
 
 from acceptance.processes import Agent, ProcessFailed, free_port, lictor_command
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 """Seconds within which anything here happens, or a test fails."""
 EACH_WORKER = 16
 """Connections in a row that are likely to meet every worker: each hears news in its own time."""
@@ -80,7 +80,7 @@ class EchoApplication:
 
     def close(self) -> None:
         self._closed.set_result(None)
-        self._thread.join(PATIENCE)
+        self._thread.join(TIMEOUT)
 
     async def _serve(self) -> None:
         server = await asyncio.start_server(self._echo, sock=self._listener, backlog=4096)
@@ -101,7 +101,7 @@ def echo(connected: socket.socket) -> None:
         connected.sendall(content)
 
 
-def greet(connected: socket.socket) -> None:
+def send_banner(connected: socket.socket) -> None:
     """Speak first, then echo."""
     connected.sendall(BANNER)
     echo(connected)
@@ -161,14 +161,14 @@ class Sidecar:
             )  # fmt: skip
         return self
 
-    def start(self, *, seconds: float = PATIENCE) -> None:
+    def start(self, *, seconds: float = TIMEOUT) -> None:
         """Start it unless it runs, and wait until it serves where that can be asked."""
         if self.process is None or self.process.poll() is not None:
             self.launch()
         if self.ours:
             self.until(lambda: self.status()["Ready"], "a sidecar that is ready", seconds=seconds)
 
-    def until(self, holds: Callable[[], bool], what: str, *, seconds: float = PATIENCE) -> None:
+    def until(self, holds: Callable[[], bool], what: str, *, seconds: float = TIMEOUT) -> None:
         """Wait until ``holds``."""
         try:
             for _ in attempts(what, seconds=seconds):
@@ -244,11 +244,11 @@ def register(
 ) -> int:
     """Register ``name`` with a sidecar that passes; return the sidecar's public port."""
     public = public or free_port()
-    wanted = [
+    definitions = [
         {"DestinationName": upstream, "LocalBindPort": local}
         for upstream, local in (upstreams or {}).items()
     ]
-    proxy = {"Upstreams": wanted, "Config": {"bind_address": "127.0.0.1", **(config or {})}}
+    proxy = {"Upstreams": definitions, "Config": {"bind_address": "127.0.0.1", **(config or {})}}
     sidecar = {"Port": public, "Address": "127.0.0.1", "Checks": ALWAYS_PASSING, "Proxy": proxy}
     agent.put(
         "/v1/agent/service/register",
@@ -275,7 +275,7 @@ def forget_intention(agent: Agent, source: str, destination: str) -> None:
 
 def dial(port: int) -> socket.socket:
     """A connection to a local port."""
-    return socket.create_connection(("127.0.0.1", port), timeout=PATIENCE)
+    return socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT)
 
 
 def exchange(port: int, content: bytes) -> bytes:
@@ -288,10 +288,10 @@ def exchange(port: int, content: bytes) -> bytes:
 
 def read_all(connected: socket.socket) -> bytes:
     """Everything until the end; a connection that is reset raises."""
-    pieces = []
-    while piece := connected.recv(65536):
-        pieces.append(piece)
-    return b"".join(pieces)
+    chunks = []
+    while chunk := connected.recv(65536):
+        chunks.append(chunk)
+    return b"".join(chunks)
 
 
 def outcome(port: int, content: bytes = b"ping") -> bytes | None:

@@ -45,7 +45,7 @@ pytestmark = [
 ]
 
 THIRDS = 1 if SOAK else 3
-PLACES = [("deny", False), *([("deny", True), ("allow", False), ("allow", True)] if SOAK else [])]
+SETUPS = [("deny", False), *([("deny", True), ("allow", False), ("allow", True)] if SOAK else [])]
 """The default policy, and whether a client agent is asked."""
 
 ENCRYPT = "-encrypt=3lg9DxVfKNzI8O+IQ5Ek+Q=="
@@ -89,8 +89,8 @@ class Side:
         """What the bearers are answered whose turn it is at request ``number``."""
         return {
             who: _replies(self.ask(method, path, body, secret), path)
-            for place, (who, secret) in enumerate(SECRETS.items())
-            if (place + number) % THIRDS == 0 and (who, method, path) not in OTHERWISE
+            for position, (who, secret) in enumerate(SECRETS.items())
+            if (position + number) % THIRDS == 0 and (who, method, path) not in OTHERWISE
         }
 
 
@@ -189,8 +189,8 @@ def running(make: Any, directory: Path, policy: str, *, client: bool) -> Iterato
             agent.kill()
 
 
-@pytest.mark.parametrize(("policy", "client"), PLACES)
-def test_everybody_sees_and_does_what_they_would_with_consul(
+@pytest.mark.parametrize(("policy", "client"), SETUPS)
+def test_every_token_has_the_same_access_as_in_consul(
     policy: str, *, client: bool, tmp_path: Path
 ) -> None:
     found = []

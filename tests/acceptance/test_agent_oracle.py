@@ -230,7 +230,7 @@ REQUESTS: list[tuple[str, str, Any]] = [
 ]
 
 
-class Both:
+class AgentPair:
     """One server of each make, asked the same in turn."""
 
     def __init__(self, ours: tuple[str, int], theirs: tuple[str, int]) -> None:
@@ -323,7 +323,7 @@ def _plain(value: Any) -> Any:
     return value
 
 
-class Late:
+class DeferredAgent:
     """Stands for the agent until it is made: the API is up before it."""
 
     agent: Agent
@@ -336,7 +336,7 @@ class Late:
 async def both(consul_agent: Process):
     theirs = ("127.0.0.1", consul_agent.ports.http)
     known = await _synced_node(theirs, consul_agent.name)
-    late = Late()
+    late = DeferredAgent()
     memory = MemoryAgent(agent=late, node_name=consul_agent.name)
     identity = AgentIdentity(
         node_name=consul_agent.name,
@@ -347,7 +347,7 @@ async def both(consul_agent: Process):
     late.agent = Agent(identity, memory.runtime, memory.server)
     await late.agent.start()
     async with memory:
-        yield Both(memory.address, theirs)
+        yield AgentPair(memory.address, theirs)
     await late.agent.close()
     await asyncio.to_thread(_clear, theirs)
 
@@ -374,7 +374,7 @@ def _clear(address: tuple[str, int]) -> None:
 
 
 @pytest.mark.slow
-async def test_services_are_validated_and_stored_as_by_consul(both: Both):
+async def test_services_are_validated_and_stored_as_by_consul(both: AgentPair):
     for definition in SERVICES:
         await both.same("PUT", SERVICE, {"Name": "agt-a", **definition})
         await both.same("GET", "/v1/agent/services")
@@ -385,7 +385,7 @@ async def test_services_are_validated_and_stored_as_by_consul(both: Both):
 
 
 @pytest.mark.slow
-async def test_checks_are_validated_and_stored_as_by_consul(both: Both):
+async def test_checks_are_validated_and_stored_as_by_consul(both: AgentPair):
     for definition in CHECKS:
         await both.same("PUT", CHECK, {"Name": "agt-a", **definition})
         await both.same("GET", "/v1/agent/checks")
@@ -394,13 +394,13 @@ async def test_checks_are_validated_and_stored_as_by_consul(both: Both):
 
 
 @pytest.mark.slow
-async def test_a_life_of_registrations_goes_alike(both: Both):
+async def test_a_sequence_of_registrations_matches_consul(both: AgentPair):
     for method, path, body in REQUESTS:
         await both.same(method, path, body)
 
 
 @pytest.mark.slow
-async def test_the_catalog_is_synced_as_by_consul(both: Both, consul_agent: Process):
+async def test_the_catalog_is_synced_as_by_consul(both: AgentPair, consul_agent: Process):
     bodies = [
         {
             "Name": "agt-a",
@@ -521,7 +521,7 @@ def active_checks(target: str) -> dict[str, dict[str, Any]]:
 
 
 @pytest.mark.slow
-async def test_checks_find_the_same_and_say_it_in_the_same_words(both: Both, target: str):
+async def test_check_status_and_output_match_consul(both: AgentPair, target: str):
     for name, definition in active_checks(target).items():
         # of a service, so that the aliases, which look at the node's checks too, see none of them
         bound = {"Name": name, "Checks": [{"Interval": "1s", **definition}]}

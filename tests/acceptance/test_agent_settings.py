@@ -57,7 +57,7 @@ def agent(tmp_path_factory):
     agent.kill()
 
 
-def test_the_go_sdk_finds_what_it_waits_for(agent):
+def test_the_agent_meets_the_readiness_checks_of_the_go_sdk(agent):
     nodes = agent.request("GET", "/v1/catalog/nodes")
     assert nodes.headers["x-consul-knownleader"] == "true"
     assert int(nodes.headers["x-consul-index"]) >= 2

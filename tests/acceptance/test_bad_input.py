@@ -18,17 +18,17 @@ from support.soak import sample
 
 from acceptance.processes import Agent, ProcessFailed
 
-KEPT = "/v1/kv/bad-input/kept"
+SENTINEL_KEY = "/v1/kv/bad-input/kept"
 DEEP = "[" * 100_000 + "]" * 100_000
 
 
 @pytest.fixture(autouse=True)
 def still_serving(lictor_agent: Agent):
     """After every test: the process lives, what was stored is there, the log shows no traceback."""
-    lictor_agent.put(KEPT, "kept")
+    lictor_agent.put(SENTINEL_KEY, "kept")
     yield
     lictor_agent.check_running()
-    answer = lictor_agent.request("GET", KEPT + "?raw")
+    answer = lictor_agent.request("GET", SENTINEL_KEY + "?raw")
     assert (answer.status, answer.text) == (200, "kept")
     assert resolve(lictor_agent, "consul.service.consul").header.get_rcode() == 0
     log = lictor_agent.log_path.read_text(errors="replace")
@@ -102,7 +102,7 @@ NONSENSE = [
     NONSENSE,
     ids=[f"{method}-{path}-{number}" for number, (method, path, *_) in enumerate(NONSENSE)],
 )
-def test_nonsense_gets_a_clear_error(lictor_agent, method, path, body, status, part):
+def test_an_invalid_request_gets_a_clear_error(lictor_agent, method, path, body, status, part):
     answer = lictor_agent.request(method, path, body)
     assert answer.status in (status if isinstance(status, tuple) else (status,)), answer.text
     assert part in answer.text
@@ -130,8 +130,8 @@ def raw_request(agent: Agent, content: bytes, *, seconds: float = 15.0) -> bytes
             stream.sendall(content)
             stream.shutdown(socket.SHUT_WR)
             received = b""
-            while len(received) < 65536 and (piece := stream.recv(65536)):
-                received += piece
+            while len(received) < 65536 and (chunk := stream.recv(65536)):
+                received += chunk
         except OSError as error:
             if error.errno not in {errno.ECONNRESET, errno.EPIPE, errno.ENOTCONN}:
                 raise
@@ -170,7 +170,7 @@ def test_garbage_is_refused(lictor_agent, content):
     assert_no_internals(answer.decode("latin-1"))
 
 
-def test_half_requests_do_not_keep_others_waiting(lictor_agent):
+def test_incomplete_requests_do_not_block_other_clients(lictor_agent):
     halves = [
         b"GET /v1/kv/x HT",
         b"PUT /v1/kv/half HTTP/1.1\r\nHost: a\r\nContent-Length: 1000\r\n\r\nonly this",
@@ -183,7 +183,7 @@ def test_half_requests_do_not_keep_others_waiting(lictor_agent):
             stream = socket.create_connection(("127.0.0.1", lictor_agent.ports.http), timeout=5)
             stream.sendall(half)
             streams.append(stream)
-        assert lictor_agent.request("GET", KEPT, timeout=5).status == 200
+        assert lictor_agent.request("GET", SENTINEL_KEY, timeout=5).status == 200
     finally:
         for stream in streams:
             stream.close()
@@ -409,7 +409,7 @@ def test_a_data_directory_in_use_is_not_shared(make_agent, tmp_path):
     assert "Traceback" not in second.log()
 
 
-def test_many_connections_from_one_client_do_not_stop_it(lictor_agent):
+def test_many_connections_from_one_client_do_not_block_the_agent(lictor_agent):
     streams = []
     try:
         for _ in range(400):
@@ -425,7 +425,7 @@ def test_many_connections_from_one_client_do_not_stop_it(lictor_agent):
 
     def serves() -> bool:
         try:
-            return lictor_agent.request("GET", KEPT).status == 200
+            return lictor_agent.request("GET", SENTINEL_KEY).status == 200
         except OSError:
             return False
 

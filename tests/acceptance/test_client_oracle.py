@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from support.dns.responder import question
 from support.dns_client import exchange, fits_alike
-from support.dns_comparison import NAMES_ASKED, TYPES, is_a_choice, normal, populate
+from support.dns_comparison import QUERIED_NAMES, TYPES, is_a_choice, normal, populate
 from support.dns_deviations import is_intended
 
 from acceptance import http_cases_query, http_cases_txn, http_cases_ui, processes
@@ -34,7 +34,7 @@ OTHERWISE = {
 """Requests that are answered in another way than by Consul's client agents, and how."""
 
 
-def asked_of_clients(story: Story) -> Story:
+def sent_to_clients(story: Story) -> Story:
     steps = tuple(
         step
         for step in story.steps
@@ -45,7 +45,7 @@ def asked_of_clients(story: Story) -> Story:
 
 
 STORIES = [
-    asked_of_clients(story)
+    sent_to_clients(story)
     for story in (
         *CORE_STORIES,
         *http_cases_txn.STORIES,
@@ -96,7 +96,7 @@ def test_names_are_answered_as_by_consul(ours: Agent, theirs: Agent) -> None:
     for agent in agents:
         populate(agent)
     found = []
-    for name, qtype, tcp in itertools.product(NAMES_ASKED["defaults"], TYPES, (False, True)):
+    for name, qtype, tcp in itertools.product(QUERIED_NAMES["defaults"], TYPES, (False, True)):
         packet = question(name, qtype)
         wires = [exchange(agent.ports.dns, packet, tcp=tcp) for agent in agents]
         if normal(theirs, wires[0]) == normal(ours, wires[1]) or is_intended(packet, *wires):

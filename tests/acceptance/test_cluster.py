@@ -52,7 +52,7 @@ class Writers(BackgroundClients):
                 time.sleep(0.02)
 
 
-def assert_kept(server: Agent, promised: dict[str, str]) -> None:
+def assert_writes_survived(server: Agent, promised: dict[str, str]) -> None:
     """Every acknowledged write is on ``server``, byte for byte."""
     found = {entry["Key"]: entry["Value"] for entry in server.get("/v1/kv/w/?recurse&consistent")}
     missing = [key for key in promised if key not in found]
@@ -104,18 +104,18 @@ def test_killed_leaders_cost_no_acknowledged_write(cluster: ProcessCluster) -> N
     cluster.leader()
     for server in cluster.servers:
         wait_for("a leader", lambda server=server: named(server) != "")
-        assert_kept(server, writers.acknowledged)
+        assert_writes_survived(server, writers.acknowledged)
 
 
 @pytest.mark.slow
-def test_a_cluster_that_dies_at_once_comes_back_whole(cluster: ProcessCluster) -> None:
+def test_a_cluster_recovers_after_all_servers_are_killed(cluster: ProcessCluster) -> None:
     with Writers(cluster) as writers:
         wait_for_more("writes", writers.acknowledged, 200)
         cluster.kill()
     cluster.launch()
     cluster.leader()
     for server in cluster.servers:
-        assert_kept(server, writers.acknowledged)
+        assert_writes_survived(server, writers.acknowledged)
 
 
 @pytest.mark.slow
@@ -125,7 +125,7 @@ def test_a_cluster_that_comes_back_at_other_addresses_heals(cluster: ProcessClus
     cluster.change_ports()
     cluster.launch()
     cluster.leader()
-    assert_kept(cluster.servers[2], {"w/a": "value of w/a"})
+    assert_writes_survived(cluster.servers[2], {"w/a": "value of w/a"})
     addresses = sorted(f"127.0.0.1:{server.ports.server}" for server in cluster.servers)
     wait_for(
         "the new addresses in Raft",
@@ -190,7 +190,7 @@ def health(agent: Agent, service: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_client_agents_serve_what_the_servers_hold(cluster: ProcessCluster) -> None:
+def test_client_agents_serve_the_servers_data(cluster: ProcessCluster) -> None:
     client = cluster.add_client("c0")
     client.start()
     client.put("/v1/agent/service/register", {"Name": "web", "Port": 80, "Check": {"TTL": "90s"}})

@@ -101,7 +101,7 @@ def test_writes_that_a_rollback_loses_are_reported_and_can_be_read_again(
     assert findings(down, "server-log-diverged") == []
 
 
-def test_a_server_that_restarts_alone_serves_what_it_had_with_an_honest_age(start_cluster):
+def test_a_server_restarted_alone_serves_stale_data_with_its_true_age(start_cluster):
     cluster = start_cluster(3, "-hcl=raft_snapshot_threshold = 50")
     leader = cluster.leader()
     for _ in range(50):

@@ -36,7 +36,7 @@ pytestmark = pytest.mark.slow
 TOKEN = "11111111-1111-4111-8111-111111111111"
 OTHER = "22222222-2222-4222-8222-222222222222"
 KEY = b64encode(bytes(32)).decode()
-NOBODY = f"127.0.0.1:{processes.free_port()}"
+CLOSED_ADDRESS = f"127.0.0.1:{processes.free_port()}"
 FILES = {
     "entry.json": '{"Kind": "service-defaults", "Name": "web"}',
     "service.json": '{"service": {"name": "web", "tags": ["a"]}}',
@@ -261,9 +261,9 @@ class Wire:
     def sendall(self, data):
         self._sent += data
 
-    def recv(self, most):
+    def recv(self, maximum):
         self._response = self._response or io.BytesIO(self._answer(self._sent))
-        return self._response.read(most)
+        return self._response.read(maximum)
 
     def settimeout(self, _):
         """Nothing waits."""
@@ -288,7 +288,7 @@ def run(words, answer, stdout=None):
         patch.setattr(locks.Exclusion, "monitor", lambda _: threading.Event())
         patch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO()))
         patch.setenv("LICTOR_HTTP_TOKEN", TOKEN)
-        patch.setenv("LICTOR_HTTP_ADDR", NOBODY)
+        patch.setenv("LICTOR_HTTP_ADDR", CLOSED_ADDRESS)
         code = main.run(words)
     return code, out.getvalue(), err.getvalue()
 
@@ -496,7 +496,7 @@ class FullDisk(io.StringIO):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
-def test_a_stdout_that_takes_nothing(recorded, check):
+def test_commands_handle_an_unwritable_stdout(recorded, check):
     for line, (words, exchanges) in recorded[1].items():
         # exec races its own timeout for the recorded answers
         if words[0] != "exec" and check(words, replay(exchanges), line)[1]:

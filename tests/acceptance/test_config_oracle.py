@@ -9,7 +9,7 @@ import pytest
 from support.error_wording import without_reasons
 
 from acceptance import consul_server
-from lictor.cli.daemon.host_env import load_here
+from lictor.cli.daemon.host_env import load_on_host
 from lictor.registry.config import InvalidConfig, debug_config
 from lictor.registry.config.agent import AgentConfig
 from lictor.registry.config.keys import table
@@ -143,7 +143,7 @@ def consul_output(path):
 
 def our_output(path):
     try:
-        loaded = load_here(paths=[path])
+        loaded = load_on_host(paths=[path])
     except InvalidConfig as error:
         return normalized(f"Config validation failed: {error}")
     return normalized("\n".join([*loaded.warnings, "Configuration is valid!"]))
@@ -189,7 +189,7 @@ def test_a_directory_is_read_as_consul_reads_it(tmp_path):
     assert our_output(tmp_path) == consul_output(tmp_path)
 
 
-def test_what_is_not_there_is_missed_as_consul_does(tmp_path):
+def test_a_missing_config_path_is_handled_as_in_consul(tmp_path):
     assert our_output(tmp_path / "nosuch") == consul_output(tmp_path / "nosuch")
 
 
@@ -220,7 +220,7 @@ VALUES = {
 }  # fmt: skip
 
 
-def test_consul_knows_the_settings_we_know_except_those_that_came_later_or_are_ours(tmp_path):
+def test_consul_accepts_our_settings_except_newer_and_lictor_only_ones(tmp_path):
     given = {}
     rows = [(row.path, row.kind) for row in table(AgentConfig)]
     for path, kind in rows + [(row.old, row.kind) for row in LEGACY]:
@@ -250,7 +250,7 @@ def test_the_running_configuration_is_shown_as_consul_shows_it(tmp_path):
     ):
         theirs = json.load(answer)["DebugConfig"]
     ours = debug_config(
-        load_here(
+        load_on_host(
             paths=[tmp_path / "server.hcl"],
             flags={
                 "server": True,

@@ -106,12 +106,12 @@ def local(mesh_cluster, agent):
 def ask(port, path, method="GET", body=None, **headers):
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=10)
     try:
-        return asked(connection, path, method, body, **headers)
+        return send_request(connection, path, method, body, **headers)
     finally:
         connection.close()
 
 
-def asked(connection, path, method="GET", body=None, **headers):
+def send_request(connection, path, method="GET", body=None, **headers):
     connection.request(method, path, body, headers)
     answer = connection.getresponse()
     return answer.status, answer.read()
@@ -138,13 +138,13 @@ def test_bodies_go_through_both_ways(local):
         assert (status, json.loads(body)["received"]) == (200, size)
 
 
-def test_a_change_of_mind_is_heeded_on_an_open_connection(agent, local):
+def test_an_intention_change_applies_to_an_open_connection(agent, local):
     connection = http.client.HTTPConnection("127.0.0.1", local, timeout=10)
-    assert asked(connection, "/flip")[0] == 200
+    assert send_request(connection, "/flip")[0] == 200
     address = connection.sock.getsockname()
     permit(agent, {"Action": "deny", "HTTP": {"PathPrefix": "/flip"}}, ADMIN, READING, WRITING)
-    wait_for("the flip is heeded", lambda: asked(connection, "/flip")[0] == 403, seconds=5)
-    assert asked(connection, "/else")[0] == 200
+    wait_for("the flip is heeded", lambda: send_request(connection, "/flip")[0] == 403, seconds=5)
+    assert send_request(connection, "/else")[0] == 200
     assert connection.sock.getsockname() == address
     connection.close()
 
@@ -160,7 +160,7 @@ def test_a_websocket_goes_through(local):
             assert connected.recv(4096) == b"\x81\x00hello"
 
 
-def test_what_could_be_read_in_two_ways_is_refused(local):
+def test_ambiguous_requests_are_refused(local):
     with dial(local) as connected:
         connected.sendall(
             b"POST / HTTP/1.1\r\nHost: api\r\n"
@@ -185,7 +185,7 @@ def test_requests_are_split_between_instances(mesh_cluster, agent, local):
         connection = http.client.HTTPConnection("127.0.0.1", local, timeout=10)
         seen = set()
         for _ in attempts("both have answered on one connection", seconds=20):
-            status, body = asked(connection, "/")
+            status, body = send_request(connection, "/")
             if status == 200:
                 seen.add(json.loads(body)["instance"])
             if seen == {"v1", "v2"}:
@@ -198,7 +198,7 @@ def test_requests_are_split_between_instances(mesh_cluster, agent, local):
         server.server_close()
 
 
-def test_it_is_all_counted(mesh_cluster, local):
+def test_requests_are_counted_in_the_metrics(mesh_cluster, local):
     ask(local, "/")
     ask(local, "/admin")
     api, web = mesh_cluster.sidecars["api"], mesh_cluster.sidecars["web"]
@@ -207,7 +207,7 @@ def test_it_is_all_counted(mesh_cluster, local):
     assert api.counted("lictor_proxy_denials_total", 'source="web"', 'layer="7"') >= 1
 
 
-def test_every_request_has_its_line(mesh_cluster, local):
+def test_every_request_has_an_access_log_line(mesh_cluster, local):
     access_log = mesh_cluster.directory / "api.jsonl"
     ask(local, "/said?secret=1")
     for _ in attempts("the line is written", seconds=10):

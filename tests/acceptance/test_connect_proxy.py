@@ -30,10 +30,10 @@ from acceptance.sidecars import (
     ends,
     exchange,
     forget_intention,
-    greet,
     intend,
     outcome,
     register,
+    send_banner,
     swallow,
     wait_for_echo,
 )
@@ -47,7 +47,7 @@ def mesh(mesh_cluster):
     mesh = mesh_cluster
     with (
         closing(EchoApplication()) as echo,
-        application(greet) as greeter,
+        application(send_banner) as greeter,
         application(swallow) as sink,
     ):
         mesh.apps, mesh.local = {"echo": echo, "greeter": greeter, "sink": sink}, {}
@@ -88,8 +88,8 @@ def test_an_allowed_caller_connects_and_half_closes_are_forwarded(mesh):
         )
         sender.start()
         received = bytearray()
-        while piece := connected.recv(65536):
-            received += piece
+        while chunk := connected.recv(65536):
+            received += chunk
         sender.join()
     assert bytes(received) == content
 
@@ -209,9 +209,9 @@ def test_a_new_root_and_new_leaves_break_no_connection(mesh):
                 failures.append(time.monotonic())
             calls.append(None)
 
-    with dial(mesh.local["web>echo"]) as kept:
-        kept.sendall(b"1")
-        assert kept.recv(1) == b"1"
+    with dial(mesh.local["web>echo"]) as open_connection:
+        open_connection.sendall(b"1")
+        assert open_connection.recv(1) == b"1"
         thread = threading.Thread(target=load)
         thread.start()
         try:
@@ -228,8 +228,8 @@ def test_a_new_root_and_new_leaves_break_no_connection(mesh):
         finally:
             done.set()
             thread.join()
-        kept.sendall(b"2")
-        assert kept.recv(1) == b"2"
+        open_connection.sendall(b"2")
+        assert open_connection.recv(1) == b"2"
     assert failures == []
     assert len(mesh.agent.get("/v1/connect/ca/roots")["Roots"]) == 2
 
@@ -249,7 +249,7 @@ def test_untrusted_peers_get_nothing_over_real_sockets(mesh, who):
     assert mesh.apps["echo"].accepted == before
 
 
-def test_plain_text_gets_nothing(mesh):
+def test_a_plaintext_connection_is_refused(mesh):
     before = mesh.apps["echo"].accepted
     with dial(mesh.public["echo"]) as connected:
         connected.sendall(b"GET / HTTP/1.0\r\n\r\n")
@@ -257,7 +257,7 @@ def test_plain_text_gets_nothing(mesh):
     assert mesh.apps["echo"].accepted == before
 
 
-def test_an_unknown_alpn_protocol_gets_nothing(mesh, tmp_path):
+def test_an_unknown_alpn_protocol_is_refused(mesh, tmp_path):
     leaf = mesh.agent.get("/v1/agent/connect/ca/leaf/web")
     shown = tmp_path / "leaf.pem"
     shown.write_text(leaf["PrivateKeyPEM"] + leaf["CertPEM"])
@@ -328,7 +328,7 @@ def test_a_proxy_registers_itself_for_as_long_as_it_lives(mesh):
     assert "passing-proxy-7" not in mesh.agent.get("/v1/agent/services")
 
 
-def test_an_agent_that_is_away_changes_nothing_until_the_policy_is_too_old(start_cluster):
+def test_an_agent_outage_changes_nothing_until_the_policy_is_stale(start_cluster):
     cluster = start_cluster(1, MESH)
     agent = cluster.agent
     local = free_port()
@@ -390,7 +390,7 @@ def test_consuls_proxy_reaches_ours_and_is_denied_by_it(mesh, consul):
 
 
 @pytest.mark.needs_consul
-def test_ours_reaches_consuls_proxy(mesh, consul):
+def test_our_proxy_reaches_consuls_proxy(mesh, consul):
     register(mesh.agent, "behind-consul", mesh.apps["echo"].port)
     mesh.start_sidecar("-sidecar-for=behind-consul", command=consul)
     local = free_port()
@@ -401,7 +401,7 @@ def test_ours_reaches_consuls_proxy(mesh, consul):
 
 
 @pytest.mark.needs_consul
-def test_ours_serves_under_a_real_consuls_agent(consul, start_cluster):
+def test_our_proxy_runs_under_a_real_consul_agent(consul, start_cluster):
     cluster = start_cluster(1, MESH, command=consul)
     agent = cluster.agent
     local = free_port()
@@ -409,11 +409,11 @@ def test_ours_serves_under_a_real_consuls_agent(consul, start_cluster):
         cluster.serve("echo", echo.port)
         cluster.serve("web", free_port(), upstreams={"echo": local})
         wait_for_echo(local, "the way through")
-        agent_says = {"SourceName": "web", "DestinationName": "echo", "Action": "deny"}
+        intention = {"SourceName": "web", "DestinationName": "echo", "Action": "deny"}
         with dial(local) as connected:
             connected.sendall(b"x")
             assert connected.recv(1) == b"x"
-            created = agent.request("POST", "/v1/connect/intentions", json.dumps(agent_says)).json()
+            created = agent.request("POST", "/v1/connect/intentions", json.dumps(intention)).json()
             assert ends(connected)  # Consul's own would let it live on
         cluster.sidecars["echo"].ask("/metrics")  # who answers has heard all that came before
         assert outcome(local) is None

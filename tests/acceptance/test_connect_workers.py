@@ -150,7 +150,7 @@ def holding(mesh):
 
 
 @pytest.mark.parametrize("way", ["plain", "turns"])
-def test_turns_come_out_even_but_for_one_of_each_worker(mesh, way):
+def test_round_robin_is_even_within_one_request_per_worker(mesh, way):
     seen = Counter(ask(mesh.local[way]) for _ in range(60))
     assert len(seen) == INSTANCES
     assert max(seen.values()) - min(seen.values()) <= WORKERS
@@ -181,7 +181,7 @@ def test_pooled_connections_of_any_worker_leave_the_limit_usable(mesh):
         assert {finish(each)[0] for each in begun} == {200}
 
 
-def test_the_limit_of_requests_is_for_all(mesh):
+def test_the_request_limit_spans_workers(mesh):
     with holding(mesh):
         begun = [begin(mesh.local["busy"], "/held") for _ in range(2)]
         assert all(mesh.held.acquire(timeout=20) for _ in begun)
@@ -189,12 +189,12 @@ def test_the_limit_of_requests_is_for_all(mesh):
     assert {finish(each)[0] for each in begun} == {200}
 
 
-def test_the_limit_of_connections_is_for_all(mesh):
+def test_the_connection_limit_spans_workers(mesh):
     with connections(mesh.local["scarce"], 2):
         assert {outcome(mesh.local["scarce"]) for _ in range(10)} == {None}
 
 
-def test_gauges_say_what_is_so_of_the_whole(mesh):
+def test_gauges_cover_all_workers(mesh):
     web, status = mesh.web, mesh.web.status()
     end = datetime.fromisoformat(status["Certificate"]["ValidBefore"]).timestamp()
     assert len(status["Workers"]) == WORKERS
@@ -209,7 +209,7 @@ def test_a_listener_address_is_logged_once(mesh):
     assert mesh.web.log_path.read_text().count("listening") == len(UPSTREAMS) + 1
 
 
-def test_a_denial_ends_the_connections_of_all(agent, mesh):
+def test_a_denial_closes_connections_in_all_workers(agent, mesh):
     with connections(mesh.local["plain"], MANY * 2) as held:
         intend(agent, "web", "api", "deny")
         assert all(map(ends, held))  # how soon: bench.intentions
@@ -232,7 +232,7 @@ def test_a_killed_worker_drops_only_its_own_connections(mesh):
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", pytest.param("[::1]", marks=pytest.mark.needs_ipv6)])
-def test_a_port_that_is_left_to_the_kernel_is_one_port(mesh, host):
+def test_all_workers_share_one_ephemeral_port(mesh, host):
     sidecar = mesh.start("-service=tool", f"-upstream=api:{host}:0")
     one, other = sidecar.status()["Workers"].values()
     assert one["Listening"] == other["Listening"]

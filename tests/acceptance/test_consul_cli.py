@@ -408,11 +408,11 @@ def test_debug_captures_something_of_everything(tmp_path: Path) -> None:
         )
     finally:
         agent.kill()
-    kept = [place for place in (tmp_path / "kept").rglob("*") if place.is_file()]
-    names = {place.name for place in kept}
+    kept = [path for path in (tmp_path / "kept").rglob("*") if path.is_file()]
+    names = {path.name for path in kept}
     assert {"agent.json", "host.json", "cluster.json", "metrics.json"} <= names
     assert {"profile.prof", "heap.prof", "goroutine.prof"} <= names
-    empty = {place.name for place in kept if not place.stat().st_size}
+    empty = {path.name for path in kept if not path.stat().st_size}
     assert empty <= {"consul.log", "trace.out"}
 
 

@@ -61,12 +61,12 @@ def test_addresses_of_a_service(lictor_agent):
     assert short(lictor_agent, "DIG-WEB.Service.Consul") == sorted(INSTANCES.values())
 
 
-def test_a_tag_narrows_them(lictor_agent):
+def test_a_tag_filters_the_addresses(lictor_agent):
     assert short(lictor_agent, "dig-2.dig-web.service.consul") == ["127.0.1.2"]
     assert len(short(lictor_agent, "all.dig-web.service.consul")) == 3
 
 
-def test_srv_with_addresses_beside_it(lictor_agent):
+def test_an_srv_answer_has_addresses_in_the_additional_section(lictor_agent):
     answer = dig(lictor_agent, "dig-web.service.consul", "SRV")
     assert "ANSWER: 3" in answer
     assert "ADDITIONAL: " in answer
@@ -87,11 +87,11 @@ def test_srv_targets_resolve(lictor_agent):
         assert short(lictor_agent, target)[0] in INSTANCES.values()
 
 
-def test_the_node(lictor_agent):
+def test_a_node_name_resolves(lictor_agent):
     assert short(lictor_agent, "node-under-test.node.consul") == ["127.0.0.1"]
 
 
-def test_what_is_not_there_is_nxdomain_with_soa(lictor_agent):
+def test_an_unknown_name_is_nxdomain_with_soa(lictor_agent):
     answer = dig(lictor_agent, "no-such.service.consul")
     assert "status: NXDOMAIN" in answer
     assert "SOA\tns.consul. hostmaster.consul." in answer
@@ -108,11 +108,11 @@ def test_a_type_without_records_is_no_error_with_soa(lictor_agent):
     assert "SOA\tns.consul." in answer
 
 
-def test_names_of_others_are_refused(lictor_agent):
+def test_out_of_zone_names_are_refused(lictor_agent):
     assert "status: REFUSED" in dig(lictor_agent, "example.org")
 
 
-def test_tcp_gives_everything_and_udp_what_fits(lictor_agent):
+def test_tcp_returns_all_records_and_udp_those_that_fit(lictor_agent):
     everything = short(lictor_agent, "+tcp", "dig-many.service.consul")
     assert len(everything) == 150
     small = dig(lictor_agent, "+notcp", "+ignore", "+noedns", "dig-many.service.consul")

@@ -23,7 +23,7 @@ from support.dns import random_queries
 from support.dns.responder import question
 from support.dns_client import counts, exchange, fits_alike, seen
 from support.dns_comparison import (
-    NAMES_ASKED,
+    QUERIED_NAMES,
     TYPES,
     is_a_choice,
     normal,
@@ -147,8 +147,8 @@ def side_by_side(directory: Path, settings: str) -> Iterator[list[Agent]]:
 
 
 @pytest.mark.parametrize("name", SETTINGS)
-def test_both_answer_alike(name: str, tmp_path: Path) -> None:
-    questions = list(itertools.product(NAMES_ASKED[name], TYPES, WAYS))
+def test_dns_answers_match_consul(name: str, tmp_path: Path) -> None:
+    questions = list(itertools.product(QUERIED_NAMES[name], TYPES, WAYS))
     assert len(questions) > 300
     found = []
     with recursor() as port:

@@ -91,7 +91,7 @@ NAMES += [
     "0" * 34 + ".addr.consul",
 ]
 
-ASKED = [
+QUESTIONS = [
     {"tcp": False, "edns": None},
     {"tcp": True, "edns": None},
     {"tcp": False, "edns": 1232},
@@ -150,9 +150,9 @@ def differences(agent, world, names, types, ways):
     return found
 
 
-def test_every_name_and_type_is_answered_alike(oracle):
+def test_answers_match_consul_for_every_name_and_type(oracle):
     world = ResponderHarness(registry=our_registry(oracle))
-    assert differences(oracle, world, NAMES, TYPES, ASKED) == []
+    assert differences(oracle, world, NAMES, TYPES, QUESTIONS) == []
 
 
 SIZES = [
@@ -179,7 +179,7 @@ SIZES = [
 
 @pytest.mark.parametrize("qtype", ["A", "SRV", "ANY"])
 @pytest.mark.parametrize("name", ["many.service.consul", "many.service.dc1.consul"])
-def test_as_much_fits_as_there(oracle, name, qtype):
+def test_truncation_matches_consul(oracle, name, qtype):
     world = ResponderHarness(registry=our_registry(oracle))
     found = []
     for edns in [None, *SIZES]:
@@ -241,7 +241,7 @@ ODD_PACKETS = [
 ]  # fmt: skip
 
 
-def test_odd_packets_are_answered_alike(oracle):
+def test_replies_to_unusual_packets_match_consul(oracle):
     world = ResponderHarness(registry=our_registry(oracle))
 
     def without_serial(wire):
@@ -285,7 +285,7 @@ OTHER_OPTIONS = DNSOptions(
 )
 
 
-def test_other_settings_are_answered_alike(tmp_path):
+def test_answers_match_consul_under_other_settings(tmp_path):
     agent = start(
         tmp_path / "other",
         "-domain=corp.example",
@@ -303,7 +303,8 @@ def test_other_settings_are_answered_alike(tmp_path):
         domains += [name.replace("consul", "test.example") for name in NAMES if "web" in name]
         unlike = [name for name in domains if "many" not in name]
         assert (
-            differences(agent, world, unlike, ["A", "SRV", "ANY", "AAAA", "NS", "SOA"], ASKED) == []
+            differences(agent, world, unlike, ["A", "SRV", "ANY", "AAAA", "NS", "SOA"], QUESTIONS)
+            == []
         )
         found = Counter()
         for qtype, edns, tcp in itertools.product(["A", "SRV"], [None, *SIZES], [False, True]):

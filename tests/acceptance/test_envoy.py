@@ -17,7 +17,7 @@ from support.jwt_issuer import Issuer
 from support.polling import wait_for
 
 from acceptance.processes import free_port, lictor_command
-from acceptance.sidecars import BANNER, Application, dial, greet, intend, outcome, register
+from acceptance.sidecars import BANNER, Application, dial, intend, outcome, register, send_banner
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
 
@@ -31,7 +31,7 @@ def mesh(tmp_path_factory):
     """``web`` calls ``api`` (HTTP) and ``db`` (TCP, speaks first)."""
     directory = tmp_path_factory.mktemp("envoy")
     agent = xds_agent(directory)
-    app, db = ThreadingHTTPServer(("127.0.0.1", 0), Reflect), Application(greet)
+    app, db = ThreadingHTTPServer(("127.0.0.1", 0), Reflect), Application(send_banner)
     threading.Thread(target=app.serve_forever, daemon=True).start()
     ports = {"api": free_port(), "db": free_port()}
     configure(agent, "service-defaults", "api", Protocol="http")
@@ -73,7 +73,7 @@ def reset(mesh):
     wait_for("db", lambda: outcome(mesh.db, b"") == BANNER)
 
 
-def test_everything_is_accepted_and_the_caller_is_named(mesh):
+def test_envoy_accepts_all_resources_and_forwards_the_caller_identity(mesh):
     forged = {"x-forwarded-client-cert": "URI=x", "x_forwarded_client_cert": "URI=x"}
     seen = get(mesh.api, "/a/./b//%41%7b?q=%41", forged).json()
     assert seen["path"] == "/a/./b//%41%7b?q=%41"
@@ -159,7 +159,7 @@ def test_allowed_and_denied_traffic_reaches_the_flows(mesh):
 
 
 def test_a_jwt_is_required_with_its_claims(mesh):
-    issuer, stranger = Issuer(), Issuer("other")
+    issuer, untrusted_issuer = Issuer(), Issuer("other")
     mesh.agent.put("/v1/config", issuer.entry(Forwarding={"HeaderName": "x-claims"}))
     role = {"Name": "staff", "VerifyClaims": [{"Path": ["roles"], "Value": "admin"}]}
     permissions = [
@@ -183,7 +183,7 @@ def test_a_jwt_is_required_with_its_claims(mesh):
         "x-claims"
     ]
     for path, token, status in (
-        ("/", stranger.token(), 403),
+        ("/", untrusted_issuer.token(), 403),
         ("/", issuer.token(exp=1), 403),
         ("/admin", issuer.token(roles=["clerk"]), 403),
         ("/admin", issuer.token(roles=["clerk", "admin"]), 200),
@@ -289,14 +289,14 @@ def test_an_upstream_on_a_unix_socket_with_a_limit_and_outlier_detection(mesh, t
     dead = {"Kind": "connect-proxy", "Service": "db-proxy", "Port": free_port()}
     dead["Proxy"] = {"DestinationServiceName": "db"}
 
-    def greeted(stack):
+    def gets_banner(stack):
         connected = stack.enter_context(socket.socket(socket.AF_UNIX))
         connected.settimeout(10)
         return connected.connect_ex(path) == 0 and connected.recv(100) == BANNER
 
-    def greeted_alone():
+    def gets_banner_alone():
         with ExitStack() as stack:
-            return greeted(stack)
+            return gets_banner(stack)
 
     with ExitStack() as stack:
         stack.callback(register_again(mesh, Upstreams=[upstream]))
@@ -305,9 +305,9 @@ def test_an_upstream_on_a_unix_socket_with_a_limit_and_outlier_detection(mesh, t
             "/v1/catalog/register", {"Node": "gone", "Address": "127.0.0.1", "Service": dead}
         )
         envoy = mesh.envoys["api"]
-        wait_for("an ejection", lambda: greeted_alone() and envoy.stat("ejections_active"))
-        wait_for("the one connection", lambda: greeted(stack))
-        assert not greeted(stack)
+        wait_for("an ejection", lambda: gets_banner_alone() and envoy.stat("ejections_active"))
+        wait_for("the one connection", lambda: gets_banner(stack))
+        assert not gets_banner(stack)
 
 
 def test_queries_host_names_and_the_other_escape_hatches_are_accepted(mesh):
@@ -394,8 +394,8 @@ def load(mesh):
         assert outcome(mesh.db, b"") == BANNER
 
     def more():
-        wanted = len(done) + 40
-        wait_for("traffic", lambda: len(done) > wanted or any(each.done() for each in running))
+        expected = len(done) + 40
+        wait_for("traffic", lambda: len(done) > expected or any(each.done() for each in running))
 
     with ThreadPoolExecutor() as pool:
         running = [pool.submit(repeat, action) for action in (request, connect)]

@@ -18,7 +18,7 @@ from support.mesh.policies import NAMES, Call, a_call, a_policy
 from support.polling import wait_for
 from support.soak import SOAK
 
-from acceptance.sidecars import BANNER, Application, greet, register
+from acceptance.sidecars import BANNER, Application, register, send_banner
 from lictor.connect.intentions.permissions import Request
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.needs_envoy]
@@ -28,8 +28,8 @@ CALLS = 40
 """For each policy and default: 10,000 pairs where there is time."""
 MARKERS = ("even", "odd")
 """Sources that swap their verdicts with each policy, which shows when it has arrived."""
-PIECES = ("/", "/", "admin", "api", ".", "..", "%2e", "%61", "%2F", "%2f", "%25", "%40", "%7b")
-PIECES += ("{", "|", "\\", ";", "%3b", "%20", "v1", "~", "%7E", "%c3%a9", "@")
+FRAGMENTS = ("/", "/", "admin", "api", ".", "..", "%2e", "%61", "%2F", "%2f", "%25", "%40", "%7b")
+FRAGMENTS += ("{", "|", "\\", ";", "%3b", "%20", "v1", "~", "%7E", "%c3%a9", "@")
 
 
 class Callers:
@@ -103,7 +103,7 @@ def explained(agent, call):
 
 
 def an_odd_call(rng):
-    path = "/" + "".join(rng.choices(PIECES, k=rng.randint(1, 5)))
+    path = "/" + "".join(rng.choices(FRAGMENTS, k=rng.randint(1, 5)))
     return Call(rng.choice(NAMES), Request(method="GET", path=path))
 
 
@@ -116,11 +116,11 @@ def test_explain_and_envoy_agree(default, tmp_path):
         app = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Reflect))
         threading.Thread(target=app.serve_forever, args=(0.05,), daemon=True).start()
         stack.callback(app.shutdown)
-        greeter = stack.enter_context(closing(Application(greet)))
+        banner_server = stack.enter_context(closing(Application(send_banner)))
         agent.put("/v1/config", {"Kind": "service-defaults", "Name": "db", "Protocol": "http"})
         ports = {
             name: register(agent, "db", port, instance=name, config={"protocol": name})
-            for name, port in (("http", app.server_port), ("tcp", greeter.port))
+            for name, port in (("http", app.server_port), ("tcp", banner_server.port))
         }
         envoys = [Envoy(agent, [f"-sidecar-for={name}"], tmp_path).launch() for name in ports]
         for envoy in envoys:

@@ -35,7 +35,7 @@ def catalog(consul_agent: Agent):
         consul_agent.put("/v1/catalog/deregister", {"Node": node})
 
 
-def asked(agent: Agent, kind: str, text: str) -> object:
+def filter_result(agent: Agent, kind: str, text: str) -> object:
     path, name = ENDPOINTS[kind]
     response = agent.request("GET", f"{path}?filter={quote(text, safe='')}")
     if response.status == 500:
@@ -51,6 +51,6 @@ def test_a_real_consul_answers_as_recorded(catalog):
     different = [
         (kind, text, recorded, now)
         for kind, text, recorded in answers
-        if (now := asked(catalog, kind, text)) != recorded
+        if (now := filter_result(catalog, kind, text)) != recorded
     ]
     assert different == []

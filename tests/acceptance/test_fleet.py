@@ -13,7 +13,7 @@ DETECTION = 30.0
 """
 
 
-def test_a_dozen_agents_fill_the_catalog_cost_little_and_are_missed_when_they_end():
+def test_twelve_client_agents_register_cheaply_and_are_detected_when_stopped():
     outcome = fleet.run(agents=12, services=20, ended=3, idle=3.0)
     assert outcome.complete < 30.0
     assert outcome.bytes_per_agent < 3e6

@@ -124,7 +124,7 @@ def bind(directory: Path, agent: Agent, port: int) -> list[str]:
         pytest.param(bind, marks=pytest.mark.needs_bind),
     ],
 )
-def test_a_resolver_with_the_settings_of_the_page(
+def test_a_resolver_forwards_with_the_documented_settings(
     make: Callable[[Path, Agent, int], list[str]], agent: Agent, tmp_path: Path
 ) -> None:
     port = free_port()

@@ -22,10 +22,10 @@ from acceptance.sidecars import (
     BANNER,
     Sidecar,
     application,
-    greet,
     intend,
     outcome,
     register,
+    send_banner,
 )
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
@@ -60,12 +60,12 @@ def web_server(stack, certificate=None):
 
 def caller(agent, name, upstreams):
     """Register a service whose sidecar has ``upstreams``: (name, port, mesh gateway mode)."""
-    wanted = [
+    definitions = [
         {"DestinationName": one, "LocalBindPort": port}
         | ({"Datacenter": "dc2", "MeshGateway": {"Mode": mode}} if mode else {})
         for one, port, mode in upstreams
     ]
-    proxy = {"Upstreams": wanted, "Config": {"bind_address": "127.0.0.1"}}
+    proxy = {"Upstreams": definitions, "Config": {"bind_address": "127.0.0.1"}}
     sidecar = {"Port": free_port(), "Checks": ALWAYS_PASSING, "Proxy": proxy}
     body = {"Name": name, "Port": free_port(), "Connect": {"SidecarService": sidecar}}
     agent.put("/v1/agent/service/register", body)
@@ -149,7 +149,7 @@ def mesh(tmp_path_factory):
         joining = ("-datacenter=dc2", f"-retry-join-wan=127.0.0.1:{agent.ports.serf_wan}")
         remote = xds_agent(directory / "dc2", shared, *joining, name="b")
         stack.callback(remote.kill)
-        banner = stack.enter_context(application(greet)).port
+        banner = stack.enter_context(application(send_banner)).port
         for name in ("web", "billing"):
             configure(agent, "service-defaults", name, Protocol="http")
         upstreams = [("billing", ports.billing, ""), ("ledger", ports.ledger, "")]

@@ -85,11 +85,11 @@ def lictor(capfd, monkeypatch):
     return command
 
 
-def heard(agent: Agent, name: str) -> list[str | None]:
+def received_events(agent: Agent, name: str) -> list[str | None]:
     return [event["Payload"] for event in agent.get(f"/v1/event/list?name={name}")]
 
 
-def test_events_reach_the_agents_they_are_for(pools, lictor):
+def test_events_reach_the_agents_that_match_their_filters(pools, lictor):
     pools.client.put("/v1/agent/service/register", {"Name": "web", "Tags": ["v1"]})
     output = lictor(pools.client, "event", "-name=everybody", "hello")
     assert output.startswith("Event ID: ")
@@ -99,13 +99,13 @@ def test_events_reach_the_agents_they_are_for(pools, lictor):
     lictor(pools.server, "event", "-name=last")
     for agent in (pools.server, pools.client):
         for name in ("everybody", "last"):  # gossip keeps no order
-            wait_for(name, lambda agent=agent, name=name: heard(agent, name))
-        assert heard(agent, "everybody") == [base64.b64encode(b"hello").decode()]
-        assert heard(agent, "nobody") == []
+            wait_for(name, lambda agent=agent, name=name: received_events(agent, name))
+        assert received_events(agent, "everybody") == [base64.b64encode(b"hello").decode()]
+        assert received_events(agent, "nobody") == []
     for name in ("one", "web"):
-        wait_for(name, lambda name=name: heard(pools.client, name))
-    assert heard(pools.server, "one") == heard(pools.server, "web") == []
-    assert heard(pools.far, "last") == []
+        wait_for(name, lambda name=name: received_events(pools.client, name))
+    assert received_events(pools.server, "one") == received_events(pools.server, "web") == []
+    assert received_events(pools.far, "last") == []
 
 
 def test_a_watch_of_events_runs_its_command_for_each(pools, tmp_path):
@@ -143,8 +143,8 @@ def test_datacenters_are_known_to_every_agent(pools):
 
 def test_distances_are_estimated(pools, lictor):
     for name in ("s1", "c1"):
-        place = {"Node": name, "Coord": {"Vec": [0.0] * 8, "Error": 1, "Height": 0.0015}}
-        pools.client.put("/v1/coordinate/update", place)
+        coordinate = {"Node": name, "Coord": {"Vec": [0.0] * 8, "Error": 1, "Height": 0.0015}}
+        pools.client.put("/v1/coordinate/update", coordinate)
     wait_for("coordinates", lambda: len(pools.server.get("/v1/coordinate/nodes")) == 2)
     output = lictor(pools.client, "rtt", "s1", "c1")
     assert output == "Estimated s1 <-> c1 rtt: 3.000 ms (using LAN coordinates)\n"
@@ -181,8 +181,8 @@ def test_requests_for_another_datacenter_are_forwarded(pools):
         session = agent.put("/v1/session/create?dc=dc2", {"Node": "s2"}).json()["ID"]
         assert agent.put(f"/v1/session/destroy/{session}?dc=dc2").json() is True
         agent.put(f"/v1/event/fire/across-{number}?dc=dc2")
-        wait_for("the event", lambda n=number: heard(pools.far, f"across-{n}"))
-        assert heard(agent, f"across-{number}") == []
+        wait_for("the event", lambda n=number: received_events(pools.far, f"across-{n}"))
+        assert received_events(agent, f"across-{number}") == []
         txn = [{"KV": {"Verb": "get", "Key": f"across/{number}"}}]
         assert agent.put("/v1/txn?dc=dc2", txn).json()["Results"]
         assert agent.request("GET", f"{key}?dc=dc3").status == 500
@@ -303,14 +303,14 @@ class Traffic:
 
 
 def keys_of(agent: Agent) -> set[str]:
-    return {key for ring in tend(agent, "GET").json() for key in ring["Keys"]}
+    return {key for keyring in tend(agent, "GET").json() for key in keyring["Keys"]}
 
 
 def counts(agent: Agent) -> list[tuple[int, list[int]]]:
     """Of each ring how many answered, and how many have each key; nothing while some do not."""
     answer = agent.request("GET", "/v1/operator/keyring")
-    rings = answer.json() if answer.status == 200 else []
-    return [(ring["NumNodes"], list(ring["Keys"].values())) for ring in rings]
+    keyrings = answer.json() if answer.status == 200 else []
+    return [(keyring["NumNodes"], list(keyring["Keys"].values())) for keyring in keyrings]
 
 
 def tend(agent: Agent, method: str, key: str = "") -> Response:
@@ -324,7 +324,7 @@ def tend(agent: Agent, method: str, key: str = "") -> Response:
     raise AssertionError(f"{method} of a key: {observed}")
 
 
-def test_keys_are_rotated_under_traffic_and_nobody_is_lost(pools, lictor):
+def test_key_rotation_under_traffic_loses_no_member(pools, lictor):
     lan = [pools.server, pools.client]
     with Traffic(lan) as traffic:
         tend(pools.server, "POST", OTHER_KEY)
@@ -337,7 +337,7 @@ def test_keys_are_rotated_under_traffic_and_nobody_is_lost(pools, lictor):
     assert keys_of(pools.server) == keys_of(pools.far) == {OTHER_KEY}
     assert "[2/2]" in lictor(pools.server, "keyring", "-list")
     pools.server.put("/v1/event/fire/after-rotation")
-    wait_for("an event", lambda: heard(pools.client, "after-rotation"))
+    wait_for("an event", lambda: received_events(pools.client, "after-rotation"))
     for agent in lan:
         assert members(agent)["s1"] == members(agent)["c1"] == 1
     wan = members(pools.far, "?wan=1")

@@ -36,7 +36,7 @@ def statuses(agent: Agent) -> dict[str, int]:
 @pytest.mark.parametrize(
     "key", [pytest.param("", marks=pytest.mark.soak), KEY], ids=["plain", "encrypted"]
 )
-def test_a_client_of_one_kind_in_the_pool_of_the_other(
+def test_lictor_and_consul_clients_join_each_others_pool(
     tmp_path: Path, consul_is_server, key: str
 ) -> None:
     secret = [f"-encrypt={key}"] if key else []
@@ -57,8 +57,8 @@ def test_a_client_of_one_kind_in_the_pool_of_the_other(
         assert base64.b64decode(event["Payload"]) == b"hello"
         assert client.get("/v1/event/list?name=for-one") == []
         if key:
-            (ring,) = server.get("/v1/operator/keyring?local-only=true")
-            assert (ring["NumNodes"], ring["Keys"]) == (2, {KEY: 2})
+            (keyring,) = server.get("/v1/operator/keyring?local-only=true")
+            assert (keyring["NumNodes"], keyring["Keys"]) == (2, {KEY: 2})
         if not consul_is_server:
             # After SIGTERM it takes the SIGPIPE of a refused RPC for a second signal, and aborts.
             client.put("/v1/agent/leave")

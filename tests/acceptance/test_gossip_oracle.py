@@ -52,7 +52,7 @@ def test_answers_are_sorted_by_distance_as_by_consul(agents: list[str]) -> None:
 
 @pytest.mark.parametrize("agents", [(f"-encrypt={KEY}",)], indirect=True, ids=["encrypted"])
 @pytest.mark.parametrize("story", ENCRYPTED, ids=lambda story: story.name)
-def test_keys_are_tended_as_by_consul(story: Story, agents: list[str]) -> None:
+def test_keyring_operations_match_consul(story: Story, agents: list[str]) -> None:
     found = differences(story, *agents)
     assert not found, "\n".join(found)
 

@@ -78,9 +78,9 @@ async def test_the_streams_of_one_token_do_not_delay_other_requests(served, read
     def longest_wait():
         longest = 0.0
         for _ in range(400):
-            before = agent.processor_time()
+            before = agent.cpu_time()
             assert agent.request("GET", "/v1/status/leader").status == 200
-            longest = max(longest, agent.processor_time() - before)
+            longest = max(longest, agent.cpu_time() - before)
             time.sleep(0.02)
         return longest
 

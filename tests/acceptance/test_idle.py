@@ -8,7 +8,7 @@ IDLE_MEMORY = 80_000_000
 """Bytes of resident memory that an idle agent stays below."""
 
 
-def test_an_idle_agent_is_small(make_agent):
+def test_an_idle_agent_uses_little_memory(make_agent):
     agent: Agent = make_agent()
     agent.start()
     assert agent.resident_bytes() < IDLE_MEMORY

@@ -11,7 +11,7 @@ import pytest
 from support.polling import attempts, wait_for
 
 from acceptance.processes import free_port
-from acceptance.sidecars import PATIENCE
+from acceptance.sidecars import TIMEOUT
 from lictor.cli.main import run
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.slow]
@@ -56,9 +56,9 @@ def local(mesh_cluster):
         server.shutdown()
 
 
-def asked(port, method, path):
+def send_request(port, method, path):
     """The status of a request; 0 where none came."""
-    connection = HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
+    connection = HTTPConnection("127.0.0.1", port, timeout=TIMEOUT)
     try:
         connection.request(method, path)
         return connection.getresponse().status
@@ -78,10 +78,12 @@ def test_a_draft_is_evaluated_against_recorded_requests(mesh_cluster, local, tmp
     (draft := tmp_path / "api.hcl").write_text(DRAFT)
     assert plan() == (0, "Of 0 flows none would change.\n")
     wait_for(
-        "requests get through", lambda: asked(local, "GET", "/admin/users") == 200, seconds=PATIENCE
+        "requests get through",
+        lambda: send_request(local, "GET", "/admin/users") == 200,
+        seconds=TIMEOUT,
     )
     for path in ("/users/7", "/users/8"):
-        assert asked(local, "GET", path) == asked(local, "PUT", path) == 200
+        assert send_request(local, "GET", path) == send_request(local, "PUT", path) == 200
     for _ in attempts("the flows are written", seconds=30, interval=0.5):
         code, text = plan("-format=json")
         if json.loads(text)["Judged"] == 3:
@@ -92,4 +94,4 @@ def test_a_draft_is_evaluated_against_recorded_requests(mesh_cluster, local, tmp
         ("breaks", "GET", "/admin/users"),
         ("may break", "PUT", "/users/:id"),
     ]
-    assert asked(local, "GET", "/admin/users") == 200  # nothing was written
+    assert send_request(local, "GET", "/admin/users") == 200  # nothing was written

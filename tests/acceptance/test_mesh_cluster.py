@@ -50,7 +50,7 @@ def lictor(agent, *words):
     subprocess.run(command, check=True, capture_output=True, timeout=60, env=environment)
 
 
-def test_a_rule_of_any_agent_counts_everywhere(cluster, upstreams):
+def test_an_intention_written_at_any_agent_applies_everywhere(cluster, upstreams):
     """For who is connected, and for who wants to be."""
     held = [dial(port) for port in upstreams.values()]
     for connected in held:
@@ -110,7 +110,7 @@ def leader_other_than(cluster, spared):
     raise AssertionError("unreachable")
 
 
-def test_nobody_notices_a_root_from_outside_new_leaves_and_a_lost_leader(cluster, upstreams):
+def test_traffic_survives_an_external_root_new_leaves_and_leader_loss(cluster, upstreams):
     def serials():
         return [sidecar.status()["Certificate"]["Serial"] for sidecar in cluster.sidecars.values()]
 

@@ -9,7 +9,7 @@ import pytest
 from support.soak import sample
 
 from acceptance.agent_pair import has_root, sides
-from acceptance.differential import Play, Story
+from acceptance.differential import Story, StoryRun
 from acceptance.http_cases_generated_mesh import authorities, entries, rules, sidecars
 from acceptance.processes import MESH, Agent
 
@@ -32,7 +32,7 @@ def breaks_a_chain(answer: list[str]) -> bool:
 def test_generated_requests_are_answered_as_by_consul(
     story: Story, ours: Agent, theirs: Agent
 ) -> None:
-    left, right = Play(theirs.url, story), Play(ours.url, story)
+    left, right = StoryRun(theirs.url, story), StoryRun(ours.url, story)
     found: list[str] = []
     for step in story.steps:
         expected, got = left.step(step), right.step(step)

@@ -10,7 +10,7 @@ from support.polling import attempts, wait_for
 
 from acceptance.processes import free_port
 from acceptance.sidecars import (
-    PATIENCE,
+    TIMEOUT,
     application,
     dial,
     forget_intention,
@@ -46,7 +46,7 @@ async def serving(agent, handler, local):
     async with join("native", agent.url) as mesh:
         await mesh.serve(handler, "127.0.0.1", NATIVE_PORT)
         await mesh.register(NATIVE_PORT, address="127.0.0.1")
-        for _ in attempts("the sidecar knows of it", seconds=PATIENCE):
+        for _ in attempts("the sidecar knows of it", seconds=TIMEOUT):
             if await asyncio.to_thread(outcome, local) == b"ping":
                 break
         yield
@@ -59,24 +59,24 @@ def flow_to(agent, destination):
     return flow
 
 
-async def said_back(reader, writer, content=b"ping"):
+async def echoed(reader, writer, content=b"ping"):
     writer.write(content)
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         return await reader.read(100)
 
 
 async def ends(reader):
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         try:
             return await reader.read(100) == b""
         except OSError:
             return True
 
 
-async def test_it_dials_a_sidecar(agent):
+async def test_a_native_service_dials_a_sidecar(agent):
     async with join("web", agent.url) as mesh:
         reader, writer = await mesh.dial("echo")
-        assert await said_back(reader, writer) == b"ping"
+        assert await echoed(reader, writer) == b"ping"
         assert mesh.peer_of(writer).service == "echo"
         writer.close()
 
@@ -84,7 +84,7 @@ async def test_it_dials_a_sidecar(agent):
 async def test_a_denying_sidecar_closes_the_connection_after_the_handshake(agent):
     async with join("web", agent.url) as mesh:
         reader, writer = await mesh.dial("echo")
-        assert await said_back(reader, writer) == b"ping"
+        assert await echoed(reader, writer) == b"ping"
         intend(agent, "web", "echo", "deny")
         assert await ends(reader)
         writer.close()
@@ -101,14 +101,14 @@ async def test_a_sidecar_reports_who_called_it(mesh_cluster, agent):
         async with join("web", agent.url) as mesh:
             for _ in range(2):
                 reader, writer = await mesh.dial("tap")
-                assert await said_back(reader, writer) == b"ping"
+                assert await echoed(reader, writer) == b"ping"
                 writer.close()
         await asyncio.to_thread(sidecar.stop)
     flow = flow_to(agent, "tap")
     assert (flow["Source"], flow["Protocol"], flow["Count"]) == ("web", "tcp", 2)
 
 
-async def test_it_serves_a_sidecar_and_knows_who_calls(agent, local):
+async def test_a_native_service_accepts_a_sidecar_and_identifies_the_caller(agent, local):
     callers = []
 
     async def echo(reader, writer, peer):
@@ -123,7 +123,7 @@ async def test_it_serves_a_sidecar_and_knows_who_calls(agent, local):
     assert (flow["Source"], flow["Allowed"]) == ("web", True)
 
 
-async def test_it_cuts_a_sidecar_off_and_lets_it_in_no_more(agent, local):
+async def test_a_native_service_disconnects_and_rejects_a_denied_sidecar(agent, local):
     callers = []
 
     async def echo(reader, writer, peer):

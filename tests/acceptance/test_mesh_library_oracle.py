@@ -12,7 +12,7 @@ from support.polling import attempts
 from acceptance import processes
 from acceptance.agent_pair import has_root, running
 from acceptance.processes import MESH, consul_binary, free_port
-from acceptance.sidecars import PATIENCE, Sidecar, application, outcome, register
+from acceptance.sidecars import TIMEOUT, Sidecar, application, outcome, register
 from lictor.connect.client import NotReached, join
 
 pytestmark = [
@@ -54,7 +54,7 @@ def intend(agent, source, destination, action):
 
 async def answered(mesh, service):
     """The other end's answer, once it is there to give one."""
-    for _ in attempts(f"{service} answers", seconds=PATIENCE):
+    for _ in attempts(f"{service} answers", seconds=TIMEOUT):
         try:
             reader, writer = await mesh.dial(service)
         except NotReached:  # its sidecar does not listen yet
@@ -67,12 +67,12 @@ async def answered(mesh, service):
     return found
 
 
-async def test_it_dials_consuls_sidecar(agent, sidecars):
+async def test_a_native_service_dials_consuls_sidecar(agent, sidecars):
     async with join("web", f"http://{agent.address}") as mesh:
         assert await answered(mesh, "echo") == b"ping"
 
 
-async def test_it_serves_consuls_sidecar_and_denies_it(agent, sidecars):
+async def test_a_native_service_accepts_and_then_denies_consuls_sidecar(agent, sidecars):
     callers = []
 
     async def echo(reader, writer, caller):
@@ -83,12 +83,12 @@ async def test_it_serves_consuls_sidecar_and_denies_it(agent, sidecars):
     async with join("native", f"http://{agent.address}") as mesh:
         listener = await mesh.serve(echo, "127.0.0.1", 0)
         await mesh.register(listener.address[1], address="127.0.0.1")
-        for _ in attempts("the sidecar finds it", seconds=PATIENCE):
+        for _ in attempts("the sidecar finds it", seconds=TIMEOUT):
             if await asyncio.to_thread(outcome, sidecars) == b"ping":
                 break
         assert set(callers) == {"web"}
         rule = intend(agent, "web", "native", "deny")
-        for _ in attempts("web is denied", seconds=PATIENCE):
+        for _ in attempts("web is denied", seconds=TIMEOUT):
             before = len(callers)
             if await asyncio.to_thread(outcome, sidecars) is None:
                 break

@@ -17,7 +17,7 @@ from lictor.raft.simulation.linearizability import Act, Operation
 @pytest.mark.needs_iproute2
 @pytest.mark.needs_namespaces
 @pytest.mark.timeout(150)
-def test_three_servers_keep_their_promises_whatever_happens() -> None:
+def test_three_servers_keep_their_invariants_under_random_faults() -> None:
     """Bounded by the faults: each once, about twenty seconds."""
     done = subprocess.run(
         [sys.executable, "-P", "-m", "acceptance.nemesis", "--seed", "1"],
@@ -58,5 +58,5 @@ def test_an_index_that_does_not_rise_is_noticed(reads) -> None:
         check_indexes({"k": reads})
 
 
-def test_reads_that_overlap_may_see_either() -> None:
+def test_overlapping_reads_may_see_either_value() -> None:
     check_indexes({"k": [(1.0, 5.0, 7, "b"), (2.0, 6.0, 6, "a")]})

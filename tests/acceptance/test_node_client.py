@@ -62,7 +62,7 @@ def story(client: Path, agent: Agent) -> list[tuple[str, str]]:
     ]
 
 
-def test_every_step_comes_out_as_with_a_real_consul(client, ours, theirs):
+def test_node_client_results_match_consul(client, ours, theirs):
     expected = story(client, theirs)
     assert len(expected) > 60
     assert story(client, ours) == expected

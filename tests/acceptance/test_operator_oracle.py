@@ -80,7 +80,7 @@ def outcome_of(
     return done.returncode, words[0], words[1]
 
 
-def test_commands_print_what_consuls_print(ours: Agent, theirs: Agent) -> None:
+def test_operator_command_output_matches_consul(ours: Agent, theirs: Agent) -> None:
     binary = processes.consul_binary()
     assert binary is not None
     for arguments in COMMANDS:

@@ -41,10 +41,10 @@ def leads(agent) -> bool:
 
 @pytest.fixture(scope="module")
 def client(agent):
-    with client_of(agent) as nobody:
+    with client_of(agent) as anonymous:
         with pytest.raises(BadRequest, match="UUID"):
-            nobody.acl.bootstrap("guessable")
-        assert nobody.acl.bootstrap(FIRST)["SecretID"] == FIRST
+            anonymous.acl.bootstrap("guessable")
+        assert anonymous.acl.bootstrap(FIRST)["SecretID"] == FIRST
     with client_of(agent, token=FIRST) as client:
         yield client
 
@@ -66,7 +66,7 @@ def registers(client, token: dict, *names: str) -> list[str]:
     return [name for name in names if allowed(register, name, token=token["SecretID"])]
 
 
-def test_the_first_token_is_made_once(client):
+def test_acl_bootstrap_succeeds_once(client):
     assert client.acl.token.read_self()["Policies"][0]["Name"] == "global-management"
     with pytest.raises(ACLPermissionDenied, match="no longer allowed"):
         client.acl.bootstrap()
@@ -103,7 +103,7 @@ def test_a_token_is_read_replaced_cloned_and_deleted(client):
     assert registers(client, clone, "cart", "db") == ["cart"]
 
 
-def test_tokens_are_listed_by_the_service_they_stand_for(client):
+def test_tokens_are_listed_by_service_identity(client):
     made = [
         client.acl.token.create(service_identities=[{"ServiceName": "shop"}]),
         client.acl.token.create(templated_policies=[{"builtin/service": {"Name": "shop"}}]),
@@ -113,7 +113,7 @@ def test_tokens_are_listed_by_the_service_they_stand_for(client):
     assert {token["AccessorID"] for token in listed} == {token["AccessorID"] for token in made}
 
 
-def test_a_role_grants_what_it_has_now(client):
+def test_a_role_grants_its_current_policies(client):
     role = client.acl.role.create("ci", service_identities=[{"ServiceName": "old"}])
     token = client.acl.token.create(roles_name=["ci"])
     assert client.acl.role.read(role["ID"]) == client.acl.role.read_by_name("ci") == role
@@ -128,7 +128,7 @@ def test_a_role_grants_what_it_has_now(client):
     assert registers(client, token, "old", "new") == []
 
 
-def test_templated_policies_are_shown_to_who_may_read_acls(client):
+def test_templated_policies_require_acl_read(client):
     listed = client.acl.templated_policy.list()
     assert client.acl.templated_policy.read("builtin/node") == listed["builtin/node"]
     shown = client.acl.templated_policy.preview("builtin/node", {"Name": "n7"})
@@ -178,8 +178,8 @@ def test_the_tokens_of_the_agent_are_set(agent, client):
     (kept,) = agent.data_dir.glob("*tokens*")
     assert all(secret.encode() in kept.read_bytes() for secret in secrets)
     assert client.agent.metrics(token=secrets[3])["Gauges"]
-    with client_of(agent) as nobody:
+    with client_of(agent) as anonymous:
         assert client.agent.token.set_default(FIRST)
-        assert allowed(nobody.kv.put, "open", "x")
+        assert allowed(anonymous.kv.put, "open", "x")
         assert client.agent.token.set("default", "")
-        assert not allowed(nobody.kv.put, "open", "x")
+        assert not allowed(anonymous.kv.put, "open", "x")

@@ -16,7 +16,7 @@ from acceptance.processes import MESH
 from acceptance.py_consul import client_of
 
 OLD, NEW = (b64encode(bytes([number]) * 32).decode() for number in (1, 2))
-PLACE = {"Vec": [0.25] * 8, "Error": 1.5, "Adjustment": 0, "Height": 0.5}
+COORDINATE = {"Vec": [0.25] * 8, "Error": 1.5, "Adjustment": 0, "Height": 0.5}
 SETTINGS = [
     f"-encrypt={OLD}",
     '-hcl=autopilot { server_stabilization_time = "1ms" }',
@@ -42,7 +42,7 @@ def placed(agent):
     """Coordinates are written every five seconds; the other tests run meanwhile."""
     with client_of(agent) as client:
         client.catalog.register("far", "192.0.2.9")
-        assert client.coordinate.update("far", PLACE)
+        assert client.coordinate.update("far", COORDINATE)
 
 
 @pytest.fixture
@@ -84,7 +84,7 @@ def test_each_kind_of_check_is_run(agent, client):
     assert all(client.agent.check.deregister(name) for name in checks)
 
 
-def test_a_docker_check_wants_the_arguments_that_the_library_leaves_out(client):
+def test_a_docker_check_requires_arguments_that_py_consul_omits(client):
     check = consul.Check.docker("f972c95ebf0e", "/bin/sh", "true", "1h")
     with pytest.raises(ConsulException, match='unknown field "script"'):  # as Consul says
         client.agent.check.register("docker", check=check)
@@ -108,7 +108,7 @@ def test_usage_counts_nodes_and_services(client):
 
 def test_a_key_is_installed_used_and_the_old_one_removed(client):
     def keys():
-        return {key for ring in client.operator.keyring_list() for key in ring["Keys"]}
+        return {key for keyring in client.operator.keyring_list() for key in keyring["Keys"]}
 
     assert client.operator.keyring_install(NEW)
     assert keys() == {OLD, NEW}
@@ -142,8 +142,8 @@ def test_an_intention_decides_for_the_identity_in_a_leaf(agent, client):
 
     def verdicts():
         asked = json.dumps({"Target": "db", "ClientCertURI": leaf["ServiceURI"]})
-        judged = agent.request("POST", "/v1/agent/connect/authorize", asked).json()
-        return [judged["Authorized"], client.connect.intentions.check("web", "db")]
+        decision = agent.request("POST", "/v1/agent/connect/authorize", asked).json()
+        return [decision["Authorized"], client.connect.intentions.check("web", "db")]
 
     assert client.connect.intentions.upsert("web", "db", action="deny", description="no")
     intention = client.connect.intentions.read("web", "db")
@@ -172,7 +172,7 @@ def test_sidecars_and_gateways_are_found_by_the_service_behind_them(client):
     assert (link["Service"]["Name"], link["Port"]) == ("cart", 8888)
 
 
-def test_the_authority_gets_other_settings(client):
+def test_the_ca_configuration_is_updated(client):
     settings = client.connect.ca.configuration()
     assert client.connect.ca.update_configuration(
         settings["Provider"], {**settings["Config"], "LeafCertTTL": "48h"}
@@ -180,7 +180,7 @@ def test_the_authority_gets_other_settings(client):
     assert client.connect.ca.configuration()["Config"]["LeafCertTTL"].startswith("48h")
 
 
-def test_autopilot_is_changed_by_who_knows_its_index(client):
+def test_autopilot_configuration_is_updated_with_cas(client):
     index = client.operator.autopilot_configuration()["ModifyIndex"]
     change = {"max_trailing_logs": 99, "last_contact_threshold": "1s"}
     assert client.operator.update_autopilot_configuration(cas=index + 1, **change) is False
@@ -192,12 +192,12 @@ def test_autopilot_is_changed_by_who_knows_its_index(client):
 def test_a_coordinate_is_read_back(client):
     wait_for("written", lambda: client.coordinate.node("far")[1], seconds=10)
     (row,) = client.coordinate.node("far")[1]
-    assert row["Coord"] == PLACE
+    assert row["Coord"] == COORDINATE
     assert row in client.coordinate.nodes()[1]
     assert [each["Datacenter"] for each in client.coordinate.datacenters()] == ["dc1"]
 
 
-def test_a_server_joins_takes_the_lead_leaves_and_is_forgotten(agent, client, tmp_path):
+def test_a_server_joins_becomes_leader_leaves_and_is_removed(agent, client, tmp_path):
     def servers():
         return {each["Node"]: each for each in client.operator.raft_config()["Servers"]}
 
@@ -252,7 +252,7 @@ def test_the_log_is_followed(agent, client):
     assert json.loads(log.result())["@message"]
 
 
-def test_a_snapshot_brings_back_what_was(client):
+def test_a_snapshot_restores_the_saved_state(client):
     client.kv.put("kept", "then")
     saved = client.snapshot.save()
     client.kv.put("kept", "now")

@@ -27,12 +27,12 @@ def methods(part: object, path: str) -> Iterator[str]:
 
 def test_every_public_method_is_called_by_some_test():
     with consul.Consul() as client:
-        wanted = {*methods(client, ""), *methods(consul.Check, "Check.")}
+        expected = {*methods(client, ""), *methods(consul.Check, "Check.")}
     called = {
         WHOSE.sub("", ast.unparse(node.func))
         for file in Path(__file__).parent.glob("test_py_consul*.py")
         for node in ast.walk(ast.parse(file.read_text()))
         if isinstance(node, ast.Call)
     }
-    assert {"kv.get", "agent.connect.ca.leaf", "acl.role.read", "Check.ttl"} <= wanted
-    assert wanted - called == set()
+    assert {"kv.get", "agent.connect.ca.leaf", "acl.role.read", "Check.ttl"} <= expected
+    assert expected - called == set()

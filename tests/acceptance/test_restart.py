@@ -86,9 +86,9 @@ def test_state_files_are_for_their_owner_only(make_agent):
     agent.put("/v1/kv/private", "secret")
     agent.stop()
     files = [path for path in agent.data_dir.rglob("*") if path.is_file()]
-    telling = [path for path in files if words(path.read_bytes())]
-    assert len(telling) >= 2, "the log and the service file"
-    for path in telling:
+    with_content = [path for path in files if words(path.read_bytes())]
+    assert len(with_content) >= 2, "the log and the service file"
+    for path in with_content:
         assert stat.S_IMODE(path.stat().st_mode) & 0o077 == 0, path
 
 

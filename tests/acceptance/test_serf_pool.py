@@ -6,7 +6,7 @@ import socket
 
 import pytest
 from support.polling import eventually
-from support.serf_cluster import KEY, PATIENCE, MixedSerfPool, all_acknowledge
+from support.serf_cluster import KEY, TIMEOUT, MixedSerfPool, all_acknowledge
 
 from lictor.registry.membership.events import UserEvent
 from lictor.registry.membership.messages import Suspect, encode
@@ -51,16 +51,17 @@ async def lifecycle(cluster):
                 {(event.name, event.payload) for event in events if isinstance(event, UserEvent)}
                 == {("theirs", b"payload"), ("ours", b"payload")}
             ),
-            within=PATIENCE,
+            within=TIMEOUT,
         )
     for agent in cluster.serfs:
         await eventually(
-            lambda agent=agent: sorted(agent.heard()) == ["ours", "theirs"], within=PATIENCE
+            lambda agent=agent: sorted(agent.received_events()) == ["ours", "theirs"],
+            within=TIMEOUT,
         )
 
     # queries, both ways
-    await eventually(lambda: all_acknowledge(s1), within=PATIENCE)
-    await eventually(lambda: all_acknowledge_ours(l2), within=PATIENCE)
+    await eventually(lambda: all_acknowledge(s1), within=TIMEOUT)
+    await eventually(lambda: all_acknowledge_ours(l2), within=TIMEOUT)
 
     # tags, both ways
     l0.set_tags({"who": "changed"})
@@ -84,14 +85,14 @@ async def lifecycle(cluster):
             l0._serf.swim.peers.by_name[name].incarnation > incarnation
             for name, incarnation in before.items()
         ),
-        within=PATIENCE,
+        within=TIMEOUT,
     )
     await cluster.agree(expected)
 
     # distances, seen from both sides
     # The first estimate is of one probe, which a busy machine may have delayed.
-    await eventually(lambda: 0 < (l0.rtt("s1") or 0) < 0.1, within=PATIENCE)
-    await eventually(lambda: has_rtt(s1, "l0"), within=PATIENCE)
+    await eventually(lambda: 0 < (l0.rtt("s1") or 0) < 0.1, within=TIMEOUT)
+    await eventually(lambda: has_rtt(s1, "l0"), within=TIMEOUT)
 
     # leaving, both ways
     await l2.leave()
@@ -135,12 +136,12 @@ async def key_rotation(cluster):
     s0 = cluster.serfs[0]
     pool = cluster.pools[0]
     for step in (pool.install_key, pool.use_key):
-        await eventually(lambda step=step: succeeds(step, NEW_KEY), within=PATIENCE)
+        await eventually(lambda step=step: succeeds(step, NEW_KEY), within=TIMEOUT)
     text = base64.b64encode(KEY).decode()
-    await eventually(lambda: removes_key(s0, text), within=PATIENCE)
-    await eventually(lambda: succeeds(pool.list_keys), within=PATIENCE)
+    await eventually(lambda: removes_key(s0, text), within=TIMEOUT)
+    await eventually(lambda: succeeds(pool.list_keys), within=TIMEOUT)
     report = await pool.list_keys()
     assert set(report.keys) == {base64.b64encode(NEW_KEY).decode()}
     assert all(each._keyring.keys == (NEW_KEY,) for each in cluster.pools)
     pool.user_event("after")
-    await eventually(lambda: "after" in s0.heard(), within=PATIENCE)
+    await eventually(lambda: "after" in s0.received_events(), within=TIMEOUT)

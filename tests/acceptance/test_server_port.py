@@ -173,7 +173,7 @@ def test_unauthenticated_peers_leak_no_resources(tmp_path: Path, key: str) -> No
 
         stop = threading.Event()
         answered: list[float] = []
-        client = threading.Thread(target=keep_asking, args=(agent, stop, answered))
+        client = threading.Thread(target=poll_agent, args=(agent, stop, answered))
         client.start()
         for number in range(IDLE):  # thousands of idle ones, silent and half-spoken
             clients.stay((b"", b"\x00", b"LR", b"\x16", HANDSHAKE)[number % 5])
@@ -197,8 +197,8 @@ def test_unauthenticated_peers_leak_no_resources(tmp_path: Path, key: str) -> No
         wait_until_gone(agent, before[0], seconds=20.0)
         assert agent.resident_bytes() - before[1] < GROWTH
         counts = refused(agent)
-        wanted = {"crowded", "silent", "malformed", "tls", "cluster", "key" if key else "version"}
-        assert {reason for reason, count in counts.items() if count} >= wanted, counts
+        expected = {"crowded", "silent", "malformed", "tls", "cluster", "key" if key else "version"}
+        assert {reason for reason, count in counts.items() if count} >= expected, counts
         assert agent.log_path.stat().st_size - log_before < 40_000, agent.log()
         assert len(answered) > 20
         assert sorted(answered)[len(answered) // 2] < 0.5
@@ -217,7 +217,7 @@ def drip(clients: RawClients) -> None:
             continue  # sent away
 
 
-def keep_asking(agent: Agent, stop: threading.Event, answered: list[float]) -> None:
+def poll_agent(agent: Agent, stop: threading.Event, answered: list[float]) -> None:
     """An honest client meanwhile: each write is answered."""
     number = 0
     while not stop.is_set() and number < 10_000:
@@ -228,7 +228,10 @@ def keep_asking(agent: Agent, stop: threading.Event, answered: list[float]) -> N
         time.sleep(0.02)
 
 
-def wait_until_gone(agent: Agent, wanted: int, *, seconds: float) -> None:
+def wait_until_gone(agent: Agent, expected: int, *, seconds: float) -> None:
     wait_for(
-        f"{wanted} descriptors", lambda: descriptors(agent) <= wanted, seconds=seconds, interval=0.2
+        f"{expected} descriptors",
+        lambda: descriptors(agent) <= expected,
+        seconds=seconds,
+        interval=0.2,
     )

@@ -81,7 +81,7 @@ def shown(agent: Agent) -> dict[str, Any]:
 def test_a_cluster_that_was_lost_comes_back_as_it_was_saved(start_cluster, tmp_path):
     old = start_cluster(3)
     fill(old.servers[0])
-    wanted = shown(old.leader())
+    expected = shown(old.leader())
     follower = old.followers()[0]
     file = tmp_path / "backup.snap"
     assert "Saved and verified snapshot to index" in lictor(follower, "snapshot", "save", str(file))
@@ -98,7 +98,7 @@ def test_a_cluster_that_was_lost_comes_back_as_it_was_saved(start_cluster, tmp_p
     for server in new.servers:
         answer = server.request("GET", "/v1/kv/of-the-new-one?consistent")
         assert answer.status == 404
-        assert shown(server) == wanted
+        assert shown(server) == expected
 
     def servers_are_registered() -> bool:
         found = {row["Node"] for row in new.servers[0].get("/v1/catalog/service/consul")}
@@ -204,7 +204,7 @@ def test_a_leader_saves_by_its_schedule_and_a_snapshot_agent_by_its_own(make_age
         assert saver.wait(timeout=20) == 0
 
 
-def test_a_torn_snapshot_file_is_passed_over_and_nothing_is_lost(make_agent):
+def test_a_torn_snapshot_file_is_skipped_without_data_loss(make_agent):
     agent = make_agent(
         "torn",
         arguments=("-hcl=raft_snapshot_threshold = 100", "-hcl=raft_trailing_logs = 10"),
@@ -355,13 +355,13 @@ def rules_shown(agent: Agent) -> dict[str, Any]:
 def test_a_snapshot_of_a_real_consul_is_restored(lictor_agent, consul_agent):
     fill_more(consul_agent)
     rule(consul_agent)
-    wanted = shown(consul_agent) | rules_shown(consul_agent)
+    expected = shown(consul_agent) | rules_shown(consul_agent)
     archive = consul_agent.request("GET", "/v1/snapshot").body
     answer = lictor_agent.request("PUT", "/v1/snapshot", archive)
     assert (answer.status, answer.text) == (200, "")
     assert "x-lictor-left-out" not in answer.headers
     found = shown(lictor_agent) | rules_shown(lictor_agent)
-    for name, value in wanted.items():
+    for name, value in expected.items():
         assert without_hashes(found[name]) == without_hashes(value)
 
 

@@ -38,7 +38,7 @@ APPLICATION = 4242
 """A user ID."""
 
 
-class Greeter(BaseRequestHandler):
+class BannerHandler(BaseRequestHandler):
     """Speaks first: says its port, and whether the connection came from its own host."""
 
     def handle(self):
@@ -59,20 +59,20 @@ class Listener(BaseRequestHandler):
         self.request.sendall(self.request.getsockname()[0].removeprefix("::ffff:").encode())
 
 
-def serve(stack, port, handler=Greeter):
+def serve(stack, port, handler=BannerHandler):
     server = stack.enter_context(Server(("::", port), handler))
     Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
     stack.callback(server.shutdown)
 
 
-def greeting(host, port, *pieces):
+def read_banner(host, port, *chunks):
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as connected:
             connected.settimeout(1)
             connected.connect((host, port))
-            for at, piece in enumerate(pieces):
+            for at, chunk in enumerate(chunks):
                 time.sleep(0.05 * at)  # so that it arrives by itself
-                connected.sendall(piece)
+                connected.sendall(chunk)
             return connected.recv(1000).decode()
     except TimeoutError:
         return "silence"
@@ -147,7 +147,7 @@ def mesh(request, tmp_path_factory):
         )  # fmt: skip
 
         def call(host, port, uid=APPLICATION):
-            return front.as_user(uid, greeting, host, port)
+            return front.as_user(uid, read_banner, host, port)
 
         def until(expected, host, port, uid=APPLICATION):
             wait_for(f"{expected!r} from {host}", lambda: call(host, port, uid) == expected)
@@ -176,7 +176,7 @@ def test_a_manual_virtual_address_is_mapped_until_it_is_withdrawn(mesh):
         mesh.until(expected, OUTSIDE, OUTSIDE_PORT)
 
 
-def test_running_it_again_replaces_the_rules_and_exposed_ports_are_left_out(mesh):
+def test_a_second_redirect_replaces_the_rules_and_excludes_exposed_ports(mesh):
     rules = mesh.front.run("iptables -t nat -S")
     assert rules.count("-A PREROUTING") == 1
     assert "--to-ports 1\n" not in rules
@@ -195,7 +195,7 @@ def test_other_addresses_pass_through_unless_only_the_mesh_is_allowed(mesh):
     mesh.write("mesh", "mesh")
 
 
-def test_an_instance_is_dialed_by_its_address_only_if_it_says_so(mesh):
+def test_an_instance_is_dialed_directly_only_if_configured(mesh):
     mesh.write("service-defaults", "api", TransparentProxy={"DialedDirectly": True})
     mesh.until("8080 sidecar", BACK, API_PORT)
     mesh.write("service-defaults", "api")
@@ -235,12 +235,12 @@ def test_external_destinations_go_through_the_terminating_gateway(mesh, tmp_path
     """Nothing is passed through, and host names are dialed at an address without a server."""
     tls, http, unused = 9443, 9080, "10.99.0.77"
 
-    def says(host, port, *pieces):
-        return mesh.front.as_user(APPLICATION, greeting, host, port, *pieces)
+    def reply_to(host, port, *chunks):
+        return mesh.front.as_user(APPLICATION, read_banner, host, port, *chunks)
 
     def get(host, path="/"):
         request = f"GET {path} HTTP/1.1\r\nHo", f"st: {host}:{http}\r\n\r\n"
-        return says(unused, http, *(each.encode() for each in request))
+        return reply_to(unused, http, *(each.encode() for each in request))
 
     def destination(name, protocol, port, *addresses):
         where = {"Addresses": addresses, "Port": port}
@@ -265,22 +265,22 @@ def test_external_destinations_go_through_the_terminating_gateway(mesh, tmp_path
         mesh.back(gateway.start)
 
         hello, other = client_hello("localhost"), client_hello("other.test")
-        wait_for("an IP address", lambda: says(OUTSIDE, tls, hello) == OUTSIDE, seconds=30)
-        wait_for("an IPv6 address", lambda: says(BACK6, tls, hello) == BACK6)
-        wait_for("an SNI", lambda: says(unused, tls, hello[:20], hello[20:]) == "127.0.0.1")
+        wait_for("an IP address", lambda: reply_to(OUTSIDE, tls, hello) == OUTSIDE, seconds=30)
+        wait_for("an IPv6 address", lambda: reply_to(BACK6, tls, hello) == BACK6)
+        wait_for("an SNI", lambda: reply_to(unused, tls, hello[:20], hello[20:]) == "127.0.0.1")
         wait_for("a Host", lambda: get("localhost").startswith("HTTP/1.1 200"))
-        assert says(unused, tls, other) == ""
+        assert reply_to(unused, tls, other) == ""
         assert not get("other.test").startswith("HTTP/1.1 200")
-        assert says(OUTSIDE, OUTSIDE_PORT) == ""
-        assert says(mesh.api, tls, hello).startswith("8080 ")
+        assert reply_to(OUTSIDE, OUTSIDE_PORT) == ""
+        assert reply_to(mesh.api, tls, hello).startswith("8080 ")
 
         rules = [{"Action": "deny", "HTTP": {"PathExact": "/"}}]
         mesh.write("service-intentions", "site", Sources=[{"Name": "web", "Permissions": rules}])
         wait_for("the permissions", lambda: get("localhost").startswith("HTTP/1.1 403"))
         assert get("localhost", "/open").startswith("HTTP/1.1 200")
         mesh.back(intend, mesh.agent, "web", "db", "deny")
-        wait_for("the denial", lambda: says(OUTSIDE, tls, other) == "")
+        wait_for("the denial", lambda: reply_to(OUTSIDE, tls, other) == "")
 
         mesh.write("mesh", "mesh")
-        wait_for("passthrough", lambda: says(BACK, tls, other) == BACK)
-        assert says(BACK, tls, hello) == "127.0.0.1"
+        wait_for("passthrough", lambda: reply_to(BACK, tls, other) == BACK)
+        assert reply_to(BACK, tls, hello) == "127.0.0.1"

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def heard() -> Iterator[tuple[str, list[list[object]]]]:
+def handler_inputs() -> Iterator[tuple[str, list[list[object]]]]:
     """Where to send news, and what has come."""
     news: list[list[object]] = []
 
@@ -99,9 +99,9 @@ def lived(agent: Agent, url: str, news: list[list[object]], log: Path) -> list[o
 
 @pytest.mark.needs_consul
 def test_watch_handlers_get_the_same_input_as_with_consul(
-    heard: tuple[str, list[list[object]]], tmp_path: Path
+    handler_inputs: tuple[str, list[list[object]]], tmp_path: Path
 ) -> None:
-    url, news = heard
+    url, news = handler_inputs
     notifications = []
     for make in (processes.consul, processes.lictor):
         agent = make(tmp_path / make.__name__, name=OWN_NODE)

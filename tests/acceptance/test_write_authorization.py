@@ -91,13 +91,13 @@ def test_a_deny_covers_every_letter_case(client):
         assert call(client, secret, path, body).status == 403
 
 
-def test_a_team_finds_its_folder_from_the_root(client):
+def test_a_team_token_can_list_its_folder_from_the_root(client):
     secret = token(client, "pay", 'key_prefix "teams/pay/" { policy = "write" }')
     assert call(client, secret, "/v1/kv/teams/pay/x", 1).status == 200
     assert read(client, "/v1/kv/?keys&separator=/", secret) == ["teams/"]
 
 
-def test_a_service_takes_neither_the_proxy_id_nor_the_room_of_another(client):
+def test_a_service_cannot_take_the_proxy_id_or_quota_of_another(client):
     def report(service, secret, destinations):
         edges = [
             {"Source": service, "Destination": each, "Direction": "outbound", "Protocol": "tcp"}

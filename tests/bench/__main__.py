@@ -82,9 +82,9 @@ def measure_alternating(agents: dict[str, Agent], row: Row, plan: Plan) -> dict[
         for side, agent in agents.items():
             with alone(agent, agents.values()):
                 measure(agent, row, plan, seconds=plan.warm_up)
-                began = agent.processor_time()
+                began = agent.cpu_time()
                 run = measure(agent, row, plan, seconds=plan.seconds)
-                spent = agent.processor_time() - began
+                spent = agent.cpu_time() - began
                 cost = spent / (run.rate * plan.seconds) if run.rate else 0.0
                 runs[side].append(msgspec.structs.replace(run, cost=cost))
         if row.ceiling and plan.external_tools:
@@ -201,7 +201,7 @@ def main(arguments: list[str]) -> int:
         external_tools=external,
     )
     rows = [row for row in ROWS if options.only.lower() in row.name.lower()]
-    if not rows and not scale.wanted(options.only):
+    if not rows and not scale.selected(options.only):
         print(f"bench: no row's name contains {options.only!r}", file=sys.stderr)
         return 1
     # in the repository, so that fsync meets a disk also where /tmp is memory

@@ -143,7 +143,7 @@ class Probe(HTTPLoad):
         asyncio.get_running_loop().call_later(0.005, super().ask)
 
 
-def lateness(agent: Agent) -> dict[float, float]:
+def event_loop_lag(agent: Agent) -> dict[float, float]:
     """How many ticks of ours came later than each bound, in seconds."""
     answer = agent.request("GET", "/v1/agent/metrics?format=prometheus")
     if answer.status != 200:
@@ -212,12 +212,12 @@ def measure(agents: dict[str, Agent], keys: int) -> list[Line]:
         note("fill", side, asyncio.run(fill(agent.ports.http, keys)))
         time.sleep(5.0)
         note("memory per key", side, (agent.resident_bytes() - idle) / keys)
-        before = lateness(agent) if side == "lictor" else {}
+        before = event_loop_lag(agent) if side == "lictor" else {}
         took, seen = asyncio.run(watched(agent, lambda agent=agent: save(agent)))
         note("snapshot over HTTP", side, took)
         note("a read meanwhile, p99", side, seen.p99 * 1e3)
         if side == "lictor":
-            note("longest stall of the loop, at most", side, latest(before, lateness(agent)))
+            note("longest stall of the loop, at most", side, latest(before, event_loop_lag(agent)))
         for name, path in (
             ("list a folder of 1000, anew", "/v1/kv/big/{:04d}/?keys"),
             ("read a folder of 1000, anew", "/v1/kv/big/{:04d}/?recurse"),

@@ -43,9 +43,9 @@ SHARE = 0.8
 WINDOW = 0.25
 """Seconds over which a rate is taken."""
 
-PATIENCE = 180.0
+TIMEOUT = 180.0
 
-LEAST = 2.0
+MIN_DURATION = 2.0
 """Seconds for which the rate is taken at least, from the follower's first answer on."""
 
 
@@ -148,7 +148,7 @@ class Writers:
         """Of each window, until so many writes were made in all."""
         rates: list[float] = []
         while self.written < written:
-            if len(rates) * WINDOW > PATIENCE:
+            if len(rates) * WINDOW > TIMEOUT:
                 raise ProcessFailed("the writes do not get on")
             rates.append(await self.rate(WINDOW))
         return rates
@@ -188,14 +188,14 @@ async def run(
     booting: list[float] = []
     rates: list[float] = []
     seconds = 0.0
-    while not seconds or len(rates) * WINDOW < LEAST:
+    while not seconds or len(rates) * WINDOW < MIN_DURATION:
         goal = await loop.run_in_executor(None, applied, leader)
         rate = await writers.rate(WINDOW)
         has = await loop.run_in_executor(None, applied, follower)
         (rates if has >= 0 else booting).append(rate)
         if has >= goal and not seconds:
             seconds = time.perf_counter() - began
-        if time.perf_counter() - began > PATIENCE:
+        if time.perf_counter() - began > TIMEOUT:
             raise ProcessFailed("the follower does not catch up")
     if errors := await writers.end():
         message = f"{errors} writes failed"

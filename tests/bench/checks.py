@@ -65,7 +65,7 @@ class Outcome(msgspec.Struct):
     """Of a core."""
 
 
-async def lateness(seconds: float) -> tuple[list[float], list[float]]:
+async def event_loop_lag(seconds: float) -> tuple[list[float], list[float]]:
     """How late the loop was, and how long it worked before each look; both ascending.
 
     On a machine that is busy with other things the loop is late although it does little: what it
@@ -110,7 +110,7 @@ async def measure(count: int, interval: float, seconds: float, web: int, tcp: in
             )
         await asyncio.sleep(1.5 * interval)
         cpu = time.process_time()
-        late, worked = await lateness(seconds)
+        late, worked = await event_loop_lag(seconds)
         cpu = (time.process_time() - cpu) / seconds
         passing = sum(each.status == "passing" for each in agent.host.checks().values())
     finally:

@@ -82,9 +82,9 @@ class Deployment:
         self.client.kill()
         self.server.kill()
 
-    def processor_time(self) -> float:
+    def cpu_time(self) -> float:
         """Seconds, of both agents."""
-        return self.server.processor_time() + self.client.processor_time()
+        return self.server.cpu_time() + self.client.cpu_time()
 
     def resident_bytes(self) -> int:
         """Of both agents."""
@@ -134,8 +134,8 @@ class Deployment:
     def _instances(self) -> Iterator[tuple[str, str]]:
         """Each instance as its node and its service. ``svc-n`` has one on ``node-n``."""
         for number in range(self.services):
-            for place in range(INSTANCES):
-                yield f"node-{(number + place) % self.services}", f"svc-{number}"
+            for position in range(INSTANCES):
+                yield f"node-{(number + position) % self.services}", f"svc-{number}"
 
     def _services(self) -> Iterator[object]:
         for node, name in self._instances():

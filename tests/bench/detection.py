@@ -24,7 +24,7 @@ from support.polling import attempts
 
 SIDES: dict[str, Callable[..., Agent]] = {"lictor": processes.lictor, "consul": processes.consul}
 
-PATIENCE = 150.0
+TIMEOUT = 150.0
 """Seconds that each step may take; an unconfirmed suspicion of a hundred members lasts 48."""
 
 AT_ONCE = 10
@@ -75,7 +75,7 @@ def revive(agents: list[Agent]) -> None:
 def wait(what: str, holds: Callable[[], bool]) -> float:
     """Seconds until ``holds``."""
     began = time.monotonic()
-    for _ in attempts(what, seconds=PATIENCE, interval=0.1):
+    for _ in attempts(what, seconds=TIMEOUT, interval=0.1):
         if holds():
             return time.monotonic() - began
     raise AssertionError("unreachable")

@@ -40,7 +40,7 @@ WRITERS = 100
 TICK = 0.01
 """Seconds between two handfuls of writes."""
 
-KEPT = 0.8
+MIN_RATE_SHARE = 0.8
 """The part of its rate that DNS must keep meanwhile."""
 
 BRIEF = 1.0
@@ -120,17 +120,17 @@ def write(port: int, seconds: float) -> float:
 def measure(agent: Agent, question: Question, pool: ProcessPoolExecutor, seconds: float) -> Round:
     """One round of one side."""
 
-    def perf(length: float, most: float | None = None) -> Measured:
+    def perf(length: float, max_rate: float | None = None) -> Measured:
         return tools.dnsperf(
-            agent.ports.dns, question.lines, window=WINDOW, seconds=length, most=most
+            agent.ports.dns, question.lines, window=WINDOW, seconds=length, max_rate=max_rate
         )
 
     def answers() -> int:
         return tools.dnsperf_answers(agent.ports.dns, question.lines, window=WINDOW, seconds=BRIEF)
 
-    before = agent.processor_time()
+    before = agent.cpu_time()
     count = answers()
-    cpu = (agent.processor_time() - before) / max(count, 1)
+    cpu = (agent.cpu_time() - before) / max(count, 1)
     top = perf(seconds)
     held = perf(seconds, HELD * top.rate)
     shares, written = [], []
@@ -165,7 +165,7 @@ def cells(question: Question, side: str, rounds: dict[str, list[Round]]) -> list
                 "rate": top.rate >= question.target * theirs.rate,
                 "p99": top.p99 < theirs.p99,
                 "lost": not held.errors,
-                "writes": share >= KEPT and written >= 0.9 * WRITES,
+                "writes": share >= MIN_RATE_SHARE and written >= 0.9 * WRITES,
             }.items()
             if not holds
         ]

@@ -99,7 +99,7 @@ async def until(server: Agent, path: str, holds, *, seconds: float) -> float:
 
 
 async def measure(
-    server: Agent, agents: int, services: int, ended: int, idle: float, patience: float = 120.0
+    server: Agent, agents: int, services: int, ended: int, idle: float, timeout: float = 120.0
 ) -> Outcome:
     """One run."""
     before = resident()
@@ -124,7 +124,7 @@ async def measure(
             server,
             f"/v1/catalog/service/s{services - 1}",
             lambda found: len(found) == agents,
-            seconds=patience,
+            seconds=timeout,
         )
         for number in range(services):
             found = await asyncio.to_thread(server.get, f"/v1/catalog/service/s{number}")
@@ -144,9 +144,9 @@ async def measure(
             return len({each["Node"] for each in found} & set(victims))
 
         path = "/v1/health/state/critical"
-        await until(server, path, lambda found: failed(found) > 0, seconds=patience)
+        await until(server, path, lambda found: failed(found) > 0, seconds=timeout)
         first = time.perf_counter() - gone
-        await until(server, path, lambda found: failed(found) == ended, seconds=patience)
+        await until(server, path, lambda found: failed(found) == ended, seconds=timeout)
         everything = time.perf_counter() - gone
     return Outcome(agents, services, complete, per_agent, cpu, ended, first, everything)
 

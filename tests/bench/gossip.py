@@ -71,7 +71,7 @@ def simulate(members: int, failures: int, loss: float, duration: float, seed: in
     if missed:
         raise SystemExit(f"not seen by everybody: {sorted(missed)}")
     config = pool.config
-    least = suspicion.shortest(config.suspicion_mult, members, config.probe_interval)
+    minimum = suspicion.shortest(config.suspicion_mult, members, config.probe_interval)
     return Outcome(
         members=members,
         loss=loss,
@@ -83,7 +83,7 @@ def simulate(members: int, failures: int, loss: float, duration: float, seed: in
         detections=sorted(each for times in known.values() for each in times),
         packets=pool.packets,
         cpu=time.process_time() - began,
-        bound=PROBE_CYCLES + least * config.suspicion_max_timeout_mult,
+        bound=PROBE_CYCLES + minimum * config.suspicion_max_timeout_mult,
     )
 
 

@@ -23,7 +23,7 @@ from acceptance.processes import Agent
 from bench.clusters import Agents, measure, write
 
 OFF = "-hcl=history { enabled = false }"
-KEPT_RATE = 0.85
+MIN_RATE_SHARE = 0.85
 PAST_COST = 3.0
 MIB = 1 << 20
 BOUND = 48 * MIB
@@ -63,7 +63,7 @@ def write_rate(directory: Path, *, rounds: int, seconds: float, fill: float) -> 
     on, off = found["on"].rate, found["off"].rate
     yield (
         f"3 servers, 32 clients: {on:,.0f} writes/s, {off:,.0f} without: {on / off:.0%}",
-        on >= KEPT_RATE * off,
+        on >= MIN_RATE_SHARE * off,
     )
 
 

@@ -131,7 +131,7 @@ def measure(request: Request, cluster: ProcessCluster, client: Agent) -> stalls.
         probes = [stack.enter_context(closing(Probe(each))) for each in watched]
         for probe in probes:
             probe.take()
-        before = stalls.processor_time(stalls.pid_of(leader))
+        before = stalls.cpu_time(stalls.pid_of(leader))
         with ThreadPoolExecutor() as pool:
             writer = pool.submit(write_until, leader, over) if request.method == "GET" else None
             try:
@@ -143,7 +143,7 @@ def measure(request: Request, cluster: ProcessCluster, client: Agent) -> stalls.
             if writer is not None:
                 writer.result()
         write(leader)  # it drops the answer: freeing that counts, too
-        seconds = stalls.processor_time(stalls.pid_of(leader)) - before
+        seconds = stalls.cpu_time(stalls.pid_of(leader)) - before
         wait, busy = map(max, zip(*(probe.take() for probe in probes), strict=True))
     wait_for_token(client)
     problem = "" if response.status == request.status else f"status {response.status}"

@@ -165,9 +165,9 @@ def run(side: Deployment, traffic: Traffic, seconds: float) -> Measured:
     """One run, with the processor time of each request."""
     if traffic.via == "command":
         return over_command(side, seconds)
-    began = side.processor_time()
+    began = side.cpu_time()
     done = over_dns(side, seconds) if traffic.via == "dns" else over_http(side, traffic, seconds)
-    cost = (side.processor_time() - began) / (done.rate * seconds) if done.rate else 0.0
+    cost = (side.cpu_time() - began) / (done.rate * seconds) if done.rate else 0.0
     return msgspec.structs.replace(done, cost=cost)
 
 
@@ -266,8 +266,8 @@ def main(arguments: list[str]) -> int:
         plan = {"rounds": rounds, "seconds": seconds, "warm_up": warm_up}
         try:
             with deployed(commands, scale) as sides:
-                wanted = rows if scale == 1 else [row._replace(target=None) for row in rows]
-                lines = [measure(sides, row, **plan) for row in wanted]
+                selected = rows if scale == 1 else [row._replace(target=None) for row in rows]
+                lines = [measure(sides, row, **plan) for row in selected]
                 lines += [] if options.only else memory(sides, seconds)
         except (ProcessFailed, TimeoutError, tools.ToolFailed) as error:
             print(f"bench.production: {error}", file=sys.stderr)

@@ -21,7 +21,7 @@ from pathlib import Path
 from acceptance import processes
 from acceptance.agent_pair import has_root
 from acceptance.processes import Agent, free_port
-from acceptance.sidecars import PATIENCE, Sidecar, application, register
+from acceptance.sidecars import TIMEOUT, Sidecar, application, register
 from support.polling import wait_for
 
 MEAN = 0.02
@@ -89,7 +89,7 @@ class Replicated:
 
     def _ask(self, until: float) -> list[tuple[str, float]]:
         answers = []
-        with closing(HTTPConnection("127.0.0.1", self.port, timeout=PATIENCE)) as connection:
+        with closing(HTTPConnection("127.0.0.1", self.port, timeout=TIMEOUT)) as connection:
             while (began := time.perf_counter()) < until:
                 connection.request("GET", "/")
                 answer = connection.getresponse()
@@ -106,7 +106,7 @@ def behind_sidecars() -> Iterator[Replicated]:
         agent = processes.lictor(directory, arguments=["-hcl=connect { enabled = true }"])
         running.callback(agent.kill)
         agent.start()
-        wait_for("a root", lambda: has_root(agent), seconds=PATIENCE)
+        wait_for("a root", lambda: has_root(agent), seconds=TIMEOUT)
         agent.put("/v1/config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
         mesh = Replicated(agent, [Replica(f"api-{number}") for number in (1, 2, 3)], free_port())
         for replica in mesh.replicas:

@@ -156,7 +156,7 @@ def lines_of(benchmark: Benchmark, outcome: Mapping[str, Any]) -> list[Line]:
     ]
 
 
-def wanted(only: str) -> list[Benchmark]:
+def selected(only: str) -> list[Benchmark]:
     """The benchmarks of which a row's name contains ``only``."""
     names = ((benchmark, [each.row.name for each in benchmark.figures]) for benchmark in BENCHMARKS)
     return [
@@ -167,7 +167,7 @@ def wanted(only: str) -> list[Benchmark]:
 def run(*, only: str, quick: bool) -> tuple[list[Line], list[str]]:
     """The lines of every benchmark that is wanted, and the modules that gave no result."""
     lines, unfinished = [], []
-    for benchmark in wanted(only):
+    for benchmark in selected(only):
         print(f"  {benchmark.module} ...", file=sys.stderr, flush=True)
         try:
             outcome = outcome_of(benchmark, quick=quick)

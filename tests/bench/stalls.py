@@ -73,7 +73,7 @@ def pid_of(agent: Agent) -> int:
     return agent.process.pid
 
 
-def processor_time(pid: int) -> float:
+def cpu_time(pid: int) -> float:
     """Seconds that all threads of the process have run, to the nanosecond."""
     return time.clock_gettime(~pid << 3 | 2)  # as clock_getcpuclockid(3) makes the clock's id
 
@@ -151,11 +151,11 @@ class Trial:
 
     @contextmanager
     def measuring(self, step: str) -> Iterator[None]:
-        before = processor_time(pid_of(self.leader))
+        before = cpu_time(pid_of(self.leader))
         self.probe.take()
         yield
         wait, busy = self.probe.take()
-        self.seconds += processor_time(pid_of(self.leader)) - before
+        self.seconds += cpu_time(pid_of(self.leader)) - before
         self.wait = max(self.wait, wait)
         if busy >= self.busy:
             self.busy, self.slowest = busy, step

@@ -119,9 +119,9 @@ def test_scale_benchmarks_are_rows_of_the_table():
 
 
 def test_scale_benchmarks_are_chosen_by_the_names_of_their_rows():
-    assert [benchmark.module for benchmark in scale.wanted("Registrations")] == ["bench.catalog"]
-    assert scale.wanted("KV GET") == []
-    assert len(scale.wanted("")) == len(scale.BENCHMARKS)
+    assert [benchmark.module for benchmark in scale.selected("Registrations")] == ["bench.catalog"]
+    assert scale.selected("KV GET") == []
+    assert len(scale.selected("")) == len(scale.BENCHMARKS)
 
 
 def test_the_ceiling_is_reported_and_changes_no_verdict():
@@ -136,7 +136,7 @@ def test_a_requests_cost_is_reported_beside_its_rate():
     assert row[-1] == "12 : 180 us, 15.0x"
 
 
-def test_the_middle_is_the_median_and_errors_add_up():
+def test_runs_are_summarized_by_median_and_errors_are_summed():
     runs = [Measured(3.0, 1.0, 5.0), Measured(1.0, 3.0, 7.0, 2), Measured(2.0, 2.0, 9.0, 1)]
     assert report.middle(runs) == Measured(2.0, 2.0, 7.0, 3)
 
@@ -166,7 +166,7 @@ def test_rows_have_names_of_their_own():
     ],
     ids=["length", "chunked"],
 )
-async def test_the_generator_asks_again_and_again(answer):
+async def test_the_load_generator_sends_repeated_requests(answer):
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             while True:
@@ -196,14 +196,14 @@ def test_a_pause_is_counted_from_the_last_acknowledgement_before_the_event():
     assert writers.longest_pause(3.1) == pytest.approx(0.2)
 
 
-def test_only_a_write_that_began_after_the_kill_shows_that_writes_are_taken_again():
+def test_write_recovery_counts_only_writes_started_after_the_kill():
     writers = failover.Writers([])
     writers.acknowledged = [(0.9, 1.2), (1.1, 1.9), (1.3, 1.8)]
     assert writers.first_after(1.0) == 1.8
     assert writers.first_after(2.0) is None
 
 
-def test_the_bar_is_held_against_the_median():
+def test_the_target_is_compared_with_the_median():
     fast, slow = [0.5, 0.9, 3.0], [0.5, 1.1, 3.0]
     assert "| ok |" in failover.table({"lictor": {failover.KILLED: fast}})
     shown = failover.table({"lictor": {failover.KILLED: slow}, "consul": {failover.KILLED: [9.0]}})
@@ -272,7 +272,7 @@ def test_the_sidecar_verdict_is_relative_to_consul():
     assert lines[-1] == "| Consul 1.8.7 | 7 |"
 
 
-def test_a_question_is_not_lost_whose_answer_dnsperf_has_overlooked():
+def test_an_answer_that_dnsperf_overlooked_is_not_counted_as_lost():
     quiet = (
         "[Timeout] Query timed out: msg id 7\n[Timeout] Query timed out: msg id 8\n"
         "Queries lost: 2\nResponse codes: NOERROR 9 (100%)\nQueries per second: 9\n"

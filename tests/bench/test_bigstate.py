@@ -51,7 +51,7 @@ def test_the_leaders_verdict_uses_its_remaining_write_rate():
     assert "0.79  target >= 0.8  short" in outcome.as_text()
 
 
-def test_keys_come_round_and_every_write_changes_one():
+def test_writes_cycle_through_the_keys_and_each_changes_one():
     requests = in_turn(40)
     made = [requests().split() for _ in itertools.repeat(None, 100)]
     assert len({words[1] for words in made}) == 40

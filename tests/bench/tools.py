@@ -88,13 +88,13 @@ def to_seconds(text: str) -> float:
 
 
 def dnsperf(
-    port: int, questions: str, *, window: int, seconds: float, most: float | None = None
+    port: int, questions: str, *, window: int, seconds: float, max_rate: float | None = None
 ) -> Measured:
     """One quiet run for the rate, then a shorter one that prints each latency.
 
-    ``questions`` has one in each line; ``most`` is how many are asked in a second.
+    ``questions`` has one in each line; ``max_rate`` is how many are asked in a second.
     """
-    with asking(port, questions, window=window, most=most) as command:
+    with asking(port, questions, window=window, max_rate=max_rate) as command:
         quiet = run([*command, "-l", f"{seconds:g}"], seconds=seconds)
         latency = max(0.5, seconds / 3)
         talking = run([*command, "-v", "-l", f"{latency:g}"], seconds=latency)
@@ -113,7 +113,7 @@ def dnsperf_answers(port: int, questions: str, *, window: int, seconds: float) -
 
 @contextmanager
 def asking(
-    port: int, questions: str, *, window: int, most: float | None = None
+    port: int, questions: str, *, window: int, max_rate: float | None = None
 ) -> Iterator[list[str]]:
     """The command that asks ``questions``, but for how long."""
     with tempfile.TemporaryDirectory() as directory:
@@ -121,8 +121,8 @@ def asking(
         queries.write_text(f"{questions}\n")
         command = ["dnsperf", "-s", "127.0.0.1", "-p", str(port), "-d", str(queries)]
         command += ["-c", "4", "-T", "1", "-q", str(window)]
-        if most is not None:
-            command += ["-Q", f"{most:.0f}"]
+        if max_rate is not None:
+            command += ["-Q", f"{max_rate:.0f}"]
         yield command
 
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from acceptance.processes import Agent, ProcessFailed
 
-PATIENCE = 15.0
+TIMEOUT = 15.0
 """Seconds that who stood still may take to lead again; a real Consul now and then never does."""
 
 
@@ -28,7 +28,7 @@ def wake(agent: Agent) -> None:
     """Have ``agent`` go on, as a new process on the same data where it does not find itself."""
     agent.resume()
     try:
-        agent.wait_until_leading(seconds=PATIENCE)
+        agent.wait_until_leading(seconds=TIMEOUT)
     except ProcessFailed:
         agent.kill()
         agent.restart()

@@ -22,7 +22,7 @@ from lictor.raft.simulation.world import World
 from lictor.registry.model.definitions import ServiceDefinition
 
 SERVER = "s0"
-PATIENCE = 120.0
+TIMEOUT = 120.0
 """Seconds that each step may take."""
 
 LOOK = 0.2
@@ -69,7 +69,7 @@ class Fleet:
         """Seconds until ``holds``, which is a coroutine function."""
         began = self.world.now
         while not await holds():
-            assert self.world.now - began < PATIENCE, "it never came to hold"
+            assert self.world.now - began < TIMEOUT, "it never came to hold"
             await asyncio.sleep(LOOK)
         return self.world.now - began
 

@@ -177,11 +177,11 @@ def main() -> None:
     parser.add_argument("--client", action="store_true", help="wait at a client agent")
     parser.add_argument("--json", type=Path)
     given = parser.parse_args()
-    room = connections_allowed()
-    if given.watchers > room:
-        sys.exit(f"bench.watchers: the limit of open files allows {room:,} (ulimit -Hn)")
-    if given.watchers + given.others > room:
-        given.others = room - given.watchers
+    capacity = connections_allowed()
+    if given.watchers > capacity:
+        sys.exit(f"bench.watchers: the limit of open files allows {capacity:,} (ulimit -Hn)")
+    if given.watchers + given.others > capacity:
+        given.others = capacity - given.watchers
         print(f"the limit of open files leaves room for {given.others:,} others", file=sys.stderr)
     with tempfile.TemporaryDirectory() as directory:
         options = ("-hcl", "limits { http_max_conns_per_client = 100000 }", processes.METRICS)
@@ -208,8 +208,8 @@ def main() -> None:
     )
     if given.json is not None:
         given.json.write_bytes(msgspec.json.encode(outcome))
-    most = 2 if given.client else 1  # a client agent may watch its own node, which changed too
-    is_repeated = max(outcome.evaluations, outcome.encodings) > most
+    maximum = 2 if given.client else 1  # a client agent may watch its own node, which changed too
+    is_repeated = max(outcome.evaluations, outcome.encodings) > maximum
     missed = outcome.last > WITHIN or outcome.woken_others or is_repeated
     sys.exit(1 if missed or outcome.bytes_per_watcher > MAX_BYTES else 0)
 

@@ -37,8 +37,8 @@ CASES: list[Case] = []
 TIMEOUT = 120.0
 UUID = "00000000-1111-2222-3333-444444444444"
 STREAMS = ("/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/lictor/stream")
-BODY = limits.BODY.most - 1000
-VALUES = limits.JSON_VALUES.most - 100
+BODY = limits.BODY.maximum - 1000
+VALUES = limits.JSON_VALUES.maximum - 100
 QUERY = limits.MIB - 1000
 
 _numbers = count()
@@ -161,8 +161,8 @@ def longest_url(route: Route, trial: Trial, size: int) -> None:
     send = partial(ask, trial, expect=None)
     start = f"{target_of(trial, route)}?{HARMLESS.get(route.path, '')}"
     if "{" in route.path:
-        send(target_of(trial, route, "a/" * (size * limits.PATH.most // QUERY // 2 - 50) + "a"))
-    many = names(size * limits.QUERY_PARAMETERS.most // QUERY // 2 - 2)
+        send(target_of(trial, route, "a/" * (size * limits.PATH.maximum // QUERY // 2 - 50) + "a"))
+    many = names(size * limits.QUERY_PARAMETERS.maximum // QUERY // 2 - 2)
     send(start + "&".join(f"tag={name}&node-meta={name}:a" for name in many))
     for name in parameters_of(trial, route):
         if name not in {"dc", "token", "index", "wait", "max_stale", "stale", "consistent"}:
@@ -204,7 +204,7 @@ WITHOUT_BODY = (
 
 @case("HTTP: escapes, dots and options in the URL", QUERY)
 def odd_urls(trial: Trial, size: int) -> None:
-    path = size * limits.PATH.most // QUERY - 100
+    path = size * limits.PATH.maximum // QUERY - 100
     ask(trial, f"GET /v1/kv/a?x={'%C3%A9' * (size // 6)}", expect=404)
     ask(trial, f"GET /v1/kv/{'%C3%A9' * (path // 6)}", expect=404)
     moved = f"GET /v1/kv/{'./%22' * (path // 5)}?{'&' * (size // 2)}"
@@ -225,7 +225,7 @@ def headers(trial: Trial, size: int) -> None:
     stream(trial, "folded", head(trial, request, "A: a", *folded, "Connection: close"))
 
 
-@case("HTTP: chunks of one byte", limits.KV_VALUE.most)
+@case("HTTP: chunks of one byte", limits.KV_VALUE.maximum)
 def tiny_chunks(trial: Trial, size: int) -> None:
     for request in ("PUT /v1/kv/chunks", "POST /v1/acl/login", "GET /v1/status/leader"):
         start = head(trial, request, "Transfer-Encoding: chunked", "Connection: close")
@@ -310,20 +310,20 @@ JSON_FIELDS = {
 
 def slowest_json(route: Route, field: str, trial: Trial, size: int) -> None:
     """``size`` is in thousandths of the limits."""
-    most = {"/v1/txn": limits.TXN_BODY, "/v1/query": limits.PREPARED_QUERY}.get(
+    limit = {"/v1/txn": limits.TXN_BODY, "/v1/query": limits.PREPARED_QUERY}.get(
         route.path.removesuffix("/{query}"), limits.BODY
     )
-    room = (most.most - 100) * size // 1000
-    values = min(VALUES * size // 1000, room // 3)
+    capacity = (limit.maximum - 100) * size // 1000
+    values = min(VALUES * size // 1000, capacity // 3)
     name = json.dumps(field.removeprefix("[")).encode()
-    repeats = min(values, room // (len(name) + 4))
+    repeats = min(values, capacity // (len(name) + 4))
     request = target_of(trial, route, UUID if "templated" not in route.path else "builtin/node")
     request += "?source=a&destination=b" if route.path.endswith("/exact") else ""
     for body in (
-        b'{"x":[' + b"{}," * (room // 3) + b"{}]}",
+        b'{"x":[' + b"{}," * (capacity // 3) + b"{}]}",
         b'{"x":[' + b"{}," * (values - 5) + b"{}]",
         b"{" + (name + b':"",') * (repeats - 5) + b'"x":[]}',
-        b"{" + name + b':"' + b"\\u00e9a," * (room // 8) + b'"}',
+        b"{" + name + b':"' + b"\\u00e9a," * (capacity // 8) + b'"}',
     ):
         ask(trial, request, b"[%b]" % body if field[0] == "[" else body, expect=None)
 
@@ -355,7 +355,10 @@ def odd_json(trial: Trial, size: int) -> None:
 
 
 @case(
-    "KV value, event payload", limits.KV_VALUE.most, "PUT /v1/kv/{key}", "PUT /v1/event/fire/{name}"
+    "KV value, event payload",
+    limits.KV_VALUE.maximum,
+    "PUT /v1/kv/{key}",
+    "PUT /v1/event/fire/{name}",
 )
 def values(trial: Trial, size: int) -> None:
     ask(trial, "PUT /v1/kv/value", noise(size).encode())
@@ -363,23 +366,23 @@ def values(trial: Trial, size: int) -> None:
     ask(trial, "PUT /v1/event/fire/a", noise(size * 16).encode(), expect=None)
 
 
-@case("transaction: services with many tags", limits.TXN_BODY.most)
+@case("transaction: services with many tags", limits.TXN_BODY.maximum)
 def transaction(trial: Trial, size: int) -> None:
     node = unique()
-    tags = names(size // limits.TXN_OPERATIONS.most // 9)
+    tags = names(size // limits.TXN_OPERATIONS.maximum // 9)
     steps = [{"Node": {"Verb": "set", "Node": {"Node": node, "Address": "192.0.2.1"}}}]
-    for name in names(limits.TXN_OPERATIONS.most - 1):
+    for name in names(limits.TXN_OPERATIONS.maximum - 1):
         service = {"ID": name, "Service": node, "Tags": tags}
         steps.append({"Service": {"Verb": "set", "Node": node, "Service": service}})
     ask(trial, "PUT /v1/txn", steps)
     read_catalog(trial, node)
 
 
-@case("transaction: one large value read by every operation", limits.KV_VALUE.most)
+@case("transaction: one large value read by every operation", limits.KV_VALUE.maximum)
 def repeated_reads(trial: Trial, size: int) -> None:
     ask(trial, "PUT /v1/kv/value", noise(size).encode())
     read = {"KV": {"Verb": "get", "Key": "value"}}
-    ask(trial, "PUT /v1/txn", [read] * limits.TXN_OPERATIONS.most)
+    ask(trial, "PUT /v1/txn", [read] * limits.TXN_OPERATIONS.maximum)
 
 
 # -- the catalog ----------------------------------------------------------------------------------
@@ -399,7 +402,7 @@ def read_catalog(trial: Trial, name: str) -> None:
     ask(trial, "PUT /v1/catalog/deregister", {"Node": name})
 
 
-@case("catalog: checks, and a session on them", limits.CHECKS.most)
+@case("catalog: checks, and a session on them", limits.CHECKS.maximum)
 def catalog_checks(trial: Trial, size: int) -> None:
     name, ids = unique(), names(size)
     check = {"ServiceID": name, "Status": "passing", "Definition": {"Interval": "1s"}}
@@ -410,15 +413,15 @@ def catalog_checks(trial: Trial, size: int) -> None:
     read_catalog(trial, name)
 
 
-@case("catalog: tags and metadata", limits.ITEMS.most)
+@case("catalog: tags and metadata", limits.ITEMS.maximum)
 def catalog_tags(trial: Trial, size: int) -> None:
     name, pairs = unique(), dict.fromkeys(names(size), "a")
     addresses = {key: {"Address": "192.0.2.1"} for key in pairs}
     service = {"Tags": names(size), "TaggedAddresses": addresses}
     register(trial, name, service, NodeMeta=pairs, TaggedAddresses=pairs)
-    wanted = names(size)[-size * 1999 // limits.ITEMS.most :]
+    tag_names = names(size)[-size * 1999 // limits.ITEMS.maximum :]
     for path in ("health", "catalog"):
-        ask(trial, f"GET /v1/{path}/service/{name}?" + "&".join(f"tag={tag}" for tag in wanted))
+        ask(trial, f"GET /v1/{path}/service/{name}?" + "&".join(f"tag={tag}" for tag in tag_names))
     read_catalog(trial, name)
 
 
@@ -442,17 +445,17 @@ def at_agent(trial: Trial, service: dict[str, Any]) -> None:
     ask(trial, f"PUT /v1/agent/service/deregister/{name}")
 
 
-@case("agent: checks", limits.CHECKS.most)
+@case("agent: checks", limits.CHECKS.maximum)
 def agent_checks(trial: Trial, size: int) -> None:
     at_agent(trial, {"Checks": [{"TTL": "1h"}] * size})
 
 
-@case("agent: tags", limits.ITEMS.most)
+@case("agent: tags", limits.ITEMS.maximum)
 def agent_tags(trial: Trial, size: int) -> None:
     at_agent(trial, {"Tags": names(size)})
 
 
-@case("agent: upstreams", limits.UPSTREAMS.most)
+@case("agent: upstreams", limits.UPSTREAMS.maximum)
 def agent_upstreams(trial: Trial, size: int) -> None:
     upstreams = [{"DestinationName": f"n{at}", "LocalBindPort": at + 1} for at in range(size)]
     proxy = {"DestinationServiceName": "a", "Upstreams": upstreams}
@@ -468,11 +471,11 @@ def agent_config(trial: Trial, size: int) -> None:
 # -- expressions ----------------------------------------------------------------------------------
 
 
-@case("filter: terms, nesting, regular expressions", limits.FILTER.most)
+@case("filter: terms, nesting, regular expressions", limits.FILTER.maximum)
 def filters(trial: Trial, size: int) -> None:
-    classes = "(?i)" + "\\pL{5}" * (size * limits.UNICODE_CLASSES.most // limits.FILTER.most)
+    classes = "(?i)" + "\\pL{5}" * (size * limits.UNICODE_CLASSES.maximum // limits.FILTER.maximum)
     ask(trial, f"GET /v1/catalog/nodes?filter={quote(f'Node matches `{classes}`')}", expect=None)
-    depth = size * (limits.FILTER_DEPTH.most - 1) // limits.FILTER.most
+    depth = size * (limits.FILTER_DEPTH.maximum - 1) // limits.FILTER.maximum
     for term in (
         "Node==a",
         "(" * depth + "Node==a" + ")" * depth,
@@ -489,7 +492,7 @@ def filters(trial: Trial, size: int) -> None:
         ask(trial, f"GET /v1/catalog/nodes?filter={quote(text)}", expect=None)
 
 
-@case("prepared query: template and regular expression", limits.PREPARED_QUERY.most - 1000)
+@case("prepared query: template and regular expression", limits.PREPARED_QUERY.maximum - 1000)
 def templates(trial: Trial, size: int) -> None:
     for regexp, text in (
         ("", "${1" + "+1" * (size // 2) + "}"),
@@ -525,14 +528,14 @@ def use_policy(trial: Trial, rules: str) -> None:
     use_token(trial, {"Policies": [{"Name": name}]})
 
 
-@case("policy: usual rules in HCL and JSON", limits.RULES.most - 100)
+@case("policy: usual rules in HCL and JSON", limits.RULES.maximum - 100)
 def usual_rules(trial: Trial, size: int) -> None:
     use_policy(trial, "".join(f'key "{at}"{{policy="read"}}\n' for at in range(size // 27)))
     rules = {name: {"policy": "read"} for name in names(size // 30)}
     use_policy(trial, json.dumps({"service": rules}))
 
 
-@case("policy: other syntax", limits.RULE_TOKENS.most - 100)
+@case("policy: other syntax", limits.RULE_TOKENS.maximum - 100)
 def other_rules(trial: Trial, size: int) -> None:
     use_policy(trial, f"{unique()}=[{'1,' * (size // 2)}]")
     use_policy(trial, "".join(f"a=<<A{at}\nA{at}\n" for at in range(size // 3)))
@@ -540,7 +543,7 @@ def other_rules(trial: Trial, size: int) -> None:
     use_policy(trial, json.dumps({unique(): [1] * (size // 2)}))
 
 
-@case("legacy rules", limits.LEGACY_RULE_TOKENS.most - 100, "POST /v1/acl/rules/translate")
+@case("legacy rules", limits.LEGACY_RULE_TOKENS.maximum - 100, "POST /v1/acl/rules/translate")
 def legacy_rules(trial: Trial, size: int) -> None:
     for rules in (
         "".join(f'key "{unique()}" {{ policy = "read" }}\n' for _ in range(size // 7)),
@@ -552,11 +555,11 @@ def legacy_rules(trial: Trial, size: int) -> None:
         ask(trial, f"PUT /v1/acl/destroy/{secret}")
 
 
-@case("token and role: links and identities", limits.LINKS.most)
+@case("token and role: links and identities", limits.LINKS.maximum)
 def identities(trial: Trial, size: int) -> None:
     name = unique()
     services = names(size, f"{name}n")
-    nodes = services[: size * limits.IDENTITIES.most // limits.LINKS.most]
+    nodes = services[: size * limits.IDENTITIES.maximum // limits.LINKS.maximum]
     grants = {
         "Policies": [{"Name": "global-management"}] * size,
         "ServiceIdentities": [{"ServiceName": each} for each in services],
@@ -577,7 +580,7 @@ def datacenters(trial: Trial, size: int) -> None:
     use_token(trial, {"ServiceIdentities": each})
 
 
-@case("auth method, binding rule, login", limits.FILTER.most)
+@case("auth method, binding rule, login", limits.FILTER.maximum)
 def logins(trial: Trial, size: int) -> None:
     name, key = unique(), ec.generate_private_key(ec.SECP256R1()).public_key()
     pem = key.public_bytes(
@@ -612,7 +615,7 @@ def speak_http(trial: Trial, **config: Any) -> None:
     write_entry(trial, "proxy-defaults", "global", Config={"protocol": "http", **config})
 
 
-@case("intentions: sources", limits.SOURCES.most)
+@case("intentions: sources", limits.SOURCES.maximum)
 def intention_sources(trial: Trial, size: int) -> None:
     name = unique()
     sources = [{"Name": each, "Action": "allow"} for each in names(size)]
@@ -635,7 +638,7 @@ def intention_sources(trial: Trial, size: int) -> None:
     delete_entries(trial, f"service-intentions/{name}")
 
 
-@case("intentions: a wildcard matched for many names", limits.SOURCES.most)
+@case("intentions: a wildcard matched for many names", limits.SOURCES.maximum)
 def wildcard_match(trial: Trial, size: int) -> None:
     sources = [{"Name": each, "Action": "allow"} for each in names(size)]
     write_entry(trial, "service-intentions", "*", Sources=sources)
@@ -644,7 +647,7 @@ def wildcard_match(trial: Trial, size: int) -> None:
     delete_entries(trial, "service-intentions/*")
 
 
-@case("intentions: permissions with regular expressions", limits.ITEMS.most)
+@case("intentions: permissions with regular expressions", limits.ITEMS.maximum)
 def intention_permissions(trial: Trial, size: int) -> None:
     name = unique()
     rules = [{"Action": "allow", "HTTP": {"PathRegex": f"/{unique()}/.*"}} for _ in range(size)]
@@ -655,7 +658,7 @@ def intention_permissions(trial: Trial, size: int) -> None:
     delete_entries(trial, f"service-intentions/{name}")
 
 
-@case("config: routes, with many proxy defaults", limits.ROUTES.most)
+@case("config: routes, with many proxy defaults", limits.ROUTES.maximum)
 def routes(trial: Trial, size: int) -> None:
     name = unique()
     speak_http(trial, **dict.fromkeys(names(size // 9), 1))
@@ -671,7 +674,7 @@ def routes(trial: Trial, size: int) -> None:
     delete_entries(trial, f"ingress-gateway/{name}", f"service-router/{name}")
 
 
-@case("config: splitters below a splitter", limits.ROUTES.most)
+@case("config: splitters below a splitter", limits.ROUTES.maximum)
 def splits(trial: Trial, size: int) -> None:
     def legs(services: list[str]) -> list[dict[str, Any]]:
         return [{"Service": to, "Weight": 0 if at else 100} for at, to in enumerate(services)]
@@ -686,7 +689,7 @@ def splits(trial: Trial, size: int) -> None:
     delete_entries(trial, f"service-splitter/{name}")
 
 
-@case("config: subsets and failover", limits.ITEMS.most - 100)
+@case("config: subsets and failover", limits.ITEMS.maximum - 100)
 def resolvers(trial: Trial, size: int) -> None:
     name = unique()
     subsets = {each: {"Filter": f"Service.Meta.version == {each}"} for each in names(size)}
@@ -696,7 +699,7 @@ def resolvers(trial: Trial, size: int) -> None:
     delete_entries(trial, f"service-resolver/{name}")
 
 
-@case("config: services of gateways", limits.GATEWAY_SERVICES.most)
+@case("config: services of gateways", limits.GATEWAY_SERVICES.maximum)
 def gateways(trial: Trial, size: int) -> None:
     services = [{"Name": each} for each in names(size)]
     speak_http(trial)

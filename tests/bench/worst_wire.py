@@ -82,8 +82,8 @@ class Target:
 Send = Callable[[Target], None]
 
 
-def frames(wanted: int, width: int) -> Callable[[bytearray], bool]:
-    """Whether ``wanted`` frames with a length of ``width`` bytes have come; consumes them."""
+def frames(count: int, width: int) -> Callable[[bytearray], bool]:
+    """Whether ``count`` frames with a length of ``width`` bytes have come; consumes them."""
     seen = 0
 
     def complete(buffer: bytearray) -> bool:
@@ -91,7 +91,7 @@ def frames(wanted: int, width: int) -> Callable[[bytearray], bool]:
         while len(buffer) >= (end := width + int.from_bytes(buffer[:width])):
             del buffer[:end]
             seen += 1
-        return seen >= wanted
+        return seen >= count
 
     return complete
 
@@ -122,8 +122,8 @@ def calls(payloads: list[bytes]) -> Send:
     content = hello + b"".join(
         rpc_codec.HEAD.pack(len(each) + 4, number) + each for number, each in enumerate(payloads, 1)
     )
-    wanted = len(payloads) + 1
-    return lambda to: to.stream(to.agent.ports.server, content, replies=frames(wanted, 4))
+    count = len(payloads) + 1
+    return lambda to: to.stream(to.agent.ports.server, content, replies=frames(count, 4))
 
 
 def payload(call) -> bytes:
@@ -280,7 +280,7 @@ def settle(agent: Agent) -> None:
     """Wait until the agent has worked off what it was sent."""
     used = -1.0
     for _ in attempts("an idle leader", seconds=120, interval=0.3):
-        before, used = used, agent.processor_time()
+        before, used = used, agent.cpu_time()
         if used - before <= 0.035:
             return
 
@@ -291,11 +291,11 @@ def term(agent: Agent) -> str:
 
 def measure(target: Target, send: Send) -> tuple[float, float]:
     """The longest DNS wait and the leader's processor time, in seconds."""
-    before = target.agent.processor_time()
+    before = target.agent.cpu_time()
     with Prober(target.agent) as prober:
         send(target)
         settle(target.agent)
-    return prober.longest, target.agent.processor_time() - before
+    return prober.longest, target.agent.cpu_time() - before
 
 
 def run(cluster: Agents, sink: int, only: str) -> int:

@@ -78,8 +78,8 @@ class Fleet:
             node = {"Node": f"node-{number}", "Address": "127.0.0.1"}
             self.agent.put("/v1/catalog/register", node)
         fill(self.agent, range(self.called))
-        for proxy, wanted in enumerate(self.wants):
-            upstreams = {f"service-{each}": 1 + each for each in wanted}
+        for proxy, dependencies in enumerate(self.wants):
+            upstreams = {f"service-{each}": 1 + each for each in dependencies}
             register(self.agent, f"caller-{proxy}", 80, public=30000 + proxy, upstreams=upstreams)
 
     async def connect(self, stack: AsyncExitStack, proxies: range) -> None:
@@ -108,7 +108,9 @@ class Fleet:
 
     async def change(self, service: int) -> tuple[float, int]:
         """Seconds until every interested proxy has the change, and the responses to spare."""
-        interested = {proxy for proxy, wanted in enumerate(self.wants) if service in wanted}
+        interested = {
+            proxy for proxy, dependencies in enumerate(self.wants) if service in dependencies
+        }
         self.received.clear()
         self.port += 1
         body = {"SkipNodeUpdate": True, "Address": "127.0.0.1", **instance(service, 0, self.port)}

@@ -64,7 +64,7 @@ def test_help_behind_two_dashes_is_an_argument(lictor, agent):
     assert lictor("kv", "get", "--", "-h").stderr == "Error! No key exists at: -h\n"
 
 
-def test_a_wrong_flag_shows_the_flags_there_are(lictor):
+def test_an_unknown_flag_lists_the_valid_flags(lictor):
     outcome = lictor("kv", "get", "-bogus")
     assert (outcome.code, outcome.stdout) == (1, "")
     lines = outcome.stderr.splitlines()

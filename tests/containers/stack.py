@@ -47,8 +47,8 @@ class Stack:
         """
         network = {"ipam": {"config": [{"subnet": f"{net}.0/24"}]}}
         services = {
-            agent: {"networks": {"default": {"ipv4_address": f"{net}.{FIRST_HOST + place}"}}}
-            for place, agent in enumerate((*AGENTS[-moved:], *AGENTS[:-moved]))
+            agent: {"networks": {"default": {"ipv4_address": f"{net}.{FIRST_HOST + position}"}}}
+            for position, agent in enumerate((*AGENTS[-moved:], *AGENTS[:-moved]))
         }
         # compose reads YAML, of which JSON is a part
         self._network.write_text(

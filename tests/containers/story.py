@@ -83,8 +83,8 @@ class Story:
             self.until("an answer of db", lambda: "hello from db-1" in greeting(), source=greeting)
         with self.steps("DNS published on loopback"):
             found = resolve_srv("api.service.consul", DNS)
-            wanted = [one for one in APPS if one.name == "api"]
-            expect(len(found) == len(wanted), f"{len(wanted)} answers, not {found}")
+            apps = [one for one in APPS if one.name == "api"]
+            expect(len(found) == len(apps), f"{len(apps)} answers, not {found}")
 
     def lose_one(self) -> None:
         """Kill a server that does not lead; nothing stops; bring it back."""

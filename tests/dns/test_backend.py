@@ -25,7 +25,7 @@ NOERROR, SERVFAIL, NXDOMAIN = 0, 2, 3
         (DNSOptions(use_cache=True, cache_max_age=30.0), 31.0, 0),
     ],
 )
-async def test_the_cache_is_used_where_it_may_be_and_is_young_enough(options, age, hits):
+async def test_the_cache_is_used_if_allowed_and_fresh(options, age, hits):
     world = ResponderHarness(registry=FixtureRegistry())
     cached = world.registry.answers.get(ListNodes())
 
@@ -136,7 +136,7 @@ async def test_remote_changes_show_at_once(there):
     assert len((await ask(world, "shop.service.dc2.consul")).rr) == 1
 
 
-async def test_wan_addresses_are_answered_for_others_where_that_is_wanted(there):
+async def test_wan_addresses_are_returned_to_other_datacenters_if_configured(there):
     world = with_neighbour(there, translate_wan_addrs=True)
     reply = await ask(world, "shop.service.dc2.consul", "SRV")
     assert short(reply.rr) == [
@@ -198,7 +198,7 @@ def test_nearest_instances_come_first(near, ask, order):
     world = ResponderHarness(registry=FixtureRegistry())
     for number in (1, 2, 3):
         world.registry.register(row(f"n{number}", f"10.6.0.{number}", svc("near", 80)))
-    world.registry.place(n1=0.0, n2=0.4, n3=1.0)
+    world.registry.set_coordinates(n1=0.0, n2=0.4, n3=1.0)
     world.registry.save_query("q", "near", near=near)
     options = ask.pop("options", b"")
     for _ in range(8):

@@ -129,7 +129,9 @@ async def test_the_explained_answer_is_the_served_answer():
         ("0a000001.addr.consul", "Addr", {"Address": "10.0.0.1"}, "NOERROR", ""),
     ],
 )  # fmt: skip
-async def test_how_a_name_is_read_and_why_there_is_nothing(name, kind, lookup, rcode, reason):
+async def test_the_lookup_and_the_reason_for_an_empty_answer_are_explained(
+    name, kind, lookup, rcode, reason
+):
     found = await explained(world(), name)
     assert (found.kind, found.lookup) == (kind, lookup)
     assert (found.rcode, found.reason) == (rcode, reason)
@@ -179,8 +181,8 @@ async def test_labels_that_are_taken_for_tags_are_noted():
 
 async def test_a_prepared_query_explains_its_filter():
     one = world()
-    wanted = {"tags": ("v2",), "only_passing": True, "filter": 'Node.Node != "n1"'}
-    one.registry.save_query("q", "api", ttl="9s", **wanted)
+    criteria = {"tags": ("v2",), "only_passing": True, "filter": 'Node.Node != "n1"'}
+    one.registry.save_query("q", "api", ttl="9s", **criteria)
     found = await explained(one, "q.query.consul")
     assert outcomes(found) == {
         "n1": "its Filter does not hold",
@@ -206,7 +208,7 @@ async def test_recursors_are_named_and_not_asked():
     assert found.answers == ("extsvc.service.consul. 0 IN CNAME www.example.com.",)
 
 
-async def test_without_a_leader_that_is_the_reason():
+async def test_a_missing_leader_is_explained():
     one = world(allow_stale=False)
     one.registry.error = NoLeader("No cluster leader")
     asking = asyncio.ensure_future(explained(one, "api.service.consul"))

@@ -40,7 +40,7 @@ def spliced(draw):
 
 @pytest.mark.slow
 @given(st.lists(spliced() | st.binary(), min_size=1, max_size=8))
-def test_whatever_comes_over_either_transport_is_replied_to_or_dropped(packets):
+def test_any_packet_is_answered_or_dropped_on_both_transports(packets):
     async def throw(fuzz):
         await fuzz.begin()
         for packet in packets:

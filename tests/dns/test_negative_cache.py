@@ -30,7 +30,7 @@ def packet_for(label, suffix, **options):
 @pytest.mark.parametrize(
     "suffix", ["service.consul", "SERVICE.dc1.Consul", "node.consul", "node.test.example"]
 )
-def test_a_denial_from_the_listing_is_the_resolvers_reply(suffix, edns):
+def test_a_cached_nxdomain_equals_the_resolvers_reply(suffix, edns):
     world, plain = flooded(suffix, edns=edns), ResponderHarness(alt_domain="test.example")
     evaluations, denied = world.registry.answers.evaluations, set()
     for label in LABELS:
@@ -44,13 +44,13 @@ def test_a_denial_from_the_listing_is_the_resolvers_reply(suffix, edns):
 
 @pytest.mark.parametrize("suffix", ["service.consul", "node.consul"])
 @pytest.mark.parametrize("event", ["registration", "no leader", "another token", "next second"])
-def test_it_ends_at_once(suffix, event):
+def test_a_cached_nxdomain_is_invalidated_at_once(suffix, event):
     world, key = flooded(suffix), question(f"new.{suffix}")[2:]
     assert world.responder.udp.find(key) is not None
     if event == "registration":
         world.registry.register(row("new", "10.5.0.1", svc("new")))
     elif event == "no leader":
-        world.registry.may = world.registry.heard = False
+        world.registry.may = world.registry.in_contact = False
     elif event == "another token":
         world.responder.forget()
     else:

@@ -162,7 +162,7 @@ def test_a_domain_of_several_labels():
     assert short(reply.rr)[0] == "SRV 1 1 80 foo.node.dc1.corp.example."
 
 
-def test_only_passing_hides_what_warns():
+def test_only_passing_hides_warning_instances():
     world = ResponderHarness(options=DNSOptions(only_passing=True))
     assert world.ask("warnsvc.service.consul").header.rcode == NXDOMAIN
     assert world.ask("web.service.consul").header.rcode == NOERROR

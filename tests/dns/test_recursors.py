@@ -11,7 +11,7 @@ from support.dns.fixture import row, svc
 from support.dns.loopback import loopback_runtime
 from support.dns.responder import FixtureRegistry, ResponderHarness, flags, question, short
 from support.dns_server import frame, read_frame, serving, tcp_client, udp_client
-from support.manual_clock import HandClock
+from support.manual_clock import ManualClock
 
 from lictor.dns.names import from_text
 from lictor.dns.options import DNSOptions
@@ -27,14 +27,14 @@ class Upstream(asyncio.DatagramProtocol):
 
     def __init__(self, mood="ok"):
         self.mood = mood
-        self.asked = []
-        self.was_asked = asyncio.Event()
+        self.queries = []
+        self.was_queried = asyncio.Event()
 
     def connection_made(self, transport):
         self.transport = transport
 
     def answer(self, packet):
-        self.asked.append(packet)
+        self.queries.append(packet)
         request = DNSRecord.parse(packet)
         reply = request.reply(ra=1, aa=0)
         if self.mood == "servfail":
@@ -48,11 +48,11 @@ class Upstream(asyncio.DatagramProtocol):
         return reply.pack()
 
     def datagram_received(self, data, addr):
-        self.was_asked.set()
+        self.was_queried.set()
         if self.mood == "silent":
-            self.asked.append(data)
+            self.queries.append(data)
         elif self.mood == "forged":
-            self.asked.append(data)
+            self.queries.append(data)
             self.transport.sendto(bytes((data[0] ^ 1,)) + self.answer(data)[1:], addr)
             other = question("www.example.org", ident=int.from_bytes(data[:2]))
             self.transport.sendto(self.answer(other), addr)
@@ -60,7 +60,7 @@ class Upstream(asyncio.DatagramProtocol):
             self.mood = "ok"
             self.transport.sendto(self.answer(data), addr)
         elif self.mood == "nonsense":
-            self.asked.append(data)
+            self.queries.append(data)
             self.transport.sendto(data[:2] + b"\x81\x80\0\1\0\5\0\0\0\0" + data[12:], addr)
         else:
             self.transport.sendto(self.answer(data), addr)
@@ -107,7 +107,7 @@ async def turning(clock, work):
     return task.result()
 
 
-async def test_a_question_is_relayed_as_it_is_and_so_is_the_reply():
+async def test_queries_and_replies_are_relayed_unchanged():
     packet = question("www.example.com", edns=4096, rd=False, options=b"\0\x0a\0\x08cookies!")
     async with (
         upstreams("ok") as (one,),
@@ -115,11 +115,11 @@ async def test_a_question_is_relayed_as_it_is_and_so_is_the_reply():
         udp_client(address) as client,
     ):
         reply = await client.ask(packet)
-        assert one.asked == [packet]
+        assert one.queries == [packet]
         assert reply == one.answer(packet)
 
 
-async def test_over_tcp_it_is_relayed_over_tcp():
+async def test_a_tcp_query_is_relayed_over_tcp():
     async with (
         upstreams("ok") as (one,),
         serving(recursors=[one.address]) as (_, address),
@@ -132,7 +132,7 @@ async def test_over_tcp_it_is_relayed_over_tcp():
 
 
 async def test_only_noerror_and_nxdomain_are_final():
-    clock = HandClock()
+    clock = ManualClock()
     async with (
         upstreams("servfail", "silent", "nxdomain", "ok") as servers,
         serving(recursors=addresses(servers), clock=clock) as (_, address),
@@ -140,11 +140,11 @@ async def test_only_noerror_and_nxdomain_are_final():
     ):
         reply = DNSRecord.parse(await turning(clock, client.ask(question("www.example.com"))))
     assert reply.header.rcode == RCODE.NXDOMAIN
-    assert [len(one.asked) for one in servers] == [1, 1, 1, 0]
+    assert [len(one.queries) for one in servers] == [1, 1, 1, 0]
 
 
 async def test_the_client_gets_an_error_after_all_recursors_time_out():
-    clock = HandClock()
+    clock = ManualClock()
     async with (
         upstreams("servfail", "silent") as servers,
         serving(recursors=addresses(servers), clock=clock) as (_, address),
@@ -177,7 +177,7 @@ async def test_unknown_reverse_names_are_forwarded():
         reply = await client.ask(question("200.200.200.10.in-addr.arpa", "PTR"))
         assert DNSRecord.parse(reply).header.rcode == RCODE.NXDOMAIN
         reply = DNSRecord.parse(await client.ask(question("1.0.0.10.in-addr.arpa", "PTR")))
-    assert len(one.asked) == 1
+    assert len(one.queries) == 1
     assert flags(reply) == "qr aa rd ra"
 
 
@@ -202,7 +202,7 @@ async def test_in_zone_names_are_never_forwarded():
         reply = DNSRecord.parse(await client.ask(question("nosuch.service.consul")))
     assert reply.header.rcode == RCODE.NXDOMAIN
     assert flags(reply) == "qr aa rd ra"
-    assert one.asked == []
+    assert one.queries == []
 
 
 async def test_an_alias_of_a_service_is_chased_with_the_services_ttl():
@@ -224,10 +224,10 @@ async def test_an_alias_of_a_service_is_chased_with_the_services_ttl():
     assert (short(srv.rr), len(srv.ar)) == (["SRV 1 1 443 www.example.com."], 10)
     assert len(node.rr) == 11
     assert {record.ttl for record in node.rr} == {9, 60, 300}
-    asked = DNSRecord.parse(one.asked[0])
-    assert (str(asked.q.qname), QTYPE[asked.q.qtype]) == ("www.example.com.", "A")
-    assert flags(asked) == "rd"
-    assert not asked.ar
+    query = DNSRecord.parse(one.queries[0])
+    assert (str(query.q.qname), QTYPE[query.q.qtype]) == ("www.example.com.", "A")
+    assert flags(query) == "rd"
+    assert not query.ar
 
 
 @pytest.mark.parametrize("mood", ["servfail", "nonsense"])
@@ -250,7 +250,7 @@ async def test_questions_past_the_limit_are_refused_at_once(monkeypatch):
         udp_client(address) as second,
     ):
         first.transport.sendto(question("www.example.com"))
-        await one.was_asked.wait()
+        await one.was_queried.wait()
         reply = DNSRecord.parse(await second.ask(question("www.example.net")))
         assert (reply.header.rcode, flags(reply)) == (RCODE.SERVFAIL, "qr rd ra")
         ours = DNSRecord.parse(await second.ask(question("web.service.consul")))
@@ -281,7 +281,7 @@ async def test_many_names_in_one_answer_are_chased_boundedly():
         writer.write(frame(question("spread.service.consul", "SRV")))
         reply = DNSRecord.parse(await read_frame(reader))
     assert len(reply.rr) == 40
-    assert len(one.asked) == 32  # A and AAAA of 16 names
+    assert len(one.queries) == 32  # A and AAAA of 16 names
 
 
 @pytest.mark.parametrize(
@@ -299,7 +299,7 @@ def test_recursors_are_addresses_with_or_without_port(text, expected):
 
 
 @pytest.mark.parametrize("text", ["", "dns.example", "10.0.0.1:0", "10.0.0.1:x", "[::1]x", "1:2:3"])
-def test_other_recursors_are_refused(text):
+def test_invalid_recursors_are_rejected(text):
     with pytest.raises(ValueError, match=r"not appear|invalid port|invalid literal"):
         parse_recursor(text)
 
@@ -379,7 +379,7 @@ async def test_a_reply_that_is_not_whole_is_not_relayed(harm, relayed):
     ):
         packet = question("www.example.com", edns=4096)
         whole = sound.answer(packet)
-        sound.asked.clear()
+        sound.queries.clear()
         broken.answer = lambda _: harm(whole)
         assert await client.ask(packet) == whole
-    assert bool(sound.asked) == (not relayed)
+    assert bool(sound.queries) == (not relayed)

@@ -133,7 +133,7 @@ def test_metadata_is_quoted_as_rfc_1464_shows(key, value, text):
         *((f"a{octet}b", False) for octet in " .;@\\()'\"é\t\x7f"),
     ],
 )
-def test_what_zone_files_escape_is_in_no_name_that_is_found(service, found):
+def test_names_with_zone_file_special_characters_are_not_found(service, found):
     """Consul compares with the question as a zone file would spell it."""
     label = service.encode()
     packet = question("X.service.consul").replace(b"\1X", bytes((len(label),)) + label)
@@ -157,7 +157,7 @@ def test_a_target_names_its_node_only_where_that_leads_to_the_same_address(tagge
     assert short(reply.ar) == [f"{'A' if '.' in address else 'AAAA'} {address}"]
 
 
-def test_as_many_as_the_limit_are_measured_compressed():
+def test_answers_up_to_the_limit_are_measured_compressed():
     bodies = [row(f"same{n}", "10.6.2.1", svc("few", n, ID=f"f{n}")) for n in range(6)]
     five = responder_with(*bodies[:5], options=DNSOptions(udp_answer_limit=5))
     six = responder_with(*bodies, options=DNSOptions(udp_answer_limit=5))
@@ -190,7 +190,7 @@ def test_instances_in_maintenance_are_omitted(service):
     assert short(world.ask("kept.node.consul").rr) == ["A 10.6.4.1"]
 
 
-def test_a_server_whose_name_is_no_host_name_is_no_name_server():
+def test_a_server_with_an_invalid_host_name_gets_no_ns_record():
     registry = FixtureRegistry()
     registry.deregister("n1")
     registry.register(row("bad_node", "127.0.0.3", svc("consul", 8300)))
@@ -293,7 +293,7 @@ def addresses(world, name):
     return [text.removeprefix("A 10.6.4.") for text in short(reply.rr)]
 
 
-def test_several_tags_are_all_wanted():
+def test_multiple_tags_must_all_match():
     world = responder_with(tagged(1, "eu", "v2"), tagged(2, "EU", "v1"), tagged(3, "us", "v2", "x"))
     assert addresses(world, "eu.v2.api.service.consul") == ["1"]
     assert addresses(world, "V2.eu.api.service.consul") == ["1"]

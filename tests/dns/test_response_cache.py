@@ -14,10 +14,10 @@ from support.dns.responder import FixtureRegistry, ResponderHarness, question, r
 
 from lictor.dns.options import DNSOptions
 from lictor.dns.response_cache import ResponseCache
-from lictor.dns.shuffle import ORDER_USES, Shuffler, orders_wanted
+from lictor.dns.shuffle import ORDER_USES, Shuffler, orders_to_cache
 
 
-class Stand:
+class FakeAnswer:
     """Stands for an answer."""
 
     def __init__(self):
@@ -35,7 +35,7 @@ class CacheMatchesADict(RuleBasedStateMachine):
             Random(1), lambda: self.now, lambda: self.may, max_entries=4, max_bytes=4000
         )
         self.model = {}
-        self.facts = [Stand() for _ in range(3)]
+        self.facts = [FakeAnswer() for _ in range(3)]
 
     @rule(
         key=st.sampled_from([b"a", b"b", b"c", b"d", b"e", b"f" * 600]),
@@ -61,7 +61,7 @@ class CacheMatchesADict(RuleBasedStateMachine):
     @rule(which=st.integers(0, 2))
     def a_fact_changes(self, which):
         self.facts[which].live = False
-        self.facts[which] = Stand()
+        self.facts[which] = FakeAnswer()
 
     @rule(step=st.sampled_from([0.1, 1.0]))
     def time_passes(self, step):
@@ -106,7 +106,7 @@ def test_few_items_come_in_every_order_equally_often(size):
      (500, 100, 64), (500, 8000, 8), (500, 65000, 1)],
 )  # fmt: skip
 def test_how_many_orders_are_cached(instances, size, expected):
-    assert orders_wanted(instances, size) == expected
+    assert orders_to_cache(instances, size) == expected
 
 
 def perf_world(instances, **settings):
@@ -160,7 +160,7 @@ def test_a_hit_carries_the_new_id_and_evaluates_nothing():
     assert world.registry.answers.evaluations == evaluations
 
 
-def test_everything_of_the_question_counts():
+def test_every_query_field_is_part_of_the_cache_key():
     world = perf_world(1)
     served(world, question("perf.service.consul"))
     for other in (
@@ -215,7 +215,7 @@ def test_names_of_any_case_share_a_reply_that_keeps_each_ones_case(instances, ki
 )  # fmt: skip
 @given(seeds=st.lists(st.integers(0, 2**32), min_size=2, max_size=4))
 @settings(derandomize=True, max_examples=8)
-def test_a_shared_reply_differs_in_no_case_from_one_of_its_own(name, kind, seeds):
+def test_a_shared_reply_equals_an_uncached_one_in_any_letter_case(name, kind, seeds):
     shared, alone = ResponderHarness(), ResponderHarness()
     for seed in seeds:
         rng = Random(seed)
@@ -311,7 +311,7 @@ def test_nxdomain_is_cached_for_its_second_or_until_the_name_appears():
     assert short(DNSRecord.parse(reply).rr) == ["A 10.5.0.1"]
 
 
-def test_nothing_is_repeated_while_the_registry_may_not_answer():
+def test_the_cache_is_bypassed_while_the_registry_cannot_answer():
     world = perf_world(1, options=DNSOptions(allow_stale=False))
     packet = question("perf.service.consul")
     served(world, packet)
@@ -319,7 +319,7 @@ def test_nothing_is_repeated_while_the_registry_may_not_answer():
     assert not served(world, packet)[1]
 
 
-def test_a_follower_repeats_while_it_is_not_too_stale():
+def test_a_follower_serves_cached_replies_within_max_stale():
     world = perf_world(1, options=DNSOptions(max_stale=5.0))
     packet = question("perf.service.consul")
     served(world, packet)
@@ -336,13 +336,13 @@ def test_very_stale_answers_are_not_served_from_the_cache():
     served(world, packet)
     world.registry.may = False
     assert served(world, packet)[1]
-    world.registry.heard = False
+    world.registry.in_contact = False
     assert not served(world, packet)[1]
 
 
 def test_an_outdated_reply_is_not_cached():
     cache = ResponseCache(Random(1), lambda: 0.0, lambda: True)
-    fact = Stand()
+    fact = FakeAnswer()
     fact.live = False
     cache.store(b"k", b"w", [fact], second=0, instances=1, shuffler=cache.shuffler(b"k"))
     assert cache.find(b"k") is None

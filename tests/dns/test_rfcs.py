@@ -246,7 +246,7 @@ async def test_an_alias_that_does_not_fit_is_truncated_and_whole_otherwise(targe
             assert (len(reply.rr), reply.header.tc) == (records, 0)
 
 
-async def test_a_recursor_does_not_deny_what_is_ours():
+async def test_a_recursor_cannot_deny_an_in_zone_name():
     async with aliased("c0") as ask:
         assert (await ask("0.10.in-addr.arpa", "PTR")).header.rcode == RCODE.NOERROR
         assert (await ask("9.9.0.10.in-addr.arpa", "PTR")).header.rcode == RCODE.NXDOMAIN

@@ -8,7 +8,7 @@ import pytest
 from dnslib import DNSRecord
 from support.dns.responder import FixtureRegistry, flags, question, short
 from support.dns_server import frame, read_frame, serving, tcp_client, udp_client
-from support.manual_clock import HandClock
+from support.manual_clock import ManualClock
 from support.polling import until
 
 from lictor.dns.options import DNSOptions
@@ -44,7 +44,7 @@ class CrowdedNetwork(SystemNetwork):
         return await super().serve_datagrams(factory, host, port, shared=shared)
 
 
-async def test_any_port_is_one_that_is_free_for_both_transports():
+async def test_port_zero_picks_a_port_free_for_udp_and_tcp():
     async with serving(network=CrowdedNetwork()) as (_, address), udp_client(address) as client:
         assert await client.ask(question("foo.node.consul"))
 
@@ -70,7 +70,7 @@ async def test_a_malformed_packet_is_dropped_and_serving_continues():
 
 
 async def test_an_idle_connection_is_closed():
-    clock = HandClock()
+    clock = ManualClock()
     async with serving(clock=clock) as (_, address), tcp_client(address) as (reader, writer):
         writer.write(frame(question("web.service.consul")))
         await read_frame(reader)
@@ -85,7 +85,7 @@ async def test_an_idle_connection_is_closed():
 
 
 async def test_a_connection_that_only_trickles_is_closed_too():
-    clock = HandClock()
+    clock = ManualClock()
     async with serving(clock=clock) as (_, address), tcp_client(address) as (reader, writer):
         writer.write(frame(question("web.service.consul")))
         await read_frame(reader)
@@ -140,7 +140,7 @@ async def test_without_a_leader_a_question_waits_seven_seconds_for_one(options, 
     registry.error = NoLeader("No cluster leader")
     registry.may = False
     registry.last_contact = contact
-    clock = HandClock()
+    clock = ManualClock()
     async with (
         serving(registry=registry, options=options, clock=clock) as (_, address),
         udp_client(address) as client,
@@ -212,7 +212,7 @@ async def deaf_peer(server, address):
 
 async def test_a_peer_that_never_reads_is_gone_when_it_is_idle():
     """To wait until it has read what was sent would be to keep it for ever, uncounted."""
-    clock = HandClock()
+    clock = ManualClock()
     async with serving(clock=clock) as (server, address):
         peer, connection = await deaf_peer(server, address)
         transport = connection._transport

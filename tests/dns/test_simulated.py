@@ -26,7 +26,7 @@ def server_on(host, **settings):
 
 
 @in_world(seed=3)
-async def test_over_both_transports_and_the_idle_are_closed_after_eight_seconds(world):
+async def test_udp_and_tcp_are_served_and_idle_connections_close_after_8_seconds(world):
     ours, theirs = world.host("a"), world.host("b")
     server = server_on(ours)
     _, port = await server.serve("0.0.0.0", 0)
@@ -46,7 +46,7 @@ async def test_over_both_transports_and_the_idle_are_closed_after_eight_seconds(
 
 
 @in_world(seed=4)
-async def test_a_recursor_that_is_not_there_costs_its_timeout_and_no_more(world):
+async def test_an_unreachable_recursor_costs_only_its_timeout(world):
     ours, theirs = world.host("a"), world.host("b")
     server = server_on(ours, recursors=["10.99.0.1", "10.99.0.2"])
     _, port = await server.serve("0.0.0.0", 0)

@@ -127,7 +127,7 @@ def test_a_bad_record_gets_its_question_back(data):
         packet(flags=0x2100),
     ],
 )
-def test_more_than_needed_is_passed_over(data):
+def test_extra_query_data_is_ignored(data):
     query = parse_query(data)
     assert isinstance(query, Query)
     assert (query.name, query.qtype, query.edns) == (NAME, A, None)
@@ -158,7 +158,7 @@ def test_two_opt_records_are_a_format_error():
     assert parse_query(packet(counts=(1, 0, 0, 2), body=body)).rcode == 1
 
 
-def test_an_opt_record_elsewhere_does_not():
+def test_an_opt_record_outside_the_additional_section_is_ignored():
     assert parse_query(packet(counts=(1, 1, 0, 0), body=NAME + TYPE_CLASS + opt())).edns is None
 
 
@@ -181,7 +181,7 @@ def test_a_name_of_pointers_to_pointers_ends():
 
 
 @pytest.mark.parametrize("text", ["a..b", "", "." * 3, "x" * 64, ".".join(["y" * 49] * 6)])
-def test_texts_that_are_no_names(text):
+def test_invalid_name_texts_are_rejected(text):
     with pytest.raises(BadName):
         from_text(text)
 
@@ -245,7 +245,7 @@ def fully(record):
 
 @given(sections)
 @settings(derandomize=True, max_examples=20)
-def test_compressed_or_not_a_reply_says_the_same(parts):
+def test_compressed_and_uncompressed_replies_are_equal(parts):
     plain, packed = (DNSRecord.parse(reply(parts, compress=way)) for way in (False, True))
     for name in ("rr", "auth", "ar"):
         assert list(map(fully, getattr(plain, name))) == list(map(fully, getattr(packed, name)))
@@ -254,7 +254,7 @@ def test_compressed_or_not_a_reply_says_the_same(parts):
 
 @given(sections)
 @settings(derandomize=True, max_examples=20)
-def test_the_size_is_known_before(parts):
+def test_the_predicted_size_matches_the_encoding(parts):
     expected = 12 + len(NAME) + 4 + sum(uncompressed_size(r) for part in parts for r in part)
     assert len(reply(parts, compress=False)) == expected
     assert len(reply(parts, compress=True)) <= expected
@@ -296,7 +296,7 @@ def test_upstream_replies_are_read_or_refused(data):
         parse_reply(bytes(wire[: data.draw(st.integers(0, len(wire)))]))
 
 
-def test_a_query_of_ours_is_one_that_we_read():
+def test_a_built_query_parses_back():
     query = parse_query(build_query(7, NAME, A))
     assert (query.id, query.name, query.qtype, query.flags) == (7, NAME, A, RD)
 
@@ -337,7 +337,7 @@ def allowed(data, *, tcp):
 @given(st.one_of(mutated(), st.binary(max_size=100)), st.booleans())
 @example(SEEDS[0][:-1], False)
 @settings(derandomize=True, max_examples=600)
-def test_no_packet_is_answered_too_long_or_breaks_anything(data, tcp):
+def test_no_packet_causes_an_oversized_reply_or_an_error(data, tcp):
     world = ResponderHarness(registry=shared_registry())
     answer = world.send(data, tcp=tcp)
     if answer is None:

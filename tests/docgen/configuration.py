@@ -57,7 +57,7 @@ def page() -> str:
     """The whole page, in Markdown."""
     lines = [_HEAD]
     group: str | None = None
-    implemented = [row for row in table(AgentConfig) if row.key.fate == "implemented"]
+    implemented = [row for row in table(AgentConfig) if row.key.support == "implemented"]
     for setting in sorted(implemented, key=lambda row: row.path.rpartition(".")[0]):
         head, _, name = setting.path.rpartition(".")
         if head != group:
@@ -110,14 +110,14 @@ def declared(shape=FILE, prefix=""):
 
 
 def _unimplemented() -> Iterator[str]:
-    for fate, title, text in (
+    for support, title, text in (
         ("refused", "Refused", "The agent, `validate` and `services register` reject these."),
         ("ignored", "Without effect", "These are accepted with a warning that names them."),
     ):
         yield from ("", f"## {title}", "", text, "", "| keys | why | except |", "|---|---|---|")
         groups = {}
         for path, key in declared():
-            if key.fate == fate:
+            if key.support == support:
                 quiet = ", ".join(f"`{json.dumps(v)}`" for v in key.unless if v not in ("", []))
                 groups.setdefault((key.help, quiet), []).append(f"`{path}`")
         for (reason, quiet), paths in groups.items():

@@ -80,8 +80,8 @@ def test_a_killed_server_and_client_agent_start_with_all_their_data(version, tmp
             token="",
         )
         assert_responds_as_released(client, responses["client"], token="")
-        rings = send(server, "GET", "/v1/operator/keyring").json()
-        assert [ring["Keys"] for ring in rings] == [{GOSSIP_KEY: 1}, {GOSSIP_KEY: 2}]
+        keyrings = send(server, "GET", "/v1/operator/keyring").json()
+        assert [keyring["Keys"] for keyring in keyrings] == [{GOSSIP_KEY: 1}, {GOSSIP_KEY: 2}]
         node = send(client, "GET", "/v1/agent/self").json()["Config"]["NodeID"]
         assert node in {row["ID"] for row in expected(version, "tables")["nodes"]}
 

@@ -86,8 +86,8 @@ def test_a_release_reads_the_same_values_in_what_is_encoded_now(group):
 def test_every_format_type_field_and_enum_member_has_a_fixture():
     assert set(FORMATS) - {sample["format"] for sample in SAMPLES} == set(), HOW_TO_ADD
     met = {goal for each in SAMPLES for goal in goals_met(decoded(each), type_of(each["format"]))}
-    wanted = {goal for name in FORMATS for goal in goals_of(type_of(name))}
-    assert wanted - met == set(), HOW_TO_ADD
+    expected = {goal for name in FORMATS for goal in goals_of(type_of(name))}
+    assert expected - met == set(), HOW_TO_ADD
 
 
 def command_goals(versions):
@@ -145,7 +145,7 @@ def test_the_rpc_gate_knows_all_calls_that_a_release_lacks(protocol, version):
 
 
 @pytest.mark.parametrize("base", [Command, Question, OperatorRequest, Message])
-def test_every_command_question_order_and_raft_message_is_part_of_a_format(base):
+def test_every_command_question_operator_request_and_raft_message_has_a_format(base):
     local = {At, Filtered, Near, WithToken}  # sent as fields of the call
     shipped = {kind for kind in base.__subclasses__() if kind.__module__.startswith("lictor.")}
     assert shipped - local - wire_structs() == set()

@@ -4,7 +4,7 @@ import asyncio
 from functools import partial
 
 from support.protocols import Recorder
-from support.raft_cluster import Ring
+from support.raft_cluster import StaticKeyring
 from support.scenarios import run_by
 
 from lictor.raft.simulation.world import World
@@ -61,7 +61,7 @@ async def member(
             purpose="raft",
             cluster="test",
             rng=host.runtime.rng,
-            keys=Ring(*keys) if keys else None,
+            keys=StaticKeyring(*keys) if keys else None,
             versions=versions,
         ),
         address=f"{host.address}:{PORT}",

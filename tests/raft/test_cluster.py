@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from support.raft_cluster import PORT, RaftGroup, Ring, run_group, with_raft_group
+from support.raft_cluster import PORT, RaftGroup, StaticKeyring, run_group, with_raft_group
 from support.scenarios import in_world
 from support.soak import SOAK
 
@@ -78,10 +78,10 @@ async def test_a_cluster_is_upgraded_one_member_after_the_other(cluster, world):
 @with_raft_group(seed=5)
 async def test_a_pool_may_change_its_key_while_members_reconnect(cluster, world):
     old, new = b"o" * 32, b"n" * 32
-    rings = ((), (old,), (old, new), (new, old), (new,))
-    for number, keys in enumerate(rings):
+    keyrings = ((), (old,), (old, new), (new, old), (new,))
+    for number, keys in enumerate(keyrings):
         if keys:
-            cluster.keys = Ring(*keys)
+            cluster.keys = StaticKeyring(*keys)
         for name in ("n1", "n2", "n3"):
             cluster.crash(name)
             await asyncio.sleep(0.1)
@@ -126,7 +126,7 @@ async def at_once(condition):
 
 
 @with_raft_group(seed=3, heartbeat_ticks=6)
-async def test_a_lease_begins_when_it_was_asked_for_also_by_the_end_of_a_write(cluster, world):
+async def test_a_lease_counts_from_its_round_also_when_a_write_starts_it(cluster, world):
     """A leader's own disk commits its first entry, which lets a read ask whether it still leads."""
     new, host = cluster.nodes["n2"], world.host("n2")
     host.disk.delay = (0.1, 0.1)
@@ -147,7 +147,7 @@ async def test_a_lease_begins_when_it_was_asked_for_also_by_the_end_of_a_write(c
 
 
 @with_raft_group(seed=4)
-async def test_a_follower_reads_what_was_acknowledged_before(cluster, world):
+async def test_a_follower_read_sees_acknowledged_writes(cluster, world):
     leader = cluster.leader()
     follower = next(node for node in cluster.nodes.values() if node is not leader)
     index = await leader.propose(b"x")
@@ -211,9 +211,7 @@ async def test_a_follower_whose_disk_hangs_applies_what_it_has(cluster, world):
 
 
 @with_raft_group(seed=19)
-async def test_a_leader_whose_disk_is_full_has_another_lead_and_is_back_when_there_is_space(
-    cluster, world
-):
+async def test_a_leader_with_a_full_disk_transfers_leadership_and_recovers(cluster, world):
     old, disk = cluster.leader(), world.host("n1").disk
     disk.fill()
     with pytest.raises(OutcomeUnknown, match="no space"):
@@ -274,7 +272,7 @@ async def test_read_contexts_differ_across_restarts(cluster, world):
     assert len(asked) == len(set(asked)) >= 3
 
 
-async def one_lease_at_most(cluster, seconds):
+async def assert_single_lease(cluster, seconds):
     """Let time pass and look all the while."""
     until = cluster.world.now + seconds
     while cluster.world.now < until:
@@ -289,11 +287,11 @@ async def test_an_aborted_transfer_may_still_complete(cluster, world):
     old, new = cluster.nodes["n1"], cluster.nodes["n2"]
     world.pause("n2")
     old.transfer(new.node_id)
-    await one_lease_at_most(cluster, 2.5)  # until it is given up
+    await assert_single_lease(cluster, 2.5)  # until it is given up
     assert old.is_leader
     world.partition(["n1"])
     world.resume("n2")  # and stands with the word of a leader that lives
-    await one_lease_at_most(cluster, 0.8)
+    await assert_single_lease(cluster, 0.8)
     assert (old.is_leader, new.is_leader) == (True, True)
     world.heal()
     await asyncio.sleep(1.0)
@@ -313,7 +311,7 @@ async def test_a_leader_that_removes_itself_has_no_lease_when_it_hands_over(clus
     for _ in range(30):  # also once everything is applied, and before anybody else leads
         assert not old.has_lease()
         await asyncio.sleep(0.001)
-    await one_lease_at_most(cluster, 3.0)
+    await assert_single_lease(cluster, 3.0)
     assert cluster.leader() is not old
 
 
@@ -405,7 +403,7 @@ async def test_a_leader_that_is_stopped_hands_over_first(cluster, world):
 
 
 @in_world(seed=12)
-async def test_servers_that_know_each_other_begin_a_cluster_together(world):
+async def test_servers_that_know_each_other_bootstrap_together(world):
     cluster = RaftGroup(world, bootstrap=False)
     names = ("n1", "n2", "n3")
     nodes = [await cluster.start(name) for name in names]

@@ -109,7 +109,7 @@ async def test_a_single_member_refuses_to_start(cluster, world):
 
 
 @with_raft_group(seed=7)
-async def test_the_leader_shows_a_follower_that_its_whole_disk_is_an_older_copy(cluster, world):
+async def test_the_leader_detects_a_follower_restored_from_an_older_disk(cluster, world):
     class WithoutEntries(PeerTransport):
         """Lets only heartbeats through for a while, so that they come first."""
 

@@ -50,7 +50,7 @@ async def test_disks_that_stall_now_and_then_do_not_keep_members_from_electing(c
 
 
 @with_raft_group(seed=5, **QUICK)
-async def test_a_leader_whose_disk_hangs_has_another_lead(cluster, world):
+async def test_a_leader_with_a_hung_disk_is_replaced(cluster, world):
     """Its heartbeats go on, so that nobody else would."""
     leader = await cluster.led()
     name = next(name for name, node in cluster.nodes.items() if node is leader)
@@ -113,7 +113,7 @@ async def test_a_member_that_is_catching_up_helps_elect_the_next_leader(cluster,
 
 
 @with_raft_group(seed=8, **QUICK)
-async def test_streams_of_a_member_that_lost_its_power_are_not_taken_for_good(cluster, world):
+async def test_dead_streams_of_a_powered_off_member_are_replaced(cluster, world):
     """Nothing said that they ended; it is there again, on the same port."""
     await cluster.write(b"x")
     world.partition(["n2"])
@@ -135,13 +135,13 @@ async def test_quiet_ticks_from_before_a_heartbeat_are_not_counted_after_it(
     """It would vote before the leader's lease is over: at most one tick is counted too many."""
     interval = QUICK["tick"]
     followers = [node for node in cluster.nodes.values() if not node.is_leader]
-    most = 0.0
+    maximum = 0.0
     for _ in range(3_000):
         await asyncio.sleep(0.001)
         for node in followers:
             counted = node._driver.core.election_elapsed * interval
-            most = max(most, counted - node.last_contact())
-    assert 0.0 < most <= interval
+            maximum = max(maximum, counted - node.last_contact())
+    assert 0.0 < maximum <= interval
 
 
 @pytest.mark.parametrize("stall", [0.06, 0.12, 0.24])

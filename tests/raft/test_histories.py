@@ -103,5 +103,5 @@ async def play(cluster, world):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20, 24 if SOAK else 21))
-def test_what_clients_see_is_linearizable(seed):
+def test_client_histories_are_linearizable(seed):
     run_group(play, seed=seed, drift=0.04, snapshot_threshold=40, trailing_logs=10)

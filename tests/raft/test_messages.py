@@ -53,13 +53,13 @@ def test_entries_out_of_order_are_refused():
 
 
 @pytest.mark.parametrize("message", [RequestVote(1, 2, 2**63, 9, 2), Heartbeat(1, 2, -1, 7)])
-def test_a_term_that_no_disk_can_hold_is_refused(message):
+def test_a_term_too_large_to_store_is_refused(message):
     with pytest.raises(MalformedMessage, match="term"):
         decode(encode(message))
 
 
 @pytest.mark.parametrize("read", [decode, partial(decode_control, CONTROL)])
-def test_what_is_nested_too_deeply_is_refused_like_any_other_junk(read):
+def test_a_deeply_nested_message_is_refused(read):
     """It may follow what is known, where newer versions have more to say."""
     known = encode(Heartbeat(1, 2, 3, 7)) if read is decode else encode_control(Welcome())
     with pytest.raises(MalformedMessage, match="recursion"):

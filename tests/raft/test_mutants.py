@@ -17,7 +17,7 @@ TESTS_OF_A_FILE = re.compile(r"^(?:async )?def (test_\w+)", re.MULTILINE)
 
 @pytest.mark.slow
 @pytest.mark.soak
-def test_planted_faults_are_noticed():
+def test_mutations_are_detected():
     command = [sys.executable, "-P", "-m", "soak.mutants", "--quick", "--jobs", "1"]
     path = [str(ROOT / "tests"), *[entry for entry in sys.path if entry.endswith("src")]]
     done = subprocess.run(
@@ -50,11 +50,11 @@ def test_the_tests_that_mutations_name_exist():
             assert SEEDS.fullmatch(who) or test.partition("[")[0] in known[file], who
 
 
-def test_what_is_to_be_replaced_must_be_there_once():
+def test_the_replaced_text_must_occur_exactly_once():
     with pytest.raises(AssertionError, match="found 0 times"):
         broken_sources(type(MUTANTS[0])(name="x", edits=(("no such line", ""),)))
 
 
-def test_the_handbook_has_the_table():
+def test_the_docs_have_the_mutation_table():
     """``PYTHONPATH=tests python -m soak.mutants --table`` prints it."""
     assert table() in PAGE.read_text()

@@ -8,7 +8,7 @@ QUIET = {"crash": 0, "cut": 0, "change": 0, "transfer": 0}
 
 
 @pytest.mark.parametrize("seed", range(12 if SOAK else 4))
-def test_promises_hold_under_faults(seed):
+def test_safety_invariants_hold_under_faults(seed):
     cores = CoreSimulation(seed, size=3 + 2 * (seed % 2))
     cores.run(3_000)
     cores.settle()
@@ -16,13 +16,13 @@ def test_promises_hold_under_faults(seed):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(100, 140 if SOAK else 108))
-def test_promises_hold_for_long(seed):
+def test_safety_invariants_hold_in_long_runs(seed):
     cores = CoreSimulation(seed, size=3 + 2 * (seed % 2), rates={"change": seed % 30})
     cores.run(10_000)
     cores.settle()
 
 
-def test_it_gets_work_done_without_faults():
+def test_the_cluster_makes_progress_without_faults():
     cores = CoreSimulation(1, rates=QUIET)
     cores.run(6_000)
     assert cores.commits > 100

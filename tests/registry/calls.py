@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from support.raft_cluster import Ring
+from support.raft_cluster import StaticKeyring
 
 from lictor.raft.transport.handshake import Handshake
 from lictor.registry.rpc.connection import Callee
@@ -32,16 +32,16 @@ class Raft(asyncio.Protocol):
         self.arrival.leave()
 
 
-def greeter(runtime, *keys, **settings):
-    ring = Ring(*keys) if keys else None
+def make_handshake(runtime, *keys, **settings):
+    keyring = StaticKeyring(*keys) if keys else None
     settings.setdefault("versions", VERSIONS)
-    return Handshake(purpose="rpc", cluster="dc1", rng=runtime.rng, keys=ring, **settings)
+    return Handshake(purpose="rpc", cluster="dc1", rng=runtime.rng, keys=keyring, **settings)
 
 
 def calling(world, *keys, **settings):
     """The calls of a client."""
     runtime = world.host("client").runtime
-    ours = greeter(runtime, *keys, **settings)
+    ours = make_handshake(runtime, *keys, **settings)
     return ConnectionPool(runtime.network, runtime.clock, ours, Rejections(runtime.clock))
 
 
@@ -54,7 +54,7 @@ async def served(world, handle, *keys, registry=None, **settings):
         streams.append(Raft(arrival))
         return streams[-1]
 
-    ours = greeter(host.runtime, *keys, **settings)
+    ours = make_handshake(host.runtime, *keys, **settings)
     gate = PortMultiplexer(AdmissionControl(Rejections(host.runtime.clock, registry)))
     gate.open(raft=raft, calls=lambda arrival: Callee(handle, ours, arrival))
     world.gate = gate

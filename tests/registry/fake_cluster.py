@@ -18,7 +18,7 @@ from lictor.registry.rpc.versions import VERSIONS
 from lictor.runtime.admission import AdmissionControl
 from lictor.runtime.rejections import Rejections
 
-from .calls import PORT, Raft, calling, greeter
+from .calls import PORT, Raft, calling, make_handshake
 
 
 class FakeServer:
@@ -67,7 +67,7 @@ class FakeServer:
         self.applied_index = len(self.cluster.log)
         self.machine.apply([(first + at, entry) for at, entry in enumerate(new)])
 
-    def asked(self, call):
+    def scoped_question(self, call):
         return question_of(call)
 
     async def confirm(self, mode="default"):
@@ -94,7 +94,7 @@ class FakeServer:
         return returned(self.cluster.apply(call.command))
 
     def callee(self, arrival):
-        ours = greeter(self.host.runtime, versions=self.versions)
+        ours = make_handshake(self.host.runtime, versions=self.versions)
         callee = Callee(self.handle, ours, arrival, self)
         self.callees.append(callee)
         return callee

@@ -47,12 +47,12 @@ async def test_a_lowered_limit_closes_only_the_connections_in_its_reserves(world
 
 
 async def test_connections_are_refused_while_descriptors_are_short():
-    class Greeter(asyncio.Protocol):
+    class BannerProtocol(asyncio.Protocol):
         def connection_made(self, transport):
             transport.write(b"hello")
             transport.close()
 
-    async def greeting():
+    async def read_banner():
         reader, writer = await asyncio.open_connection(*listener.address)
         try:
             return await reader.read()
@@ -62,10 +62,10 @@ async def test_connections_are_refused_while_descriptors_are_short():
     limits = [8]
     budget = DescriptorBudget(SystemClock(), lambda: limits[-1])
     network = budget.network(SystemNetwork(), Priority.CLIENT)
-    listener = await network.serve_stream(Greeter, "127.0.0.1", 0)
-    assert await greeting() == b""
+    listener = await network.serve_stream(BannerProtocol, "127.0.0.1", 0)
+    assert await read_banner() == b""
     with pytest.raises(OSError, match="Too many open files"):
         await network.connect_datagrams(asyncio.DatagramProtocol, *listener.address)
     limits.append(1 << 20)
-    assert await greeting() == b"hello"
+    assert await read_banner() == b"hello"
     await listener.close()

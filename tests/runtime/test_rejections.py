@@ -2,13 +2,13 @@
 
 from prometheus_client import CollectorRegistry
 from structlog.testing import capture_logs
-from support.manual_clock import HandClock
+from support.manual_clock import ManualClock
 
 from lictor.runtime.rejections import LINES, PAUSE, SOURCES, Reason, Rejections
 
 
 def refusals():
-    clock, registry = HandClock(), CollectorRegistry()
+    clock, registry = ManualClock(), CollectorRegistry()
     return Rejections(clock, registry), clock, registry
 
 

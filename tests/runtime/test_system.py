@@ -18,7 +18,7 @@ class Kept(asyncio.Protocol):
             self.both.set()
 
 
-async def test_the_kernel_watches_both_ends_of_every_stream():
+async def test_both_ends_of_a_stream_have_tcp_keepalive():
     made, both, network = [], asyncio.Event(), SystemNetwork()
     listener = await network.serve_stream(lambda: Kept(made, both), "127.0.0.1", 0)
     await network.connect_stream(lambda: Kept(made, both), *listener.address, timeout=5.0)
@@ -37,8 +37,8 @@ async def test_outbound_streams_have_a_tcp_user_timeout():
     listener = await network.serve_stream(asyncio.Protocol, "127.0.0.1", 0)
     transport, _ = await network.connect_stream(asyncio.Protocol, *listener.address, timeout=5.0)
     stream = transport.get_extra_info("socket")
-    patience = stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
-    assert patience == UNACKNOWLEDGED * 1e3
+    timeout = stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
+    assert timeout == UNACKNOWLEDGED * 1e3
     transport.abort()
     await listener.close()
 
@@ -58,7 +58,7 @@ async def test_a_stream_that_is_lost_as_it_opens_was_not_opened(monkeypatch):
     ("host", "port"),
     [("127.0.0.1", 70000), ("127.0.0.1", -1), ("a\0b", 80), (70 * "x" + ".com", 80)],
 )
-async def test_what_is_no_address_fails_as_one_that_does_not_answer(host, port):
+async def test_an_invalid_address_fails_like_an_unreachable_one(host, port):
     """The address comes from the registration of an instance or a check."""
     with pytest.raises(OSError, match=r"not a valid port|not known"):
         await SystemNetwork().connect_stream(asyncio.Protocol, host, port, timeout=5.0)

@@ -177,15 +177,15 @@ async def test_a_slow_reader_slows_the_writer_and_loses_nothing(served, connect)
 
 
 @run_by(play, outgoing=OURS)
-async def test_a_reader_that_pauses_amid_what_came_gets_the_rest_later(served, connect):
-    class Sips(Recorder):
+async def test_a_paused_reader_gets_the_buffered_rest_later(served, connect):
+    class PausingRecorder(Recorder):
         def data_received(self, data):
             super().data_received(data)
             self.transport.pause_reading()
 
     transport, _ = await connect()
     [far] = served.streams
-    sips = Sips()
+    sips = PausingRecorder()
     sips.transport = far.transport
     far.transport.set_protocol(sips)
     assert far.transport.get_protocol() is sips

@@ -37,7 +37,7 @@ class Bench:
             await asyncio.sleep(0)
         raise AssertionError("the work did not go on")
 
-    def most_in_one_iteration(self):
+    def max_per_iteration(self):
         return max(len(list(same)) for _, same in groupby(self.ran, key=lambda step: step[0]))
 
     def position(self, name):
@@ -51,7 +51,7 @@ async def test_short_work_runs_at_once_and_long_work_in_slices():
     assert len(bench.ran) == 2
     queue.submit("a", bench.steps("a", 98))
     await bench.until(100)
-    assert bench.most_in_one_iteration() == 4
+    assert bench.max_per_iteration() == 4
 
 
 async def test_a_source_does_not_wait_behind_the_backlog_of_another():
@@ -111,7 +111,7 @@ async def test_tasks_that_wake_together_run_in_slices_and_take_turns():
     await bench.until(5)
     tasks[20].cancel()
     await bench.until(30)
-    assert bench.most_in_one_iteration() == 1
+    assert bench.max_per_iteration() == 1
     assert bench.position("other") <= 2
     results = await asyncio.gather(*tasks, return_exceptions=True)
     assert isinstance(results.pop(20), asyncio.CancelledError)

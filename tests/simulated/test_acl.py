@@ -44,7 +44,7 @@ async def place(cluster, where):
 
 @pytest.mark.parametrize("where", EVERYWHERE)
 @with_tokens(3)
-async def test_a_token_allows_what_its_policy_says_wherever_it_is_sent(cluster, where):
+async def test_a_token_is_enforced_at_every_agent(cluster, where):
     at = await place(cluster, where)
     assert await cluster.request(at, "PUT", "/v1/kv/a/x", b"1", token=WRITER) == (200, b"true")
     assert await cluster.request(at, "PUT", "/v1/kv/b", b"1", token=WRITER) == (200, b"true")
@@ -62,7 +62,7 @@ async def test_a_token_allows_what_its_policy_says_wherever_it_is_sent(cluster, 
 
 @pytest.mark.parametrize("where", EVERYWHERE)
 @with_tokens(3)
-async def test_what_a_token_may_no_longer_do_is_denied_at_once(cluster, where):
+async def test_a_revoked_permission_is_denied_at_once(cluster, where):
     at = await place(cluster, where)
     await cluster.request(at, "PUT", "/v1/kv/a/x", b"1", token=WRITER)
     for _ in range(4):  # kept as bytes, and as a copy
@@ -93,7 +93,7 @@ async def test_a_blocking_query_fails_when_its_token_is_deleted(cluster, world, 
 
 
 @with_tokens(1)
-async def test_other_changes_of_rights_do_not_move_an_index(cluster):
+async def test_other_permission_changes_do_not_move_an_index(cluster):
     await cluster.request("c", "PUT", "/v1/kv/a/x", b"1", token=WRITER)
     for at in (await cluster.leader(), "c"):
         before = await cluster.request(at, "GET", f"/v1/kv/a/x?token={READER}")
@@ -102,7 +102,7 @@ async def test_other_changes_of_rights_do_not_move_an_index(cluster):
 
 
 @with_tokens(1)
-async def test_lists_show_what_may_be_seen_on_every_kind_of_agent(cluster):
+async def test_lists_are_acl_filtered_on_every_kind_of_agent(cluster):
     for at in (await cluster.leader(), "c"):
         nodes = await cluster.request(at, "GET", "/v1/catalog/nodes", token=READER)
         assert len(json.loads(nodes[1])) == 2
@@ -113,7 +113,7 @@ async def test_lists_show_what_may_be_seen_on_every_kind_of_agent(cluster):
 
 
 @with_tokens(1)
-async def test_services_are_registered_in_the_name_of_who_brought_them(cluster):
+async def test_services_sync_with_the_token_that_registered_them(cluster):
     body = {"Name": "web", "Check": {"TTL": "1h"}}
     path = "/v1/agent/service/register"
     denied = await cluster.request("c", "PUT", path, body, token=READER)
@@ -136,7 +136,7 @@ async def test_services_are_registered_in_the_name_of_who_brought_them(cluster):
 
 
 @with_tokens(1)
-async def test_without_servers_what_was_known_of_a_token_stays_in_force(cluster, world):
+async def test_cached_permissions_apply_without_servers(cluster, world):
     assert await cluster.status("c", "GET", "/v1/agent/self", token=READER) == 200
     cluster.crash("s0")
     for _ in range(20):
@@ -165,7 +165,7 @@ async def test_the_default_token_is_for_requests_that_bring_none(cluster):
 
 
 @with_tokens(1)
-async def test_an_answer_under_way_is_not_kept_for_the_next_default_token(cluster):
+async def test_an_in_flight_response_is_not_cached_for_the_next_default_token(cluster):
     async def use(secret):
         path, body = "/v1/agent/token/default", json.dumps({"Token": secret}).encode()
         assert await cluster.status("c", "PUT", path, body, token=RECOVERY) == 200
@@ -203,7 +203,7 @@ async def test_the_down_policy_applies_without_servers(cluster, policy, status):
 
 
 @with_tokens(1)
-async def test_what_a_cached_query_found_is_for_who_may_still_see_it(cluster):
+async def test_cached_query_results_follow_current_permissions(cluster):
     await cluster.apply(SetQuery(query(1, "q")))
     for at in (await cluster.leader(), "c"):
         for _ in range(2):
@@ -216,7 +216,7 @@ async def test_what_a_cached_query_found_is_for_who_may_still_see_it(cluster):
 
 
 @with_tokens(1)
-async def test_members_are_seen_by_who_may_see_their_nodes(cluster):
+async def test_members_are_filtered_by_node_read(cluster):
     await cluster.apply(policy(READER, 'node "c" { policy = "read" }'))
     found = await cluster.request("c", "GET", "/v1/agent/members", token=READER)
     assert [member["Name"] for member in json.loads(found[1])] == ["c"]
@@ -224,7 +224,7 @@ async def test_members_are_seen_by_who_may_see_their_nodes(cluster):
 
 
 @with_tokens(1)
-async def test_a_sidecar_takes_a_right_of_its_own(cluster):
+async def test_a_sidecar_needs_its_own_permission(cluster):
     at, path = await cluster.leader(), "/v1/agent/service/register"
     await cluster.apply(policy(READER, 'service "web" { policy = "write" }'))
     sidecar = {"Name": "db"}
@@ -237,7 +237,7 @@ async def test_a_sidecar_takes_a_right_of_its_own(cluster):
 
 
 @with_tokens(1)
-async def test_tokens_of_before_1_4_allow_what_they_say(cluster):
+async def test_legacy_tokens_are_enforced(cluster):
     at = await cluster.leader()
     await cluster.apply(policy(READER, 'acl = "write"'))
 
@@ -254,14 +254,14 @@ async def test_tokens_of_before_1_4_allow_what_they_say(cluster):
 
 
 @with_tokens(1)
-async def test_rules_are_translated_for_who_may_read_them(cluster):
+async def test_translating_rules_needs_read_permission(cluster):
     at, path = await cluster.leader(), "/v1/acl/rules/translate"
     assert await cluster.status(at, "POST", path, b'key "" {}') == 403
     await cluster.apply(policy(READER, 'acl = "read"'))
     assert await cluster.status(at, "POST", path, b'key "" {}', token=READER) == 200
 
 
-NOBODY = "aaaaaaaa-0000-0000-0000-00000000000f"
+UNKNOWN_SECRET = "aaaaaaaa-0000-0000-0000-00000000000f"
 WRONG = [
     # a request that is refused with 500, and what a reader gets instead. Source: observed
     ("POST /v1/connect/intentions", b'{"DestinationName": "db"}', 403),
@@ -295,7 +295,7 @@ async def test_authorization_precedes_validation_errors(cluster, where):
     for request, body, of_reader in WRONG:
         observed = [
             await cluster.status(at, *request.split(), body, token=secret)
-            for secret in (NOBODY, READER, WRITER)
+            for secret in (UNKNOWN_SECRET, READER, WRITER)
         ]
         assert observed == [403, of_reader, 500], request
     nowhere = await cluster.request(at, "POST", "/v1/connect/intentions", b"{}", token=WRITER)
@@ -316,7 +316,7 @@ async def test_an_agent_says_which_rule_decides(cluster):
 
 
 @with_tokens(1)
-async def test_a_change_is_noted_with_who_asked_for_it(cluster):
+async def test_a_change_is_audited_with_its_token(cluster):
     leader = await cluster.leader()
     for name in ("c", "c", leader):
         await cluster.request(name, "PUT", "/v1/kv/a/noted", b"1", token=WRITER)
@@ -329,11 +329,11 @@ async def test_a_change_is_noted_with_who_asked_for_it(cluster):
 async def test_an_rpc_without_a_token_is_anonymous(cluster):
     await cluster.request("c", "PUT", "/v1/kv/a/x", b"1", token=WRITER)
     servers = cluster.agents["c"].server
-    wanted = Write(SetKey("a/x", b"2"), SERVER)
+    write = Write(SetKey("a/x", b"2"), SERVER)
     calls = (
-        servers.write(wanted.command),
-        servers.send_call(Forward("dc1", wanted)),
-        servers.send_call(Forward("dc1", AuthenticatedCall("", wanted))),
+        servers.write(write.command),
+        servers.send_call(Forward("dc1", write)),
+        servers.send_call(Forward("dc1", AuthenticatedCall("", write))),
         servers.read(ReadKey("a/x")),
         servers.operate(ListPeers()),
         servers.open_snapshot(),
@@ -360,7 +360,7 @@ async def test_dns_names_no_servers_that_its_token_may_not_see(cluster):
 
 
 @with_tokens(1)
-async def test_dns_answers_what_its_token_may_see(cluster):
+async def test_dns_answers_are_filtered_by_its_token(cluster):
     at = await cluster.leader()
     assert (await cluster.dns(at, "c.node.consul")).header.rcode == 3
     body = {"Token": READER}

@@ -14,7 +14,7 @@ READS_B = 'key_prefix "b" { policy = "read" }'
 KEYS = "/v1/kv/?keys"
 
 
-class Place:
+class AgentClient:
     """One agent of ``cluster``, asked with the token in a header."""
 
     def __init__(self, cluster, name):
@@ -128,7 +128,7 @@ async def one_off_reads_leave_nothing_behind(at):
 @simulated()
 async def test_cached_responses_follow_the_permissions_of_each_token(cluster, where):
     await form_with_acls(cluster, 3 if where == "follower" else 1)
-    at = Place(cluster, "c" if where == "client" else await getattr(cluster, where)())
+    at = AgentClient(cluster, "c" if where == "client" else await getattr(cluster, where)())
     for key in "ab":
         await at.write(f"/v1/kv/{key}", b"x")
     await one_off_reads_leave_nothing_behind(at)

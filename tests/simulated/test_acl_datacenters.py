@@ -47,7 +47,7 @@ async def form_both(cluster, servers):
 
 @pytest.mark.parametrize(("name", "other"), [("far", "s0"), ("s0", "far"), ("c", "s0")])
 @simulated(1, form=form_both)
-async def test_a_token_holds_in_both_wherever_it_is_made(cluster, name, other):
+async def test_a_global_token_is_valid_in_both_datacenters(cluster, name, other):
     if name == "c":
         await cluster.start_client(name, datacenter="dc2", retry_join=["far"])
         await until_known(cluster, name)
@@ -77,7 +77,7 @@ async def test_a_token_holds_in_both_wherever_it_is_made(cluster, name, other):
 
 
 @simulated(1, form=form_both)
-async def test_a_backup_does_not_bring_back_what_the_primary_has_deleted(cluster):
+async def test_a_restore_does_not_revive_what_the_primary_deleted(cluster):
     made = await make(cluster, "s0", "token", Policies=[{"Name": "global-management"}])
     secret = made["SecretID"]
 
@@ -95,7 +95,7 @@ async def test_a_backup_does_not_bring_back_what_the_primary_has_deleted(cluster
 
 
 @simulated(1, form=form_both)
-async def test_a_local_token_holds_where_it_was_made(cluster):
+async def test_a_local_token_is_valid_only_in_its_datacenter(cluster):
     policies = [{"Name": "global-management"}]
     made = await make(cluster, "far", "token", Local=True, Policies=policies)
     await make(cluster, "s0", "token", Description="another")
@@ -133,7 +133,7 @@ async def test_a_local_token_holds_where_it_was_made(cluster):
 
 
 @simulated(1, form=form_both)
-async def test_what_was_copied_is_in_force_while_the_primary_is_out_of_reach(cluster, world):
+async def test_replicated_acls_apply_while_the_primary_is_unreachable(cluster, world):
     async def made_again(cluster):
         made = await cluster.request("far", "PUT", "/v1/acl/policy", {"Name": "p"}, token=ROOT)
         return made[0] == 200

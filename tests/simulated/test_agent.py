@@ -35,7 +35,7 @@ def test_a_silent_check_takes_its_service_out_of_dns_in_virtual_time():
     assert seconds > 90.0
 
 
-def test_the_same_seed_gives_the_same_day():
+def test_the_same_seed_gives_the_same_run():
     assert simulate(a_day, seed=7) == simulate(a_day, seed=7)
 
 
@@ -111,7 +111,7 @@ async def a_crash(cluster):
 
 
 @pytest.mark.slow
-def test_what_was_acknowledged_survives_a_crash_at_any_moment():
+def test_acknowledged_writes_survive_a_crash_at_any_moment():
     kept = [simulate(a_crash, seed=seed) for seed in range(12)]
     assert any(0 < count < 40 for count in kept)  # the crash fell into the middle of it
 

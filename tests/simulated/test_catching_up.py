@@ -45,7 +45,7 @@ async def test_reads_and_watches_are_answered_at_once_and_with_what_is_newest(cl
 
 @pytest.mark.slow
 @with_tokens(3)
-async def test_a_token_sees_no_more_and_no_less_for_it(cluster, world):
+async def test_acls_apply_unchanged_while_catching_up(cluster, world):
     await cluster.request(await cluster.leader(), "PUT", "/v1/kv/b", b"1", token=WRITER)
     name = await far_behind(cluster, world)
     began = world.now
@@ -57,9 +57,7 @@ async def test_a_token_sees_no_more_and_no_less_for_it(cluster, world):
 
 @pytest.mark.slow
 @simulated()
-async def test_more_watchers_than_the_leader_takes_wait_here_and_none_stays_with_the_leader(
-    cluster, world, monkeypatch
-):
+async def test_watchers_over_the_leaders_limit_wait_locally(cluster, world, monkeypatch):
     monkeypatch.setattr(connection, "MAX_CALLS", 16)
     await cluster.form(3)
     name = await far_behind(cluster, world)
@@ -75,7 +73,7 @@ async def test_more_watchers_than_the_leader_takes_wait_here_and_none_stays_with
 
 @pytest.mark.slow
 @simulated(3)
-async def test_a_watcher_without_news_is_answered_when_its_time_is_up(cluster, world):
+async def test_an_unchanged_watch_returns_at_its_timeout(cluster, world):
     name = await far_behind(cluster, world)
     (entry,) = await cluster.get(name, "/v1/kv/a/2000")
     began, path = world.now, f"/v1/kv/a/2000?raw&index={entry['ModifyIndex']}&wait=1500ms"

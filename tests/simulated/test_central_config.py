@@ -35,7 +35,7 @@ async def test_a_blocking_query_wakes_when_defaults_change(user, path, proxy_in)
 
 
 @as_user()
-async def test_what_is_nearer_wins_as_in_the_sidecar(user):
+async def test_more_specific_settings_win_as_in_the_sidecar(user):
     own, of_db = {"a": 1}, {"connect_timeout_ms": 1}
     await user.proxy(
         "web",

@@ -37,7 +37,7 @@ async def test_three_servers_and_a_client_form_a_cluster_in_virtual_time(cluster
 
 @pytest.mark.slow
 @simulated(3)
-async def test_writes_that_are_passed_on_are_made_once_while_leadership_moves(cluster):
+async def test_forwarded_writes_apply_once_while_leadership_moves(cluster):
     await cluster.start_client()
     await eventually(lambda: cluster.writes("c", "first", b""))
 
@@ -58,7 +58,7 @@ async def test_writes_that_are_passed_on_are_made_once_while_leadership_moves(cl
 
 
 @simulated(seed=3)
-async def test_servers_that_were_too_early_for_each_other_soon_meet(cluster, world):
+async def test_servers_that_start_too_early_join_soon_after(cluster, world):
     cluster.expect(3)
     # the last one asks the others before they listen
     more = {"retry_interval": "30s", "retry_join": ["s0", "s1"]}
@@ -73,16 +73,14 @@ async def test_servers_that_were_too_early_for_each_other_soon_meet(cluster, wor
 
 @pytest.mark.parametrize("pool", ["retry_join", "retry_join_wan"])
 @simulated()
-async def test_an_agent_that_finds_nobody_gives_up_after_so_many_more_attempts(
-    cluster, world, pool
-):
+async def test_retry_join_gives_up_after_its_maximum_attempts(cluster, world, pool):
     given_up = asyncio.Event()
     joined = pool.replace("join", "max")
     interval = pool.replace("join", "interval")
-    wanted = {"retry_join": [], pool: ["s9"], joined: 2, interval: "10s"}
+    join_settings = {"retry_join": [], pool: ["s9"], joined: 2, interval: "10s"}
     cluster.expect(3)
     world.host("s9")
-    await cluster.start("s0", hooks={"give_up": given_up.set}, **wanted)
+    await cluster.start("s0", hooks={"give_up": given_up.set}, **join_settings)
     await asyncio.sleep(15.0)
     assert not given_up.is_set()
     await asyncio.sleep(10.0)
@@ -160,13 +158,13 @@ async def test_one_key_guards_gossip_raft_and_calls_and_is_rotated_for_all_of_th
     await eventually(lambda: cluster.writes("c", "before", b"x"))
 
     # an agent without the key is refused on every port
-    stranger = world.host("x").runtime
+    outsider = world.host("x").runtime
     server = f"{world.host('s0').address}:8300"
     calling = ConnectionPool(
-        stranger.network,
-        stranger.clock,
-        Handshake(purpose="rpc", cluster="dc1", rng=stranger.rng),
-        Rejections(stranger.clock),
+        outsider.network,
+        outsider.clock,
+        Handshake(purpose="rpc", cluster="dc1", rng=outsider.rng),
+        Rejections(outsider.clock),
     )
     with pytest.raises(OSError, match="a gossip key is needed here"):
         await calling.call(server, Status())
@@ -187,14 +185,14 @@ async def test_one_key_guards_gossip_raft_and_calls_and_is_rotated_for_all_of_th
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1, 37] if SOAK else [37])
-def test_what_clients_of_whole_agents_see_is_linearizable(seed):
+def test_client_histories_of_whole_agents_are_linearizable(seed):
     run = play("agents", seed)
     assert not run.failure, f"{run.failure}\nagain: {run.command}"
     assert run.story.acknowledged > 20
 
 
 @simulated()
-async def test_a_server_that_never_had_a_leader_has_nothing_to_be_stale(cluster):
+async def test_a_server_that_never_had_a_leader_refuses_stale_reads(cluster):
     cluster.expect(3)
     await cluster.start("s0")
     for path in ("/v1/catalog/nodes?stale", "/v1/catalog/nodes"):

@@ -27,8 +27,8 @@ async def test_a_keyring_change_reaches_all_datacenters(cluster):
     for method, key in (("POST", NEW), ("PUT", NEW), ("DELETE", OLD)):
         body = {"Key": key}
         assert await cluster.request("s0", method, "/v1/operator/keyring", body) == (200, b"")
-    rings = await cluster.get("far", "/v1/operator/keyring")
-    assert [(ring["WAN"], ring["Datacenter"], ring["Keys"]) for ring in rings] == [
+    keyrings = await cluster.get("far", "/v1/operator/keyring")
+    assert [(keyring["WAN"], keyring["Datacenter"], keyring["Keys"]) for keyring in keyrings] == [
         (True, "dc2", {NEW: 2}),
         (False, "dc2", {NEW: 1}),
         (False, "dc1", {NEW: 1}),

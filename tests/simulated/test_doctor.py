@@ -252,7 +252,7 @@ async def test_an_agent_of_another_cluster_is_reported_for_a_while(cluster, worl
     await finds(cluster)
 
 
-def test_every_code_has_a_planted_fault():
+def test_every_finding_code_has_a_test_fault():
     source = Path(__file__).read_text()
     assert [code for group in CHECKS.values() for code in group if f'"{code}"' not in source] == []
 

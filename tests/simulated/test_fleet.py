@@ -109,22 +109,22 @@ def check(seed, rounds):
 
 
 @pytest.mark.slow
-def test_what_is_read_through_client_agents_is_linearizable():
+def test_client_agent_reads_are_linearizable():
     check(seed=1, rounds=1)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2, 8 if SOAK else 3))
-def test_what_is_read_through_client_agents_is_linearizable_whatever_fails(seed):
+def test_client_agent_reads_are_linearizable_under_faults(seed):
     check(seed, rounds=4)
 
 
 @pytest.mark.slow
 @simulated()
-async def test_a_service_whose_agent_is_gone_for_good_does_not_stay_for_ever(cluster, world):
-    patience = 90.0  # of gossip, for members that failed
+async def test_the_services_of_a_dead_agent_are_eventually_removed(cluster, world):
+    timeout = 90.0  # of gossip, for members that failed
 
-    await cluster.form(FEW, reconnect_timeout=f"{patience}s")
+    await cluster.form(FEW, reconnect_timeout=f"{timeout}s")
     await cluster.start_client("c1")
     service = b'{"Name": "web", "Port": 80}'
 
@@ -147,7 +147,7 @@ async def test_a_service_whose_agent_is_gone_for_good_does_not_stay_for_ever(clu
 
     await eventually(is_critical)
     began = world.now
-    await asyncio.sleep(patience / 2)
+    await asyncio.sleep(timeout / 2)
     assert len(await instances()) == 1  # it may come back
-    await eventually(is_gone, within=2 * patience)
-    assert world.now - began <= patience + 60.0
+    await eventually(is_gone, within=2 * timeout)
+    assert world.now - began <= timeout + 60.0

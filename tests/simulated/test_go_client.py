@@ -107,14 +107,14 @@ async def test_the_read_only_policy_is_built_in_and_names_may_have_a_slash(user)
 async def test_a_token_lives_long_and_is_expanded(user):
     policy = await user.put("/acl/policy", {"Name": "p", "Rules": NODES})
     role = await user.put("/acl/role", {"Name": "r", "Policies": [{"Name": "p"}]})
-    wanted = {
+    body = {
         "Name": "ci",
         "Roles": [{"Name": "r"}],
         "ServiceIdentities": [{"ServiceName": "web"}],
         "ExpirationTTL": 90 * 24 * 3600 * 10**9,
         "CreateTime": "0001-01-01T00:00:00Z",
     }
-    token = await user.put("/acl/token", wanted)
+    token = await user.put("/acl/token", body)
     clone = await user.put(f"/acl/token/{token['AccessorID']}/clone", {})
     assert (clone["Name"], clone["ExpirationTime"]) == ("ci", token["ExpirationTime"])
     found = await user.get(f"/acl/token/{token['AccessorID']}?expanded=true")
@@ -139,8 +139,8 @@ async def test_a_query_template_is_not_executed_by_its_id(user):
 @as_user()
 async def test_a_login_binds_a_policy_and_names_its_token(user):
     await user.put("/acl/policy", {"Name": "team/web", "Rules": NODES})
-    wanted = method(MaxTokenTTL="720h", TokenNameFormat="${auth_method_name}-${value.name}")
-    await user.put("/acl/auth-method", wanted)
+    body = method(MaxTokenTTL="720h", TokenNameFormat="${auth_method_name}-${value.name}")
+    await user.put("/acl/auth-method", body)
     assert (await user.get("/acl/auth-methods"))[0]["MaxTokenTTL"] == "720h0m0s"
     await user.put("/acl/binding-rule", rule(BindType="policy", BindName="team/${value.name}"))
     login = {"AuthMethod": "j", "BearerToken": proof(iat=1, exp=2**32)}

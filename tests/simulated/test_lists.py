@@ -231,6 +231,6 @@ async def test_the_health_of_proxies_is_filtered_by_what_they_are_set_up_with(us
         check = {"TTL": "1h"}
         await user.put("/agent/service/register", {**service, "Proxy": proxy, "Check": check})
     async with asking(user) as get:
-        wanted = "Service.Proxy.Upstreams.LocalBindPort == 12"
-        status, _, found = await get("/v1/agent/health/service/name/p", filter=wanted)
+        expression = "Service.Proxy.Upstreams.LocalBindPort == 12"
+        status, _, found = await get("/v1/agent/health/service/name/p", filter=expression)
     assert (status, [row["Service"]["ID"] for row in found]) == (503, ["p2"])

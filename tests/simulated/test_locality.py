@@ -78,7 +78,7 @@ async def test_the_catalog_wakes_for_a_locality_and_a_snapshot_has_it(user, path
 
 
 @as_user()
-async def test_to_move_a_node_takes_the_right_to_write_it(user):
+async def test_changing_a_nodes_locality_needs_node_write(user):
     await user.register("web")
     token = await user.guest('service "web" { policy = "write" }')
     body = {**NODE, "Service": {"Service": "web", "Locality": HERE}}
@@ -115,7 +115,7 @@ async def test_only_set_fields_are_shown_and_hashed(user):
     ],
 )
 @as_user()
-async def test_nonsense_is_refused(user, fields, words):
+async def test_an_invalid_locality_is_refused(user, fields, words):
     for path, body in (
         (REGISTER, {"Name": "web", **fields}),
         (REGISTER, {"Name": "web", "Connect": {"SidecarService": fields}}),

@@ -11,7 +11,7 @@ from support.simulated_cluster import simulated
 from lictor.connect.ca import certificates
 
 
-async def asked(cluster, name, method, path, body=b""):
+async def send_request(cluster, name, method, path, body=b""):
     status, payload = await cluster.request(name, method, path, body)
     return status, json.loads(payload) if payload[:1] in {b"{", b"["} else payload
 
@@ -20,7 +20,7 @@ async def leaf_of(cluster, name, service):
     found = {}
 
     async def there_is_one():
-        status, found["leaf"] = await asked(
+        status, found["leaf"] = await send_request(
             cluster, name, "GET", f"/v1/agent/connect/ca/leaf/{service}"
         )
         return status == 200
@@ -30,7 +30,7 @@ async def leaf_of(cluster, name, service):
 
 
 async def roots_of(cluster, name):
-    _, roots = await asked(cluster, name, "GET", "/v1/connect/ca/roots")
+    _, roots = await send_request(cluster, name, "GET", "/v1/connect/ca/roots")
     return roots
 
 
@@ -58,7 +58,7 @@ async def test_every_agent_gets_leaves_of_one_root_through_crashes_and_rotations
     body = {"Provider": "consul", "Config": {"PrivateKey": certificates.make_key()}}
 
     async def rotated():  # through the client agent, which has the leader do it
-        status, _ = await asked(cluster, "c", "PUT", "/v1/connect/ca/configuration", body)
+        status, _ = await send_request(cluster, "c", "PUT", "/v1/connect/ca/configuration", body)
         return status == 200
 
     await eventually(rotated)
@@ -79,15 +79,15 @@ async def test_every_agent_gets_leaves_of_one_root_through_crashes_and_rotations
 
 
 @simulated(3)
-async def test_without_a_mesh_there_is_no_authority(cluster):
+async def test_no_ca_exists_when_connect_is_disabled(cluster):
     for path in ("/v1/connect/ca/roots", "/v1/agent/connect/ca/leaf/web"):
-        status, text = await asked(cluster, "s0", "GET", path)
+        status, text = await send_request(cluster, "s0", "GET", path)
         assert status == 500
         assert text == b"Connect must be enabled in order to use this endpoint"
 
 
 @simulated(1, seed=2)
-async def test_dns_knows_the_gateways_that_let_traffic_in(cluster):
+async def test_dns_resolves_ingress_gateways(cluster):
     entries = (
         {"Kind": "service-defaults", "Name": "web", "Protocol": "http"},
         {

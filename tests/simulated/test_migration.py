@@ -61,14 +61,14 @@ async def test_a_loss_that_could_widen_access_needs_the_flag_at_every_agent(clus
 
 @simulated(1)
 async def test_the_leader_refuses_what_an_older_agent_forwards_unconverted(cluster):
-    async def pieces(content):
+    async def chunks(content):
         yield content
 
     server = cluster.agents["s0"].server
     with pytest.raises(LossNotAccepted, match="r0"):
-        await server.restore_snapshot(pieces(lossy(1)), SERVER)
+        await server.restore_snapshot(chunks(lossy(1)), SERVER)
     assert not server.machine.state.restored_at
-    assert await server.restore_snapshot(pieces(lossy(0)), SERVER) == {"key": 1}
+    assert await server.restore_snapshot(chunks(lossy(0)), SERVER) == {"key": 1}
 
 
 @simulated(1, **{"acl.enabled": True, "acl.tokens.initial_management": "root"})

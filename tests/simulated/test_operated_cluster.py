@@ -175,7 +175,7 @@ async def test_a_dead_voter_stays_after_gossip_reaps_it_and_goes_once_it_is_repl
 
 
 @simulated(3, **{"autopilot.min_quorum": 3})
-async def test_dead_servers_stay_where_the_minimal_quorum_wants_them(cluster):
+async def test_min_quorum_keeps_dead_servers(cluster):
     cluster.crash(await cluster.follower())
     await asyncio.sleep(60.0)
     assert len(await cluster.peers()) == 3
@@ -216,7 +216,7 @@ async def test_a_failed_server_that_is_made_to_leave_is_out_at_once(cluster):
 
 
 @simulated(3, **KEEP)
-async def test_a_server_whose_disk_was_replaced_takes_its_own_place(cluster):
+async def test_a_wiped_server_replaces_its_old_raft_member(cluster):
     name = await cluster.follower()
     assert await cluster.put(name, "a", b"kept") == (200, b"true")
     before = await cluster.get(name, "/v1/operator/raft/configuration")
@@ -233,7 +233,7 @@ async def test_a_server_whose_disk_was_replaced_takes_its_own_place(cluster):
 
 
 @simulated(3)
-async def test_a_server_whose_place_another_has_taken_is_no_longer_missed(cluster):
+async def test_a_replaced_server_is_no_longer_reported_missing(cluster):
     """Raft knows at once that it is gone for good; monitoring should not ask for it for days."""
     name = await cluster.follower()
     cluster.wipe(name)
@@ -300,7 +300,7 @@ async def test_servers_that_are_slow_to_come_back_are_waited_for(cluster):
 
 
 @simulated(3)
-async def test_client_agents_take_orders_too(cluster):
+async def test_client_agents_forward_operator_requests(cluster):
     await cluster.start_client()
 
     async def joined():
@@ -327,7 +327,7 @@ async def test_client_agents_take_orders_too(cluster):
 
 
 @simulated(3)
-async def test_what_operators_set_is_kept_across_leaders_and_restarts(cluster):
+async def test_autopilot_settings_survive_leader_changes_and_restarts(cluster):
     path = "/v1/operator/autopilot/configuration"
     before = await cluster.get("s0", path)
     assert before["ServerStabilizationTime"] == "1s"  # as the first leader was configured
@@ -360,7 +360,7 @@ async def test_a_peer_that_an_operator_removes_stays_out_for_a_while(cluster):
 
 
 @simulated(3)
-async def test_the_leader_can_be_removed_like_everybody_else(cluster):
+async def test_the_leader_can_be_removed_like_any_peer(cluster):
     old = await cluster.leader()
     found = await cluster.get(old, "/v1/operator/raft/configuration")
     own = next(each["ID"] for each in found["Servers"] if each["Leader"])
@@ -374,16 +374,16 @@ async def test_the_leader_can_be_removed_like_everybody_else(cluster):
 
 
 @simulated(3)
-async def test_leadership_goes_where_the_operator_wants_it(cluster):
+async def test_leadership_is_transferred_to_the_requested_server(cluster):
     for _ in range(3):
-        wanted = await cluster.follower()
+        target = await cluster.follower()
         ids = {
             each["Node"]: each["ID"]
             for each in (await cluster.get("s0", "/v1/operator/raft/configuration"))["Servers"]
         }
-        path = f"/v1/operator/raft/transfer-leader?id={ids[wanted]}"
+        path = f"/v1/operator/raft/transfer-leader?id={ids[target]}"
         assert await cluster.request("s0", "PUT", path) == (200, b'{"Success":true}')
-        assert await cluster.leader() == wanted
+        assert await cluster.leader() == target
     status, text = await cluster.request("s0", "POST", "/v1/operator/raft/transfer-leader?id=nope")
     assert (status, text.endswith(b'id "nope" was not found in the Raft configuration')) == (
         500,
@@ -551,9 +551,7 @@ async def misfortune(cluster, world):
 
 @pytest.mark.parametrize("seed", range(3 if SOAK else 1))
 @simulated(5)
-async def test_whatever_fails_and_comes_back_autopilot_costs_neither_majority_nor_writes(
-    cluster, world, seed
-):
+async def test_autopilot_keeps_quorum_and_writes_under_random_faults(cluster, world, seed):
     async def whole(cluster):
         for name in cluster.names:
             status, body = await cluster.request(name, "GET", "/v1/operator/raft/configuration")

@@ -68,8 +68,8 @@ async def flood(cluster, name, method, path, body=b"", *, connections=1, count=4
 
 
 async def assert_limited(cluster, name, method, path, body=b"", **more):
-    served, most = await flood(cluster, name, method, path, body, **more)
-    assert RATE - 1 <= served <= most < 30, (name, method, path)
+    served, maximum = await flood(cluster, name, method, path, body, **more)
+    assert RATE - 1 <= served <= maximum < 30, (name, method, path)
 
 
 async def assert_unlimited(cluster, name, method, path, body=b""):
@@ -121,8 +121,8 @@ async def test_servers_limit_what_arrives_at_them_and_at_client_agents(cluster):
             await assert_limited(cluster, name, "GET", f"/v1/kv/k{query}")
         await assert_limited(cluster, name, "GET", "/v1/kv/k", connections=4)
         await assert_limited(cluster, name, "GET", "/v1/health/service/consul?cached")
-    served, most = await flood(cluster, "c", "GET", "/v1/kv/k", count=60)
-    assert RATE <= served <= 2 * most < 60  # a refused read is tried at a second server
+    served, maximum = await flood(cluster, "c", "GET", "/v1/kv/k", count=60)
+    assert RATE <= served <= 2 * maximum < 60  # a refused read is tried at a second server
 
 
 @simulated(1)

@@ -106,7 +106,7 @@ async def test_a_read_from_a_lagging_server_respects_max_stale(cluster, world, h
     await asyncio.sleep(6.0)
     assert await cluster.put(leader, "k", b"2") == (200, b"true")
     stale, fresh = ([f"{world.host(name).address}:8300"] for name in (lagging, leader))
-    client.server._failover.in_order = lambda call: (  # as after a failover
+    client.server._failover.servers_for = lambda call: (  # as after a failover
         stale if getattr(call, "mode", "") == "stale" else fresh
     )
     await cluster.request("c", "GET", "/v1/kv/fresh")

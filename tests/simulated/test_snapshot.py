@@ -38,7 +38,7 @@ async def test_a_snapshot_is_saved_and_restored_through_every_agent(cluster):
     follower = await cluster.follower()
     for through in (leader, follower, "c"):
         assert await cluster.writes(through, f"kept/{through}", b"x" * 300_000)
-        wanted = await keys(cluster, through)
+        expected = await keys(cluster, through)
         archive = await cluster.snapshot(through)
         meta = verify(io.BytesIO(archive))
         assert meta.term == cluster.servers[leader].raft.term
@@ -46,7 +46,7 @@ async def test_a_snapshot_is_saved_and_restored_through_every_agent(cluster):
         assert await cluster.writes(through, "lost", b"")
         assert await cluster.request(through, "PUT", "/v1/snapshot", archive) == (200, b"")
         for name in (*cluster.names, "c"):
-            assert await keys(cluster, name) == wanted
+            assert await keys(cluster, name) == expected
 
     async def everywhere():
         states = [cluster.servers[name].machine.state for name in cluster.names]
@@ -77,7 +77,7 @@ async def test_bad_archives_are_refused_through_every_agent_and_change_nothing(c
 
 @pytest.mark.slow
 @simulated(seed=6)
-async def test_a_restored_state_gets_what_a_new_cluster_begins_with(cluster):
+async def test_a_restored_state_gets_the_bootstrap_records(cluster):
     entry = {"Kind": "service-defaults", "Name": "web", "Protocol": "http"}
     await cluster.form(3, **{"config_entries.bootstrap": [entry]})
 
@@ -178,7 +178,7 @@ async def test_a_leader_that_crashes_while_restoring_leaves_one_state_or_the_oth
 
 @pytest.mark.slow
 @simulated(FEW, seed=5)
-async def test_what_stands_open_over_rpc_is_bounded_in_number_and_time(cluster):
+async def test_open_snapshot_transfers_are_bounded_in_number_and_time(cluster):
     server = cluster.servers[await cluster.leader()]
     opened = [await server.handle(OpenSnapshot(stale=True)) for _ in range(MAX_OPEN)]
     refused = await server.handle(OpenRestore())
@@ -199,7 +199,7 @@ async def test_what_stands_open_over_rpc_is_bounded_in_number_and_time(cluster):
 @pytest.mark.parametrize("restored", [True, False])
 @pytest.mark.slow
 @simulated(1)
-async def test_agents_that_begin_anew_under_their_old_names_are_in_the_catalog(cluster, restored):
+async def test_rebuilt_agents_with_their_old_names_are_in_the_catalog(cluster, restored):
     """A cluster that is made anew from a backup, or a container that is without its volume.
 
     The catalog knows their names as those of others, who were alive.

@@ -15,8 +15,8 @@ async def test_targets_are_filled_in_and_tried_in_order_each_once(cluster):
     await cluster.add_datacenter()
     web = {**NODE, "Service": {"Service": "web"}}
     await cluster.request("far", "PUT", "/v1/catalog/register", web)
-    places = [{"Datacenter": name} for name in ("dc1", "nowhere", "${name.suffix}")]
-    body = query(Targets=[PEER, PEER, *places, {"Peer": "last"}])
+    targets = [{"Datacenter": name} for name in ("dc1", "nowhere", "${name.suffix}")]
+    body = query(Targets=[PEER, PEER, *targets, {"Peer": "last"}])
     body["Template"] = {"Type": "name_prefix_match"}
     await cluster.request("s0", "POST", "/v1/query", body)
     for name, expected in (("qdc2", ("dc2", 2, 1)), ("q", ("dc1", 2, 0))):
@@ -36,7 +36,7 @@ async def test_targets_are_in_a_snapshot_and_shown_only_where_they_were_set(user
 
 
 @as_user()
-async def test_targets_stand_alone_and_each_names_one_place(user):
+async def test_targets_exclude_other_failover_fields_and_name_one_destination(user):
     for body, words in (
         (query(Targets=[FAR], NearestN=1), b"cannot be set with"),
         (query(Targets=[FAR], Datacenters=["dc2"]), b"cannot be set with"),

@@ -83,8 +83,8 @@ async def test_a_blocking_query_ends_with_a_change_or_its_wait(cluster, world):
 @pytest.mark.parametrize("path", [TRAFFIC, PROXIES])
 @simulated(1)
 async def test_blocking_queries_do_not_time_out_together(cluster, world, path):
-    order = ReadTraffic() if path == TRAFFIC else ListProxies()
-    index = (await cluster.agents["s0"].server.operate(order)).index
+    request = ReadTraffic() if path == TRAFFIC else ListProxies()
+    index = (await cluster.agents["s0"].server.operate(request)).index
     began = world.now
 
     async def waited():

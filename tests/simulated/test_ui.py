@@ -62,7 +62,7 @@ async def test_a_transparent_proxys_upstreams_follow_intentions(user):
 
 
 @as_user()
-async def test_a_topology_says_that_something_may_not_be_seen(user):
+async def test_a_topology_reports_acl_filtering(user):
     await user.proxy("web", "db", "secret")
     await user.proxy("db")
     await user.proxy("secret", "web")
@@ -94,7 +94,7 @@ async def test_a_gateway_has_the_intentions_of_its_services(user):
 
 
 @as_user()
-async def test_the_overview_counts_what_may_be_seen(user):
+async def test_the_overview_counts_only_readable_records(user):
     for name, id_ in (("web", "1"), ("web", "2"), ("secret", "3")):
         await user.register(name, ID=id_)
     checks = [{"Name": "disk", "Status": "warning"}, {"Name": "up", "ServiceID": "1"}]
@@ -126,7 +126,7 @@ async def test_exported_services_are_those_of_the_entry(user):
 
 
 @as_user(**{"ui_config.metrics_proxy.base_url": "http://127.0.0.1:1"})
-async def test_metrics_are_for_who_may_read_all_nodes_and_services(user):
+async def test_metrics_need_read_on_all_nodes_and_services(user):
     services = 'service_prefix "" { policy = "read" } '
     for rules, words in (
         (NODES, b"Permission denied"),

@@ -33,7 +33,7 @@ SERVERS = ("s0", "s1", "s2")
 CLIENTS_PER_SERVER = 2
 KEYS = 4
 SECONDS = 15.0
-PATIENCE = 4.0
+TIMEOUT = 4.0
 
 
 class Life:
@@ -73,7 +73,7 @@ class Life:
         Raises:
             OSError: it was cut short, or took too long.
         """
-        limits = {"timeout": PATIENCE, "connect_timeout": 1.0}
+        limits = {"timeout": TIMEOUT, "connect_timeout": 1.0}
         return await self.cluster.request(name, method, path, body.encode(), **limits)
 
     async def live(self, name: str, client: int) -> None:
@@ -214,7 +214,7 @@ class Life:
                     raise Broken(f"{name} does not answer in {within} s of calm")
                 await asyncio.sleep(0.1)
 
-    async def check_kept(self) -> None:
+    async def check_writes_survived(self) -> None:
         for name in SERVERS:
             status, body = await self.ask(name, "GET", "/v1/kv/own/?recurse&consistent")
             entries = json.loads(body) if status == 200 else []
@@ -245,7 +245,7 @@ class Life:
         for name in SERVERS:
             for key in sorted({each.key for each in self.history})[-2 * KEYS :]:
                 hold(await self.read(name, key, "?consistent") is not None, "no answer", name)
-        await self.check_kept()
+        await self.check_writes_survived()
         check_history(self.story, self.history)
 
 

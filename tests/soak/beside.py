@@ -22,7 +22,7 @@ from urllib.parse import quote
 
 from acceptance import processes
 from acceptance.agent_pair import knows_itself
-from acceptance.differential import OWN_NODE, Play, Step, Story, ask
+from acceptance.differential import OWN_NODE, Step, Story, StoryRun, ask
 from acceptance.http_grammar import KINDS, stories
 from acceptance.processes import Agent
 from support.polling import attempts
@@ -76,13 +76,13 @@ def _is_tidy(agent: Agent) -> bool:
     try:
         ask(agent.url, Step("PUT", "/v1/agent/service/register", b'{"Name":"there"}'))
         there = ask(agent.url, Step("GET", "/v1/agent/service/there")).status == 200
-        Broom(agent.url).sweep()
+        StateCleaner(agent.url).sweep()
     except OSError:
         return False
     return there
 
 
-class Broom:
+class StateCleaner:
     """Takes away whatever a story may have left in an agent."""
 
     def __init__(self, url: str) -> None:
@@ -106,16 +106,16 @@ class Broom:
         self._delete("/v1/kv/?recurse")
 
     def _sweep_catalog(self) -> None:
-        place = "/v1/catalog/deregister"
+        path = "/v1/catalog/deregister"
         for node in self._read("/v1/catalog/nodes") or ():
             if node["Node"] != OWN_NODE:
-                self._put(place, {"Node": node["Node"]})
+                self._put(path, {"Node": node["Node"]})
         for service in (self._read(f"/v1/catalog/node/{OWN_NODE}") or {}).get("Services", ()):
             if service != "consul":
-                self._put(place, {"Node": OWN_NODE, "ServiceID": service})
+                self._put(path, {"Node": OWN_NODE, "ServiceID": service})
         for check in self._read(f"/v1/health/node/{OWN_NODE}") or ():
             if check["CheckID"] != "serfHealth":
-                self._put(place, {"Node": OWN_NODE, "CheckID": check["CheckID"]})
+                self._put(path, {"Node": OWN_NODE, "CheckID": check["CheckID"]})
 
     def _read(self, path: str) -> Any:
         try:
@@ -132,7 +132,7 @@ class Broom:
 
 def played(story: Story, ours: str, theirs: str) -> Iterator[tuple[Step, list[str], list[str]]]:
     """Each step that was answered differently: the difference, and what was written before."""
-    left, right = Play(theirs, story), Play(ours, story)
+    left, right = StoryRun(theirs, story), StoryRun(ours, story)
     before: deque[str] = deque(maxlen=REMEMBERED)
     for step in story.steps:
         expected, got = _answer(left, step), _answer(right, step)
@@ -146,7 +146,7 @@ def played(story: Story, ours: str, theirs: str) -> Iterator[tuple[Step, list[st
             before.append(f"{expected[0]}: {str(step)[:400]}")
 
 
-def _answer(play: Play, step: Step) -> list[str]:
+def _answer(play: StoryRun, step: Step) -> list[str]:
     try:
         return [line for line in play.step(step) if not line.startswith(CACHED)]
     except (OSError, ValueError, IndexError) as error:
@@ -161,9 +161,9 @@ def whole(step: Step) -> str:
 
 def kind_of(step: Step, found: list[str]) -> str:
     """What makes two differences the same one."""
-    place = "/".join(step.path.partition("?")[0].split("/")[2:4])
+    path = "/".join(step.path.partition("?")[0].split("/")[2:4])
     shape = re.sub(r"\d+", "#", " ".join(sorted({line[:60] for line in found[:4]})))
-    return f"{step.method} {place} {shape}"
+    return f"{step.method} {path} {shape}"
 
 
 def main() -> None:

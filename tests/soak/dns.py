@@ -24,7 +24,7 @@ import structlog
 from prometheus_client import CollectorRegistry
 from support.dns.mutation import mutated, real
 from support.dns.responder import question, shared_registry
-from support.manual_clock import HandClock
+from support.manual_clock import ManualClock
 
 from lictor.dns.metrics import DNSMetrics
 from lictor.dns.options import DNSOptions
@@ -131,7 +131,7 @@ def hostile(packet: bytes, rng: Random) -> bytes:
     counts = b"\0\1" + len(records).to_bytes(2) + b"\0\0\0\0"
     ident = packet[:2] if rng.random() < 0.8 else rng.randbytes(2)
     reply = ident + flags + counts + packet[12 : end + 4] + b"".join(records)
-    return mutated(reply, rng, most=2)[:MAX_MESSAGE] if rng.random() < 0.5 else reply
+    return mutated(reply, rng, maximum=2)[:MAX_MESSAGE] if rng.random() < 0.5 else reply
 
 
 class Wires:
@@ -209,7 +209,7 @@ class Fuzz:
         self.counts: Counter[str] = Counter()
         self.longest: dict[str, int] = {"udp": 0, "udp, plain": 0, "tcp": 0}
         self.escaped: list[str] = []
-        self.clock = HandClock()
+        self.clock = ManualClock()
         self.network = Wires(self.rng)
         registry = shared_registry()
         runtime = Runtime(clock=self.clock, rng=self.rng, disk=None, network=self.network)
@@ -288,7 +288,7 @@ class Fuzz:
         stream = b"".join(len(packet).to_bytes(2) + packet for packet in packets)
         honest = self.rng.random() < 0.8
         if not honest:
-            stream = mutated(stream, self.rng, most=3)
+            stream = mutated(stream, self.rng, maximum=3)
         wire, protocol = Wire(), self.network.accept()
         protocol.connection_made(wire)
         at = 0

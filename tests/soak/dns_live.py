@@ -29,7 +29,7 @@ from soak.dns import FREQUENT, GROWTH_BYTES, Broken, advertised, check_whole
 BURST = 48
 """Packets that are sent before a reply is waited for, at most: the kernel drops none of so few."""
 CLIENTS = 4
-PATIENCE = 10.0
+TIMEOUT = 10.0
 OFTEN = ("bench-3.service.consul", "BENCH-50.service.consul")
 """Of ``bench.data``: answered from the lane, the second one truncated."""
 
@@ -37,13 +37,13 @@ OFTEN = ("bench-3.service.consul", "BENCH-50.service.consul")
 def burst(rng: Random) -> list[bytes]:
     """Some packets. Those that have an id have their place in the list for it."""
     packets = []
-    for place in range(rng.randrange(1, BURST)):
+    for position in range(rng.randrange(1, BURST)):
         packet = (
             question(rng.choice(OFTEN), rng.choice(("A", "SRV")))
             if rng.random() < 2 * FREQUENT
             else mutated(real(rng), rng)
         )
-        packets.append(place.to_bytes(2)[: len(packet)] + packet[2:])
+        packets.append(position.to_bytes(2)[: len(packet)] + packet[2:])
     return packets
 
 
@@ -69,10 +69,10 @@ def settle(waiting: dict[bytes, bytes], reply: bytes, counts: Counter[str]) -> b
 
 def over_udp(clients: list[socket.socket], packets: list[bytes], counts: Counter[str]) -> None:
     """Send ``packets`` from ``clients`` in turn; each must get the replies to its own."""
-    for place, packet in enumerate(packets):
-        clients[place % len(clients)].send(packet)
-    for place, client in enumerate(clients):
-        waiting = owed(packets[place :: len(clients)])
+    for position, packet in enumerate(packets):
+        clients[position % len(clients)].send(packet)
+    for position, client in enumerate(clients):
+        waiting = owed(packets[position :: len(clients)])
         while waiting:
             reply = client.recv(MAX_MESSAGE)
             packet = settle(waiting, reply, counts)
@@ -82,7 +82,7 @@ def over_udp(clients: list[socket.socket], packets: list[bytes], counts: Counter
 
 def over_tcp(port: int, packets: list[bytes], counts: Counter[str]) -> None:
     """Send ``packets`` in one piece over a connection of their own."""
-    with socket.create_connection(("127.0.0.1", port), PATIENCE) as client:
+    with socket.create_connection(("127.0.0.1", port), TIMEOUT) as client:
         client.sendall(b"".join(len(packet).to_bytes(2) + packet for packet in packets))
         waiting = owed(packets)
         with client.makefile("rb") as stream:
@@ -99,7 +99,7 @@ def throw(agent: Agent, rng: Random, packets: int, counts: Counter[str]) -> None
     clients = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in range(CLIENTS)]
     try:
         for client in clients:
-            client.settimeout(PATIENCE)
+            client.settimeout(TIMEOUT)
             client.connect(("127.0.0.1", agent.ports.dns))
         goal = counts["packets"] + packets
         while counts["packets"] < goal:

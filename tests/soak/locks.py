@@ -135,11 +135,11 @@ def by_office(servers: list[Agent]) -> list[Agent]:
 
 
 def wait_for_contenders(server: Agent, contests: list[Contest]) -> None:
-    wanted = sum(2 + len(contest.steady) for contest in contests)
+    expected = sum(2 + len(contest.steady) for contest in contests)
     names = {f"'{one.prefix}'" for one in contests}
     for _ in attempts("the contenders' sessions", seconds=60, interval=0.2):
         sessions = server.get("/v1/session/list")
-        if sum(one["Name"].rpartition(" ")[2] in names for one in sessions) >= wanted:
+        if sum(one["Name"].rpartition(" ")[2] in names for one in sessions) >= expected:
             return
 
 

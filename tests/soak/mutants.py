@@ -39,7 +39,7 @@ from soak.mutations import MUTANTS, Mutant
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = sorted([*ROOT.glob("raft/**/*.py"), *ROOT.glob("src/lictor/runtime/**/*.py")])
 TESTS = ROOT / "tests" / "raft"
-PATIENCE = 60
+TIMEOUT = 60
 """Seconds; who takes longer has noticed, too: it hangs."""
 DIRECTED = [
     "core/test_interaction.py",
@@ -79,8 +79,8 @@ def broken_sources(mutant: Mutant) -> dict[str, str]:
     made: dict[str, str] = {}
     for old, new in mutant.edits:
         found = [name for name, text in texts.items() if old in text]
-        places = sum(text.count(old) for text in texts.values())
-        assert places == 1, f"{mutant.name}: found {places} times: {old!r}"
+        occurrences = sum(text.count(old) for text in texts.values())
+        assert occurrences == 1, f"{mutant.name}: found {occurrences} times: {old!r}"
         texts[found[0]] = made[found[0]] = texts[found[0]].replace(old, new)
     return made
 
@@ -113,14 +113,14 @@ class _BrokenFinder(MetaPathFinder):
         return spec
 
 
-def in_a_fork(sources: dict[str, str], work: Callable[[], str], *, patience: int = PATIENCE) -> str:
+def in_a_fork(sources: dict[str, str], work: Callable[[], str], *, timeout: int = TIMEOUT) -> str:
     """What ``work`` returned, done where our code is broken; "hangs" if that took too long."""
     reader, writer = os.pipe()
     child = os.fork()
     if child == 0:
         try:
             os.close(reader)
-            signal.alarm(patience)
+            signal.alarm(timeout)
             sys.meta_path.insert(0, _BrokenFinder(sources))
             silence = io.StringIO()
             with contextlib.redirect_stdout(silence), contextlib.redirect_stderr(silence):
@@ -174,18 +174,18 @@ def notice(sources: dict[str, str], who: str) -> str:
     return "whole"
 
 
-def check(name: str, at_most: int) -> list[str]:
-    """Who should notice the mutant called ``name`` and does not, of the first ``at_most``."""
+def check(name: str, limit: int) -> list[str]:
+    """Who should notice the mutant called ``name`` and does not, of the first ``limit``."""
     mutant = next(each for each in MUTANTS if each.name == name)
     sources = broken_sources(mutant)
-    return [who for who in mutant.noticed_by[:at_most] if notice(sources, who) == "whole"]
+    return [who for who in mutant.noticed_by[:limit] if notice(sources, who) == "whole"]
 
 
 def find(mutant: Mutant) -> list[str]:
     """Everybody who notices ``mutant``: tests, and the first seed of each simulation."""
     sources = broken_sources(mutant)
     found = []
-    tests = in_a_fork(sources, lambda: run_tests(DIRECTED, first=False), patience=10 * PATIENCE)
+    tests = in_a_fork(sources, lambda: run_tests(DIRECTED, first=False), timeout=10 * TIMEOUT)
     found += [] if tests == "whole" else tests.split("\n")
     for kind in ("cores", "nodes"):
         for seed in FIND_SEEDS:

@@ -73,7 +73,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "a membership change is written without the commit index",
         "or _has_change(ready.entries)",
         "or False",
-        "node/test_log_writer.py::test_a_change_of_the_membership_takes_along_what_is_committed_before_it",
+        "node/test_log_writer.py::test_a_membership_change_is_written_with_the_preceding_commit_index",
     ),
     fault(
         "a vote is sent before it is on disk",
@@ -110,7 +110,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "a pre-vote counts as a vote",
         "is_pre = isinstance(message, PreVoteReply)",
         "is_pre = core.role is Role.PRE_CANDIDATE",
-        "core/test_raft.py::test_pre_votes_are_no_votes",
+        "core/test_raft.py::test_pre_votes_do_not_count_as_votes",
         "core/test_interaction.py::test_replays_the_given_trace[prevote]",
     ),
     fault(
@@ -183,7 +183,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "a member with a higher term never rejoins",
         "if self.config.check_quorum or self.config.pre_vote:\n                # frees",
         "if False:\n                # frees",
-        "core/test_raft.py::test_a_member_whose_term_ran_ahead_is_freed",
+        "core/test_raft.py::test_a_member_with_a_higher_term_can_rejoin",
         "core/test_interaction.py::test_replays_the_given_trace[checkquorum]",
     ),
     # -- the log -------------------------------------------------------------------------------
@@ -277,7 +277,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "a finished write marks replaced entries as stable",
         "self.writing = min(self.writing, after)  # L4",
         "pass",
-        "core/test_log.py::test_a_write_proves_nothing_about_what_was_replaced_meanwhile",
+        "core/test_log.py::test_a_finished_write_does_not_mark_replaced_entries_stable",
     ),
     fault(
         "a new leader appends no empty entry",
@@ -356,7 +356,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "a new leader overlooks a change in its log",
         "self.pending_change = last  # D2",
         "self.pending_change = 0",
-        "core/test_raft.py::test_a_new_leader_takes_its_whole_log_for_a_pending_change",
+        "core/test_raft.py::test_a_new_leader_treats_its_whole_log_as_a_pending_change",
     ),
     fault(
         "a removed leader does not transfer leadership",

@@ -39,7 +39,7 @@ CLIENTS = 8
 KEYS = 5
 SECONDS = 20.0
 """How long faults are injected, in virtual time."""
-PATIENCE = 2.0
+TIMEOUT = 2.0
 """A client waits so long for an answer."""
 BIG_ENOUGH = 64 * 1024 * 1024 + 100_000
 """Bytes left on a disk that is almost full: just enough that the node does not see it coming."""
@@ -94,8 +94,8 @@ class NodeSimulation:
 
     async def start(self, name: str) -> None:
         host = self.host(name)
-        greeter = Handshake(purpose="raft", cluster="storm", rng=host.runtime.rng)
-        transport = WatchedTransport(host.runtime, greeter=greeter, address=self.address(name))
+        handshake = Handshake(purpose="raft", cluster="storm", rng=host.runtime.rng)
+        transport = WatchedTransport(host.runtime, greeter=handshake, address=self.address(name))
         machine = Registers(lambda *what: self.checker.guarded(lambda: self.checker.applied(*what)))
         transport.storage = host.disk.storage()
         transport.checker = self.checker
@@ -209,7 +209,7 @@ class NodeSimulation:
             OutcomeUnknown: nothing did in time, or the host crashed.
         """
         task = self.host(name).spawn(work)
-        await asyncio.wait({task}, timeout=PATIENCE)
+        await asyncio.wait({task}, timeout=TIMEOUT)
         if not task.done() or task.cancelled():
             task.add_done_callback(forget)
             raise OutcomeUnknown("the client gave up")

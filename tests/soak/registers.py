@@ -17,7 +17,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True):
     expected: str | None = None
 
 
-class Kept(msgspec.Struct, array_like=True):
+class RegisterState(msgspec.Struct, array_like=True):
     """What a snapshot holds."""
 
     values: dict[str, str]
@@ -29,7 +29,7 @@ class Registers:
     """The values, and a hash of everything that led to them."""
 
     def __init__(self, on_apply: Callable[[int, bytes, bytes], None]) -> None:
-        self.kept = Kept({}, 0, b"")
+        self.kept = RegisterState({}, 0, b"")
         self.restored = 0
         self._on_apply = on_apply
 
@@ -55,7 +55,7 @@ class Registers:
         return lambda write: write(content)
 
     def rebuild(self, chunks: Iterable[bytes]) -> Callable[[], None]:
-        kept = msgspec.msgpack.decode(b"".join(chunks), type=Kept)
+        kept = msgspec.msgpack.decode(b"".join(chunks), type=RegisterState)
 
         def swap() -> None:
             self.kept = kept

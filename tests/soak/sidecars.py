@@ -33,7 +33,7 @@ CALLER_ENDS: Final = b"I end"
 SERVICE_ENDS: Final = b"you end"
 
 
-class Halves:
+class HalfClosingApplication:
     """An application that echoes, or keeps half of a connection where the first words say so."""
 
     def __init__(self) -> None:
@@ -139,7 +139,7 @@ def hear(held: list[socket.socket], content: bytes) -> bool:
         return False
 
 
-def play(mesh: ProcessCluster, tcp: int, http: int, halves: Halves) -> bool:
+def play(mesh: ProcessCluster, tcp: int, http: int, halves: HalfClosingApplication) -> bool:
     """Every attack in turn; whether all was well after each."""
     workers, fine = Workers(mesh), True
     print(f"{'at the start':34}{workers}")
@@ -187,8 +187,8 @@ def play(mesh: ProcessCluster, tcp: int, http: int, halves: Halves) -> bool:
     attack("heads that never end", http, REQUEST[:20], count=500)
     attack("heads without end", http, REQUEST[:20] + b"a" * 500_000, count=200)
     for pid in workers.pids.values():
-        most = _descriptors(pid) + 40
-        resource.prlimit(pid, resource.RLIMIT_NOFILE, (most, most))
+        maximum = _descriptors(pid) + 40
+        resource.prlimit(pid, resource.RLIMIT_NOFILE, (maximum, maximum))
     with many(200, tcp, b"x"):
         print(f"{'no descriptor left':34}{workers}")
     return came_back("no descriptor left") and fine
@@ -204,9 +204,9 @@ def _within(seconds: float, holds: Callable[[], bool]) -> bool:
 
 def main() -> None:
     """Start an agent with three sidecars, and let the attacks begin."""
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # both ends of a crowd are ours
-    halves = Halves()
+    _, maximum = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (maximum, maximum))  # both ends of a crowd are ours
+    halves = HalfClosingApplication()
     with (
         tempfile.TemporaryDirectory() as directory,
         ProcessCluster(Path(directory), 1, MESH) as mesh,

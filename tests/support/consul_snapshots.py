@@ -127,7 +127,7 @@ AUTOPILOT = {
     "ServerStabilizationTime": 11_000_000_000,
     "UpgradeVersionTag": "",
 }
-PLACE = {
+COORDINATE = {
     "Coord": {"Adjustment": 0.5, "Error": 1.0, "Height": 1e-05, "Vec": [0.1, *[0.0] * 7]},
     "Node": "Ext",
     "Segment": "",

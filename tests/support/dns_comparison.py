@@ -35,7 +35,7 @@ OTHER_NAMES = [
     "nobody.example.com",
 ]
 EVERY_NAME = NAMES + OTHER_NAMES
-NAMES_ASKED = {
+QUERIED_NAMES = {
     "defaults": EVERY_NAME[::3],
     "ttls-and-health": EVERY_NAME[1::3],
     "limits": EVERY_NAME[2::3],

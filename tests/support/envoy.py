@@ -14,7 +14,7 @@ from importlib.util import find_spec
 
 from acceptance import processes
 from acceptance.processes import MESH, Agent, free_port
-from acceptance.sidecars import PATIENCE, Sidecar
+from acceptance.sidecars import TIMEOUT, Sidecar
 
 from lictor.cli.daemon.envoy import packaged_binary
 from support.polling import wait_for
@@ -64,7 +64,7 @@ class Envoy(Sidecar):
             )
         return self
 
-    def start(self, *, seconds=PATIENCE):
+    def start(self, *, seconds=TIMEOUT):
         """Start it unless it was launched, and wait until it serves."""
         if self.process is None:
             self.launch()
@@ -124,7 +124,7 @@ def grpc_application(name):
 
 def get(port, path="/", headers=None, method="GET"):
     """One HTTP request on a new connection: the status, the headers and the body."""
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT)
     try:
         connection.request(method, path, headers=headers or {})
         response = connection.getresponse()

@@ -21,8 +21,8 @@ class FakeVault:
         self.clock_error = 0
         self.serials = itertools.count(1)
 
-    def add_token(self, name, ttl, most=float("inf")):
-        self.tokens[name] = [self.clock.wall() + ttl, ttl, self.clock.wall() + most]
+    def add_token(self, name, ttl, maximum=float("inf")):
+        self.tokens[name] = [self.clock.wall() + ttl, ttl, self.clock.wall() + maximum]
         return name
 
     async def __call__(self, method, path, headers, body):
@@ -31,7 +31,7 @@ class FakeVault:
         self.requests.append((path, headers.get("X-Vault-Namespace", ""), body))
         token, now = headers.get("X-Vault-Token"), self.clock.wall()
         if "/login" in path:
-            made = self.add_token(f"hvs.login{next(self.serials)}", 3600, most=4 * 3600)
+            made = self.add_token(f"hvs.login{next(self.serials)}", 3600, maximum=4 * 3600)
             return self.ok(auth={"client_token": made, "lease_duration": 3600, "renewable": True})
         if self.tokens.get(token, [0])[0] <= now or any(it in path for it in self.denied):
             return 403, json.dumps({"errors": [f"permission denied for {token}"]}).encode()
@@ -107,11 +107,15 @@ class FakeVault:
             leaf = certs.sign_leaf(issuer, request, name=body["common_name"], **options)
             return {"certificate": leaf, "issuing_ca": mount["certificate"]}
         if action == "root/sign-self-issued":
-            wanted = certs.read_certificate(body["certificate"])
+            certificate = certs.read_certificate(body["certificate"])
         else:
-            wanted = x509.load_pem_x509_csr(body["csr"].encode())
-        key = wanted.public_key()
-        named = {"subject": wanted.subject, "identifier": certs.key_id(key), "uri": "spiffe://ca"}
+            certificate = x509.load_pem_x509_csr(body["csr"].encode())
+        key = certificate.public_key()
+        named = {
+            "subject": certificate.subject,
+            "identifier": certs.key_id(key),
+            "uri": "spiffe://ca",
+        }
         return {"certificate": certs.sign_authority(issuer, key=key, **named, **options)}
 
     @staticmethod

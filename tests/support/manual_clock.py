@@ -11,7 +11,7 @@ from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import system_runtime
 
 
-class HandClock:
+class ManualClock:
     """Time that a test moves."""
 
     def __init__(self) -> None:
@@ -47,7 +47,7 @@ class HandClock:
 
 @pytest.fixture
 def clock():
-    return HandClock()
+    return ManualClock()
 
 
 @pytest.fixture

@@ -82,7 +82,7 @@ class MemoryServer(Log):
         self.flows = FlowBatcher(
             self.machine, runtime.clock, self.write, Retention(max_age=1e10, period=0.0)
         )
-        self.orders: list[AnyOperatorRequest] = []
+        self.operator_requests: list[AnyOperatorRequest] = []
         self.results: dict[type[AnyOperatorRequest], Any] = {}
         """What operators' orders come to; an exception is raised."""
 
@@ -146,7 +146,7 @@ class MemoryServer(Log):
 
     async def operate(self, order: AnyOperatorRequest) -> Any:
         if not isinstance(order, ReportAudit):
-            self.orders.append(order)
+            self.operator_requests.append(order)
         result = self.results.get(type(order), NoLeader("No cluster leader"))
         if isinstance(result, Exception):
             raise result

@@ -41,8 +41,8 @@ def wait_for(
 
 def wait_for_more(what: str, growing: Sized, count: int) -> None:
     """Wait until other threads have added more than ``count`` items to ``growing``."""
-    wanted = len(growing) + count
-    wait_for(what, lambda: len(growing) > wanted)
+    expected = len(growing) + count
+    wait_for(what, lambda: len(growing) > expected)
 
 
 async def eventually(

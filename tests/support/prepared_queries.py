@@ -13,9 +13,9 @@ def identifier(number):
     return f"00000000-0000-0000-0000-{number:012}"
 
 
-def query(number, name, wanted="web", *, prefix=False, session="", regexp="", ttl="", **more):
+def query(number, name, criteria="web", *, prefix=False, session="", regexp="", ttl="", **more):
     parts = {
-        "service": wanted,
+        "service": criteria,
         "failover": QueryFailover(nearest_n=0, datacenters=None),
         "only_passing": False,
         "ignore_check_ids": None,

@@ -16,7 +16,7 @@ from support.state_machines import Ledger
 PORT = 8300
 
 
-class Ring:
+class StaticKeyring:
     """Gossip keys."""
 
     def __init__(self, *keys):

@@ -17,7 +17,7 @@ from support.polling import eventually
 
 SERF = find("serf")
 KEY = b"0123456789abcdef" * 2
-PATIENCE = 45.0
+TIMEOUT = 45.0
 """Seconds that anything may take; failures are found in about six."""
 
 LAN = PoolConfig(leave_propagate_delay=1.0, compress=True, retransmit_mult=16)
@@ -36,12 +36,12 @@ class SerfAgent:
         self.address = f"127.0.0.1:{free_port()}"
         self._rpc = f"127.0.0.1:{free_port()}"
         self._log = directory / f"{name}.log"
-        self._heard = directory / f"{name}.events"
-        self._heard.touch()
+        self._events_file = directory / f"{name}.events"
+        self._events_file.touch()
         command = [
             SERF, "agent", "-node", name, "-bind", self.address, "-rpc-addr", self._rpc,
             "-profile", "lan", "-tag", f"who={name}", "-log-level", "debug",
-            "-event-handler", f"user=echo $SERF_USER_EVENT >> {self._heard}",
+            "-event-handler", f"user=echo $SERF_USER_EVENT >> {self._events_file}",
         ]  # fmt: skip
         if key is not None:
             command += ["-encrypt", base64.b64encode(key).decode()]
@@ -51,8 +51,8 @@ class SerfAgent:
     def log(self):
         return self._log.read_text(errors="replace")
 
-    def heard(self):
-        return self._heard.read_text().split()
+    def received_events(self):
+        return self._events_file.read_text().split()
 
     async def run(self, command, *arguments):
         process = await asyncio.create_subprocess_exec(
@@ -94,7 +94,7 @@ class MixedSerfPool:
         for pool in self.pools:
             await pool.start()
         for agent in self.serfs:
-            await eventually(lambda agent=agent: joined(agent), within=PATIENCE)
+            await eventually(lambda agent=agent: joined(agent), within=TIMEOUT)
         s0, s1, s2 = self.serfs
         assert "contacting 1 nodes" in await s0.run("join", s1.address)
         # both ways: ours to theirs, and theirs to ours
@@ -110,10 +110,10 @@ class MixedSerfPool:
         """Everybody still here sees ``expected``: for each name a status and a tag."""
         for agent in self.serfs:
             if agent.name not in without:
-                await eventually(lambda agent=agent: sees(agent, expected), within=PATIENCE)
+                await eventually(lambda agent=agent: sees(agent, expected), within=TIMEOUT)
         for pool in self.pools:
             if pool._name not in without:
-                await eventually(lambda pool=pool: ours(pool) == expected, within=PATIENCE)
+                await eventually(lambda pool=pool: ours(pool) == expected, within=TIMEOUT)
 
     async def end(self):
         for pool in self.pools:

@@ -111,14 +111,14 @@ def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
         for name in KUBERNETES:
             if not given[name]:
                 raise Failure(f"Missing required '-{name.replace('_', '-')}' flag")
-    wanted = {
+    body = {
         "Name": given["name"],
         "Type": given["type"],
         **_words(given),
         "Config": _config(given),
     }
     with error_prefix("Failed to create new auth method"):
-        answer = agent.put("/v1/acl/auth-method", body=wanted)
+        answer = agent.put("/v1/acl/auth-method", body=body)
     show(answer, format, partial(output.method, meta=meta))
 
 
@@ -170,14 +170,14 @@ def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
     now = _read(agent, name).decode(Object)
     config = _config(given)
     if given["no_merge"]:
-        wanted = {"Name": name, "Type": now.get("Type"), **_words(given), "Config": config}
+        body = {"Name": name, "Type": now.get("Type"), **_words(given), "Config": config}
     else:
         # -config replaces the whole configuration; the Kubernetes flags change single keys.
         before = {} if given["config"] else now.get("Config") or {}
         with parsing_response():
-            wanted = now | _words(given) | {"Config": before | config}
+            body = now | _words(given) | {"Config": before | config}
     with error_prefix(f'Error updating auth method "{name}"'):
-        answer = agent.put(f"/v1/acl/auth-method/{name}", body=wanted)
+        answer = agent.put(f"/v1/acl/auth-method/{name}", body=body)
     show(answer, format, partial(output.method, meta=meta))
 
 

@@ -51,9 +51,9 @@ def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
     for name in ("method", "bind_type", "bind_name"):
         if not given[name]:
             raise UsageError(f"Missing required '-{name.replace('_', '-')}' flag", blank_line=False)
-    wanted = {"AuthMethod": given["method"], **_words(given)}
+    body = {"AuthMethod": given["method"], **_words(given)}
     with error_prefix("Failed to create new binding rule"):
-        answer = agent.put("/v1/acl/binding-rule", body=wanted)
+        answer = agent.put("/v1/acl/binding-rule", body=body)
     show(answer, format, partial(output.binding_rule, meta=meta))
 
 
@@ -119,13 +119,13 @@ def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
     now = _read(agent, identity).decode(Object)
     words = _words(given)
     if given["no_merge"]:
-        wanted = {"ID": identity, "AuthMethod": now.get("AuthMethod"), **words}
+        body = {"ID": identity, "AuthMethod": now.get("AuthMethod"), **words}
     else:
-        wanted = now | {key: value for key, value in words.items() if value}
-        if wanted.get("BindType") != "templated-policy" and not given["bind_vars"]:
-            wanted.pop("BindVars", None)
+        body = now | {key: value for key, value in words.items() if value}
+        if body.get("BindType") != "templated-policy" and not given["bind_vars"]:
+            body.pop("BindVars", None)
     with error_prefix(f'Error updating binding rule "{identity}"'):
-        answer = agent.put(f"/v1/acl/binding-rule/{identity}", body=wanted)
+        answer = agent.put(f"/v1/acl/binding-rule/{identity}", body=body)
     show(answer, format, partial(output.binding_rule, meta=meta))
 
 

@@ -37,9 +37,9 @@ def explain(agent: Client, args: tuple[str, ...], id: str, format: str) -> None:
         raise Failure(f"Error! Must specify ACCESS, RESOURCE and NAME: got {len(args)} arguments")
     access, resource, name = (*args, "")[:3]
     accessor = find_token(agent, id) if id else ""
-    asked = {"resource": resource, "access": access, "name": name, "accessor": accessor}
+    query = {"resource": resource, "access": access, "name": name, "accessor": accessor}
     with error_prefix("Error explaining"):
-        answer = agent.get("/v1/lictor/acl/explain", asked).decode(Object)
+        answer = agent.get("/v1/lictor/acl/explain", query).decode(Object)
     if as_json:
         echo_data(to_json(answer))
         return

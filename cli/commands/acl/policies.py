@@ -56,14 +56,14 @@ def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
     """
     if not given["name"]:
         raise UsageError("Missing require '-name' flag", blank_line=False)
-    wanted: Object = {
+    body: Object = {
         "Name": given["name"],
         "Description": given["description"],
         "Rules": _rules(given["rules"]),
         "Datacenters": list(given["valid_datacenter"]) or None,
     }
     with error_prefix("Failed to create new policy"):
-        answer = agent.put("/v1/acl/policy", body=wanted)
+        answer = agent.put("/v1/acl/policy", body=body)
     show_policies(answer, format, partial(output.policy, meta=meta))
 
 
@@ -121,9 +121,9 @@ def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
     with error_prefix(f'Error reading policy "{identity}"'):
         now = agent.get(f"/v1/acl/policy/{identity}").decode(Object)
     base = {"ID": identity} if given["no_merge"] else now
-    wanted = base | {key: value for key, value in changes.items() if value}
+    body = base | {key: value for key, value in changes.items() if value}
     with error_prefix(f'Error updating policy "{identity}"'):
-        answer = agent.put(f"/v1/acl/policy/{identity}", body=wanted)
+        answer = agent.put(f"/v1/acl/policy/{identity}", body=body)
     show_policies(answer, format, partial(output.policy, meta=meta))
 
 

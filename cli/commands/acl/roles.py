@@ -56,13 +56,13 @@ def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
             "Cannot create a role without specifying -policy-name, -policy-id,"
             " -service-identity, or -node-identity at least once"
         )
-    wanted = {
+    body = {
         "Name": given["name"],
         "Description": given["description"],
         **_granted(agent, given),
     }
     with error_prefix("Failed to create new role"):
-        answer = agent.put("/v1/acl/role", body=wanted)
+        answer = agent.put("/v1/acl/role", body=body)
     show(answer, format, partial(output.role, meta=meta))
 
 
@@ -128,12 +128,12 @@ def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
     now = _read(agent, identity).decode(Object)
     words = {"Name": given["name"], "Description": given["description"]}
     if given["no_merge"]:
-        wanted: Object = {"ID": identity, **words, **new}
+        body: Object = {"ID": identity, **words, **new}
     else:
-        wanted = with_grants(now, new, merging=set(new) - replaced)
-        wanted |= {key: value for key, value in words.items() if value}
+        body = with_grants(now, new, merging=set(new) - replaced)
+        body |= {key: value for key, value in words.items() if value}
     with error_prefix(f'Error updating role "{identity}"'):
-        answer = agent.put(f"/v1/acl/role/{identity}", body=wanted)
+        answer = agent.put(f"/v1/acl/role/{identity}", body=body)
     show(answer, format, partial(output.role, meta=meta))
 
 

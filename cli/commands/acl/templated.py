@@ -72,12 +72,12 @@ def preview(
 
     $ lictor acl templated-policy preview -name=builtin/service -var=name:web
     """
-    wanted = templated_policies(name, file, var)
-    if len(wanted) != 1:
+    policies = templated_policies(name, file, var)
+    if len(policies) != 1:
         raise Failure("Must specify exactly one templated policy, with -name or -file")
-    path = f"/v1/acl/templated-policy/preview/{wanted[0]['TemplateName']}"
+    path = f"/v1/acl/templated-policy/preview/{policies[0]['TemplateName']}"
     with error_prefix("Failed to generate the templated policy preview"):
-        answer = agent.post(path, body=wanted[0].get("TemplateVariables", {}))
+        answer = agent.post(path, body=policies[0].get("TemplateVariables", {}))
     show(answer, format, output.policy)
 
 

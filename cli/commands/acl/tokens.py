@@ -78,7 +78,7 @@ def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
             "Cannot create a token without specifying -policy-name, -policy-id, -role-name,"
             " -role-id, -service-identity, or -node-identity at least once"
         )
-    wanted: Object = {
+    body: Object = {
         "AccessorID": given["accessor"],
         "SecretID": given["secret"],
         "Description": given["description"],
@@ -86,9 +86,9 @@ def create(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
         **granted(agent, given),
     }
     if given["expires_ttl"]:
-        wanted["ExpirationTTL"] = durations.format(given["expires_ttl"])
+        body["ExpirationTTL"] = durations.format(given["expires_ttl"])
     with error_prefix("Failed to create new token"):
-        answer = agent.put("/v1/acl/token", body={k: v for k, v in wanted.items() if v})
+        answer = agent.put("/v1/acl/token", body={k: v for k, v in body.items() if v})
     show_token(answer, format, partial(output.token, meta=meta))
 
 
@@ -173,11 +173,11 @@ def update(agent: Client, args: tuple[str, ...], meta: bool, format: str, **give
     merging = {kind for kind, flags in MERGED.items() if any(given[one] for one in flags)}
     if templated_update(given) == "append":
         merging.add("TemplatedPolicies")
-    wanted = with_grants(now, granted(agent, given | joined), merging=merging)
+    body = with_grants(now, granted(agent, given | joined), merging=merging)
     if given["description"]:
-        wanted["Description"] = given["description"]
+        body["Description"] = given["description"]
     with error_prefix(f"Failed to update token {accessor}"):
-        answer = agent.put(f"/v1/acl/token/{accessor}", body=wanted)
+        answer = agent.put(f"/v1/acl/token/{accessor}", body=body)
     show_token(answer, format, partial(output.token, meta=meta))
 
 

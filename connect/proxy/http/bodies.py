@@ -187,8 +187,8 @@ class BufferedBody:
 
     def add(self, content: bytes) -> None:
         """Keep ``content``, or drop everything if it does not fit."""
-        room = min(MAX_BUFFERED - len(self.content), MAX_BUFFERED_TOTAL - self._space.used)
-        if self.whole and len(content) <= room:
+        available = min(MAX_BUFFERED - len(self.content), MAX_BUFFERED_TOTAL - self._space.used)
+        if self.whole and len(content) <= available:
             self.content += content
             self._space.used += len(content)
         else:

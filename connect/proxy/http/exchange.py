@@ -34,7 +34,7 @@ from .parser import (
     request_bytes,
     response_bytes,
 )
-from .pool import Key, Link, Loan, Unavailable
+from .pool import Checkout, Key, PooledConnection, Unavailable
 
 MAX_INTERIM: Final = 8
 """Maximum 1xx responses before the final one."""
@@ -61,7 +61,7 @@ class Downstream(Protocol):
     def write(self, content: bytes) -> None:
         """Send a part of the response."""
 
-    def body_wanted(self) -> None:
+    def resume_body(self) -> None:
         """More of the request body can be forwarded."""
 
     def refuse(self, refused: Refused) -> None:
@@ -83,17 +83,17 @@ class Exchange:
         caller: Downstream,
         side: Counters,
         head: RequestHead,
-        way: Route,
+        route: Route,
         served: Served,
     ) -> None:
         self._io = io
         self._caller = caller
         self._side = side
         self._head = head
-        self._way = way
+        self._route = route
         self._served = served
-        self._loan: Loan | None = None
-        self._link: Link | None = None
+        self._checkout: Checkout | None = None
+        self._link: PooledConnection | None = None
         self._timer: Timer | None = None
         """The response timeout."""
         self._waiting: Timer | None = None
@@ -106,7 +106,7 @@ class Exchange:
         self._answer: ResponseHead | None = None
         self._body: Body | None = None
         self._interim = 0
-        self._asked_at = 0.0
+        self._sent_at = 0.0
         """When the request was written."""
         self._latency: float | None = None
         self._sent_all = head.framing.empty
@@ -118,9 +118,9 @@ class Exchange:
         return self._caller
 
     @property
-    def way(self) -> Route:
+    def route(self) -> Route:
         """The request's route."""
-        return self._way
+        return self._route
 
     @property
     def begun(self) -> bool:
@@ -134,24 +134,24 @@ class Exchange:
 
     def start(self) -> None:
         """Start the first attempt, after any injected delay."""
-        if self._way.timeouts.idle is not None:
+        if self._route.timeouts.idle is not None:
             self._active_at = self._io.now
             self._check_idle()
-        if self._way.delay:
-            self._waiting = self._io.at(self._io.now + self._way.delay, self._begin)
+        if self._route.delay:
+            self._waiting = self._io.at(self._io.now + self._route.delay, self._begin)
         else:
             self._begin()
 
     def _begin(self) -> None:
-        way = self._way
-        if way.abort is not None:
-            self._refuse(way.abort)
+        route = self._route
+        if route.abort is not None:
+            self._refuse(route.abort)
             return
-        way.budget.ask(now=self._io.now)
-        if self._sent_all and way.timeouts.spans_retries:
+        route.budget.ask(now=self._io.now)
+        if self._sent_all and route.timeouts.spans_retries:
             self._await_answer()
-        if self._sent_all and way.body is not None:
-            way.body.end(())
+        if self._sent_all and route.body is not None:
+            route.body.end(())
         self._try()
 
     def send(self, content: bytes) -> None:
@@ -159,17 +159,17 @@ class Exchange:
         assert self._link is not None, "a body is only read once connected"
         self._served.received_bytes += len(content)
         self._active_at = self._io.now
-        if self._way.body is not None and not self.tunnelling:
-            self._way.body.add(content)
+        if self._route.body is not None and not self.tunnelling:
+            self._route.body.add(content)
         self._link.channel.write(chunk(content) if self._head.framing.chunked else content)
 
     def end_request(self, trailers: Headers = ()) -> None:
         """The request body is complete."""
         self._sent_all = True
-        self._trailers = safe_trailers(trailers, self._way.guarded)
+        self._trailers = safe_trailers(trailers, self._route.guarded)
         self._send_end()
-        if self._way.body is not None:
-            self._way.body.end(self._trailers)
+        if self._route.body is not None:
+            self._route.body.end(self._trailers)
 
     def _send_end(self) -> None:
         if self._head.framing.chunked and self._link is not None:
@@ -184,25 +184,27 @@ class Exchange:
     def abandon(self) -> None:
         """Cancel: the downstream disconnected or sent invalid data."""
         self._stop_timers()
-        if self._loan is not None:
-            self._way.pool.cancel(self._loan)
-            self._loan = None
-        self._let_go()
+        if self._checkout is not None:
+            self._route.pool.cancel(self._checkout)
+            self._checkout = None
+        self._release_connection()
 
     def hang_up(self) -> None:
         """The downstream closed a tunnel cleanly."""
         self._stop_timers()
-        self._let_go(cut_off=False)
+        self._release_connection(cut_off=False)
 
     # -- a connection ------------------------------------------------------------------------------
 
     def _try(self) -> None:
         self._served.attempts += 1
-        self._loan = Loan(self._lent, self._not_lent, self._tried, self._way.hashed)
-        self._way.pool.lend(self._loan)
+        self._checkout = Checkout(
+            self._on_acquired, self._on_unavailable, self._tried, self._route.hashed
+        )
+        self._route.pool.acquire(self._checkout)
 
-    def _lent(self, link: Link, choice: Choice[Key]) -> None:
-        self._loan = None
+    def _on_acquired(self, link: PooledConnection, choice: Choice[Key]) -> None:
+        self._checkout = None
         self._link = link
         self._served.endpoint = _shown(link.key)
         self._tried |= {choice.key}
@@ -211,54 +213,56 @@ class Exchange:
             link.channel.start()
         if self._link is not link:
             return  # it has just failed, and broken() was called
-        self._asked_at = self._io.now
+        self._sent_at = self._io.now
         self._served.connect_seconds = self._io.now - self._served.began
-        link.channel.write(request_bytes(self._way.head))
+        link.channel.write(request_bytes(self._route.head))
         if self._served.received_bytes:  # X4
-            assert self._way.body is not None
-            sent = bytes(self._way.body.content)
+            assert self._route.body is not None
+            sent = bytes(self._route.body.content)
             link.channel.write(chunk(sent) if self._head.framing.chunked else sent)
         if self._sent_all:
             self._send_end()  # a retried empty chunked body needs its last chunk too
         else:
-            self._caller.body_wanted()
+            self._caller.resume_body()
 
-    def _not_lent(self, lack: Unavailable) -> None:
-        self._loan = None
-        if lack.key is not None:
-            self._served.endpoint = _shown(lack.key)
-            self._tried |= {lack.key}
+    def _on_unavailable(self, unavailable: Unavailable) -> None:
+        self._checkout = None
+        if unavailable.key is not None:
+            self._served.endpoint = _shown(unavailable.key)
+            self._tried |= {unavailable.key}
         # a connect timeout was slow: retry only if there is another endpoint
-        policy = self._way.retry
-        elsewhere = lack.outcome == "timeout" and (
-            self._way.pool.balancer.loads.keys() - self._tried
+        policy = self._route.retry
+        elsewhere = unavailable.outcome == "timeout" and (
+            self._route.pool.balancer.loads.keys() - self._tried
             or (policy is not None and Failure.NOT_CONNECTED in policy.failures)
         )
-        if (elsewhere or lack.outcome == "unreachable") and self._again(Failure.NOT_CONNECTED):
+        if (elsewhere or unavailable.outcome == "unreachable") and self._retry(
+            Failure.NOT_CONNECTED
+        ):
             return
-        self._give_up(lack)
+        self._give_up(unavailable)
 
-    def _give_up(self, lack: Unavailable) -> None:
+    def _give_up(self, unavailable: Unavailable) -> None:
         status, body = {
             "no_endpoint": (503, NO_UPSTREAM),
             "overflow": (503, OVERFLOW),
             "timeout": (504, TIMED_OUT),
-        }.get(lack.outcome, (503, UNREACHABLE))
-        if lack.limit:
-            self._side.overflowed(lack.limit)
-        self._refuse(Refused(status, body, lack.outcome, lack.reason))
+        }.get(unavailable.outcome, (503, UNREACHABLE))
+        if unavailable.limit:
+            self._side.overflowed(unavailable.limit)
+        self._refuse(Refused(status, body, unavailable.outcome, unavailable.reason))
 
-    def _again(self, failure: Failure) -> bool:
+    def _retry(self, failure: Failure) -> bool:
         """Retry, if the policy allows it."""
-        kept = self._way.body is not None and self._way.body.whole
+        buffered = self._route.body is not None and self._route.body.whole
         retry = decide_retry(
             failure,
             method=self._head.method,
             attempts=self._served.attempts,
-            body_begun=self._served.received_bytes > 0 and not kept,
-            budget=self._way.budget,
+            body_begun=self._served.received_bytes > 0 and not buffered,
+            budget=self._route.budget,
             now=self._io.now,
-            policy=self._way.retry,
+            policy=self._route.retry,
         )
         self._side.retried("again" if retry.allowed else "given up")
         if not retry.allowed:
@@ -295,7 +299,7 @@ class Exchange:
     def drained(self) -> None:
         """The upstream's write buffer is empty."""
         if not self._sent_all:
-            self._caller.body_wanted()
+            self._caller.resume_body()
 
     def broken(self, why: str) -> None:
         """The upstream connection failed."""
@@ -317,14 +321,14 @@ class Exchange:
             return True
         assert self._link is not None
         if head.status >= 500:
-            self._way.pool.fail(self._link.key, f"status {head.status}")
+            self._route.pool.fail(self._link.key, f"status {head.status}")
         else:
-            self._way.pool.succeed(self._link.key)
-        policy = self._way.retry
+            self._route.pool.succeed(self._link.key)
+        policy = self._route.retry
         if policy is not None and policy.covers(head.status, head.headers):
             whole = head.persistent and self._sent_all and head.framing.length == len(self._buffer)
-            if self._again(Failure.RESPONSE):  # it backs off, so the connection is still this one
-                self._let_go(reusable=whole, cut_off=not whole)
+            if self._retry(Failure.RESPONSE):  # it backs off, so the connection is still this one
+                self._release_connection(reusable=whole, cut_off=not whole)
                 return False
         self._begin_answer(head)
         return True
@@ -337,10 +341,10 @@ class Exchange:
             self._caller.write(response_bytes(returned(head, to=self._head, last=False)))
 
     def _begin_answer(self, head: ResponseHead) -> None:
-        if not self._way.timeouts.spans_body or head.status == 101:
+        if not self._route.timeouts.spans_body or head.status == 101:
             self._stop_timer()
         self._answer = head
-        self._latency = self._io.now - self._asked_at
+        self._latency = self._io.now - self._sent_at
         self._served.status, self._served.response_headers = head.status, head.headers
         self.tunnelling = head.status == 101
         last = self._caller.ending or not self._sent_all
@@ -377,18 +381,18 @@ class Exchange:
         if self._answer.framing.until_close and self._head.version == "1.1":
             self._caller.write(LAST_CHUNK)
         self._stop_timers()
-        self._let_go(reusable=reusable, cut_off=False)
+        self._release_connection(reusable=reusable, cut_off=False)
         self._caller.over(whole=True)
 
     # -- failures ----------------------------------------------------------------------------------
 
     def _await_answer(self) -> None:
-        timeouts = self._way.timeouts
+        timeouts = self._route.timeouts
         if self._timer is None and (self._answer is None or timeouts.spans_body):
-            self._timer = self._io.at(self._io.now + timeouts.response, self._too_late)
+            self._timer = self._io.at(self._io.now + timeouts.response, self._on_timeout)
 
     def _check_idle(self) -> None:
-        limit = self._way.timeouts.idle
+        limit = self._route.timeouts.idle
         assert limit is not None
         if self._io.now < self._active_at + limit:
             self._idle = self._io.at(self._active_at + limit, self._check_idle)
@@ -396,25 +400,25 @@ class Exchange:
             status = 504 if self._sent_all else 408
             self._fail(status, "timeout", f"idle for {limit:g} seconds", IDLE)
 
-    def _too_late(self) -> None:
+    def _on_timeout(self) -> None:
         self._timer = None
         link = self._link
         if link is not None:
-            self._way.pool.fail(link.key, "response timeout")
+            self._route.pool.fail(link.key, "response timeout")
         what = "no response" if self._answer is None else "no end of the response"
-        why = f"{what} within {self._way.timeouts.response:g} seconds"
+        why = f"{what} within {self._route.timeouts.response:g} seconds"
         self._fail(504, "timeout", why, TIMED_OUT)
 
     def _lost(self, why: str) -> None:
         """The upstream connection failed before the response was complete."""
-        if not self._way.timeouts.spans_retries:
+        if not self._route.timeouts.spans_retries:
             self._stop_timer()
         link = self._link
         assert link is not None
-        self._way.pool.fail(link.key, why)
+        self._route.pool.fail(link.key, why)
         if self._answer is None:
-            self._let_go()
-            if not self._again(Failure.RESET):
+            self._release_connection()
+            if not self._retry(Failure.RESET):
                 self._refuse(Refused(503, UNREACHABLE, "reset", why))
             return
         self._fail(502, "reset", why)
@@ -436,14 +440,14 @@ class Exchange:
 
     def _edits(self, response: ResponseHead | Refused) -> HeaderEdits | None:
         """The route's changes to the headers of ``response``."""
-        edits, facts = self._way.response_headers, self._way.facts
+        edits, facts = self._route.response_headers, self._route.facts
         if edits is None or facts is None:
             return edits
         return edits.expanded(
             facts.answered(response.status, response.headers, self._served.endpoint)
         )
 
-    def _let_go(self, *, reusable: bool = False, cut_off: bool = True) -> None:
+    def _release_connection(self, *, reusable: bool = False, cut_off: bool = True) -> None:
         link, self._link = self._link, None
         if link is None:
             return
@@ -451,7 +455,7 @@ class Exchange:
             link.channel.reset()
         elif not reusable:
             link.channel.finish()
-        self._way.pool.give_back(link, reusable=reusable, latency=self._latency)
+        self._route.pool.release(link, reusable=reusable, latency=self._latency)
 
     def _stop_timer(self) -> None:
         if self._timer is not None:

@@ -115,9 +115,9 @@ def forwarded(
 
     ``client`` is ``None`` for outbound requests; an existing XFCC header is still dropped.
     """
-    kept = end_to_end(head.headers)
-    headers = _without(kept if edits is None else edits.apply(kept), XFCC)
-    if kept is not head.headers and "trailers" in tokens(head.headers, "te"):
+    filtered = end_to_end(head.headers)
+    headers = _without(filtered if edits is None else edits.apply(filtered), XFCC)
+    if filtered is not head.headers and "trailers" in tokens(head.headers, "te"):
         headers.append(("TE", "trailers"))
     if authority or head.version == "1.0":
         named = authority or next((v for n, v in headers if n.lower() == "host"), "localhost")
@@ -135,8 +135,8 @@ def returned(
     head: ResponseHead, *, to: RequestHead, last: bool, edits: HeaderEdits | None = None
 ) -> ResponseHead:
     """The response to return for the request ``to``; ``last`` closes the connection."""
-    kept = end_to_end(head.headers)
-    headers = list(kept) if edits is None else edits.apply(kept)
+    filtered = end_to_end(head.headers)
+    headers = list(filtered) if edits is None else edits.apply(filtered)
     if head.status == 101:
         headers += [("Connection", "upgrade"), ("Upgrade", to.upgrade)]
         return ResponseHead(101, head.phrase, tuple(headers))

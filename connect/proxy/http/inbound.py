@@ -68,7 +68,7 @@ class Application:
             idle = NO_TIMEOUT if public.idle_timeout == 0 else public.idle_timeout
             self.timeouts = Timeouts(public.request_timeout or NO_TIMEOUT, idle=idle)
             if public.rate_limits != self.limiter.limits:
-                self.limiter = RateLimiter(public.rate_limits, self._state.together)
+                self.limiter = RateLimiter(public.rate_limits, self._state.shared)
 
     def admit(self, request: Request) -> Refused | None:
         """Count ``request`` against the rate limits."""
@@ -125,7 +125,7 @@ class InboundRequests:
             headers, target = result
             head = msgspec.structs.replace(head, headers=headers)
         path = target.as_written
-        if (target.raw or target.ambiguous) and state.rbac.looks_at_paths(self._source):
+        if (target.raw or target.ambiguous) and state.rbac.matches_on_path(self._source):
             if target.ambiguous:
                 return Refused(400, AMBIGUOUS, "malformed", AMBIGUOUS)
             path = target.text  # the application must get the path that is authorized

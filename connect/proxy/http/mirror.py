@@ -55,7 +55,7 @@ class Mirror:
         self._exchange.abandon()
         self._end("failed")
 
-    def body_wanted(self) -> None:
+    def resume_body(self) -> None:
         """Send the whole body."""
         if self._body.content:
             self._exchange.send(bytes(self._body.content))

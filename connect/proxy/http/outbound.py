@@ -59,7 +59,7 @@ class Upstreams:
         self.buffers = BufferSpace()
         self._mirrors = 0
         """Copies of requests in flight."""
-        self.ways: dict[str, tuple[Endpoints, Pool]] = {}
+        self.pools: dict[str, tuple[Endpoints, Pool]] = {}
         """By resolver name; ``""`` without a chain."""
         self.refresh(upstream, renewed=False)
 
@@ -67,13 +67,13 @@ class Upstreams:
         """Apply ``upstream``. ``renewed``: the certificates have changed."""
         self.routes = RouteTable(upstream)
         self.upstream = upstream
-        wanted = dict(_by_resolver(upstream))
-        for gone in self.ways.keys() - wanted.keys():
-            self.ways.pop(gone)[1].close()
-        for name, part in wanted.items():
-            if name not in self.ways:
-                self.ways[name] = self._way(name, part)
-            endpoints, pool = self.ways[name]
+        desired = dict(_by_resolver(upstream))
+        for gone in self.pools.keys() - desired.keys():
+            self.pools.pop(gone)[1].close()
+        for name, part in desired.items():
+            if name not in self.pools:
+                self.pools[name] = self._pool_for(name, part)
+            endpoints, pool = self.pools[name]
             endpoints.update(part)
             pool.connect_timeout = endpoints.timeout
             pool.refresh(renewed=renewed)
@@ -86,14 +86,14 @@ class Upstreams:
         for one in tuple(self.state.outbound):
             if isinstance(one, OutboundRequests) and one.upstreams is self:
                 yield one.drain
-        for _, pool in self.ways.values():
+        for _, pool in self.pools.values():
             yield pool.close
 
     def mirror(self, action: Action, head: RequestHead, body: BufferedBody) -> None:
         """Send a copy of a complete request, unless that exceeds a limit."""
-        way = self.ways.get(action.mirror)
-        room = body.whole and self._mirrors < MAX_MIRRORS
-        if way is None or not room or way[0].limits.requests.take():
+        way = self.pools.get(action.mirror)
+        has_capacity = body.whole and self._mirrors < MAX_MIRRORS
+        if way is None or not has_capacity or way[0].limits.requests.take():
             self.state.tally.count(MIRRORS, self.upstream.name, "dropped")
             return
         endpoints, pool = way
@@ -109,12 +109,12 @@ class Upstreams:
         seconds = min(action.timeouts.response, REQUEST_TIMEOUT)
         timeouts = Timeouts(seconds, spans_retries=True, spans_body=True)
         # an empty budget: copies are not retried
-        route = Route(pool, RetryBudget(share=0, least=0), shadowed(head), timeouts=timeouts)
+        route = Route(pool, RetryBudget(share=0, min_retries=0), shadowed(head), timeouts=timeouts)
         Mirror(self.state.io, route, body, done).start()
 
-    def _way(self, name: str, part: Upstream) -> tuple[Endpoints, Pool]:
+    def _pool_for(self, name: str, part: Upstream) -> tuple[Endpoints, Pool]:
         io = self.state.io
-        limits = CircuitBreaker(self.state.together, f"{self._name} {name}")
+        limits = CircuitBreaker(self.state.shared, f"{self._name} {name}")
         endpoints = Endpoints(lambda: io.now, io.rng, part, limits, partial(self._on_result, name))
         pool = Pool(
             io=io,
@@ -207,7 +207,7 @@ class OutboundRequests:
         """Route the request by the discovery chain."""
         upstreams, rng = self.upstreams, self._state.io.rng
         action = upstreams.routes.action(head, target, rng)
-        endpoints, pool = upstreams.ways[action.resolver]
+        endpoints, pool = upstreams.pools[action.resolver]
         if refusal := endpoints.limits.requests.take():
             self.overflowed(refusal.limit)
             return Refused(503, OVERFLOW, "overflow", refusal.reason)
@@ -295,4 +295,4 @@ class OutboundRequests:
         outcome = "reset" if why and self._outcome == OK else self._outcome
         self._account.closed(outcome, why, received=session.received_bytes, sent=session.sent_bytes)
         self._state.outbound.discard(self)
-        self._state.relieved()
+        self._state.on_capacity_freed()

@@ -242,10 +242,10 @@ def _upgrade(headers: Headers, version: str, framing: Framing) -> str:
     """The permitted upgrade protocol: none with a body, and not HTTP/2, which would bypass RBAC."""
     if version != "1.1" or not framing.empty or "upgrade" not in tokens(headers, "connection"):
         return ""
-    wanted = tokens(headers, "upgrade")
-    if len(wanted) != 1 or wanted[0].startswith(("h2", "http", "tls")):
+    requested = tokens(headers, "upgrade")
+    if len(requested) != 1 or requested[0].startswith(("h2", "http", "tls")):
         return ""
-    return wanted[0]
+    return requested[0]
 
 
 def request_bytes(head: RequestHead) -> bytes:

@@ -6,7 +6,7 @@ or queues while the connection limit is reached.
 Invariants
     P1  A connection has one user at a time: it is idle, lent, or closed.
     P2  An idle connection that sends anything, or ends, is closed: no request expects its data.
-    P3  Every :class:`Loan` completes exactly once, possibly synchronously, unless cancelled.
+    P3  Every :class:`Checkout` completes exactly once, possibly synchronously, unless cancelled.
     P4  While requests queue in another worker for the connection limit, this worker closes its idle
         connections and, as they are returned, those that it has in excess of that worker.
 """
@@ -70,7 +70,7 @@ class Dial(Protocol):
         """An unstarted attempt to connect to ``key``."""
 
 
-class Link:
+class PooledConnection:
     """A pooled connection, lent to one request at a time."""
 
     def __init__(self, key: Key, generation: int) -> None:
@@ -88,10 +88,10 @@ class Link:
 
 
 @dataclass(slots=True, eq=False)
-class Loan:
+class Checkout:
     """A request for a connection, to an endpoint other than ``avoid`` if possible."""
 
-    ready: Callable[[Link, Choice[Key]], None]
+    ready: Callable[[PooledConnection, Choice[Key]], None]
     failed: Callable[[Unavailable], None]
     avoid: frozenset[Key] = frozenset()
     hashed: int | None = None
@@ -113,7 +113,7 @@ class Loan:
 class _Idle:
     """The handler of an idle connection, which data, EOF or an error closes: P2."""
 
-    def __init__(self, pool: Pool, link: Link) -> None:
+    def __init__(self, pool: Pool, link: PooledConnection) -> None:
         self._pool = pool
         self._link = link
 
@@ -144,11 +144,11 @@ class Pool:
     """Called to log and count an ejection."""
     generation: int = 0
     """The certificate generation; connections of an earlier one get no more requests."""
-    _idle: dict[Key, list[Link]] = field(default_factory=dict)
+    _idle: dict[Key, list[PooledConnection]] = field(default_factory=dict)
     """Reused last in, first out, so that surplus connections time out."""
-    _waiting: deque[Loan] = field(default_factory=deque)
+    _waiting: deque[Checkout] = field(default_factory=deque)
     _sweeping: bool = False
-    _looking: bool = False
+    _rebalance_scheduled: bool = False
 
     def refresh(self, *, renewed: bool = False) -> None:
         """The endpoints or, if ``renewed``, the certificates have changed."""
@@ -158,20 +158,20 @@ class Pool:
                 if link.key not in self.balancer.loads or link.generation != self.generation:
                     self.drop(link)
 
-    def lend(self, loan: Loan) -> None:
-        """Find a connection for ``loan``, whose callback may run at once."""
-        self._serve(loan)
+    def acquire(self, checkout: Checkout) -> None:
+        """Find a connection for ``checkout``, whose callback may run at once."""
+        self._serve(checkout)
 
-    def cancel(self, loan: Loan) -> None:
-        """Cancel ``loan``."""
-        if not loan.done:
-            self._settle(loan)
-            if loan.attempt is not None and loan.key is not None:
-                loan.attempt.cancel()
-                self.balancer.end(loan.key, now=self.io.now)
+    def cancel(self, checkout: Checkout) -> None:
+        """Cancel ``checkout``."""
+        if not checkout.done:
+            self._settle(checkout)
+            if checkout.attempt is not None and checkout.key is not None:
+                checkout.attempt.cancel()
+                self.balancer.end(checkout.key, now=self.io.now)
                 self._end_connection()
 
-    def give_back(self, link: Link, *, reusable: bool, latency: float | None) -> None:
+    def release(self, link: PooledConnection, *, reusable: bool, latency: float | None) -> None:
         """Return ``link`` after its request; ``latency`` is as in :meth:`LoadBalancer.end`."""
         self.balancer.end(link.key, now=self.io.now, latency=latency)
         known = link.key in self.balancer.loads and link.generation == self.generation
@@ -185,10 +185,10 @@ class Pool:
         link.channel.handler = _Idle(self, link)
         link.channel.resume()
         self._sweep_later()
-        self._look_later()
+        self._schedule_rebalance()
         self._serve_next()
 
-    def drop(self, link: Link) -> None:
+    def drop(self, link: PooledConnection) -> None:
         """Close ``link``."""
         self._forget(link)
         self._end_connection()
@@ -212,57 +212,57 @@ class Pool:
 
     # -- serving a loan ----------------------------------------------------------------------------
 
-    def _serve(self, loan: Loan) -> None:
-        if loan.done or loan.attempt is not None:
+    def _serve(self, checkout: Checkout) -> None:
+        if checkout.done or checkout.attempt is not None:
             return
         now = self.io.now
         usable = self.detector.usable(now=now).keys
         choice = self.balancer.choose(
-            now=now, usable=(usable - loan.avoid) or usable, hashed=loan.hashed
+            now=now, usable=(usable - checkout.avoid) or usable, hashed=checkout.hashed
         )
         if choice is None:
-            self._refuse(loan, Unavailable("no_endpoint", "no healthy endpoint"))
+            self._refuse(checkout, Unavailable("no_endpoint", "no healthy endpoint"))
             return
         if idle := self._idle.get(choice.key):
             link = idle.pop()
-            self._hand_over(loan, link, choice)
+            self._hand_over(checkout, link, choice)
             return
-        if not loan.pending and (refusal := self.limits.pending.take()):
-            self._refuse(loan, Unavailable("overflow", refusal.reason, limit=refusal.limit))
+        if not checkout.pending and (refusal := self.limits.pending.take()):
+            self._refuse(checkout, Unavailable("overflow", refusal.reason, limit=refusal.limit))
             return
-        loan.pending = True
+        checkout.pending = True
         # always allow one, or another worker's idle connections could starve this one
-        if self.limits.connections.take(least=1) and not self._free_slot():
-            if loan not in self._waiting:
-                self._waiting.append(loan)
+        if self.limits.connections.take(guaranteed=1) and not self._free_slot():
+            if checkout not in self._waiting:
+                self._waiting.append(checkout)
                 self.limits.connections.wait(1)
-                self._look_later()
-                late = partial(self._time_out, loan, None)
-                loan.timer = self.io.at(now + self.connect_timeout, late)
+                self._schedule_rebalance()
+                late = partial(self._time_out, checkout, None)
+                checkout.timer = self.io.at(now + self.connect_timeout, late)
             return
-        self._leave_queue(loan)
+        self._leave_queue(checkout)
         self.balancer.begin(choice.key)
-        loan.key = choice.key
-        late = partial(self._time_out, loan, choice.key)
-        loan.timer = self.io.at(now + self.connect_timeout, late)
-        loan.attempt = self.dial(
+        checkout.key = choice.key
+        late = partial(self._time_out, checkout, choice.key)
+        checkout.timer = self.io.at(now + self.connect_timeout, late)
+        checkout.attempt = self.dial(
             choice.key,
-            partial(self._connected, loan, choice),
+            partial(self._connected, checkout, choice),
             lambda why, ours: self._unreachable(
-                loan, choice.key, "overflow" if ours else "unreachable", why
+                checkout, choice.key, "overflow" if ours else "unreachable", why
             ),
         )
-        loan.attempt.start()
+        checkout.attempt.start()
 
     def _free_slot(self) -> bool:
         """Close an idle connection to another endpoint and take its slot."""
         for links in self._idle.values():
             self._forget(links[0])
             self.limits.connections.give()
-            return self.limits.connections.take(least=1) is None
+            return self.limits.connections.take(guaranteed=1) is None
         return False
 
-    def _forget(self, link: Link) -> None:
+    def _forget(self, link: PooledConnection) -> None:
         links = self._idle.get(link.key, [])
         if link in links:
             links.remove(link)
@@ -271,61 +271,61 @@ class Pool:
         if not link.channel.ending:
             link.channel.close()
 
-    def _connected(self, loan: Loan, choice: Choice[Key], stream: Stream) -> None:
-        loan.attempt = None
-        self._settle(loan)
-        link = Link(choice.key, self.generation)
+    def _connected(self, checkout: Checkout, choice: Choice[Key], stream: Stream) -> None:
+        checkout.attempt = None
+        self._settle(checkout)
+        link = PooledConnection(choice.key, self.generation)
         link.channel = Channel(self.io, stream, _Idle(self, link))
         link.requests = 1
-        loan.ready(link, choice)
+        checkout.ready(link, choice)
 
-    def _hand_over(self, loan: Loan, link: Link, choice: Choice[Key]) -> None:
+    def _hand_over(self, checkout: Checkout, link: PooledConnection, choice: Choice[Key]) -> None:
         if not self._idle[link.key]:
             del self._idle[link.key]
-        self._settle(loan)
+        self._settle(checkout)
         self.balancer.begin(link.key)
         link.requests += 1
-        loan.ready(link, choice)
+        checkout.ready(link, choice)
 
-    def _unreachable(self, loan: Loan, key: Key, outcome: str, why: str) -> None:
-        loan.attempt = None
+    def _unreachable(self, checkout: Checkout, key: Key, outcome: str, why: str) -> None:
+        checkout.attempt = None
         self.balancer.end(key, now=self.io.now)
         if outcome != "overflow":
             self.fail(key, why)
-        self._refuse(loan, Unavailable(outcome, why, key))
+        self._refuse(checkout, Unavailable(outcome, why, key))
         self._end_connection()
 
-    def _time_out(self, loan: Loan, key: Key | None) -> None:
-        if loan.done:
+    def _time_out(self, checkout: Checkout, key: Key | None) -> None:
+        if checkout.done:
             return
         if key is None:
             why = "no connection became free in time"
-            self._refuse(loan, Unavailable("overflow", why, limit="connections"))
+            self._refuse(checkout, Unavailable("overflow", why, limit="connections"))
             return
-        if loan.attempt is not None:
-            loan.attempt.cancel()
+        if checkout.attempt is not None:
+            checkout.attempt.cancel()
         why = f"no connection within {self.connect_timeout:g} seconds"
-        self._unreachable(loan, key, "timeout", why)
+        self._unreachable(checkout, key, "timeout", why)
 
-    def _refuse(self, loan: Loan, lack: Unavailable) -> None:
-        self._settle(loan)
-        loan.failed(lack)
+    def _refuse(self, checkout: Checkout, lack: Unavailable) -> None:
+        self._settle(checkout)
+        checkout.failed(lack)
 
-    def _settle(self, loan: Loan) -> None:
-        """Complete ``loan``: P3."""
-        assert not loan.done, "a loan was completed twice"
-        loan.done = True
-        self._leave_queue(loan)
-        if loan.pending:
+    def _settle(self, checkout: Checkout) -> None:
+        """Complete ``checkout``: P3."""
+        assert not checkout.done, "a loan was completed twice"
+        checkout.done = True
+        self._leave_queue(checkout)
+        if checkout.pending:
             self.limits.pending.give()
 
-    def _leave_queue(self, loan: Loan) -> None:
-        if loan in self._waiting:
-            self._waiting.remove(loan)
+    def _leave_queue(self, checkout: Checkout) -> None:
+        if checkout in self._waiting:
+            self._waiting.remove(checkout)
             self.limits.connections.wait(-1)
-        if loan.timer is not None:
-            loan.timer.cancel()
-            loan.timer = None
+        if checkout.timer is not None:
+            checkout.timer.cancel()
+            checkout.timer = None
 
     # -- released slots ----------------------------------------------------------------------------
 
@@ -335,25 +335,25 @@ class Pool:
 
     def _serve_next(self) -> None:
         while self._waiting:
-            loan = self._waiting[0]
-            self._serve(loan)
-            if loan in self._waiting:
+            checkout = self._waiting[0]
+            self._serve(checkout)
+            if checkout in self._waiting:
                 return  # still at the limit
 
-    def _look_later(self) -> None:
-        if self.limits.connections.waiters is not None and not self._looking:
-            self._looking = True
-            self.io.at(self.io.now + POLL_INTERVAL, self._look)
+    def _schedule_rebalance(self) -> None:
+        if self.limits.connections.waiters is not None and not self._rebalance_scheduled:
+            self._rebalance_scheduled = True
+            self.io.at(self.io.now + POLL_INTERVAL, self._rebalance)
 
-    def _look(self) -> None:
+    def _rebalance(self) -> None:
         """Take slots that other workers freed, and free those that they wait for: P4."""
-        self._looking = False
+        self._rebalance_scheduled = False
         self._serve_next()
-        for _ in range(self.limits.connections.wanted):
+        for _ in range(self.limits.connections.remote_waiters):
             if self._idle:
                 self.drop(next(iter(self._idle.values()))[0])
         if self._idle or self._waiting:
-            self._look_later()
+            self._schedule_rebalance()
 
     def _sweep_later(self) -> None:
         if not self._sweeping:

@@ -103,7 +103,7 @@ class Session:
 
     def start(self) -> None:
         """Start reading. The stream must not be watched elsewhere."""
-        self._look_later()
+        self._schedule_stall_check()
         self._wait_for_head()
         self._channel.start()
 
@@ -147,7 +147,7 @@ class Session:
     def received(self, content: bytes) -> None:
         """Request bytes arrived."""
         self._buffer += content
-        self._go_on()
+        self._process_input()
 
     def ended(self) -> None:
         """The downstream closed its sending side."""
@@ -156,7 +156,7 @@ class Session:
             self._end("")
         elif self._exchange.tunnelling:
             self._exchange.hang_up()
-            self._settle("ok", self._exchange.way.reason)
+            self._settle("ok", self._exchange.route.reason)
             self._end("")
         elif self._body is not None:
             self.abort("the downstream closed mid-request")
@@ -166,7 +166,7 @@ class Session:
         if self._exchange is not None:
             self._exchange.caller_drained()
         else:
-            self._go_on()
+            self._process_input()
 
     def broken(self, why: str) -> None:
         """The downstream connection failed."""
@@ -178,15 +178,15 @@ class Session:
         """Send a part of the response."""
         self._channel.write(content)
 
-    def body_wanted(self) -> None:
+    def resume_body(self) -> None:
         """More of the request body can be forwarded."""
-        self._go_on()
+        self._process_input()
 
     def tunnel(self) -> None:
         """Treat all further bytes as the upgraded protocol."""
         self._ending = True
         self._body = Counted(None)
-        self._go_on()
+        self._process_input()
 
     def refuse(self, refused: Refused) -> None:
         """Send a local reply."""
@@ -206,7 +206,7 @@ class Session:
 
     # -- requests ----------------------------------------------------------------------------------
 
-    def _go_on(self) -> None:
+    def _process_input(self) -> None:
         """Process the buffered input."""
         if self._going_on:
             return
@@ -240,11 +240,11 @@ class Session:
             del self._buffer[:2]
         if not self._buffer:
             return False
-        most = self._max_head
-        end = self._buffer.find(END_OF_HEAD, 0, most)
+        limit = self._max_head
+        end = self._buffer.find(END_OF_HEAD, 0, limit)
         if end < 0:
-            if len(self._buffer) >= most:
-                raise Malformed(f"request headers exceed {most} bytes", 431)
+            if len(self._buffer) >= limit:
+                raise Malformed(f"request headers exceed {limit} bytes", 431)
             self._expect_head_soon()
             return False
         raw = bytes(self._buffer[: end + len(END_OF_HEAD)])
@@ -316,7 +316,7 @@ class Session:
             self._end("")
         else:
             self._wait_for_head()
-            self._go_on()
+            self._process_input()
 
     def _settle(self, outcome: str, reason: str) -> None:
         """Account for the finished request."""
@@ -335,11 +335,11 @@ class Session:
         else:
             self._channel.pause()
 
-    def _look_later(self) -> None:
+    def _schedule_stall_check(self) -> None:
         moved = self.received_bytes + self.sent_bytes
-        self._stuck = self._io.at(self._io.now + IDLE_TIMEOUT, partial(self._look, moved))
+        self._stuck = self._io.at(self._io.now + IDLE_TIMEOUT, partial(self._check_stalled, moved))
 
-    def _look(self, before: int) -> None:
+    def _check_stalled(self, before: int) -> None:
         """Close if the downstream stalled mid-request, is not reading, or has gone.
 
         Otherwise the application could wait for it indefinitely.
@@ -348,13 +348,13 @@ class Session:
         if (
             exchange is not None
             and not exchange.tunnelling
-            and (self._left or exchange.way.timeouts.idle is None)
+            and (self._left or exchange.route.timeouts.idle is None)
             and (self._left or self._body is not None or self.congested)
             and before == self.received_bytes + self.sent_bytes
         ):
             self.abort("stream idle timeout", "timeout")
         else:
-            self._look_later()
+            self._schedule_stall_check()
 
     def _wait_for_head(self) -> None:
         self._stop_timer()
@@ -365,9 +365,9 @@ class Session:
         if not self._head_begun:
             self._stop_timer()
             self._head_begun = True
-            self._timer = self._io.at(self._io.now + HEAD_TIMEOUT, self._head_too_late)
+            self._timer = self._io.at(self._io.now + HEAD_TIMEOUT, self._on_head_timeout)
 
-    def _head_too_late(self) -> None:
+    def _on_head_timeout(self) -> None:
         self._reject(Malformed(f"request headers took over {HEAD_TIMEOUT:g} seconds", 408))
 
     def _stop_timer(self) -> None:

@@ -47,13 +47,13 @@ def settle(
     )
 
 
-def _logged(what: Served, wanted: tuple[str, ...]) -> dict[str, str]:
+def _logged(what: Served, names: tuple[str, ...]) -> dict[str, str]:
     """The headers that the access log's format names."""
-    if not wanted:
+    if not names:
         return {}
     return {
         key: value[:MAX_HEADER]
         for side, headers in (("req", what.request_headers), ("resp", what.response_headers))
         for name, value in headers
-        if (key := f"{side} {name.lower()}") in wanted
+        if (key := f"{side} {name.lower()}") in names
     }

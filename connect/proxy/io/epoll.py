@@ -64,9 +64,9 @@ class EpollIO:
     """The epoll event loop. Raises the process's open file limit to the maximum."""
 
     def __init__(self) -> None:
-        _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-        self.files = sys.maxsize if most == resource.RLIM_INFINITY else most
+        _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+        self.files = sys.maxsize if hard_limit == resource.RLIM_INFINITY else hard_limit
         """The open file limit."""
         self.ipv6 = sockets.has_ipv6()
         self._epoll = select.epoll()
@@ -250,10 +250,10 @@ class EpollIO:
         """Where the peer connected before iptables redirected it; ``None`` if it was not."""
         return sockets.original_destination(cast("socket.socket", one))
 
-    def peek(self, one: Socket, most: int = 1) -> bytes:
+    def peek(self, one: Socket, max_bytes: int = 1) -> bytes:
         """The next bytes, which stay unread; empty if there are none."""
         try:
-            return cast("socket.socket", one).recv(most, socket.MSG_PEEK)
+            return cast("socket.socket", one).recv(max_bytes, socket.MSG_PEEK)
         except BlockingIOError:
             return b""
 

@@ -32,8 +32,8 @@ class Socket(Protocol):
     def fileno(self) -> int:
         """The file descriptor."""
 
-    def recv(self, most: int, /) -> bytes:
-        """Read up to ``most`` bytes; empty at EOF."""
+    def recv(self, max_bytes: int, /) -> bytes:
+        """Read up to ``max_bytes``; empty at EOF."""
 
     def recv_into(self, buffer: memoryview, /) -> int:
         """Read into ``buffer``; 0 at EOF."""
@@ -41,7 +41,7 @@ class Socket(Protocol):
     def send(self, content: bytes | memoryview, /) -> int:
         """Write as much as fits, and return how much that was."""
 
-    def sendmsg(self, pieces: Iterable[bytes], /) -> int:
+    def sendmsg(self, chunks: Iterable[bytes], /) -> int:
         """Vectored :meth:`send`."""
 
     def shutdown(self, how: int, /) -> None:
@@ -164,7 +164,7 @@ class WorkerIO(Private, Protocol):
     def original_destination(self, socket: Socket) -> Address | None:
         """Where the peer connected before iptables redirected it; ``None`` if it was not."""
 
-    def peek(self, socket: Socket, most: int = 1) -> bytes:
+    def peek(self, socket: Socket, max_bytes: int = 1) -> bytes:
         """The next bytes, which stay unread; empty if there are none. Raises OSError."""
 
     def failure(self, socket: Socket) -> OSError | None:

@@ -23,13 +23,13 @@ class HostResolver:
     """A cache of host addresses. ``look_up`` runs in a thread and raises OSError."""
 
     def __init__(
-        self, look_up: Callable[[str], str], *, patience: float = FIRST_LOOKUP_WAIT
+        self, look_up: Callable[[str], str], *, timeout: float = FIRST_LOOKUP_WAIT
     ) -> None:
         self._look_up = look_up
-        self._patience = patience
+        self._timeout = timeout
         self._due: dict[str, float] = {}
         """When to resolve each name again; never for an IP literal."""
-        self._found: dict[str, str] = {}
+        self._resolved: dict[str, str] = {}
         self._failed: dict[str, str] = {}
 
     def address_of(self, host: str, now: float) -> str:
@@ -40,7 +40,7 @@ class HostResolver:
         """
         if now >= self._due.get(host, -inf):
             self._refresh(host, now)
-        address = self._found.get(host)
+        address = self._resolved.get(host)
         if address is None:
             why = self._failed.get(host, "its name is still being looked up")
             raise OSError(errno.EHOSTUNREACH, why)
@@ -48,23 +48,23 @@ class HostResolver:
 
     def _refresh(self, host: str, now: float) -> None:
         if len(self._due) >= MAX_NAMES:
-            for known in (self._due, self._found, self._failed):
+            for known in (self._due, self._resolved, self._failed):
                 known.clear()
         if _is_address(host):
-            self._due[host], self._found[host] = inf, host
+            self._due[host], self._resolved[host] = inf, host
             return
         import threading  # only loaded if an endpoint has a host name
 
         self._due[host] = now + REFRESH_INTERVAL
         thread = threading.Thread(target=self._learn, args=(host,), daemon=True)
         thread.start()
-        if host not in self._found and host not in self._failed:
-            thread.join(self._patience)
+        if host not in self._resolved and host not in self._failed:
+            thread.join(self._timeout)
 
     def _learn(self, host: str) -> None:
         """Resolve ``host``, in a thread; on failure the previous address stays."""
         try:
-            self._found[host] = self._look_up(host)
+            self._resolved[host] = self._look_up(host)
         except (OSError, TypeError, ValueError) as error:  # the latter two: an invalid name
             self._failed[host] = getattr(error, "strerror", None) or str(error)
 

@@ -121,7 +121,7 @@ def _text(format_: str, access: Access) -> str:
 
 def _value(operator: re.Match[str], access: Access) -> object:
     """The value of ``operator``; ``None`` if it has none."""
-    name, argument, most = operator.groups()
+    name, argument, max_length = operator.groups()
     value: object = "%"
     if name == "START_TIME":
         value = format_time(datetime.fromisoformat(access.time), argument)
@@ -131,7 +131,7 @@ def _value(operator: re.Match[str], access: Access) -> object:
     elif name:
         value = VALUES[name](access) if name in VALUES else ""
     if isinstance(value, str):
-        return value[: int(most) if most else None] or None
+        return value[: int(max_length) if max_length else None] or None
     return value
 
 

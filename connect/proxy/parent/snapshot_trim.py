@@ -22,7 +22,7 @@ class TrimmedSnapshot(NamedTuple):
     """The frame to send to the workers."""
 
     frame: bytes
-    lack: str = ""
+    omitted: str = ""
     """What was dropped and why; empty if nothing."""
 
 
@@ -71,5 +71,5 @@ def _chosen(cluster: Cluster, proxy_id: str, parts: int) -> Cluster:
         return blake2b(f"{proxy_id} {one.key}".encode(), digest_size=8).digest()
 
     drawn = sorted(cluster.endpoints, key=lot)
-    least = -(-len(drawn) // parts)  # rounded up, so that no cluster becomes empty
-    return replace(cluster, endpoints=tuple(drawn[:least]))
+    minimum = -(-len(drawn) // parts)  # rounded up, so that no cluster becomes empty
+    return replace(cluster, endpoints=tuple(drawn[:minimum]))

@@ -100,16 +100,16 @@ class Supervisor:
         self._clock = clock
         self._size = size
         self._log_access = log_access
-        self._board = Aggregator()
+        self._aggregator = Aggregator()
         self._lines: dict[int, asyncio.WriteTransport] = {}
         self._processes: dict[int, Process] = {}
-        self._spoke: set[int] = set()
+        self._responsive: set[int] = set()
         """Workers that sent a message since the last liveness check."""
         self._configured: dict[int, ipc.Configured] = {}
         self._counted: dict[int, asyncio.Event] = {}
-        self._news = b""
+        self._snapshot_frame = b""
         """The frame with the latest snapshot."""
-        self._lack = ""
+        self._omitted = ""
         """What was trimmed from it."""
         self._leaving = False
         self.flows = Flows()
@@ -119,12 +119,12 @@ class Supervisor:
 
     def publish(self, snapshot: Snapshot) -> None:
         """Send ``snapshot`` to every worker."""
-        self._news, lack = fit(snapshot)
-        if lack and not self._lack:  # log once, not on every endpoint change
-            log.error("snapshot is too large", lack=lack)
-        self._lack = lack
+        self._snapshot_frame, omitted = fit(snapshot)
+        if omitted and not self._omitted:  # log once, not on every endpoint change
+            log.error("snapshot is too large", lack=omitted)
+        self._omitted = omitted
         for number in tuple(self._lines):
-            self._send(number, self._news)
+            self._send(number, self._snapshot_frame)
 
     @property
     def configured(self) -> dict[int, ipc.Configured]:
@@ -148,7 +148,7 @@ class Supervisor:
         until = self._clock.now() + REPORT_TIMEOUT
         for event in waiting:
             await self._clock.wait(event, until=until)
-        return self._board.total()
+        return self._aggregator.total()
 
     async def run(self) -> None:
         """Run the workers until :meth:`drain` was called and they have exited."""
@@ -188,8 +188,8 @@ class Supervisor:
         log.debug("worker started", worker=number, pid=process.pid)
         self._lines[number], self._processes[number] = line, process
         try:
-            if self._news:
-                self._send(number, self._news)
+            if self._snapshot_frame:
+                self._send(number, self._snapshot_frame)
             if self._leaving:
                 self._send(number, ipc.frame(ipc.Drain()))
             async with asyncio.TaskGroup() as group:
@@ -201,7 +201,7 @@ class Supervisor:
             self._lines.pop(number, None)
             self._processes.pop(number, None)
             self._configured.pop(number, None)
-            self._board.retire(number)
+            self._aggregator.retire(number)
             line.close()
             process.kill()
 
@@ -210,12 +210,12 @@ class Supervisor:
 
         This counts missed checks, not elapsed time, since the parent may have been stopped too.
         """
-        self._spoke.discard(number)
+        self._responsive.discard(number)
         silent = MAX_MISSED_HEARTBEATS - MAX_STARTING
         while silent < MAX_MISSED_HEARTBEATS:
             await self._clock.sleep(ipc.HEARTBEAT_INTERVAL)
-            silent = 0 if number in self._spoke else silent + 1
-            self._spoke.discard(number)
+            silent = 0 if number in self._responsive else silent + 1
+            self._responsive.discard(number)
             if self._leaving:
                 return  # while draining, the shutdown timeout applies
         log.error("worker missed heartbeats; its connections are lost", worker=number)
@@ -230,7 +230,7 @@ class Supervisor:
         line.write(encoded)
 
     def _on_message(self, number: int, message: ipc.FromWorker) -> None:
-        self._spoke.add(number)
+        self._responsive.add(number)
         if isinstance(message, ipc.AccessEntry):
             self._log_access(message.access)
         elif isinstance(message, ipc.FlowReport):
@@ -244,7 +244,7 @@ class Supervisor:
                 "unexpected error", worker=number, error=message.error, exception=message.traceback
             )
         elif isinstance(message, ipc.StatsReport):
-            self._board.post(number, message.report)
+            self._aggregator.post(number, message.report)
             if number in self._counted:
                 self._counted[number].set()
         else:

@@ -36,7 +36,7 @@ class Meter:
     """The usage and limit of one resource."""
 
     limit: str
-    most: int = 0
+    maximum: int = 0
     """0 is unlimited. Applies to all workers together if there is a ``row``."""
     used: int = 0
     """By this worker."""
@@ -46,12 +46,12 @@ class Meter:
     waiters: Row | None = None
     """Waiters in each worker."""
 
-    def take(self, *, least: int = 0) -> Refusal | None:
-        """Acquire one unit, or return the refusal. A worker may always hold ``least`` units."""
+    def take(self, *, guaranteed: int = 0) -> Refusal | None:
+        """Acquire one unit, or return the refusal. A worker may always hold ``guaranteed``."""
         self._add(1)
-        if self.most and self.used > least and (self.total > self.most or self.is_owed):
+        if self.maximum and self.used > guaranteed and (self.total > self.maximum or self.is_owed):
             self._add(-1)
-            return Refusal(self.limit, self.most)
+            return Refusal(self.limit, self.maximum)
         return None
 
     def give(self) -> None:
@@ -66,7 +66,7 @@ class Meter:
             self.waiters.add(by)
 
     @property
-    def wanted(self) -> int:
+    def remote_waiters(self) -> int:
         """The number of waiters in other workers."""
         return 0 if self.waiters is None else sum(self.waiters.others)
 
@@ -78,15 +78,15 @@ class Meter:
         others = zip(self.waiters.others, self.row.others, strict=True)
         return any(waiting and used + 1 < self.used for waiting, used in others)
 
-    def update(self, most: int, together: SharedMemory | None, name: str) -> None:
+    def update(self, maximum: int, shared: SharedMemory | None, name: str) -> None:
         """Set the limit, shared under ``name`` with the other workers if there are any."""
-        self.most = most
-        if most and together is not None and self.row is None:
-            self.row = together.row(f"{name} {self.limit}")
+        self.maximum = maximum
+        if maximum and shared is not None and self.row is None:
+            self.row = shared.row(f"{name} {self.limit}")
             if self.row is not None:
                 self.row.add(self.used)
-        if most and together is not None and self.waiters is None:
-            self.waiters = together.row(f"{name} {self.limit} waiters")
+        if maximum and shared is not None and self.waiters is None:
+            self.waiters = shared.row(f"{name} {self.limit} waiters")
             if self.waiters is not None:
                 self.waiters.add(self.waiting)
 
@@ -104,8 +104,8 @@ class Meter:
 class CircuitBreaker:
     """The limits of one upstream. Lowering a limit does not affect work in flight."""
 
-    def __init__(self, together: SharedMemory | None = None, name: str = "") -> None:
-        self._together = together
+    def __init__(self, shared: SharedMemory | None = None, name: str = "") -> None:
+        self._shared = shared
         self._name = name
         self.connections = Meter("connections")
         self.pending = Meter("pending")
@@ -113,9 +113,9 @@ class CircuitBreaker:
 
     def update(self, *, connections: int = 0, pending: int = 0, requests: int = 0) -> None:
         """Set the limits."""
-        for meter, most in (
+        for meter, maximum in (
             (self.connections, connections),
             (self.pending, pending),
             (self.requests, requests),
         ):
-            meter.update(most, self._together, self._name)
+            meter.update(maximum, self._shared, self._name)

@@ -66,8 +66,8 @@ class Load(Generic[KeyT]):
 
         Source: Finagle, ``PeakEwma.Metric.observe``.
         """
-        kept = exp(-max(now - self.stamp, 0.0) / DECAY)
-        self.latency = max(latency, self.latency * kept + latency * (1.0 - kept))
+        decay = exp(-max(now - self.stamp, 0.0) / DECAY)
+        self.latency = max(latency, self.latency * decay + latency * (1.0 - decay))
         self.stamp = now
 
     def cost(self, now: float) -> float:
@@ -77,7 +77,7 @@ class Load(Generic[KeyT]):
             return PENALTY + self.outstanding
         return latency * (self.outstanding + 1)
 
-    def crowding(self, _now: float) -> float:
+    def weighted_load(self, _now: float) -> float:
         """The outstanding work relative to the weight."""
         return self.outstanding / self.weight if self.weight else float(self.outstanding)
 
@@ -127,7 +127,7 @@ def _random(loads: Sequence[Load[KeyT]], _now: float, rng: random.Random) -> Cho
 
 
 def _least_request(loads: Sequence[Load[KeyT]], now: float, rng: random.Random) -> Choice[KeyT]:
-    return _cheaper_of_two(loads, "least_request", Load.crowding, now, rng)
+    return _cheaper_of_two(loads, "least_request", Load.weighted_load, now, rng)
 
 
 def _peak_ewma(loads: Sequence[Load[KeyT]], now: float, rng: random.Random) -> Choice[KeyT]:
@@ -161,7 +161,9 @@ def _least_of(loads: Sequence[Load[KeyT]], count: int, rng: random.Random) -> Ch
     for _ in range(min(count, len(loads))):
         drawn.append(_draw(left, rng))
         left.remove(drawn[-1])
-    return Choice(min(drawn, key=lambda load: load.crowding(0.0)).key, "least_request", len(loads))
+    return Choice(
+        min(drawn, key=lambda load: load.weighted_load(0.0)).key, "least_request", len(loads)
+    )
 
 
 def hash_of(text: str) -> int:
@@ -235,16 +237,16 @@ class LoadBalancer(Generic[KeyT]):
         """Replace the endpoints with ``candidates``; those that remain keep their load."""
         if policy is not None:
             self.policy = known_policy(policy)
-        kept: dict[KeyT, Load[KeyT]] = {}
+        retained: dict[KeyT, Load[KeyT]] = {}
         for candidate in candidates:
             weight = min(max(candidate.weight, 0), MAX_WEIGHT)
             load = self.loads.get(candidate.key) or Load(candidate.key, weight)
             load.weight, load.priority = weight, candidate.priority
             if self.policy in HASHING and not load.seed:
                 load.seed = hash_of(repr(candidate.key))
-            kept[candidate.key] = load
-        self.loads = kept
-        self._tiered = len({load.priority for load in kept.values()}) > 1
+            retained[candidate.key] = load
+        self.loads = retained
+        self._tiered = len({load.priority for load in retained.values()}) > 1
 
     def choose(
         self, *, now: float, usable: Container[KeyT] | None = None, hashed: int | None = None

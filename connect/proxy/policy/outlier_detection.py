@@ -128,12 +128,12 @@ class OutlierDetector(Generic[KeyT]):
     ) -> Ejected[KeyT] | None:
         if record.until > now or record.failures < self.max_failures:
             return None
-        if len(self.out(now=now)) + 1 > self.most(len(self.keys)):
+        if len(self.out(now=now)) + 1 > self.max_ejected(len(self.keys)):
             return None  # J1; checked again at its next failure
         if self.chance() * 100 >= self.enforcing:
             record.failures = 0
             return None
-        record.times = max(record.times - self._forgiven(record, now), 0) + 1
+        record.times = max(record.times - self._expired_ejections(record, now), 0) + 1
         record.until = now + min(self.base_time * record.times, MAX_TIME)  # J3
         failures, record.failures = record.failures, 0
         return Ejected(key, record.until, record.times, failures, why)
@@ -143,7 +143,7 @@ class OutlierDetector(Generic[KeyT]):
         if not self._records:
             return Usable(self.keys)
         out = self.out(now=now)
-        if len(out) > self.most(len(self.keys)):
+        if len(out) > self.max_ejected(len(self.keys)):
             return Usable(self.keys, panic=True)  # J2
         return Usable(self.keys - out)
 
@@ -151,7 +151,7 @@ class OutlierDetector(Generic[KeyT]):
         """The ejected endpoints."""
         return frozenset(key for key, record in self._records.items() if record.until > now)
 
-    def most(self, endpoints: int) -> int:
+    def max_ejected(self, endpoints: int) -> int:
         """How many of ``endpoints`` may be ejected at a time: J1."""
         return min(max(endpoints * self.max_percent // 100, 1), endpoints - 1)
 
@@ -159,7 +159,7 @@ class OutlierDetector(Generic[KeyT]):
         """When the next ejection ends; ``None`` if there is none."""
         return min((r.until for r in self._records.values() if r.until > now), default=None)
 
-    def _forgiven(self, record: _Record, now: float) -> int:
+    def _expired_ejections(self, record: _Record, now: float) -> int:
         """Ejections to forget: one for every ``base_time`` since the last one ended."""
         if not record.until or self.base_time <= 0:
             return record.times

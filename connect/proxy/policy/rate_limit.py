@@ -18,20 +18,20 @@ NANOSECONDS: Final = 1_000_000_000
 class TokenBucket:
     """Allows ``rate`` requests per second, and ``burst`` at once."""
 
-    def __init__(self, rate: int, burst: int, together: SharedMemory | None, name: str) -> None:
+    def __init__(self, rate: int, burst: int, shared: SharedMemory | None, name: str) -> None:
         self.rate = rate
         self._interval = max(NANOSECONDS // rate, 1)
         self._depth = self._interval * (burst or rate)
-        self._together = together
-        self._row = together.row(name) if together else None
+        self._shared = shared
+        self._row = shared.row(name) if shared else None
         self._full_at = 0
 
     def take(self, now: float) -> bool:
         """Take a token; return whether there was one."""
-        if self._together is None or self._row is None:
+        if self._shared is None or self._row is None:
             self._full_at, taken = self._after(self._full_at, now)
             return taken
-        with self._together.turn():
+        with self._shared.turn():
             before = self._row.total
             after, taken = self._after(before, now)
             self._row.add(after - before)
@@ -50,7 +50,7 @@ class TokenBucket:
 class RateLimiter:
     """The buckets of one instance."""
 
-    def __init__(self, limits: InstanceRateLimits, together: SharedMemory | None = None) -> None:
+    def __init__(self, limits: InstanceRateLimits, shared: SharedMemory | None = None) -> None:
         self.limits = limits
         self._routes = [
             (
@@ -60,13 +60,13 @@ class RateLimiter:
                     path_regex=each.path_regex,
                 ),
                 TokenBucket(
-                    each.requests_per_second, each.requests_max_burst, together, f"rate limit {at}"
+                    each.requests_per_second, each.requests_max_burst, shared, f"rate limit {at}"
                 ),
             )
             for at, each in enumerate(limits.routes)
         ]
         rate, burst = limits.requests_per_second, limits.requests_max_burst
-        self._general = TokenBucket(rate, burst, together, "rate limit") if rate else None
+        self._general = TokenBucket(rate, burst, shared, "rate limit") if rate else None
 
     def refusal(self, request: Request, now: float) -> str:
         """Count ``request``; return why it is over the limit, or nothing."""

@@ -14,7 +14,7 @@ from lictor.connect.intentions.permissions import (
     Request,
     fields_of,
     has_lookalike,
-    look_at_paths,
+    match_on_path,
 )
 from lictor.connect.proxycfg.snapshot import Policy
 from lictor.runtime.lru import LRUMap
@@ -61,7 +61,7 @@ class RBACFilter:
     def __init__(self, policy: Policy, service: str) -> None:
         self.policy = policy
         self._service = service
-        self._kept: LRUMap[str, Admission] = LRUMap(MAX_CACHED)
+        self._cache: LRUMap[str, Admission] = LRUMap(MAX_CACHED)
         self._fields: LRUMap[str, dict[str, str]] = LRUMap(MAX_CACHED)
         self.jwt = (
             Authenticator(policy.jwt_providers, policy.key_sets) if policy.jwt_providers else None
@@ -70,16 +70,16 @@ class RBACFilter:
 
     def admit(self, source: str) -> Admission:
         """Authorize a connection from ``source``."""
-        found = self._kept.get(source)
+        found = self._cache.get(source)
         if found is None:
-            found = self._kept[source] = self._decide(source, None)
+            found = self._cache[source] = self._decide(source, None)
         return found
 
     def permit(self, source: str, request: Request, tokens: Tokens | None = None) -> Admission:
         """Authorize ``request`` from ``source``; its ``tokens`` come from :attr:`jwt`."""
         return self._decide(source, request, tokens)
 
-    def may_ask(self, source: str) -> Admission:
+    def admit_http(self, source: str) -> Admission:
         """Authorize a connection whose requests are then authorized one by one.
 
         A rule with HTTP permissions or a JWT requirement does not deny such a connection.
@@ -89,9 +89,9 @@ class RBACFilter:
             return Admission(allowed=True, reason=found.reason, verdict=found.verdict)
         return found
 
-    def looks_at_paths(self, source: str) -> bool:
+    def matches_on_path(self, source: str) -> bool:
         """Whether the permissions for ``source`` match on the path."""
-        return look_at_paths(self._permissions(source))
+        return match_on_path(self._permissions(source))
 
     def has_ambiguous_header(self, source: str, headers: Headers) -> bool:
         """Whether a header differs only by underscores from one that permissions match on."""

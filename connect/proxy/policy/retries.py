@@ -116,31 +116,33 @@ class RetryBudget:
     using time slots.
     """
 
-    def __init__(self, *, share: float = 0.2, least: float = 3.0, window: float = 10.0) -> None:
+    def __init__(
+        self, *, share: float = 0.2, min_retries: float = 3.0, window: float = 10.0
+    ) -> None:
         self.share = share
-        self.least = least
+        self.min_retries = min_retries
         self.window = window
-        self._asked = 0.0
+        self._requests = 0.0
         self._repeated = 0.0
         self._stamp = 0.0
 
     def ask(self, *, now: float) -> None:
         """Count a request."""
         self._fade(now)
-        self._asked += 1.0
+        self._requests += 1.0
 
     def spend(self, *, now: float) -> bool:
         """Take one retry from the budget; return whether there was one."""
         self._fade(now)
-        if self._repeated >= self._asked * self.share + self.least:
+        if self._repeated >= self._requests * self.share + self.min_retries:
             return False
         self._repeated += 1.0
         return True
 
     def _fade(self, now: float) -> None:
-        kept = exp(-max(now - self._stamp, 0.0) / self.window)
-        self._asked *= kept
-        self._repeated *= kept
+        decay = exp(-max(now - self._stamp, 0.0) / self.window)
+        self._requests *= decay
+        self._repeated *= decay
         self._stamp = now
 
 

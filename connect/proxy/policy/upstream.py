@@ -49,8 +49,8 @@ class EndpointSelector:
             policy=upstream.balance,
         )
         settings = upstream.load_balancer
-        least = settings.least_request_config if settings else None
-        self.balancer.choice_count = least.choice_count if least else 2
+        least_request = settings.least_request_config if settings else None
+        self.balancer.choice_count = least_request.choice_count if least_request else 2
         self.hashes_source = bool(settings and any(p.source_ip for p in settings.hash_policies))
         """Whether :meth:`choose` needs the client's address; TCP has nothing else to hash."""
         ejection = upstream.ejection

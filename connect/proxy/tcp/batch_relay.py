@@ -38,12 +38,12 @@ class Direction(Protocol):
     """Has ``READ`` while nothing is pending at the target, nor ``more`` at the source."""
     load: bytes
     """The bytes passed from one step to the next."""
-    carried: int
+    bytes_read: int
     """Plaintext bytes relayed."""
     is_bulk: bool
     """Whether the last read was at least a full TLS record."""
 
-    def go_on(self, error: Exception | None = None) -> None:
+    def resume(self, error: Exception | None = None) -> None:
         """Continue on the slow path, possibly with an error."""
 
     def on_eof(self) -> None:
@@ -94,7 +94,7 @@ def _read(directions: list[Direction], left: Deferred) -> None:
             except BlockingIOError:
                 continue
             except Exception as error:  # noqa: BLE001 - passed to the fault handler
-                left.append(partial(one.go_on, error))
+                left.append(partial(one.resume, error))
                 continue
             if not load:
                 left.append(one.on_eof)
@@ -115,11 +115,11 @@ def _turn(directions: list[Direction], left: Deferred) -> None:
                 else:
                     one.load = load = secured.open(load)
                     if secured.more or secured.ended:
-                        left.append(one.go_on)
-                one.carried += len(load)
+                        left.append(one.resume)
+                one.bytes_read += len(load)
             except Exception as error:  # noqa: BLE001 - likewise
                 one.load = b""
-                left.append(partial(one.go_on, error))
+                left.append(partial(one.resume, error))
 
 
 def _send(directions: list[Direction], left: Deferred) -> None:
@@ -135,6 +135,6 @@ def _send(directions: list[Direction], left: Deferred) -> None:
                     sent = 0
                 if sent < len(load):
                     one.target.keep(load, sent)
-                    left.append(one.go_on)
+                    left.append(one.resume)
             except Exception as error:  # noqa: BLE001 - likewise
-                left.insert(0, partial(one.go_on, error))  # before its EOF could be forwarded
+                left.insert(0, partial(one.resume, error))  # before its EOF could be forwarded

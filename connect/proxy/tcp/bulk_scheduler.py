@@ -32,8 +32,8 @@ class BulkTransfer(Protocol):
     def is_blocked(self) -> bool:
         """Whether some bytes that it read are still buffered."""
 
-    def transfer(self, most: int) -> bool:
-        """Relay about ``most`` bytes; return whether more can probably be relayed."""
+    def transfer(self, max_bytes: int) -> bool:
+        """Relay about ``max_bytes``; return whether more can probably be relayed."""
 
 
 class BulkScheduler:

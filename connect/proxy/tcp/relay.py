@@ -23,7 +23,7 @@ class _End:
     """One end of a relay, and the direction from it to the other."""
 
     __slots__ = (
-        "carried", "ends", "is_bulk", "load", "mask", "other", "receive", "relay", "secured",
+        "bytes_read", "ends", "is_bulk", "load", "mask", "other", "receive", "relay", "secured",
         "send", "sent_eof", "stream", "target", "watched",
     )  # fmt: skip
 
@@ -48,7 +48,7 @@ class _End:
         """Whether the data written to it has reached EOF."""
         self.sent_eof = False
         """Whether that EOF was sent."""
-        self.carried = 0
+        self.bytes_read = 0
         """Bytes read from it."""
 
     @property
@@ -66,7 +66,7 @@ class _End:
         relay = self.relay
         relay.last = relay.io.now
         if events != READ:
-            relay.happened(self, events)
+            relay.on_events(self, events)
         elif self.is_bulk:
             relay.batch.bulk.join(self)
         else:
@@ -75,36 +75,36 @@ class _End:
                 relay.io.last(batch.leave)
             batch.waiting.append(self)
 
-    def transfer(self, most: int) -> bool:
-        """Relay about ``most`` bytes; return whether more can probably be relayed."""
+    def transfer(self, max_bytes: int) -> bool:
+        """Relay about ``max_bytes``; return whether more can probably be relayed."""
         if not self.mask & READ:
             return False
         stream, target = self.stream, self.target
         try:
-            content = stream.read_bulk(most)
+            content = stream.read_bulk(max_bytes)
             if count := len(content):
-                self.carried += count
+                self.bytes_read += count
                 self.is_bulk = count >= RECORD_BYTES
                 target.write(content)
         except OSError as error:
             self.relay.abort(error_text(error))
             return False
         if stream.more or stream.ended or stream.pending or target.pending:
-            self.relay.go_on(self)
-        return count >= most - RECORD_BYTES and bool(self.mask & READ)
+            self.relay.resume(self)
+        return count >= max_bytes - RECORD_BYTES and bool(self.mask & READ)
 
     def on_eof(self) -> None:
         """The socket reached EOF; for TLS, without close_notify."""
         if self.stream is self.secured:
-            self.go_on(Truncated())
+            self.resume(Truncated())
         else:
             self.stream.ended = True
-            self.go_on()
+            self.resume()
 
-    def go_on(self, error: Exception | None = None) -> None:
+    def resume(self, error: Exception | None = None) -> None:
         """Continue on the slow path, possibly with ``error``."""
         if error is None:
-            self.relay.go_on(self)
+            self.relay.resume(self)
         elif isinstance(error, OSError):
             self.relay.abort(error_text(error))
         else:
@@ -144,12 +144,12 @@ class Relay:
     @property
     def received(self) -> int:
         """Bytes received from the near end."""
-        return self._near.carried
+        return self._near.bytes_read
 
     @property
     def sent(self) -> int:
         """Bytes sent to the near end."""
-        return self._far.carried
+        return self._far.bytes_read
 
     def start(self, near_mask: int | None = None, far_mask: int | None = None) -> None:
         """Start relaying. A mask is given for a stream that is already watched."""
@@ -162,7 +162,7 @@ class Relay:
             self._wait(self._bounds.idle_timeout, "idle")
         for end in (near, far):
             if end.stream.more and not self._ended:
-                self._carry(end)
+                self._relay(end)
         self._settle()
 
     def abort(self, why: str) -> None:
@@ -171,38 +171,38 @@ class Relay:
 
     # -- events ------------------------------------------------------------------------------------
 
-    def happened(self, end: _End, events: int) -> None:
+    def on_events(self, end: _End, events: int) -> None:
         """Handle any events other than plain readability."""
         if events & BROKEN:
             self.abort(f"the connection was reset: {self.io.failure(end.stream.socket)}")
             return
         if events & WRITE:
-            self._relieve(end)
+            self._on_writable(end)
         if not self._ended and events & (READ | HUNG_UP):
             if end.mask & READ:
-                self._carry(end)
+                self._relay(end)
             elif events & HUNG_UP:
                 self._unwatch(end)  # epoll would keep reporting it
         self._settle()
 
-    def go_on(self, end: _End) -> None:
+    def resume(self, end: _End) -> None:
         """Continue with ``end`` after the fast path left work."""
         if self._ended:
             return
         if end.stream.more and not end.target.pending:
-            self._carry(end)
+            self._relay(end)
         else:
             self._pass_end(end)
         self._settle()
 
-    def _carry(self, end: _End) -> None:
+    def _relay(self, end: _End) -> None:
         """Relay the available bytes of ``end``."""
         stream, target = end.stream, end.target
         try:
             while not target.pending:
                 count = stream.read(PLAIN)
                 if count:
-                    end.carried += count
+                    end.bytes_read += count
                     target.write(PLAIN[:count])
                 if not stream.more:
                     break
@@ -228,7 +228,7 @@ class Relay:
         except OSError as error:
             self.abort(error_text(error))
 
-    def _relieve(self, end: _End) -> None:
+    def _on_writable(self, end: _End) -> None:
         """``end`` is writable: flush it, then resume the other end."""
         try:
             if not end.stream.flush():
@@ -239,7 +239,7 @@ class Relay:
             self.abort(error_text(error))
             return
         if end.other.stream.more:
-            self._carry(end.other)
+            self._relay(end.other)
 
     def _send_eof(self, end: _End) -> None:
         # received data must be read before TLS can send close_notify
@@ -284,9 +284,11 @@ class Relay:
 
     def _wait(self, timeout: float, what: str) -> None:
         """Abort after ``timeout`` idle seconds."""
-        self._timers[what] = self.io.at(self.last + timeout, partial(self._look, timeout, what))
+        self._timers[what] = self.io.at(
+            self.last + timeout, partial(self._check_timeout, timeout, what)
+        )
 
-    def _look(self, timeout: float, what: str) -> None:
+    def _check_timeout(self, timeout: float, what: str) -> None:
         if self.last + timeout <= self.io.now:
             self.abort(f"{what} for {timeout:g} seconds")
         else:

@@ -21,7 +21,7 @@ BUFFER_BYTES: Final = 128 * 1024
 """The size of a normal read. Half of it makes bulk transfer a quarter slower (measured)."""
 BULK_BYTES: Final = 512 * 1024
 """The size of a bulk read: each system call wakes a process and moves a TCP window."""
-PIECE_BYTES: Final = 64 * 1024
+CHUNK_BYTES: Final = 64 * 1024
 """The most that OpenSSL gets at a time, since each connection retains its peak buffer."""
 RECORD_BYTES: Final = 16 * 1024
 """Maximum plaintext in a TLS record. Source: RFC 8446, section 5.1."""
@@ -123,9 +123,9 @@ class PlainStream:
             self.ended = True
         return count
 
-    def read_bulk(self, most: int) -> memoryview:
-        """Read up to ``most`` bytes (at most :data:`BULK_BYTES`) into :data:`BULK`."""
-        return BULK[: self.read(BULK[:most])]
+    def read_bulk(self, max_bytes: int) -> memoryview:
+        """Read up to ``max_bytes`` (at most :data:`BULK_BYTES`) into :data:`BULK`."""
+        return BULK[: self.read(BULK[:max_bytes])]
 
     def write(self, content: memoryview) -> bool:
         """Send ``content``, buffering what does not fit."""
@@ -163,9 +163,9 @@ class _Decrypt(Protocol):
     """``SSLObject.read``: returns the next plaintext, or its length if given a buffer."""
 
     @overload
-    def __call__(self, most: int, /) -> bytes: ...
+    def __call__(self, max_bytes: int, /) -> bytes: ...
     @overload
-    def __call__(self, most: int, buffer: memoryview, /) -> int: ...
+    def __call__(self, max_bytes: int, buffer: memoryview, /) -> int: ...
 
 
 class SecureStream:
@@ -228,7 +228,7 @@ class SecureStream:
         Raises:
             OSError: the handshake failed (includes ``ssl.SSLError``). The alert was sent.
         """
-        if not self._take_in():
+        if not self._fill_incoming():
             return False
         self.silent = False
         return self._handshake()
@@ -244,13 +244,13 @@ class SecureStream:
                 self.has_hello = True
             self.tls.do_handshake()
         except ssl.SSLWantReadError:
-            self._send_out()
+            self._flush_outgoing()
             return False
         except ssl.SSLError:
             self._send_alert()
             raise
         if not self.tls.server_side or self.tls.version() != TICKETS_WAIT:
-            self._send_out()
+            self._flush_outgoing()
         self.more = self.incoming.pending > 0
         return True
 
@@ -258,26 +258,26 @@ class SecureStream:
         """Read and decrypt the available bytes."""
         if self.more:
             self.more = False
-        elif not self._take_in():
+        elif not self._fill_incoming():
             return 0
         total = self._decrypt(buffer)
         if self.outgoing.pending and not self.pending:
-            self._send_out()  # OpenSSL's own output, such as a reply to a key update
+            self._flush_outgoing()  # OpenSSL's own output, such as a reply to a key update
         return total
 
-    def read_bulk(self, most: int) -> memoryview:
-        """Read about ``most`` bytes (at most :data:`BULK_BYTES`), decrypted in :data:`BULK`."""
+    def read_bulk(self, max_bytes: int) -> memoryview:
+        """Read about ``max_bytes`` (at most :data:`BULK_BYTES`), decrypted in :data:`BULK`."""
         if self.more:
-            return BULK[: self.read(BULK[:most])]
-        came = self._receive(BULK[HEADROOM : HEADROOM + _sealed(most)])
-        total, step = 0, _sealed(PIECE_BYTES)
+            return BULK[: self.read(BULK[:max_bytes])]
+        came = self._receive(BULK[HEADROOM : HEADROOM + _sealed(max_bytes)])
+        total, step = 0, _sealed(CHUNK_BYTES)
         for at in range(0, len(came), step):
             self.incoming.write(came[at : at + step])
             total += self._decrypt(BULK[total:])
             if self.ended:
                 break
         if self.outgoing.pending and not self.pending:
-            self._send_out()
+            self._flush_outgoing()
         return BULK[:total]
 
     def seal(self, content: bytes | memoryview) -> bytes:
@@ -325,8 +325,8 @@ class SecureStream:
 
     def write(self, content: memoryview) -> bool:
         """Encrypt and send ``content``, buffering what does not fit."""
-        if len(content) > PIECE_BYTES:
-            return self._write_pieces(content)
+        if len(content) > CHUNK_BYTES:
+            return self._write_chunks(content)
         self.encrypt(content)
         encrypted = self.outgoing.read()
         try:
@@ -338,16 +338,16 @@ class SecureStream:
         self.keep(encrypted, sent)
         return False
 
-    def _write_pieces(self, content: memoryview) -> bool:
-        starts = range(0, len(content), PIECE_BYTES)
-        pieces = [self.seal(content[at : at + PIECE_BYTES]) for at in starts]
+    def _write_chunks(self, content: memoryview) -> bool:
+        starts = range(0, len(content), CHUNK_BYTES)
+        chunks = [self.seal(content[at : at + CHUNK_BYTES]) for at in starts]
         try:
-            sent = self.socket.sendmsg(pieces)
+            sent = self.socket.sendmsg(chunks)
         except BlockingIOError:
             sent = 0
-        if sent == sum(map(len, pieces)):
+        if sent == sum(map(len, chunks)):
             return True
-        self.keep(b"".join(pieces), sent)
+        self.keep(b"".join(chunks), sent)
         return False
 
     def flush(self) -> bool:
@@ -359,16 +359,16 @@ class SecureStream:
                 return False
             self.pending = bool(self._rest)
             if not self.pending and self.outgoing.pending:
-                return self._send_out()
+                return self._flush_outgoing()
         return not self.pending
 
     def end(self) -> bool:
         """Send close_notify and keep reading. All received data must have been read."""
         with suppress(ssl.SSLWantReadError):  # the peer has not sent its close_notify yet
             self.tls.unwrap()
-        return not self.pending and self._send_out()
+        return not self.pending and self._flush_outgoing()
 
-    def _take_in(self) -> bool:
+    def _fill_incoming(self) -> bool:
         if came := self._receive(CIPHER):
             self.incoming.write(came)
         return bool(came)
@@ -383,7 +383,7 @@ class SecureStream:
             raise Truncated
         return space[:count]
 
-    def _send_out(self) -> bool:
+    def _flush_outgoing(self) -> bool:
         content = self.outgoing.read()
         if not content:
             return not self.pending

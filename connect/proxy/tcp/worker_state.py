@@ -57,11 +57,11 @@ class WorkerState:
         self,
         io: WorkerIO,
         log_access: Callable[[Access], None],
-        together: SharedMemory | None = None,
+        shared: SharedMemory | None = None,
     ) -> None:
         self.io = io
         self.batch = BatchRelay(io)
-        self.together = together
+        self.shared = shared
         """The counters shared with other workers; ``None`` for a single worker."""
         self.admitted = Meter("connections")
         """Authorized inbound connections."""
@@ -79,7 +79,7 @@ class WorkerState:
         """Inbound connections not yet authorized, oldest first, with their start times."""
         self.parked: dict[InboundConnection, None] = {}
         """Connections parked for sending no ClientHello while others waited; they hold a slot."""
-        self.relieved: Callable[[], None] = lambda: None
+        self.on_capacity_freed: Callable[[], None] = lambda: None
         """Called when a handshake or a connection ends."""
 
     @property
@@ -88,7 +88,7 @@ class WorkerState:
         return self.snapshot.bounds if self.snapshot else Bounds()
 
     @property
-    def places(self) -> int:
+    def connection_limit(self) -> int:
         """The connection limit, at two descriptors per connection.
 
         A connection that only holds a slot must not take the descriptor that another needs to reach
@@ -129,11 +129,11 @@ class WorkerState:
             several.discard(one)
         for known in (self.handshaking, self.parked):
             known.pop(one, None)  # type: ignore[call-overload]
-        self.relieved()
+        self.on_capacity_freed()
 
     def ejected(self, upstream: str) -> None:
         """Count an ejection in ``upstream``. Every worker sees it; only the first counts it."""
-        if self.together is None or not self.together.own:
+        if self.shared is None or not self.shared.own:
             self.tally.count(EJECTIONS, upstream)
 
     def note(

@@ -33,13 +33,16 @@ def restrict(context: ssl.SSLContext, settings: DirectionalTLS) -> None:
     Raises:
         ValueError: a version or a suite is unknown; an earlier release stored it unchecked.
     """
-    least, most = _version(settings.tls_min_version), _version(settings.tls_max_version)
-    if least is not None:
-        context.minimum_version = max(least, context.minimum_version)
-    if most is not None:
-        if most < context.minimum_version:
+    min_version, max_version = (
+        _version(settings.tls_min_version),
+        _version(settings.tls_max_version),
+    )
+    if min_version is not None:
+        context.minimum_version = max(min_version, context.minimum_version)
+    if max_version is not None:
+        if max_version < context.minimum_version:
             raise ValueError(f"TLSMaxVersion {settings.tls_max_version} is too old")
-        context.maximum_version = most
+        context.maximum_version = max_version
     if unknown := [name for name in settings.cipher_suites if name not in OPENSSL_NAMES]:
         raise ValueError(f"unknown CipherSuites: {', '.join(unknown)}")
     if settings.cipher_suites:

@@ -131,8 +131,8 @@ def expect(identity: ServiceIdentity, endpoint: Endpoint) -> None:
     Raises:
         BadPeer: it is not.
     """
-    wanted = _service(endpoint.identity)
-    if wanted is None or _identity_key(identity) != _identity_key(wanted):
+    expected = _service(endpoint.identity)
+    if expected is None or _identity_key(identity) != _identity_key(expected):
         raise BadPeer("other service", f"{identity.uri} and not {endpoint.identity}")
 
 
@@ -159,26 +159,26 @@ class Sessions:
     """The latest TLS session per endpoint, for resumption. Belongs to one client context."""
 
     def __init__(self) -> None:
-        self._kept = LRUMap[tuple[str, int, str], tuple[float, ssl.SSLSession]](MAX_SESSIONS)
+        self._cache = LRUMap[tuple[str, int, str], tuple[float, ssl.SSLSession]](MAX_SESSIONS)
 
     def of(self, endpoint: Endpoint) -> ssl.SSLSession | None:
         """A session to resume."""
-        found = self._kept.get(endpoint.key)
+        found = self._cache.get(endpoint.key)
         return found[1] if found else None
 
     def wants(self, endpoint: Endpoint, now: float) -> bool:
         """Whether the session for ``endpoint`` is missing or due for replacement."""
-        found = self._kept.get(endpoint.key)
+        found = self._cache.get(endpoint.key)
         return found is None or now - found[0] >= SESSION_REFRESH
 
     def keep(self, endpoint: Endpoint, session: ssl.SSLSession | None, now: float) -> None:
         """Cache ``session`` if it has a ticket."""
         if session is not None and session.has_ticket:
-            self._kept.put(endpoint.key, (now, session))
+            self._cache.put(endpoint.key, (now, session))
 
     def drop(self, endpoint: Endpoint) -> None:
         """Drop the session after the endpoint failed verification or rejected our certificate."""
-        self._kept.pop(endpoint.key, None)
+        self._cache.pop(endpoint.key, None)
 
 
 _KINDS: Final = {
@@ -189,14 +189,14 @@ _KINDS: Final = {
     "UNSUPPORTED_PROTOCOL": "version",
     "NO_APPLICATION_PROTOCOL": "protocol",
 }
-_NOT_NOW: Final = frozenset({9, 10})
+_VALIDITY_ERRORS: Final = frozenset({9, 10})
 """Source: OpenSSL, ``X509_V_ERR_CERT_NOT_YET_VALID`` and ``_HAS_EXPIRED``."""
 
 
 def failed(error: OSError) -> BadPeer:
     """Classify a handshake failure."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        kind = "expired" if error.verify_code in _NOT_NOW else "untrusted"
+        kind = "expired" if error.verify_code in _VALIDITY_ERRORS else "untrusted"
         return BadPeer(kind, error.verify_message)
     if isinstance(error, ssl.SSLError):
         reason = error.reason or ""

@@ -60,7 +60,7 @@ class Faults:
     def __init__(self, state: WorkerState, send_message: Callable[[FaultReport], None]) -> None:
         self._state = state
         self._send_message = send_message
-        self._places: set[tuple[str, int]] = set()
+        self._locations: set[tuple[str, int]] = set()
 
     def guard(self, action: Callable[[], object]) -> None:
         """Run ``action`` for one of many, so that its failure does not skip the others."""
@@ -89,11 +89,11 @@ class Faults:
         trace = error.__traceback__
         while trace is not None and trace.tb_next is not None:
             trace = trace.tb_next
-        place = (trace.tb_frame.f_code.co_filename, trace.tb_lineno) if trace else ("", 0)
-        if place not in self._places and len(self._places) < MAX_LOCATIONS:
+        location = (trace.tb_frame.f_code.co_filename, trace.tb_lineno) if trace else ("", 0)
+        if location not in self._locations and len(self._locations) < MAX_LOCATIONS:
             import traceback  # only loaded after a fault
 
-            self._places.add(place)
+            self._locations.add(location)
             self._send_message(
                 FaultReport(why, "".join(traceback.format_exception(error))[-MAX_TEXT:])
             )

@@ -59,7 +59,7 @@ class Inbound:
         self._identity: ServiceIdentity | None = None
         self._over = False
         self._admitted = False
-        self._outcome, self._why = OK, ""
+        self._outcome, self._reason = OK, ""
         self._timer: Timer | None = None
 
     def start(self) -> None:
@@ -68,9 +68,7 @@ class Inbound:
         state.inbound.add(self)
         state.handshaking[self] = now
         self._io.watch(self._stream.socket, self._handshake, READ)
-        self._timer = self._io.at(
-            now + state.bounds.handshake_timeout, self._handshake_took_too_long
-        )
+        self._timer = self._io.at(now + state.bounds.handshake_timeout, self._on_handshake_timeout)
 
     @property
     def silent(self) -> bool:
@@ -92,7 +90,7 @@ class Inbound:
         """Reset the connection."""
         if self._over:
             return
-        self._outcome, self._why = outcome, why
+        self._outcome, self._reason = outcome, why
         if self._session is not None:
             self._session.abort(why, outcome)
         elif self._relay is not None:
@@ -145,9 +143,9 @@ class Inbound:
     def _handshake_done(self) -> None:
         self._state.parked.pop(self, None)
         if self._state.handshaking.pop(self, None) is not None:
-            self._state.relieved()
+            self._state.on_capacity_freed()
 
-    def _handshake_took_too_long(self) -> None:
+    def _on_handshake_timeout(self) -> None:
         self._state.tally.count(HANDSHAKES, DIRECTION, "timeout")
         self.abort("the handshake took too long", "timeout")
 
@@ -177,7 +175,7 @@ class Inbound:
         admission = state.rbac.admit(source)
         state.note(source, admission)
         if admission.allowed:
-            self._why = admission.reason
+            self._reason = admission.reason
             self._dial()
         else:
             self._deny(admission)
@@ -205,7 +203,7 @@ class Inbound:
 
     def _on_session_end(self, why: str) -> None:
         if why and self._outcome == OK:
-            self._outcome, self._why = "reset", why
+            self._outcome, self._reason = "reset", why
         self._leave()
 
     # -- the application ---------------------------------------------------------------------------
@@ -225,15 +223,13 @@ class Inbound:
             self.abort(f"the application: {error_text(error)}", "no_endpoint")
             return
         if connected:
-            self._carry(None)
+            self._start_relay(None)
             return
         # not to _shake: buffered data would make it authorize and dial a second time
-        self._io.hand_over(self._stream.socket, self._left_early)
+        self._io.hand_over(self._stream.socket, self._on_early_close)
         self._io.change(self._stream.socket, 0)
         self._io.watch(self._app, self._dialled, WRITE)
-        self._timer = self._io.at(
-            self._io.now + public.connect_timeout, self._application_took_too_long
-        )
+        self._timer = self._io.at(self._io.now + public.connect_timeout, self._on_connect_timeout)
 
     def _is_over_limit(self) -> bool:
         """Whether the service's connection limit is exceeded; if so, close this connection."""
@@ -250,15 +246,15 @@ class Inbound:
             self.abort(f"the application: {error_text(failure)}", "no_endpoint")
             return
         self._stop_timer()
-        self._carry(WRITE)
+        self._start_relay(WRITE)
 
-    def _left_early(self, _: int) -> None:
+    def _on_early_close(self, _: int) -> None:
         self.abort("the downstream closed while connecting to the application", "reset")
 
-    def _application_took_too_long(self) -> None:
+    def _on_connect_timeout(self) -> None:
         self.abort("the application did not accept the connection in time", "timeout")
 
-    def _carry(self, app_mask: int | None) -> None:
+    def _start_relay(self, app_mask: int | None) -> None:
         assert self._app is not None
         self._account.opened()
         self._relay = Relay(
@@ -274,7 +270,7 @@ class Inbound:
 
     def _relayed(self, why: str) -> None:
         if why and self._outcome == OK:
-            self._outcome, self._why = "reset", why
+            self._outcome, self._reason = "reset", why
         self._leave()
 
     def _give_up(self) -> None:
@@ -301,9 +297,9 @@ class Inbound:
         sent = session.sent_bytes if session else relay.sent if relay else 0
         self._account.closed(
             self._outcome,
-            self._why,
+            self._reason,
             received=received,
             sent=sent,
         )
         self._state.inbound.discard(self)
-        self._state.relieved()
+        self._state.on_capacity_freed()

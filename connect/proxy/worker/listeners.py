@@ -81,9 +81,9 @@ class Listeners:
         self._of_upstream = undecided
         self._occupied = occupied
         self._by_name: dict[str, _Listener] = {}
-        self.most = 0
+        self.peak = 0
         """The peak number of connections; reset when memory is released."""
-        state.relieved = self._relieved
+        state.on_capacity_freed = self._on_capacity_freed
 
     @property
     def listening(self) -> dict[str, Address]:
@@ -99,12 +99,12 @@ class Listeners:
         """The bind errors, by name."""
         return {one.name: one.failing for one in self._by_name.values() if one.failing}
 
-    def hold(self, wanted: Mapping[str, tuple[Address, Callable[[Socket], Accepted]]]) -> None:
-        """Open and close listeners to match ``wanted``."""
+    def hold(self, desired: Mapping[str, tuple[Address, Callable[[Socket], Accepted]]]) -> None:
+        """Open and close listeners to match ``desired``."""
         for name, listener in tuple(self._by_name.items()):
-            if name not in wanted or wanted[name][0] != listener.address:
+            if name not in desired or desired[name][0] != listener.address:
                 self._leave(self._by_name.pop(name))
-        for name, (address, welcome) in wanted.items():
+        for name, (address, welcome) in desired.items():
             if name not in self._by_name:
                 self._by_name[name] = _Listener(name, address, welcome)
                 self._bind(self._by_name[name])
@@ -116,7 +116,7 @@ class Listeners:
             self._listen(listener)
         except OSError as error:
             # another worker may still hold it from the previous snapshot
-            soon = self._state.together is not None and not listener.failing
+            soon = self._state.shared is not None and not listener.failing
             listener.failing = f"listen {listener.address}: {error_text(error)}"
             when = self._io.now + (ACCEPT_PAUSE if soon else BIND_RETRY_INTERVAL)
             self._io.at(when, partial(self._retry_bind, listener))
@@ -131,7 +131,7 @@ class Listeners:
         the first worker checks that it is free, and the others follow it for the same name: to its
         port if the kernel chose one, and never to another upstream's.
         """
-        together = self._state.together
+        together = self._state.shared
         if together is None or listener.address.path:
             if together is None or not together.own:  # a Unix socket has no SO_REUSEPORT
                 listener.listening = self._io.listen(listener.address, shared=False)
@@ -157,7 +157,7 @@ class Listeners:
         self._shut(listener)
         if listener.listening is None:
             return
-        together = self._state.together
+        together = self._state.shared
         with nullcontext() if together is None else together.turn():
             listener.listening.close()
             listener.listening = None
@@ -190,7 +190,7 @@ class Listeners:
             if accepted is None:
                 return
             self._begin(listener, accepted)
-            self.most = max(self.most, self._state.connection_count)
+            self.peak = max(self.peak, self._state.connection_count)
 
     def _begin(self, listener: _Listener, accepted: Socket) -> None:
         try:
@@ -205,7 +205,7 @@ class Listeners:
         """Whether usage is below ``share`` of the limits."""
         state, bounds = self._state, self._state.bounds
         return (
-            state.connection_count < state.places * share
+            state.connection_count < state.connection_limit * share
             and self._undecided(listener) < bounds.max_handshakes * share
         )
 
@@ -228,7 +228,7 @@ class Listeners:
                     state.parked[one] = None
                 elif since + BUSY_HANDSHAKE_TIMEOUT <= now:
                     self._faults.abort(one, "shed under load", "timeout")
-        if state.connection_count >= state.places:
+        if state.connection_count >= state.connection_limit:
             self._close_parked()
         return self._has_capacity(listener, ALL)
 
@@ -246,7 +246,7 @@ class Listeners:
         listener.paused = False
         self._open(listener)
 
-    def _relieved(self) -> None:
+    def _on_capacity_freed(self) -> None:
         """Capacity was freed: resume accepting once enough is available."""
         for listener in self._by_name.values():
             if listener.paused and self._has_capacity(listener, RESUME_ACCEPT_RATIO):

@@ -57,7 +57,7 @@ class Worker:
         self._io = io
         self._parent = ParentLink(io, parent, self.on_message, self.drain)
         self._send_message = self._parent.send_message
-        self._ways: dict[str, EndpointSelector | Upstreams] = {}
+        self._upstreams: dict[str, EndpointSelector | Upstreams] = {}
         self._served: dict[str, Upstream] = {}
         self._destinations = Destinations({}, mesh_only=True)
         self._newest: Snapshot | None = None
@@ -127,8 +127,8 @@ class Worker:
             for one in tuple(state.inbound):
                 self._faults.guard(one.reauthorize)
         self._application.refresh()
-        most = snapshot.public.max_connections if snapshot.public else 0
-        state.admitted.update(most, state.together, PUBLIC)
+        limit = snapshot.public.max_connections if snapshot.public else 0
+        state.admitted.update(limit, state.shared, PUBLIC)
         self._serve(snapshot, exposed, renewed=state.contexts is not contexts_before)
         self._report_listeners(snapshot)
 
@@ -138,47 +138,49 @@ class Worker:
 
     def _serve(self, snapshot: Snapshot, exposed: ListenerSpecs, *, renewed: bool) -> None:
         """Open and close listeners to match ``snapshot``."""
-        wanted = self._follow(snapshot, renewed=renewed) | exposed
+        desired = self._follow(snapshot, renewed=renewed) | exposed
         if snapshot.mode == TRANSPARENT:
             port = snapshot.transparent_proxy.outbound_listener_port or OUTBOUND_PORT
             for name, host in (("outbound IPv4", "127.0.0.1"), ("outbound IPv6", "::1")):
                 if ":" not in host or self._io.ipv6:
-                    wanted[name] = (Address(host=host, port=port), self._accept_redirected)
+                    desired[name] = (Address(host=host, port=port), self._accept_redirected)
         if snapshot.public is not None:
-            wanted[PUBLIC] = (snapshot.public.bind, self._accept_inbound)
-        self._listeners.hold({} if self._draining else wanted)
+            desired[PUBLIC] = (snapshot.public.bind, self._accept_inbound)
+        self._listeners.hold({} if self._draining else desired)
 
     def _follow(self, snapshot: Snapshot, *, renewed: bool) -> ListenerSpecs:
         """Update the upstreams to match ``snapshot``, and return their listeners."""
-        wanted: ListenerSpecs = {}
+        desired: ListenerSpecs = {}
         served: dict[str, Upstream] = {}
         self._unfollowed.clear()
-        ways: dict[str, EndpointSelector | Upstreams] = {}
+        upstreams: dict[str, EndpointSelector | Upstreams] = {}
         for upstream in snapshot.upstreams:
             name = _name(upstream)
-            if name == PUBLIC or name in ways:  # flags may name one twice, at two ports
+            if name == PUBLIC or name in upstreams:  # flags may name one twice, at two ports
                 name = f"{name}/{upstream.bind}"
             try:
-                ways[name] = self._way(name, upstream, renewed=renewed)
+                upstreams[name] = self._upstream_state(name, upstream, renewed=renewed)
             except Exception as error:  # noqa: BLE001 - the others are served all the same
                 self._unfollowed[name] = self._faults.note(error)
                 continue
             served[name] = upstream
             if not upstream.implicit:
-                wanted[name] = (upstream.bind, partial(self._accept_outbound, name))
+                desired[name] = (upstream.bind, partial(self._accept_outbound, name))
             self.state.tally.cell(ENDPOINTS, upstream.name).value = len(upstream.endpoints)
-        for name, way in self._ways.items():
-            if isinstance(way, Upstreams) and ways.get(name) is not way:
-                for step in way.leaving():
+        for name, upstream_state in self._upstreams.items():
+            if isinstance(upstream_state, Upstreams) and upstreams.get(name) is not upstream_state:
+                for step in upstream_state.leaving():
                     self._faults.guard(step)
-        self._ways, self._served = ways, served
+        self._upstreams, self._served = upstreams, served
         mesh_only = snapshot.mesh.transparent_proxy.mesh_destinations_only
         self._destinations = Destinations(served, mesh_only=mesh_only)
-        return wanted
+        return desired
 
-    def _way(self, name: str, upstream: Upstream, *, renewed: bool) -> EndpointSelector | Upstreams:
+    def _upstream_state(
+        self, name: str, upstream: Upstream, *, renewed: bool
+    ) -> EndpointSelector | Upstreams:
         """The state for ``upstream``, reusing that of ``name`` if it is of the same kind."""
-        known, on_result = self._ways.get(name), partial(self._on_result, name)
+        known, on_result = self._upstreams.get(name), partial(self._on_result, name)
         if upstream.protocol == HTTP:
             if not isinstance(known, Upstreams):
                 return Upstreams(self.state, name, upstream, on_result)
@@ -186,7 +188,7 @@ class Worker:
             return known
         if not isinstance(known, EndpointSelector):
             io = self._io
-            limits = CircuitBreaker(self.state.together, name)
+            limits = CircuitBreaker(self.state.shared, name)
             return EndpointSelector(
                 lambda: io.now, io.rng, upstream, limits, partial(on_result, "")
             )
@@ -207,15 +209,21 @@ class Worker:
 
     def _on_result(self, upstream: str, resolver: str, key: Key, why: str) -> None:
         """Report an endpoint result to the other workers: failures count for the whole proxy."""
-        if self.state.together is not None and not self._parent.is_full:
+        if self.state.shared is not None and not self._parent.is_full:
             self._send_message(ipc.EndpointResult(upstream, resolver, key, why))
 
     def _record_result(self, result: ipc.EndpointResult) -> None:
-        way = self._ways.get(result.upstream)
-        if isinstance(way, Upstreams):
-            way = way.ways[result.resolver][0] if result.resolver in way.ways else None
-        if way is not None and way.detector.record_remote(result.key, result.why, now=self._io.now):
-            self.state.ejected(way.upstream.name)
+        upstream_state = self._upstreams.get(result.upstream)
+        if isinstance(upstream_state, Upstreams):
+            upstream_state = (
+                upstream_state.pools[result.resolver][0]
+                if result.resolver in upstream_state.pools
+                else None
+            )
+        if upstream_state is not None and upstream_state.detector.record_remote(
+            result.key, result.why, now=self._io.now
+        ):
+            self.state.ejected(upstream_state.upstream.name)
 
     # -- accepting ---------------------------------------------------------------------------------
 
@@ -235,8 +243,8 @@ class Worker:
             return Inspector(state, accepted, partial(self._accept_redirected, accepted))
         name, instance, refusal = destination
         if instance is not None:
-            way, upstream = self._ways[name], only(self._served[name], instance)
-            limits = way.limits if isinstance(way, EndpointSelector) else None
+            upstream_state, upstream = self._upstreams[name], only(self._served[name], instance)
+            limits = upstream_state.limits if isinstance(upstream_state, EndpointSelector) else None
             selector = EndpointSelector(lambda: io.now, io.rng, upstream, limits)
             return Outbound(state, selector, accepted)
         if name:
@@ -245,15 +253,15 @@ class Worker:
         return Plaintext(state, accepted, target, inbound=False)
 
     def _accept_outbound(self, name: str, accepted: Socket) -> OutboundRequests | Outbound:
-        way = self._ways[name]
-        if isinstance(way, Upstreams):
-            return OutboundRequests(way, accepted)
-        return Outbound(self.state, way, accepted)
+        upstream_state = self._upstreams[name]
+        if isinstance(upstream_state, Upstreams):
+            return OutboundRequests(upstream_state, accepted)
+        return Outbound(self.state, upstream_state, accepted)
 
     def _undecided(self, name: str) -> int:
         """How many connections to the upstream ``name`` have no endpoint yet."""
-        way = self._ways.get(name)
-        return way.dialling if isinstance(way, EndpointSelector) else 0
+        upstream_state = self._upstreams.get(name)
+        return upstream_state.dialling if isinstance(upstream_state, EndpointSelector) else 0
 
     # -- closing -----------------------------------------------------------------------------------
 
@@ -271,12 +279,12 @@ class Worker:
 
     def _trim_memory(self) -> None:
         """Return memory to the operating system after a connection peak."""
-        most, shared = self._listeners.most, self.state.together
+        peak, shared = self._listeners.peak, self.state.shared
         if (
-            most * (shared.workers if shared else 1) >= TRIM_THRESHOLD
-            and self.state.connection_count < most / 4
+            peak * (shared.workers if shared else 1) >= TRIM_THRESHOLD
+            and self.state.connection_count < peak / 4
         ):
-            self._listeners.most = 0
+            self._listeners.peak = 0
             self._io.release_memory()
 
     def _report_flows(self) -> None:

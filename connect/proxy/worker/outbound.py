@@ -26,13 +26,13 @@ GRACE: Final = 0.05
 class Outbound:
     """One outbound connection, from accept to close."""
 
-    def __init__(self, state: WorkerState, way: EndpointSelector, app: Socket) -> None:
+    def __init__(self, state: WorkerState, selector: EndpointSelector, app: Socket) -> None:
         self._state = state
         self._io = state.io
-        self._way = way
+        self._selector = selector
         self._app = app
-        self._account = ConnectionStats(state, DIRECTION, way.upstream.name, app)
-        self._account.destination = way.upstream.name
+        self._account = ConnectionStats(state, DIRECTION, selector.upstream.name, app)
+        self._account.destination = selector.upstream.name
         self._tried: set[Key] = set()
         self._endpoint: Endpoint | None = None
         self._attempt: Dialer | None = None
@@ -41,23 +41,23 @@ class Outbound:
         self._sessions = state.sessions
         self._begun = 0.0
         self._latency = 0.0
-        self._outcome, self._why = OK, ""
+        self._outcome, self._reason = OK, ""
         self._over = False
         self._counted = False
         self._timer: Timer | None = None
         self._dialling = True
         state.outbound.add(self)
-        way.dialling += 1
+        selector.dialling += 1
 
     def start(self) -> None:
         """Start, unless the circuit breaker refuses."""
-        self._begin(patient=True)
+        self._begin(may_wait=True)
 
-    def _begin(self, *, patient: bool = False) -> None:
+    def _begin(self, *, may_wait: bool = False) -> None:
         self._timer = None
-        connections = self._way.limits.connections
+        connections = self._selector.limits.connections
         refusal = connections.take()
-        if refusal is not None and patient and connections.used < connections.most:
+        if refusal is not None and may_wait and connections.used < connections.maximum:
             self._timer = self._io.at(self._io.now + GRACE, self._begin)
             return
         if refusal is not None:
@@ -71,7 +71,7 @@ class Outbound:
         """Reset the connection."""
         if self._over:
             return
-        self._outcome, self._why = outcome, why
+        self._outcome, self._reason = outcome, why
         if self._relay is not None:
             self._relay.abort(why)
         else:
@@ -84,8 +84,10 @@ class Outbound:
 
     def _try_next(self, last: str) -> None:
         """Try an untried endpoint; ``last`` is why the previous one failed."""
-        source = self._io.peer(self._app).host if self._way.hashes_source else ""
-        endpoint = self._way.choose(self._tried, source) if len(self._tried) < ATTEMPTS else None
+        source = self._io.peer(self._app).host if self._selector.hashes_source else ""
+        endpoint = (
+            self._selector.choose(self._tried, source) if len(self._tried) < ATTEMPTS else None
+        )
         if endpoint is None:
             self.abort(last or "no healthy endpoint", "handshake" if last else "no_endpoint")
             return
@@ -95,16 +97,16 @@ class Outbound:
         self._account.attempts += 1
         self._account.endpoint = str(Address(host=endpoint.host, port=endpoint.port))
         self._sessions = self._state.sessions  # valid only for the current contexts
-        self._timer = self._io.at(self._begun + self._way.timeout, self._endpoint_took_too_long)
-        self._attempt = Dialer(self._state, endpoint, self._reached, self._unreached)
+        self._timer = self._io.at(self._begun + self._selector.timeout, self._on_connect_timeout)
+        self._attempt = Dialer(self._state, endpoint, self._on_connected, self._on_connect_failed)
         self._attempt.start()
 
-    def _reached(self, stream: SecureStream) -> None:
+    def _on_connected(self, stream: SecureStream) -> None:
         assert self._endpoint is not None
         self._attempt, self._stream = None, stream
         self._stop_timer()
         self._dialled_out()
-        self._way.ready(self._endpoint)
+        self._selector.ready(self._endpoint)
         self._latency = self._io.now - self._begun
         self._account.opened()
         self._relay = Relay(
@@ -116,10 +118,10 @@ class Outbound:
         )
         self._relay.start()
 
-    def _unreached(self, why: str, ours: bool) -> None:  # noqa: FBT001 - as ``Failed`` has it
+    def _on_connect_failed(self, why: str, ours: bool) -> None:  # noqa: FBT001 - as ``Failed`` has it
         self._attempt = None
         if ours and self._endpoint is not None:
-            self._way.left(self._endpoint, 0.0)
+            self._selector.left(self._endpoint, 0.0)
             self._endpoint = None
             self.abort(why, "overflow")
         else:
@@ -128,10 +130,10 @@ class Outbound:
     def _dialled_out(self) -> None:
         if self._dialling:
             self._dialling = False
-            self._way.dialling -= 1
-            self._state.relieved()
+            self._selector.dialling -= 1
+            self._state.on_capacity_freed()
 
-    def _endpoint_took_too_long(self) -> None:
+    def _on_connect_timeout(self) -> None:
         self._fail("connect timeout")
 
     def _fail(self, why: str) -> None:
@@ -142,7 +144,7 @@ class Outbound:
     def _drop_attempt(self, why: str) -> None:
         self._stop_timer()
         endpoint, self._endpoint = self._endpoint, None
-        if endpoint is not None and self._way.failed(endpoint, why):
+        if endpoint is not None and self._selector.failed(endpoint, why):
             self._state.ejected(self._account.peer)
         if self._attempt is not None:
             attempt, self._attempt = self._attempt, None
@@ -160,8 +162,8 @@ class Outbound:
         assert endpoint is not None
         assert stream is not None
         if why and self._outcome == OK:
-            self._outcome, self._why = "reset", why
-        self._way.left(endpoint, self._latency)
+            self._outcome, self._reason = "reset", why
+        self._selector.left(endpoint, self._latency)
         now = self._io.now
         if not why and sessions.wants(endpoint, now):
             # the ticket arrives after the handshake, so it is available only now
@@ -170,7 +172,7 @@ class Outbound:
 
     def _give_up(self) -> None:
         """Close whatever is not being relayed yet; the application sees a reset."""
-        self._drop_attempt(self._why)
+        self._drop_attempt(self._reason)
         self._io.reset(self._app)
         if self._stream is not None:  # an unexpected error came before it was relayed
             self._stream.socket.close()
@@ -180,13 +182,13 @@ class Outbound:
         self._over = True
         relay, self._relay = self._relay, None
         if self._counted:
-            self._way.limits.connections.give()
+            self._selector.limits.connections.give()
         self._dialled_out()  # first, since the rest may fail: these counters are shared
         self._account.closed(
             self._outcome,
-            self._why,
+            self._reason,
             received=relay.received if relay else 0,
             sent=relay.sent if relay else 0,
         )
         self._state.outbound.discard(self)
-        self._state.relieved()
+        self._state.on_capacity_freed()

@@ -10,7 +10,7 @@ from lictor.connect.proxy.io.interfaces import READ, WRITE, Socket, WorkerIO
 
 MAX_UNSENT: Final = 256 * 1024
 """Bytes buffered for the parent, beyond which access log entries are dropped."""
-PIECE_BYTES: Final = 64 * 1024
+CHUNK_BYTES: Final = 64 * 1024
 
 
 class ParentLink:
@@ -27,7 +27,7 @@ class ParentLink:
         self._parent = parent
         self._frames = ipc.Frames()
         self._unsent = bytearray()
-        self._buffer = memoryview(bytearray(PIECE_BYTES))
+        self._buffer = memoryview(bytearray(CHUNK_BYTES))
         self._mask = READ
         self._on_message = on_message
         self._lost = lost
@@ -73,7 +73,7 @@ class ParentLink:
             return
         try:
             while self._unsent:
-                sent = self._parent.send(bytes(self._unsent[:PIECE_BYTES]))
+                sent = self._parent.send(bytes(self._unsent[:CHUNK_BYTES]))
                 del self._unsent[:sent]
         except BlockingIOError:
             pass

@@ -61,7 +61,7 @@ class Plaintext:
         self._timer: Timer | None = None
         self._relay: Relay | None = None
         self._session: Session | None = None
-        self._outcome, self._why = OK, ""
+        self._outcome, self._reason = OK, ""
         self._admitted = self._over = False
 
     def start(self) -> None:
@@ -96,7 +96,7 @@ class Plaintext:
         """Reset the connection."""
         if self._over:
             return
-        self._outcome, self._why = outcome, why
+        self._outcome, self._reason = outcome, why
         if self._session is not None:
             self._session.abort(why, outcome)
         elif self._relay is not None:
@@ -135,12 +135,12 @@ class Plaintext:
         self._over = True
         self._stop_dialing()
         if why and self._outcome == OK:
-            self._outcome, self._why = "reset", why
+            self._outcome, self._reason = "reset", why
         if self._admitted:
             self._state.admitted.give()
         session, relay = self._session, self._relay
         self._session = self._relay = None
         received = session.received_bytes if session else relay.received if relay else 0
         sent = session.sent_bytes if session else relay.sent if relay else 0
-        self._account.closed(self._outcome, self._why, received=received, sent=sent)
+        self._account.closed(self._outcome, self._reason, received=received, sent=sent)
         self._state.forget(self)

@@ -33,7 +33,7 @@ from lictor.connect.xds.resources.extensions import Filters
 
 from . import edge
 from .api_routes import virtual_hosts
-from .instance import CLOSE, NOWHERE, Gateway, for_names, gateway_of, listeners, registration
+from .instance import CLOSE, NO_ADDRESS, Gateway, for_names, gateway_of, listeners, registration
 from .watcher import Inputs
 
 HTTP_ROUTES: Final = Question(f"/v1/config/{HTTP_ROUTE}", (("durations", "text"),))
@@ -75,7 +75,7 @@ def parts(inputs: Inputs) -> list[Part] | None:
         for each in entry.listeners
     ]
     names = sorted({name for each in resolved for name in each.services})
-    gateway = gateway_of(inputs, own, (UpstreamSpec(name, NOWHERE) for name in names))
+    gateway = gateway_of(inputs, own, (UpstreamSpec(name, NO_ADDRESS) for name in names))
     if gateway is None:
         return None
     return [*_listener_parts(gateway, resolved), *gateway.shared_parts()]

@@ -30,7 +30,7 @@ from lictor.connect.xds.resources.extensions import Filters
 from lictor.connect.xds.resources.routes import header_changes, upstream_routes, virtual_host
 
 from . import edge
-from .instance import NOWHERE, for_names, gateway_of, listeners, registration
+from .instance import NO_ADDRESS, for_names, gateway_of, listeners, registration
 from .watcher import Inputs
 
 PUBLIC_LEAF: Final = "ingress"
@@ -53,7 +53,7 @@ def parts(inputs: Inputs) -> list[Part] | None:
     for entry, listener in ports:
         for service in listener.services or ():
             configs.setdefault(service.name, []).append(_limits(service, entry.defaults))
-    specs = (UpstreamSpec(name, NOWHERE, config=each[0]) for name, each in configs.items())
+    specs = (UpstreamSpec(name, NO_ADDRESS, config=each[0]) for name, each in configs.items())
     found = list(_public_leaf(inputs, own.service, entries[0])) if entries else []
     if (gateway := gateway_of(inputs, own, specs)) is None:
         return None
@@ -159,8 +159,8 @@ def _hosts(services: list[IngressService], upstreams: dict[str, Upstream]) -> li
     """A virtual host for each service. Envoy refuses a domain that occurs twice."""
     found, taken = [], set[str]()
     for at, service in enumerate(services):
-        wanted = map(host_name, service.hosts or (f"{service.name}.ingress.*",))
-        domains = tuple(each for each in dict.fromkeys(wanted) if each not in taken)
+        hosts = map(host_name, service.hosts or (f"{service.name}.ingress.*",))
+        domains = tuple(each for each in dict.fromkeys(hosts) if each not in taken)
         taken.update(domains)
         if domains:
             routes = [edge.UNAVAILABLE]

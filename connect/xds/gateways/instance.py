@@ -31,7 +31,7 @@ from lictor.connect.xds.resources.listeners import TLS_INSPECTOR, listener
 
 from .watcher import Inputs
 
-NOWHERE: Final = Address(host="", port=0)
+NO_ADDRESS: Final = Address(host="", port=0)
 CLOSE: Final[JSON] = {"filters": []}
 """A filter chain that closes connections at once."""
 
@@ -144,8 +144,8 @@ def listeners(
 
 def for_names(names: Iterable[str], chain: JSON) -> JSON:
     """``chain``, only for connections whose SNI is one of ``names``, if there are any."""
-    wanted = list(dict.fromkeys(names))
-    return chain | {"filter_chain_match": {"server_names": wanted}} if wanted else chain
+    unique = list(dict.fromkeys(names))
+    return chain | {"filter_chain_match": {"server_names": unique}} if unique else chain
 
 
 def plain_cluster(

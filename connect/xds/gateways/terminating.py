@@ -42,7 +42,7 @@ from lictor.connect.xds.resources.routes import (
     virtual_host,
 )
 
-from .instance import NOWHERE, for_names, gateway_of, listeners, plain_cluster, registration
+from .instance import NO_ADDRESS, for_names, gateway_of, listeners, plain_cluster, registration
 from .watcher import Inputs
 
 
@@ -72,7 +72,9 @@ def parts(inputs: Inputs) -> list[Part] | None:
     found: list[Part] = []
     served = []
     for name in sorted(names):
-        snapshot = inputs.proxy(ProxySpec(f"linked {name}", name, public=NOWHERE, app=NOWHERE))
+        snapshot = inputs.proxy(
+            ProxySpec(f"linked {name}", name, public=NO_ADDRESS, app=NO_ADDRESS)
+        )
         resolvers = inputs.entry("service-resolver", name, ServiceResolver)
         defaults = inputs.read(defaults_question(name), api.ServiceDefaultsEntry)
         if snapshot is None or snapshot.public is None or resolvers is None or defaults is None:
@@ -164,7 +166,7 @@ def _listeners(
                 continue
             # the denied never reach the TCP proxy's log
             logs = agent_logs(context.client, "inbound", "tcp", each.destination.service)
-            refusals += [log | {"filter": _asked_for(each.names)} for log in logs]
+            refusals += [log | {"filter": _sni_filter(each.names)} for log in logs]
         for name in each.names:
             chain = mesh_filter_chain(
                 context, each.destination, each.policy, name=name, cluster=name, added=added
@@ -175,7 +177,7 @@ def _listeners(
         yield listener
 
 
-def _asked_for(names: tuple[str, ...]) -> JSON:
+def _sni_filter(names: tuple[str, ...]) -> JSON:
     """An access log filter for the connections with one of these SNI."""
     quoted = ", ".join(json.dumps(each, ensure_ascii=False) for each in names)
     expression = f"connection.requested_server_name in [{quoted}]"

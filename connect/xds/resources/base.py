@@ -43,11 +43,13 @@ def socket_address(host: str, port: int) -> JSON:
     return {"socket_address": {"address": host, "port_value": port}}
 
 
-def address(place: Address) -> JSON:
+def address(endpoint: Address) -> JSON:
     """An address to listen on or connect to."""
-    if place.path:
-        return {"pipe": {"path": place.path, "mode": int(place.mode or "0", 8) & 0o777}}
-    return socket_address("127.0.0.1" if place.host == "localhost" else place.host, place.port)
+    if endpoint.path:
+        return {"pipe": {"path": endpoint.path, "mode": int(endpoint.mode or "0", 8) & 0o777}}
+    return socket_address(
+        "127.0.0.1" if endpoint.host == "localhost" else endpoint.host, endpoint.port
+    )
 
 
 def regex(expression: str) -> JSON:

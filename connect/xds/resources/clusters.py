@@ -93,10 +93,10 @@ def protocol_options(protocol: str) -> JSON:
 
 
 def static_cluster(
-    name: str, place: Address, *, connect_timeout: float = 5.0, protocol: str = ""
+    name: str, endpoint: Address, *, connect_timeout: float = 5.0, protocol: str = ""
 ) -> JSON:
     """A plaintext cluster with one endpoint."""
-    where = address(place)
+    where = address(endpoint)
     by_dns = "socket_address" in where and not is_ip(where["socket_address"]["address"])
     return {
         "name": name,
@@ -141,13 +141,13 @@ def load_balancing(policy: str, balancer: LoadBalancer | None) -> JSON:
     """The members of a cluster for a resolver's ``balancer``, or else for ``policy``."""
     policy = POLICIES.get((balancer and balancer.policy) or policy, "ROUND_ROBIN")
     members: JSON = {"lb_policy": policy}
-    if balancer and policy == "RING_HASH" and (ring := balancer.ring_hash_config):
+    if balancer and policy == "RING_HASH" and (ring_hash := balancer.ring_hash_config):
         members["ring_hash_lb_config"] = {
-            "minimum_ring_size": ring.minimum_ring_size or None,
-            "maximum_ring_size": ring.maximum_ring_size or None,
+            "minimum_ring_size": ring_hash.minimum_ring_size or None,
+            "maximum_ring_size": ring_hash.maximum_ring_size or None,
         }
-    if balancer and policy == "LEAST_REQUEST" and (least := balancer.least_request_config):
-        members["least_request_lb_config"] = {"choice_count": max(least.choice_count, 2)}
+    if balancer and policy == "LEAST_REQUEST" and (least_request := balancer.least_request_config):
+        members["least_request_lb_config"] = {"choice_count": max(least_request.choice_count, 2)}
     return members
 
 

@@ -35,5 +35,5 @@ def exposed_paths(
         if each.parsed_from_check:
             sources = [*LOOPBACK, *filter(is_ip, [agent_address])]
             chain["filter_chain_match"] = {"source_prefix_ranges": prefix_ranges(sources)}
-        place = Address(host=bind, port=each.listener_port)
-        yield Definition(LISTENER, listener(context, name, place, [chain], inbound=True))
+        bind_address = Address(host=bind, port=each.listener_port)
+        yield Definition(LISTENER, listener(context, name, bind_address, [chain], inbound=True))

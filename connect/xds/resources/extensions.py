@@ -263,8 +263,8 @@ def _cluster(
     if host not in LOOPBACK or not (port.isascii() and port.isdecimal() and len(port) < 6):
         raise BadSetting("Target needs a Service, or a URI of the form localhost:port")
     name = f"local_ext_authz_{protocol}_{port}"
-    place = Address(host=LOOPBACK[host], port=int(port))
-    built.clusters.append(static_cluster(name, place, protocol=protocol))
+    endpoint = Address(host=LOOPBACK[host], port=int(port))
+    built.clusters.append(static_cluster(name, endpoint, protocol=protocol))
     return name
 
 

@@ -36,8 +36,8 @@ SAME_HTTP_VERSION: Final[JSON] = {
 def inspection(ports: list[int], *before: JSON) -> JSON:
     """The members of a listener that look at the first bytes of connections to ``ports``."""
     ranges = [{"destination_port_range": {"start": each, "end": each + 1}} for each in ports]
-    wanted = ranges[0] if len(ranges) == 1 else {"or_match": {"rules": ranges}}
-    only = {"filter_disabled": {"not_match": wanted}}
+    port_match = ranges[0] if len(ranges) == 1 else {"or_match": {"rules": ranges}}
+    only = {"filter_disabled": {"not_match": port_match}}
     return {
         "listener_filters": [*before, TLS_INSPECTOR | only, HTTP_INSPECTOR | only],
         "listener_filters_timeout": duration(Bounds().handshake_timeout),

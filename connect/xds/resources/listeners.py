@@ -22,7 +22,7 @@ GRPC_FILTERS: Final = (
 TLS_INSPECTOR: Final = extension(
     "envoy.filters.listener.tls_inspector", "filters.listener.tls_inspector.v3.TlsInspector"
 )
-IPV6_TWINS: Final = {"0.0.0.0": "::", "127.0.0.1": "::1"}  # noqa: S104 - translated, not bound
+IPV6_EQUIVALENTS: Final = {"0.0.0.0": "::", "127.0.0.1": "::1"}  # noqa: S104 - translated, not bound
 DEFAULT_HEADERS_KB: Final = 64
 """The limit of the built-in proxy."""
 
@@ -37,7 +37,7 @@ def listener(
     balance: object = None,
 ) -> JSON:
     """A listener called ``name:host:port``, as in Consul. ``balance`` may be ``exact_balance``."""
-    ipv6 = IPV6_TWINS.get(bind.host) if bind.dual_stack and context.client.has_ipv6 else None
+    ipv6 = IPV6_EQUIVALENTS.get(bind.host) if bind.dual_stack and context.client.has_ipv6 else None
     return {
         "name": f"{name}:{bind}",
         "address": address(bind),

@@ -15,7 +15,7 @@ from lictor.connect.intentions.permissions import (
     AMBIGUOUS,
     AMBIGUOUS_FIELD,
     fields_of,
-    look_at_paths,
+    match_on_path,
 )
 from lictor.connect.proxycfg.snapshot import Rule
 from lictor.connect.xds.resource import JSON
@@ -147,7 +147,7 @@ def rewriting(prefix: str) -> JSON:
 
 def _checks(rule: Rule) -> JSON:
     permissions = rule.permissions or ()
-    return {"paths": look_at_paths(permissions), "headers": fields_of(permissions) or False}
+    return {"paths": match_on_path(permissions), "headers": fields_of(permissions) or False}
 
 
 def _filter(name: str, values: JSON) -> JSON:

@@ -16,7 +16,7 @@ from .context import Context
 
 LEAF: Final = "leaf"
 ROOTS: Final = "roots"
-NOBODY: Final[JSON] = {"exact": "spiffe://nobody.invalid"}
+MATCH_NO_SAN: Final[JSON] = {"exact": "spiffe://nobody.invalid"}
 """Stands in for an empty list of SANs, which would admit everybody."""
 
 
@@ -116,5 +116,5 @@ def _trusting(roots_pem: tuple[str, ...]) -> JSON:
 
 
 def _sans(matchers: list[JSON]) -> JSON:
-    names = [{"san_type": "URI", "matcher": each} for each in matchers or [NOBODY]]
+    names = [{"san_type": "URI", "matcher": each} for each in matchers or [MATCH_NO_SAN]]
     return {"match_typed_subject_alt_names": names}

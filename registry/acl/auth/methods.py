@@ -151,10 +151,10 @@ def _jwt_problems(settings: JWTSettings) -> Iterator[str]:
             "exactly one of 'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL' must be set "
             'for type "jwt"'
         )
-    for place, text in enumerate(settings.jwt_validation_pub_keys):
+    for position, text in enumerate(settings.jwt_validation_pub_keys):
         if public_key(text) is None:
             yield (
-                f"error parsing public key JWTValidationPubKeys[{place}]: data does not contain "
+                f"error parsing public key JWTValidationPubKeys[{position}]: data does not contain "
                 "any valid RSA, ECDSA, or ED25519 public keys"
             )
     for name in settings.jwt_supported_algs:

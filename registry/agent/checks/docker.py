@@ -57,14 +57,14 @@ class StreamDemuxer:
         position = 0
         while position < len(data):
             if self._left:
-                piece = data[position : position + self._left]
-                self._left -= len(piece)
-                self._take(piece)
-                position += len(piece)
+                chunk = data[position : position + self._left]
+                self._left -= len(chunk)
+                self._take(chunk)
+                position += len(chunk)
                 continue
-            wanted = HEADER_BYTES - len(self._header)
-            self._header += data[position : position + wanted]
-            position += wanted
+            needed = HEADER_BYTES - len(self._header)
+            self._header += data[position : position + needed]
+            position += needed
             if len(self._header) == HEADER_BYTES:
                 self._begin()
 

@@ -29,10 +29,10 @@ class RealHTTP:
     async def request(self, request: HTTPRequest) -> HTTPResponse:
         """See :class:`~.http.HTTPProber`."""
         verb = request.method[:1].upper() + request.method[1:].lower()
-        asked = f'{verb} "{request.url}"'
+        description = f'{verb} "{request.url}"'
         if not _METHOD.fullmatch(request.method):
             raise ProbeFailed(f'net/http: invalid method "{request.method}"')
-        _refuse_bad_url(request.url, asked)
+        _refuse_bad_url(request.url, description)
         tail = Tail(request.keep)
         try:
             async with open_response(
@@ -54,24 +54,24 @@ class RealHTTP:
             if isinstance(error, aiohttp.TooManyRedirects):
                 target = error.history[-1].headers.get("Location", "") if error.history else ""
                 raise ProbeFailed(f'{verb} "{target}": {failure}') from error
-            raise ProbeFailed(f"{asked}: {_go_error(error)}") from error
+            raise ProbeFailed(f"{description}: {_go_error(error)}") from error
         except (OSError, ValueError) as error:  # from the URL or the TLS settings
-            raise ProbeFailed(f"{asked}: {error}") from error
+            raise ProbeFailed(f"{description}: {error}") from error
         return HTTPResponse(status=response.status, reason=response.reason or "", body=tail.content)
 
 
-def _refuse_bad_url(url: str, asked: str) -> None:
+def _refuse_bad_url(url: str, description: str) -> None:
     """Raise ProbeFailed, with Go's text, for a malformed URL or an unsupported scheme."""
     scheme, colon, _ = url.partition(":")
     if not colon or not scheme:
-        raise ProbeFailed(f'{asked}: unsupported protocol scheme ""')
+        raise ProbeFailed(f'{description}: unsupported protocol scheme ""')
     if not (scheme[0].isalpha() and scheme.replace("+", "").replace(".", "").isalnum()):
         raise ProbeFailed(f'parse "{url}": first path segment in URL cannot contain colon')
     host = url.partition("://")[2].split("/", 1)[0]
     if " " in host:
         raise ProbeFailed(f'parse "{url}": invalid character " " in host name')
     if scheme.lower() not in {"http", "https"}:
-        raise ProbeFailed(f'{asked}: unsupported protocol scheme "{scheme}"')
+        raise ProbeFailed(f'{description}: unsupported protocol scheme "{scheme}"')
 
 
 def _go_error(error: BaseException | None) -> str:

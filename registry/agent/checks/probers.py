@@ -80,14 +80,14 @@ class _Command(asyncio.SubprocessProtocol):
 
     @override
     def pipe_connection_lost(self, fd: int, exc: Exception | None) -> None:
-        self._one_less()
+        self._count_down()
 
     @override
     def process_exited(self) -> None:
         self.exited.set()
-        self._one_less()
+        self._count_down()
 
-    def _one_less(self) -> None:
+    def _count_down(self) -> None:
         self._open -= 1
         if not self._open:
             self.ended.set()

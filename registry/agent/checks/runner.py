@@ -163,8 +163,8 @@ class Runner:
         self._registry = registry
         self._report = report
         self._output_max_size = output_max_size
-        self._places = asyncio.Semaphore(MAX_CONCURRENT)
-        self._command_places = asyncio.Semaphore(MAX_COMMANDS)
+        self._network_slots = asyncio.Semaphore(MAX_CONCURRENT)
+        self._command_slots = asyncio.Semaphore(MAX_COMMANDS)
         self._tasks: dict[str, tuple[CheckRules, asyncio.Task[None]]] = {}
         self._turns = TaskSet()
 
@@ -254,12 +254,12 @@ class Runner:
 
     def _network_slot(self) -> AbstractAsyncContextManager[None]:
         """One of the :data:`MAX_CONCURRENT` slots."""
-        return self._places
+        return self._network_slots
 
     @asynccontextmanager
     async def _command_slot(self) -> AsyncIterator[None]:
         """One of the :data:`MAX_COMMANDS` slots, held for at most :data:`COMMAND_SLOT_TIMEOUT`."""
-        await self._command_places.acquire()
+        await self._command_slots.acquire()
         ended = asyncio.Event()
         self._turns.start(self._release_slot(ended), name="check turn")
         try:
@@ -270,7 +270,7 @@ class Runner:
     async def _release_slot(self, ended: asyncio.Event) -> None:
         clock = self._runtime.clock
         await clock.wait(ended, until=clock.now() + COMMAND_SLOT_TIMEOUT)
-        self._command_places.release()
+        self._command_slots.release()
 
     async def _probe(self, check_id: str, kind: str, run: Run) -> CheckResult:
         try:

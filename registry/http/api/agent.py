@@ -32,7 +32,7 @@ from .agent_responses import (
 )
 from .coordinate import shown_coordinate
 from .filters import AGENT_SERVICE_FIELDS, MEMBER_FIELDS, agent_checks, agent_services, members
-from .lists import by, itself, records
+from .lists import by, by_text, records
 from .xds import xds_self
 
 T = TypeVar("T")
@@ -192,7 +192,7 @@ async def set_token(request: Request) -> Reply[Empty]:
 
 @route(
     "GET", "/v1/agent/services", acl="service:read",
-    listing=Listing(itself, AGENT_SERVICE_FIELDS, is_map=True),
+    listing=Listing(by_text, AGENT_SERVICE_FIELDS, is_map=True),
 )  # fmt: skip
 def list_services(request: Request) -> Render[dict[str, AgentService]]:
     """List this agent's services, keyed by ID."""
@@ -265,7 +265,7 @@ async def maintain_service(request: Request) -> Reply[Empty]:
 
 
 @route(
-    "GET", "/v1/agent/checks", acl="node:read", listing=Listing(itself, CHECK_FIELDS, is_map=True)
+    "GET", "/v1/agent/checks", acl="node:read", listing=Listing(by_text, CHECK_FIELDS, is_map=True)
 )
 def list_checks(request: Request) -> Render[dict[str, HealthCheck]]:
     """List this agent's checks, keyed by ID."""

@@ -21,7 +21,7 @@ from lictor.registry.state.mesh_config import GatewayService
 
 from . import catalog_register
 from .catalog_bodies import DeregisterBody, RegisterBody
-from .lists import by, caseless, itself, records, texts
+from .lists import by, by_text, caseless, records, texts
 
 T = TypeVar("T")
 
@@ -107,7 +107,7 @@ def list_nodes(request: Request) -> q.ListNodes:
 
 @route(
     "GET", "/v1/catalog/services", acl="service:read", blocking=True, cacheable=True,
-    query=("node-meta",), listing=Listing(itself, CATALOG_SERVICE_FIELDS, is_map=True),
+    query=("node-meta",), listing=Listing(by_text, CATALOG_SERVICE_FIELDS, is_map=True),
 )  # fmt: skip
 def name_services(request: Request) -> q.NameServices:
     """List service names, each with its tags."""
@@ -145,7 +145,7 @@ def _instances(request: Request, *, connect: bool) -> q.ServiceInstances:
     )
 
 
-_SERVICES_BY_ID: Final = Listing(itself, SERVICE_FIELDS, within="Services", is_map=True)
+_SERVICES_BY_ID: Final = Listing(by_text, SERVICE_FIELDS, within="Services", is_map=True)
 
 
 @route("GET", "/v1/catalog/node/{node}", acl="node:read", blocking=True, listing=_SERVICES_BY_ID)

@@ -78,8 +78,8 @@ def deregistration(body: DeregisterBody, datacenter: str) -> DeregisterEntity:
     return DeregisterEntity(node=body.node, service_id=body.service_id, check_id=body.check_id)
 
 
-def _check_datacenter(wanted: str, datacenter: str) -> None:
-    if wanted and wanted != datacenter:
+def _check_datacenter(requested: str, datacenter: str) -> None:
+    if requested and requested != datacenter:
         raise UnknownDatacenter("No path to datacenter")
 
 
@@ -87,7 +87,7 @@ def check_uuid(text: str) -> None:
     """Reject a node ID that is not a UUID."""
     if len(text) != UUID_LENGTH:
         raise Refused("Bad node ID: uuid string is wrong length")
-    if any(text[place] != "-" for place in UUID_HYPHENS):
+    if any(text[position] != "-" for position in UUID_HYPHENS):
         raise Refused("Bad node ID: uuid is improperly formatted")
     if not UUID_TEXT.fullmatch(text):
         bad = next((char for char in text.replace("-", "") if char not in hexdigits), "-")

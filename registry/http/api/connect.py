@@ -110,7 +110,7 @@ async def set_configuration(request: Request) -> Reply[Empty]:
     body = await request.process_body(request.decode, ConfigurationBody, prefix=BAD_BODY)
     require_connect(request)
     check_datacenter(request.query, request.config.datacenter)
-    wanted = CAConfiguration(
+    desired = CAConfiguration(
         provider=body.provider,
         config=body.config,
         state=body.state,
@@ -118,7 +118,7 @@ async def set_configuration(request: Request) -> Reply[Empty]:
         create_index=0,
         modify_index=0,
     )
-    await request.server.configure_authority(wanted, request.origin)
+    await request.server.configure_authority(desired, request.origin)
     return Reply()
 
 
@@ -127,9 +127,9 @@ def read_agent_roots(request: Request) -> Ask[CARoots]:
     """List the trusted CA roots, as known to this agent."""
     check_datacenter(request.query, request.config.datacenter)
     require_connect(request)
-    cache = request.context.asked.headers(ROOTS) | NO_LEADER
+    cache = request.context.cache_headers.headers(ROOTS) | NO_LEADER
     known = cache["X-Cache"] == "HIT"  # the headers no longer change, so it can be cached
-    return Ask(ReadCARoots(), lambda answer: Reply(200, answer.body, JSON, cache), kept=known)
+    return Ask(ReadCARoots(), lambda answer: Reply(200, answer.body, JSON, cache), cacheable=known)
 
 
 @route(
@@ -143,7 +143,7 @@ async def read_leaf(request: Request) -> Reply[Leaf]:
     check_datacenter(request.query, request.config.datacenter)
     if request.rest:
         request.require("service", request.rest, "write")
-    request.context.asked.headers(ROOTS)  # fetching a leaf also caches the roots
+    request.context.cache_headers.headers(ROOTS)  # fetching a leaf also caches the roots
     # the CA signs only those that belong to an ingress gateway with this name
     names = tuple(sorted(set(request.query.get("dns-san").split(",")) - {""}))
     if not all(name.isascii() and name.isprintable() for name in names):
@@ -181,7 +181,9 @@ async def authorize(request: Request) -> Reply[Authorization]:
         source_ns=identity.namespace,
     )
     reply = Authorization(Authorized=verdict.allowed, Reason=_reason(request, verdict))
-    return Reply.of(reply, headers=request.context.asked.headers(("authorize", body.target)))
+    return Reply.of(
+        reply, headers=request.context.cache_headers.headers(("authorize", body.target))
+    )
 
 
 # -- parts ----------------------------------------------------------------------------------------

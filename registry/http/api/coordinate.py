@@ -77,10 +77,8 @@ def shown_coordinate(coordinate: Coordinate) -> ShownCoordinate:
     )
 
 
-def _shown(place: NodeCoordinate, name: str = "") -> ShownPlace:
-    return ShownPlace(
-        node=name or place.node, segment=place.segment, coord=shown_coordinate(place.coord)
-    )
+def _shown(row: NodeCoordinate, name: str = "") -> ShownPlace:
+    return ShownPlace(node=name or row.node, segment=row.segment, coord=shown_coordinate(row.coord))
 
 
 @route(
@@ -114,7 +112,7 @@ def list_nodes(request: Request) -> Ask[list[ShownPlace]]:
 
 
 def _present_all(answer: Answer) -> Reply[list[ShownPlace]]:
-    return Reply.of([_shown(place) for place in answer.value])
+    return Reply.of([_shown(row) for row in answer.value])
 
 
 @route("GET", "/v1/coordinate/node/{node}", acl="node:read", blocking=True)
@@ -128,7 +126,7 @@ def read_node(request: Request) -> Ask[list[ShownPlace]]:
 def _present_node(answer: Answer, *, name: str) -> Reply[list[ShownPlace]]:
     if not answer.value:
         raise StatusError(404, "")  # without index headers
-    return Reply.of([_shown(place, name) for place in answer.value])
+    return Reply.of([_shown(row, name) for row in answer.value])
 
 
 @route("PUT", "/v1/coordinate/update", acl="node:write", audit="none", body=UpdateBody)

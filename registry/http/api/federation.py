@@ -95,13 +95,15 @@ async def read_state(request: Request) -> Ask[OneState]:
         raise bad_request("Bad request: Missing datacenter name")
     check_datacenter(request.query, request.config.datacenter)
     request.require("operator", "", "read")
-    own, wanted = request.config.datacenter, request.rest
-    if wanted == own:
-        return Ask(GATEWAYS, lambda answer: _one(request, _state(request, own, answer)), kept=False)
+    own, requested = request.config.datacenter, request.rest
+    if requested == own:
+        return Ask(
+            GATEWAYS, lambda answer: _one(request, _state(request, own, answer)), cacheable=False
+        )
     found = None
-    if wanted in await _datacenters(request):
+    if requested in await _datacenters(request):
         read = request.read_options
-        found = await _look(request, wanted, index=read.index, wait=read.wait)
+        found = await _read_remote(request, requested, index=read.index, wait=read.wait)
     return Ask(GATEWAYS, lambda _: _one(request, found), once=True)
 
 
@@ -134,7 +136,7 @@ async def _ask(request: Request, shown: Callable[[list[FederationState]], T]) ->
     if others and request.read_options.index:
         others = await _wait(request, others)
     # remote states can change while the local gateways do not
-    return Ask(GATEWAYS, present, kept=False, once=bool(others))
+    return Ask(GATEWAYS, present, cacheable=False, once=bool(others))
 
 
 async def _wait(request: Request, others: list[FederationState]) -> list[FederationState]:
@@ -177,7 +179,7 @@ async def _change(request: Request, datacenter: str, wait: float) -> None:
 
 async def _others(request: Request) -> list[FederationState]:
     """The remote states; for an unreachable datacenter, the last one seen."""
-    found = [await _look(request, each) for each in await _datacenters(request)]
+    found = [await _read_remote(request, each) for each in await _datacenters(request)]
     return [state for state in found if state is not None]
 
 
@@ -186,7 +188,7 @@ async def _datacenters(request: Request) -> set[str]:
     return {area.datacenter for area in areas} - {request.config.datacenter}
 
 
-async def _look(
+async def _read_remote(
     request: Request, datacenter: str, *, index: int = 0, wait: float = 0.0
 ) -> FederationState | None:
     """One remote state; ``None`` if the datacenter was never reached."""

@@ -16,7 +16,7 @@ from lictor.registry.model.questions import ListFlows
 
 from .lists import by
 
-MAX_REPORT: Final = input_limits.FLOWS.most
+MAX_REPORT: Final = input_limits.FLOWS.maximum
 
 route = RouteTable("lictor", since="lictor")
 

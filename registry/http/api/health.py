@@ -99,7 +99,7 @@ def _wants_passing(request: Request) -> bool:
     """A bare ``?passing`` is true; a value is parsed as a Go boolean."""
     if not request.query.get("passing"):
         return "passing" in request.query
-    wanted = request.flag("passing")
-    if wanted is None:
+    passing = request.flag("passing")
+    if passing is None:
         raise bad_request("Invalid value for ?passing")
-    return wanted
+    return passing

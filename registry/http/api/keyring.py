@@ -43,8 +43,8 @@ class KeyBody(Record, frozen=True, kw_only=True):
     key: str = ""
 
 
-def _wan_first(ring: Any) -> Key:
-    return ("" if ring["WAN"] else "LAN", ring["Datacenter"], ring["Segment"])
+def _wan_first(keyring: Any) -> Key:
+    return ("" if keyring["WAN"] else "LAN", keyring["Datacenter"], keyring["Segment"])
 
 
 @route(

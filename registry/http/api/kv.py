@@ -74,8 +74,8 @@ def read_key(request: Request) -> Ask[list[KVEntry] | list[str] | Text]:
     if not is_list:
         return Ask(ReadKey(request.rest), _present_raw if "raw" in query else _present_entry)
     limit, after = 0, ""
-    if pagination.wanted(query):
-        part = pagination.asked(query)
+    if pagination.is_requested(query):
+        part = pagination.parse_part(query)
         limit, after = part.limit, "".join(part.after or ())
     more = limit + 1 if limit else 0  # the extra row shows whether there is a next page
     question: ListKeys | NameKeys = ListKeys(request.rest, after, more)

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from lictor.registry.filter import fields_of
-from lictor.registry.http.routing.pagination import Key, Listing, Order
+from lictor.registry.http.routing.pagination import Key, Listing, SortKey
 
 
 def _member(item: Any, path: str) -> Any:
@@ -24,28 +24,28 @@ def sortable(value: object) -> str:
     return f"{value:020}" if type(value) is int else str(value or "")
 
 
-def by(*paths: str) -> Order:
+def by(*paths: str) -> SortKey:
     """The order by these JSON fields; a dot selects a nested one."""
     return lambda item: tuple(sortable(_member(item, path)) for path in paths)
 
 
-def caseless(*paths: str) -> Order:
+def caseless(*paths: str) -> SortKey:
     """A case-insensitive order; values of the last field may differ only in case."""
     exact = by(*paths)
 
-    def order(item: Any) -> Key:
+    def sort_key(item: Any) -> Key:
         key = exact(item)
         return (*map(str.lower, key), key[-1])
 
-    return order
+    return sort_key
 
 
-def itself(text: str) -> Key:
+def by_text(text: str) -> Key:
     """The order of strings, and of the names in a map."""
     return (text,)
 
 
-def records(order: Order, record: type[msgspec.Struct], *selectors: str) -> Listing:
+def records(sort_key: SortKey, record: type[msgspec.Struct], *selectors: str) -> Listing:
     """A list of ``record``; only the selectable fields of each item are decoded again."""
     selected = {selector.partition(".")[0] for selector in selectors}
     members = [
@@ -55,14 +55,14 @@ def records(order: Order, record: type[msgspec.Struct], *selectors: str) -> List
     ]
     row = msgspec.defstruct(record.__name__, members)
     decode = msgspec.json.Decoder(row).decode
-    return Listing(order, fields_of(row, selectors), read=decode)
+    return Listing(sort_key, fields_of(row, selectors), read=decode)
 
 
 def texts(selector: str, *, is_map: bool = False, by_distance: bool = False) -> Listing:
     """A list of strings, or a map keyed by them; ``selector`` is their name in a filter."""
     row = msgspec.defstruct("Text", [("text", str, msgspec.field(name=selector))])
     return Listing(
-        itself,
+        by_text,
         fields_of(row, (selector,)),
         read=lambda text: row(msgspec.json.decode(text)),
         is_map=is_map,

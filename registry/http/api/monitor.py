@@ -37,7 +37,7 @@ class Tail:
 
     def __init__(self, follow: Follow, *, max_waiting: int = MAX_WAITING) -> None:
         self._lines: deque[str] = deque(maxlen=max_waiting)
-        self._some = asyncio.Event()
+        self._has_lines = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._dropped = 0
         self._stop = follow(self.add)
@@ -48,13 +48,13 @@ class Tail:
             self._dropped += 1
         self._lines.append(line)
         with suppress(RuntimeError):  # the loop may be closed
-            self._loop.call_soon_threadsafe(self._some.set)
+            self._loop.call_soon_threadsafe(self._has_lines.set)
 
     async def next(self) -> bytes:
         """All queued lines, as soon as there is one."""
         while not self._lines:
-            await self._some.wait()
-            self._some.clear()
+            await self._has_lines.wait()
+            self._has_lines.clear()
         dropped, self._dropped = self._dropped, 0
         lines = [self._lines.popleft() for _ in range(len(self._lines))]
         if dropped:

@@ -228,4 +228,4 @@ async def read_usage(request: Request) -> Ask[UsageReport]:
         usage = {here: answer.value, **others}
         return Reply.of({"Usage": usage, "Index": answer.index, "KnownLeader": server.known_leader})
 
-    return Ask(ReadUsage(), present, kept=False)
+    return Ask(ReadUsage(), present, cacheable=False)

@@ -15,9 +15,9 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.model.questions import Mode, Question
 from lictor.registry.queries.prepared.execute import (
     Caller,
-    Elsewhere,
     Execution,
     NameDatacenters,
+    QueryDatacenter,
     Step,
     execute,
 )
@@ -85,7 +85,7 @@ async def _take(request: Request, mode: Mode, step: Step) -> tuple[object, bool]
     server = request.server
     if isinstance(step, NameDatacenters):
         return [area.datacenter for area in await server.areas()], False
-    if isinstance(step, Elsewhere):
+    if isinstance(step, QueryDatacenter):
         there = server.for_datacenter(step.datacenter)
         if there is None:
             return UNREACHABLE, False

@@ -34,11 +34,11 @@ route = RouteTable(
 async def save(request: Request) -> Stream[Annotated[bytes, ARCHIVE]]:
     """Save a snapshot archive; with ``?stale``, of this server's own state."""
     check_datacenter(request.query, request.config.datacenter)
-    pieces = await request.server.open_snapshot(stale="stale" in request.query)
+    chunks = await request.server.open_snapshot(stale="stale" in request.query)
     headers = index_headers(
-        pieces.index, known_leader=pieces.known_leader, last_contact=pieces.last_contact
+        chunks.index, known_leader=chunks.known_leader, last_contact=chunks.last_contact
     )
-    return Stream(pieces, ARCHIVE, headers)
+    return Stream(chunks, ARCHIVE, headers)
 
 
 @route(
@@ -80,8 +80,8 @@ async def _restore(request: Request, *, dry_run: bool) -> tuple[Report, dict[str
         accept_loss=accept_loss,
         dry_run=dry_run,
     )
-    assert request.pieces is not None
+    assert request.chunks is not None
     left_out = await operation.run(
-        request.pieces, lambda pieces: request.server.restore_snapshot(pieces, request.origin)
+        request.chunks, lambda chunks: request.server.restore_snapshot(chunks, request.origin)
     )
     return operation.report, {LEFT_OUT: listed(left_out)} if left_out else {}

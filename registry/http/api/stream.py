@@ -87,9 +87,9 @@ class _Events:
             oldest = {"OldestIndex": error.oldest} if isinstance(error, Gone) else {}
             data = encode_json({"Status": status_of(error), "Error": str(error)} | oldest)
             return b"event: error\ndata: %b\n\n" % data
-        asked = self._question
-        attempt = 0 if through > (asked.after or 0) else asked.attempt + 1
-        self._question = replace(asked, after=max(through, asked.after or 0), attempt=attempt)
+        question = self._question
+        attempt = 0 if through > (question.after or 0) else question.attempt + 1
+        self._question = replace(question, after=max(through, question.after or 0), attempt=attempt)
         return encoded or HEARTBEAT
 
     async def _read(self) -> Answer | None:

@@ -68,16 +68,16 @@ def _decode_report(body: bytes) -> ProxyReport:
     return report
 
 
-async def _read(request: Request, order: Callable[[int], ListProxies | ReadTraffic]) -> Any:
-    """Execute ``order`` once its index differs from ``?index``, or the wait time is over.
+async def _read(request: Request, make_request: Callable[[int], ListProxies | ReadTraffic]) -> Any:
+    """Execute the request once its index differs from ``?index``, or the wait time is over.
 
     This polls: reports are in the leader's memory, so no watch on the replicated state sees them.
     """
     options, clock = request.read_options, request.context.runtime.clock
     until = deadline(options.wait, request.context.runtime)
     while options.index and (left := until - clock.now()) > 0:
-        found = await request.server.operate(order(options.index))
+        found = await request.server.operate(make_request(options.index))
         if found.index != options.index:
             return found
         await clock.sleep(min(POLL_INTERVAL, left))
-    return await request.server.operate(order(0))
+    return await request.server.operate(make_request(0))

@@ -51,7 +51,7 @@ from .catalog_bodies import CheckBody, ServiceBody
 from .catalog_register import check_of, check_uuid, meta_refusal, service_of
 from .kv import validate_key
 
-MAX_OPERATIONS: Final = TXN_OPERATIONS.most
+MAX_OPERATIONS: Final = TXN_OPERATIONS.maximum
 UNNAMED: Final = "-"
 """A placeholder for a missing check ID during validation; Consul rejects it only later."""
 
@@ -174,12 +174,12 @@ async def apply_transaction(request: Request) -> Reply[Settled] | Render[Settled
     datacenter = request.config.datacenter
     operations: list[Operation] = []
     errors: list[OperationFailed] = []
-    for place, step in enumerate(steps):
+    for position, step in enumerate(steps):
         try:
             operations.append(_operation(step, datacenter))
         except Refused as error:
             what = str(error).removeprefix("failed inserting service: ")
-            errors.append(OperationFailed(op_index=place, what=what))
+            errors.append(OperationFailed(op_index=position, what=what))
     refused = Settled(results=None, errors=tuple(errors)) if errors else None
     if reads:
         question = ReadOperations(tuple(reading for reading in readings if reading is not None))

@@ -31,11 +31,11 @@ def refusal(error: RegistryError, route: Route) -> RegistryError:
 
 def context_for(context: ServerContext, route: Route, query: Query) -> ServerContext:
     """The context for a request to ``route``: ``context``, or a copy with a remote backend."""
-    wanted = query.get("dc") or query.get("datacenter")
-    if not wanted or wanted == context.config.datacenter or not route.is_forwarded:
+    requested = query.get("dc") or query.get("datacenter")
+    if not requested or requested == context.config.datacenter or not route.is_forwarded:
         return context
-    server = context.server.for_datacenter(wanted)
+    server = context.server.for_datacenter(requested)
     if server is None:
         return context
-    config = structs.replace(context.config, datacenter=wanted)
+    config = structs.replace(context.config, datacenter=requested)
     return replace(context, config=config, server=server, is_remote=True)

@@ -110,10 +110,10 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     filter_unprintable: bool = True
     validate_keys: bool = False
     """Whether writes refuse the key names that Consul 1.22 refuses."""
-    kv_max_value_size: int = input_limits.KV_VALUE.most
-    txn_max_req_len: int = input_limits.TXN_BODY.most
+    kv_max_value_size: int = input_limits.KV_VALUE.maximum
+    txn_max_req_len: int = input_limits.TXN_BODY.maximum
     """The size limit of a transaction body."""
-    max_body_size: int = input_limits.BODY.most
+    max_body_size: int = input_limits.BODY.maximum
     """The size limit of every other body."""
     max_connections_per_client: int = 200
     handshake_timeout: float = 5.0
@@ -124,7 +124,7 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The timeout for receiving a request body."""
     write_timeout: float = 900.0
     """How long a client may leave a response unread."""
-    max_header_bytes: int = input_limits.HEAD.most
+    max_header_bytes: int = input_limits.HEAD.maximum
     """The size limit of the request line and headers."""
     idle_timeout: float = 3600.0
     """The keep-alive timeout between requests."""

@@ -45,7 +45,7 @@ class MetricsProxy:
         self._base_url = base_url.rstrip("/")
         self._paths = frozenset(paths) or frozenset(PROMETHEUS)
         self._headers = tuple(headers)
-        self._under_way = 0
+        self._in_flight = 0
 
     async def fetch(self, path: str, query: Query) -> Reply:
         """Proxy a request for ``path``, which starts with a slash.
@@ -55,10 +55,10 @@ class MetricsProxy:
         """
         if path not in self._paths:  # M1
             raise StatusError(403, "path is not in ui_config.metrics_proxy.path_allowlist")
-        if self._under_way >= MAX_ACTIVE:
+        if self._in_flight >= MAX_ACTIVE:
             raise StatusError(429, "too many concurrent requests to the metrics server")
         url = f"{self._base_url}{quote(path)}?{query.encoded(without=['token'])}"  # M2
-        self._under_way += 1
+        self._in_flight += 1
         try:
             return await self._get(url)
         except ResponseTooLarge:
@@ -67,7 +67,7 @@ class MetricsProxy:
             log.warning("metrics proxy request failed", error=type(error.__cause__).__name__)
             raise StatusError(502, "the metrics server did not respond") from error
         finally:
-            self._under_way -= 1
+            self._in_flight -= 1
 
     async def _get(self, url: str) -> Reply:
         tls = client_context(protocols=HTTP1)

@@ -29,7 +29,7 @@ class OffloadQueue:
         Raises:
             Overloaded: too much is waiting already.
         """
-        if self._queued_bytes and self._queued_bytes + size_bytes > QUEUED_BODIES.most:
+        if self._queued_bytes and self._queued_bytes + size_bytes > QUEUED_BODIES.maximum:
             raise Overloaded(QUEUED_BODIES.exceeded())
         self._queued_bytes += size_bytes
         # a thread cannot be cancelled, so it holds its slot when the client disconnects

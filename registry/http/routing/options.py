@@ -179,8 +179,8 @@ def _pair(text: str) -> tuple[str, str]:
 
 def check_datacenter(query: Query, datacenter: str) -> None:
     """Raise :class:`UnknownDatacenter` if the query names another datacenter."""
-    wanted = query.get("dc") or query.get("datacenter")
-    if wanted and wanted != datacenter:
+    requested = query.get("dc") or query.get("datacenter")
+    if requested and requested != datacenter:
         raise UnknownDatacenter("No path to datacenter")
 
 

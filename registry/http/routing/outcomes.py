@@ -59,7 +59,7 @@ class Ask(Generic[Body]):
     question: Question
     present: Callable[[Answer], Reply[Body]] | None = None
     """The index headers are added to its reply."""
-    kept: bool = True
+    cacheable: bool = True
     """Whether the reply depends only on the query result, and so can be cached with it."""
     once: bool = False
     """Whether ``present`` may be random: its reply is never cached, and the query never blocks."""
@@ -98,7 +98,7 @@ class Parts(Protocol):
 class Stream(Generic[Body]):
     """A streamed response, produced as fast as the client reads it."""
 
-    pieces: Parts
+    chunks: Parts
     content_type: str
     """Empty for none."""
     headers: Mapping[str, str]

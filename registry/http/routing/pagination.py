@@ -38,7 +38,7 @@ MAX_CACHED_BYTES: Final = 32 * 1024 * 1024
 """Limits of the page cache, in lists and in body bytes. The newest list is always retained."""
 
 Key: TypeAlias = tuple[str, ...]
-Order: TypeAlias = Callable[[Any], Key]
+SortKey: TypeAlias = Callable[[Any], Key]
 """Returns the unique sort key of a decoded JSON item, or of a name in a map."""
 
 
@@ -46,7 +46,7 @@ Order: TypeAlias = Callable[[Any], Key]
 class Listing:
     """How one list endpoint is paginated and filtered."""
 
-    order: Order | None
+    order: SortKey | None
     """``None`` for an aggregate, which is not paginated."""
     fields: Fields
     """The selectors of ``?filter``."""
@@ -75,12 +75,12 @@ _item: Final = msgspec.json.Decoder()
 _encode: Final = msgspec.json.encode
 
 
-def wanted(query: Query) -> bool:
+def is_requested(query: Query) -> bool:
     """Whether the query has pagination parameters."""
     return query.any("limit", "after")
 
 
-def asked(query: Query) -> Part:
+def parse_part(query: Query) -> Part:
     """Parse the pagination parameters; raise a 400 :class:`StatusError` if one is malformed."""
     return Part(min(_limit(query), MAX_LIMIT), _after(query))
 
@@ -89,7 +89,7 @@ def is_reshaped(listing: Listing, query: Query) -> bool:
     """Whether the handler's reply must be filtered or paginated for ``query``."""
     if listing.order is None or listing.cut_by_servers:
         return False
-    return wanted(query) or (listing.read is not None and bool(query.get("filter")))
+    return is_requested(query) or (listing.read is not None and bool(query.get("filter")))
 
 
 def check(listing: Listing, query: Query) -> None:
@@ -99,7 +99,7 @@ def check(listing: Listing, query: Query) -> None:
         StatusError: 400, a parameter is malformed.
         Refused: the filter is invalid.
     """
-    asked(query)
+    parse_part(query)
     if listing.read is not None:
         compile_filter(query.get("filter"), listing.fields)
 
@@ -116,7 +116,7 @@ class SplitList:
         self._is_ranked = listing.by_distance or bool(query.get("near"))
         self._context: dict[str, msgspec.Raw] = {}
         self._rows: list[tuple[Key, msgspec.Raw]] | None = None
-        self._places: dict[Key, int] = {}
+        self._positions: dict[Key, int] = {}
         """The position of each row; only for lists sorted by distance."""
         body = reply.body if reply.content_type == JSON else b""
         spend(units_of(len(body)))
@@ -127,8 +127,8 @@ class SplitList:
             return
         self._rows = _rows(body, listing, query.get("filter"))
         if self._is_ranked:
-            self._places = {key: place for place, (key, _) in enumerate(self._rows)}
-        elif wanted(query):
+            self._positions = {key: position for position, (key, _) in enumerate(self._rows)}
+        elif is_requested(query):
             self._rows = ordered(self._rows, key=itemgetter(0))
 
     def part(self, part: Part) -> Reply:
@@ -156,9 +156,9 @@ class SplitList:
     def _behind(self, rows: list[tuple[Key, msgspec.Raw]], after: Key) -> int:
         if not self._is_ranked:
             return bisect_right(rows, after, key=itemgetter(0))
-        if after not in self._places:
+        if after not in self._positions:
             raise bad_request("Invalid after: the cursor's item no longer exists")
-        return self._places[after] + 1
+        return self._positions[after] + 1
 
 
 def _rows(body: bytes, listing: Listing, expression: str) -> list[tuple[Key, msgspec.Raw]]:
@@ -183,13 +183,13 @@ class PageCache:
     """A cache of recently paginated lists, valid while their query results are live."""
 
     def __init__(self) -> None:
-        self._wholes: OrderedDict[tuple[Answer, Hashable], SplitList] = OrderedDict()
+        self._lists: OrderedDict[tuple[Answer, Hashable], SplitList] = OrderedDict()
         self._lock = Lock()
         """Long lists are split in worker threads."""
 
     def whole(self, answer: Answer, form: Hashable, make: Callable[[], SplitList]) -> SplitList:
         """The cached result of ``make`` for ``answer``; ``form`` is the rest of the cache key."""
-        wholes, key = self._wholes, (answer, form)
+        wholes, key = self._lists, (answer, form)
         with self._lock:
             if key in wholes:
                 wholes.move_to_end(key)
@@ -200,7 +200,7 @@ class PageCache:
         return made
 
     def _keep(self, key: tuple[Answer, Hashable], made: SplitList) -> None:
-        wholes = self._wholes
+        wholes = self._lists
         for stale in [each for each in wholes if not each[0].live]:
             del wholes[stale]
         size = sum(len(each.reply.body) for each in (made, *wholes.values()))

@@ -81,7 +81,7 @@ class ServerContext:
     """All metrics of this process."""
     intervals: Intervals
     cache: Cache
-    asked: CacheHeaders = field(default_factory=CacheHeaders)
+    cache_headers: CacheHeaders = field(default_factory=CacheHeaders)
     offloads: OffloadQueue = field(default_factory=OffloadQueue)
     process: ProcessAccess | None = None
     names: DNSExplainer | None = None
@@ -131,7 +131,7 @@ class Request:
         body: bytes,
         remote: str,
         context: ServerContext,
-        pieces: AsyncIterator[bytes] | None = None,
+        chunks: AsyncIterator[bytes] | None = None,
     ) -> None:
         self.method = method
         self.path = path
@@ -141,7 +141,7 @@ class Request:
         """Case-insensitive."""
         self.body = body
         """The complete body; its size limit was checked before it was read."""
-        self.pieces = pieces
+        self.chunks = chunks
         """The body as a stream, for routes with ``streams_body``."""
         self.remote = remote
         """The peer's address, or empty."""

@@ -255,10 +255,10 @@ class Router:
             base, brace, name = row.path.partition("{")
             name, _, suffix = name.partition("}")
             if suffix:
-                place, key = self._suffixed.setdefault(base, {}), suffix
+                table, key = self._suffixed.setdefault(base, {}), suffix
             else:
-                place, key = (self._subtrees if brace else self._exact), base
-            endpoint = place.setdefault(key, Endpoint(base, name, suffix))
+                table, key = (self._subtrees if brace else self._exact), base
+            endpoint = table.setdefault(key, Endpoint(base, name, suffix))
             assert row.method not in endpoint.methods, f"two rows for {row.method} {row.path}"
             endpoint.methods[row.method] = row
         longest_first = sorted(self._subtrees, key=len, reverse=True)

@@ -45,14 +45,14 @@ class BodyReader:
     async def _read(self, sent: Message, setting: str) -> bytes:
         limit: int = getattr(self._config, setting)
         body = bytearray()
-        async for part in self.pieces(sent, since=self._clock.now()):
+        async for part in self.chunks(sent, since=self._clock.now()):
             body += part
             if len(body) > limit:
                 raise _too_large("", limit, setting)
         return bytes(body)
 
-    async def pieces(self, sent: Message, *, since: float | None = None) -> AsyncIterator[bytes]:
-        """Yield the body as it arrives. Its timeout counts from ``since``, or from each piece."""
+    async def chunks(self, sent: Message, *, since: float | None = None) -> AsyncIterator[bytes]:
+        """Yield the body as it arrives. Its timeout counts from ``since``, or from each chunk."""
         body, head = sent.body, sent.head
         if body is None:
             return

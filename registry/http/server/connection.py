@@ -110,7 +110,7 @@ class Connection(asyncio.Protocol):
         if self._transport is None:
             return
         self._transport = None
-        self._limiter.dismiss(self, self._address)
+        self._limiter.unregister(self, self._address)
         self._abandon_request()
         if self._linger is not None:
             self._linger.cancel()
@@ -303,8 +303,8 @@ class Connection(asyncio.Protocol):
             end = b"Transfer-Encoding: chunked\r\n" if chunked else b""
             end += b"\r\n" if stays else b"Connection: close\r\n\r\n"
             transport.write(streamed.head + _dates.line(self._clock.wall()) + end)
-            while (piece := await streamed.pieces.next()) and not transport.is_closing():
-                transport.write(b"%x\r\n%b\r\n" % (len(piece), piece) if chunked else piece)
+            while (chunk := await streamed.chunks.next()) and not transport.is_closing():
+                transport.write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if chunked else chunk)
                 if self._drained is not None:
                     await self._await_reader(self._drained, streamed.write_timeout)
             if chunked and not transport.is_closing():
@@ -313,7 +313,7 @@ class Connection(asyncio.Protocol):
             self.abort()  # so that the client cannot mistake a truncated body for a whole one
             return False
         finally:
-            await streamed.pieces.close()
+            await streamed.chunks.close()
         return stays
 
     async def _await_reader(self, drained: asyncio.Event, timeout: float) -> None:

@@ -97,7 +97,7 @@ class Dispatcher:
         try:
             if raw_path[:1] != "/" and "://" in raw_path:  # absolute form, as to a proxy
                 raw_path = urlsplit(raw_path).path or "/"
-            if len(raw_path) > input_limits.PATH.most:
+            if len(raw_path) > input_limits.PATH.maximum:
                 too_long = Reply(414, input_limits.PATH.exceeded().encode())
                 return self._encoder.wire(sent, too_long, routed=False)
             path = decode_path(raw_path) if "%" in raw_path else raw_path
@@ -135,7 +135,7 @@ class Dispatcher:
             body=b"",
             remote=sent.remote,
             context=context,
-            pieces=self._bodies.pieces(sent) if route.streams_body else None,
+            chunks=self._bodies.chunks(sent) if route.streams_body else None,
         )
         token = token_of(head.headers, query) if "token" in query.names else head.token
         exchange = Exchange(sent, route, query, request, token, pretty)
@@ -212,7 +212,7 @@ class Dispatcher:
         """The handler's reply, or the requested page of it; also from a worker thread."""
         reply, query = outcome.reply() if isinstance(outcome, Render) else outcome, exchange.query
         if listing is not None:
-            reply = pagination.SplitList(reply, listing, query).part(pagination.asked(query))
+            reply = pagination.SplitList(reply, listing, query).part(pagination.parse_part(query))
         return self._responder.encode(exchange, reply)
 
     # -- writes -----------------------------------------------------------------------------------

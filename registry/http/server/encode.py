@@ -39,7 +39,7 @@ class Streamed(NamedTuple):
     """A response of unknown length: its status line and headers, and the source of its body."""
 
     head: bytes
-    pieces: Parts
+    chunks: Parts
     write_timeout: float
 
 
@@ -87,7 +87,7 @@ class ResponseEncoder:
     def stream(self, stream: Stream) -> Streamed:
         """The response for a streamed body."""
         head, _ = self._head((200, stream.content_type, True, False, None), stream.headers)
-        return Streamed(head, stream.pieces, stream.write_timeout)
+        return Streamed(head, stream.chunks, stream.write_timeout)
 
     def _head(
         self,

@@ -20,7 +20,7 @@ from lictor.registry.http.routing.request import token_of
 from lictor.registry.http.routing.response import accepts_gzip
 from lictor.registry.limits import input_limits
 
-MAX_HEADERS: Final = input_limits.HEADER_LINES.most
+MAX_HEADERS: Final = input_limits.HEADER_LINES.maximum
 
 MAX_REMEMBERED: Final = 1024
 """Parsed header blocks that are kept, and the bytes of each. Clients tend to repeat theirs."""
@@ -139,7 +139,7 @@ parse_short_headers: Final = lru_cache(maxsize=MAX_REMEMBERED)(parse_headers)
 def _normalized(block: bytes) -> bytes:
     """The header lines ``block`` as httptools accepts them. Conflicting lengths stay."""
     lines = _unfolded([line.removesuffix(b"\r") for line in block.split(b"\n")[:-1]])
-    kept: list[bytes] = []
+    retained: list[bytes] = []
     lengths: set[bytes] = set()
     chunked = any(map(_CHUNKED.fullmatch, lines))
     for line in lines:
@@ -149,8 +149,8 @@ def _normalized(block: bytes) -> bytes:
             lengths.add(length)
             if is_redundant:
                 continue
-        kept.append((b"Ignored-" if name == b"upgrade" else b"") + line + b"\r\n")
-    return b"".join(kept)
+        retained.append((b"Ignored-" if name == b"upgrade" else b"") + line + b"\r\n")
+    return b"".join(retained)
 
 
 def _unfolded(lines: list[bytes]) -> list[bytes]:

@@ -53,7 +53,7 @@ class ConnectionLimiter:
         self._connections.add(connection)
         return True
 
-    def dismiss(self, connection: LimitedConnection, address: str) -> None:
+    def unregister(self, connection: LimitedConnection, address: str) -> None:
         """Unregister an admitted connection that has closed."""
         if connection in self._connections:
             self._connections.discard(connection)

@@ -21,7 +21,7 @@ from lictor.registry.limits import input_limits
 
 from .headers import MAX_REMEMBERED, BadRequest, Head, parse_headers, parse_short_headers
 
-MAX_HEAD: Final = input_limits.HEAD.most
+MAX_HEAD: Final = input_limits.HEAD.maximum
 
 _METHOD: Final = rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,32}+"
 _TARGET: Final = rb"(?:/|[A-Za-z][A-Za-z0-9+.-]*+://)[!-~\x80-\xff]*+|\*"

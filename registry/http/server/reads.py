@@ -63,10 +63,10 @@ class Reads:
                 reply = ask.present(answer) if ask.present else Reply(200, answer.body, JSON)
                 return pagination.SplitList(reply, listing, query)
 
-            if not (ask.kept and not ask.once and pagination.wanted(query)):
-                return whole().part(pagination.asked(query))
+            if not (ask.cacheable and not ask.once and pagination.is_requested(query)):
+                return whole().part(pagination.parse_part(query))
             form = (exchange.request.path, query.get("filter"), query.get("near"))
-            return self._pages.whole(answer, form, whole).part(pagination.asked(query))
+            return self._pages.whole(answer, form, whole).part(pagination.parse_part(query))
 
         return replace(ask, present=page)
 
@@ -90,7 +90,7 @@ class Reads:
                 return self._responder.later(exchange, found, partial(self._cached, exchange, ask))
         if read.max_stale:
             read = options.fresh_enough(read, server.last_contact)
-        if read.index or (exchange.query.raw and pagination.wanted(exchange.query)):
+        if read.index or (exchange.query.raw and pagination.is_requested(exchange.query)):
             return self._watch(exchange, ask, read, question)
         started = server.try_read(question, read.mode)
         if isinstance(started, Answer):
@@ -164,7 +164,7 @@ class Reads:
         build = partial(self._encode, exchange, ask, answer, status, None)
         work = self._responder.render(exchange, build, answer)
         # local only: our servers do not see changes in other datacenters
-        if answer.live and read.plain and ask.kept and not (ask.once or context.is_remote):
+        if answer.live and read.plain and ask.cacheable and not (ask.once or context.is_remote):
             freshness: Freshness = "stale" if read.mode == "stale" else "default"
             return self._keep(exchange, answer, freshness, work)
         return work

@@ -158,7 +158,7 @@ class ResponseCache:
 
     def _hit(self, entry: _Entry) -> Wire:
         self.hits += 1
-        entry.answer.asked = True
+        entry.answer.was_read = True
         wire = entry.wire
         if entry.freshness == "default":
             return wire

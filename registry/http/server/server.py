@@ -106,7 +106,7 @@ class HTTPServer:
         self._listeners: list[Listener] = []
         self._arrivals: AdmissionControl | None = None
         self._connections: Callable[[], Connection] | None = None
-        self._duties: tuple[asyncio.Task[None], ...] = ()
+        self._tasks: tuple[asyncio.Task[None], ...] = ()
 
     async def serve(
         self, host: str, port: int, *, secured: Callable[[], ssl.SSLContext | None] | None = None
@@ -127,11 +127,11 @@ class HTTPServer:
         """The server side of a new connection, for a caller that brings its own transport."""
         return self._prepare()()
 
-    def admit(self, most: int) -> None:
-        """Limit each client address to ``most`` connections from now on; 0 for no limit."""
-        self.connection_limiter.max_per_client = most
+    def admit(self, limit: int) -> None:
+        """Limit each client address to ``limit`` connections from now on; 0 for no limit."""
+        self.connection_limiter.max_per_client = limit
         if self._arrivals is not None:
-            self._arrivals.per_source = most
+            self._arrivals.per_source = limit
 
     def _handshakes(self) -> AdmissionControl:
         """Admission control for TLS handshakes, shared by all listeners."""
@@ -143,7 +143,7 @@ class HTTPServer:
             )
             self._arrivals = AdmissionControl(
                 refusals,
-                patience=self._config.handshake_timeout,
+                handshake_timeout=self._config.handshake_timeout,
                 per_source=self.connection_limiter.max_per_client,
             )
         return self._arrivals
@@ -159,7 +159,7 @@ class HTTPServer:
             )
             stalled = self.connection_limiter.end_stalled(self._config)
             loop = asyncio.get_running_loop()
-            self._duties = (loop.create_task(stalled),)
+            self._tasks = (loop.create_task(stalled),)
         return self._connections
 
     async def close(self, *, grace: float = 0.5) -> None:
@@ -167,8 +167,8 @@ class HTTPServer:
         for listener in self._listeners:
             await listener.close()
         self._listeners.clear()
-        await cancel_and_wait(*self._duties)
-        self._duties = ()
+        await cancel_and_wait(*self._tasks)
+        self._tasks = ()
         await self.connection_limiter.close(grace)
         await self._dispatcher.reads.blocking.close()
         await self.response_cache.close()

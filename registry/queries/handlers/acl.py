@@ -71,8 +71,8 @@ def token_of(view: View, secret: str) -> ACLToken | None:
 def list_tokens(view: View, question: q.ListTokens) -> list[ACLToken]:
     """See :class:`~.questions.ListTokens`."""
     tokens = view.state.tokens
-    wanted = (("policy", question.policy), ("role", question.role), ("method", question.method))
-    index, entry = next((one for one in wanted if one[1]), ("", ""))
+    filters = (("policy", question.policy), ("role", question.role), ("method", question.method))
+    index, entry = next((one for one in filters if one[1]), ("", ""))
     found = view.by(tokens, index, entry) if index else view.all(tokens)
     if question.service:
         found = [token for token in found if question.service in _services(token)]
@@ -87,7 +87,7 @@ def _services(token: ACLToken) -> list[str]:
 @query(acl=requires("acl"), since_rpc=2)
 def read_policy(view: View, question: q.ReadPolicy) -> ACLPolicy | None:
     """See :class:`~.questions.ReadPolicy`."""
-    found: ACLPolicy | None = _found(view, view.state.policies, question.id, question.name)
+    found: ACLPolicy | None = _find(view, view.state.policies, question.id, question.name)
     return found
 
 
@@ -100,7 +100,7 @@ def list_policies(view: View, _: q.ListPolicies) -> list[ACLPolicy]:
 @query(acl=requires("acl"), since_rpc=2)
 def read_role(view: View, question: q.ReadRole) -> ACLRole | None:
     """See :class:`~.questions.ReadRole`."""
-    found = _found(view, view.state.roles, question.id, question.name)
+    found = _find(view, view.state.roles, question.id, question.name)
     return None if found is None else _named(view, found)
 
 
@@ -151,7 +151,7 @@ def read_permissions(_view: View, _: q.ReadRights) -> Granted:
     return EVERYTHING
 
 
-def _found(view: View, table: Table[Any], id_: str, name: str) -> Any:
+def _find(view: View, table: Table[Any], id_: str, name: str) -> Any:
     """The record of that ID, else of that name."""
     if id_:
         return view.get(table, id_)

@@ -58,11 +58,11 @@ VIRTUAL_TAG: Final = "consul-virtual"
 """The tagged address under which a mesh instance shows the virtual IP of its service."""
 
 
-def _has_meta(node: Node | None, wanted: q.Meta) -> bool:
-    if not wanted:
+def _has_meta(node: Node | None, required: q.Meta) -> bool:
+    if not required:
         return True
     meta = (node.meta if node else None) or {}
-    return all(meta.get(key) == value for key, value in wanted)
+    return all(meta.get(key) == value for key, value in required)
 
 
 def missing_tags(service: NodeService, wanted: frozenset[str]) -> frozenset[str]:
@@ -107,18 +107,18 @@ def instances(
         rows = _gateways(view, question.name, mesh_config.INGRESS)
     else:
         index = "connect" if question.connect else "name"
-        rows = ordered(view.by(services, index, question.name.lower()), key=_place)
+        rows = ordered(view.by(services, index, question.name.lower()), key=_instance_sort_key)
     if question.connect:  # the gateways come last
         rows += _gateways(view, question.name, mesh_config.TERMINATING)
     if not rows:
-        view.at_least(services.index)
+        view.raise_index(services.index)
     if question.merged:
         rows = _merged(view, rows)
-    wanted = frozenset(tag.lower() for tag in question.tags)
+    required = frozenset(tag.lower() for tag in question.tags)
     for row in rows:
         node = view.get(view.state.nodes, row.node.lower())
-        is_short = len(wanted) > len(row.service.tags or ())  # bounds the cost by what is stored
-        if not node or is_short or (wanted and missing_tags(row.service, wanted)):
+        is_short = len(required) > len(row.service.tags or ())  # bounds the cost by what is stored
+        if not node or is_short or (required and missing_tags(row.service, required)):
             continue
         if not question.node_meta or _has_meta(node, question.node_meta):
             in_mesh = row.service.kind or row.service.connect.native
@@ -145,7 +145,7 @@ def _merged(view: View, rows: Iterable[ServiceInstance]) -> list[ServiceInstance
     ]
 
 
-def _place(row: ServiceInstance) -> tuple[str, str, str]:
+def _instance_sort_key(row: ServiceInstance) -> tuple[str, str, str]:
     """The sort key of an instance: node and ID, ignoring case."""
     return row.node.lower(), row.service.id.lower(), row.service.id
 
@@ -155,7 +155,9 @@ def _gateways(view: View, service: str, kind: str) -> list[ServiceInstance]:
     return [
         row
         for name in ordered(mesh_config.gateways_of(view, service, kind), key=str.lower)
-        for row in ordered(view.by(view.state.services, "name", name.lower()), key=_place)
+        for row in ordered(
+            view.by(view.state.services, "name", name.lower()), key=_instance_sort_key
+        )
         if row.service.kind == kind
     ]
 
@@ -262,15 +264,15 @@ def read_usage(view: View, _: q.ReadUsage) -> Usage:
     )
 
 
-def _services_of(view: View, wanted: str) -> tuple[Node | None, list[ServiceInstance]]:
-    """The node called ``wanted``, else the one of that UUID, and its instances by id."""
-    node = view.get(view.state.nodes, wanted.lower())
+def _services_of(view: View, node_name: str) -> tuple[Node | None, list[ServiceInstance]]:
+    """The node called ``node_name``, else the one of that UUID, and its instances by id."""
+    node = view.get(view.state.nodes, node_name.lower())
     if node is None:
-        node = next(iter(view.by(view.state.nodes, "id", wanted.lower())), None)
+        node = next(iter(view.by(view.state.nodes, "id", node_name.lower())), None)
     if node is None:
         return None, []
     rows = view.by(view.state.services, "node", node.name.lower())
-    return node, ordered(rows, key=_place)
+    return node, ordered(rows, key=_instance_sort_key)
 
 
 @query(acl=acl.node_services, filter=SERVICE_FIELDS, nested=True)
@@ -299,25 +301,25 @@ def list_node_services(view: View, question: q.ListNodeServices) -> NodeServiceL
 def _listed_checks(
     view: View, checks: Iterable[HealthCheck], node_meta: q.Meta = ()
 ) -> list[HealthCheck]:
-    kept = checks
+    filtered = checks
     if node_meta:
         nodes = view.state.nodes
-        kept = [c for c in checks if _has_meta(view.get(nodes, c.node.lower()), node_meta)]
-    in_order = ordered(kept, key=lambda check: (check.node.lower(), check.check_id.lower()))
+        filtered = [c for c in checks if _has_meta(view.get(nodes, c.node.lower()), node_meta)]
+    in_order = ordered(filtered, key=lambda check: (check.node.lower(), check.check_id.lower()))
     return [listed_check(check) for check in metered(in_order)]
 
 
 @query(acl=rows_where(acl.may_read_check), filter=CHECK_FIELDS)
 def node_checks(view: View, question: q.NodeChecks) -> list[HealthCheck]:
     """See :class:`~.questions.NodeChecks`."""
-    view.at_least(view.state.checks.index)
+    view.raise_index(view.state.checks.index)
     return _listed_checks(view, view.by(view.state.checks, "node", question.node.lower()))
 
 
 @query(acl=rows_where(acl.may_read_check), filter=CHECK_FIELDS, near=attrgetter("node"))
 def service_checks(view: View, question: q.ServiceChecks) -> list[HealthCheck]:
     """See :class:`~.questions.ServiceChecks`."""
-    view.at_least(view.state.checks.index)
+    view.raise_index(view.state.checks.index)
     found = view.by(view.state.checks, "service", question.name.lower())
     return _listed_checks(view, found, question.node_meta)
 
@@ -326,7 +328,7 @@ def service_checks(view: View, question: q.ServiceChecks) -> list[HealthCheck]:
 def checks_in_state(view: View, question: q.ChecksInState) -> list[HealthCheck]:
     """See :class:`~.questions.ChecksInState`."""
     checks = view.state.checks
-    view.at_least(checks.index)
+    view.raise_index(checks.index)
     if question.state == "any":
         return _listed_checks(view, view.all(checks), question.node_meta)
     return _listed_checks(view, view.by(checks, "state", question.state), question.node_meta)
@@ -342,14 +344,14 @@ def dump_nodes(view: View, _: q.DumpNodes) -> list[NodeDump]:
 def dump_node(view: View, question: q.DumpNode) -> NodeDump | None:
     """See :class:`~.questions.DumpNode`."""
     for table in (view.state.nodes, view.state.services, view.state.checks):
-        view.at_least(table.index)
+        view.raise_index(table.index)
     node = view.get(view.state.nodes, question.node.lower())
     return None if node is None else _dumped(view, node)
 
 
 def _dumped(view: View, node: Node) -> NodeDump:
     for table in (view.state.services, view.state.checks):
-        view.at_least(table.index)
+        view.raise_index(table.index)
     name = node.name.lower()
     rows = view.by(view.state.services, "node", name)
     checks = view.by(view.state.checks, "node", name)
@@ -360,7 +362,7 @@ def _dumped(view: View, node: Node) -> NodeDump:
         tagged_addresses=node.tagged_addresses,
         meta=node.meta,
         locality=node.locality,
-        services=tuple(row.service for row in ordered(rows, key=_place)),
+        services=tuple(row.service for row in ordered(rows, key=_instance_sort_key)),
         checks=tuple(ordered(checks, key=lambda check: check.check_id.lower())),
     )
 
@@ -381,7 +383,7 @@ def kind_instances(view: View, question: q.KindInstances) -> list[CheckServiceNo
 
 def _with_checks(view: View, rows: Iterable[ServiceInstance]) -> list[CheckServiceNode]:
     found: list[CheckServiceNode] = []
-    for row in ordered(rows, key=_place):
+    for row in ordered(rows, key=_instance_sort_key):
         node = view.get(view.state.nodes, row.node.lower())
         if node is not None:
             checks = tuple(checks_on(view, node, row.service.id))
@@ -392,22 +394,22 @@ def _with_checks(view: View, rows: Iterable[ServiceInstance]) -> list[CheckServi
 @query(acl=acl.address_owner)
 def find_address(view: View, question: q.FindAddress) -> q.AddressOwner | None:
     """See :class:`~.questions.FindAddress`."""
-    wanted = ip_address(question.address)
+    address = ip_address(question.address)
     for node in metered(list_nodes(view, q.ListNodes())):
-        if _is_address(node.address, wanted):
+        if _is_address(node.address, address):
             return q.AddressOwner(node.name)
     for row in metered(view.all(view.state.services)):
-        if _is_address(row.service.address, wanted):
+        if _is_address(row.service.address, address):
             return q.AddressOwner(row.node, row.service.name)
     return None
 
 
-def _is_address(text: str, wanted: object) -> bool:
+def _is_address(text: str, address: object) -> bool:
     try:
         found = ip_address(text)
     except ValueError:
         return False
-    return wanted in {found, getattr(found, "ipv4_mapped", None)}
+    return address in {found, getattr(found, "ipv4_mapped", None)}
 
 
 def worst(checks: Iterable[HealthCheck]) -> str:

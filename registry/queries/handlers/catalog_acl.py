@@ -64,10 +64,10 @@ def node_services(
     allows = caller.authorizer.allows
     if value is None or not may_read_node(caller, value.node):
         return None
-    kept = {
+    filtered = {
         id_: each for id_, each in value.services.items() if allows("service", each.name, "read")
     }
-    return NodeWithServices(node=value.node, services=kept)
+    return NodeWithServices(node=value.node, services=filtered)
 
 
 def node_service_list(

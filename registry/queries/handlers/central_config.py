@@ -23,7 +23,7 @@ from lictor.registry.model.records import (
 
 R = TypeVar("R", bound=Record)
 
-OF_SERVICE: Final = (
+SERVICE_DEFAULTS_FIELDS: Final = (
     "max_inbound_connections",
     "local_connect_timeout_ms",
     "local_request_timeout_ms",
@@ -46,7 +46,9 @@ def merged(entries: Entries, service: NodeService) -> NodeService:
     config = dict(of_all.config or {}) if of_all else {}
     config |= _protocol(entries, name)
     if of_service is not None:
-        config |= {key: value for key in OF_SERVICE if (value := getattr(of_service, key))}
+        config |= {
+            key: value for key in SERVICE_DEFAULTS_FIELDS if (value := getattr(of_service, key))
+        }
     calling = (of_service.upstream_config if of_service else None) or UpstreamConfig()
     gateway = _nearest(*(each.mesh_gateway for each in layers))
     transparent = _nearest(*(each.transparent_proxy or TransparentProxy() for each in layers))

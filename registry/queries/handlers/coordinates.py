@@ -21,13 +21,13 @@ def distance_from(view: View, node: str) -> Callable[[str], float]:
     table = view.state.coordinates
     # not through the view: a coordinate update changes the order but must not wake watchers
     view.topics.add((table.name,))
-    places = {row.segment: row.coord for row in table.by("node", node.lower())}
+    coordinates = {row.segment: row.coord for row in table.by("node", node.lower())}
 
     def distance(other: str) -> float:
-        if places:
+        if coordinates:
             for row in table.by("node", other.lower()):
-                if row.segment in places:
-                    return places[row.segment].distance(row.coord)
+                if row.segment in coordinates:
+                    return coordinates[row.segment].distance(row.coord)
         return inf
 
     return distance
@@ -37,8 +37,8 @@ def distance_from(view: View, node: str) -> Callable[[str], float]:
 def list_coordinates(view: View, question: q.ListCoordinates) -> list[NodeCoordinate]:
     """The coordinates of all nodes."""
     rows = view.all(view.state.coordinates)
-    wanted = [row for row in rows if question.segment in {"", row.segment}]
-    return ordered(wanted, key=lambda row: (row.node.lower(), row.segment))
+    selected = [row for row in rows if question.segment in {"", row.segment}]
+    return ordered(selected, key=lambda row: (row.node.lower(), row.segment))
 
 
 @query(acl=requires("node", attrgetter("node")))
@@ -46,6 +46,6 @@ def read_coordinates(view: View, question: q.ReadCoordinates) -> list[NodeCoordi
     """The coordinates of one node."""
     table = view.state.coordinates
     rows = view.by(table, "node", question.node.lower())
-    view.at_least(table.index)
-    wanted = [row for row in rows if question.segment in {"", row.segment}]
-    return ordered(wanted, key=lambda row: row.segment)
+    view.raise_index(table.index)
+    selected = [row for row in rows if question.segment in {"", row.segment}]
+    return ordered(selected, key=lambda row: row.segment)

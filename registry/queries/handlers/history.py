@@ -49,7 +49,7 @@ def read_status(view: View, _: q.ReadHistoryStatus) -> HistoryStatus:
     """See :class:`~.questions.ReadHistoryStatus`."""
     state, extent = view.state, view.state.history.extent
     view.topics |= {history.TOPIC, audit_log.TOPIC}
-    view.at_least(state.index)
+    view.raise_index(state.index)
     return HistoryStatus(
         enabled=bool(state.retention.max_bytes),
         oldest_index=extent.floor,
@@ -211,7 +211,7 @@ def read_audit(view: View, question: q.ReadAudit) -> AuditPage:
     after = max(0, log.last - limit) if question.after is None else question.after
     lines = [each for each in log.read(after, limit) if each.index <= view.state.index]
     view.topics.add(audit_log.TOPIC)
-    view.at_least(max((each.index for each in log.read(log.last - 1)), default=1))
+    view.raise_index(max((each.index for each in log.read(log.last - 1)), default=1))
     spend(sum(1 + units_of(len(each.line)) for each in lines))
     return AuditPage(log.last, [each.line for each in lines])
 

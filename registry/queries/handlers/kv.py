@@ -26,7 +26,7 @@ def read_key(view: View, question: ReadKey) -> KVEntry | None:
     """See :class:`~.questions.ReadKey`."""
     entry = view.get(view.state.kv, question.key)
     if entry is None:
-        view.at_least(view.state.kv.index)
+        view.raise_index(view.state.kv.index)
     return entry
 
 
@@ -82,7 +82,7 @@ def _select_entries(
         found = _entries(_watched(view, question), question, sees or _any, matches)
         return _first(found, question.limit)
     entries = view.prefix(view.state.kv, question.prefix)  # all are scanned, so the index is exact
-    _mind_restore(view)
+    _raise_to_restore_index(view)
     if sees:
         entries = [entry for entry in metered(entries) if sees(entry.key)]
     return list(filter(matches, entries)) if matches else entries
@@ -120,13 +120,13 @@ def _first(found: Iterable[T], limit: int) -> list[T]:
 def _watched(view: View, question: ListKeys | NameKeys) -> Table[KVEntry]:
     """The KV table, after making the answer depend on the whole prefix."""
     view.watch_prefix(view.state.kv, question.prefix)
-    _mind_restore(view)
+    _raise_to_restore_index(view)
     return view.state.kv
 
 
-def _mind_restore(view: View) -> None:
+def _raise_to_restore_index(view: View) -> None:
     if view.index <= view.state.restored_at:
-        view.at_least(view.state.kv.index)
+        view.raise_index(view.state.kv.index)
 
 
 def _entries(

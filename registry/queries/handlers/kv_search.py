@@ -32,7 +32,7 @@ def search_keys(
     view: View, question: SearchKeys, sees: Callable[[str], bool] = lambda _: True
 ) -> KeySearch:
     """See :class:`~.questions.SearchKeys`. Keys that fail ``sees`` do not affect the answer."""
-    table, prefix, wanted = view.state.kv, question.prefix, question.text.lower()
+    table, prefix, search_text = view.state.kv, question.prefix, question.text.lower()
     view.watch_prefix(table, prefix)
     matches: list[KeyMatch] = []
     scanned = 0
@@ -48,9 +48,9 @@ def search_keys(
         if size:
             spend(size)
         text = value.decode(errors="replace")
-        at = text.lower().find(wanted)
-        if at >= 0 or wanted in key[len(prefix) :].lower():
-            matches.append(KeyMatch(key=key, excerpt=_excerpt(text, max(at, 0), len(wanted))))
+        at = text.lower().find(search_text)
+        if at >= 0 or search_text in key[len(prefix) :].lower():
+            matches.append(KeyMatch(key=key, excerpt=_excerpt(text, max(at, 0), len(search_text))))
     return KeySearch(matches=tuple(matches), next="")
 
 

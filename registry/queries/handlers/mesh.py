@@ -60,10 +60,10 @@ def _readable_part(authorizer: Authorizer, entry: ServiceIntentions) -> ServiceI
     """The readable intentions of one destination."""
     if authorizer.allows("intentions", entry.name, "read"):
         return entry
-    kept = tuple(
+    filtered = tuple(
         source for source in entry.sources if authorizer.allows("intentions", source.name, "read")
     )
-    return replace(entry, sources=kept) if kept else None
+    return replace(entry, sources=filtered) if filtered else None
 
 
 @query(acl=_intentions, nested=True)
@@ -76,9 +76,9 @@ def list_intentions(view: View, _: q.ListIntentions) -> list[ServiceIntentions]:
 def read_intention(view: View, question: q.ReadIntention) -> list[ServiceIntentions]:
     """The intention with this legacy ID, as an entry with that one source."""
     for entry in view.all(view.state.intentions):
-        kept = tuple(source for source in entry.sources if source.legacy_id == question.id)
-        if kept:
-            return [replace(entry, sources=kept)]
+        filtered = tuple(source for source in entry.sources if source.legacy_id == question.id)
+        if filtered:
+            return [replace(entry, sources=filtered)]
     return []
 
 
@@ -94,7 +94,7 @@ def _matching_intentions(
 @query(acl=_matching_intentions)
 def match_intentions(view: View, question: q.MatchIntentions) -> list[ServiceIntentions]:
     """The intentions that match a source or destination."""
-    view.at_least(view.state.intentions.index)
+    view.raise_index(view.state.intentions.index)
     ends = (
         (question.destination, question.namespace),
         (WILDCARD, question.namespace),

@@ -22,7 +22,7 @@ from lictor.registry.model.records import (
 )
 from lictor.registry.queries.acl_filter import HIDDEN, Caller, rows_where
 from lictor.registry.queries.declarations import query
-from lictor.registry.queries.prepared.selection import objections
+from lictor.registry.queries.prepared.selection import exclusion_reasons
 from lictor.registry.queries.prepared.templates import interpolated
 from lictor.registry.state import prepared_queries
 from lictor.registry.state.view import View
@@ -78,13 +78,17 @@ def _executed(caller: Caller, _: q.ExecuteQuery, match: QueryMatch | None) -> Qu
     token = match.query.token
     reader = Caller(caller.view, token, caller.settings) if token else caller
     reader.granted  # noqa: B018 - rejects an unknown token
-    kept = [place for place, found in enumerate(match.nodes) if may_read_instance(reader, found)]
-    if len(kept) < len(match.nodes):
+    readable = [
+        position for position, found in enumerate(match.nodes) if may_read_instance(reader, found)
+    ]
+    if len(readable) < len(match.nodes):
         caller.note_filtered()
     return QueryMatch(
         query=replace(match.query, token=""),
-        nodes=tuple(match.nodes[place] for place in kept),
-        distances=tuple(match.distances[place] for place in kept) if match.distances else (),
+        nodes=tuple(match.nodes[position] for position in readable),
+        distances=tuple(match.distances[position] for position in readable)
+        if match.distances
+        else (),
     )
 
 
@@ -98,7 +102,7 @@ def list_queries(view: View, _: q.ListQueries) -> list[PreparedQuery]:
 def read_query(view: View, question: q.ReadQuery) -> list[PreparedQuery]:
     """The prepared query with this ID, in a list of at most one."""
     query = view.get(view.state.queries, question.id)
-    view.at_least(view.state.queries.index)
+    view.raise_index(view.state.queries.index)
     return [] if query is None else [query]
 
 
@@ -115,7 +119,7 @@ def execute_query(view: View, question: q.ExecuteQuery) -> QueryMatch | None:
     query = explain_query(view, q.ExplainQuery(question.name))
     if query is None:
         return None
-    nodes = tuple(_wanted_instances(view, query.service, connect=question.connect))
+    nodes = tuple(_matching_instances(view, query.service, connect=question.connect))
     distances: tuple[float, ...] = ()
     if question.near:
         distance, own = distance_from(view, question.near), question.near.lower()
@@ -127,7 +131,7 @@ def execute_query(view: View, question: q.ExecuteQuery) -> QueryMatch | None:
 @query(acl=rows_where(may_read_instance))
 def find_instances(view: View, question: q.FindInstances) -> list[CheckServiceNode]:
     """The instances that an unnamed query selects."""
-    wanted = QueryService(
+    criteria = QueryService(
         service=question.service,
         failover=QueryFailover(nearest_n=0, datacenters=None),
         only_passing=question.only_passing,
@@ -139,14 +143,14 @@ def find_instances(view: View, question: q.FindInstances) -> list[CheckServiceNo
         connect=question.connect,
         filter=question.filter,
     )
-    return list(_wanted_instances(view, wanted))
+    return list(_matching_instances(view, criteria))
 
 
-def _wanted_instances(
-    view: View, wanted: QueryService, *, connect: bool = False
+def _matching_instances(
+    view: View, criteria: QueryService, *, connect: bool = False
 ) -> Iterator[CheckServiceNode]:
-    objection = objections(wanted)
-    question = q.ServiceHealth(wanted.service, connect=connect or wanted.connect)
+    objection = exclusion_reasons(criteria)
+    question = q.ServiceHealth(criteria.service, connect=connect or criteria.connect)
     for node, row in instances(view, question):
         checks = tuple(checks_on(view, node, row.service.id))
         found = CheckServiceNode(node=node, service=row.service, checks=checks)

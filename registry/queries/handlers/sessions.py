@@ -18,7 +18,7 @@ def read_session(view: View, question: q.ReadSession) -> list[Session]:
     """See :class:`~.questions.ReadSession`."""
     session = view.get(view.state.sessions, question.id)
     if session is None:
-        view.at_least(view.state.sessions.index)
+        view.raise_index(view.state.sessions.index)
         return []
     return [session]
 
@@ -26,7 +26,7 @@ def read_session(view: View, question: q.ReadSession) -> list[Session]:
 @query(acl=_readable, filter=SESSION_FIELDS)
 def node_sessions(view: View, question: q.NodeSessions) -> list[Session]:
     """See :class:`~.questions.NodeSessions`."""
-    view.at_least(view.state.sessions.index)
+    view.raise_index(view.state.sessions.index)
     found = view.by(view.state.sessions, "node", question.node.lower())
     return ordered(found, key=lambda session: session.id)
 

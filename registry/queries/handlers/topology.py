@@ -52,13 +52,13 @@ def _readable(caller: Caller, question: ReadTopology, value: Topology) -> Topolo
     caller.require("service", value.service, "read")  # the lookup ignores case
     seen = replace(
         value,
-        upstreams=_neighbours(caller, value.upstreams),
-        downstreams=_neighbours(caller, value.downstreams),
+        upstreams=_neighbors(caller, value.upstreams),
+        downstreams=_neighbors(caller, value.downstreams),
     )
     return replace(seen, filtered=seen != value)
 
 
-def _neighbours(caller: Caller, found: Iterable[Neighbour]) -> tuple[Neighbour, ...]:
+def _neighbors(caller: Caller, found: Iterable[Neighbour]) -> tuple[Neighbour, ...]:
     return tuple(
         replace(row, instances=seen)
         for row in found

@@ -27,7 +27,7 @@ AGENT: Final = "_agent"
 CALLER: Final = "_ip"
 
 
-class Elsewhere(msgspec.Struct, frozen=True):
+class QueryDatacenter(msgspec.Struct, frozen=True):
     """Query another datacenter. Send its result, or no instances if it is unreachable."""
 
     datacenter: str
@@ -38,7 +38,7 @@ class NameDatacenters(msgspec.Struct, frozen=True):
     """List the known datacenters. Send their names, nearest first; the local one is optional."""
 
 
-Step: TypeAlias = q.Question | Elsewhere | NameDatacenters
+Step: TypeAlias = q.Question | QueryDatacenter | NameDatacenters
 
 
 class Caller(msgspec.Struct, frozen=True, kw_only=True):
@@ -92,9 +92,9 @@ def execute(
     match: QueryMatch | None = yield q.ExecuteQuery(name, connect=connect)
     if match is None:
         return None
-    wanted = match.query.service
+    criteria = match.query.service
     if match.nodes:
-        node = yield from _near_node(near or wanted.near, caller)
+        node = yield from _near_node(near or criteria.near, caller)
         if node:
             # the query may be deleted between the two reads
             match = (yield q.ExecuteQuery(name, connect=connect, near=node)) or match
@@ -107,15 +107,19 @@ def execute(
         )
     datacenter, failovers = caller.datacenter, 0
     nodes: Sequence[CheckServiceNode] = ()
-    if wanted.failover.nearest_n > 0 or wanted.failover.datacenters or wanted.failover.targets:
-        question = _sought(wanted, connect=connect)
+    if (
+        criteria.failover.nearest_n > 0
+        or criteria.failover.datacenters
+        or criteria.failover.targets
+    ):
+        question = _instances_question(criteria, connect=connect)
         known: list[str] = yield NameDatacenters()
-        for target in _targets(wanted.failover, known, caller.datacenter):
+        for target in _targets(criteria.failover, known, caller.datacenter):
             failovers += 1
             if target.peer:  # peering is not supported, so a peer is unreachable
                 continue
             datacenter = target.datacenter
-            nodes = yield Elsewhere(datacenter, question)
+            nodes = yield QueryDatacenter(datacenter, question)
             if nodes:
                 break
     return Execution(
@@ -123,7 +127,7 @@ def execute(
     )
 
 
-def places_to_look(failover: QueryFailover, known: Sequence[str], own: str) -> list[str]:
+def failover_datacenters(failover: QueryFailover, known: Sequence[str], own: str) -> list[str]:
     """The failover datacenters in order, deduplicated; ``known`` is nearest first."""
     others = [each for each in known if each != own]
     named = [each for each in failover.datacenters or () if each in others]
@@ -133,7 +137,7 @@ def places_to_look(failover: QueryFailover, known: Sequence[str], own: str) -> l
 def _targets(failover: QueryFailover, known: Sequence[str], own: str) -> list[QueryTarget]:
     """The failover targets, including peers, from either form of configuration."""
     if not failover.targets:
-        return [QueryTarget(datacenter=each) for each in places_to_look(failover, known, own)]
+        return [QueryTarget(datacenter=each) for each in failover_datacenters(failover, known, own)]
     others = set(known) - {own}
     return [
         each for each in dict.fromkeys(failover.targets) if each.peer or each.datacenter in others
@@ -150,14 +154,14 @@ def _near_node(near: str, caller: Caller) -> Generator[Step, Any, str]:
     return owner.node if owner is not None and not owner.service else ""
 
 
-def _sought(wanted: QueryService, *, connect: bool) -> q.FindInstances:
+def _instances_question(criteria: QueryService, *, connect: bool) -> q.FindInstances:
     return q.FindInstances(
-        service=wanted.service,
-        connect=connect or wanted.connect,
-        only_passing=wanted.only_passing,
-        ignore_check_ids=wanted.ignore_check_ids or (),
-        tags=wanted.tags or (),
-        node_meta=tuple(sorted((wanted.node_meta or {}).items())),
-        service_meta=tuple(sorted((wanted.service_meta or {}).items())),
-        filter=wanted.filter,
+        service=criteria.service,
+        connect=connect or criteria.connect,
+        only_passing=criteria.only_passing,
+        ignore_check_ids=criteria.ignore_check_ids or (),
+        tags=criteria.tags or (),
+        node_meta=tuple(sorted((criteria.node_meta or {}).items())),
+        service_meta=tuple(sorted((criteria.service_meta or {}).items())),
+        filter=criteria.filter,
     )

@@ -137,8 +137,8 @@ class _Reader:
         if number := found["number"]:
             return _constant(float(number) if "." in number else _wrapped(int(number[:30])))
         if name := found["name"]:
-            place = f"1:{found.start() + 1}"
-            return self._call(name, place) if self._peek() == "(" else _variable(name, place)
+            position = f"1:{found.start() + 1}"
+            return self._call(name, position) if self._peek() == "(" else _variable(name, position)
         sign = found["sign"]
         if sign == "-":
             term = self._term()
@@ -155,7 +155,7 @@ class _Reader:
             return value
         raise BadSyntax("syntax error")
 
-    def _call(self, name: str, place: str) -> _Value:
+    def _call(self, name: str, position: str) -> _Value:
         self._expect("(")
         arguments: list[_Value] = []
         while self._peek() != ")":
@@ -167,9 +167,11 @@ class _Reader:
         def value(scope: Scope) -> str:
             function = scope.get(name)
             if not callable(function):
-                raise BadEvaluation(f"{place}: unknown function called: {name}")
+                raise BadEvaluation(f"{position}: unknown function called: {name}")
             if len(arguments) != 1:
-                raise BadEvaluation(f"{place}: {name}: expected 1 arguments, got {len(arguments)}")
+                raise BadEvaluation(
+                    f"{position}: {name}: expected 1 arguments, got {len(arguments)}"
+                )
             return function(_whole(arguments[0](scope)))
 
         return value
@@ -196,11 +198,11 @@ def _constant(value: Any) -> _Value:
     return lambda _: value
 
 
-def _variable(name: str, place: str) -> _Value:
+def _variable(name: str, position: str) -> _Value:
     def value(scope: Scope) -> str:
         found = scope.get(name)
         if not isinstance(found, str):
-            raise BadEvaluation(f"{place}: unknown variable accessed: {name}")
+            raise BadEvaluation(f"{position}: unknown variable accessed: {name}")
         return found
 
     return value
@@ -237,7 +239,7 @@ def problem(query: PreparedQuery) -> str:
         return ""
     if query.template.type != PREFIX_MATCH:
         return f"Bad Template.Type '{query.template.type}'"
-    if input_limits.unicode_classes(query.template.regexp) > input_limits.UNICODE_CLASSES.most:
+    if input_limits.unicode_classes(query.template.regexp) > input_limits.UNICODE_CLASSES.maximum:
         return f"Bad Regexp: {input_limits.UNICODE_CLASSES.exceeded()}"
     try:
         _interpolated(query, query.name)

@@ -16,10 +16,10 @@ from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import AnyCommand, ApplyOperations
 from lictor.registry.model.operator import (
     BootstrapToken,
-    ChangeRings,
+    ChangeKeyrings,
+    ListKeyrings,
     ListPeers,
     ListProxies,
-    ListRings,
     ReadTraffic,
     ReportAudit,
 )
@@ -51,9 +51,9 @@ from .permissions import CALLS, authorized_command, proven_audit
 def needs_leader(call: AuthenticatableCall) -> bool:
     """Whether only the leader can execute ``call``."""
     if isinstance(call, Operate):
-        order = call.order
-        return not isinstance(order, ListRings | ChangeRings | ListPeers) or (
-            isinstance(order, ListPeers) and not order.stale
+        request = call.order
+        return not isinstance(request, ListKeyrings | ChangeKeyrings | ListPeers) or (
+            isinstance(request, ListPeers) and not request.stale
         )
     if isinstance(call, OpenSnapshot):
         return not call.stale
@@ -148,8 +148,10 @@ class ACLEnforcer:
         try:
             CALLS[type(call)](check, call)
         except PermissionDenied:
-            order = call.order if isinstance(call, Operate) and not secret else None
-            if isinstance(order, ReportAudit) and (proven := proven_audit(answers.state, order)):
+            request = call.order if isinstance(call, Operate) and not secret else None
+            if isinstance(request, ReportAudit) and (
+                proven := proven_audit(answers.state, request)
+            ):
                 return Authorized(Operate(proven), accessor=None)
             raise
         if isinstance(call, Operate) and isinstance(call.order, ListProxies | ReadTraffic):

@@ -27,10 +27,10 @@ from lictor.registry.model.commands import (
 from lictor.registry.model.operator import (
     AuditedRequest,
     BootstrapToken,
-    ChangeRings,
+    ChangeKeyrings,
+    ListKeyrings,
     ListPeers,
     ListProxies,
-    ListRings,
     LogIn,
     LogOut,
     OperatorRequest,
@@ -107,20 +107,20 @@ def _report(acl: PermissionCheck, call: Report) -> None:
             acl.require("service", flow.source)
 
 
-def _report_proxy(acl: PermissionCheck, order: ReportProxy) -> None:
+def _report_proxy(acl: PermissionCheck, request: ReportProxy) -> None:
     """Require write on every service that the proxy speaks for; a gateway has several."""
-    for service in {order.report.service, *(edge.reporter for edge in order.report.edges)}:
+    for service in {request.report.service, *(edge.reporter for edge in request.report.edges)}:
         acl.require("service", service)
 
 
-def _report_audit(acl: PermissionCheck, order: ReportAudit) -> None:
+def _report_audit(acl: PermissionCheck, request: ReportAudit) -> None:
     """Require write on the node of each agent that the report speaks for."""
     require_any(acl.authorizer, "write", "node")
-    for node in {each.node for each in order.requests} - {""}:
+    for node in {each.node for each in request.requests} - {""}:
         acl.require_node(node)
 
 
-def proven_audit(state: State, order: ReportAudit) -> ReportAudit | None:
+def proven_audit(state: State, request: ReportAudit) -> ReportAudit | None:
     """The requests of an anonymous report that carry a token's secret; ``None`` without any.
 
     Older agents, and those without an agent token, report anonymously. A secret shows that the
@@ -131,8 +131,8 @@ def proven_audit(state: State, order: ReportAudit) -> ReportAudit | None:
         tokens = state.tokens.by("secret", secret_digest(request.secret))
         return any(token.accessor_id != ANONYMOUS_ID for token in tokens)
 
-    proven = tuple(filter(is_proven, order.requests))
-    left_out = max(0, order.left_out) + len(order.requests) - len(proven)
+    proven = tuple(filter(is_proven, request.requests))
+    left_out = max(0, request.left_out) + len(request.requests) - len(proven)
     return ReportAudit(proven, left_out) if proven else None
 
 
@@ -162,14 +162,14 @@ def visible_results(authorizer: Authorizer, result: object) -> object:
     return replace(result, results=visible_records(authorizer, result.results))
 
 
-ORDERS: Final[dict[type[OperatorRequest], Requirement]] = {
+OPERATOR_REQUESTS: Final[dict[type[OperatorRequest], Requirement]] = {
     ListPeers: requires("operator", access="read"),
     ReadHealth: requires("operator", access="read"),
     ReadState: requires("operator", access="read"),
     RemovePeer: requires("operator"),
     TransferLeader: requires("operator"),
-    ListRings: requires("keyring", access="read"),
-    ChangeRings: requires("keyring"),
+    ListKeyrings: requires("keyring", access="read"),
+    ChangeKeyrings: requires("keyring"),
     ReadServers: requires("operator", access="read"),
     ReportProxy: _report_proxy,
     ListProxies: _filtered,
@@ -185,7 +185,7 @@ ORDERS: Final[dict[type[OperatorRequest], Requirement]] = {
 CALLS: Final[dict[type[msgspec.Struct], Requirement]] = {
     Write: lambda acl, call: COMMANDS[type(call.command)].acl(acl, call.command),
     Renew: lambda acl, call: require_session(acl, call.session),
-    Operate: lambda acl, call: ORDERS[type(call.order)](acl, call.order),
+    Operate: lambda acl, call: OPERATOR_REQUESTS[type(call.order)](acl, call.order),
     UpdateCoordinate: lambda acl, call: acl.require_node(call.place.node),
     Report: _report,
     FireEvent: requires("event", lambda call: call.name.removeprefix(EVENT_PREFIX)),

@@ -185,11 +185,11 @@ class ACLReplicator:
     def must_forward(self, call: AuthenticatableCall) -> bool:
         """Whether ``call`` changes global ACL data, and so must run in the primary."""
         if isinstance(call, Operate):
-            order = call.order
-            if isinstance(order, LogOut):
-                digest = secret_digest(order.secret)
+            request = call.order
+            if isinstance(request, LogOut):
+                digest = secret_digest(request.secret)
                 return any(not one.local for one in self._tokens.by("secret", digest))
-            return isinstance(order, BootstrapToken)
+            return isinstance(request, BootstrapToken)
         if not isinstance(call, Write):
             return False
         command = call.command

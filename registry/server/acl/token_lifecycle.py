@@ -29,7 +29,7 @@ from lictor.registry.model.commands import (
     Origin,
     SetToken,
 )
-from lictor.registry.model.operator import BootstrapToken, LogIn, LogOut, TokenOrder
+from lictor.registry.model.operator import BootstrapToken, LogIn, LogOut, TokenRequest
 from lictor.registry.model.questions import ReadOwnToken, ReadToken
 from lictor.registry.queries.answer_cache import encode_json
 from lictor.registry.server.leader.routine import LeaderRoutine
@@ -93,17 +93,17 @@ class TokenLifecycle:
         self._is_primary = is_primary
         self._primary_datacenter = primary_datacenter or datacenter
         self._validator: LoginValidator | None = None
-        self._founding = InitializeACL(
+        self._initialize_command = InitializeACL(
             self._first(management, "Master Token") if management else None
         )
-        self._is_founded = False
+        self._is_initialized = False
         self._changed = asyncio.Event()
         self._routine = LeaderRoutine("tokens")
         machine.listen(self._follow)
 
     def lead(self) -> None:
         """Start the routine."""
-        self._is_founded = False
+        self._is_initialized = False
         self._routine.begin(self._run)
 
     def step_down(self) -> Coroutine[Any, Any, None]:
@@ -112,7 +112,7 @@ class TokenLifecycle:
 
     def _follow(self, topics: set[Topic]) -> None:
         if not topics:  # a snapshot was restored
-            self._is_founded = False
+            self._is_initialized = False
         if self._routine.is_running and (not topics or ("acl-tokens",) in topics):
             self._changed.set()
 
@@ -128,17 +128,17 @@ class TokenLifecycle:
 
     async def _run_once(self) -> float:
         """Write the built-in records and expire tokens; return the seconds until the next round."""
-        if not self._is_founded:
-            await self._submit(self._founding, SERVER)
+        if not self._is_initialized:
+            await self._submit(self._initialize_command, SERVER)
             if READ_ONLY.id not in self._machine.state.policies.rows:
                 # a copy, because every release applies that command in the same way
                 await self._submit(CopyPolicies(written=(READ_ONLY,)), SERVER)
-            self._is_founded = True
-        if self._next_end() <= 0:
+            self._is_initialized = True
+        if self._until_next_expiry() <= 0:
             log.info("tokens expired", count=await self._submit(ExpireTokens(), SERVER))
-        return min(MAX_SLEEP, max(0.0, self._next_end()))
+        return min(MAX_SLEEP, max(0.0, self._until_next_expiry()))
 
-    def _next_end(self) -> float:
+    def _until_next_expiry(self) -> float:
         """Seconds until the next token expires; infinite if none does."""
         tokens = self._machine.state.tokens.by("expiring", ONLY)
         end = min((token.expires_at for token in tokens), default=inf)
@@ -146,20 +146,20 @@ class TokenLifecycle:
 
     # -- requests ----------------------------------------------------------------------------------
 
-    async def execute(self, order: TokenOrder) -> object:
+    async def execute(self, request: TokenRequest) -> object:
         """Execute a bootstrap, login or logout request; the result type is in ``operator.RESULTS``.
 
         Raises:
             NotLeader: only the leader can.
             RegistryError: it failed; the text is Consul's.
         """
-        if isinstance(order, BootstrapToken):
-            return await self._make_first(order.secret or secret_uuid(), order.origin)
-        if isinstance(order, LogIn):
-            return await self._log_in(order)
-        return await self._log_out(order)
+        if isinstance(request, BootstrapToken):
+            return await self._bootstrap(request.secret or secret_uuid(), request.origin)
+        if isinstance(request, LogIn):
+            return await self._log_in(request)
+        return await self._log_out(request)
 
-    async def _make_first(self, secret: str, origin: Origin) -> ACLToken:
+    async def _bootstrap(self, secret: str, origin: Origin) -> ACLToken:
         if self._primary_datacenter != self._datacenter:
             raise PermissionDenied(
                 "Permission denied: ACL bootstrap is only allowed in the primary datacenter "
@@ -188,8 +188,8 @@ class TokenLifecycle:
             )
             return 0
 
-    async def _log_in(self, order: LogIn) -> ACLToken:
-        state, key = self._machine.state, order.method.lower()
+    async def _log_in(self, request: LogIn) -> ACLToken:
+        state, key = self._machine.state, request.method.lower()
         method = state.auth_methods.rows.get(key)
         if method is None:
             raise NoToken("ACL not found")
@@ -198,7 +198,7 @@ class TokenLifecycle:
             from lictor.registry.acl.auth.validator import LoginValidator
 
             self._validator = LoginValidator(self._clock, self._web)
-        proven = await self._validator.prove(method, order.proof)
+        proven = await self._validator.prove(method, request.proof)
         given = bound(
             state.binding_rules.by("method", key),
             proven,
@@ -209,7 +209,7 @@ class TokenLifecycle:
         policies = tuple(one for one in given.policies if any(state.policies.by("name", one.name)))
         if not (given.services or given.nodes or given.templated or roles or policies):
             raise PermissionDenied("Permission denied")
-        meta = f": {encode_json(order.meta).decode()}" if order.meta else ""
+        meta = f": {encode_json(request.meta).decode()}" if request.meta else ""
         token = ACLToken(
             accessor_id=uuid4(self._runtime.rng),
             secret_id=secret_uuid(),
@@ -227,15 +227,15 @@ class TokenLifecycle:
         )
         ttl = method.max_token_ttl
         command = SetToken(token, ttl=ttl, long_lived=ttl > MAX_TOKEN_TTL)
-        return self._written(await self._submit(command, _as_holder(order.origin, token)))
+        return self._written(await self._submit(command, _as_holder(request.origin, token)))
 
-    async def _log_out(self, order: LogOut) -> bool:
-        token = self._machine.answers.get(ReadOwnToken(order.secret)).value
+    async def _log_out(self, request: LogOut) -> bool:
+        token = self._machine.answers.get(ReadOwnToken(request.secret)).value
         if token is None:
             raise NoToken("ACL not found")
         if not token.auth_method:
             raise PermissionDenied("Permission denied")
-        await self._submit(DeleteToken(token.accessor_id), _as_holder(order.origin, token))
+        await self._submit(DeleteToken(token.accessor_id), _as_holder(request.origin, token))
         return True
 
     def _written(self, accessor: object) -> ACLToken:

@@ -210,8 +210,8 @@ class CAManager:
 
     # -- changing ---------------------------------------------------------------------------------
 
-    async def configure(self, wanted: CAConfiguration, origin: Origin = SERVER) -> None:
-        """Apply the configuration ``wanted``; rotate the root if its key or certificate differs.
+    async def configure(self, desired: CAConfiguration, origin: Origin = SERVER) -> None:
+        """Apply the ``desired`` configuration; rotate the root if its key or certificate differs.
 
         The old root cross-signs the new one for a week, so that old and new leaves trust each
         other.
@@ -224,24 +224,29 @@ class CAManager:
             current = self._machine.state.ca_config.rows.get(ONLY)
             if current is None:
                 raise Refused(NOT_READY)
-            if wanted.state and wanted.state != current.state:
+            if desired.state and desired.state != current.state:
                 raise InvalidRequest(
                     "Bad request: Provider State is read-only. It must be omitted"
                     " or identical to the current value"
                 )
-            wanted = msgspec.structs.replace(wanted, state=state_for_tests(wanted) or current.state)
-            given = checked(wanted.provider, wanted.config)
-            expected, is_switch = current.modify_index, wanted.provider != current.provider
+            desired = msgspec.structs.replace(
+                desired, state=state_for_tests(desired) or current.state
+            )
+            given = checked(desired.provider, desired.config)
+            expected, is_switch = current.modify_index, desired.provider != current.provider
             rekeys = root_identity(given) != root_identity(read(current.config))
-            if wanted.provider == VAULT:  # also if unchanged: Vault may have a new root
-                check_credential_files(wanted.config, self._config)
-                if is_switch or read_vault(wanted.config).token != read_vault(current.config).token:
-                    await self._vault_for(wanted).client.check_token()
-                command = await self._vault_change(wanted, expected, rekeys=rekeys)
+            if desired.provider == VAULT:  # also if unchanged: Vault may have a new root
+                check_credential_files(desired.config, self._config)
+                if (
+                    is_switch
+                    or read_vault(desired.config).token != read_vault(current.config).token
+                ):
+                    await self._vault_for(desired).client.check_token()
+                command = await self._vault_change(desired, expected, rekeys=rekeys)
             elif is_switch or rekeys:
-                command = await self._rotation(wanted, given, expected)
-            elif wanted.config != current.config:
-                command = SetAuthority(wanted, expected)
+                command = await self._rotation(desired, given, expected)
+            elif desired.config != current.config:
+                command = SetAuthority(desired, expected)
             else:
                 return
             before = self._active()
@@ -249,35 +254,35 @@ class CAManager:
                 raise Refused("CA configuration was changed meanwhile; try again")
             self._recheck.set()
             if command.root is not None and (before is None or before[0].id != command.root.id):
-                log.info("root rotated", root=command.root.id, provider=wanted.provider)
+                log.info("root rotated", root=command.root.id, provider=desired.provider)
 
     async def _rotation(
-        self, wanted: CAConfiguration, given: ProviderConfig, expected: int
+        self, desired: CAConfiguration, given: ProviderConfig, expected: int
     ) -> SetAuthority:
         """The command that installs a new root of our own, cross-signed by the old one."""
         cluster_id = self._machine.state.ca_trust.rows[ONLY].cluster_id
         root = await self._new_root(cluster_id, given)
         active = self._active()
         if active is not None and active[0].id == root.id and not active[1].provider:
-            return SetAuthority(wanted, expected)
-        cross_signed = await self._cross_signed(root, wanted, cluster_id)
+            return SetAuthority(desired, expected)
+        cross_signed = await self._cross_signed(root, desired, cluster_id)
         return SetAuthority(
-            wanted, expected, *records_of(root, cluster_id, cross_signed=cross_signed)
+            desired, expected, *records_of(root, cluster_id, cross_signed=cross_signed)
         )
 
     async def _vault_change(
-        self, wanted: CAConfiguration, expected: int, *, rekeys: bool = False
+        self, desired: CAConfiguration, expected: int, *, rekeys: bool = False
     ) -> SetAuthority:
-        """Set up Vault for ``wanted``; return the command that makes its root the active one."""
-        if ignored := unknown_keys(wanted.config):
+        """Set up Vault for ``desired``; return the command that makes its root the active one."""
+        if ignored := unknown_keys(desired.config):
             log.warning("settings have no effect with vault", keys=",".join(ignored))
         cluster_id = self._machine.state.ca_trust.rows[ONLY].cluster_id
-        vault = self._vault_for(wanted)
+        vault = self._vault_for(desired)
         root = rules.Root(await vault.ensure_root(cluster_id, self._label()), "")
         now = self._now()
         check_root(root.certificate, now=now)
         # first, because a new intermediate replaces the one that may be signing now
-        cross_signed = await self._cross_signed(root, wanted, cluster_id)
+        cross_signed = await self._cross_signed(root, desired, cluster_id)
         await vault.prepare_intermediate()
         intermediate = await vault.intermediate()
         if rekeys or now >= renewal_time(intermediate, root.certificate, now=now):
@@ -285,10 +290,10 @@ class CAManager:
                 cluster_id, self._label(), root=root.certificate, current=intermediate, now=now
             )
         records = records_of(root, cluster_id, cross_signed=cross_signed, intermediate=intermediate)
-        return SetAuthority(wanted, expected, *records)
+        return SetAuthority(desired, expected, *records)
 
     async def _cross_signed(
-        self, new: rules.Root, wanted: CAConfiguration, cluster_id: str
+        self, new: rules.Root, desired: CAConfiguration, cluster_id: str
     ) -> tuple[str, ...]:
         """``new`` signed by the active root, if there is one and that can or must be done."""
         active = self._active()
@@ -311,7 +316,7 @@ class CAManager:
                 ),
             )
         except (certificates.Unusable, VaultError) as error:
-            if not wanted.force_without_cross_signing:
+            if not desired.force_without_cross_signing:
                 cause = f" {error}" if isinstance(error, VaultError) else ""
                 raise Refused(NO_CROSS_SIGNING + cause) from error
             log.warning("root not cross-signed", error=str(error))
@@ -366,8 +371,8 @@ class CAManager:
         if self._machine.state.ca_config.rows.get(ONLY) is not None:
             return
         config = {**DEFAULTS, **self._config}
-        wanted_id = str(config.pop("ClusterID", "")).lower() or uuid4(self._runtime.rng)
-        wanted = CAConfiguration(
+        desired_id = str(config.pop("ClusterID", "")).lower() or uuid4(self._runtime.rng)
+        desired = CAConfiguration(
             provider=self._provider,
             config=config,
             state=None,
@@ -375,15 +380,15 @@ class CAManager:
             create_index=0,
             modify_index=0,
         )
-        given = checked(wanted.provider, config)
-        cluster_id, _, _ = await self._serial(wanted_id)
-        if wanted.provider == VAULT:
-            command = await self._vault_change(wanted, 0)
+        given = checked(desired.provider, config)
+        cluster_id, _, _ = await self._serial(desired_id)
+        if desired.provider == VAULT:
+            command = await self._vault_change(desired, 0)
         else:
             root = await self._new_root(cluster_id, given)
-            command = SetAuthority(wanted, 0, *records_of(root, cluster_id))
+            command = SetAuthority(desired, 0, *records_of(root, cluster_id))
         if await self._submit(command, SERVER) and command.root is not None:
-            log.info("ca root created", root=command.root.id, provider=wanted.provider)
+            log.info("ca root created", root=command.root.id, provider=desired.provider)
 
     async def _backdate_root(self) -> None:
         """Replace a generated root that is not valid yet: the clock was ahead when it was made."""
@@ -482,13 +487,13 @@ class CAManager:
         current = self._machine.state.ca_config.rows.get(ONLY)
         return self._vault_for(current) if current and current.provider == VAULT else None
 
-    def _vault_for(self, wanted: CAConfiguration) -> VaultCA:
-        found = next((vault for config, vault in self._vaults if config == wanted.config), None)
+    def _vault_for(self, desired: CAConfiguration) -> VaultCA:
+        found = next((vault for config, vault in self._vaults if config == desired.config), None)
         if found is None:
-            config = read_vault(wanted.config)
+            config = read_vault(desired.config)
             client = VaultClient(config, self._runtime, self._transport(config, self._runtime))
-            found = VaultCA(config, read(wanted.config), client)
-            self._vaults = [*self._vaults[-1:], (wanted.config, found)]
+            found = VaultCA(config, read(desired.config), client)
+            self._vaults = [*self._vaults[-1:], (desired.config, found)]
         return found
 
     def _given(self) -> ProviderConfig:

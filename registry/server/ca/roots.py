@@ -23,7 +23,7 @@ def records_of(
         id=root.id,
         name="Vault CA Primary Cert" if intermediate else "Consul CA Root Cert",
         serial_number=certificate.serial_number & (2**64 - 1),
-        signing_key_id=certificates.colons(certificates.subject_key_id(signing)),
+        signing_key_id=certificates.colon_hex(certificates.subject_key_id(signing)),
         external_trust_domain=cluster_id,
         not_before=instant(validity.not_before),
         not_after=instant(validity.not_after),

@@ -33,12 +33,12 @@ def checked(provider: str, config: Mapping[str, Any] | None) -> ProviderConfig:
     return given
 
 
-def check_credential_files(wanted: Mapping[str, Any] | None, own: Mapping[str, Any]) -> None:
+def check_credential_files(desired: Mapping[str, Any] | None, own: Mapping[str, Any]) -> None:
     """Refuse a login with files unless the server's ``own`` settings send them to that address.
 
     Otherwise a caller of the API could have any of the server's files sent anywhere.
     """
-    vault = read_vault(wanted)
+    vault = read_vault(desired)
     if vault.login is None or not vault.login.files:
         return
     try:
@@ -79,12 +79,12 @@ def root_identity(given: ProviderConfig) -> tuple[str, str, str, int]:
     return "", "", given.key_type, given.key_bits
 
 
-def state_for_tests(wanted: CAConfiguration) -> dict[str, str] | None:
+def state_for_tests(desired: CAConfiguration) -> dict[str, str] | None:
     """The provider state that the ``test_state`` setting gives.
 
     Source: observed on Consul 1.8, whose own client is tested with it.
     """
-    state_setting = (wanted.config or {}).get("test_state")
+    state_setting = (desired.config or {}).get("test_state")
     if not isinstance(state_setting, dict):
         return None
     return {name: value for name, value in state_setting.items() if isinstance(value, str)}

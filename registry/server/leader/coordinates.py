@@ -52,31 +52,31 @@ class CoordinateUpdates:
     def __len__(self) -> int:
         return len(self._pending)
 
-    def note(self, place: NodeCoordinate) -> None:
-        """Queue ``place`` until :meth:`take`.
+    def note(self, coordinate: NodeCoordinate) -> None:
+        """Queue ``coordinate`` until :meth:`take`.
 
         Raises:
             Refused: the coordinate is invalid or incompatible.
         """
-        if len(place.coord.vec) != DIMENSIONS:
+        if len(coordinate.coord.vec) != DIMENSIONS:
             raise Refused("incompatible coordinate")
-        if not place.coord.is_valid():
+        if not coordinate.coord.is_valid():
             raise Refused("invalid coordinate")
-        key = (place.node.lower(), place.segment)
+        key = (coordinate.node.lower(), coordinate.segment)
         capacity = self._limits.batch_size * self._limits.max_batches
         if key not in self._pending and len(self._pending) >= capacity:
             self.dropped += 1
             return
-        self._pending[key] = place
+        self._pending[key] = coordinate
 
     def take(self) -> list[UpdateCoordinates]:
         """Empty the queue into commands."""
-        places = list(self._pending.values())
+        coordinates = list(self._pending.values())
         self._pending.clear()
         size = self._limits.batch_size
         return [
-            UpdateCoordinates(tuple(places[start : start + size]))
-            for start in range(0, len(places), size)
+            UpdateCoordinates(tuple(coordinates[start : start + size]))
+            for start in range(0, len(coordinates), size)
         ]
 
 
@@ -92,30 +92,30 @@ class CoordinateBatcher:
         self._clock = clock
         self._submit = submit
         self._limits = limits
-        self._placements = CoordinateUpdates(limits)
+        self._updates = CoordinateUpdates(limits)
         self._pending_event = asyncio.Event()
         self._routine = LeaderRoutine("coordinates")
 
-    def note(self, place: NodeCoordinate) -> None:
+    def note(self, coordinate: NodeCoordinate) -> None:
         """See :meth:`CoordinateUpdates.note`."""
-        self._placements.note(place)
+        self._updates.note(coordinate)
         self._pending_event.set()
 
     def lead(self) -> None:
         """Start the routine."""
-        self._routine.begin(self._write_places)
+        self._routine.begin(self._write_coordinates)
 
     def step_down(self) -> Coroutine[Any, Any, None]:
         """Stop; see :meth:`LeaderRoutine.end`. Agents resend what was not written."""
-        self._placements.take()
+        self._updates.take()
         return self._routine.end()
 
-    async def _write_places(self) -> None:
+    async def _write_coordinates(self) -> None:
         while True:
             await self._clock.wait(self._pending_event, until=None)
             await self._clock.sleep(self._limits.period)
             self._pending_event.clear()
-            for command in self._placements.take():
+            for command in self._updates.take():
                 try:
                     await self._submit(command)
                 except RegistryError as error:

@@ -59,7 +59,7 @@ class HistoryRoutine:
         self._retention = retention
         self._acls_enabled = acls_enabled
         self._denials = TokenBucket(ALL_DENIALS, now=clock.now())
-        self._rations: LRUMap[tuple[str, str, bool], TokenBucket] = LRUMap(MAX_SENDERS)
+        self._sender_buckets: LRUMap[tuple[str, str, bool], TokenBucket] = LRUMap(MAX_SENDERS)
         self._left_out = 0
         self._wake = asyncio.Event()
         self._routine = LeaderRoutine("history")
@@ -111,8 +111,8 @@ class HistoryRoutine:
         else:  # agents may share a token, but a name that is made up gets no ration of its own
             key = (sender, node if node in self._machine.state.nodes.rows else "", request.denied)
             limit = DENIALS if request.denied else CHANGES
-        ration = self._rations.setdefault(key, TokenBucket(limit, now=now))
-        self._rations.move_to_end(key)
+        ration = self._sender_buckets.setdefault(key, TokenBucket(limit, now=now))
+        self._sender_buckets.move_to_end(key)
         return ration.take(now=now) and (not request.denied or self._denials.take(now=now))
 
     def _accessor(self, secret: str) -> str:

@@ -12,11 +12,11 @@ from lictor.registry.errors import NotFound, Refused, RegistryError
 from lictor.registry.model import history as history_model
 from lictor.registry.model.commands import AnyCommand
 from lictor.registry.model.operator import (
-    MeshOrder,
+    MeshRequest,
     ReadReplication,
     Replication,
     ReportAudit,
-    TokenOrder,
+    TokenRequest,
 )
 from lictor.registry.model.records import Session
 from lictor.registry.rpc.protocol import (
@@ -202,7 +202,7 @@ class LeaderLoop:
 
     async def operate(
         self,
-        order: TokenOrder | ReadReplication | MeshOrder | ReportAudit,
+        order: TokenRequest | ReadReplication | MeshRequest | ReportAudit,
         accessor: str | None = "",
     ) -> object:
         """Execute an authorized ACL, mesh or audit request; raises as :meth:`execute`.
@@ -213,7 +213,7 @@ class LeaderLoop:
             self.require_leadership()
             await self._history.report(order.requests, left_out=order.left_out, sender=accessor)
             return True
-        if isinstance(order, MeshOrder):
+        if isinstance(order, MeshRequest):
             self.require_leadership()
             return await self._proxies.execute(order, accessor or "")
         if isinstance(order, ReadReplication):

@@ -23,7 +23,7 @@ from lictor.registry.limits.shares import Owner, Shares
 from lictor.registry.limits.workers import Workers
 from lictor.registry.model.operator import (
     ListProxies,
-    MeshOrder,
+    MeshRequest,
     Proxies,
     ReadTraffic,
     ReportProxy,
@@ -71,7 +71,7 @@ class ProxyReports:
         """Free the reports."""
         self._clear()
 
-    async def execute(self, order: MeshOrder, accessor: str) -> object:
+    async def execute(self, request: MeshRequest, accessor: str) -> object:
         """Execute an authorized request of the token ``accessor``.
 
         Raises:
@@ -79,14 +79,14 @@ class ProxyReports:
             Overloaded: there are too many proxies, and the service has its share.
         """
         self._expire()
-        match order:
+        match request:
             case ReportProxy():
-                self._add(order.report, accessor)
+                self._add(request.report, accessor)
                 return True
             case ReadTraffic():
-                return await self._traffic(order)
+                return await self._traffic(request)
             case ListProxies():
-                is_new = order.index != self._proxies_index
+                is_new = request.index != self._proxies_index
                 found = (self._proxies[key][0] for key in sorted(self._proxies)) if is_new else ()
                 return Proxies(self._proxies_index, tuple(found))
 
@@ -131,7 +131,7 @@ class ProxyReports:
         for key in [key for key, (_, until) in self._proxies.items() if until <= now]:
             self._remove(key)
 
-    async def _traffic(self, order: ReadTraffic) -> Traffic:
+    async def _traffic(self, request: ReadTraffic) -> Traffic:
         async with self._summarizing:
             now = self._clock.now()
             if now >= self._next_summary:
@@ -140,9 +140,9 @@ class ProxyReports:
                 self._next_summary = self._clock.now() + REFRESH_INTERVAL
                 if edges != self._edges:
                     self._edges, self._edges_index = edges, self._next_index()
-        edges = self._edges if order.index != self._edges_index else ()
-        if order.service:
-            edges = tuple(e for e in edges if order.service in {e.source, e.destination})
+        edges = self._edges if request.index != self._edges_index else ()
+        if request.service:
+            edges = tuple(e for e in edges if request.service in {e.source, e.destination})
         return Traffic(self._edges_index, WINDOW, now < self._window.truncated_until, edges)
 
 

@@ -131,7 +131,7 @@ class CAImporter:
                     certificate = certificates.read_certificate(pem)
                     root = certificates.read_certificate(active.get("RootCert", ""))
                     is_under = certificate == root or certificates.is_signed_by(certificate, root)
-                    if is_under and certificates.belong_together(
+                    if is_under and certificates.key_matches(
                         certificate, certificates.read_key(key)
                     ):
                         yield pem, key
@@ -145,7 +145,7 @@ def _root_of(pem: str, stored: Fields, cluster_id: str) -> CARoot:
         id=certificates.fingerprint(certificate),
         name=stored["Name"],
         serial_number=certificate.serial_number & (2**64 - 1),
-        signing_key_id=certificates.colons(certificates.subject_key_id(certificate)),
+        signing_key_id=certificates.colon_hex(certificates.subject_key_id(certificate)),
         external_trust_domain=cluster_id,
         not_before=certificate.not_valid_before_utc.strftime(_TIME_FORMAT),
         not_after=certificate.not_valid_after_utc.strftime(_TIME_FORMAT),

@@ -26,7 +26,7 @@ from lictor.registry.state.store import State, Transaction
 
 from .fields import Fields, Raw, fit, incomplete, left_out, present, scope_problems, texts
 
-_BESIDE_THE_NODE: Final = frozenset({"Service", "Check", "Checks", "SkipNodeUpdate", "Token"})
+_NON_NODE_FIELDS: Final = frozenset({"Service", "Check", "Checks", "SkipNodeUpdate", "Token"})
 _DERIVED: Final = frozenset(
     {
         "CentrallyConfigured",
@@ -64,7 +64,7 @@ class CatalogImporter:
 
     def _node(self, entity: Fields) -> list[str]:
         entity["Meta"] = entity.pop("NodeMeta")
-        fitted = fit(entity, Node, ignored=_BESIDE_THE_NODE)
+        fitted = fit(entity, Node, ignored=_NON_NODE_FIELDS)
         if fitted.foreign:
             self._losses.append(Loss("node", entity["Node"], left_out(fitted.foreign)))
             return fitted.foreign
@@ -137,8 +137,8 @@ class CatalogImporter:
         meshed = map(str, state.services.entries("connect"))
         virtual_ips.follow(Transaction(state), {*meshed, *map(str, table.rows)})
         for row in self._addresses:
-            kept = table.rows.get(row.service)
-            if row.manual and (kept is None or kept.manual != row.manual):
+            retained = table.rows.get(row.service)
+            if row.manual and (retained is None or retained.manual != row.manual):
                 problem = (
                     f"{', '.join(row.manual)} must be assigned again when the service has a"
                     " virtual IP, for which it needs a transparent proxy"

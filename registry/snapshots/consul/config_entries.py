@@ -198,14 +198,14 @@ def _valid_settings(kind: str, fields: Fields) -> tuple[AnyConfigEntry | None, l
     """The entry with those of its settings that are valid, and the errors of the others."""
     with suppress(RegistryError):
         return read_entry(kind, fields), []
-    entry, kept, problems = None, {"Name": fields.get("Name")}, []
+    entry, retained, problems = None, {"Name": fields.get("Name")}, []
     for name, value in fields.items():
         try:
-            entry = read_entry(kind, {**kept, name: value})
+            entry = read_entry(kind, {**retained, name: value})
         except RegistryError as error:
             problems.append(f"{name} is removed: {one_line(error)}")
         else:
-            kept[name] = value
+            retained[name] = value
     return entry, problems
 
 

@@ -119,23 +119,23 @@ def _struct_in(hint: Any) -> type[Any] | None:
 def _struct(
     fields: Mapping[str, Any], struct: type[Any], path: str, into: Fitted, ignored: Collection[str]
 ) -> Fields:
-    known, kept = _fields_of(typing.cast("Hashable", struct)), {}
+    known, retained = _fields_of(typing.cast("Hashable", struct)), {}
     for name, value in fields.items():
         if name in ignored:
             continue
         field = known.get(name.lower())
         if not value:
             if field is not None:
-                kept[field.name] = value
+                retained[field.name] = value
         elif name == "EnterpriseMeta":
-            kept |= _struct(value, struct, path, into, ignored)
+            retained |= _struct(value, struct, path, into, ignored)
         elif problem := _feature_problem(name, value, path + name, struct):
             into.foreign.append(problem)
         elif field is not None:
-            kept[field.name] = _value(value, field, path + name, into, ignored)
+            retained[field.name] = _value(value, field, path + name, into, ignored)
         elif _is_set(name, value):
             into.unknown.append(f"{path}{name} is not a known field")
-    return kept
+    return retained
 
 
 def _value(value: Any, field: _Field, path: str, into: Fitted, ignored: Collection[str]) -> Any:
@@ -144,19 +144,19 @@ def _value(value: Any, field: _Field, path: str, into: Fitted, ignored: Collecti
         return value
     if isinstance(value, dict) and not field.is_map:
         return _struct(value, struct, f"{path}.", into, ignored)
-    kept = {}
+    retained = {}
     for key, item in value.items() if isinstance(value, dict) else enumerate(value):
-        place, before = f"{path}[{key}]", len(into.foreign)
+        item_path, before = f"{path}[{key}]", len(into.foreign)
         is_struct = isinstance(item, dict)
-        fitted = _struct(item, struct, f"{place}.", into, ignored) if is_struct else item
+        fitted = _struct(item, struct, f"{item_path}.", into, ignored) if is_struct else item
         if struct in _REMOVABLE and len(into.foreign) > before:
             name = item.get("Name") or item.get("DestinationName") or item.get("Service")
-            why = " and ".join(each.removeprefix(f"{place}.") for each in into.foreign[before:])
-            into.removed.append(f"{place}{f' ({name})' if name else ''} is removed, as {why}")
+            why = " and ".join(each.removeprefix(f"{item_path}.") for each in into.foreign[before:])
+            into.removed.append(f"{item_path}{f' ({name})' if name else ''} is removed, as {why}")
             del into.foreign[before:]
         else:
-            kept[key] = fitted
-    return kept if isinstance(value, dict) else list(kept.values())
+            retained[key] = fitted
+    return retained if isinstance(value, dict) else list(retained.values())
 
 
 @lru_cache(maxsize=1024)

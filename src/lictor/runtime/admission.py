@@ -104,7 +104,7 @@ class AdmissionControl:
         self,
         refusals: Rejections,
         *,
-        patience: float = HANDSHAKE_TIMEOUT,
+        handshake_timeout: float = HANDSHAKE_TIMEOUT,
         per_source: int = STREAMS_PER_SOURCE,
         ungreeted_limit: int = PENDING_LIMIT,
         held_limit: int = HELD_LIMIT,
@@ -112,7 +112,7 @@ class AdmissionControl:
         self.refusals = refusals
         self.per_source = per_source
         """Maximum streams per address; 0 means unlimited. May change at any time."""
-        self.patience = patience
+        self.handshake_timeout = handshake_timeout
         self.held_limit = held_limit
         self.held = 0
         """Bytes of unfinished frames."""
@@ -144,7 +144,7 @@ class AdmissionControl:
         self._by_source[source] += 1
         self._all[arrival] = None
         self.handshaking[arrival] = None
-        arrival.expect_handshake(self.patience)
+        arrival.expect_handshake(self.handshake_timeout)
         return arrival
 
     def largest(self) -> AdmittedConnection:

@@ -24,7 +24,7 @@ from .watchdog import (
     NEVER,
     POLL,
     VARIABLE,
-    Order,
+    Instruction,
     ProcessTree,
     now,
     status_of,
@@ -40,21 +40,21 @@ class _Watchdog:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._pipe: int | None = None
-        self._orders: dict[str, Order] = {}
+        self._instructions: dict[str, Instruction] = {}
 
-    def send(self, order: Order) -> None:
+    def send(self, instruction: Instruction) -> None:
         """Raises OSError when there is no watchdog and none can be started."""
         with self._lock:
-            if not self._write(order.line()):
+            if not self._write(instruction.line()):
                 self._start()
-                for each in (*self._orders.values(), order):
+                for each in (*self._instructions.values(), instruction):
                     self._write(each.line())
-            self._orders[order.token] = order
+            self._instructions[instruction.token] = instruction
 
-    def withdraw(self, token: str, *, last: Order | None = None) -> None:
+    def withdraw(self, token: str, *, last: Instruction | None = None) -> None:
         """Forget ``token``. The watchdog forgets it too, after it has carried out ``last``."""
         with self._lock:
-            if self._orders.pop(token, None):
+            if self._instructions.pop(token, None):
                 self._write(last.line() if last else f"{token}\n".encode())
 
     def _write(self, line: bytes) -> bool:
@@ -105,9 +105,13 @@ class Supervision:
         self, *, grace: float = GRACE, deadline: float = NEVER, sigterm: bool = True
     ) -> None:
         """``sigterm=False`` is for a child that notices our end by itself: it only gets SIGKILL."""
-        self._order = Order(os.urandom(8).hex(), grace, deadline, signalled=int(not sigterm))
-        self._tree = ProcessTree(self._order.token)
-        _WATCHDOG.send(self._order)  # before the child exists: the token finds it without a pid
+        self._instruction = Instruction(
+            os.urandom(8).hex(), grace, deadline, signalled=int(not sigterm)
+        )
+        self._tree = ProcessTree(self._instruction.token)
+        _WATCHDOG.send(
+            self._instruction
+        )  # before the child exists: the token finds it without a pid
 
     def __enter__(self) -> Self:
         return self
@@ -120,26 +124,26 @@ class Supervision:
 
     def environment(self, variables: Mapping[str, str]) -> dict[str, str]:
         """``variables`` with the token that marks the child and its descendants."""
-        tokens = filter(None, (os.environ.get(VARIABLE), self._order.token))
+        tokens = filter(None, (os.environ.get(VARIABLE), self._instruction.token))
         return {**variables, VARIABLE: ",".join(tokens)}
 
     def started(self, pid: int) -> None:
         """Record the child's ``pid``."""
         status = status_of(pid)
         self._tree.pid, self._tree.started = pid, status.started if status else 0
-        self._update(self._order._replace(pid=pid, started=self._tree.started))
+        self._update(self._instruction._replace(pid=pid, started=self._tree.started))
 
     def extend(self, deadline: float) -> None:
         """Move the deadline. The watchdog enforces it even while this process is stopped."""
-        if deadline != self._order.deadline:
-            self._update(self._order._replace(deadline=deadline))
+        if deadline != self._instruction.deadline:
+            self._update(self._instruction._replace(deadline=deadline))
 
     def terminate(self, number: int = signal.SIGTERM) -> float:
         """Ask the tree to end; return when SIGKILL is due, which the watchdog sends, too."""
-        deadline = min(self._order.deadline, now())
+        deadline = min(self._instruction.deadline, now())
         self._tree.send(number)
-        self._update(self._order._replace(deadline=deadline, signalled=1))
-        return deadline + self._order.grace
+        self._update(self._instruction._replace(deadline=deadline, signalled=1))
+        return deadline + self._instruction.grace
 
     def is_running(self) -> bool:
         """Whether any process of the tree is left. Reads all of ``/proc``."""
@@ -157,15 +161,17 @@ class Supervision:
 
     def release(self) -> None:
         """Stop supervising after the child has exited. A daemon that it started keeps running."""
-        _WATCHDOG.withdraw(self._order.token)
+        _WATCHDOG.withdraw(self._instruction.token)
 
     def abandon(self) -> None:
         """Have the watchdog end the tree now. Does not block."""
-        deadline = min(self._order.deadline, now())
-        _WATCHDOG.withdraw(self._order.token, last=self._order._replace(deadline=deadline))
+        deadline = min(self._instruction.deadline, now())
+        _WATCHDOG.withdraw(
+            self._instruction.token, last=self._instruction._replace(deadline=deadline)
+        )
 
-    def _update(self, order: Order) -> None:
-        self._order = order
+    def _update(self, instruction: Instruction) -> None:
+        self._instruction = instruction
         # the child runs already, and its owner must go on watching it: the next order tries again
         with suppress(OSError):
-            _WATCHDOG.send(order)
+            _WATCHDOG.send(instruction)

@@ -1,6 +1,6 @@
 """The watchdog process: ends a process's children when that process dies or misses a deadline.
 
-``supervision.py`` starts it and writes one :class:`Order` a line to its stdin. The end of
+``supervision.py`` starts it and writes one :class:`Instruction` a line to its stdin. The end of
 that pipe is how it learns that the owner is gone, by SIGKILL too. It runs by path, without
 ``site``, and so imports only the standard library.
 
@@ -24,7 +24,7 @@ VARIABLE: Final = "LICTOR_SUPERVISED"
 NEVER: Final = float("inf")
 POLL: Final = 0.05
 """Seconds between two polls of a tree that is ending."""
-LONGEST_WAIT: Final = 0.25
+MAX_WAIT: Final = 0.25
 """Maximum seconds of one wait: timeouts do not advance while the machine is suspended."""
 KILL_TIMEOUT: Final = 10.0
 """Seconds for which SIGKILL is repeated. What is left then belongs to another user, or hangs."""
@@ -126,7 +126,7 @@ def _send(target: int, number: int) -> bool:
     return True
 
 
-class Order(NamedTuple):
+class Instruction(NamedTuple):
     """The watchdog's instructions for one child. A line with only the token withdraws them."""
 
     token: str
@@ -147,20 +147,20 @@ class Order(NamedTuple):
 class _Child:
     """One child under the watchdog. Once it is ending, no order postpones that."""
 
-    def __init__(self, order: Order) -> None:
-        self.order = order
-        self._tree = ProcessTree(order.token)
+    def __init__(self, instruction: Instruction) -> None:
+        self.instruction = instruction
+        self._tree = ProcessTree(instruction.token)
         self._kill_at = NEVER
 
     def due(self, *, orphaned: bool) -> float:
-        return -NEVER if orphaned or self._kill_at < NEVER else self.order.deadline
+        return -NEVER if orphaned or self._kill_at < NEVER else self.instruction.deadline
 
     def end(self) -> bool:
         """Take the next step to end the tree; return whether it is over."""
-        order, tree, instant = self.order, self._tree, now()
-        tree.pid, tree.started = order.pid, order.started
-        ask = self._kill_at == NEVER and not order.signalled
-        self._kill_at = min(self._kill_at, min(instant, order.deadline) + order.grace)
+        instruction, tree, instant = self.instruction, self._tree, now()
+        tree.pid, tree.started = instruction.pid, instruction.started
+        ask = self._kill_at == NEVER and not instruction.signalled
+        self._kill_at = min(self._kill_at, min(instant, instruction.deadline) + instruction.grace)
         number = signal.SIGKILL if instant >= self._kill_at else signal.SIGTERM if ask else 0
         return not tree.send(number) or instant > self._kill_at + KILL_TIMEOUT
 
@@ -170,8 +170,8 @@ def _obey(line: bytes, children: dict[str, _Child]) -> None:
     if not fields:
         children.pop(token, None)
         return
-    order = Order(token, float(fields[0]), float(fields[1]), *map(int, fields[2:]))
-    children.setdefault(token, _Child(order)).order = order
+    instruction = Instruction(token, float(fields[0]), float(fields[1]), *map(int, fields[2:]))
+    children.setdefault(token, _Child(instruction)).instruction = instruction
 
 
 def watch(pipe: int) -> None:
@@ -180,11 +180,11 @@ def watch(pipe: int) -> None:
     unread, orphaned = b"", False
     while children or not orphaned:
         due = min((child.due(orphaned=orphaned) for child in children.values()), default=NEVER)
-        wait = None if due == NEVER else min(max(due - now(), POLL), LONGEST_WAIT)
+        wait = None if due == NEVER else min(max(due - now(), POLL), MAX_WAIT)
         while select.select([] if orphaned else [pipe], [], [], wait)[0]:
-            piece = os.read(pipe, 1 << 16)
-            *lines, unread = (unread + piece).split(b"\n")
-            orphaned, wait = not piece, 0.0
+            chunk = os.read(pipe, 1 << 16)
+            *lines, unread = (unread + chunk).split(b"\n")
+            orphaned, wait = not chunk, 0.0
             for line in lines:
                 _obey(line, children)
         for token, child in list(children.items()):

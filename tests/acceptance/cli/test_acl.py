@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.needs_consul]
 ID = "11111111-2222-3333-4444-5555555555"
 
 
-def test_acl_setup(play_guarded):
+def test_acl_setup_commands_match_consul(play_guarded):
     play_guarded("""
         acl bootstrap
         acl bootstrap -http-addr=127.0.0.1:1
@@ -37,7 +37,7 @@ def test_acl_setup(play_guarded):
     """)
 
 
-def test_acl_without_acls(play):
+def test_acl_commands_without_acls_match_consul(play):
     play("""
         acl bootstrap
         acl policy list

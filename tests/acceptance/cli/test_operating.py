@@ -159,7 +159,7 @@ def test_snapshot(play, tmp_path):
     """)
 
 
-def test_debug_refuses_what_makes_no_sense(play):
+def test_debug_rejects_invalid_arguments(play):
     play("""
         debug -duration=1s
         debug -interval=1s

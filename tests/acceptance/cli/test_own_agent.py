@@ -109,7 +109,7 @@ def own_address(tmp_path_factory):
 
 @pytest.mark.parametrize("lines", [CONFIG, INTENTIONS, AUTHORITY], ids=["config", "rules", "ca"])
 @pytest.mark.parametrize("tool", ["theirs", "ours"])
-def test_our_agent_serves_both_tools(
+def test_our_agent_serves_our_cli_and_consuls(
     lines, tool, address, own_address, tmp_path, monkeypatch, capfdbinary
 ):
     monkeypatch.chdir(tmp_path)

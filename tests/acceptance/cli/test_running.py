@@ -95,7 +95,9 @@ def both_ways(other):
         ),
     ],
 )
-def test_each_respects_the_others_locks(address, monkeypatch, second, first, then, complaint):
+def test_our_cli_and_consuls_respect_each_others_locks(
+    address, monkeypatch, second, first, then, complaint
+):
     monkeypatch.setenv("CONSUL_HTTP_ADDR", address)
     holder, contender = both_ways(second)
     held = subprocess.Popen(
@@ -137,7 +139,7 @@ def test_a_child_is_terminated_when_its_lock_is_lost(address, monkeypatch):
 
 # Consul's tool does so, too, but ends alone where the signal comes before it listens for any
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_watch_that_is_interrupted_passes_it_on(address, monkeypatch, number):
+def test_an_interrupted_watch_forwards_the_signal(address, monkeypatch, number):
     monkeypatch.setenv("CONSUL_HTTP_ADDR", address)
     script = "trap 'echo told; exit' INT TERM; echo running; while :; do sleep 0.1; done"
     watch = subprocess.Popen(
@@ -177,7 +179,7 @@ def test_a_watch_runs_its_child_after_each_change(address, monkeypatch):
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_lock_that_is_interrupted_ends_its_child_and_is_given_back(address, monkeypatch, number):
+def test_an_interrupted_lock_stops_its_child_and_is_released(address, monkeypatch, number):
     monkeypatch.setenv("CONSUL_HTTP_ADDR", address)
     script = "trap 'echo told; exit 1' TERM; echo held; sleep 60 & wait"
     held = subprocess.Popen(

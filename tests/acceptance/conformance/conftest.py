@@ -11,7 +11,7 @@ from .mesh import started
 
 BETWEEN_PROXIES = {
     "test_the_target_arrives_as_it_was_written",
-    "test_a_permission_on_paths_gets_one_reading",
+    "test_path_permissions_match_the_normalized_path",
     "test_trace_headers_pass_through",
     "test_trailers_pass_in_both_directions",
     "test_a_request_timeout_covers_the_whole_response",

@@ -170,15 +170,17 @@ def test_a_permissive_service_accepts_plaintext_until_it_is_strict_again(mesh):
     entry = {"Kind": "service-defaults", "Name": "api", "MutualTLSMode": "permissive"}
     refused = mesh.agent.request("PUT", "/v1/config", json.dumps(entry).encode())
     assert "AllowEnablingPermissiveMutualTLS" in refused.text
-    with mesh.load(), closing(mesh.connect(port)) as kept:
+    with mesh.load(), closing(mesh.connect(port)) as open_connection:
         mesh.write("mesh", "mesh", AllowEnablingPermissiveMutualTLS=True)
         mesh.write("service-defaults", Protocol="http", MutualTLSMode="permissive")
         mesh.until("plaintext passes", lambda: mesh.ask(port=port).status == 200)
-        seen = mesh.ask("/", {"X-Forwarded-Client-Cert": "URI=mine"}, connection=kept).seen
+        seen = mesh.ask(
+            "/", {"X-Forwarded-Client-Cert": "URI=mine"}, connection=open_connection
+        ).seen
         assert "x-forwarded-client-cert" not in seen.headers
         mesh.write("service-defaults", Protocol="http", MutualTLSMode="strict")
         mesh.until("plaintext fails", lambda: mesh.ask(port=port).status == 0)
-        assert mesh.ask(connection=kept).status in {0, 403}
+        assert mesh.ask(connection=open_connection).status in {0, 403}
 
 
 @pytest.fixture
@@ -286,8 +288,10 @@ def test_max_inbound_connections_holds_across_workers(mesh):
         ExitStack() as stack,
     ):
         for _ in range(2):
-            kept = stack.enter_context(closing(mesh.connect(port)))
-            wait_for("a connection", lambda one=kept: mesh.ask(connection=one).status == 200)
+            open_connection = stack.enter_context(closing(mesh.connect(port)))
+            wait_for(
+                "a connection", lambda one=open_connection: mesh.ask(connection=one).status == 200
+            )
         assert [mesh.ask(port=port).status for _ in range(6)] == [0] * 6
 
 
@@ -319,8 +323,8 @@ def test_traffic_and_denials_are_reported(mesh):
         assert "web" in {each["Service"] for each in mesh.agent.get("/v1/lictor/proxies")}
         if not mesh.caller is mesh.callee is BUILT_IN:
             # Envoy reports nothing as it stops, and was not waited for: some calls were refused
-            wanted = [("http", 1), ("tcp", 0)]
-            wait_for("the figures", lambda: [(one[0], one[2]) for one in edges()] == wanted)
+            expected = [("http", 1), ("tcp", 0)]
+            wait_for("the figures", lambda: [(one[0], one[2]) for one in edges()] == expected)
             assert all(0 < total <= sent[protocol] for protocol, total, _ in edges())
             return
     assert edges() == [("http", sent["http"], 1), ("tcp", sent["tcp"], 0)]  # stopping reports

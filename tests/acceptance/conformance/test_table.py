@@ -38,7 +38,7 @@ def test_the_target_arrives_as_it_was_written(mesh):
         assert mesh.ask(target).seen.target == target
 
 
-def test_a_permission_on_paths_gets_one_reading(mesh):
+def test_path_permissions_match_the_normalized_path(mesh):
     deny = {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}
     permit(mesh, deny, {"Action": "allow", "HTTP": {"PathPrefix": "/"}})
     mesh.until("it is denied", lambda: mesh.ask("/admin").status == 403)
@@ -96,14 +96,14 @@ def test_a_prefix_is_rewritten_for_every_kind_of_match(mesh):
         match({"PrefixRewrite": "/new"}, PathExact="/old"),
         match({"PrefixRewrite": "/lower/"}, PathPrefix="/Mixed/", CaseInsensitive=True),
     )
-    for sent, wanted in {
+    for sent, expected in {
         "/v1/users?x=1": "/users?x=1",
         "/v1/urn%3Aacme": "/urn%3Aacme",
         "/old?x=1": "/new?x=1",
         "/mIXED/Rest": "/lower/Rest",
         "/v2/users": "/v2/users",
     }.items():
-        assert mesh.ask(sent).seen.target == wanted
+        assert mesh.ask(sent).seen.target == expected
 
 
 def test_routes_and_splits_change_headers(mesh):

@@ -76,7 +76,7 @@ def test_a_request_carries_token_credentials_and_the_common_parameters(agent):
     assert agent.headers[request]["Host"] == agent.address
 
 
-def test_an_empty_flag_is_as_good_as_none():
+def test_an_empty_flag_counts_as_unset():
     settings = settings_from({"token": "", "http_addr": ""}, {"LICTOR_HTTP_TOKEN": "y"})
     assert (settings.token, settings.address) == ("y", "127.0.0.1:8500")
 
@@ -86,7 +86,7 @@ def test_an_address_may_be_a_port_alone(agent):
     assert client(":" + agent.address.partition(":")[2]).get("/v1/x").value() == 1
 
 
-def test_bytes_that_are_no_text_are_sent_as_they_came(agent):
+def test_non_utf8_bytes_are_sent_unchanged(agent):
     agent.answers["GET /v1/kv/%FF?a=%FE"] = 1
     assert client(agent.address).get("/v1/kv/\udcff", {"a": "\udcfe"}).value() == 1
 
@@ -175,7 +175,7 @@ def test_a_response_that_is_not_text_is_an_error(agent):
         client(agent.address).get("/v1/x").value()
 
 
-def test_an_answer_without_end_is_cut_short(agent, monkeypatch):
+def test_an_endless_response_is_cut_off(agent, monkeypatch):
     monkeypatch.setattr(client_module, "MAX_ANSWER_BYTES", 10)
     agent.answers["GET /v1/x"] = b"0123456789a"
     with pytest.raises(AgentError, match="longer than 10 bytes"):
@@ -245,7 +245,7 @@ def test_an_interrupt_inside_the_parser_stays_an_interrupt(serve, monkeypatch):
         client(serve(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n7")).get("/v1/x")
 
 
-def test_silence_is_a_timeout():
+def test_a_silent_agent_times_out():
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"
         with pytest.raises(Unreachable, match="i/o timeout"):
@@ -262,24 +262,24 @@ class TestTLS:
         address = serve(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n1", tls=context)
         return f"https://{address}", str(tmp_path / "ca.pem")
 
-    def test_a_trusted_name_is_believed(self, secure):
+    def test_tls_accepts_a_trusted_server_name(self, secure):
         address, ca_file = secure
-        asked = client(address, ca_file=ca_file, server_name="server.dc1.lictor")
-        assert asked.get("/v1/x").value() == 1
+        tls_client = client(address, ca_file=ca_file, server_name="server.dc1.lictor")
+        assert tls_client.get("/v1/x").value() == 1
 
-    def test_a_bundle_may_be_commented_in_any_alphabet(self, secure):
+    def test_a_ca_bundle_may_have_non_ascii_comments(self, secure):
         address, ca_file = secure
         plain = Path(ca_file).read_bytes()
         Path(ca_file).write_bytes("# Főtanúsítvány\n".encode() + plain)
-        asked = client(address, ca_file=ca_file, server_name="server.dc1.lictor")
-        assert asked.get("/v1/x").value() == 1
+        tls_client = client(address, ca_file=ca_file, server_name="server.dc1.lictor")
+        assert tls_client.get("/v1/x").value() == 1
 
-    def test_a_wrong_name_is_not(self, secure):
+    def test_tls_rejects_a_wrong_server_name(self, secure):
         address, ca_file = secure
         with pytest.raises(Unreachable, match="x509"):
             client(address, ca_file=ca_file, server_name="other").get("/v1/x")
 
-    def test_an_unknown_authority_is_not(self, secure):
+    def test_tls_rejects_an_unknown_ca(self, secure):
         with pytest.raises(Unreachable, match="x509: certificate signed by unknown authority"):
             client(secure[0], server_name="server.dc1.lictor").get("/v1/x")
 

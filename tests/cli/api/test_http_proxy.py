@@ -25,14 +25,14 @@ def _no_proxies(monkeypatch):
         monkeypatch.delenv(name.upper(), raising=False)
 
 
-def test_each_scheme_has_its_own():
+def test_each_scheme_has_its_own_proxy_variable():
     assert proxy_for("http", "a", 80, OURS) == HTTPProxy("proxy", 3128, "Basic bWU6c0BmZQ==")
     assert proxy_for("https", "a", 443, OURS) == HTTPProxy("proxy", 80)
     assert proxy_for("http", "a", 80, {"all_proxy": "proxy"}) is None
 
 
 @pytest.mark.parametrize("host", ["", "localhost", "127.0.0.1", "127.9.9.9", "::1"])
-def test_this_machine_is_reached_without(host):
+def test_loopback_addresses_bypass_the_proxy(host):
     assert proxy_for("http", host, 80, OURS) is None
 
 
@@ -104,16 +104,16 @@ def tunnel(monkeypatch):
     authority = trustme.CA()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("agent.invalid").configure_cert(context)
-    heard = []
+    received = []
 
     def serve(listener, answer):
         stream, _ = listener.accept()
         with stream:
-            heard.append(stream.recv(4096))
+            received.append(stream.recv(4096))
             stream.sendall(answer)
             if b" 200 " in answer:
                 with context.wrap_socket(stream, server_side=True) as secured:
-                    heard.append(secured.recv(4096))
+                    received.append(secured.recv(4096))
                     secured.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n1")
 
     threads = []
@@ -122,7 +122,7 @@ def tunnel(monkeypatch):
         thread = threading.Thread(target=serve, args=(listener, answer))
         thread.start()
         threads.append(thread)
-        return heard
+        return received
 
     with socket.create_server(("127.0.0.1", 0)) as listener, authority.cert_pem.tempfile() as ca:
         monkeypatch.setenv("https_proxy", f"127.0.0.1:{listener.getsockname()[1]}")
@@ -133,20 +133,20 @@ def tunnel(monkeypatch):
 
 
 def test_tls_goes_through_a_tunnel(tunnel):
-    heard = tunnel(b"HTTP/1.1 200 Connection established\r\n\r\n")
+    received = tunnel(b"HTTP/1.1 200 Connection established\r\n\r\n")
     settings = Settings(address="https://agent.invalid:8501", ca_file=tunnel.authority)
     assert Client(settings).get("/v1/x").value() == 1
-    assert heard[0] == b"CONNECT agent.invalid:8501 HTTP/1.1\r\nHost: agent.invalid:8501\r\n\r\n"
-    assert heard[1].startswith(b"GET /v1/x HTTP/1.1\r\n")
+    assert received[0] == b"CONNECT agent.invalid:8501 HTTP/1.1\r\nHost: agent.invalid:8501\r\n\r\n"
+    assert received[1].startswith(b"GET /v1/x HTTP/1.1\r\n")
 
 
 async def test_a_sidecar_goes_through_a_tunnel_as_well(tunnel):
-    heard = tunnel(b"HTTP/1.1 200 Connection established\r\n\r\n")
+    received = tunnel(b"HTTP/1.1 200 Connection established\r\n\r\n")
     client = Client(Settings(address="https://agent.invalid:8501", ca_file=tunnel.authority))
     with closing(HttpAgent(agent_address(client))) as sidecar:
         reply = await sidecar.request("GET", "/v1/x", {}, timeout=10)
     assert reply.decode(int) == 1
-    assert heard[0].startswith(b"CONNECT agent.invalid:8501 HTTP/1.1\r\n")
+    assert received[0].startswith(b"CONNECT agent.invalid:8501 HTTP/1.1\r\n")
 
 
 def test_a_tunnel_may_be_refused(tunnel):
@@ -155,7 +155,7 @@ def test_a_tunnel_may_be_refused(tunnel):
         Client(Settings(address="https://agent.invalid:8501")).get("/v1/x")
 
 
-def test_a_proxy_that_is_not_there_is_named(monkeypatch):
+def test_an_unreachable_proxy_is_named_in_the_error(monkeypatch):
     monkeypatch.setenv("http_proxy", "127.0.0.1:1")
     with pytest.raises(Unreachable, match=r"proxyconnect tcp: dial tcp 127\.0\.0\.1:1: connect: "):
         Client(Settings(address="agent.invalid:8500")).get("/v1/x")

@@ -93,7 +93,7 @@ def test_a_lock_delay_is_waited_out(agent, lock, monkeypatch):
     assert len([one for one in agent.requests if one.startswith("PUT")]) == 2
 
 
-def test_a_key_in_other_use_is_a_conflict(agent, lock, semaphore, never):
+def test_a_key_that_is_not_a_lock_is_a_conflict(agent, lock, semaphore, never):
     agent.answers["GET /v1/kv/p/.lock"] = [[lock_entry(None, flags=0)]]
     with pytest.raises(Conflict, match="Existing key does not match lock use"):
         lock.acquire(never)
@@ -110,7 +110,7 @@ def test_waiting_ends_when_it_is_cancelled(lock, semaphore, agent):
     assert not semaphore.acquire(cancelled)
 
 
-def test_a_loss_is_noticed(agent, lock, indexed, reply):
+def test_a_lost_lock_is_detected(agent, lock, indexed, reply):
     fault = reply(500, b"No cluster leader")
     held = indexed([lock_entry("me")])
     agent.answers["GET /v1/kv/p/.lock"] = [held, fault, fault, held, indexed([lock_entry("other")])]
@@ -120,7 +120,7 @@ def test_a_loss_is_noticed(agent, lock, indexed, reply):
 
 
 @pytest.mark.parametrize("status", [403, 500])
-def test_a_server_that_keeps_failing_is_a_loss(agent, lock, reply, status):
+def test_repeated_server_errors_lose_the_lock(agent, lock, reply, status):
     agent.answers["GET /v1/kv/p/.lock"] = reply(status, b"no")
     lock.wait_for_loss()
     assert len(agent.requests) == (1 if status == 403 else 3)
@@ -143,7 +143,7 @@ def test_an_agent_restart_does_not_lose_the_lock(agent, lock, indexed, monkeypat
     assert asked == [None, "5", None, "5"]
 
 
-def test_an_agent_that_does_not_come_back_is_a_loss(lock, monkeypatch):
+def test_a_long_agent_outage_loses_the_lock(lock, monkeypatch):
     monkeypatch.setattr(lock, "_agent", Client(Settings(address="127.0.0.1:1")))
     lock.wait_for_loss()
 
@@ -158,7 +158,7 @@ def test_a_lock_is_removed_unless_it_is_held_again(agent, lock):
     assert not lock.clean_up()
 
 
-def test_the_first_holder_makes_the_list(agent, semaphore, never):
+def test_the_first_semaphore_holder_creates_the_holder_list(agent, semaphore, never):
     agent.answers |= {"PUT /v1/kv/p/me": True, "PUT /v1/kv/p/.lock": True}
     assert semaphore.acquire(never)
     request = f"PUT /v1/kv/p/.lock?cas=0&flags={SEMAPHORE_FLAGS}"
@@ -201,7 +201,7 @@ def test_a_holder_never_reads_stale(agent):
     assert agent.requests == ["GET /v1/kv/p/.lock?consistent="]
 
 
-def test_another_limit_is_a_conflict(agent, semaphore, never):
+def test_a_different_semaphore_limit_is_a_conflict(agent, semaphore, never):
     agent.answers |= {"PUT /v1/kv/p/me": True, "GET /v1/kv/p": [holders("a", limit=3)]}
     with pytest.raises(Conflict, match=r"semaphore limit conflict \(lock: 3, local: 2\)"):
         semaphore.acquire(never)
@@ -277,7 +277,7 @@ class TestCommand:
             ("DELETE /v1/kv/p/.lock?cas=9", "cleanup"),
         ],
     )
-    def test_a_lock_that_cannot_be_given_back_is_a_failure(self, lictor, agent, reply, asked, step):
+    def test_a_failed_release_is_an_error(self, lictor, agent, reply, asked, step):
         """Its agent may be gone, and the child was terminated early."""
         agent.answers |= {"GET /v1/kv/p/.lock": [[lock_entry(None)]], asked: reply(500, b"bad")}
         outcome = lictor("lock", "-child-exit-code", "p", "exit 5")
@@ -305,7 +305,7 @@ class TestCommand:
         assert outcome.stderr == "Shutdown triggered or timeout during lock acquisition\n"
         assert agent.requests[-1] == "PUT /v1/session/destroy/me"
 
-    def test_a_session_that_is_refused(self, lictor, agent, reply):
+    def test_a_refused_session_is_reported(self, lictor, agent, reply):
         agent.answers["PUT /v1/session/create"] = reply(403, b"Permission denied")
         outcome = lictor("lock", "p", "echo no")
         assert (

@@ -25,7 +25,7 @@ def started(monkeypatch):
     return starts
 
 
-def test_flags_become_the_configuration_and_the_agents_code_ours(lictor, started):
+def test_flags_set_the_configuration_and_the_exit_code_is_the_agents(lictor, started):
     outcome = lictor(
         *(
             "agent",
@@ -75,10 +75,10 @@ def test_files_and_directories_are_read_in_the_order_given(lictor, started, tmp_
 
 
 def test_a_flag_has_the_support_level_of_its_setting_in_its_help(lictor):
-    fates = {row.path: row.key.fate for row in table(AgentConfig)}
+    support_levels = {row.path: row.key.support for row in table(AgentConfig)}
     prefixes = {"Refused": "refused", "No effect": "ignored"}
     for name, path, _, text in SETTINGS:
-        assert prefixes.get(text.partition(":")[0], "implemented") == fates[path], name
+        assert prefixes.get(text.partition(":")[0], "implemented") == support_levels[path], name
     assert '"segment" is not supported' in lictor("agent", "-dev", "-segment=a").stderr
 
 

@@ -31,7 +31,7 @@ def test_join_counts_the_reachable_members(lictor, agent, reply):
         (["force-leave", "-prune", "-wan", "n2"], "PUT /v1/agent/force-leave/n2?prune=1&wan=1", ""),
     ],
 )
-def test_orders(lictor, agent, words, request_line, expected):
+def test_commands_send_the_expected_request(lictor, agent, words, request_line, expected):
     agent.answers[request_line] = b""
     outcome = lictor(*words)
     assert (outcome.code, outcome.stdout, outcome.stderr) == (0, expected, "")
@@ -73,7 +73,7 @@ def test_keygen_makes_a_new_key_each_time(lictor):
     assert len(keys) == 3
 
 
-RINGS = [
+KEYRINGS = [
     {
         "WAN": True,
         "Datacenter": "dc1",
@@ -93,13 +93,13 @@ RINGS = [
 
 
 def test_keyring_lists_by_pool(lictor, agent):
-    agent.answers["GET /v1/operator/keyring"] = [RINGS]
+    agent.answers["GET /v1/operator/keyring"] = [KEYRINGS]
     assert lictor("keyring", "-list").stdout == (
         "==> Gathering installed encryption keys...\n"
         "\nWAN:\n  a [2/2]\n  b [1/2]\n\ndc1 (LAN) [s]:\n  a [3/3]\n"
     )
     assert "  b [" not in lictor("keyring", "-list-primary").stdout
-    assert json.loads(lictor("keyring", "-list", "-format=json").stdout) == RINGS
+    assert json.loads(lictor("keyring", "-list", "-format=json").stdout) == KEYRINGS
 
 
 @pytest.mark.parametrize(

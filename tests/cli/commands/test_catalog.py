@@ -36,7 +36,7 @@ def test_nodes_of_a_service_are_listed_once(lictor, agent):
     assert lictor("catalog", "nodes", "-service=web").stdout.count("n1") == 1
 
 
-def test_nodes_filters_travel(lictor, agent):
+def test_node_filters_are_sent_to_the_agent(lictor, agent):
     agent.answers["GET /v1/catalog/nodes"] = [[NODE]]
     lictor(
         "catalog", "nodes", "-node-meta=a=b", "-node-meta=c=d", "-near=_agent", "-filter=Node != x"
@@ -50,7 +50,7 @@ def test_nodes_filters_travel(lictor, agent):
     ("words", "answer", "expected"),
     [(["nodes"], [[]], "No nodes match"), (["services"], {}, "No services match")],
 )
-def test_nothing_found_is_a_hint_and_no_failure(lictor, agent, words, answer, expected):
+def test_an_empty_result_prints_a_hint_and_succeeds(lictor, agent, words, answer, expected):
     agent.answers[f"GET /v1/catalog/{words[0]}"] = answer
     outcome = lictor("catalog", *words)
     assert (outcome.code, outcome.stdout) == (0, "")
@@ -76,7 +76,7 @@ def test_services_of_a_node(lictor, agent):
     assert lictor("catalog", "services", "-node=n1").stderr.startswith("No services match")
 
 
-def test_json_is_the_answer(lictor, agent):
+def test_json_format_prints_the_response(lictor, agent):
     agent.answers |= {"GET /v1/catalog/nodes": [[NODE]], "GET /v1/catalog/datacenters": [["dc1"]]}
     assert lictor("catalog", "nodes", "-format=json").stdout == json.dumps([NODE], indent=4) + "\n"
     assert lictor("catalog", "datacenters", "-format=json").stdout == '[\n    "dc1"\n]\n'

@@ -42,7 +42,7 @@ def test_a_server_decode_failure_is_reported_as_a_decoding_error(lictor, agent, 
     )
 
 
-def test_a_lost_race_is_reported(lictor, agent, tmp_path):
+def test_a_cas_failure_is_reported(lictor, agent, tmp_path):
     (tmp_path / "x.json").write_text('{"Kind":"service-defaults","Name":"a"}')
     agent.answers |= {"PUT /v1/config": False, "DELETE /v1/config/k/a": [False, {}]}
     outcome = lictor("config", "write", "-cas", "-modify-index=3", str(tmp_path / "x.json"))

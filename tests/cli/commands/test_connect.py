@@ -9,7 +9,7 @@ GATEWAY = {
 }
 
 
-def test_the_authoritys_configuration_is_printed_with_tabs(lictor, agent):
+def test_get_config_prints_the_ca_configuration_with_tabs(lictor, agent):
     config = {"Provider": "consul", "Config": {"LeafCertTTL": "72h"}, "ModifyIndex": 3}
     agent.answers["GET /v1/connect/ca/configuration"] = config
     assert lictor("connect", "ca", "get-config").stdout == (
@@ -18,7 +18,7 @@ def test_the_authoritys_configuration_is_printed_with_tabs(lictor, agent):
     )
 
 
-def test_it_is_changed_from_a_file(lictor, agent, tmp_path):
+def test_set_config_reads_the_ca_configuration_from_a_file(lictor, agent, tmp_path):
     (tmp_path / "ca.json").write_text('{"Provider":"consul"}')
     agent.answers["PUT /v1/connect/ca/configuration"] = b""
     words = [f"-config-file={tmp_path}/ca.json", "-force-without-cross-signing"]
@@ -70,7 +70,7 @@ def test_expose_makes_a_gateways_entry_and_leaves_an_intention_alone(lictor, age
     }
 
 
-def test_expose_refuses_another_protocol_and_a_lost_race(lictor, agent):
+def test_expose_rejects_a_protocol_mismatch_and_a_cas_failure(lictor, agent):
     agent.answers |= {"GET /v1/config/ingress-gateway/g": GATEWAY, "PUT /v1/config?cas=7": False}
     words = ["connect", "expose", "-ingress-gateway=g", "-service=web"]
     outcome = lictor(*words, "-port=80")

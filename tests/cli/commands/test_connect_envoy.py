@@ -39,7 +39,7 @@ def agent_address(document):
     return group["lb_endpoints"][0]["endpoint"]["address"]
 
 
-def test_the_form_that_nomad_calls(lictor, config):
+def test_the_command_line_that_nomad_uses_is_accepted(lictor, config):
     document = printed(lictor, *NOMAD)
     assert (document["node"]["id"], document["node"]["cluster"]) == (PROXY, "web")
     assert agent_address(document)["pipe"]["path"] == "alloc/tmp/consul_grpc.sock"

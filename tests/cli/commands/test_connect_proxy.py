@@ -64,7 +64,7 @@ def test_the_environment_can_select_the_proxy(lictor, agent, plans, monkeypatch,
     assert plans[0].proxy == "p9"
 
 
-def test_a_proxys_id_wins_over_what_it_would_be_a_sidecar_for(lictor, agent, plans):
+def test_proxy_id_takes_precedence_over_sidecar_for(lictor, agent, plans):
     lictor("connect", "proxy", "-sidecar-for=a", "-proxy-id=b")
     assert plans[0].proxy == "b"
 
@@ -158,7 +158,7 @@ def test_invalid_input_is_refused_in_consuls_wording(lictor, agent, plans, words
         ),
     ],
 )
-def test_an_upstream_that_is_none_is_a_bad_flag(lictor, agent, plans, text, expected):
+def test_a_malformed_upstream_is_a_flag_error(lictor, agent, plans, text, expected):
     outcome = lictor("connect", "proxy", "-service=a", f"-upstream={text}")
     assert outcome.code == 1
     assert outcome.stderr.startswith(f'invalid value "{text}" for flag -upstream: {expected}\n')
@@ -185,7 +185,7 @@ def test_a_sidecar_ends_with_the_network_of_its_container(monkeypatch):
     ("agent", "networks"),
     [("client-1", [["lo"]]), ("127.0.0.1", [["lo", "eth0"], ["lo"]]), ("", [["eth0"], ["lo"]])],
 )
-def test_a_sidecar_without_need_of_a_network_goes_on(monkeypatch, agent, networks):
+def test_a_sidecar_that_needs_no_network_keeps_running(monkeypatch, agent, networks):
     def found():
         names = networks.pop(0) if len(networks) > 1 else networks[0]
         return list(enumerate(names))

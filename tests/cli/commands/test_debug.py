@@ -25,7 +25,7 @@ def answers(agent):
     return agent
 
 
-def test_an_archive_is_made_for_its_owner_alone(lictor, answers, tmp_path, pauses):
+def test_the_archive_is_readable_only_by_its_owner(lictor, answers, tmp_path, pauses):
     output = tmp_path / "dbg"
     words = [
         "-duration=10s",
@@ -82,7 +82,7 @@ def test_a_failed_request_is_reported(lictor, answers, tmp_path):
         (["-capture=zz"], "target not found: zz"),
     ],
 )
-def test_what_makes_no_sense_is_refused(lictor, answers, words, expected):
+def test_invalid_arguments_are_rejected(lictor, answers, words, expected):
     outcome = lictor("debug", *words)
     assert (outcome.code, outcome.stdout) == (1, "")
     assert outcome.stderr == f"==> Capture validation failed: {expected}\n"

@@ -15,6 +15,6 @@ import pytest
         ),
     ],
 )
-def test_what_makes_no_sense_is_refused(lictor, words, expected):
+def test_invalid_arguments_are_rejected(lictor, words, expected):
     outcome = lictor("demo", *words)
     assert (outcome.code, outcome.stderr.strip(), outcome.stdout) == (1, expected, "")

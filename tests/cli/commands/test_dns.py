@@ -65,7 +65,7 @@ web.service.consul. 5 IN A 10.0.0.1
     )
 
 
-def test_nothing_answered_is_a_failure_with_its_reason(lictor, agent):
+def test_an_empty_answer_fails_with_its_reason(lictor, agent):
     nothing = EXPLANATION | {
         "Rcode": "NXDOMAIN", "Reason": "no instance is left to answer with", "Answers": [],
         "Considered": [], "TTL": None, "Authority": ["consul. 0 IN SOA ns.consul. ..."],

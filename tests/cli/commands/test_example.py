@@ -28,7 +28,7 @@ def test_an_unresolvable_agent_is_reported():
 
 
 @pytest.mark.slow
-def test_it_registers_itself_answers_and_takes_itself_off(agent):
+def test_the_example_service_registers_serves_and_deregisters(agent):
     agent.answers = {
         "PUT /v1/agent/service/register": b"",
         "PUT /v1/agent/service/deregister/api-1": b"",
@@ -56,7 +56,7 @@ def test_it_registers_itself_answers_and_takes_itself_off(agent):
     )
 
 
-def test_an_upstream_takes_a_sidecar(lictor, agent):
+def test_an_upstream_requires_a_sidecar(lictor, agent):
     output = lictor("example", "-upstream=api:9191")
     assert output.code == 1
     assert "-upstream must be name:port and requires -sidecar-port" in output.stderr

@@ -54,7 +54,7 @@ def test_a_duplicate_is_refused_unless_it_is_to_be_replaced(lictor, agent):
 
 
 @pytest.mark.parametrize("flags", [[], ["-replace"]])
-def test_an_intention_that_is_only_spelt_otherwise_is_not_written_over(lictor, agent, flags):
+def test_an_intention_with_another_spelling_is_not_overwritten(lictor, agent, flags):
     agent.answers |= {
         "GET /v1/connect/intentions": [[WEB_DB]],
         "PUT /v1/connect/intentions/exact": True,
@@ -65,7 +65,7 @@ def test_an_intention_that_is_only_spelt_otherwise_is_not_written_over(lictor, a
     assert agent.requests == ["GET /v1/connect/intentions"]
 
 
-def test_a_server_that_knows_only_ids_is_served_too(lictor, agent, reply):
+def test_a_server_with_only_the_id_api_is_supported(lictor, agent, reply):
     refusal = reply(
         400, b"Bad request: failed intention lookup: index error: UUID must be 36 characters"
     )
@@ -143,7 +143,7 @@ def test_peers_and_namespaces_are_spelt_out(lictor, agent):
     assert (body["DestinationNS"], body["DestinationName"]) == ("ns", "db")
 
 
-def test_explain_says_what_decides(lictor, agent):
+def test_explain_prints_the_deciding_rule(lictor, agent):
     path = "GET /v1/lictor/intentions/explain?destination=db&header=a%3Ab&path=%2Fx&source=web"
     considered = [
         {"Rule": WEB_DB, "Applies": True, "Decides": True},

@@ -79,7 +79,7 @@ def test_the_exit_code_says_whether_something_breaks(lictor, agent, draft, chang
     assert lictor("intention", "plan", draft).code == code
 
 
-def test_without_changes_it_says_so(lictor, agent, draft):
+def test_a_plan_without_changes_is_reported(lictor, agent, draft):
     planned(agent)
     outcome = lictor("intention", "plan", "-since=24h", draft)
     assert outcome.stdout == "Of 3 flows none would change.\n"
@@ -101,7 +101,7 @@ def test_a_file_may_have_several_entries(lictor, agent, tmp_path, text):
     assert json.loads(agent.bodies[PLAN]) == [ENTRY, ENTRY]
 
 
-def test_what_could_not_be_found_out_exits_one(lictor, agent, reply, draft, tmp_path):
+def test_a_failed_plan_exits_1(lictor, agent, reply, draft, tmp_path):
     assert lictor("intention", "plan").code == 1
     (tmp_path / "bad").write_text("Kind [")
     outcome = lictor("intention", "plan", str(tmp_path / "bad"))

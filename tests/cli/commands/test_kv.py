@@ -107,7 +107,7 @@ def test_invalid_input_is_refused_before_any_request(lictor, agent, words, expec
     assert agent.requests == []
 
 
-def test_what_is_exported_can_be_imported(lictor, agent):
+def test_export_and_import_round_trip(lictor, agent):
     agent.answers |= {"GET /v1/kv/t/": [[ENTRY]], "PUT /v1/kv/copy/a": True}
     exported = lictor("kv", "export", "t/").stdout
     assert exported == '[\n\t{\n\t\t"key": "a",\n\t\t"flags": 7,\n\t\t"value": "aGVsbG8="\n\t}\n]\n'

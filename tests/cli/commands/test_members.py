@@ -34,7 +34,7 @@ def test_details_list_all_tags(lictor, three):
     assert three.requests == ["GET /v1/agent/members?segment=_all&wan=1"]
 
 
-def test_a_status_chooses(lictor, three):
+def test_status_flag_filters_members(lictor, three):
     assert [line[0] for line in lictor("members", "-status=fail|left").stdout.splitlines()] == [
         "N",
         "c",
@@ -46,7 +46,7 @@ def test_a_status_chooses(lictor, three):
     assert lictor("members", "-status=[").stderr.startswith("Failed to compile status regexp: ")
 
 
-def test_a_client_agent_has_no_wide_area(lictor, agent):
+def test_a_client_agent_has_no_wan_members(lictor, agent):
     agent.answers["GET /v1/agent/members"] = None
     outcome = lictor("members", "-wan")
     assert (outcome.code, outcome.stdout, outcome.stderr) == (2, "", "")

@@ -82,7 +82,7 @@ def test_set_config_changes_only_what_is_named(lictor, agent):
 @pytest.mark.parametrize(
     "words", [["operator"], ["operator", "raft"], ["operator", "raft", "bogus"]]
 )
-def test_groups_in_groups_help(lictor, words):
+def test_nested_command_groups_print_help(lictor, words):
     outcome = lictor(*words)
     assert outcome.code == 1
     assert outcome.stderr.startswith(

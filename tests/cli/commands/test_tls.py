@@ -7,7 +7,7 @@ import pytest
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from lictor.cli.commands.tls_certs import CannotIssue, Pair, Wanted, issue, make_authority
+from lictor.cli.commands.tls_certs import CannotIssue, CertificateSpec, Pair, issue, make_authority
 
 NOW = datetime(2026, 11, 24, tzinfo=UTC)
 
@@ -30,7 +30,7 @@ def names(path):
     return [str(one.value) for one in found]
 
 
-def test_an_authority_is_two_files_and_its_key_is_private(lictor, home):
+def test_ca_create_writes_a_certificate_and_a_private_key(lictor, home):
     outcome = lictor("tls", "ca", "create")
     assert outcome.stdout == "==> Saved consul-agent-ca.pem\n==> Saved consul-agent-ca-key.pem\n"
     assert (home / "consul-agent-ca-key.pem").stat().st_mode & 0o777 == 0o600
@@ -119,21 +119,21 @@ def test_a_server_and_a_client_trust_each_other(lictor, authority):
         ),
     ],
 )
-def test_what_cannot_be_made_is_refused(lictor, home, words, expected):
+def test_invalid_certificate_requests_are_rejected(lictor, home, words, expected):
     outcome = lictor("tls", *words)
     assert (outcome.code, outcome.stderr) == (1, f"{expected}\n")
     assert list(home.iterdir()) == []
 
 
-def test_an_address_that_is_none(lictor, authority):
+def test_an_invalid_ip_address_is_rejected(lictor, authority):
     outcome = lictor("tls", "cert", "create", "-client", "-additional-ipaddress=x")
     assert outcome.stderr == "x is not an IP address\n"
 
 
-def test_only_an_authority_with_its_own_key_signs():
+def test_signing_requires_a_ca_with_its_matching_key():
     one, other = (make_authority(days=1, now=NOW) for _ in range(2))
-    wanted = Wanted(names=["a"], addresses=[], usages=[])
-    leaf = issue(one, wanted, days=1, now=NOW)
+    spec = CertificateSpec(names=["a"], addresses=[], usages=[])
+    leaf = issue(one, spec, days=1, now=NOW)
     for wrong, expected in (
         (Pair(b"", one.key), "certificate"),
         (Pair(one.certificate, b""), "key"),
@@ -141,7 +141,7 @@ def test_only_an_authority_with_its_own_key_signs():
         (leaf, "not one of a CA"),
     ):
         with pytest.raises(CannotIssue, match=expected):
-            issue(wrong, wanted, days=1, now=NOW)
+            issue(wrong, spec, days=1, now=NOW)
 
 
 def test_a_ca_takes_a_common_name_and_a_cluster_id(lictor, home):

@@ -40,7 +40,7 @@ def test_invalid_input_is_reported(lictor, tmp_path):
         ("auto_config { enabled = true }", '"auto_config.enabled" is not supported'),
     ],
 )
-def test_what_stops_an_agent_is_refused(lictor, tmp_path, text, reason):
+def test_a_configuration_that_fails_at_startup_is_rejected(lictor, tmp_path, text, reason):
     (tmp_path / "a.hcl").write_text(f'data_dir = "{tmp_path}" bind_addr = "127.0.0.1" {text}')
     outcome = lictor("validate", str(tmp_path))
     assert outcome.code == 1
@@ -65,7 +65,7 @@ def test_the_files_of_another_host_need_not_exist(lictor, tmp_path):
         ('check { name = "a" ttl = "1s" service_id = "web" }', 'no service "web" is defined'),
     ],
 )
-def test_what_depends_on_stored_data_is_a_warning(lictor, tmp_path, text, warning):
+def test_checks_that_depend_on_stored_data_only_warn(lictor, tmp_path, text, warning):
     (tmp_path / "a.hcl").write_text(f'data_dir = "/d" bind_addr = "::1" server = true {text}')
     outcome = lictor("validate", str(tmp_path))
     assert outcome.code == 0

@@ -62,7 +62,7 @@ def test_a_child_is_run_once_for_each_change(lictor, key, agent, tmp_path):
     assert indexes == ["", "5", "5", "6", "7", "8"]
 
 
-def test_a_failure_is_retried_later_and_later(lictor, agent, reply, pauses):
+def test_a_failure_is_retried_with_backoff(lictor, agent, reply, pauses):
     fault = reply(500, b"No cluster leader")
     good = reply(200, b"{}", {"X-Consul-Index": "3"})
     agent.answers["GET /v1/catalog/services"] = [fault] * 7 + [good]
@@ -121,14 +121,14 @@ def test_each_type_sends_its_own_request(lictor, agent, reply, words, request_li
         (["-type=connect_leaf"], "Type connect_leaf is not supported in the CLI tool"),
     ],
 )
-def test_what_cannot_be_watched_is_refused(lictor, agent, words, expected):
+def test_an_invalid_watch_is_rejected(lictor, agent, words, expected):
     outcome = lictor("watch", *words)
     assert outcome.code == 1
     assert outcome.stderr.splitlines()[0] == expected
     assert agent.requests == []
 
 
-def test_a_child_that_cannot_be_started(lictor, key):
+def test_a_child_that_cannot_start_is_reported(lictor, key):
     key(("dg==", 7))
     outcome = lictor("watch", "-type=key", "-key=k", "-shell=false", "/nope")
     assert outcome.stderr == "Error starting handler: fork/exec /nope: no such file or directory\n"

@@ -15,7 +15,7 @@ def test_both_signals_interrupt(number):
         signal.raise_signal(number)
 
 
-def test_what_was_started_is_known_before_the_interrupt_comes():
+def test_an_interrupt_is_deferred_until_the_child_is_recorded():
     started = None
     with termination_interrupts() as interrupts:
         holding = interrupts.deferred()
@@ -27,7 +27,7 @@ def test_what_was_started_is_known_before_the_interrupt_comes():
     assert started == "a child"
 
 
-class Told:
+class SignalledInDestructor:
     """Receives the signal where no exception can propagate."""
 
     def __del__(self):
@@ -37,14 +37,14 @@ class Told:
 def test_a_signal_that_comes_within_a_destructor_interrupts_as_well():
     def wait():
         with termination_interrupts():
-            Told()
+            SignalledInDestructor()
             time.sleep(30)
 
     with pytest.raises(KeyboardInterrupt):
         wait()
 
 
-def test_the_handlers_of_before_come_back():
+def test_previous_signal_handlers_are_restored():
     before = signal.getsignal(signal.SIGTERM), sys.unraisablehook
     with until_interrupted():
         signal.raise_signal(signal.SIGTERM)

@@ -52,7 +52,7 @@ def test_a_child_can_read_from_the_terminal(start):
     assert process.communicate(timeout=60)[0] == "None\n"
 
 
-def test_what_it_started_ends_with_it(start):
+def test_descendants_end_with_the_child(start):
     process, keyboard = start("sleep 1000 & echo started; wait", "stop")
     process.stdout.readline()
     os.write(keyboard, b"\n")
@@ -60,7 +60,7 @@ def test_what_it_started_ends_with_it(start):
     assert process.communicate(timeout=60)[0] == "signal: terminated\n"
 
 
-TOLD_ELSEWHERE = """
+SIGNAL_IN_OTHER_THREAD = """
 import signal, threading
 from lictor.cli.console.subprocess_runner import Subprocess
 from lictor.cli.console.signals import until_interrupted
@@ -74,5 +74,7 @@ print(child.wait())
 
 
 def test_a_wait_notices_a_signal_delivered_to_another_thread():
-    output = subprocess.check_output([sys.executable, "-c", TOLD_ELSEWHERE], text=True, timeout=60)
+    output = subprocess.check_output(
+        [sys.executable, "-c", SIGNAL_IN_OTHER_THREAD], text=True, timeout=60
+    )
     assert output == "signal: terminated\n"

@@ -17,7 +17,7 @@ from lictor.runtime.system import system_runtime
 
 
 @pytest.mark.parametrize(
-    ("wanted", "served"),
+    ("expected", "served"),
     [
         (["::"], ["::", "0.0.0.0"]),
         (["::", "0.0.0.0"], ["::", "0.0.0.0"]),
@@ -25,15 +25,15 @@ from lictor.runtime.system import system_runtime
         (["/run/lictor.sock"], ["/run/lictor.sock"]),
     ],
 )
-def test_any_address_is_one_of_both_families(wanted, served):
-    assert with_ipv4([Listen(host, 8500) for host in wanted]) == [
+def test_a_wildcard_address_covers_ipv4_and_ipv6(expected, served):
+    assert with_ipv4([Listen(host, 8500) for host in expected]) == [
         Listen(host, 8500) for host in served
     ]
 
 
 async def test_a_server_that_listens_anywhere_takes_calls_over_both_families():
     network = system_runtime().network
-    port = SimpleNamespace(gate=asyncio.Protocol)
+    port = SimpleNamespace(multiplexer=asyncio.Protocol)
     listener = await serve_calls(Listen("::", 0), port, network)
     for host in ("::1", "127.0.0.1"):
         stream, _ = await network.connect_stream(
@@ -44,11 +44,11 @@ async def test_a_server_that_listens_anywhere_takes_calls_over_both_families():
 
 
 async def test_a_member_that_listens_anywhere_gossips_over_both_families():
-    heard = {host: asyncio.Event() for host in ("::", "::1", "127.0.0.1")}
+    received = {host: asyncio.Event() for host in ("::", "::1", "127.0.0.1")}
 
-    def hear(host, event):
+    def on_receive(host, event):
         if isinstance(event, UserEvent):
-            heard[host].set()
+            received[host].set()
 
     pools = [
         Pool(
@@ -59,10 +59,10 @@ async def test_a_member_that_listens_anywhere_gossips_over_both_families():
             address=host,
             port=0,
             advertise=("127.0.0.1", None) if host == "::" else None,
-            events=lambda event, host=host: hear(host, event),
+            events=lambda event, host=host: on_receive(host, event),
             metrics=MembershipMetrics(CollectorRegistry()),
         )
-        for host in heard
+        for host in received
     ]
     anywhere, *others = pools
     for pool in pools:
@@ -71,7 +71,7 @@ async def test_a_member_that_listens_anywhere_gossips_over_both_families():
     assert await others[0].join([f"[::1]:{port}"]) == 1
     assert await others[1].join([f"127.0.0.1:{port}"]) == 1
     anywhere.user_event("deploy", b"")
-    for each in heard.values():
+    for each in received.values():
         await asyncio.wait_for(each.wait(), 20)  # less than the interval of a push/pull over TCP
     for pool in pools:
         await pool.close()

@@ -46,7 +46,7 @@ def test_memory_is_in_bytes():
     assert facts["wired"] == 0
 
 
-def test_one_row_a_processor():
+def test_host_info_has_one_row_per_cpu():
     first, second = host_info.processors(CPUINFO)
     assert (first["cpu"], first["mhz"], first["cacheSize"]) == (0, 2400.5, 512)
     assert first["flags"] == ["fpu", "vme"]
@@ -85,7 +85,7 @@ async def test_objects_by_type(process):
     assert any(line.endswith("builtins.dict") for line in output)
 
 
-async def test_what_was_done_meanwhile(process):
+async def test_a_profile_samples_the_running_code(process):
     going = True
 
     def busy():
@@ -100,6 +100,6 @@ async def test_what_was_done_meanwhile(process):
     assert any("busy " in line and int(line.rsplit(" ", 1)[1]) > 0 for line in output.splitlines())
 
 
-async def test_the_list_and_what_is_not_on_it(process):
+async def test_profiles_are_listed_and_unknown_ones_rejected(process):
     assert b"heap" in await process.profile("", seconds=0)
     assert await process.profile("bogus", seconds=0) is None

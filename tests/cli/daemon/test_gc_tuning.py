@@ -16,7 +16,7 @@ def collector():
 
 
 @pytest.mark.slow
-def test_what_survives_a_long_collection_is_not_looked_at_again(collector):
+def test_survivors_of_a_long_collection_are_frozen(collector):
     before = gc.get_freeze_count()
     kept = [[] for _ in range(10_000)]
     collector.moments = iter((0.0, 2 * SLOW_COLLECTION))

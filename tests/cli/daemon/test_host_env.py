@@ -1,6 +1,6 @@
 import ipaddress
 
-from lictor.cli.daemon.host_env import interface_addresses, load_here
+from lictor.cli.daemon.host_env import interface_addresses, load_on_host
 from lictor.registry.config import InterfaceAddress
 
 
@@ -17,4 +17,4 @@ def test_addresses_are_addresses_that_one_can_bind():
 def test_a_template_is_filled_in_from_the_host(tmp_path):
     file = tmp_path / "a.hcl"
     file.write_text('bind_addr = "{{ GetInterfaceIP \\"lo\\" }}"')
-    assert load_here(paths=[tmp_path], dev=True).config.bind_addr == "127.0.0.1"
+    assert load_on_host(paths=[tmp_path], dev=True).config.bind_addr == "127.0.0.1"

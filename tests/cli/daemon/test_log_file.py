@@ -5,7 +5,7 @@ import pytest
 from lictor.cli.daemon.log_file import LogFile
 
 
-class Wall:
+class WallClock:
     def __init__(self):
         self.now = 1.0
 
@@ -15,19 +15,19 @@ class Wall:
 
 @pytest.fixture
 def wall():
-    return Wall()
+    return WallClock()
 
 
-def found(directory):
+def log_files(directory):
     return {path.name: path.read_text() for path in sorted(directory.iterdir())}
 
 
-def test_a_file_is_named_after_its_beginning_and_read_by_few(tmp_path, wall):
+def test_a_log_file_is_named_by_its_start_time_and_is_not_world_readable(tmp_path, wall):
     file = LogFile(f"{tmp_path}/a.txt", wall=wall)
     file.write("one")
     file.write("\udcff")
     file.close()
-    assert found(tmp_path) == {"a-1000000000.txt": "one\n\\udcff\n"}
+    assert log_files(tmp_path) == {"a-1000000000.txt": "one\n\\udcff\n"}
     assert (tmp_path / "a-1000000000.txt").stat().st_mode & 0o777 == 0o640
 
 
@@ -36,7 +36,7 @@ def test_a_file_is_named_after_its_beginning_and_read_by_few(tmp_path, wall):
 )
 def test_omitted_parts_of_the_file_name_get_defaults(tmp_path, wall, path, name):
     LogFile(f"{tmp_path}{path}", wall=wall).close()
-    assert list(found(tmp_path)) == [name]
+    assert list(log_files(tmp_path)) == [name]
 
 
 @pytest.mark.parametrize(("kept", "names"), [(0, "2345"), (1, "45"), (2, "345"), (-1, "5")])
@@ -49,19 +49,19 @@ def test_a_full_file_is_rotated_and_old_ones_are_deleted(tmp_path, wall, kept, n
         wall.now += 1.0
     file.close()
     expected = {"2": "one\n", "3": "two\n", "4": "three\n", "5": "four\n"}
-    assert found(tmp_path) == {
+    assert log_files(tmp_path) == {
         **{f"a-{name}000000000.log": expected[name] for name in names},
         "a-old.log": "",
     }
 
 
-def test_an_old_file_is_followed_by_another(tmp_path, wall):
+def test_a_log_file_is_rotated_by_age(tmp_path, wall):
     file = LogFile(f"{tmp_path}/a", wall=wall, max_age=10.0)
     file.write("one")
     wall.now = 11.0
     file.write("two")
     file.close()
-    assert list(found(tmp_path).values()) == ["one\n", "two\n"]
+    assert list(log_files(tmp_path).values()) == ["one\n", "two\n"]
 
 
 def test_a_missing_directory_fails_at_startup_but_not_later(tmp_path, wall):

@@ -9,7 +9,7 @@ def test_the_first_is_logged_at_once_and_repeats_are_counted():
     assert repeats.due("reset", 2 * PERIOD) == 1
 
 
-def test_what_is_remembered_is_bounded():
+def test_throttle_state_is_bounded():
     repeats = LogThrottle()
     for each in range(3 * MAX_KEYS):
         assert repeats.due(each, 0.0) == 1

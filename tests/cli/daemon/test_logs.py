@@ -48,7 +48,7 @@ def test_a_failing_output_does_not_fail_the_caller(lines, monkeypatch):
 
 
 @pytest.mark.parametrize("json", [False, True])
-def test_bytes_that_are_no_text_are_shown_as_such(lines, json):
+def test_non_utf8_bytes_are_escaped(lines, json):
     Logs().configure("INFO", json=json, wall=lambda: 0.0, write=lines.append)
     log = structlog.get_logger("http")
     path = Path("a \udcff")
@@ -61,7 +61,7 @@ def test_bytes_that_are_no_text_are_shown_as_such(lines, json):
     assert text.encode().count(rb"\udcff") == 4
 
 
-def test_a_reload_may_change_what_is_shown(lines):
+def test_a_reload_changes_the_log_level(lines):
     logs = Logs()
     logs.configure("INFO", json=False, wall=lambda: 0.0, write=lines.append)
     log = structlog.get_logger("http")
@@ -77,7 +77,7 @@ def test_the_logs_of_another_program_are_its_own(lines):
     assert not structlog.is_configured()
 
 
-def test_json_lines_hold_the_same(lines):
+def test_json_lines_have_the_same_fields(lines):
     Logs().configure("DEBUG", json=True, wall=lambda: 0.5, write=lines.append)
     structlog.get_logger("dns").debug("asked", name="web.service.consul")
     assert msgspec.json.decode(lines[0]) == {
@@ -106,15 +106,15 @@ def events(lines):
 
 
 def test_a_follower_gets_lines_below_the_output_level(own, lines):
-    heard = []
-    stop = own.follow("debug", heard.append, json=False)
+    received = []
+    stop = own.follow("debug", received.append, json=False)
     log = structlog.get_logger("raft")
     log.debug("one")
     log.warning("two")
     stop()
     log.debug("three")
     log.warning("four")
-    assert events(heard) == ["one", "two"]
+    assert events(received) == ["one", "two"]
     assert events(lines) == ["two", "four"]
 
 

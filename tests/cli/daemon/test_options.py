@@ -31,7 +31,7 @@ def test_dns_options_carry_wan_address_translation():
         ({"prometheus_retention_time": 60.0, "disable_hostname": True}, False),
     ],
 )
-def test_gauges_name_the_host_where_they_leave_it(fields, shown):
+def test_gauges_sent_to_sinks_include_the_host_name(fields, shown):
     host = f"{platform.node()}." if shown else ""
     config = AgentConfig(telemetry=Telemetry(**fields))
     assert names(config).gauge("raft.applied_index") == f"consul.{host}raft.applied_index"

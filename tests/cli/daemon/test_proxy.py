@@ -19,11 +19,11 @@ class Agent:
     """Loses every registration at once, and so rejects every heartbeat."""
 
     def __init__(self):
-        self.asked = []
+        self.requests = []
         self.registered = asyncio.Event()
 
     async def request(self, method, path, query, *, body=b"", timeout):
-        self.asked.append(path.removeprefix("/v1/agent/"))
+        self.requests.append(path.removeprefix("/v1/agent/"))
         if path.startswith("/v1/agent/check/"):
             raise AgentRefusal(404, "unknown check")
         self.registered.set()
@@ -37,7 +37,7 @@ async def test_a_stopping_proxy_deregisters_and_does_not_register_again():
     await agent.registered.wait()
     staying.cancel()
     await asyncio.wait([staying])
-    assert agent.asked == ["check/pass/p-ttl", "service/register", "service/deregister/p"]
+    assert agent.requests == ["check/pass/p-ttl", "service/register", "service/deregister/p"]
 
 
 async def test_an_admin_address_in_use_is_reported():

@@ -22,7 +22,7 @@ def test_lines_reach_the_daemon_as_those_of_consul_do(tmp_path):
     )
 
 
-def test_a_daemon_that_is_away_is_reported_once(tmp_path, capsys):
+def test_an_unreachable_daemon_is_reported_once(tmp_path, capsys):
     syslog = Syslog("USER", wall=lambda: 0.0, daemon=str(tmp_path / "log"))
     syslog.write("a")
     syslog.write("b")

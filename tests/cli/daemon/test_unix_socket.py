@@ -28,8 +28,8 @@ async def test_the_api_is_answered_on_a_socket_that_others_may_use(tmp_path):
     path = tmp_path / "http.sock"
     path.write_text("of a former life")
     config = dev_config({"unix_sockets": {"mode": "0777"}})
-    places = (Listen(str(path), 0), *config.listeners.http)
-    listeners = msgspec.structs.replace(config.listeners, http=places)
+    addresses = (Listen(str(path), 0), *config.listeners.http)
+    listeners = msgspec.structs.replace(config.listeners, http=addresses)
     agent = await start_agent(
         msgspec.structs.replace(config, listeners=listeners), system_runtime()
     )

@@ -58,7 +58,7 @@ def watches(*fields, http=(HTTP,), https=(), **more):
     ],
     ids=str,
 )  # fmt: skip
-def test_a_watch_that_makes_no_sense_is_refused(fields, complaint):
+def test_an_invalid_watch_is_rejected(fields, complaint):
     with pytest.raises(InvalidConfig) as refused:
         watches(fields)
     assert complaint in str(refused.value)

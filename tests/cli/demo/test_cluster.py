@@ -73,7 +73,7 @@ def test_the_published_member_gets_the_usual_port_unless_it_is_taken(monkeypatch
     assert all(chosen[one].http != DEFAULT_HTTP for one in SERVERS)
 
 
-def test_waiting_ends_when_it_holds_and_when_time_is_up():
+def test_wait_until_returns_on_success_and_fails_on_timeout():
     ticks = []
     assert wait_until(lambda: len(ticks) == 0, timeout=0.0, tick=lambda: ticks.append(1))
     assert ticks == []
@@ -153,7 +153,7 @@ def test_a_killed_process_is_restarted_and_reported(tmp_path, monkeypatch):
     assert report[0] == "server-2 was killed; restarting it in 0 s."
 
 
-def test_what_a_process_started_ends_with_it(tmp_path):
+def test_descendants_end_with_their_process(tmp_path):
     parent = DemoProcess("web-1-sidecar", ["sh", "-c", "sleep 60 & echo $!; wait"], [], tmp_path)
     parent.start()
     for _ in attempts("the child's number", seconds=10):

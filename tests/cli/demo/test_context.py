@@ -32,7 +32,7 @@ def test_the_leader_is_named_once_there_is_one(scene, agent):
     assert scene.leader() == "server-2"
 
 
-def test_a_leader_that_was_killed_is_not_believed_to_lead(scene, agent):
+def test_a_killed_leader_is_not_reported_as_leader(scene, agent):
     agent.answers["GET /v1/status/leader"] = [
         address(scene, one) for one in ("server-1", "server-3")
     ]
@@ -59,8 +59,8 @@ def test_an_instance_is_found_only_once_dns_has_it_too(scene, agent, monkeypatch
     agent.answers["GET /v1/health/service/api?passing="] = [
         [{"Service": {"ID": "api-2", "Port": 8080}}, {"Service": {"ID": "api-1", "Port": 8081}}]
     ]
-    assert not scene.are_found("api", {"api-1", "api-2"})
-    assert scene.are_found("api", {"api-1", "api-2"})
+    assert not scene.resolves_to("api", {"api-1", "api-2"})
+    assert scene.resolves_to("api", {"api-1", "api-2"})
 
 
 def test_commands_are_shown_as_they_are_typed(scene, agent, capsys):
@@ -69,7 +69,7 @@ def test_commands_are_shown_as_they_are_typed(scene, agent, capsys):
     assert "kv put key 'two words'" in capsys.readouterr().out
 
 
-def test_a_command_that_does_not_end_as_it_should_ends_the_tour(scene, agent):
+def test_an_unexpected_exit_code_ends_the_tour(scene, agent):
     agent.answers["GET /v1/kv/key"] = []
     with pytest.raises(Failure, match="'lictor kv get key' ended with exit code 1"):
         scene.run("kv get", "key")

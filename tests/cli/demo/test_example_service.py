@@ -38,7 +38,7 @@ def test_an_example_service_changes_its_health_over_http():
     assert is_free(port)
 
 
-def test_a_client_that_hangs_up_is_not_complained_about(capsys):
+def test_a_client_disconnect_is_not_logged(capsys):
     with serving(ExampleService("web", "web-1")) as service:
         for error, expected in ((BrokenPipeError(), False), (ValueError("a bug"), True)):
             try:
@@ -48,7 +48,7 @@ def test_a_client_that_hangs_up_is_not_complained_about(capsys):
             assert ("a bug" in capsys.readouterr().err) is expected
 
 
-def test_an_answer_has_that_of_the_upstream_in_it(monkeypatch):
+def test_a_response_includes_the_upstream_response(monkeypatch):
     monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")  # for the rest of the world
     monkeypatch.setattr("urllib.request._opener", None)  # which remembers what was set before
     with (

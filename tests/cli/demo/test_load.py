@@ -23,7 +23,7 @@ def wait_for(load: Load, count: int) -> None:
             return
 
 
-def test_shares_are_of_the_answers_and_failures_of_all():
+def test_shares_count_responses_and_failures_count_all_requests():
     tally = tally_of(
         requests("hello from api-1", "hello from api-1", "hello from api-2", ""), HOSTS
     )
@@ -31,7 +31,7 @@ def test_shares_are_of_the_answers_and_failures_of_all():
     assert (tally.failed, tally.total) == (1, 4)
 
 
-def test_times_are_those_of_answers_only():
+def test_latencies_count_only_responses():
     slow = [*requests("api-1", took=0.5), *requests("", took=9.0)]
     tally = tally_of([*requests(*["api-1"] * 99), *slow], HOSTS)
     assert tally.median == 0.01
@@ -39,7 +39,7 @@ def test_times_are_those_of_answers_only():
 
 
 @pytest.mark.parametrize("failed", [0, 2])
-def test_without_an_answer_there_is_nothing_to_share(failed):
+def test_no_responses_give_no_shares(failed):
     tally = tally_of(requests(*[""] * failed), HOSTS)
     assert tally.shares == {"api-1": 0.0, "api-2": 0.0}
     assert (tally.failed, tally.median) == (failed, 0.0)

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from lictor.cli.daemon.host_env import load_here
+from lictor.cli.daemon.host_env import load_on_host
 from lictor.cli.demo.topology import (
     APPS,
     GATEWAY,
@@ -68,7 +68,7 @@ def test_the_gateway_container_writes_the_demos_entries_and_its_image_has_envoy(
     assert re.search(r"'\.\[[\w,]*envoy", (ROOT / "Dockerfile").read_text())
 
 
-def test_without_envoy_nothing_asks_for_it():
+def test_nothing_refers_to_envoy_when_it_is_disabled():
     assert {one.sidecar_command(has_envoy=False)[1] for one in APPS} == {"proxy"}
     assert not any("grpc" in str(envoy_on_loopback(one.command(), None)) for one in MEMBERS)
 
@@ -97,7 +97,7 @@ def test_the_gossip_key_is_made_once_and_an_agent_reads_it(compose, tmp_path):
         subprocess.run(
             script, cwd=tmp_path, env=os.environ | {"PATH": path}, check=True, timeout=30
         )
-        keys.append(load_here(paths=[file], dev=True).config.encrypt)
+        keys.append(load_on_host(paths=[file], dev=True).config.encrypt)
     assert keys[0] == keys[1]
     assert len(b64decode(keys[0])) == 32
     assert file.stat().st_mode & 0o777 == 0o600
@@ -130,7 +130,7 @@ def test_in_the_compose_file_a_sidecar_shares_the_network_of_its_app(services):
     assert modes == shared
 
 
-def test_an_upstream_is_a_service_that_there_is():
+def test_every_upstream_is_a_defined_service():
     names = {one.name for one in APPS}
     assert {one.upstream for one in APPS if one.upstream} <= names
 
@@ -152,7 +152,7 @@ def test_a_majority_of_servers_remains_when_one_is_killed():
         ("agent", "agent"),
     ],
 )
-def test_a_word_of_a_container_means_the_same_on_loopback(word, here):
+def test_container_arguments_are_translated_to_loopback(word, here):
     assert translated(word)[0] == here
 
 

@@ -50,7 +50,7 @@ def test_reads_and_writes_every_kind(text):
         "spiffe://x/ns/default/dc/dc1/svc/" + "a" * 3000,
     ],
 )
-def test_refuses_everything_else(text):
+def test_invalid_spiffe_ids_are_rejected(text):
     with pytest.raises(NotAnIdentity):
         spiffe.parse(text)
 
@@ -59,7 +59,7 @@ segments = st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_siz
 
 
 @given(service=segments, datacenter=segments)
-def test_any_name_comes_back(service, datacenter):
+def test_any_service_name_round_trips(service, datacenter):
     identity = ServiceIdentity(DOMAIN, datacenter, service)
     assert spiffe.parse(identity.uri) == identity
 

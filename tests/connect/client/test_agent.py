@@ -15,7 +15,7 @@ from lictor.connect.proxycfg.agent_api import AgentRefusal, AgentUnreachable
 
 
 @asynccontextmanager
-async def asked(answer, **options):
+async def send_request(answer, **options):
     """A client of an agent that answers so."""
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", answer)
@@ -28,7 +28,7 @@ async def asked(answer, **options):
     await runner.cleanup()
 
 
-async def test_a_request_is_sent_as_it_is_meant():
+async def test_a_request_is_sent_with_its_parameters():
     async def mirror(request):
         fields = {
             "path": request.path,
@@ -40,7 +40,7 @@ async def test_a_request_is_sent_as_it_is_meant():
             fields, headers={"X-Consul-Index": "7", "X-Consul-ContentHash": "abc"}
         )
 
-    async with asked(mirror, token="secret") as agent:
+    async with send_request(mirror, token="secret") as agent:
         path, query = "/v1/health/connect/a b/ü", {"filter": 'A == "x&y"', "dc": "dc2"}
         reply = await agent.request("PUT", path, query, body=b"{}", timeout=5.0)
     assert (reply.index, reply.content_hash) == ("7", "abc")
@@ -58,13 +58,13 @@ async def test_agent_errors_are_distinguished(monkeypatch):
         return web.Response(status=403, text="Permission denied")
 
     monkeypatch.setattr(module, "MAX_RESPONSE", 1000)
-    async with asked(refuse) as agent:
+    async with send_request(refuse) as agent:
         with pytest.raises(AgentRefusal, match="403 \\(Permission denied\\)"):
             await agent.request("GET", "/v1/kv/a", {}, timeout=5.0)
         with pytest.raises(AgentRefusal, match="302"):
             await agent.request("GET", "/elsewhere", {}, timeout=5.0)
         with pytest.raises(AgentUnreachable, match="larger than 1000 bytes"):
             await agent.request("GET", "/long", {}, timeout=5.0)
-        nobody = HTTPAgent(agent._session, "http://127.0.0.1:1")
+        unreachable = HTTPAgent(agent._session, "http://127.0.0.1:1")
         with pytest.raises(AgentUnreachable):
-            await nobody.request("GET", "/", {}, timeout=5.0)
+            await unreachable.request("GET", "/", {}, timeout=5.0)

@@ -136,7 +136,7 @@ async def test_allowed_requests_count_against_the_rate_limits(authority):
         assert await get("/a") == (200, None)
 
 
-async def test_no_header_hides_behind_another_of_its_name(authority):
+async def test_a_repeated_header_cannot_hide_a_value(authority):
     header = {"Name": "X-Role", "Exact": "user"}
     rule_ = rule(
         "web", "api", permissions=[{"Action": "allow", "HTTP": {"Header": [header]}}]

@@ -133,10 +133,10 @@ def test_http_permissions_deny_a_bare_connection(authority):
     assert play(authority, story, rules=rules).callers == []
 
 
-def test_a_new_rule_ends_what_it_denies_and_nothing_else(authority):
+def test_a_new_intention_closes_only_denied_connections(authority):
     async def story(services):
         services.api_agent = agent_of("api", authority, others=["db"])
-        services.api_agent.set(*town_health(services))
+        services.api_agent.set(*mesh_health(services))
         async with services.open() as (_, web), services.mesh("api", services.api_agent) as api:
             denied, allowed = await services.dial(web), await services.dial(api)
             assert await echoed(*denied) == b"hello"
@@ -150,7 +150,7 @@ def test_a_new_rule_ends_what_it_denies_and_nothing_else(authority):
             await asyncio.sleep(1)
             assert await echoed(*await services.dial(web)) == b"hello"
 
-    def town_health(services):
+    def mesh_health(services):
         return health_path("db"), [instance("db", services.world.host("db").address, PORT)]
 
     play(authority, story)
@@ -203,7 +203,7 @@ def test_peers_of_another_trust_domain_are_rejected(authority):
     assert play(authority, story).callers == []
 
 
-def test_an_expired_leaf_is_no_identity(authority):
+def test_an_expired_leaf_is_rejected(authority):
     async def story(services):
         services.web_agent.set(leaf_path("web"), authority.leaf("web", ttl=3600.0))
         async with services.open() as (_, web):
@@ -239,7 +239,7 @@ def test_new_leaves_and_roots_count_for_new_connections_and_drop_none():
     play(authority, story)
 
 
-def test_another_endpoint_is_tried_where_one_is_not_there(authority):
+def test_an_unreachable_endpoint_is_skipped(authority):
     async def story(services):
         services.place("gone", "db", "away")
         async with services.open() as (_, web):
@@ -312,7 +312,7 @@ def test_splits_are_drawn_by_weight(authority):
     play(authority, story)
 
 
-def test_without_an_agent_nobody_is_ready(authority):
+def test_the_mesh_is_not_ready_without_an_agent(authority):
     async def story(services):
         services.web_agent.set(leaf_path("web"), AgentRefusal(403, "Permission denied"))
         with pytest.raises(NotReady, match="Permission denied"):

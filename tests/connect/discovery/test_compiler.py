@@ -88,7 +88,7 @@ def test_a_zero_weight_leg_omits_its_weight():
     assert msgspec.json.decode(encoded, type=Chain) == found
 
 
-def test_splitters_below_splitters_become_one():
+def test_nested_splitters_are_flattened():
     found = compiled(
         "a",
         HTTP,
@@ -104,7 +104,7 @@ def test_splitters_below_splitters_become_one():
     assert "splitter:b.default" not in found.nodes
 
 
-def test_a_router_ends_with_a_route_for_the_rest():
+def test_a_router_ends_with_a_catch_all_route():
     found = compiled("a", HTTP, router("a", {"Service": "b"}))
     routes = found.nodes["router:a.default"].routes
     assert [route.next_node for route in routes] == [
@@ -114,12 +114,12 @@ def test_a_router_ends_with_a_route_for_the_rest():
     assert routes[-1].definition.match.http.path_prefix == "/"
 
 
-def test_only_the_asked_services_router_counts():
+def test_only_the_requested_services_router_applies():
     found = compiled("a", HTTP, splitter("a", (100, "b")), router("b", {"Service": "c"}))
     assert set(found.nodes) == {"splitter:a.default", "resolver:b.default.dc1"}
 
 
-def test_failover_of_a_subset_replaces_the_one_of_all():
+def test_subset_failover_overrides_the_wildcard():
     entry = resolver(
         "a",
         Subsets={"v1": {}, "v2": {}},
@@ -171,7 +171,7 @@ def test_headers_of_nested_splits_are_merged():
     assert split.definition.request_headers.set == {"x": "1", "y": "2"}
 
 
-def test_failover_to_oneself_is_none():
+def test_failover_to_the_same_target_is_dropped():
     found = compiled("a", resolver("a", Failover={"*": {"Service": "a"}}))
     assert found.nodes["resolver:a.default.dc1"].resolver.failover is None
 
@@ -248,7 +248,7 @@ def test_customization_hashes_match_consuls(overrides, expected):
     assert found.customization_hash == expected
 
 
-def test_an_override_of_nothing_is_no_customization():
+def test_an_empty_override_is_no_customization():
     assert not compiled("a", HTTP, protocol="http", connect_timeout="5s").customization_hash
 
 

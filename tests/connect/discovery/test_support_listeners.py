@@ -17,6 +17,6 @@ REMOTE = {"Remote": {"URI": "https://login.example.com", "JWKSCluster": PLUGIN}}
         ({"Kind": "jwt-provider", "Name": "a", "JSONWebKeySet": REMOTE}, "ProviderInstance"),
     ],
 )
-def test_it_is_named(entry, named):
+def test_an_unsupported_listener_setting_is_named(entry, named):
     (warning,) = support.warnings(support.in_entry(read_entry(*kind_of(entry))))
     assert named in warning

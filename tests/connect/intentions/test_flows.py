@@ -49,12 +49,12 @@ def test_every_request_is_counted_once_within_bounds(events):
 
 
 @given(st.lists(noted, max_size=40), st.integers(0, 40))
-def test_reports_add_up_to_what_one_would_have_counted(events, cut):
+def test_merged_reports_equal_a_single_tally(events, cut):
     whole, sum_ = Flows(), Flows()
     first, second = Flows(), Flows()
-    for place, event in enumerate(events):
+    for position, event in enumerate(events):
         whole.note(**event)
-        (first if place < cut else second).note(**event)
+        (first if position < cut else second).note(**event)
     for part in (first, second):
         while taken := part.drain(2):
             for flow in taken:
@@ -140,5 +140,5 @@ def test_reported_flows_are_normalized():
 
 
 def test_counts_do_not_overflow():
-    most = msgspec.structs.replace(GOOD, count=MAX_COUNT)
-    assert merged(most, GOOD).count == MAX_COUNT
+    maximum = msgspec.structs.replace(GOOD, count=MAX_COUNT)
+    assert merged(maximum, GOOD).count == MAX_COUNT

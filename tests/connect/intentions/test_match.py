@@ -36,7 +36,7 @@ def test_precedence_is_consuls(source, destination, rank):
         ("web */*", 3), ("eng/* */*", 2), ("*/* */*", 1),
     ],
 )  # fmt: skip
-def test_a_namespace_is_wider_than_a_service_and_all_of_them_are_wider_still(ends, rank):
+def test_wildcard_namespaces_have_lower_precedence_than_wildcard_services(ends, rank):
     rule = between(ends)
     ends_ns = {"source_ns": rule.source_ns, "destination_ns": rule.destination_ns}
     assert precedence(rule.source, rule.destination, **ends_ns) == rank
@@ -83,7 +83,7 @@ READING = Permission(action="allow", http=HTTPPermission(methods=("GET",)))
 WEB = Rule("web", "db", "", (ADMIN, READING))
 
 
-def asked(method="GET", path="/"):
+def http_request(method="GET", path="/"):
     return Request(method=method, path=path, headers=())
 
 
@@ -96,10 +96,10 @@ def test_permissions_deny_a_bare_connection():
 @pytest.mark.parametrize(
     ("request_", "default_allow", "allowed", "permission"),
     [
-        (asked(path="/admin"), True, False, 0),
-        (asked(), False, True, 1),
-        (asked("POST"), False, False, None),
-        (asked("POST"), True, True, None),
+        (http_request(path="/admin"), True, False, 0),
+        (http_request(), False, True, 1),
+        (http_request("POST"), False, False, None),
+        (http_request("POST"), True, True, None),
     ],
 )
 def test_the_first_matching_permission_decides(request_, default_allow, allowed, permission):
@@ -110,7 +110,9 @@ def test_the_first_matching_permission_decides(request_, default_allow, allowed,
 
 
 def test_a_request_is_decided_by_a_plain_rule_too():
-    assert decision([Rule("web", "db", "allow")], default_allow=False, request=asked()).allowed
+    assert decision(
+        [Rule("web", "db", "allow")], default_allow=False, request=http_request()
+    ).allowed
 
 
 ends = st.sampled_from(["a", "b", "c", "*"])
@@ -118,7 +120,7 @@ rule_sets = st.lists(st.builds(Rule, ends, ends, st.sampled_from(["allow", "deny
 
 
 @given(rule_sets, st.sampled_from("abc"), st.sampled_from("abc"), st.booleans())
-def test_it_is_the_first_that_matches_in_order(rules, source, destination, default_allow):
+def test_the_first_matching_rule_by_precedence_decides(rules, source, destination, default_allow):
     verdict = decision(rules, source, destination, default_allow=default_allow)
     fits = [
         rule

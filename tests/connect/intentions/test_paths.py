@@ -9,7 +9,7 @@ from lictor.connect.intentions.paths import BadTarget, read
 
 
 @pytest.mark.parametrize(
-    ("raw_target", "judged"),
+    ("raw_target", "normalized"),
     [
         ("/", "/"),
         ("/admin", "/admin"),
@@ -38,9 +38,9 @@ from lictor.connect.intentions.paths import BadTarget, read
         ("HTTP://web", "/"),
     ],
 )
-def test_paths_are_normalized(raw_target, judged):
+def test_paths_are_normalized(raw_target, normalized):
     target = read(raw_target, method="GET")
-    assert (target.path, target.ambiguous) == (judged, False)
+    assert (target.path, target.ambiguous) == (normalized, False)
 
 
 @pytest.mark.parametrize(
@@ -99,9 +99,9 @@ def test_normalization_is_idempotent(segments):
 
 
 @given(segments, st.integers(0, 7))
-def test_no_spelling_of_a_letter_makes_another_path(segments, place):
+def test_no_spelling_of_a_letter_makes_another_path(segments, position):
     plain = "/" + "/".join(segments) + "/admin"
-    at = len(plain) - 5 + place % 5
+    at = len(plain) - 5 + position % 5
     spelt = f"{plain[:at]}%{ord(plain[at]):02x}{plain[at + 1 :]}"
     one, other = read(spelt, method="GET"), read(plain, method="GET")
     assert replace(one, raw="") == replace(other, raw="")

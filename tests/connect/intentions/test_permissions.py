@@ -58,17 +58,17 @@ def test_repeated_headers_are_joined():
 
 
 @pytest.mark.parametrize("regex", ["(", "a" * 2000])
-def test_an_expression_that_cannot_be_used_matches_nothing(regex):
+def test_an_invalid_regex_matches_nothing(regex):
     assert not HTTPPermission(path_regex=regex).matches(asks("a" * 2000))
 
 
 @pytest.mark.timeout(5)
-def test_no_expression_takes_for_ever():
+def test_regex_matching_time_is_bounded():
     # an engine that goes back and tries again would be at it for longer than the universe
     assert not HTTPPermission(path_regex="((/?a+)+)+b").matches(asks("/" + "a" * 8000))
 
 
-def test_the_first_that_matches_decides():
+def test_the_first_matching_permission_decides():
     permissions = (
         Permission(action="deny", http=HTTPPermission(path_prefix="/admin")),
         Permission(action="allow", http=HTTPPermission(path_prefix="/")),

@@ -5,7 +5,7 @@ import pytest
 
 from lictor.connect.intentions.flows import Flow
 from lictor.connect.intentions.permissions import HeaderPermission, HTTPPermission, Permission
-from lictor.connect.intentions.plan import changes, in_order, together
+from lictor.connect.intentions.plan import changes, merge_flows, sort_changes
 from lictor.connect.proxycfg.snapshot import Rule
 
 
@@ -17,8 +17,8 @@ def seen(source="web", destination="api", path="", method="", count=1, allowed=T
 
 
 def effects(flows, before, after, *, default_allow=True):
-    found = changes(together(flows), before=before, after=after, default_allow=default_allow)
-    return [one.effect for one in in_order(found)]
+    found = changes(merge_flows(flows), before=before, after=after, default_allow=default_allow)
+    return [one.effect for one in sort_changes(found)]
 
 
 def allow(**http):
@@ -71,7 +71,7 @@ def test_effects(flow, before, after, effect):
     assert effects([flow], before, after) == effect
 
 
-def test_the_same_possibilities_for_the_same_reasons_are_no_change():
+def test_identical_verdicts_and_reasons_are_no_change():
     some = deny(path_exact="/users/1")
     before = Rule("web", "api", permissions=(some,))
     after = Rule("web", "api", permissions=(deny(path_exact="/admin"), some))
@@ -82,7 +82,7 @@ def test_the_same_possibilities_for_the_same_reasons_are_no_change():
 
 def test_a_change_names_the_deciding_rule_before_and_after():
     flows = [seen(count=2, allowed=True), seen(count=3, allowed=False, last=12)]
-    (change,) = changes(together(flows), before=[LETS], after=[], default_allow=False)
+    (change,) = changes(merge_flows(flows), before=[LETS], after=[], default_allow=False)
     assert (change.count, change.first_seen, change.last_seen) == (5, 1, 12)
     assert [one.reason for one in change.before] == ["web => api (allow, precedence 9)"]
     assert [one.reason for one in change.after] == [
@@ -100,7 +100,7 @@ def test_the_most_severe_and_frequent_come_first():
         Rule("a", "api", "deny"), Rule("b", "api", "deny"), Rule("c", "api", "allow"),
         Rule("d", "api", permissions=(deny(path_regex="/users/[0-4]+"),)),
     ]  # fmt: skip
-    found = in_order(changes(flows, before=before, after=after, default_allow=True))
+    found = sort_changes(changes(flows, before=before, after=after, default_allow=True))
     assert [(one.source, one.effect) for one in found] == [
         ("b", "breaks"), ("a", "breaks"), ("d", "may break"), ("c", "opens"),
     ]  # fmt: skip

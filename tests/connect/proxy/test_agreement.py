@@ -65,7 +65,7 @@ class Sidecars:
 
     def _connect(self, source):
         world = self.tcp
-        peer = Peer(world, world.io.call(PUBLIC), context_of(source)).go_on(4)
+        peer = Peer(world, world.io.call(PUBLIC), context_of(source)).pump(4)
         reached = bool(world.applications)
         assert peer.cut_off != reached
         if reached:
@@ -78,17 +78,17 @@ class Sidecars:
     def _ask(self, call):
         world, sent = self.http, call.sent
         peer = self.callers.get(call.source)
-        if peer is None or peer.go_on(1).closed or peer.cut_off:
-            peer = Peer(world, world.io.call(PUBLIC), context_of(call.source)).go_on(4)
+        if peer is None or peer.pump(1).closed or peer.cut_off:
+            peer = Peer(world, world.io.call(PUBLIC), context_of(call.source)).pump(4)
             self.callers[call.source] = peer
-        peer.say(get(sent.path, *map(": ".join, sent.headers), method=sent.method))
+        peer.send(get(sent.path, *map(": ".join, sent.headers), method=sent.method))
         asked = [(end, head) for end in world.applications if (head := end.read())]
-        normalizes = world.worker.state.rbac.looks_at_paths(call.source)
+        normalizes = world.worker.state.rbac.matches_on_path(call.source)
         for end, head in asked:
             target = head.decode().split()[1]
             assert target.partition("?")[0] == call.meant if normalizes else target == sent.path
             end.send(FINE)
-        answer, peer.received = peer.go_on(2).received, b""
+        answer, peer.received = peer.pump(2).received, b""
         assert answer == FINE if asked else answer.split()[1] in {b"400", b"403"}
         return bool(asked)
 
@@ -237,11 +237,11 @@ async def test_worker_and_explanation_agree_under_request_normalization(settings
         ):
             sent = SimpleNamespace(method="GET", path=path, headers=headers)
             reply = await api.explain(SimpleNamespace(source="web", sent=sent))
-            peer = Peer(world, world.io.call(PUBLIC), context_of("web")).go_on(4)
-            peer.say(get(path, *map(": ".join, headers)))
+            peer = Peer(world, world.io.call(PUBLIC), context_of("web")).pump(4)
+            peer.send(get(path, *map(": ".join, headers)))
             asked = [end for end in world.applications if end.read()]
             for end in asked:
                 end.send(FINE)
-            peer.go_on(2)
+            peer.pump(2)
             enforced = (bool(asked), world.access_entries[-1].access.reason)
             assert enforced == (reply["Allowed"], reply["Reason"]), (path, headers)

@@ -44,7 +44,7 @@ def value(report, name, **labels):
     return samples(report)[name, tuple(sorted(labels.items()))]
 
 
-def test_every_metric_has_our_names_and_a_sentence():
+def test_every_metric_has_the_prefix_and_a_help_text():
     for name, metric in METRICS.items():
         assert name.startswith("lictor_proxy_")
         assert metric.help.endswith(".")
@@ -101,7 +101,7 @@ def test_series_cardinality_is_bounded():
     assert rest.value == 9 * MAX_SERIES + 1
 
 
-def test_a_report_travels():
+def test_a_report_round_trips():
     tally = Tally()
     tally.count(OPEN, "inbound", "web")
     tally.observe(REQUEST_SECONDS, 1.0, "inbound", "web")

@@ -8,8 +8,8 @@ from lictor.connect.proxycfg.redirect_rules import Redirection, restore_input
 
 
 def rules(version, **fields):
-    wanted = Redirection(proxy_uid="1", inbound_port=20000, outbound_port=15001, **fields)
-    return restore_input(wanted, version, []).splitlines()
+    redirection = Redirection(proxy_uid="1", inbound_port=20000, outbound_port=15001, **fields)
+    return restore_input(redirection, version, []).splitlines()
 
 
 @pytest.mark.parametrize(

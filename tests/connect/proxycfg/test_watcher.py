@@ -161,11 +161,11 @@ def test_unneeded_watches_are_cancelled():
             without["Proxy"]["Upstreams"] = []
             following.agent.set("/v1/agent/service/web-sidecar-proxy", without)
             await asyncio.sleep(11)
-            following.agent.asked.clear()
+            following.agent.requests.clear()
             await asyncio.sleep(100)
             assert following.newest.upstreams == ()
             assert following.agent.waiting == waiting - 2
-            assert not [path for path, _ in following.agent.asked if "db" in path]
+            assert not [path for path, _ in following.agent.requests if "db" in path]
 
     in_virtual_time(main)
 
@@ -187,7 +187,7 @@ class EarlyClock(LoopClock):
 
 
 @pytest.mark.parametrize("step", [0.0001, 0.0003, 0.0005, 0.0008])
-def test_the_policy_closes_also_where_the_moment_falls_between_two_looks_at_the_clock(step):
+def test_the_policy_fails_closed_if_its_deadline_falls_between_clock_reads(step):
     async def main():
         clock = EarlyClock(step)
         async with Following(agent_of_web(), clock=clock, fail_closed_after=60.0) as following:
@@ -257,10 +257,10 @@ def test_the_default_policy_is_probed_if_the_agent_hides_its_settings(verdict, a
 def test_a_proxy_of_the_command_line_needs_no_registration():
     async def main():
         upstream = UpstreamSpec("db", Address(host="127.0.0.1", port=9001))
-        wanted = ProxySpec("web", "web", upstreams=(upstream,))
+        spec = ProxySpec("web", "web", upstreams=(upstream,))
         agent = agent_of_web()
         agent.set("/v1/agent/service/web-sidecar-proxy", AgentRefusal(404, "unknown service"))
-        async with Following(agent, wanted) as following:
+        async with Following(agent, spec) as following:
             return following.newest
 
     snapshot = in_virtual_time(main)
@@ -294,12 +294,12 @@ def test_retries_to_a_failing_agent_back_off():
         agent.leave()
         async with Following(agent) as following:
             await asyncio.sleep(600)
-            return len(following.agent.asked)
+            return len(following.agent.requests)
 
     assert in_virtual_time(main) < 900
 
 
-def test_an_answer_that_is_no_text_is_the_agents_failure():
+def test_a_non_utf8_response_is_an_agent_failure():
     with pytest.raises(AgentFailure, match="Unexpected answer: 'utf-8' codec"):
         Reply(b'["\xff"]').decode(list[str])
 

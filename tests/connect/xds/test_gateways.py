@@ -15,8 +15,8 @@ BINDS = [Address(host="127.0.0.1", port=80)]
 
 
 def listeners(*given):
-    wanted = [{"Port": 80, "Protocol": "http", **each} for each in given]
-    return read_entry("api-gateway", {"Name": "front", "Listeners": wanted}).listeners
+    definitions = [{"Port": 80, "Protocol": "http", **each} for each in given]
+    return read_entry("api-gateway", {"Name": "front", "Listeners": definitions}).listeners
 
 
 def route(service, hosts=(), **match):

@@ -99,7 +99,7 @@ class Envoy:
         (requiring("staff"), ALLOW, [["rbac"], ["jwt", "normalization"]]),
     ],
 )
-def test_rbac_changes_after_what_it_needs_and_before_that_is_taken_away(old, new, rounds, delta):
+def test_rbac_is_updated_after_its_dependencies_and_before_their_removal(old, new, rounds, delta):
     envoy = Envoy(old, delta=delta)
     envoy.change(new)
     assert envoy.sync() == rounds

@@ -48,8 +48,13 @@ class Agent:
         return await self.ask("PUT", "/v1/acl/token", body)
 
     async def register(self, name, instance, *upstreams):
-        wanted = [{"DestinationName": n, "LocalBindPort": 1 + at} for at, n in enumerate(upstreams)]
-        sidecar = {"Checks": [{"TTL": "1h", "Status": "passing"}], "Proxy": {"Upstreams": wanted}}
+        definitions = [
+            {"DestinationName": n, "LocalBindPort": 1 + at} for at, n in enumerate(upstreams)
+        ]
+        sidecar = {
+            "Checks": [{"TTL": "1h", "Status": "passing"}],
+            "Proxy": {"Upstreams": definitions},
+        }
         body = {"Name": name, "ID": instance, "Port": 80, "Connect": {"SidecarService": sidecar}}
         await self.ask("PUT", "/v1/agent/service/register", body)
 
@@ -126,7 +131,7 @@ async def test_a_stream_is_refused_with_its_reason(agent):
 
 
 @pytest.mark.parametrize("change", ["deleted", "narrowed"])
-async def test_a_stream_ends_when_its_token_is(agent, change):
+async def test_a_stream_ends_when_its_token_is_revoked(agent, change):
     token = await agent.token("web")
     client, path = agent.client(token["SecretID"]), f"/v1/acl/token/{token['AccessorID']}"
     await client.warm_up()
@@ -156,7 +161,7 @@ async def test_a_nack_a_stale_nonce_and_an_unknown_type_are_reported(agent):
         assert f'lictor_xds_requests_total{{outcome="{outcome}"}} 1' in metrics
 
 
-async def test_a_client_that_never_reads_is_closed_and_holds_up_nobody(agent, monkeypatch):
+async def test_a_client_that_never_reads_is_closed_without_blocking_others(agent, monkeypatch):
     await agent.register("web", "web", *(f"service-{number}" for number in range(40)))
     options = [("grpc.http2.lookahead_bytes", 1024), ("grpc.http2.bdp_probe", 0)]
     async with grpc.aio.insecure_channel(f"127.0.0.1:{agent.port}", options) as channel:
@@ -165,8 +170,8 @@ async def test_a_client_that_never_reads_is_closed_and_holds_up_nobody(agent, mo
         await silent.send(SECRET, resource_names_subscribe=["leaf"])
         await other.warm_up()
 
-        async def states(*wanted):
-            return sorted(each["State"] for each in await agent.streams()) == list(wanted)
+        async def states(*expected):
+            return sorted(each["State"] for each in await agent.streams()) == list(expected)
 
         await eventually(lambda: states("pending", "synced"), interval=0.02)
         monkeypatch.setattr(session, "ACK_TIMEOUT", 0.0)
@@ -217,7 +222,7 @@ async def test_proxyless_streams_need_a_readable_service_and_leave_room(agent, m
     await agent.client().warm_up()
 
 
-async def test_the_oldest_stream_without_a_request_makes_room(agent, monkeypatch):
+async def test_the_oldest_stream_without_a_request_is_evicted(agent, monkeypatch):
     monkeypatch.setattr(server, "MAX_SILENT_STREAMS", 1)
     silent = [agent.client(), agent.client()]
     endings = [asyncio.ensure_future(each.ending()) for each in silent]
@@ -343,7 +348,7 @@ async def advertised(settings):
     return ports, "xDS" in found, "grpc_port" in found["Member"]["Tags"]
 
 
-async def test_what_cannot_be_served_is_not_advertised(monkeypatch):
+async def test_an_unavailable_port_is_not_advertised(monkeypatch):
     nothing = ([-1, -1], False, False)
     assert await advertised({"ports.grpc_tls": free_port()}) == nothing  # no certificate
     with socket.create_server(("127.0.0.1", free_port())) as taken:

@@ -123,7 +123,7 @@ async def test_an_overwritten_proposal_fails_with_not_leader():
         await future
 
 
-async def test_a_read_takes_no_answer_that_was_meant_for_its_members_former_life():
+async def test_a_read_ignores_replies_from_before_a_restart():
     """Seed 2591: a leader that stood still answered after the follower had been restarted."""
     loop, rng = asyncio.get_running_loop(), Random(1)
     core = make_core(2)

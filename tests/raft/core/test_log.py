@@ -69,7 +69,7 @@ def test_log_up_to_date_comparison(candidate, granted):
     assert Log(entries=entries(1, [1, 2, 3])).is_up_to_date(*candidate) is granted
 
 
-def test_a_write_proves_nothing_about_what_was_replaced_meanwhile():
+def test_a_finished_write_does_not_mark_replaced_entries_stable():
     log = Log()
     log.append(entries(1, [1, 1, 1]))
     log.start_write()
@@ -86,7 +86,7 @@ def test_a_slice_has_at_least_one_entry():
     assert len(log.slice(1, 4, max_bytes=2**30, max_entries=3)) == 3
 
 
-def test_a_slice_of_what_is_compacted_is_refused():
+def test_a_slice_of_compacted_entries_is_refused():
     log = Log(entries=entries(1, [1, 1, 1]))
     log.commit_to(3)
     log.apply_to(3)

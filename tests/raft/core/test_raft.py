@@ -76,7 +76,7 @@ def test_a_vote_and_its_term_are_on_disk_before_it_leaves():
     assert pick(ready.after_persist, RequestVoteReply)
 
 
-def test_what_waits_for_a_long_write_does_not_grow_for_ever():
+def test_messages_queued_behind_a_slow_write_are_bounded():
     core = make_core(2)
     core.step(AppendEntries(1, 2, 1, 0, 0, 0, tuple(entries(1, [1]))))
     written = core.ready()
@@ -103,7 +103,7 @@ def test_a_pre_vote_changes_no_term_or_timer():
     assert (core.term, core.vote, core.election_elapsed) == (3, 0, 5)
 
 
-def test_pre_votes_are_no_votes():
+def test_pre_votes_do_not_count_as_votes():
     core = make_core(pre_vote=True)
     core.campaign()
     turn(core)
@@ -185,7 +185,7 @@ def test_no_campaign_while_a_committed_change_is_unapplied():
     assert core.role is Role.FOLLOWER
 
 
-def test_a_member_whose_term_ran_ahead_is_freed():
+def test_a_member_with_a_higher_term_can_rejoin():
     """A message of an older term is answered, so that the leader learns of the newer one."""
     core = make_core(hard=HardState(9), check_quorum=True)
     core.step(Heartbeat(2, 1, 3, 0))
@@ -236,7 +236,7 @@ def test_only_one_change_may_be_pending():
         core.propose_change(ChangeSet((Change(ChangeKind.ADD_LEARNER, 5),)))
 
 
-def test_a_new_leader_takes_its_whole_log_for_a_pending_change():
+def test_a_new_leader_treats_its_whole_log_as_a_pending_change():
     core = make_core(log=Log(entries=entries(1, [1, 1])), hard=HardState(1))
     elect(core)
     with pytest.raises(ChangeRefused, match="pending at index 2"):

@@ -23,13 +23,13 @@ CONFIG = RaftConfig(max_append_entries=10)
 WORK = 0.01
 
 
-class Behind:
+class LaggingMember:
     """A member with an empty log on a crowded machine, whose cluster goes on without it."""
 
     def __init__(self, clock):
-        self.clock, self.is_wanted, self.committed = clock, False, 1_000
+        self.clock, self.has_waiters, self.committed = clock, False, 1_000
         clock.crowded = True
-        self.throttle = CatchupThrottle(CONFIG, clock, is_wanted=lambda: self.is_wanted)
+        self.throttle = CatchupThrottle(CONFIG, clock, has_waiters=lambda: self.has_waiters)
         self.after(0.0)
 
     def after(self, seconds, *, more=1, last_index=0):
@@ -42,7 +42,7 @@ class Behind:
 @pytest.fixture
 def behind():
     with World(seed=1) as world:
-        yield Behind(world.host("n1").clock)
+        yield LaggingMember(world.host("n1").clock)
 
 
 def test_pauses_are_proportional_to_the_work_and_bounded(behind):
@@ -50,7 +50,7 @@ def test_pauses_are_proportional_to_the_work_and_bounded(behind):
     assert behind.throttle.pause(10.0, index=1) == MAX_PAUSE
 
 
-def test_only_what_it_missed_is_paced(behind):
+def test_only_missed_entries_are_throttled(behind):
     behind.throttle.observe(AppendEntries(1, 2, 1, 0, 0, 2_000), last_index=0)
     assert behind.throttle.pause(WORK, index=2_000)
     assert not behind.throttle.pause(WORK, index=2_001)
@@ -65,7 +65,7 @@ def test_no_pause_once_the_log_has_caught_up(behind):
 
 
 def test_no_pause_while_a_reader_waits(behind):
-    behind.is_wanted = True
+    behind.has_waiters = True
     assert not behind.after(0.1)
 
 
@@ -130,17 +130,17 @@ async def reached(node, index):
     raise AssertionError("it never caught up")
 
 
-@pytest.mark.parametrize(("crowded", "least", "most"), [(True, 3.0, 5.0), (False, 0.0, 0.5)])
+@pytest.mark.parametrize(("crowded", "minimum", "maximum"), [(True, 3.0, 5.0), (False, 0.0, 0.5)])
 @with_raft_group(seed=1, **SMALL)
 async def test_a_follower_is_throttled_only_on_a_saturated_host(
-    cluster, world, *, crowded, least, most
+    cluster, world, *, crowded, minimum, maximum
 ):
     async with returned(cluster, world, crowded=crowded) as node:
-        assert least <= await reached(node, RETRY_ENTRIES) <= most
+        assert minimum <= await reached(node, RETRY_ENTRIES) <= maximum
 
 
 @with_raft_group(seed=2, **SMALL)
-async def test_a_follower_hurries_when_the_majority_needs_it(cluster, world):
+async def test_no_throttling_when_the_quorum_needs_the_follower(cluster, world):
     async with returned(cluster, world) as node:
         cluster.crash("n2")
         assert await reached(node, RETRY_ENTRIES) < 1.0

@@ -60,7 +60,7 @@ def written():
     return written
 
 
-def test_a_commit_index_alone_waits(written):
+def test_a_commit_index_alone_is_deferred(written):
     first, later = HardState(1, 1, 0), HardState(1, 1, 1)
     assert written((first, EntryKind.EMPTY), (later, EntryKind.COMMAND)) == (first, later)
 
@@ -76,12 +76,12 @@ def test_term_and_vote_go_with_the_entries(written, later):
     assert written((first, EntryKind.EMPTY), (later, EntryKind.COMMAND)) == (later, None)
 
 
-def test_a_change_of_the_membership_takes_along_what_is_committed_before_it(written):
+def test_a_membership_change_is_written_with_the_preceding_commit_index(written):
     first, later = HardState(1, 1, 0), HardState(1, 1, 1)
     assert written((first, EntryKind.CHANGE), (later, EntryKind.CHANGE)) == (later, None)
 
 
-def test_what_waited_is_written_when_the_node_closes():
+def test_deferred_state_is_written_on_close():
     storage = MemoryStorage()
 
     async def live():
@@ -96,7 +96,7 @@ def test_what_waited_is_written_when_the_node_closes():
     assert recovered.hard.commit == recovered.entries[-1].index
 
 
-async def test_what_is_committed_is_not_noted_where_its_entries_found_no_space():
+async def test_the_commit_index_is_not_noted_for_entries_that_found_no_space():
     """Else what they should have replaced would count as committed after a restart."""
 
     def check_space(size):
@@ -133,7 +133,7 @@ class NullTransport:
         pass
 
 
-async def test_no_snapshot_is_taken_of_what_another_replaces_meanwhile():
+async def test_no_snapshot_is_taken_while_another_is_installed():
     """The end of a long write makes one due, but the log that it was for is gone."""
     begun, gate = threading.Event(), threading.Event()
 

@@ -42,8 +42,8 @@ async def three(world):
     for name in ("n1", "n2", "n3"):
         host = world.host(name)
         address = f"{host.address}:8300"
-        greeter = Handshake(purpose="raft", cluster="test", rng=host.runtime.rng)
-        transport = PeerTransport(host.runtime, greeter=greeter, address=address)
+        handshake = Handshake(purpose="raft", cluster="test", rng=host.runtime.rng)
+        transport = PeerTransport(host.runtime, greeter=handshake, address=address)
         ledgers.append(IncrementalLedger())
         node = Node(
             config=RaftConfig(bootstrap=not nodes, address=address),
@@ -97,12 +97,12 @@ async def test_an_offloaded_computation_waits_for_the_loop_at_its_pauses(monkeyp
     assert events == ["loop", 0, "loop", 1, "loop", 2]
 
 
-async def test_its_error_is_raised_where_it_is_awaited():
+async def test_an_offloaded_error_is_raised_to_the_awaiter():
     with pytest.raises(ZeroDivisionError):
         await offload(lambda _: 1 / 0)
 
 
-async def test_it_ends_when_nobody_waits_for_it():
+async def test_an_offloaded_computation_stops_when_cancelled():
     loop, started, ended = asyncio.get_running_loop(), asyncio.Event(), asyncio.Event()
 
     def compute(pause):

@@ -64,7 +64,7 @@ async def test_an_exception_as_result_is_raised_to_its_proposer_only(storages):
     await node.close()
 
 
-async def test_what_arrives_during_a_write_is_one_batch():
+async def test_proposals_during_a_write_form_one_batch():
     registry = CollectorRegistry()
     node = Node(
         config=RaftConfig(bootstrap=True),
@@ -84,7 +84,7 @@ async def test_what_arrives_during_a_write_is_one_batch():
     await node.close()
 
 
-async def test_a_restart_finds_what_was_acknowledged(storages):
+async def test_acknowledged_entries_survive_a_restart(storages):
     node = make_node(storages())
     await node.start()
     me, term = node.node_id, node.term
@@ -234,7 +234,7 @@ async def test_a_vote_that_is_given_while_the_cluster_begins_is_given_once(monke
     await node.close()
 
 
-async def test_too_large_and_too_many_are_refused_at_once():
+async def test_oversized_and_excess_proposals_are_refused_at_once():
     node = make_node(max_entry_bytes=10, max_apply_lag=2)
     await node.start()
     with pytest.raises(EntryTooLarge, match="has 11 bytes; at most 10"):
@@ -246,7 +246,7 @@ async def test_too_large_and_too_many_are_refused_at_once():
     await node.close()
 
 
-async def test_what_waits_for_a_write_is_bounded_in_bytes():
+async def test_queued_proposals_are_bounded_in_bytes():
     node = make_node(MemoryStorage(inline=False), max_uncommitted_bytes=10_000)
     await node.start()
     waiting = [node.propose(bytes(1_000)) for _ in range(10)]
@@ -306,7 +306,7 @@ async def test_the_state_machine_sees_long_batches_in_slices():
     await node.close()
 
 
-async def test_a_machine_that_breaks_stops_the_node():
+async def test_a_state_machine_error_stops_the_node():
     class Broken(Ledger):
         def apply(self, given):
             if given:

@@ -35,13 +35,13 @@ def box(*messages, max_entries=100, max_bytes=1_000_000):
     return outbox
 
 
-def test_appends_that_follow_one_another_leave_as_one():
+def test_consecutive_appends_are_merged():
     outbox = box(append(0, 2), append(0, 2, to=3), append(2, 3, commit=1), append(5, 0, commit=4))
     assert outbox.take() == [append(0, 5, commit=4), append(0, 2, to=3)]
     assert not outbox
 
 
-def test_what_does_not_continue_the_last_message_is_sent_by_itself():
+def test_a_non_consecutive_message_is_sent_separately():
     again = [append(0, 2), append(0, 2), append(3, 1), append(4, 1, term=2)]
     assert box(*again).take() == again
 
@@ -84,7 +84,7 @@ def follower():
     limit=st.integers(1, 20),
 )
 @settings(derandomize=True)
-def test_a_follower_comes_to_hold_the_same(parts, limit):
+def test_merging_leaves_the_followers_log_the_same(parts, limit):
     """Whatever a leader says, again or out of order: joined, it leads to the same log."""
     messages = [append(after, count, min(commit, after)) for after, count, commit in parts]
     apart, together = follower(), follower()

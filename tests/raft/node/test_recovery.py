@@ -60,7 +60,7 @@ async def led_alone(storage):
     return [data for _, data in ledger.commands]
 
 
-async def test_all_of_the_log_counts_and_one_voter_is_enough(storages):
+async def test_recovery_commits_the_whole_log_with_one_voter(storages):
     log = entries(2, [1, 1, 2], data=b"kept")
     left_behind(storages(), log, hard=HardState(4, 5, 2))  # one is committed, two are not
     assert (await force(storages())).members == (ME,)
@@ -73,7 +73,7 @@ async def test_a_member_that_is_recovered_alone_twice_leaves_its_first_cluster(s
     assert 0 != first != second != 0
 
 
-async def test_what_was_promised_in_a_term_stays_promised(storages):
+async def test_recovery_keeps_the_vote_of_a_term(storages):
     left_behind(storages(), entries(2, [1]), hard=HardState(9, 5, 1))
     await force(storages())
     storage = storages()
@@ -83,7 +83,7 @@ async def test_what_was_promised_in_a_term_stays_promised(storages):
     storage.close()
 
 
-async def test_the_last_configuration_of_the_log_is_what_one_decides_by(storages):
+async def test_recovery_decides_by_the_last_configuration_in_the_log(storages):
     added = ChangeSet((Change(ChangeKind.ADD_LEARNER, 8, "a:1", "n8"),))
     log = [make_entry(2, 1, EntryKind.CHANGE, encode(added)), *entries(3, [1])]
     left_behind(storages(), log, hard=HardState(1, 0, 1))
@@ -93,14 +93,14 @@ async def test_the_last_configuration_of_the_log_is_what_one_decides_by(storages
     assert (member, known.voters, known.learners, known.name(8)) == (ME, THREE.voters, (8,), "n8")
 
 
-async def test_to_recover_twice_is_to_recover_once(storages):
+async def test_recovery_is_idempotent(storages):
     left_behind(storages(), entries(2, [1, 1], data=b"kept"), hard=HardState(1, 0, 1))
     for _ in range(3):
         await force(storages())
     assert await led_alone(storages()) == [b"kept", b"kept", b"new"]
 
 
-async def test_where_nothing_is_nothing_is_recovered(storages):
+async def test_an_empty_storage_is_not_recovered(storages):
     with pytest.raises(StorageError, match="where there is no state"):
         await force(storages())
     node = make_node(storages())
@@ -126,7 +126,7 @@ async def test_a_decision_that_fails_changes_nothing(storages):
 
 @pytest.mark.parametrize("longer", [0, 3])
 @in_world(seed=1)
-async def test_those_that_are_left_agree_whatever_each_of_them_had_alone(world, *, longer):
+async def test_recovered_survivors_agree_despite_different_logs(world, *, longer):
     """A leader that was cut off has entries that nobody committed, and others in their place."""
     common = entries(2, [1, 1], data=b"common")
     tails = {

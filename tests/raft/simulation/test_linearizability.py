@@ -44,7 +44,7 @@ def swap(expected, value, invoked, returned, *, swapped=True):
         [write("a", 0, 1), read(None, 1, 2)],  # the same instant is no order
     ],
 )
-def test_what_could_have_been_is_believed(history):
+def test_linearizable_histories_pass(history):
     assert find_violation(history) is None
 
 
@@ -62,7 +62,7 @@ def test_what_could_have_been_is_believed(history):
         [write("a", 0, 9), write("b", 0, 9), read("a", 10, 11), read("b", 12, 13)],
     ],
 )
-def test_what_cannot_have_been_is_found(history):
+def test_non_linearizable_histories_are_detected(history):
     assert find_violation([write("z", 0, 1, key="j"), *history]).key == "k"
 
 
@@ -96,7 +96,7 @@ def test_true_histories_pass_and_one_stale_read_is_noticed(seed):
     assert find_violation(history) is not None
 
 
-def test_a_search_without_an_end_is_given_up():
+def test_the_search_stops_at_its_limit():
     history = [write(str(number), 0, None) for number in range(30)]
     with pytest.raises(Undecided):
         find_violation([*history, read("x", 1, 2)], limit=1_000)

@@ -65,7 +65,7 @@ def test_a_deadlock_is_noticed():
 
 
 @in_world(seed=3)
-async def test_streams_keep_their_order_and_both_ends_hear_the_end(world):
+async def test_streams_keep_order_and_both_ends_see_eof(world):
     a, b = world.host("a"), world.host("b")
     near, far = await connected(a, b, echo=True)
     for number in range(20):
@@ -209,7 +209,7 @@ def test_files_survive_a_crash_and_a_full_disk_refuses():
 
 
 @in_world()
-async def test_aiohttp_serves_and_asks_in_virtual_time(world):
+async def test_aiohttp_server_and_client_run_in_virtual_time(world):
     a, b = world.host("a"), world.host("b")
 
     async def slow(request):

@@ -17,9 +17,11 @@ from lictor.raft.simulation.world import World
 
 async def listening(a, b):
     """A sender on ``a``, and what ``b`` hears."""
-    _, _, heard = await b.spawn(b.runtime.network.serve_datagrams(DatagramRecorder, "0.0.0.0", 53))
+    _, _, received = await b.spawn(
+        b.runtime.network.serve_datagrams(DatagramRecorder, "0.0.0.0", 53)
+    )
     transport, _ = await a.runtime.network.connect_datagrams(DatagramRecorder, b.address, 53)
-    return transport, heard
+    return transport, received
 
 
 @in_world()
@@ -48,18 +50,18 @@ async def test_a_paused_host_does_nothing_while_time_goes_on_and_then_catches_up
 @in_world()
 async def test_datagrams_wait_for_a_paused_host_until_its_buffer_is_full(world):
     a, b = world.host("a"), world.host("b")
-    transport, heard = await listening(a, b)
+    transport, received = await listening(a, b)
     world.pause(b)
     for _ in range(300):
         transport.sendto(b"x" * 1_000)
     await asyncio.sleep(5.0)
-    assert heard.received == []
+    assert received.received == []
     world.resume(b)
     await asyncio.sleep(0.1)
-    assert len(heard.received) == SOCKET_BUFFER // (1_000 + DATAGRAM_OVERHEAD)
+    assert len(received.received) == SOCKET_BUFFER // (1_000 + DATAGRAM_OVERHEAD)
     transport.sendto(b"y")
     await asyncio.sleep(0.1)
-    assert heard.received[-1] == b"y"
+    assert received.received[-1] == b"y"
 
 
 @in_world()
@@ -131,27 +133,27 @@ async def test_a_clock_drifts_from_now_on_and_the_time_of_day_jumps(world):
 @in_world(seed=2, duplication=0.2, reordering=0.2)
 async def test_datagrams_are_duplicated_and_overtaken(world):
     a, b = world.host("a"), world.host("b")
-    transport, heard = await listening(a, b)
+    transport, received = await listening(a, b)
     for number in range(200):
         transport.sendto(b"%d" % number)
         await asyncio.sleep(0.003)
     await asyncio.sleep(1.0)
-    got = [int(each) for each in heard.received]
+    got = [int(each) for each in received.received]
     assert 20 < sum(count > 1 for count in Counter(got).values()) < 70
     assert set(got) == set(range(200))
     assert got != sorted(got)
 
 
 @in_world()
-async def test_a_way_can_be_cut_in_one_direction_only(world):
+async def test_a_link_can_be_cut_in_one_direction(world):
     a, b = world.host("a"), world.host("b")
-    there, heard_by_b = await listening(a, b)
-    back, heard_by_a = await listening(b, a)
+    there, received_by_b = await listening(a, b)
+    back, received_by_a = await listening(b, a)
     world.cut(a, b)
     there.sendto(b"lost")
     back.sendto(b"heard")
     await asyncio.sleep(1.0)
-    assert (heard_by_b.received, heard_by_a.received) == ([], [b"heard"])
+    assert (received_by_b.received, received_by_a.received) == ([], [b"heard"])
 
 
 async def acknowledged(host, ledger, count):

@@ -47,11 +47,11 @@ def test_a_damaged_note_is_ignored(tmp_path, damage):
 
 def test_a_log_that_is_set_aside_stays_whole_and_the_member_keeps_its_vote(tmp_path):
     storage = filled(tmp_path, CommitNote(Position(2, 5)))
-    place, left = storage.set_aside("why")
+    path, left = storage.set_aside("why")
     storage.close()
     for recovered in (left, reopened(tmp_path)):
         assert (recovered.node_id, recovered.hard) == (7, HardState(3, 5, 0))
         assert (recovered.snapshot, recovered.entries) == (None, [])
         assert recovered.lost is not None
-    kept = reopened(tmp_path / place)
+    kept = reopened(tmp_path / path)
     assert (kept.entries, kept.hard.commit, kept.lost) == (LOG, 5, None)

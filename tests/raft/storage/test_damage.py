@@ -93,16 +93,16 @@ def assert_nothing_is_lost_silently(storage, found, was):
     assert (found.node_id, found.hard.term, found.hard.vote) == (ME, was.hard.term, was.hard.vote)
     base = found.snapshot.index if found.snapshot else 0
     after = [entry for entry in found.entries if entry.index > base]
-    wanted = [entry for entry in was.entries if entry.index > base]
+    expected = [entry for entry in was.entries if entry.index > base]
     if found.snapshot is not None:
         assert found.snapshot.configuration == was.configuration
         assert b"".join(storage.read_snapshot(found.snapshot)) == (b"state" if base > 1 else b"")
     if found.lost is None:
-        assert after == wanted
+        assert after == expected
     else:
         assert was.configuration != ALONE
         assert found.lost.position == (was.hard.term, was.entries[-1].index)
-        assert after == wanted[: len(after)]
+        assert after == expected[: len(after)]
     storage.save(found.hard, [make_entry(base + len(after) + 1, was.hard.term, 0, b"x" * 9_000)])
     storage.checkpoint()
     storage.close()
@@ -137,8 +137,8 @@ def test_a_flipped_bit_in_the_headers_and_small_tables_is_detected_or_harmless(t
         storage.open(new_node_id=ME)
     files = contents(directory)
     database, rng = files["raft.db"], Random(0)
-    places = [at for at in range(5 * 4096) if at < 120 or database[at]]
-    for at in rng.sample(places, min(len(places), 10 * TRIES)):
+    offsets = [at for at in range(5 * 4096) if at < 120 or database[at]]
+    for at in rng.sample(offsets, min(len(offsets), 10 * TRIES)):
         for bit in rng.sample(range(8), min(8, TRIES // 6)):
             broken = database[:at] + bytes([database[at] ^ 1 << bit]) + database[at + 1 :]
             lay_out(directory, {**files, "raft.db": broken})

@@ -27,7 +27,7 @@ def write(files, index=5, content=CONTENT):
     return files.write(index, 2, ONE, encoder)
 
 
-def test_gives_back_what_was_written_in_bounded_records(files):
+def test_a_snapshot_round_trips_in_bounded_records(files):
     records = list(files.read(write(files)))
     assert b"".join(records) == b"".join(CONTENT)
     assert max(map(len, records)) <= RECORD_LIMIT
@@ -50,7 +50,7 @@ def test_a_flipped_byte_anywhere_is_noticed(files, at):
         files.verify(header)
 
 
-def test_a_members_name_that_is_no_text_any_more_is_noticed(files):
+def test_a_non_utf8_member_name_is_detected(files):
     named = Configuration(voters=(1,), names=((1, "one"),))
     header = files.write(5, 2, named, lambda put: put(b"x"))
     path = files.path(header)
@@ -89,8 +89,8 @@ def test_a_received_file_counts_only_if_it_is_whole(files, tmp_path):
     incoming.abandon()
     assert list((tmp_path / "other").iterdir()) == []
     incoming = other.receive(header)
-    for piece in (content[:1_000], content[1_000:]):
-        incoming.write(piece)
+    for chunk in (content[:1_000], content[1_000:]):
+        incoming.write(chunk)
     incoming.finish()
     assert b"".join(other.read(header)) == b"".join(CONTENT)
 
@@ -105,12 +105,12 @@ def test_an_encoder_that_fails_leaves_no_snapshot(files, tmp_path):
     assert list((tmp_path / "snapshots").iterdir()) == []
 
 
-def test_a_received_file_that_finds_no_space_leaves_what_it_took(files, tmp_path, monkeypatch):
+def test_a_received_file_is_removed_when_the_disk_is_full(files, tmp_path, monkeypatch):
     header = write(files)
     other = SnapshotFiles(tmp_path / "other")
     other.prepare()
     incoming = other.receive(header)
-    incoming.write(files.piece(header, 0, header.size))
+    incoming.write(files.read_chunk(header, 0, header.size))
 
     def full(_):
         raise OSError(errno.ENOSPC, "no space left on device")

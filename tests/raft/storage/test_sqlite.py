@@ -42,7 +42,7 @@ def keep(storage, index, term, *, compact_to, content=b"state"):
     return header
 
 
-def test_a_new_one_is_empty_and_keeps_its_id(reopen):
+def test_new_storage_is_empty_and_keeps_its_id(reopen):
     _, recovered = reopen()
     assert (recovered.is_new, recovered.node_id, recovered.hard) == (True, 77, HardState())
     storage, again = reopen()
@@ -60,7 +60,7 @@ def test_bootstrap_begins_at_index_1_and_only_once(reopen):
         reopen()[0].bootstrap(ONE)
 
 
-def test_what_is_saved_is_found_again(reopen):
+def test_saved_state_survives_reopening(reopen):
     storage, _ = reopen()
     storage.save(HardState(2, 5, 1), entries(1, [1, 2, 2]))
     storage.save(None, entries(4, [2]))
@@ -70,7 +70,7 @@ def test_what_is_saved_is_found_again(reopen):
     assert recovered.entries == entries(1, [1, 2, 2, 2])
 
 
-def test_entries_replace_what_follows_their_first(reopen):
+def test_saved_entries_truncate_the_conflicting_suffix(reopen):
     storage, _ = reopen()
     storage.save(HardState(3, 0, 0), entries(1, [1, 1, 1, 1]))
     storage.save(None, entries(2, [3, 3]))
@@ -141,7 +141,7 @@ def test_a_snapshot_that_was_only_written_does_not_count(reopen):
     assert len(recovered.entries) == 3
 
 
-def test_a_snapshot_that_has_come_outlives_one_of_our_own(reopen):
+def test_a_received_snapshot_outlives_a_local_one(reopen):
     """It is not installed yet, as the disk is busy with the log."""
     storage, _ = reopen()
     storage.save(HardState(1, 0, 9), entries(1, [1] * 9))
@@ -212,7 +212,7 @@ def alter(directory, statement):
         ),
     ],
 )
-def test_what_is_not_as_it_was_written_stops_the_start(directory, statement, fact):
+def test_corrupt_data_stops_the_start(directory, statement, fact):
     alter(directory, statement)
     storage = SqliteStorage(directory)
     if fact is None:  # an older part of the log may be gone: the snapshot covers it
@@ -271,7 +271,7 @@ def test_leftovers_are_removed(directory):
     assert len(list((directory / "snapshots").iterdir())) == 2
 
 
-def test_a_second_one_on_the_same_directory_is_refused(directory):
+def test_a_locked_directory_is_refused(directory):
     storage = SqliteStorage(directory)
     storage.open(new_node_id=1)
     with pytest.raises(DataDirectoryInUse):
@@ -299,7 +299,7 @@ def test_nothing_is_written_after_the_first_error(directory):
     storage.close()
 
 
-def test_what_found_no_space_was_never_begun_and_may_be_written_later(directory):
+def test_a_write_to_a_full_disk_is_atomic_and_can_be_retried(directory):
     storage = SqliteStorage(directory)
     found = storage.open(new_node_id=1).entries
     base = found[-1].index
@@ -333,7 +333,7 @@ def test_a_snapshot_that_cannot_be_kept_leaves_its_space(directory):
     storage.close()
 
 
-def test_what_compaction_frees_may_be_written_again(directory):
+def test_space_freed_by_compaction_is_reused(directory):
     storage = SqliteStorage(directory)
     storage.open(new_node_id=1)
     storage.save(None, entries(6, [1] * 50, data=b"x" * 9_000))
@@ -408,7 +408,7 @@ def test_a_crash_keeps_a_prefix_of_what_is_not_synced(keep_first, last):
     assert storage.pending == 0
 
 
-def test_a_closed_or_failing_one_refuses_writes():
+def test_closed_or_failed_storage_refuses_writes():
     storage = MemoryStorage()
     with pytest.raises(StorageError, match="closed"):
         storage.save(None, [])

@@ -6,19 +6,19 @@ from random import Random
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from support.raft_cluster import Ring
+from support.raft_cluster import StaticKeyring
 
-from lictor.raft.transport.frames import Challenge, Hello, Piece, Proof, Refused, Welcome
+from lictor.raft.transport.frames import Challenge, Hello, Proof, Refused, SnapshotChunk, Welcome
 from lictor.raft.transport.handshake import Handshake, Rejected, Versions
 from lictor.runtime.rejections import Reason
 
 OLD, NEW, ODD = b"o" * 32, b"n" * 16, b"x" * 24
 
 
-def greeter(*keys, seed=1, cluster="dc1", purpose="raft", **settings):
-    ring = Ring(*keys) if keys else None
+def make_handshake(*keys, seed=1, cluster="dc1", purpose="raft", **settings):
+    keyring = StaticKeyring(*keys) if keys else None
     settings.setdefault("versions", Versions(1, 1))
-    return Handshake(purpose=purpose, cluster=cluster, rng=Random(seed), keys=ring, **settings)
+    return Handshake(purpose=purpose, cluster=cluster, rng=Random(seed), keys=keyring, **settings)
 
 
 def meet(opens, accepts, *, to=2):
@@ -41,11 +41,11 @@ def refused(opens, accepts, **how):
 
 
 def test_without_keys_a_name_is_enough():
-    assert meet(greeter(), greeter(seed=2)) == 1
+    assert meet(make_handshake(), make_handshake(seed=2)) == 1
 
 
-def test_with_a_key_both_sides_prove_it():
-    assert meet(greeter(OLD), greeter(OLD, seed=2)) == 1
+def test_with_a_key_both_sides_authenticate():
+    assert meet(make_handshake(OLD), make_handshake(OLD, seed=2)) == 1
 
 
 @pytest.mark.parametrize(
@@ -57,17 +57,20 @@ def test_with_a_key_both_sides_prove_it():
     ],
 )
 def test_no_step_of_a_rotation_keeps_members_apart(opens, accepts):
-    assert meet(greeter(*opens), greeter(*accepts, seed=2)) == 1
-    assert meet(greeter(*accepts), greeter(*opens, seed=2)) == 1
+    assert meet(make_handshake(*opens), make_handshake(*accepts, seed=2)) == 1
+    assert meet(make_handshake(*accepts), make_handshake(*opens, seed=2)) == 1
 
 
 @pytest.mark.parametrize(
     ("opens", "accepts"),
     [
-        (greeter(OLD), greeter(NEW, seed=2)),  # another key
-        (greeter(), greeter(OLD, seed=2)),  # none
-        (greeter(OLD), greeter(seed=2)),  # a server that is none of ours
-        (greeter(OLD, NEW), greeter(ODD, NEW, seed=2)),  # theirs is proved by a key we lack
+        (make_handshake(OLD), make_handshake(NEW, seed=2)),  # another key
+        (make_handshake(), make_handshake(OLD, seed=2)),  # none
+        (make_handshake(OLD), make_handshake(seed=2)),  # a server that is none of ours
+        (
+            make_handshake(OLD, NEW),
+            make_handshake(ODD, NEW, seed=2),
+        ),  # theirs is proved by a key we lack
     ],
 )
 def test_the_handshake_fails_without_a_common_key(opens, accepts):
@@ -77,14 +80,16 @@ def test_the_handshake_fails_without_a_common_key(opens, accepts):
 def test_encryption_can_be_brought_in_step_by_step():
     # as for gossip: first everybody gets the key and asks nobody, then proves, then asks
     easy = {"ask": False, "insist": False}
-    assert meet(greeter(OLD, **easy), greeter(seed=2)) == 1
-    assert meet(greeter(), greeter(OLD, seed=2, **easy)) == 1
-    assert meet(greeter(OLD, insist=True, ask=False), greeter(OLD, seed=2, **easy)) == 1
-    assert refused(greeter(ODD, **easy), greeter(OLD, seed=2, **easy)) is Reason.KEY
+    assert meet(make_handshake(OLD, **easy), make_handshake(seed=2)) == 1
+    assert meet(make_handshake(), make_handshake(OLD, seed=2, **easy)) == 1
+    assert (
+        meet(make_handshake(OLD, insist=True, ask=False), make_handshake(OLD, seed=2, **easy)) == 1
+    )
+    assert refused(make_handshake(ODD, **easy), make_handshake(OLD, seed=2, **easy)) is Reason.KEY
 
 
-def test_a_proof_serves_once_and_for_one_purpose():
-    ours, theirs = greeter(OLD), greeter(OLD, seed=2)
+def test_a_proof_cannot_be_replayed_or_reused_for_another_purpose():
+    ours, theirs = make_handshake(OLD), make_handshake(OLD, seed=2)
     opening, accepting = ours.open(sender=1, to=2), theirs.accept(2)
     challenge = accepting.answer(opening.hello)
     proof = opening.answer(challenge)
@@ -95,14 +100,17 @@ def test_a_proof_serves_once_and_for_one_purpose():
     with pytest.raises(Rejected):  # what the server said is no answer to it
         accepting.answer(Proof(challenge.proof))
     with pytest.raises(Rejected):
-        greeter(OLD, purpose="rpc").open(sender=1, to=2).answer(challenge)
+        make_handshake(OLD, purpose="rpc").open(sender=1, to=2).answer(challenge)
 
 
 @pytest.mark.parametrize(
     "change", [{"sender": 3}, {"to": 4}, {"address": "10.6.6.6:1"}, {"newest": 9}, {"nonce": ODD}]
 )
-def test_a_proof_speaks_for_every_word_of_the_hello(change):
-    opening, accepting = greeter(OLD).open(sender=1, to=2), greeter(OLD, seed=2).accept(2)
+def test_a_proof_covers_every_field_of_the_hello(change):
+    opening, accepting = (
+        make_handshake(OLD).open(sender=1, to=2),
+        make_handshake(OLD, seed=2).accept(2),
+    )
     hello = opening.hello
     fields = {name: getattr(hello, name) for name in hello.__struct_fields__} | change
     challenge = accepting.answer(Hello(**fields))  # modified in transit
@@ -112,10 +120,10 @@ def test_a_proof_speaks_for_every_word_of_the_hello(change):
 
 
 def test_nonces_differ_and_do_not_show_the_rng():
-    one = greeter(OLD)
+    one = make_handshake(OLD)
     nonces = {one.nonce() for _ in range(100)}
     assert len(nonces) == 100
-    assert greeter(OLD).nonce() != greeter(NEW).nonce()
+    assert make_handshake(OLD).nonce() != make_handshake(NEW).nonce()
     assert Random(1).randbytes(32) not in nonces
 
 
@@ -123,37 +131,40 @@ def test_nonces_differ_and_do_not_show_the_rng():
     ("one", "other", "spoken"),
     [((1, 1), (1, 2), 1), ((1, 2), (1, 3), 2), ((2, 3), (1, 2), 2), ((4, 4), (4, 4), 4)],
 )
-def test_the_newest_common_version_is_spoken(one, other, spoken):
-    here, there = (greeter(versions=Versions(*each)) for each in (one, other))
+def test_the_newest_common_version_is_negotiated(one, other, spoken):
+    here, there = (make_handshake(versions=Versions(*each)) for each in (one, other))
     assert meet(here, there) == meet(there, here) == spoken
 
 
 def test_without_a_common_version_both_ranges_are_named():
-    opens, accepts = greeter(versions=Versions(1, 2)), greeter(versions=Versions(3, 3))
+    opens, accepts = (
+        make_handshake(versions=Versions(1, 2)),
+        make_handshake(versions=Versions(3, 3)),
+    )
     with pytest.raises(Rejected, match="it speaks versions 1 to 2, this side speaks version 3"):
         meet(opens, accepts)
 
 
 def test_a_version_that_was_not_offered_is_not_spoken():
     with pytest.raises(Rejected, match="they chose version 7; this side speaks version 1"):
-        greeter().open().answer(Welcome(7))
+        make_handshake().open().answer(Welcome(7))
 
 
 def test_an_unauthenticated_peer_learns_only_that_a_key_is_needed():
-    asked = greeter(OLD)
+    acceptor = make_handshake(OLD)
     raw_peer = Hello("dc1", 1, 99, "", 7, 9)  # the member and the version are wrong, too
     with pytest.raises(Rejected, match=r"^a gossip key is needed here$"):
-        asked.accept(2).answer(raw_peer)
+        acceptor.accept(2).answer(raw_peer)
 
 
 def test_a_wrong_cluster_or_member_is_rejected():
-    assert refused(greeter(cluster="dc2"), greeter()) is Reason.CLUSTER
-    assert refused(greeter(OLD), greeter(OLD, seed=2), to=3) is Reason.MEMBER
+    assert refused(make_handshake(cluster="dc2"), make_handshake()) is Reason.CLUSTER
+    assert refused(make_handshake(OLD), make_handshake(OLD, seed=2), to=3) is Reason.MEMBER
 
 
 def test_a_refusal_ends_the_handshake():
     with pytest.raises(Rejected, match="refused: not ready"):
-        greeter().open().answer(Refused("not ready"))
+        make_handshake().open().answer(Refused("not ready"))
 
 
 controls = st.one_of(
@@ -169,14 +180,14 @@ controls = st.one_of(
     ),
     st.builds(Challenge, st.binary(max_size=70), st.binary(max_size=40)),
     st.builds(Proof, st.binary(max_size=40)),
-    st.just(Piece(0, 0, b"")),
+    st.just(SnapshotChunk(0, 0, b"")),
 )
 
 
 @settings(derandomize=True, max_examples=200)
 @given(st.lists(controls, max_size=4))
 def test_arbitrary_input_never_completes_the_handshake(words):
-    accepting = greeter(OLD).accept(2)
+    accepting = make_handshake(OLD).accept(2)
     for word in words:
         try:
             assert not isinstance(accepting.answer(word), Welcome)
@@ -187,8 +198,8 @@ def test_arbitrary_input_never_completes_the_handshake(words):
 @pytest.mark.parametrize(("ours", "is_refused"), [(0, False), (5, False), (6, True)])
 def test_cluster_ids_are_compared_once_both_are_known(ours, is_refused):
     known = [0]
-    opening = greeter(cluster_id=lambda: 5).open()
-    accepting = greeter(seed=2, cluster_id=lambda: known[0]).accept()
+    opening = make_handshake(cluster_id=lambda: 5).open()
+    accepting = make_handshake(seed=2, cluster_id=lambda: known[0]).accept()
     assert opening.answer(accepting.answer(opening.hello)) is None
     known[0] = ours
     with pytest.raises(Rejected) if is_refused else nullcontext():

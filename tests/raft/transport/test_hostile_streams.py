@@ -45,7 +45,7 @@ def counted(registry, reason):
     return registry.get_sample_value("lictor_raft_refused_streams_total", {"reason": reason.value})
 
 
-async def heard(world, one, two):
+async def is_delivered(world, one, two):
     """Whether a heartbeat of ``one`` reaches ``two``."""
     (_, transport), (there, _) = one, two
     before = len(there.stepped)
@@ -81,15 +81,15 @@ def pair(settings_1, settings_2, scenario):
         ({"versions": Versions(1, 1)}, {"versions": Versions(2, 3)}, False),
     ],
 )
-def test_members_meet_by_key_and_version(one, two, meet):
-    assert pair(one, two, heard) is meet
+def test_members_connect_only_with_a_common_key_and_version(one, two, meet):
+    assert pair(one, two, is_delivered) is meet
 
 
 def test_a_rejected_member_is_logged_once_on_both_sides():
     async def scenario(world, one, two):
         with capture_logs() as lines:
             for _ in range(20):
-                assert not await heard(world, one, two)
+                assert not await is_delivered(world, one, two)
         return [(line["event"], line["detail"]) for line in lines]
 
     ours, theirs = {"versions": Versions(1, 1)}, {"versions": Versions(2, 3)}
@@ -156,7 +156,7 @@ async def test_a_slow_handshake_times_out(world, me):
     assert world.now <= HANDSHAKE_TIMEOUT + 2.0
 
 
-@with_member(patience=1000.0)
+@with_member(handshake_timeout=1000.0)
 async def test_a_member_connects_while_pending_handshakes_are_at_the_limit(world, me):
     crowd = [await raw_peer(world, host=f"s{number // 90}") for number in range(PENDING_LIMIT)]
     there = await raw_peer(world, control_frame(HELLO))
@@ -166,7 +166,7 @@ async def test_a_member_connects_while_pending_handshakes_are_at_the_limit(world
 
 
 @with_member()
-async def test_one_source_cannot_take_all_there_is(world, me):
+async def test_one_source_cannot_exhaust_the_handshake_slots(world, me):
     crowd = [
         await raw_peer(world, control_frame(Hello("test", number, 1, "")))
         for number in range(1, STREAMS_PER_SOURCE + 51)
@@ -216,51 +216,51 @@ async def test_a_peer_that_does_not_read_is_disconnected(world, me):
 
 @pytest.mark.parametrize(("unsent", "ends"), [(0, ["close"]), (9, ["close", "abort"])])
 @in_world(seed=1)
-async def test_what_was_written_last_is_not_waited_for_without_end(world, *, unsent, ends):
+async def test_the_final_flush_times_out(world, *, unsent, ends):
     class Stuck(asyncio.Transport):
         def __init__(self):
             super().__init__()
-            self.heard = []
+            self.received = []
 
         def get_write_buffer_size(self):
             return unsent
 
         def close(self):
-            self.heard.append("close")
+            self.received.append("close")
 
         def abort(self):
-            self.heard.append("abort")
+            self.received.append("abort")
 
     transport = Stuck()
     close_gracefully(transport)
-    assert transport.heard == ["close"]
+    assert transport.received == ["close"]
     await asyncio.sleep(HANDSHAKE_TIMEOUT + 1.0)
-    assert transport.heard == ends
+    assert transport.received == ends
 
 
-def test_a_member_that_does_not_read_is_sent_no_more_than_so_much(monkeypatch):
+def test_the_send_buffer_to_a_stalled_member_is_bounded(monkeypatch):
     monkeypatch.setattr("lictor.raft.transport.tcp.QUEUE_LIMIT", 100_000)
 
     async def scenario(world, one, two):
         (_, transport), (_, theirs) = one, two
-        assert await heard(world, one, two)
+        assert await is_delivered(world, one, two)
         link = transport._links[2]
         [incoming] = theirs._streams
         incoming.transport.pause_reading()
         heartbeats = [Heartbeat(1, 2, 3, 0, number) for number in range(1000)]
-        most = 0
+        maximum = 0
         for _ in range(50):
             transport.send(heartbeats)
             if link.stream is not None:
-                most = max(most, link.stream.queued_bytes)
+                maximum = max(maximum, link.stream.queued_bytes)
             await asyncio.sleep(0.001)
-        return most
+        return maximum
 
     assert 200_000 < pair({}, {}, scenario) < 201_000
 
 
 @with_member()
-async def test_pieces_are_fetched_one_after_the_other(world, me):
+async def test_snapshot_chunks_are_fetched_sequentially(world, me):
     reading = asyncio.Event()
 
     async def slow(member, header, offset, size):
@@ -294,7 +294,7 @@ async def test_frames_that_never_end_hold_few_bytes_together(world, me):
 
 
 @with_member(held_limit=180_000)
-async def test_the_stream_that_holds_most_gives_way(world, me):
+async def test_the_stream_with_the_largest_buffer_is_closed_first(world, me):
     crowd = [
         await raw_peer(
             world,

@@ -22,7 +22,7 @@ from lictor.raft.transport.frames import (
     frame,
     message_frame,
 )
-from lictor.raft.transport.snapshot_fetch import PIECE_BYTES
+from lictor.raft.transport.snapshot_fetch import CHUNK_BYTES
 from lictor.runtime.admission import PENDING_LIMIT
 
 from ..rogue_peers import HELLO, PORT, member, play, raw_peer, with_member
@@ -127,7 +127,7 @@ async def test_invalid_handshakes_are_refused_with_a_reason(world, me, *, hello,
     ],
 )
 @with_member()
-async def test_what_is_no_frame_of_ours_closes_the_stream(world, me, *, frames):
+async def test_an_invalid_frame_closes_the_stream(world, me, *, frames):
     there = await raw_peer(world, *frames)
     assert there.lost.is_set()
     assert me.stepped == []
@@ -143,7 +143,7 @@ async def test_a_silent_peer_is_disconnected(world, me):
 
 
 @with_member()
-async def test_only_so_many_may_say_nothing(world, me):
+async def test_silent_connections_are_limited(world, me):
     count = PENDING_LIMIT + 20
     there = await asyncio.gather(
         *[raw_peer(world, host=f"s{number // 90}") for number in range(count)]
@@ -164,8 +164,8 @@ def fetching(content, *, meanwhile):
             _, taker = await member(world, 2, dict(addresses))
             giver.content = content
 
-            async def write(piece):
-                came.append(piece)
+            async def write(chunk):
+                came.append(chunk)
                 await meanwhile(world, giver, came)
 
             await taker.fetch_snapshot(1, header, write)
@@ -174,7 +174,7 @@ def fetching(content, *, meanwhile):
     return came
 
 
-def test_a_snapshot_goes_on_where_its_stream_broke():
+def test_a_snapshot_download_resumes_after_a_broken_stream():
     content = bytes(range(256)) * 4096
     breaks = []
 
@@ -189,7 +189,7 @@ def test_a_snapshot_goes_on_where_its_stream_broke():
     came = fetching(content, meanwhile=break_off)
     assert breaks == [1, 3]
     assert b"".join(came) == content
-    assert max(map(len, came)) == PIECE_BYTES
+    assert max(map(len, came)) == CHUNK_BYTES
 
 
 def test_a_snapshot_that_is_gone_is_not_asked_for_again():
@@ -203,7 +203,7 @@ def test_a_snapshot_that_is_gone_is_not_asked_for_again():
         giver.snapshot_piece = refuse
 
     with pytest.raises(ConnectionError, match="refused"):
-        fetching(bytes(PIECE_BYTES * 3), meanwhile=forget)
+        fetching(bytes(CHUNK_BYTES * 3), meanwhile=forget)
     assert len(asked) == 1
 
 
@@ -212,7 +212,7 @@ def test_a_stalled_snapshot_download_fails():
         world.cut("n1", "n2")
 
     with pytest.raises(OSError, match="snapshot"):
-        fetching(bytes(PIECE_BYTES * 3), meanwhile=cut)
+        fetching(bytes(CHUNK_BYTES * 3), meanwhile=cut)
 
 
 @with_member()
@@ -226,7 +226,7 @@ async def test_a_newer_stream_of_a_peer_replaces_the_older(world, me):
 
 @settings(derandomize=True, max_examples=60, deadline=None)
 @given(st.binary(max_size=200), st.integers(0, 80), st.booleans())
-def test_no_bytes_break_a_member(junk, at, established):
+def test_arbitrary_bytes_do_not_crash_a_member(junk, at, established):
     async def story(world, me):
         frame = message_frame(AppendEntries(2, 1, 3, 0, 0, 0, tuple(entries(1, [3]))))
         broken = frame[:at] + junk + frame[at + len(junk) :]

@@ -21,8 +21,13 @@ CONSUL = [
     json.loads(line)
     for line in Path(__file__).with_name("consul").joinpath("rights.jsonl").read_text().splitlines()
 ]
-ASKED = sorted(
-    {(asked, name) for case in CONSUL for asked, names in case["others"].items() for name in names}
+PERMISSIONS = sorted(
+    {
+        (permission, name)
+        for case in CONSUL
+        for permission, names in case["others"].items()
+        for name in names
+    }
 )
 
 LEVELS = ("read", "list", "write", "deny")
@@ -37,18 +42,18 @@ accesses = st.sampled_from(LEVELS[:3])
 defaults = st.sampled_from(["allow", "deny"])
 
 
-def rights(*texts, default="deny"):
+def authorizer_for(*texts, default="deny"):
     return compile_rights(tuple(Grant(f"p{at}", text) for at, text in enumerate(texts)), default)
 
 
 @pytest.mark.parametrize("case", CONSUL, ids=lambda case: " & ".join(case["rules"]) or "nothing")
 def test_allows_what_consul_allows(case):
-    found = rights(*case["rules"], default=case["default"])
+    found = authorizer_for(*case["rules"], default=case["default"])
     usual = case["default"] == "allow"
-    for asked, name in ASKED:
-        resource, access = asked.replace("intention", "intentions").split()
-        expected = usual is not (name in case["others"].get(asked, ()))
-        assert found.allows(resource, name, access) is expected, (asked, name)
+    for permission, name in PERMISSIONS:
+        resource, access = permission.replace("intention", "intentions").split()
+        expected = usual is not (name in case["others"].get(permission, ()))
+        assert found.allows(resource, name, access) is expected, (permission, name)
 
 
 def written(policies):
@@ -78,7 +83,7 @@ def naive(policies, name, access, default):
 @fixed
 @given(policies, names, accesses, defaults)
 def test_the_most_specific_rule_decides(policies, name, access, default):
-    found = rights(*written(policies), default=default)
+    found = authorizer_for(*written(policies), default=default)
     expected = naive(policies, name, access, default)
     assert found.allows("key", name, access) is expected
     assert found.decide("key", name, access).allowed is expected
@@ -87,7 +92,7 @@ def test_the_most_specific_rule_decides(policies, name, access, default):
 @fixed
 @given(policies, names, accesses, defaults)
 def test_allows_all_implies_every_name_below_the_prefix(policies, prefix, access, default):
-    found = rights(*written(policies), default=default)
+    found = authorizer_for(*written(policies), default=default)
     rule_names = {name for policy in policies for _, name, _ in policy if name.startswith(prefix)}
     # no rule has a "z": such names are left to the prefixes
     below = [name + more for name in (prefix, *rule_names) for more in ("", "z")]
@@ -114,11 +119,13 @@ def test_allows_all_implies_every_name_below_the_prefix(policies, prefix, access
 )
 def test_recursive_delete_permission_matches_consul(text, allowed):
     prefixes = ["", "a", "a/", "a/b", "a/x/z"]
-    assert [each for each in prefixes if rights(text).allows_all("key", each, "write")] == allowed
+    assert [
+        each for each in prefixes if authorizer_for(text).allows_all("key", each, "write")
+    ] == allowed
 
 
 def test_a_decision_names_its_rule():
-    found = rights(
+    found = authorizer_for(
         'service_prefix "we" { policy = "write" } operator = "read"',
         'service "web" { policy = "read" intentions = "write" }',
     )
@@ -138,8 +145,8 @@ def test_a_decision_names_its_rule():
 
 
 def test_the_management_policy_allows_everything():
-    for asked, name in ASKED:
-        resource, access = asked.replace("intention", "intentions").split()
+    for permission, name in PERMISSIONS:
+        resource, access = permission.replace("intention", "intentions").split()
         assert MANAGEMENT.allows(resource, name, access)
 
 
@@ -197,8 +204,8 @@ def test_an_identity_name_cannot_inject_rules():
 
 def test_long_names_are_authorized_but_not_cached():
     """Any caller can repeatedly request a key name of half a megabyte."""
-    rights = compile_rights((Grant("p", 'key_prefix "a" { policy = "read" }'),), "deny")
+    authorizer = compile_rights((Grant("p", 'key_prefix "a" { policy = "read" }'),), "deny")
     before = Authorizer._allows.cache_info().misses
-    assert rights.allows("key", "a" * 1000, "read")
-    assert not rights.allows("key", "b" * 1000, "read")
+    assert authorizer.allows("key", "a" * 1000, "read")
+    assert not authorizer.allows("key", "b" * 1000, "read")
     assert Authorizer._allows.cache_info().misses == before

@@ -162,12 +162,12 @@ class ScriptedHTTP:
 
     def __init__(self) -> None:
         self.answers: dict[str, Any] = {}
-        self.asked: list[tuple[float, str]] = []
+        self.requests: list[tuple[float, str]] = []
         self.clock: FakeClock | None = None
 
     async def request(self, request: Any) -> Any:
         assert self.clock is not None
-        self.asked.append((self.clock.now(), request.url))
+        self.requests.append((self.clock.now(), request.url))
         answer = self.answers.get(request.url)
         if callable(answer):
             return await answer(request)

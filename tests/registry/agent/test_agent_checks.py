@@ -89,7 +89,7 @@ async def test_an_http_check_runs_at_its_interval_without_drift():
         w.http.answers["http://web/"] = answer()
         await w.agent.register_check(check(Name="c", HTTP="http://web/", Interval=10 * SECOND))
         await w.clock.advance(100)
-        times = [at for at, _ in w.http.asked]
+        times = [at for at, _ in w.http.requests]
         assert len(times) == 10
         assert {round(b - a, 6) for a, b in pairwise(times)} == {10.0}
         found = w.registry.checks()["c"]
@@ -107,7 +107,7 @@ async def test_a_slow_check_keeps_its_rhythm_and_does_not_pile_up():
         w.http.answers["http://web/"] = slow
         await w.agent.register_check(check(Name="c", HTTP="http://web/", Interval=10 * SECOND))
         await w.clock.advance(100)
-        times = [at for at, _ in w.http.asked]
+        times = [at for at, _ in w.http.requests]
         assert {round(b - a, 6) for a, b in pairwise(times)} == {20.0}
 
 
@@ -118,7 +118,7 @@ async def test_registering_the_same_check_again_neither_restarts_nor_resets_it()
         for _ in range(12):
             await w.agent.register_check(definition)
             await w.clock.advance(5)
-        times = [at for at, _ in w.http.asked]
+        times = [at for at, _ in w.http.requests]
         assert {round(b - a, 6) for a, b in pairwise(times)} == {10.0}
         assert w.agent.checks()["c"].status == "passing"
 
@@ -132,7 +132,7 @@ async def test_a_prober_exception_makes_the_check_critical_and_it_runs_again():
         w.http.answers["http://web/"] = broken
         await w.agent.register_check(check(Name="c", HTTP="http://web/", Interval=10 * SECOND))
         await w.clock.advance(25)
-        assert len(w.http.asked) == 2
+        assert len(w.http.requests) == 2
         assert w.agent.checks()["c"].output == "internal error: 'oops'"
 
 
@@ -141,7 +141,7 @@ async def test_a_deregistered_check_runs_no_more():
         await w.agent.register_check(check(Name="c", HTTP="http://web/", Interval=10 * SECOND))
         await w.agent.deregister_check("c")
         await w.clock.advance(30)
-        assert w.http.asked == []
+        assert w.http.requests == []
         assert w.registry.checks() == {}
 
 
@@ -174,12 +174,12 @@ async def test_scripts_are_refused_unless_allowed():
 
 async def test_concurrent_commands_are_limited():
     async with AgentHarness(enable_script_checks=True) as w:
-        running, most = 0, 0
+        running, maximum = 0, 0
 
         async def busy() -> CommandResult:
-            nonlocal running, most
+            nonlocal running, maximum
             running += 1
-            most = max(most, running)
+            maximum = max(maximum, running)
             await w.clock.sleep(0.9 * COMMAND_SLOT_TIMEOUT)
             running -= 1
             return CommandResult(exit_code=0, output=b"", total=0)
@@ -188,7 +188,7 @@ async def test_concurrent_commands_are_limited():
         checks = [{"Args": ["x"], "Interval": SECOND} for _ in range(100)]
         await w.agent.register_service(service(Name="web", Checks=checks))
         await w.clock.advance(12)
-        assert most == MAX_COMMANDS
+        assert maximum == MAX_COMMANDS
         assert {each.status for each in w.agent.checks().values()} == {"passing"}
 
 

@@ -73,7 +73,7 @@ WAYS = [
 
 
 @pytest.mark.parametrize("how", WAYS)
-async def test_what_others_changed_is_repaired_by_the_next_full_sync(how):
+async def test_external_changes_are_repaired_by_the_next_full_sync(how):
     async with AgentHarness() as w:
         await running(w)
         expected = seen(w)

@@ -6,7 +6,7 @@ import pytest
 from lictor.registry.agent.content_hash import MAX_SIZE, fingerprint
 from lictor.registry.agent.responses import AgentService
 
-PLACE = {"Address": "1.2.3.4", "Port": 5}
+ADDRESS = {"Address": "1.2.3.4", "Port": 5}
 PLAIN = {
     "ID": "a",
     "Service": "a",
@@ -43,7 +43,7 @@ PROXY = {
         ({"ID": "foo", "Service": "foo", "Tags": ["bar", "baz"], "Port": 8000}, "6b13684bfe179e67"),
         (
             {"Tags": ["é", "b"], "Meta": {"x": "y", "z": ""}, "Port": 5, "Address": "1.2.3.4"}
-            | {"TaggedAddresses": {"lan_ipv4": PLACE, "wan_ipv4": PLACE}}
+            | {"TaggedAddresses": {"lan_ipv4": ADDRESS, "wan_ipv4": ADDRESS}}
             | {"Weights": {"Passing": 3, "Warning": 0}, "EnableTagOverride": True},
             "f43edc19f5426efa",
         ),

@@ -48,24 +48,26 @@ class LocalMatchesADict(RuleBasedStateMachine):
         for name in IDS:
             self.local.add_service(service(name), now=0.0)
 
-    @rule(name=st.sampled_from(IDS), ttl=st.integers(1, 20), patience=st.sampled_from([0, 90]))
-    def register(self, name, ttl, patience):
+    @rule(
+        name=st.sampled_from(IDS), ttl=st.integers(1, 20), deregister_after=st.sampled_from([0, 90])
+    )
+    def register(self, name, ttl, deregister_after):
         add(
             self.local,
             f"check-{name}",
             name,
             self.now,
             TTL=ttl * SECOND,
-            DeregisterCriticalServiceAfter=patience * SECOND,
+            DeregisterCriticalServiceAfter=deregister_after * SECOND,
         )
         old = self.model.get(name)
         self.model[name] = {
             "ttl": ttl,
             "ends": self.now + ttl,
-            "patience": patience,
+            "patience": deregister_after,
             "status": old["status"] if old else "critical",
             "since": (old["since"] if old else self.now),
-            "told": bool(old and old["told"] and not patience),
+            "told": bool(old and old["told"] and not deregister_after),
         }
 
     @rule(name=st.sampled_from(IDS), new_status=st.sampled_from(["passing", "warning", "critical"]))
@@ -99,7 +101,7 @@ class LocalMatchesADict(RuleBasedStateMachine):
                 if isinstance(event, ServiceCriticalTimeout):
                     given_up.add(event.service_id)
         self.now = end
-        wanted = set()
+        expected = set()
         for name, known in self.model.items():
             if known["ends"] is not None and known["ends"] <= end:
                 if known["status"] != "critical":
@@ -107,9 +109,9 @@ class LocalMatchesADict(RuleBasedStateMachine):
                 known.update(status="critical", ends=None)
             patient = known["patience"] and known["since"] is not None and not known["told"]
             if patient and known["since"] + known["patience"] <= end:
-                wanted.add(name)
+                expected.add(name)
                 known["told"] = True
-        assert given_up == wanted
+        assert given_up == expected
 
     @invariant()
     def statuses_agree(self):
@@ -153,7 +155,7 @@ def run(local, *results):
     return seen
 
 
-def test_the_first_result_counts_and_then_it_takes_several():
+def test_the_first_result_applies_at_once_and_later_ones_need_the_threshold():
     local = LocalState("n1")
     add(local, "c", HTTP="u", Interval=1, SuccessBeforePassing=3, FailuresBeforeCritical=3)
     assert run(local, "passing", *["critical"] * 3) == ["passing"] * 3 + ["critical"]
@@ -173,7 +175,7 @@ def test_below_the_threshold_output_stays_too():
     assert output(local, "c") == "passing"
 
 
-def test_a_success_between_starts_the_count_anew():
+def test_a_success_resets_the_failure_count():
     local = LocalState("n1")
     add(local, "c", HTTP="u", Interval=1, FailuresBeforeCritical=2)
     assert run(local, "passing", "critical", "warning", "critical", "critical") == [

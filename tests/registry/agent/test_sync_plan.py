@@ -131,7 +131,7 @@ def test_big_clusters_sync_less_often(nodes, factor):
     assert scale(nodes) == factor
 
 
-def test_many_checks_go_in_several_commands_what_fails_first():
+def test_many_checks_are_split_into_commands_with_failing_ones_first():
     local = local_of(([{"name": "a"}], []))
     for number in range(3 * CHECKS_PER_COMMAND):
         rules = CheckRules(status="critical" if number == 100 else "passing")

@@ -22,10 +22,10 @@ def registered(*, service_token, check_token):
     return local, tokens, RegisterEntity(N1, service("web"), (probe,))
 
 
-def test_the_node_is_the_agents_own_and_a_service_goes_with_its_checks():
+def test_the_node_uses_the_agent_token_and_a_service_syncs_with_its_checks():
     _, tokens, command = registered(service_token="s", check_token="s")
     together = RegisterEntity(N1, command.service, command.checks, skip_node_update=True)
-    assert list(tokens.portions(command)) == [
+    assert list(tokens.batches(command)) == [
         SyncBatch(RegisterEntity(N1), (None,)),
         SyncBatch(together, ("s",)),
     ]
@@ -34,7 +34,7 @@ def test_the_node_is_the_agents_own_and_a_service_goes_with_its_checks():
 def test_a_check_with_another_token_goes_by_itself_and_never_with_the_agent_token():
     _, tokens, command = registered(service_token="s", check_token="c")
     tokens.authorized("web", "caller")
-    parts = list(tokens.portions(command))
+    parts = list(tokens.batches(command))
     assert [part.tokens for part in parts] == [(None,), ("s", "caller"), ("c", "caller", "s")]
     assert parts[2].command.checks == command.checks
 
@@ -46,10 +46,10 @@ def test_a_removal_tries_the_caller_then_the_agent_then_the_registration():
     assert tokens.removed("service", "web").tokens == ("caller", None, "s")
 
 
-def test_what_was_deregistered_after_it_was_planned_is_not_written():
+def test_an_entity_deregistered_after_planning_is_not_written():
     local, tokens, command = registered(service_token="s", check_token="c")
     local.remove_service("web", now=0.0)
-    assert list(tokens.portions(command)) == [SyncBatch(RegisterEntity(N1), (None,))]
+    assert list(tokens.batches(command)) == [SyncBatch(RegisterEntity(N1), (None,))]
 
 
 def test_a_removal_that_is_always_denied_is_given_up_in_the_end():

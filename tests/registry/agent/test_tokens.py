@@ -50,11 +50,11 @@ async def test_tokens_set_by_api_survive_a_restart_with_persistence(disk):
 @run_by(run)
 async def test_a_reload_overrides_tokens_that_are_not_persisted(disk):
     tokens = AgentTokens(ACLTokens(default="one"), disk)
-    heard = []
-    tokens.listeners.append(heard.append)
+    received = []
+    tokens.listeners.append(received.append)
     await tokens.change("default", "set")
     tokens.apply_config(ACLTokens(default="two"))
     assert tokens.default == "two"
-    assert heard == ["default", "default"]
+    assert received == ["default", "default"]
     with pytest.raises(NotFound, match='Token "bogus" is unknown'):
         await tokens.change("bogus", "x")

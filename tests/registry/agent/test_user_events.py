@@ -9,9 +9,9 @@ from lictor.registry.agent.user_events import (
     RecentEvents,
     UserEvent,
     check_filters,
-    concerns,
     decode,
     encode,
+    filters_match,
     index_of,
 )
 from lictor.registry.errors import Refused
@@ -35,7 +35,7 @@ EVENT = UserEvent(
 )
 
 
-def test_the_wire_is_consuls():
+def test_the_wire_format_matches_consul():
     assert encode(EVENT) == RECORDED
     assert decode(RECORDED, ltime=0) == EVENT
     plain = b"\x83\xa2ID\xd9$" + ID.encode() + b"\xa1n\xa6deploy\xa1v\x01"
@@ -44,17 +44,17 @@ def test_the_wire_is_consuls():
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_are_an_event_or_none(payload):
+def test_arbitrary_bytes_decode_to_an_event_or_none(payload):
     event = decode(payload, ltime=1)
     assert event is None or event.version <= 1
 
 
-def test_events_of_later_versions_are_none():
+def test_events_of_later_versions_are_ignored():
     assert decode(RECORDED[:-1] + b"\x02", ltime=1) is None
 
 
 @pytest.mark.parametrize(
-    ("filters", "wanted"),
+    ("filters", "expected"),
     [
         ({}, True),
         ({"node_filter": "n1"}, True),
@@ -72,9 +72,9 @@ def test_events_of_later_versions_are_none():
         ({"service_filter": "web", "tag_filter": "*"}, False),
     ],
 )
-def test_an_event_applies_only_if_every_filter_matches(filters, wanted):
+def test_an_event_applies_only_if_every_filter_matches(filters, expected):
     services = [service("web", tags=("v1", "b")), service("db", tags=("x",)), service("bare")]
-    assert concerns(UserEvent(id=ID, name="e", **filters), "n1", services) is wanted
+    assert filters_match(UserEvent(id=ID, name="e", **filters), "n1", services) is expected
 
 
 @pytest.mark.parametrize(

@@ -18,9 +18,7 @@ from .scenario import value, warm, with_client
 
 
 @with_client("s1", "s2")
-async def test_the_next_server_goes_on_where_the_last_one_ended_and_no_index_goes_back(
-    cluster, client
-):
+async def test_failover_continues_without_the_index_going_back(cluster, client):
     cluster.put("a", b"1")
     await warm(client)
     before = client.copies.find(ReadKey("a"))
@@ -113,11 +111,9 @@ async def test_clients_spread_over_the_servers_and_change_them(cluster, client):
 
 
 @with_client("s1", "s2")
-async def test_a_read_goes_on_at_the_next_server_and_a_change_only_where_it_was_not_made(
-    cluster, client
-):
+async def test_failover_retries_reads_and_only_unapplied_writes(cluster, client):
     cluster.put("a", b"1")
-    first, second = client._failover.in_order(Status())
+    first, second = client._failover.servers_for(Status())
     servers = {server.address: server for server in cluster.servers.values()}
 
     async def cut(call):
@@ -131,9 +127,9 @@ async def test_a_read_goes_on_at_the_next_server_and_a_change_only_where_it_was_
         await client.write(SetKey("a", b"2"), SERVER)
     assert len(cluster.log) == 1
     client._failover._rotation.failed(second)
-    assert client._failover.in_order(Status())[0] == first
+    assert client._failover.servers_for(Status())[0] == first
     assert await value(client) == b"1"
-    assert client._failover.in_order(Status())[0] == second
+    assert client._failover.servers_for(Status())[0] == second
     cluster.world.crash(servers[first].host)
     client._failover._rotation.failed(second)
     await client.write(SetKey("a", b"3"), SERVER)  # refused before it was sent
@@ -154,7 +150,7 @@ async def test_servers_of_an_older_release_are_not_asked_to_pass_calls_on(cluste
         return Redirect("10.0.0.9:8300")
 
     servers = {server.address: server for server in cluster.servers.values()}
-    away, follower, _ = client._failover.in_order(Status())
+    away, follower, _ = client._failover.servers_for(Status())
     cluster.world.crash(servers[away].host)
     servers[follower].handle = elsewhere
     await client.write(SetKey("a", b"1"), SERVER)
@@ -164,7 +160,7 @@ async def test_servers_of_an_older_release_are_not_asked_to_pass_calls_on(cluste
 
 @with_client("s1", "s2")
 async def test_a_cross_datacenter_read_is_retried_and_a_write_is_not(cluster, client):
-    first, second = client._failover.in_order(Status())
+    first, second = client._failover.servers_for(Status())
     servers = {server.address: server for server in cluster.servers.values()}
 
     async def cut(call):
@@ -182,19 +178,19 @@ async def test_a_cross_datacenter_read_is_retried_and_a_write_is_not(cluster, cl
     with pytest.raises(Unavailable, match="rpc error making call: EOF"):
         await far.write(SetKey("a", b"2"), SERVER)
     client._failover._rotation.failed(second)
-    assert client._failover.in_order(Status())[0] == first
+    assert client._failover.servers_for(Status())[0] == first
     assert (await far.read(ReadKey("a"))).index == 7
 
 
-def test_the_order_of_servers_is_kept_but_for_those_that_fail():
-    class Dice:
+def test_server_order_is_stable_except_for_failed_servers():
+    class FixedRandom:
         def randint(self, low, high):
             return low
 
         def shuffle(self, items):
             items.reverse()
 
-    rotation = ServerList(Dice())
+    rotation = ServerList(FixedRandom())
     first = rotation.order(["a", "b", "c"])
     assert rotation.order(["c", "b", "a"]) == first
     rotation.failed(first[0])
@@ -204,7 +200,7 @@ def test_the_order_of_servers_is_kept_but_for_those_that_fail():
 
 
 @with_client("s1", "s2")
-async def test_a_server_that_was_left_watches_nothing_for_us(cluster, client):
+async def test_an_abandoned_server_drops_our_watches(cluster, client):
     """Though the connection to it goes on: its room for calls would fill up."""
     await warm(client)
     for server in cluster.servers.values():
@@ -234,7 +230,7 @@ async def test_a_change_waits_for_the_next_leader_though_the_last_is_out_of_reac
     assert len(cluster.log) == 1
 
 
-class Narrow:
+class ThrottledTransport:
     """A transport that lets a megabyte through in a second."""
 
     def __init__(self, transport):
@@ -247,9 +243,9 @@ class Narrow:
     def write(self, data):
         loop = asyncio.get_running_loop()
         for at in range(0, len(data), 10_000):
-            piece = data[at : at + 10_000]
-            self._free_at = max(self._free_at, loop.time()) + len(piece) / 1e6
-            loop.call_at(self._free_at, self._transport.write, piece)
+            chunk = data[at : at + 10_000]
+            self._free_at = max(self._free_at, loop.time()) + len(chunk) / 1e6
+            loop.call_at(self._free_at, self._transport.write, chunk)
 
 
 @with_client()
@@ -259,7 +255,7 @@ async def test_a_server_whose_answer_takes_long_to_arrive_is_not_silent(cluster,
     await warm(client, "small")
     [server] = cluster.servers.values()
     [callee] = server.callees
-    callee.transport = Narrow(callee.transport)
+    callee.transport = ThrottledTransport(callee.transport)
     cluster.put("a", content)
     assert await value(client) == content
     assert await value(client) == content

@@ -117,7 +117,7 @@ async def test_a_reader_does_not_share_a_fence_that_was_sent_before_it_came(clus
 
 
 @with_client()
-async def test_how_stale_a_copy_is_is_known_and_bounded(cluster, client):
+async def test_the_staleness_of_a_copy_is_known_and_bounded(cluster, client):
     cluster.put("a", b"1")
     await warm(client)
     server = cluster.servers["s1"]
@@ -170,7 +170,7 @@ async def test_the_cache_outlives_the_servers_and_knows_how_old_it_is(cluster, c
 @with_client()
 async def test_the_cache_has_nothing_for_a_token_that_was_deleted(cluster, client):
     [server] = cluster.servers.values()
-    server.asked = lambda call: WithToken(question_of(call), call.secret)
+    server.scoped_question = lambda call: WithToken(question_of(call), call.secret)
     token = catalog.token(secret_id=SECRET)
     cluster.apply(SetToken(token))
     cluster.put("a", b"1")
@@ -210,7 +210,7 @@ async def test_a_fence_on_an_abandoned_connection_confirms_nothing(cluster, clie
     assert await reading == b"new"
 
 
-class Trouble:
+class FaultScenario:
     """Servers that lag, crash and are left, and a client that follows one key through it."""
 
     def __init__(self, cluster, client):
@@ -268,11 +268,9 @@ STEPS = ["put", "put", "read", "read", "lag", "catch_up", "move", "crash", "rest
 
 @given(steps=st.lists(st.sampled_from(STEPS), min_size=5, max_size=40), seed=st.integers(0, 1000))
 @settings(derandomize=True, max_examples=25, deadline=None)
-def test_whatever_happens_a_default_read_is_the_newest_and_a_watchers_index_never_falls(
-    steps, seed
-):
+def test_under_faults_default_reads_are_current_and_indexes_never_fall(steps, seed):
     async def story(cluster, client):
-        trouble = Trouble(cluster, client)
+        trouble = FaultScenario(cluster, client)
         follower = asyncio.ensure_future(trouble.follow_along())
         for step in steps:
             await getattr(trouble, step)()
@@ -294,7 +292,7 @@ async def test_a_stale_read_after_an_agent_stall_goes_to_a_server(cluster, clien
 
 
 @with_client()
-async def test_what_changes_all_the_time_can_be_read_where_the_leader_is_far(cluster, client):
+async def test_a_frequently_changing_key_is_readable_with_a_distant_leader(cluster, client):
     """Its copy is given up again and again while the fence is under way."""
     cluster.servers["s1"].pace = 0.05
 

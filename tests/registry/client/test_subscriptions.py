@@ -165,9 +165,7 @@ async def test_a_slow_client_is_sent_the_newest_answer_and_not_all_of_them(clust
 
 
 @with_client()
-async def test_an_answer_that_is_no_text_is_an_error_and_not_waited_for(
-    cluster, client, *, monkeypatch
-):
+async def test_a_non_utf8_answer_fails_at_once(cluster, client, *, monkeypatch):
     cluster.put("a", b"1")
     await value(client)
     with monkeypatch.context() as patched:

@@ -84,7 +84,7 @@ def look(before, *, stats, now, seen=None, voters=(1, 2, 3)):
     )
 
 
-def test_health_is_as_old_as_its_last_change():
+def test_stable_since_is_the_time_of_the_last_health_change():
     well, slow = Stats(0.0, 7, 1000), Stats(5.0, 7, 1000)
     first = look({}, stats={2: well, 3: slow}, now=10.0)
     assert [each.healthy for each in first.values()] == [True, True, False]
@@ -108,7 +108,7 @@ def test_an_unreachable_server_loses_its_stable_since():
     assert (back[3].healthy, back[3].since) == (True, 12.0)
 
 
-def test_a_member_that_gossip_does_not_know_is_there_all_the_same():
+def test_a_raft_member_unknown_to_gossip_is_still_listed():
     found = look({}, stats={}, now=0.0, seen=[server(1)])
     assert (found[2].server.status, found[2].server.name, found[2].healthy) == ("none", "", False)
 
@@ -117,7 +117,7 @@ def test_a_member_that_gossip_does_not_know_is_there_all_the_same():
     ("voters", "unhealthy", "tolerance"),
     [(1, 0, 0), (3, 0, 1), (3, 1, 0), (4, 0, 1), (5, 0, 2), (5, 1, 1), (5, 3, 0)],
 )
-def test_how_many_may_fail(voters, unhealthy, tolerance):
+def test_failure_tolerance_is_computed(voters, unhealthy, tolerance):
     found = [healthy(number, voter=True) for number in range(voters)]
     found += [healthy(9)]  # a learner's health counts for nothing
     for number in range(unhealthy):
@@ -199,7 +199,7 @@ def removed(voters, dead, *, learners=0, expect=0, **settings):
         (3, [], {}, None),
     ],
 )
-def test_dead_voters_go_while_a_majority_stays(voters, dead, settings, gone):
+def test_dead_voters_are_removed_while_a_majority_remains(voters, dead, settings, gone):
     found = removed(voters, dead, **settings)
     assert (found.server.raft_id if found.server else None) == gone
     assert found.reason
@@ -211,7 +211,7 @@ def test_a_dead_learner_can_always_go():
 
 
 @given(voters=st.integers(1, 9), dead=st.integers(0, 9), min_quorum=st.integers(0, 9))
-def test_removing_until_nothing_more_goes_never_costs_the_majority(voters, dead, min_quorum):
+def test_repeated_removal_never_loses_the_majority(voters, dead, min_quorum):
     dead = min(dead, voters)
     everybody = list(range(1, voters + 1))
     gone = everybody[voters - dead :]

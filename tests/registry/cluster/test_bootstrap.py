@@ -7,9 +7,9 @@ import pytest
 
 from lictor.raft.membership import Change, ChangeKind, ChangeSet, Configuration
 from lictor.registry.cluster.bootstrap import (
-    Founders,
+    BootstrapPeers,
+    bootstrap_peers,
     foreign_reason,
-    founders,
     joining,
     leaving,
     replaced,
@@ -28,9 +28,9 @@ def server(raft_id, **changes):
 
 def test_all_expected_servers_bootstrap_the_same_configuration():
     everybody = [server(3), server(1), server(2)]
-    found = [founders(me, everybody) for me in everybody]
+    found = [bootstrap_peers(me, everybody) for me in everybody]
     assert len({str(each) for each in found}) == 1
-    assert isinstance(found[0], Founders)
+    assert isinstance(found[0], BootstrapPeers)
     assert found[0].configuration.cluster_id
     assert found[0].configuration == Configuration(
         cluster_id=found[0].configuration.cluster_id,
@@ -53,12 +53,12 @@ def test_all_expected_servers_bootstrap_the_same_configuration():
     ],
 )
 def test_bootstrap_waits_with_a_reason(others, reason):
-    assert founders(server(1), others) == reason
+    assert bootstrap_peers(server(1), others) == reason
 
 
 def test_read_replicas_do_not_bootstrap():
     with_replica = [server(1), server(2), server(9, read_replica=True, expect=0)]
-    assert founders(server(1), with_replica) == "2 of 3 expected servers are here"
+    assert bootstrap_peers(server(1), with_replica) == "2 of 3 expected servers are here"
 
 
 def test_a_voter_that_is_a_read_replica_now_is_made_a_learner_unless_it_is_alone():
@@ -71,10 +71,10 @@ def test_a_voter_that_is_a_read_replica_now_is_made_a_learner_unless_it_is_alone
     assert joining(alone, [replica], datacenter="dc1") is None
 
 
-def test_more_than_expected_wait_to_be_brought_in():
+def test_servers_beyond_bootstrap_expect_wait_to_be_added():
     everybody = [server(number) for number in (1, 2, 3, 4)]
-    assert isinstance(founders(everybody[0], everybody), Founders)
-    assert founders(everybody[3], everybody) == "other servers bootstrap the cluster"
+    assert isinstance(bootstrap_peers(everybody[0], everybody), BootstrapPeers)
+    assert bootstrap_peers(everybody[3], everybody) == "other servers bootstrap the cluster"
 
 
 def test_servers_come_in_one_at_a_time_as_learners_and_move_with_their_address():

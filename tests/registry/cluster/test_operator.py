@@ -39,6 +39,6 @@ async def test_a_failed_peer_removal_reports_the_reason(why, expected):
         is_leader=True, leader_id=1, configuration=THREE, propose_change=propose_change
     )
     autopilot = SimpleNamespace(dismiss=lambda member: None)
-    desk = Operator(SimpleNamespace(raft=raft), autopilot=autopilot, seen=list, ring=None)
+    desk = Operator(SimpleNamespace(raft=raft), autopilot=autopilot, seen=list, keyring=None)
     with pytest.raises(expected, match=str(why)):
         await desk.execute(RemovePeer(id="three"))

@@ -61,7 +61,7 @@ def meant(text):
         (b'[""]', "Empty address in configuration: {Voter  }"),
     ],
 )
-def test_what_cannot_be_used_is_refused_with_the_reason(text, reason):
+def test_an_invalid_file_is_refused_with_the_reason(text, reason):
     with pytest.raises(Unusable) as refused:
         read_peers(text)
     assert str(refused.value) == f"recovery failed to parse peers.json: {reason}"
@@ -73,7 +73,7 @@ def test_any_bytes_are_taken_or_refused(content):
         assert read_peers(content)
 
 
-def test_servers_are_known_by_their_node_ids_wherever_they_are_now():
+def test_servers_are_matched_by_node_id_at_any_address():
     found = meant(
         b'[{"ID":"id-2","Address":"10.9.9.9:1","bogus":1},'
         b'{"id":"id-1","address":"10.0.0.1:8300"},'
@@ -87,12 +87,12 @@ def test_servers_are_known_by_their_node_ids_wherever_they_are_now():
     )
 
 
-def test_in_the_older_format_by_their_addresses():
+def test_the_older_format_matches_servers_by_address():
     found = meant(b'["10.0.0.2:8300","10.0.0.1:8300"]')
     assert (found.voters, found.names) == ((1, 2), ((1, "id-1"), (2, "id-2")))
 
 
-def test_a_server_knows_itself_although_nobody_noted_its_name():
+def test_a_server_finds_itself_without_a_stored_name():
     found = configuration_of(
         [PeerBody(id="me", address="10.0.0.9:8300")],
         Configuration(voters=(7, 8)),

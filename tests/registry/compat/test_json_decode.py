@@ -95,7 +95,7 @@ json_values = st.recursive(
 
 
 @given(json_values)
-def test_what_another_encoder_writes_is_read_back(value):
+def test_output_of_another_encoder_is_decoded(value):
     body = msgspec.json.encode({"Anything": value})
     assert decode(body, Outer).anything == value
 
@@ -124,7 +124,7 @@ def test_what_another_encoder_writes_is_read_back(value):
         (b'{"Name":1,"Bogus":1}', "json: Name: expected a string, got a number"),
     ],
 )
-def test_what_does_not_fit_is_refused_with_its_path(body, text):
+def test_a_type_mismatch_is_refused_with_its_path(body, text):
     with pytest.raises(InvalidJson) as raised:
         decode(body, Outer)
     assert str(raised.value) == text
@@ -164,7 +164,7 @@ def test_an_error_in_an_alias_names_the_alias():
         decode(b'{"max_size":"x"}', Own)
 
 
-def test_a_lenient_struct_passes_over_what_it_does_not_know():
+def test_a_lenient_struct_ignores_unknown_fields():
     assert decode(b'{"Own":{"Bogus":1,"Port":2}}', Outer).own == Own(port=2)
 
 
@@ -209,7 +209,7 @@ def test_a_whole_number_of_any_type_has_no_point():
     assert repr(decode(b'{"Anything":[1.0,-2e3,1.5]}', Outer).anything) == "[1, -2000, 1.5]"
 
 
-def test_a_number_of_any_type_is_one_that_can_be_written_again():
+def test_an_untyped_number_can_be_encoded_again():
     body = b'{"Anything":[1,-5,%d,%d,1%030d]}' % (2**63 - 1, -(2**63), 0)
     anything = decode(body, Outer).anything
     assert anything == [1, -5, 2**63 - 1, -(2**63), 1e30]
@@ -234,15 +234,15 @@ def test_bytes_may_be_an_array_of_numbers():
 
 
 def test_the_deepest_nesting_is_read():
-    depth = JSON_DEPTH.most - 1
+    depth = JSON_DEPTH.maximum - 1
     assert decode(b'{"Anything":' + b"[" * depth + b"]" * depth + b"}", Outer).anything
 
 
 @pytest.mark.parametrize("end", [b"]", b""])
 def test_too_many_values_are_refused_whether_the_body_is_whole_or_not(end):
-    assert len(parse(b"[" + b"0," * (JSON_VALUES.most - 1) + b"0]")) == JSON_VALUES.most
+    assert len(parse(b"[" + b"0," * (JSON_VALUES.maximum - 1) + b"0]")) == JSON_VALUES.maximum
     with pytest.raises(TooLarge, match="limit of 200000 values"):
-        parse(b"[" + b"0," * JSON_VALUES.most + b"0" + end)
+        parse(b"[" + b"0," * JSON_VALUES.maximum + b"0" + end)
 
 
 @pytest.mark.parametrize("text", [",", "[", '"[', '\\"{,', "\\"])
@@ -270,9 +270,9 @@ def test_nesting_is_measured_exactly_wherever_the_body_is_sliced(value, size):
     def nested(levels):
         return b"[" * levels + json.dumps(value).encode() + b"]" * levels
 
-    room = JSON_DEPTH.most - depth_of(value)
+    remaining = JSON_DEPTH.maximum - depth_of(value)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(json_syntax, "_SLICE", size)
-        parse(nested(room))
+        parse(nested(remaining))
         with pytest.raises(InvalidJson, match="nesting"):
-            parse(nested(room + 1))
+            parse(nested(remaining + 1))

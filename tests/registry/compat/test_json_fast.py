@@ -73,7 +73,7 @@ TRANSACTION = [
         ({"Node": "n", "CheckID": "c"}, DeregisterBody),
     ],
 )
-def test_plain_bodies_are_read_at_once(value, type_):
+def test_plain_bodies_take_the_fast_path(value, type_):
     assert agree(json.dumps(value).encode(), type_)
     assert agree(b" \r\n\t" + json.dumps(value, indent=2, ensure_ascii=False).encode(), type_)
 
@@ -103,11 +103,11 @@ def test_plain_bodies_are_read_at_once(value, type_):
         b'{"CreateIndex":-1}',
     ],
 )
-def test_what_takes_gos_rules_is_left_to_them(body):
+def test_bodies_that_need_go_rules_take_the_slow_path(body):
     assert json_fast.read(body, RegisterBody) is json_fast.REFUSED
 
 
-def test_types_that_are_compared_are_never_read_at_once():
+def test_compared_types_never_take_the_fast_path():
     assert json_fast.read(b'{"Name":"web"}', ServiceDefinition) is json_fast.REFUSED
     assert json_fast.read(b"[]", list[ServiceDefinition]) is json_fast.REFUSED
 
@@ -129,12 +129,12 @@ values = st.recursive(
 
 @given(value=values, type_=st.sampled_from(TYPES))
 @example(value={"Service": {"Port": 80, "Tags": None}}, type_=RegisterBody)
-def test_whatever_is_read_at_once_is_read_alike(value, type_):
+def test_fast_and_slow_paths_agree(value, type_):
     agree(json.dumps(value).encode(), type_)
 
 
 @given(data=st.binary(max_size=40), at=st.integers(0, 300), type_=st.sampled_from(TYPES))
-def test_damaged_bodies_are_read_alike(data, at, type_):
+def test_fast_and_slow_paths_agree_on_damaged_bodies(data, at, type_):
     whole = json.dumps(REGISTRATION if type_ is RegisterBody else TRANSACTION).encode()
     agree(whole[:at] + data + whole[at + len(data) :], type_)
 

@@ -24,7 +24,7 @@ def test_keys_match_in_any_spelling():
         assert (found.name, found.external_sni, found.mesh_gateway.mode) == ("a", "x", "local")
 
 
-def test_scalars_turn_into_each_other():
+def test_scalars_are_weakly_converted():
     found = decode({"Name": 5, "Expose": {"Checks": "true", "Paths": {"ListenerPort": "80"}}},
                    ServiceDefaults)  # fmt: skip
     assert found.name == "5"
@@ -60,7 +60,7 @@ def test_durations_get_their_normal_form(expected, kept):
         ({"Subsets": {"v": {"OnlyPassing": "x"}}}, r"'Subsets\[v\].OnlyPassing' must be a bool"),
     ],
 )
-def test_what_does_not_fit_is_named_with_its_path(document, words):
+def test_a_type_mismatch_is_reported_with_its_path(document, words):
     with pytest.raises(Undecodable, match=words):
         decode(document, ServiceResolver)
 
@@ -89,7 +89,7 @@ def test_numbers_are_read_as_go_reads_them(given, kept):
         ),
     ],
 )
-def test_what_only_python_takes_for_a_number_is_none(kind, document, words):
+def test_python_only_number_syntax_is_rejected(kind, document, words):
     with pytest.raises(Undecodable, match=words):
         decode(document, kind)
 

@@ -13,7 +13,7 @@ from ..config_builders import ETH0, ETH1, LO, Files, config, loaded, one, refusa
 # Sources and merging
 
 
-def test_scalars_are_won_by_the_later_lists_grow_and_maps_merge():
+def test_later_scalars_win_lists_append_and_maps_merge():
     found = config(
         'datacenter = "a" recursors = ["1.1.1.1"] node_meta { x = "1" y = "1" } ports { http = 1 }',
         'datacenter = "b" recursors = ["2.2.2.2"] node_meta { y = "2" } ports { dns = 2 }',
@@ -24,7 +24,7 @@ def test_scalars_are_won_by_the_later_lists_grow_and_maps_merge():
     assert (found.ports.http, found.ports.dns) == (1, 2)
 
 
-def test_flags_go_over_fragments_and_fragments_over_files():
+def test_flags_override_fragments_and_fragments_override_files():
     files = Files({"/c/a.json": '{"data_dir": "/d", "log_level": "WARN", "domain": "a"}'})
     found = load(
         files=[Path("/c/a.json")],
@@ -196,7 +196,7 @@ def test_a_client_and_a_server_differ_in_how_they_leave():
     assert (server.leave_on_terminate, server.skip_leave_on_interrupt) == (False, True)
 
 
-def test_dev_mode_lies_beneath_every_source():
+def test_dev_mode_has_the_lowest_precedence():
     found = loaded(dev=True, **{"ports.grpc": 1, "server": False}).config
     assert (found.bind_addr, found.ports.grpc, found.server) == ("127.0.0.1", 1, False)
     assert (found.connect.enabled, found.ui_config.enabled, found.log_level) == (
@@ -287,7 +287,7 @@ def test_templates_are_filled_in():
     assert named == ("10.1.2.3:5353", "::1")
     joins = ["{{ GetPrivateIP }}:8301", "provider=mdns service=x"]
     assert config(f"retry_join = {json.dumps(joins)}").retry_join == ("10.1.2.3:8301", joins[1])
-    assert [place.text for place in found.listeners.http] == ["10.1.2.3:8500", "127.0.0.1:8500"]
+    assert [address.text for address in found.listeners.http] == ["10.1.2.3:8500", "127.0.0.1:8500"]
 
 
 @pytest.mark.parametrize(
@@ -327,17 +327,20 @@ def test_templates_are_filled_in():
         ),
     ],
 )
-def test_addresses_that_cannot_be_used(text, error):
+def test_invalid_addresses_are_rejected(text, error):
     assert refusal(text) == error
 
 
 def test_sockets_and_ports_that_are_off():
     found = config('addresses { http = "unix:///run/http 127.0.0.1" } ports { dns = 0 https = -5 }')
-    assert [place.text for place in found.listeners.http] == ["unix:///run/http", "127.0.0.1:8500"]
+    assert [address.text for address in found.listeners.http] == [
+        "unix:///run/http",
+        "127.0.0.1:8500",
+    ]
     assert (found.listeners.dns, found.ports.dns, found.listeners.https) == ((), -1, ())
 
 
-def test_addresses_are_spelt_as_others_spell_them():
+def test_addresses_are_normalized():
     found = config(
         'bind_addr = "0:0:0:0:0:0:0:1"',
         'advertise_addr = "FD00:0::1"',

@@ -8,7 +8,7 @@ from support.markdown import ROOT
 from lictor.registry.config.agent import AgentConfig
 from lictor.registry.config.debug import debug_config
 from lictor.registry.config.keys import table
-from lictor.registry.config.legacy import LEGACY, look
+from lictor.registry.config.legacy import LEGACY, lookup
 
 from ..config_builders import config, loaded
 
@@ -37,7 +37,7 @@ def test_every_implemented_setting_is_read_somewhere():
         and path.name != "agent_flags.py"
     )
     words = set(re.findall(r"(?<=[.\"])[a-z0-9_]+", code))
-    acting = [row.path for row in table(AgentConfig) if row.key.fate == "implemented"]
+    acting = [row.path for row in table(AgentConfig) if row.key.support == "implemented"]
     assert [path for path in acting if path.rpartition(".")[2] not in words | UNSEEN] == []
 
 
@@ -97,7 +97,7 @@ def test_every_setting_is_read_into_the_field_of_its_name():
     }
     for row in table(AgentConfig):
         text = own.get(row.path, TEXT[row.kind])
-        if row.key.fate == "refused":
+        if row.key.support == "refused":
             continue
         if row.kind == "bool":
             text = "false" if row.default else "true"
@@ -113,7 +113,7 @@ def test_every_setting_is_read_into_the_field_of_its_name():
             assert value == 8.0, row.path
 
 
-def test_what_a_traceback_prints_of_a_configuration_holds_no_secret():
+def test_the_repr_of_a_configuration_has_no_secret():
     found = config('encrypt = "AAAA" acl { tokens { default = "secret" agent = "secret" } }')
     assert repr(found) == "AgentConfig(node='host', datacenter='dc1')"
     assert repr(found.acl) == repr(config().acl)
@@ -147,7 +147,7 @@ def test_secrets_are_not_shown():
         ).config
     )
     assert "secret" not in str(shown).replace("c2VjcmV0", "secret")
-    assert look(shown, "Services") == [{"Name": "web", "Token": "hidden", "Check": {}}]
+    assert lookup(shown, "Services") == [{"Name": "web", "Token": "hidden", "Check": {}}]
 
 
 def test_the_shown_configuration_hides_the_token_and_headers_of_a_watch():

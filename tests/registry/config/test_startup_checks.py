@@ -67,14 +67,14 @@ from ..config_builders import config, loaded
         ),
     ],
 )
-def test_what_an_agent_cannot_start_with(text, error):
+def test_invalid_startup_settings_are_rejected(text, error):
     found = config(text)
     with pytest.raises(InvalidConfig) as caught:
         check_start(found)
     assert str(caught.value) == error
 
 
-def test_what_an_agent_can_start_with():
+def test_valid_startup_settings_are_accepted():
     check_start(config())
     check_start(loaded(dev=True).config)
     check_start(
@@ -87,7 +87,7 @@ def test_what_an_agent_can_start_with():
     )
 
 
-def test_a_reload_takes_over_what_takes_no_restart_and_names_the_rest():
+def test_a_reload_applies_reloadable_settings_and_names_the_rest():
     running = config('log_level = "INFO" recursors = ["1.1.1.1"] ports { http = 1 }')
     again = config(
         'log_level = "WARN" ports { http = 2 } dns_config { node_ttl = "9s" }'

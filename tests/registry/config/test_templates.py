@@ -66,7 +66,7 @@ HOST = (
         ("{{ GetPrivateIP }} {{ GetPublicIP }}", "192.168.5.6 8.8.1.1"),
     ],
 )
-def test_a_template_gives_what_consul_makes_of_it(template, addresses):
+def test_address_templates_match_consul(template, addresses):
     assert fill(template, lambda: HOST) == addresses
 
 
@@ -84,7 +84,7 @@ def test_a_template_gives_what_consul_makes_of_it(template, addresses):
         ("{{ GetPrivateIP", "unterminated template"),
     ],
 )
-def test_another_one_is_refused_and_quoted(template, error):
+def test_an_unsupported_template_is_refused_and_quoted(template, error):
     with pytest.raises(InvalidAddress) as refused:
         fill(template, lambda: HOST)
     assert error in str(refused.value)

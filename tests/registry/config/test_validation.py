@@ -140,7 +140,7 @@ from ..config_builders import config, loaded, one, refusal, warned
         ),
     ],
 )
-def test_rules(text, error):
+def test_invalid_settings_are_reported(text, error):
     assert refusal(text) == error
 
 
@@ -217,12 +217,12 @@ def test_warnings(text, warnings):
 
 
 @given(st.binary(max_size=40))
-def test_every_base64_text_is_one(content):
+def test_valid_base64_is_accepted(content):
     assert base64_error(base64.b64encode(content).decode()) is None
 
 
 @pytest.mark.parametrize(("text", "at"), [("abc", 0), ("zz", 0), ("MTIz!A==", 4), ("AAAAA===", 5)])
-def test_what_is_not_base64_is_found(text, at):
+def test_invalid_base64_is_detected(text, at):
     assert base64_error(text) == at
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from lictor.cli.daemon.host_env import load_here
+from lictor.cli.daemon.host_env import load_on_host
 from lictor.registry.errors import InvalidConfig
 
 KEY = 'encrypt = "3lg9DxVfKNzI8O+IQ5Ek+Q=="'
@@ -18,7 +18,7 @@ acl { enabled = true default_policy = "deny" }
 
 def warnings(directory, *fragments):
     given = [f'data_dir = "{directory}"', SERVER, *fragments]
-    return load_here(paths=[], fragments=given).warnings
+    return load_on_host(paths=[], fragments=given).warnings
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import pytest
 from support.catalog import Log, source_intention
 
 from lictor.connect.discovery.config_entries import links
-from lictor.registry.config_entries.bootstrap import founding_entries
+from lictor.registry.config_entries.bootstrap import bootstrap_commands
 from lictor.registry.config_entries.validation import kind_of, read_entry, read_intentions
 from lictor.registry.errors import InvalidConfig, Refused
 from lictor.registry.model.commands import (
@@ -134,7 +134,7 @@ def test_refuses_rules_that_could_not_be_consulted(document, words):
 
 
 def test_bootstrap_entries_are_written_once(registry):
-    commands = founding_entries(
+    commands = bootstrap_commands(
         [
             {"kind": "service-defaults", "name": "a", "protocol": "http"},
             {
@@ -147,7 +147,7 @@ def test_bootstrap_entries_are_written_once(registry):
     assert [registry.commit(command) for command in commands] == [True, True]
     assert [registry.commit(command) for command in commands] == [False, False]
     with pytest.raises(InvalidConfig, match=r"config_entries.bootstrap\[0\]: invalid config entry"):
-        founding_entries([{"Kind": "x"}])
+        bootstrap_commands([{"Kind": "x"}])
 
 
 def test_a_snapshot_carries_entries(registry):

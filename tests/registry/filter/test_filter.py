@@ -189,7 +189,7 @@ def test_the_same_filter_is_compiled_once():
 # Bounds.
 
 
-def test_the_longest_expression_is_taken_and_one_byte_more_is_not():
+def test_the_expression_length_limit_is_exact():
     frame = len('Node == ""')
     assert answer("nodes", f'Node == "{"x" * (MAX_SIZE_BYTES - frame)}"') == []
     assert answer("nodes", f'Node == "{"x" * (MAX_SIZE_BYTES - frame + 1)}"') == (
@@ -198,7 +198,7 @@ def test_the_longest_expression_is_taken_and_one_byte_more_is_not():
 
 
 @pytest.mark.parametrize(("before", "after"), [("(", ")"), ("not ", "")])
-def test_the_deepest_nesting_is_taken_and_one_more_is_not(before, after):
+def test_the_nesting_limit_is_exact(before, after):
     def nested(depth):
         return answer("nodes", f'{before * depth}Node == "flt-b"{after * depth}')
 

@@ -160,7 +160,7 @@ def test_and_binds_more_tightly_than_or_and_not_more_than_and(terms, row):
     assert keep(row) == (((not is_a(row)) and is_b(row)) or is_c(row))
 
 
-PIECES = [
+FRAGMENTS = [
     *("Name", "Port", "Meta", "Parts", "Nope", "x", "and", "or", "not", "in", "contains", "is"),
     *("empty", "matches", "==", "!=", "(", ")", "[", "]", ".", '"', "`", '"a"', "`a`", "0", "1"),
     *("-", "1.5", " ", " ", " ", "\n", "\\", "é", "\udc80", "\x00", '"\\q"', '"\\xff"', "*", "(?"),
@@ -168,7 +168,7 @@ PIECES = [
 
 
 @pytest.mark.slow
-@given(st.lists(st.sampled_from(PIECES), max_size=12).map("".join) | st.text(max_size=20))
+@given(st.lists(st.sampled_from(FRAGMENTS), max_size=12).map("".join) | st.text(max_size=20))
 @example('Name matches "\\xff"')
 @example('Meta["\\xff"].x == 1')
 @settings(derandomize=True, max_examples=500, deadline=None)

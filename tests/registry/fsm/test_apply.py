@@ -105,7 +105,7 @@ def test_a_too_deeply_nested_command_is_not_proposed():
     assert deeper(20, lambda: decode(data)).command.service.id == "web"
 
 
-def test_a_write_of_the_same_content_moves_nothing(log):
+def test_an_identical_write_moves_no_index(log):
     log.do(SetKey("a", b"1", 7))
     log.do(SetKey("a", b"1", 7))
     assert log.touched == set()
@@ -478,7 +478,7 @@ STEPS = st.builds(
 
 
 @given(st.lists(st.lists(STEPS, min_size=1, max_size=3), max_size=8))
-def test_entries_applied_together_do_what_they_do_one_by_one(transactions):
+def test_batched_apply_equals_sequential_apply(transactions):
     entries = [
         (index, encode(Entry(index, SERVER, commands.ApplyOperations(tuple(steps)))))
         for index, steps in enumerate(transactions, 1)

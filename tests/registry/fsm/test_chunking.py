@@ -26,7 +26,7 @@ keys = st.lists(st.text("ab/\u00e9\U0010ffff", max_size=4), max_size=30, unique=
 
 @given(keys, st.text("ab/\U0010ffff", max_size=2), keys)
 @settings(derandomize=True, max_examples=200)
-def test_the_steps_delete_what_one_would_whatever_is_written_meanwhile(there, prefix, meanwhile):
+def test_a_chunked_delete_equals_a_single_one_despite_concurrent_writes(there, prefix, meanwhile):
     log = log_of(there)
     state = log.state
     written = set()

@@ -36,7 +36,7 @@ from lictor.registry.hcl import MalformedHCL
         ("a = <<EOF\nEOF\n", {"a": ""}),
     ],
 )
-def test_reads(text, items):
+def test_valid_hcl_is_parsed(text, items):
     assert hcl.parse(text) == items
 
 
@@ -69,7 +69,7 @@ def test_refuses_in_the_words_of_consul(text, error):
 
 
 @pytest.mark.parametrize("text", ["a {" * 5000, "a = " + "[" * 5000, "a = " + "9" * 5000])
-def test_what_is_too_deep_or_too_long_is_refused(text):
+def test_too_deep_or_too_long_input_is_refused(text):
     with pytest.raises(MalformedHCL):
         hcl.parse(text)
 

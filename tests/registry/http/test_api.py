@@ -328,7 +328,7 @@ async def test_a_blocking_query_wakes_for_its_own_data_only(agent):
     await client.close()
 
 
-async def test_a_blocking_query_that_times_out_answers_what_is_there(agent, clock):
+async def test_a_timed_out_blocking_query_returns_the_current_value(agent, clock):
     await agent.put("/v1/kv/a", b"x")
     client = await blocked_on(agent, "/v1/kv/a?index=999&wait=10s")
     clock.advance(11)
@@ -347,7 +347,7 @@ async def test_a_blocking_query_that_times_out_answers_what_is_there(agent, cloc
         ({}, "", 300),
     ],
 )
-async def test_how_long_a_query_waits_is_a_setting(runtime, clock, settings, wait, lasts):
+async def test_the_blocking_query_wait_is_configurable(runtime, clock, settings, wait, lasts):
     async with MemoryAgent(runtime=runtime, **settings) as agent:
         client = await blocked_on(agent, f"/v1/kv/a?index=999{wait}")
         answer = asyncio.ensure_future(client.receive())
@@ -390,7 +390,7 @@ async def test_half_close_after_the_last_request_is_answered(agent, request_):
     await client.close()
 
 
-async def test_half_a_body_is_no_request(agent):
+async def test_a_truncated_body_is_not_handled(agent):
     client = await agent.connect()
     client.send(head("PUT", "/v1/kv/a", b"xyz") + b"x")
     client.writer.write_eof()

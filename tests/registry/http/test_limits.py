@@ -48,8 +48,8 @@ async def send(agent, request, body=None, **headers):
 
 def test_the_table_in_the_docs_has_every_limit():
     rows = dict(re.findall(r"^\| ([^|]+) \| ([^|]+) \|", DOCS.read_text(), re.MULTILINE))
-    wanted = {limit.what: f"{limit.most:,} {limit.unit}" for limit in LIMITS}
-    assert {what: rows.get(what) for what in wanted} == wanted
+    expected = {limit.what: f"{limit.maximum:,} {limit.unit}" for limit in LIMITS}
+    assert {what: rows.get(what) for what in expected} == expected
 
 
 CHECKS = [{"CheckID": name} for name in names(1025)]
@@ -92,7 +92,7 @@ async def test_a_request_above_a_limit_is_refused_by_its_name(name, status, sent
         received = await send(agent, sent, body)
     assert received.status == status
     assert limit.what in received.text
-    assert f"limit of {limit.most} {limit.unit}" in received.text
+    assert f"limit of {limit.maximum} {limit.unit}" in received.text
 
 
 async def test_ten_thousand_sources_are_written_and_read_beside_the_loop():
@@ -149,8 +149,8 @@ async def test_a_large_body_is_denied_before_it_is_decoded_and_a_small_one_after
     ],
 )
 def test_only_a_token_that_no_body_would_help_is_denied_early(rules, route, is_possible):
-    rights = compile_rights((Grant("p", rules),), "deny")
-    assert may_be_allowed(ROUTES[route], rights) is is_possible
+    authorizer = compile_rights((Grant("p", rules),), "deny")
+    assert may_be_allowed(ROUTES[route], authorizer) is is_possible
 
 
 async def test_a_policy_may_have_thousands_of_usual_rules():
@@ -169,7 +169,7 @@ def outcome(read, text):
 
 
 @pytest.mark.parametrize(
-    ("read", "module", "pattern", "start", "pieces"),
+    ("read", "module", "pattern", "start", "chunks"),
     [
         (parse, scanner, "_SIMPLE_BLOCK", "",
          ['key "a" { p = "r" }', 'key "a" {', 'x = "y"', "}", ",", " ", "# c\n", "true", "="]),
@@ -178,8 +178,8 @@ def outcome(read, text):
     ],
 )  # fmt: skip
 @given(data=st.data())
-def test_usual_rules_read_at_once_are_as_read_by_tokens(read, module, pattern, start, pieces, data):
-    text = start + "".join(data.draw(st.lists(st.sampled_from(pieces), max_size=8)))
+def test_usual_rules_read_at_once_are_as_read_by_tokens(read, module, pattern, start, chunks, data):
+    text = start + "".join(data.draw(st.lists(st.sampled_from(chunks), max_size=8)))
     at_once = outcome(read, text)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(module, pattern, re.compile("(?!)"))
@@ -187,6 +187,6 @@ def test_usual_rules_read_at_once_are_as_read_by_tokens(read, module, pattern, s
 
 
 @given(st.lists(st.sampled_from(["%5C", "%ff", "%C3%A9", "\\", "x41", "é", "n", "%25", "\n"])))
-def test_percent_escapes_are_resolved_as_urllib_does(pieces):
-    raw = "".join(pieces)
+def test_percent_escapes_are_resolved_as_urllib_does(chunks):
+    raw = "".join(chunks)
     assert decode_path(raw) == unquote_to_bytes(raw).decode("utf-8", "surrogateescape")

@@ -142,7 +142,7 @@ class SimulatedPool:
     def _delay(self) -> float:
         return self.rng.uniform(*self.latency)
 
-    def _hears(self, one: Node, other: Node | None) -> bool:
+    def _can_reach(self, one: Node, other: Node | None) -> bool:
         if other is None or not other.alive or not one.alive:
             return False
         return not self.cut or frozenset((one.serf.name, other.serf.name)) not in self.cut
@@ -157,7 +157,7 @@ class SimulatedPool:
                 self.at(self.now + 2 * self._delay(), lambda: self._answer(node, effect))
             case ExchangeStates():
                 other = self._by_address.get(effect.to)
-                if self._hears(node, other):
+                if self._can_reach(node, other):
                     assert other is not None
                     self.at(
                         self.now + self._delay(),
@@ -170,7 +170,7 @@ class SimulatedPool:
 
     def _deliver(self, source: Node, packet: SendPacket) -> None:
         target = self._by_address.get(packet.to)
-        if target is None or not self._hears(source, target):
+        if target is None or not self._can_reach(source, target):
             return
         for message in CODEC.open(packet.content):
             target.serf.receive(message, source.serf.swim.own.address, now=self.now)
@@ -178,12 +178,12 @@ class SimulatedPool:
 
     def _answer(self, node: Node, effect: PingByStream) -> None:
         target = self._by_address.get(effect.to)
-        if self._hears(node, target):
+        if self._can_reach(node, target):
             node.serf.swim.answered_by_stream(effect.seq_no, now=self.now)
             self.settle(node)
 
     def _exchange(self, node: Node, other: Node, join: bool) -> None:
-        if not self._hears(node, other):
+        if not self._can_reach(node, other):
             return
         theirs = other.serf.local_view(join=join, now=self.now)
         other.serf.merge_view(node.serf.local_view(join=join, now=self.now), now=self.now)

@@ -12,13 +12,13 @@ import tempfile
 from pathlib import Path
 
 from support.polling import eventually
-from support.serf_cluster import KEY, PATIENCE, MixedSerfPool, all_acknowledge
+from support.serf_cluster import KEY, TIMEOUT, MixedSerfPool, all_acknowledge
 
 from lictor.registry.membership.driver import Driver
 from lictor.registry.membership.streams import StreamReader
 
 FILE = Path(__file__).with_name("packets.json")
-MOST = 24
+MAX_PACKETS = 24
 """Packets kept of each kind and pool."""
 
 
@@ -58,7 +58,7 @@ async def record(key: bytes | None) -> dict[str, list[str]]:
             await cluster.form()
             s0, s1, s2 = cluster.serfs
             await s0.run("event", "deploy", "payload")
-            await eventually(lambda: all_acknowledge(s1), within=PATIENCE)
+            await eventually(lambda: all_acknowledge(s1), within=TIMEOUT)
             await s0.run("tags", "-set", "who=changed")
             await asyncio.sleep(3)
             await s2.run("leave")
@@ -67,7 +67,7 @@ async def record(key: bytes | None) -> dict[str, list[str]]:
         finally:
             await cluster.end()
     datagrams = sorted({each for kept in recorder.datagrams.values() for each in kept}, key=len)
-    step = max(1, len(datagrams) // MOST)
+    step = max(1, len(datagrams) // MAX_PACKETS)
     streams = sorted({bytes(each) for each in recorder.streams.values()}, key=len)
     return {
         "datagrams": [base64.b64encode(each).decode() for each in datagrams[::step]],

@@ -304,7 +304,7 @@ async def test_an_unread_response_is_released(victim):
 async def test_memory_stays_flat_however_long_it_goes_on(victim):
     rng = Random(5)
 
-    async def storm(packets):
+    async def flood(packets):
         for _ in range(packets):
             victim.packet(hostile_datagram("plain", rng))
             alive = Alive(rng.getrandbits(20), f"n{rng.randrange(10**6)}", b"\x0a\0\0\1", 1)
@@ -312,14 +312,14 @@ async def test_memory_stays_flat_however_long_it_goes_on(victim):
         victim.events.clear()
         await victim.clock.sleep(5)
 
-    await storm(1500)
-    await storm(1500)
+    await flood(1500)
+    await flood(1500)
     gc.collect()
     tracemalloc.start()
-    await storm(500)
+    await flood(500)
     gc.collect()
     first, _ = tracemalloc.get_traced_memory()
-    await storm(1000 * (20 if SOAK else 1))
+    await flood(1000 * (20 if SOAK else 1))
     gc.collect()
     last, _ = tracemalloc.get_traced_memory()
     tracemalloc.stop()

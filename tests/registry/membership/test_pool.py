@@ -124,12 +124,12 @@ async def test_a_member_reports_a_failed_keyring_write(world):
 @in_world(seed=1)
 async def test_idle_connections_do_not_block_joins(world):
     async with formed(world, 2) as cluster:
-        stranger = world.host("stranger").runtime.network
+        outsider = world.host("stranger").runtime.network
         address = cluster.pools["n0"].address
 
         async def crowd():
             for _ in range(2 * MAX_STREAMS):
-                await stranger.connect_stream(asyncio.Protocol, *address, timeout=5)
+                await outsider.connect_stream(asyncio.Protocol, *address, timeout=5)
 
         await cluster.on("stranger", crowd())
         cluster.make("late")
@@ -145,13 +145,13 @@ async def test_idle_connections_do_not_block_joins(world):
 
 
 @in_world(seed=3)
-async def test_pools_of_different_keys_do_not_hear_each_other(world):
+async def test_pools_with_different_keys_cannot_communicate(world):
     async with formed(world, 2, key=KEY) as cluster:
         cluster.make("stranger", b"x" * 32)
-        stranger = cluster.pools["stranger"]
-        await cluster.on("stranger", stranger.start())
+        outsider = cluster.pools["stranger"]
+        await cluster.on("stranger", outsider.start())
         with pytest.raises(JoinFailed):
-            await cluster.on("stranger", stranger.join([cluster.pools["n0"].address[0]]))
+            await cluster.on("stranger", outsider.join([cluster.pools["n0"].address[0]]))
         assert set(cluster.statuses("n0")) == {"n0", "n1"}
         dropped = cluster.registries["n0"].get_sample_value(
             "lictor_membership_dropped_total", {"pool": "lan", "reason": "no key fits"}
@@ -164,12 +164,12 @@ async def test_errors_have_consuls_texts(world):
     async with formed(world, 1) as cluster:
         pool = cluster.pools["n0"]
         host = pool.address[0]
-        nobody = f"{host}:9"
+        closed_address = f"{host}:9"
         with pytest.raises(JoinFailed) as refused:
-            await cluster.on("n0", pool.join([nobody]))
+            await cluster.on("n0", pool.join([closed_address]))
         assert str(refused.value) == (
             f"1 error occurred:\n\t* Failed to join {pool.address[0]}: "
-            f"dial tcp {nobody}: connect: connection refused\n\n"
+            f"dial tcp {closed_address}: connect: connection refused\n\n"
         )
         with pytest.raises(UnknownMember, match="No node found with name 'x'"):
             await cluster.on("n0", pool.force_leave("x"))
@@ -196,12 +196,12 @@ async def test_an_agent_that_crashed_finds_its_pool_again_by_itself(world):
             assert set(cluster.statuses(name).values()) == {"alive"}
         cluster.pools["n0"].user_event("after")
         await world.hosts["n0"].clock.sleep(5)
-        heard = [each.name for each in cluster.events["n2"] if isinstance(each, UserEvent)]
-        assert heard == ["after"]
+        received = [each.name for each in cluster.events["n2"] if isinstance(each, UserEvent)]
+        assert received == ["after"]
 
 
 @in_world(seed=6)
-async def test_a_pool_that_crashed_as_a_whole_is_whole_again(world):
+async def test_a_pool_reforms_after_all_members_crash(world):
     async with formed(world, 3) as cluster:
         await world.hosts["n0"].clock.sleep(5)
         for name in cluster.pools:

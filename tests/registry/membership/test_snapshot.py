@@ -32,7 +32,7 @@ def test_the_snapshot_lists_live_then_failed_members_but_not_the_local_one():
         member("left", MemberStatus.LEFT),
         member("alive"),
     ]
-    assert [place.name for place in members_to_persist(members, "me", Random(0))] == [
+    assert [address.name for address in members_to_persist(members, "me", Random(0))] == [
         "alive",
         "failed",
     ]
@@ -40,10 +40,10 @@ def test_the_snapshot_lists_live_then_failed_members_but_not_the_local_one():
 
 def test_the_snapshot_is_bounded():
     members = [member(f"n{number}") for number in range(3000)]
-    places = members_to_persist(members, "n0", Random(0))
-    assert len(places) == len(set(places)) == MAX_MEMBERS
+    addresses = members_to_persist(members, "n0", Random(0))
+    assert len(addresses) == len(set(addresses)) == MAX_MEMBERS
     content = msgspec.json.encode(
-        GossipSnapshot(members=tuple(MemberAddress("n" * 500, "::1", 1) for _ in places))
+        GossipSnapshot(members=tuple(MemberAddress("n" * 500, "::1", 1) for _ in addresses))
     )
     assert len(content) < MAX_BYTES
 

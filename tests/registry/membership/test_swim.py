@@ -37,8 +37,8 @@ def test_a_dead_member_is_found_within_the_bound(seed, size):
     config = pool.config
     # SWIM, section 4.3: each member is probed once in each round, so within two rounds at most
     found = (2 * size + config.awareness_max_multiplier) * config.probe_interval
-    least = suspicion.shortest(config.suspicion_mult, size, config.probe_interval)
-    bound = found + least * config.suspicion_max_timeout_mult + 2.0
+    minimum = suspicion.shortest(config.suspicion_mult, size, config.probe_interval)
+    bound = found + minimum * config.suspicion_max_timeout_mult + 2.0
     assert pool.run(
         bound,
         until=lambda: all("n0" in node.changes(MemberChange.FAILED) for node in others(pool)),
@@ -136,14 +136,14 @@ def test_an_idle_member_is_woken_by_its_probes_alone():
     [(0, 30.0), (1, 14.227), (2, 5.0), (3, 5.0)],
 )
 def test_confirmations_shorten_a_suspicion(confirmations, expected):
-    one = suspicion.Suspicion("a", awaited=2, least=5.0, most=30.0, now=0.0)
+    one = suspicion.Suspicion("a", awaited=2, min_timeout=5.0, max_timeout=30.0, now=0.0)
     for number in range(confirmations):
         one.confirm(f"b{number}")
     assert one.deadline() == pytest.approx(expected, abs=0.01)
 
 
 def test_the_same_accuser_counts_once():
-    one = suspicion.Suspicion("a", awaited=2, least=5.0, most=30.0, now=0.0)
+    one = suspicion.Suspicion("a", awaited=2, min_timeout=5.0, max_timeout=30.0, now=0.0)
     assert not one.confirm("a")
     assert one.confirm("b")
     assert not one.confirm("b")
@@ -151,7 +151,7 @@ def test_the_same_accuser_counts_once():
 
 @pytest.mark.slow
 @pytest.mark.soak
-def test_two_hundred_members_find_twenty_failures_and_invent_none():
+def test_200_members_detect_20_failures_without_false_positives():
     """``make soak`` plays five hundred, for an hour (``bench.gossip``)."""
     pool = SimulatedPool(200, seed=11, loss=0.05)
     pool.run(5)

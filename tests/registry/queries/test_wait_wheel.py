@@ -36,7 +36,7 @@ async def waiting():
     await made.waits.close()
 
 
-async def test_a_change_ends_the_waits_for_it_alone(waiting):
+async def test_a_change_wakes_only_its_own_waits(waiting):
     answer, first = waiting.wait(10)
     _, second = waiting.wait(20)
     _, other = waiting.wait(10, "b")
@@ -47,7 +47,7 @@ async def test_a_change_ends_the_waits_for_it_alone(waiting):
     assert (answer.watchers, waiting.held) == (0, 1)
 
 
-async def test_time_ends_a_wait_hardly_late_and_never_early(waiting):
+async def test_a_wait_times_out_promptly_and_never_early(waiting):
     answer, wait = waiting.wait(10)
     _, sooner = waiting.wait(3)
     await waiting.clock.advance(2.99)

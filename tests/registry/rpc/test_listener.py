@@ -18,7 +18,7 @@ from lictor.registry.rpc.protocol import Renew
 from lictor.runtime.admission import HANDSHAKE_TIMEOUT, STREAMS_PER_SOURCE, AdmissionControl
 from lictor.runtime.rejections import Reason, Rejections
 
-from ..calls import PORT, calling, greeter, refusals, served
+from ..calls import PORT, calling, make_handshake, refusals, served
 
 KEY, OTHER = b"k" * 32, b"o" * 32
 HELLO = handshake_frame(Hello("dc1", 0, 0, ""))
@@ -75,7 +75,7 @@ async def test_agents_of_neighbouring_versions_call_each_other(world):
     )
 
 
-SAID = {
+PAYLOADS = {
     "http": (b"GET / HTTP/1.1\r\n\r\n", Reason.MALFORMED),
     "other frames": (b"LRPC\x09", Reason.MALFORMED),
     "nothing": (b"", Reason.SILENT),
@@ -92,7 +92,7 @@ SAID = {
 }
 
 
-@pytest.mark.parametrize(("payload", "reason"), SAID.values(), ids=list(SAID))
+@pytest.mark.parametrize(("payload", "reason"), PAYLOADS.values(), ids=list(PAYLOADS))
 @in_world(seed=1)
 async def test_each_refusal_is_counted_under_its_reason(world, *, payload, reason):
     registry = CollectorRegistry()
@@ -164,7 +164,7 @@ async def test_a_peer_that_does_not_read_is_paused_and_then_closed(world, *, mon
 @in_world(seed=1)
 async def test_early_connections_wait_until_the_port_is_open(world):
     host = world.host("server")
-    ours = greeter(host.runtime)
+    ours = make_handshake(host.runtime)
     gate = PortMultiplexer(AdmissionControl(Rejections(host.runtime.clock)))
     await host.runtime.network.serve_stream(gate, host.address, PORT)
     early = asyncio.ensure_future(ask(world, f"{host.address}:{PORT}"))

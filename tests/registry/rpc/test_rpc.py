@@ -15,7 +15,7 @@ from support.scenarios import in_world
 from lictor.raft.transport.handshake import Versions
 from lictor.registry.errors import NotFound, Overloaded, Refused, Unavailable
 from lictor.registry.model.commands import SERVER, ReplaceIntention, SetKey
-from lictor.registry.model.operator import ListRings
+from lictor.registry.model.operator import ListKeyrings
 from lictor.registry.model.questions import DumpGateway, Filtered, ReadKey, ReadUsage, ServiceHealth
 from lictor.registry.model.records import KVEntry
 from lictor.registry.rpc import connection
@@ -202,7 +202,7 @@ async def test_an_older_release_gets_an_error_for_an_oversized_result(world):
 @pytest.mark.parametrize(
     "call",
     [
-        Operate(ListRings()),
+        Operate(ListKeyrings()),
         Write(ReplaceIntention(), SERVER),
         Forward("dc2", Write(ReplaceIntention(), SERVER)),
         Forward("dc2", SignLeaf("")),

@@ -22,7 +22,7 @@ from lictor.runtime.admission import HANDSHAKE_TIMEOUT, AdmissionControl
 from lictor.runtime.rejections import Reason, Rejections
 from lictor.runtime.tls import SecuredNetwork
 
-from ..calls import PORT, Raft, greeter, refusals
+from ..calls import PORT, Raft, make_handshake, refusals
 from ..certificates import Authority, changed, configured, security
 
 
@@ -59,7 +59,7 @@ def test_without_settings_nothing_is_secured():
     assert plain.is_server(None)
 
 
-def test_outgoing_streams_are_secured_where_that_is_asked_for(server):
+def test_outgoing_streams_use_tls_if_configured(server):
     assert security(**server).outgoing() is None
     assert security(**server, verify_outgoing=True).outgoing().server_name is None
     named = security(**server, verify_server_hostname=True).outgoing()
@@ -79,7 +79,7 @@ def test_a_directory_of_authorities_is_read_whole(authority, foreign, tmp_path):
     assert context.cert_store_stats()["x509_ca"] == 2
 
 
-def test_authorities_may_be_commented_in_any_alphabet(authority, tmp_path):
+def test_ca_files_may_have_non_ascii_comments(authority, tmp_path):
     bundle = tmp_path / "bundle.pem"
     bundle.write_bytes("# Főtanúsítvány\n".encode() + authority.ca_file.read_bytes())
     outgoing = security(ca_file=str(bundle), verify_outgoing=True).outgoing()
@@ -158,8 +158,8 @@ class Port:
         self.arrivals = AdmissionControl(Rejections(self.host.runtime.clock, self.registry))
         self.streams = []
         gate = PortMultiplexer(self.arrivals, ours)
-        greeting = greeter(self.host.runtime)
-        gate.open(raft=self.raft, calls=lambda arrival: Callee(handle, greeting, arrival))
+        handshake = make_handshake(self.host.runtime)
+        gate.open(raft=self.raft, calls=lambda arrival: Callee(handle, handshake, arrival))
         world.run(self.host.runtime.network.serve_stream(gate, self.host.address, PORT))
 
     def raft(self, arrival):
@@ -174,7 +174,7 @@ class Port:
         """What comes of a call."""
         runtime = self.world.host("client").runtime
         callers = ConnectionPool(
-            self.network(theirs), runtime.clock, greeter(runtime), Rejections(runtime.clock)
+            self.network(theirs), runtime.clock, make_handshake(runtime), Rejections(runtime.clock)
         )
         try:
             return result_of(await callers.call(self.address, Renew("answered")))
@@ -264,7 +264,7 @@ def test_a_certificate_of_another_authority_is_rejected(at, server, foreign):
     assert refused == {Reason.TLS: 1.0}
 
 
-def test_plain_streams_are_refused_where_certificates_are_asked_for(at, server):
+def test_plaintext_is_refused_if_verify_incoming_is_set(at, server):
     async def scenario(port):
         return await port.call(security()), await port.speak_raft(security()), port.refused()
 

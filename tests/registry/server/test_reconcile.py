@@ -125,7 +125,7 @@ def test_an_agents_own_node_fields_are_not_overwritten(address):
     assert (found.address, found.meta) == (address, {"rack": "2"})
 
 
-def test_a_name_is_taken_from_a_node_that_is_surely_gone_and_from_no_other():
+def test_a_node_name_is_reclaimed_only_from_a_dead_node():
     def agent(node_id, address):
         return Agent(node_id=node_id, name="a", address=address, datacenter="dc1", version="1.8.7")
 

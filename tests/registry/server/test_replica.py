@@ -36,7 +36,7 @@ class Leader:
 
 
 @in_world(seed=1)
-async def test_the_logs_time_goes_on_whatever_the_wall_clock_does(world):
+async def test_log_time_is_monotonic_despite_wall_clock_jumps(world):
     """Locks wait for it: a clock that was two hours ahead would hold them up for two hours."""
     host = world.host("n")
     clock, machine = host.clock, FSM()

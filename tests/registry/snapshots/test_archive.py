@@ -62,17 +62,17 @@ def fault(content):
 def test_an_archive_round_trips_and_is_valid_tar():
     meta = Meta(version=1, id="2-9-17", index=9, term=2, size=len(STATE))
     digest = hashlib.sha256(STATE).hexdigest()
-    pieces = list(packed(meta, [STATE[:100], STATE[100:]], sha256=digest, wall=17.0))
+    chunks = list(packed(meta, [STATE[:100], STATE[100:]], sha256=digest, wall=17.0))
     taken = []
-    assert verify(io.BytesIO(b"".join(pieces)), taken.append) == meta
+    assert verify(io.BytesIO(b"".join(chunks)), taken.append) == meta
     assert b"".join(taken) == STATE
-    with tarfile.open(fileobj=io.BytesIO(b"".join(pieces))) as read:
+    with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as read:
         assert read.getnames() == ["meta.json", "state.bin", "SHA256SUMS"]
         assert {member.mode for member in read} == {0o600}
 
 
 @given(st.lists(st.integers(1, 700), min_size=1, max_size=30))
-def test_an_archive_may_come_in_any_pieces(sizes):
+def test_an_archive_is_read_across_any_chunk_boundaries(sizes):
     whole = archive()
     unpacker = Unpacker(len)
     at = 0

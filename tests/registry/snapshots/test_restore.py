@@ -39,11 +39,11 @@ async def archived(host, state):
         last_contact=0.0,
     )
     await export.prepare()
-    pieces = []
-    while piece := await export.next():
-        pieces.append(piece)
+    chunks = []
+    while chunk := await export.next():
+        chunks.append(chunk)
     await export.close()
-    return b"".join(pieces)
+    return b"".join(chunks)
 
 
 async def sent(host, archive, *, size=1000, **limits):
@@ -55,7 +55,7 @@ async def sent(host, archive, *, size=1000, **limits):
 
 @pytest.mark.parametrize(("keys", "size"), [(3, 1), (2000, 10), (30, 60_000), (3, 500_000)])
 @run_by(play)
-async def test_what_was_exported_is_imported_in_parts_of_whole_frames(host, *, keys, size):
+async def test_an_export_is_imported_in_parts_of_whole_frames(host, *, keys, size):
     state = filled(keys, size)
     upload = await sent(host, await archived(host, state), size=7777)
     meta = await upload.check()

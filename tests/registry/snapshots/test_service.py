@@ -47,11 +47,11 @@ class Leader(Log):
         for number in range(8):
             await self.propose(SetKey(f"k{number}", bytes(200_000)), SERVER)
         export = await self.snapshots.export()
-        pieces = []
-        while piece := await export.next():
-            pieces.append(piece)
+        chunks = []
+        while chunk := await export.next():
+            chunks.append(chunk)
         await export.close()
-        return pieces
+        return chunks
 
 
 def play(story):
@@ -63,8 +63,8 @@ def play(story):
 async def test_an_interrupted_restore_is_abandoned(leader):
     """After the caller disconnects, staged parts must not stay in every server's memory."""
     upload = leader.snapshots.upload()
-    for piece in await leader.archive():
-        await upload.feed(piece)
+    for chunk in await leader.archive():
+        await upload.feed(chunk)
     leader.pause = 1.0
     restoring = asyncio.ensure_future(leader.snapshots.restore(upload, SERVER))
     await asyncio.sleep(2.5)
@@ -78,10 +78,10 @@ async def test_an_interrupted_restore_is_abandoned(leader):
 
 @run_by(play)
 async def test_a_long_restore_is_not_closed_as_idle(leader):
-    pieces = await leader.archive()
+    chunks = await leader.archive()
     number = (await leader.snapshots.handle(OpenRestore())).number
-    for piece in pieces:
-        await leader.snapshots.handle(WriteChunk(number, piece))
+    for chunk in chunks:
+        await leader.snapshots.handle(WriteChunk(number, chunk))
     leader.pause = IDLE_TIMEOUT
     finishing = asyncio.ensure_future(leader.snapshots.handle(FinishRestore(number, SERVER)))
     await asyncio.sleep(IDLE_TIMEOUT + 1.0)

@@ -11,7 +11,7 @@ class Item:
     pass
 
 
-def test_its_items_live_as_long_as_it_does():
+def test_items_live_as_long_as_their_untracked_container():
     made = untracked([Item()])
     item = weakref.ref(made[0])
     gc.collect()

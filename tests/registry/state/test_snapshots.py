@@ -83,11 +83,11 @@ def test_no_answers_index_ever_goes_back_and_every_watcher_is_woken(log):
     assert answers.get(ReadKey("a")).index == log.state.index - 1
 
 
-def test_listeners_hear_that_anything_may_have_changed(log):
-    heard = []
-    log.machine.listen(heard.append)
+def test_a_restore_notifies_listeners_of_a_full_change(log):
+    received = []
+    log.machine.listen(received.append)
     log.commit(*restoring(saved(a=b"1")))
-    assert heard == [set()]
+    assert received == [set()]
 
 
 def test_the_offset_of_a_restored_state_is_part_of_it(log):
@@ -215,10 +215,10 @@ def test_a_copy_is_point_in_time(log):
 
 def test_answers_after_a_restore_are_those_of_the_state_that_was_saved(log):
     log.commit(SetKey("a", b"1"), SetKey("a/b", b"2"))
-    wanted = log.answers.get(ListKeys("a")).value
+    expected = log.answers.get(ListKeys("a")).value
     frames = log.frames()
     log.commit(DeleteKey("a"), *restoring(frames))
-    assert AnswerCache(log.state).get(ListKeys("a")).value == wanted
+    assert AnswerCache(log.state).get(ListKeys("a")).value == expected
     assert log.do(DeleteKey("a")) is True
 
 

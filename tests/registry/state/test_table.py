@@ -74,7 +74,7 @@ class TableMatchesADict(RuleBasedStateMachine):
         assert list(self.table.prefix_keys(prefix)) == expected
 
     @invariant()
-    def indexes_hold_what_the_rows_say(self):
+    def indexes_match_the_rows(self):
         assert self.table.rows == self.model
         for colour in ("red", "blue", "green"):
             got = {row.key for row in self.table.by("colour", colour)}
@@ -101,7 +101,7 @@ def test_prefix_scan_finds_exactly_the_keys_that_begin_with_it(prefix, rest):
     assert list(table.prefix_keys(prefix)) == [key]
 
 
-def test_an_entry_left_empty_remembers_when():
+def test_an_emptied_index_entry_keeps_its_modify_index():
     table = make_table()
     table.put(Row("a", ("red",), 3, 3), index=3)
     table.delete("a", index=7)

@@ -111,7 +111,7 @@ def test_a_step_that_fails_says_why(log, step, what):
     assert texts(run(log, step)) == [(0, what)]
 
 
-def test_steps_that_write_answer_no_value_and_deletions_nothing(log):
+def test_write_steps_return_no_value_and_deletes_no_result(log):
     settled = run(
         log,
         KeyOperation("set", "b", b"2"),

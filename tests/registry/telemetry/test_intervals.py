@@ -32,10 +32,11 @@ def test_each_event_is_in_one_interval_which_lasts_until_it_is_read():
 
 
 @pytest.mark.parametrize(
-    ("seconds", "least", "most"), [([3], 3e3, 3e3), ([3, 3, 3], 2e3, 4e3), ([0.5, 9], 0, 9.5e3)]
+    ("seconds", "minimum", "maximum"),
+    [([3], 3e3, 3e3), ([3, 3, 3], 2e3, 4e3), ([0.5, 9], 0, 9.5e3)],
 )
 def test_a_distribution_is_bounded_by_its_buckets_and_is_in_milliseconds_for_consul(
-    seconds, least, most
+    seconds, minimum, maximum
 ):
     process = Process(host="vm")
     writes = Histogram(
@@ -48,7 +49,7 @@ def test_a_distribution_is_bounded_by_its_buckets_and_is_in_milliseconds_for_con
     found = process.at(120.0)
     assert found["lictor_raft_write_seconds"].total == sum(seconds)
     theirs = found["consul.raft.leader.dispatchLog"]
-    assert (theirs.times, theirs.least, theirs.most) == (len(seconds), least, most)
+    assert (theirs.times, theirs.minimum, theirs.maximum) == (len(seconds), minimum, maximum)
 
 
 def test_all_replies_of_dns_are_one_counter_of_consul_whatever_of_ours_is_dropped():

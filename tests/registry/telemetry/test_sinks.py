@@ -15,7 +15,7 @@ from lictor.runtime.system import system_runtime
 
 
 @pytest.mark.parametrize(
-    ("place", "host", "port"),
+    ("address", "host", "port"),
     [
         ("127.0.0.1:9125", "127.0.0.1", 9125),
         ("stats.local", "stats.local", 8125),
@@ -23,14 +23,14 @@ from lictor.runtime.system import system_runtime
         ("[::1]", "::1", 8125),
     ],
 )
-def test_a_sink_is_at_a_host_and_a_port(place, host, port):
-    assert Sink.at(place) == Sink(host, port)
+def test_a_sink_address_is_parsed_into_host_and_port(address, host, port):
+    assert Sink.at(address) == Sink(host, port)
 
 
-@pytest.mark.parametrize("place", ["a:", "a:b", "a:0", "a:65536"])
-def test_a_sink_with_an_invalid_port_is_rejected(place):
+@pytest.mark.parametrize("address", ["a:", "a:b", "a:0", "a:65536"])
+def test_a_sink_with_an_invalid_port_is_rejected(address):
     with pytest.raises(ValueError, match="invalid port"):
-        Sink.at(place)
+        Sink.at(address)
 
 
 def test_labels_become_tags_or_parts_of_the_name():
@@ -116,9 +116,9 @@ async def test_metrics_are_pushed_every_ten_seconds_despite_an_unreachable_sink(
     began = asyncio.get_running_loop().time()
     sinks = [Sink("b", 9999, stream=True), Sink("b", 8125)]
     measured = telemetry(MetricNames()).measured
-    telling = asyncio.ensure_future(here.spawn(push_metrics(sinks, measured, here.runtime)))
+    pushing = asyncio.ensure_future(here.spawn(push_metrics(sinks, measured, here.runtime)))
     await asyncio.sleep(25.0)
-    telling.cancel()
+    pushing.cancel()
     assert [round(at) for at, _ in received] == [10, 20]
     assert b"lictor_writes_total.a:2.000000|c\n" in received[0][1]
     assert b"lictor_writes_total" not in received[1][1]
@@ -136,9 +136,9 @@ async def test_a_failed_collection_is_retried_at_the_next_interval(world):
         return []
 
     host = world.host("a")
-    telling = asyncio.ensure_future(host.spawn(push_metrics([], measured, host.runtime)))
+    pushing = asyncio.ensure_future(host.spawn(push_metrics([], measured, host.runtime)))
     await asyncio.sleep(25.0)
-    telling.cancel()
+    pushing.cancel()
     assert len(notifications) == 2
 
 

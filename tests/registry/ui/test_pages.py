@@ -13,7 +13,7 @@ from support.demo_cluster import demo_cluster
 from support.polling import wait_for
 from support.soak import sample
 
-from lictor.cli.demo.load import trickling
+from lictor.cli.demo.load import light_load
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.slow, pytest.mark.needs_browser]
 
@@ -68,7 +68,7 @@ def demo(context, tmp_path_factory):
             service = {"Service": name, "Port": 80, "Tags": [HOSTILE], "Meta": {"a": HOSTILE}}
             node = {"Node": "external", "Address": "192.0.2.1"}
             demo.put("catalog/register", {**node, "Service": service, "Check": check})
-        with trickling(f"http://127.0.0.1:{demo.services['web-1'].port}/"):
+        with light_load(f"http://127.0.0.1:{demo.services['web-1'].port}/"):
             yield demo
 
 

@@ -139,14 +139,14 @@ async def test_a_reply_comes_from_the_address_that_was_written_to(written_to, la
 
 
 @pytest.mark.parametrize("later", [False, True])
-async def test_so_it_does_over_ipv6(later):
+async def test_an_ipv6_reply_comes_from_the_address_that_was_written_to(later):
     listener, _, _ = await echoing("::", later=later)
     assert (await talk(("::1", listener.address[1]), [b"a", b"b"], 2))[0] == [b"a", b"b"]
     await listener.close()
 
 
-async def test_a_protocol_that_breaks_loses_its_packet_only():
-    class Brittle(Echo):
+async def test_a_protocol_error_loses_only_its_packet():
+    class FailingEcho(Echo):
         def datagram_received(self, data, addr):
             super().datagram_received(data, addr)
             if data == b"break":
@@ -155,7 +155,9 @@ async def test_a_protocol_that_breaks_loses_its_packet_only():
     broken = []
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(lambda _, context: broken.append(context["exception"]))
-    listener, _, _ = await BatchedNetwork(SystemNetwork()).serve_datagrams(Brittle, "127.0.0.1", 0)
+    listener, _, _ = await BatchedNetwork(SystemNetwork()).serve_datagrams(
+        FailingEcho, "127.0.0.1", 0
+    )
     assert (await talk(listener.address, [b"break"], 1))[0] == [b"break"]
     assert (await talk(listener.address, [b"whole"], 1))[0] == [b"whole"]
     assert [str(error) for error in broken] == ["b'break'"]
@@ -170,7 +172,7 @@ class Prompt(Echo):
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0", "::"])
-async def test_ready_replies_leave_by_the_batch_behind_their_tags(host):
+async def test_cached_replies_are_sent_in_batches_with_their_tags(host):
     listener, _, _ = await BatchedNetwork(SystemNetwork()).serve_datagrams(Prompt, host, 0)
     packets = [b"%02d%b%b" % (n, b"a" * n, b"!" if n % 5 else b"?") for n in range(BATCH + 9)]
     expected = [packet.upper() if packet.endswith(b"!") else packet for packet in packets]
@@ -221,7 +223,7 @@ async def test_many_replies_to_one_peer_are_packets_of_their_own(host):
     await listener.close()
 
 
-async def test_packets_shorter_than_a_tag_are_no_question():
+async def test_packets_shorter_than_a_tag_are_not_looked_up():
     listener, _, echo = await BatchedNetwork(SystemNetwork()).serve_datagrams(
         Prompt, "127.0.0.1", 0
     )

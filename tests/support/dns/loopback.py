@@ -4,10 +4,13 @@ from random import Random
 
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import SystemNetwork
-from support.manual_clock import HandClock
+from support.manual_clock import ManualClock
 
 
 def loopback_runtime(*, clock=None, network=None, seed=7):
     return Runtime(
-        clock=clock or HandClock(), rng=Random(seed), disk=None, network=network or SystemNetwork()
+        clock=clock or ManualClock(),
+        rng=Random(seed),
+        disk=None,
+        network=network or SystemNetwork(),
     )

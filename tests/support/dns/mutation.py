@@ -88,10 +88,10 @@ def reflag(out: bytearray, at: int, rng: Random) -> None:
 ACCIDENTS = (flip, put, cut, insert, remove, miscount, point, mix_case, repeat, reflag)
 
 
-def mutated(packet: bytes, rng: Random, *, most: int = 4) -> bytes:
-    """``packet`` after up to ``most`` accidents."""
+def mutated(packet: bytes, rng: Random, *, maximum: int = 4) -> bytes:
+    """``packet`` after up to ``maximum`` accidents."""
     out = bytearray(packet)
-    for _ in range(rng.randrange(most + 1)):
+    for _ in range(rng.randrange(maximum + 1)):
         if out:
             rng.choice(ACCIDENTS)(out, rng.randrange(len(out)), rng)
     return bytes(out[:65535])

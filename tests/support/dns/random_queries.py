@@ -73,7 +73,7 @@ PLAIN = """web v1 V2 Primary a.b a b foo bar service node query connect ingress 
 ODD = [LONG, "odd name", "a tag", "dienst-é", "back\\slash", "semi;colon", "x\0y", '"', "s" * 63]
 WORDS = [*PLAIN.split(), *ODD]
 KINDS = ("service", "service", "service", "node", "node", "query", "connect", "ingress", "addr")
-PLACES = ([], [], [], ["dc1"], ["DC1"], ["dc2"], ["nowhere", "else"])
+DATACENTER_LABELS = ([], [], [], ["dc1"], ["DC1"], ["dc2"], ["nowhere", "else"])
 ZONES = (*[["consul"]] * 8, ["CONSUL"], ["consul", "consul"], ["test", "example"], ["com"])
 ADDRESSES = ("10.0.0.1", "10.9.9.9", "10.3.0.1", "10.3.0.8", "10.3.0.19", "127.0.0.1", "10.8.8.8")
 COMMON_TYPES = (1, 28, 33, 255, 16, 5)
@@ -98,12 +98,12 @@ RECORD = b"\xc0\x0c\0\1\0\1\0\0\0\1\0\4\1\2\3\4"
 def random_packet(rng: Random) -> bytes:
     """One question, nearly always well-formed."""
     flags = rng.choice(FLAGS) if rng.random() < 0.25 else 0x0100
-    asked = name(rng)
+    query_name = name(rng)
     if rng.random() < 0.3:
-        asked = mixed(asked, rng)
+        query_name = mixed(query_name, rng)
     qtype = rng.choice(COMMON_TYPES if rng.random() < 0.7 else TYPES)
     qclass = 1 if rng.random() < 0.8 else rng.choice((3, 4, 255, 0, 254))
-    body = asked + pack("!HH", qtype, qclass)
+    body = query_name + pack("!HH", qtype, qclass)
     counts = [1, 0, 0, 0]
     accident = rng.random()
     if accident < 0.02:
@@ -126,10 +126,10 @@ def name(rng: Random) -> bytes:
         known = rng.choice(CATALOG)
         whose = known["Service"]["Service"] if rng.random() < 0.6 else known["Node"]
         labels = whose.split(".") if rng.random() < 0.8 else [whose]
-        return wire([*labels, rng.choice(KINDS[:5]), *rng.choice(PLACES), "consul"])
+        return wire([*labels, rng.choice(KINDS[:5]), *rng.choice(DATACENTER_LABELS), "consul"])
     labels = [rng.choice(WORDS) for _ in range(rng.choice((1, 1, 1, 2, 2, 3)))]
     kind = [rng.choice(KINDS)] if rng.random() < 0.9 else []
-    return wire([*labels, *kind, *rng.choice(PLACES), *rng.choice(ZONES)])
+    return wire([*labels, *kind, *rng.choice(DATACENTER_LABELS), *rng.choice(ZONES)])
 
 
 def wire(labels: list[str]) -> bytes:
@@ -161,9 +161,9 @@ def summarize(packet: bytes) -> list[object]:
     found: list[object] = [f"{flags:04x}"]
     at = 12
     for _ in range(counts[0]):
-        asked, end = read_name(packet, at)
+        query_name, end = read_name(packet, at)
         at = end + 4
-        found.append(asked + packet[end:at])
+        found.append(query_name + packet[end:at])
     for count in counts[1:]:
         section = []
         for _ in range(count):
@@ -195,8 +195,8 @@ def alike(packet: bytes, theirs: bytes, ours: bytes) -> bool:
     one, other = summarize(theirs), summarize(ours)
     if one == other:
         return True
-    asked = packet.lower()
-    if not any(word.encode() in asked for word in CHOICES):
+    query_name = packet.lower()
+    if not any(word.encode() in query_name for word in CHOICES):
         return False
     return [shape(part) for part in one] == [shape(part) for part in other]
 

@@ -31,7 +31,7 @@ class FixtureRegistry(Log):
         self.error = None
         self.stale_error = None
         self.last_contact = 0.0
-        self.heard = True
+        self.in_contact = True
         self.reads = []
         self.distant = {}
         self.known = ["dc1"]
@@ -61,16 +61,16 @@ class FixtureRegistry(Log):
         return self.may
 
     def may_be_stale(self):
-        return self.heard
+        return self.in_contact
 
     def register(self, body):
         assert self.do(command(body)) is True
 
-    def save_query(self, name, service, **wanted):
+    def save_query(self, name, service, **criteria):
         number = len(self.state.queries.rows) + 1
-        self.do(SetQuery(query(number, name, service, **wanted)))
+        self.do(SetQuery(query(number, name, service, **criteria)))
 
-    def place(self, **where):
+    def set_coordinates(self, **where):
         self.do(UpdateCoordinates(tuple(coordinate(*each) for each in where.items())))
 
     def deregister(self, node, service_id=""):

@@ -55,7 +55,7 @@ class ScriptedAgent:
         self.index = 10
         self.answers: dict[str, tuple[int, Any]] = {}
         self.writes: list[tuple[str, bytes]] = []
-        self.asked: list[tuple[str, dict[str, str]]] = []
+        self.requests: list[tuple[str, dict[str, str]]] = []
         self.away = False
         self.waiting = 0
         self._news = asyncio.Event()
@@ -75,7 +75,7 @@ class ScriptedAgent:
         self.away = False
 
     async def request(self, method, path, query, *, body=b"", timeout):
-        self.asked.append((f"{method} {path}", dict(query)))
+        self.requests.append((f"{method} {path}", dict(query)))
         if body:
             self.writes.append((f"{method} {path}", body))
         since = query.get("index", "0") if "hash" not in query else query["hash"]

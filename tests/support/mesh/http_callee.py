@@ -34,7 +34,7 @@ def get(path="/", *lines, method="GET", body=b""):
     return "\r\n".join(head).encode("latin-1") + body
 
 
-def asked(world, number=-1):
+def forwarded_request(world, number=-1):
     """What has come to the application."""
     return world.applications[number].read()
 
@@ -42,10 +42,10 @@ def asked(world, number=-1):
 def answered(world, peer, answer=FINE, number=-1):
     """Let the application answer; what the caller got of it."""
     world.applications[number].send(answer)
-    return heard(peer)
+    return received_by(peer)
 
 
-def heard(peer):
-    peer.go_on()
+def received_by(peer):
+    peer.pump()
     content, peer.received = peer.received, b""
     return content

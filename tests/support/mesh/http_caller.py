@@ -34,22 +34,22 @@ class Calling:
             for peers in self.callers.values():
                 for peer in list(peers):
                     if not peer.end.was_reset:
-                        peer.go_on(1)
+                        peer.pump(1)
             self.world.settle()
 
     def ask(self, app, raw=None, answer=FINE):
         """What the application gets; and which endpoints were asked."""
         app.send(raw or get())
         self.settle()
-        asked = []
+        requests = []
         for one, peers in self.callers.items():
             for peer in peers:
                 if peer.received:
-                    asked.append((one, peer.received))
+                    requests.append((one, peer.received))
                     peer.received = b""
-                    peer.say(answer)
+                    peer.send(answer)
         self.world.settle()
-        return app.read(), asked
+        return app.read(), requests
 
 
 def resolver(name):

@@ -53,9 +53,9 @@ class Authority:
         """What an agent says of a service's leaf."""
         self.serial += 1
         uri = ServiceIdentity(self.domain, datacenter, service).uri
-        asked = certificates.make_request(certificates.read_key(KEY), uri=uri, name="x")
+        csr = certificates.make_request(certificates.read_key(KEY), uri=uri, name="x")
         request, holder = authority.check_request(
-            asked, cluster_id=self.cluster, datacenter=datacenter
+            csr, cluster_id=self.cluster, datacenter=datacenter
         )
         made = authority.sign(
             self.roots[-1], request, holder, serial=self.serial, now=LONG_AGO, ttl=ttl

@@ -121,9 +121,9 @@ def by_hand(policy: Policy, call: Call) -> Expected:
             return Expected(rule.action == "allow", rule)
         if any(_is_ambiguous(each.http, call) for each in rule.permissions):
             return Expected(False, rule, ambiguous=True)
-        for place, permission in enumerate(rule.permissions):
+        for position, permission in enumerate(rule.permissions):
             if _holds(permission.http, call):
-                return Expected(permission.action == "allow", rule, place)
+                return Expected(permission.action == "allow", rule, position)
         return Expected(policy.default_allow, rule)
     return Expected(policy.default_allow)
 

@@ -94,7 +94,7 @@ class WorkerHarness:
         self.applications: list[End] = []
         """The application's end of each connection to it."""
         self.io.outside[APP] = self.applications.append
-        self.heard: list[Configured] = []
+        self.reports: list[Configured] = []
         self.access_entries: list[AccessEntry] = []
         self.counted: list[StatsReport] = []
         self.noted: list[FlowReport] = []
@@ -119,7 +119,7 @@ class WorkerHarness:
         for body in self._frames.feed(self._parent.read()):
             message = decode_from_worker(body)
             if isinstance(message, Configured):
-                self.heard.append(message)
+                self.reports.append(message)
             elif isinstance(message, AccessEntry):
                 self.access_entries.append(message)
             elif isinstance(message, FlowReport):
@@ -151,7 +151,7 @@ class WorkerHarness:
     def peer(self, leaf: Leaf | None, **options: Any) -> Peer:
         """Another sidecar connects, with this leaf, and shakes hands as far as it gets."""
         peer = Peer(self, self.io.call(PUBLIC), client_context(leaf, **options))
-        peer.go_on()
+        peer.pump()
         return peer
 
     def web(self) -> Peer:
@@ -201,7 +201,7 @@ class Peer:
         self.error: ssl.SSLError | None = None
         self.received = b""
 
-    def go_on(self, rounds: int = 12) -> Peer:
+    def pump(self, rounds: int = 12) -> Peer:
         """Let both sides do what they can."""
         for _ in range(rounds):
             self._act()
@@ -217,24 +217,24 @@ class Peer:
         self.cut_off = self.cut_off and not self.closed
         return self
 
-    def say(self, content: bytes) -> Peer:
+    def send(self, content: bytes) -> Peer:
         self.tls.write(content)
-        return self.go_on()
+        return self.pump()
 
     def goodbye(self) -> Peer:
         """Say that no more will come, and listen on."""
-        self.go_on()
+        self.pump()
         with suppress(ssl.SSLWantReadError):  # the other side has not said it yet
             self.tls.unwrap()
-        return self.go_on()
+        return self.pump()
 
     def _act(self) -> None:
         try:
             if not self.handshake_done:
                 self.tls.do_handshake()
                 self.handshake_done = True
-            while piece := self.tls.read(65536):
-                self.received += piece
+            while chunk := self.tls.read(65536):
+                self.received += chunk
             self.closed = True
         except ssl.SSLWantReadError:
             return

@@ -35,8 +35,8 @@ class End:
         assert not self.closed, "a closed socket has no number"
         return self.number
 
-    def recv(self, most: int) -> bytes:
-        buffer = memoryview(bytearray(most))
+    def recv(self, max_bytes: int) -> bytes:
+        buffer = memoryview(bytearray(max_bytes))
         return bytes(buffer[: self.recv_into(buffer)])
 
     def recv_into(self, buffer: memoryview) -> int:
@@ -58,14 +58,14 @@ class End:
             raise ConnectionResetError(errno.ECONNRESET, "Connection reset by peer")
         if self.ended or self.other.closed:
             raise BrokenPipeError(errno.EPIPE, "Broken pipe")
-        room = self.capacity - len(self.other.arrived)
-        if room <= 0:
+        available = self.capacity - len(self.other.arrived)
+        if available <= 0:
             raise BlockingIOError
-        self.other.arrived += content[:room]
-        return min(room, len(content))
+        self.other.arrived += content[:available]
+        return min(available, len(content))
 
-    def sendmsg(self, pieces: list[bytes]) -> int:
-        return self.send(b"".join(pieces))
+    def sendmsg(self, chunks: list[bytes]) -> int:
+        return self.send(b"".join(chunks))
 
     def shutdown(self, how: int) -> None:
         del how
@@ -103,7 +103,7 @@ class Pending(End):
     """One end of a connection that is being made."""
 
 
-class Place:
+class MemoryListener:
     """A listening socket."""
 
     def __init__(self, number: int, address: Address) -> None:
@@ -147,10 +147,10 @@ class MemoryIO:
         """How often unused memory was returned."""
         self._wall = wall
         self._numbers = 100
-        self.watched: dict[int, tuple[End | Place, Callable[[int], None], int]] = {}
+        self.watched: dict[int, tuple[End | MemoryListener, Callable[[int], None], int]] = {}
         self._timers: list[tuple[float, int, Timer]] = []
         self._last: list[Callable[[], None]] = []
-        self.places: dict[Address, Place] = {}
+        self.listeners: dict[Address, MemoryListener] = {}
         self.outside: dict[Address, Callable[[End], None]] = {}
         """Remote listeners: each gets its end of a connection; ``None`` in its place is a
         host that never answers."""
@@ -259,15 +259,15 @@ class MemoryIO:
         one.other, other.other = other, one
         return one, other
 
-    def listen(self, address, *, shared) -> Place:
+    def listen(self, address, *, shared) -> MemoryListener:
         del shared
         self.check_free(address)
         self._numbers += 2
-        place = self.places[address] = Place(self._numbers, address)
-        return place
+        listener = self.listeners[address] = MemoryListener(self._numbers, address)
+        return listener
 
     def check_free(self, address) -> None:
-        if address in self.places and not self.places[address].closed:
+        if address in self.listeners and not self.listeners[address].closed:
             raise OSError(errno.EADDRINUSE, "Address already in use")
 
     def bound(self, listening) -> Address:
@@ -287,8 +287,8 @@ class MemoryIO:
         self._opened(ours)
         if address in self.outside:
             self.outside[address](theirs)
-        elif address in self.places and not self.places[address].closed:
-            self.places[address].waiting.append(theirs)
+        elif address in self.listeners and not self.listeners[address].closed:
+            self.listeners[address].waiting.append(theirs)
         else:
             self._failures[ours.number] = ConnectionRefusedError(
                 errno.ECONNREFUSED, "Connection refused"
@@ -321,5 +321,5 @@ class MemoryIO:
     def call(self, address: Address) -> End:
         """Connect to ``address``; return the client's end."""
         ours, theirs = self.pair()
-        self.places[address].waiting.append(theirs)
+        self.listeners[address].waiting.append(theirs)
         return ours

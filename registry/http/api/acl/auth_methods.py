@@ -27,7 +27,7 @@ from lictor.runtime.interfaces import uuid4
 
 from .bodies import AuthMethodBody, BindingRuleBody, LoginBody, read_body, variables
 from .responses import ListedMethod, ShownMethod, Token, auth_method, listed_method, token
-from .routes import looked_up, one_or_none, route, several, written
+from .routes import checked_id, one_or_none, read_list, route, written
 
 NO_NAME: Final = "Bad request: Missing auth method name"
 NO_RULE: Final = "Bad request: Missing binding rule ID"
@@ -41,7 +41,7 @@ _METHODS: Final = records(
 @route("GET", "/v1/acl/auth-methods", acl="acl:read", blocking=True, listing=_METHODS)
 def list_auth_methods(_: Request) -> Ask[list[ListedMethod]]:
     """List auth methods, without their configuration."""
-    return several(q.ListAuthMethods(), listed_method)
+    return read_list(q.ListAuthMethods(), listed_method)
 
 
 @route("GET", "/v1/acl/auth-method/{name}", acl="acl:read", blocking=True)
@@ -101,13 +101,13 @@ _RULES: Final = records(
 )  # fmt: skip
 def list_binding_rules(request: Request) -> Ask[list[BindingRule]]:
     """List binding rules, optionally those of one ``?authmethod``."""
-    return several(q.ListBindingRules(request.query.get("authmethod") or ""), lambda rule: rule)
+    return read_list(q.ListBindingRules(request.query.get("authmethod") or ""), lambda rule: rule)
 
 
 @route("GET", "/v1/acl/binding-rule/{id}", acl="acl:read", blocking=True)
 def read_binding_rule(request: Request) -> Ask[BindingRule]:
     """Read a binding rule."""
-    id_ = looked_up("binding rule", request.required(NO_RULE))
+    id_ = checked_id("binding rule", request.required(NO_RULE))
     return one_or_none(q.ReadBindingRule(id_), lambda rule: rule)
 
 
@@ -147,7 +147,7 @@ async def write_binding_rule(request: Request) -> Reply[BindingRule]:
 @route("DELETE", "/v1/acl/binding-rule/{id}", acl="acl:write")
 def delete_binding_rule(request: Request) -> Command:
     """Delete a binding rule; an unknown ID is not an error."""
-    return DeleteBindingRule(looked_up("binding rule", request.required(NO_RULE)))
+    return DeleteBindingRule(checked_id("binding rule", request.required(NO_RULE)))
 
 
 @route("POST", "/v1/acl/login", acl="public", body=LoginBody)
@@ -156,8 +156,8 @@ async def log_in(request: Request) -> Reply[Token]:
     body = await request.process_body(
         read_body, request, LoginBody, "Failed to decode request body"
     )
-    order = LogIn(body.auth_method, body.bearer_token, body.meta or {}, request.origin)
-    return Reply.of(token(await request.server.operate(order)))
+    login = LogIn(body.auth_method, body.bearer_token, body.meta or {}, request.origin)
+    return Reply.of(token(await request.server.operate(login)))
 
 
 @route("POST", "/v1/acl/logout", acl="public")

@@ -52,10 +52,10 @@ async def explain_access(request: Request) -> Reply[ACLExplanation]:
     name = request.query.get("name")
     answer = await request.server.read(ReadRights(request.query.get("accessor")))
     granted: Granted = answer.value
-    asked = (cast(Resource, resource), name, cast(Access, access))
-    decision = granted.authorizer.decide(*asked)
+    permission = (cast(Resource, resource), name, cast(Access, access))
+    decision = granted.authorizer.decide(*permission)
     if decision.allowed:
-        decision = granted.authorizer.denied_spelling(*asked) or decision
+        decision = granted.authorizer.denied_spelling(*permission) or decision
     return Reply.of(
         ACLExplanation(
             accessor=granted.accessor,

@@ -33,7 +33,7 @@ class ReplicationStatus(Record, frozen=True, kw_only=True):
     last_error_message: str = ""
 
 
-MAX_CHECKS: Final = input_limits.AUTHORIZATIONS.most
+MAX_CHECKS: Final = input_limits.AUTHORIZATIONS.maximum
 """The most authorization checks in one request. Source: Consul."""
 
 LISTING: Final = ("key", "list")
@@ -88,25 +88,28 @@ class PermissionDecision(PermissionCheck, frozen=True, kw_only=True):
 )  # fmt: skip
 def authorize(request: Request) -> Reply[list[PermissionDecision]]:
     """Check a list of permissions against the request's token."""
-    asked = request.decode(
+    permissions = request.decode(
         tuple[PermissionCheck, ...], prefix="Bad request: Failed to decode request body"
     )
-    if len(asked) > MAX_CHECKS:
+    if len(permissions) > MAX_CHECKS:
         message = f"Bad request: Refusing to process more than {MAX_CHECKS} authorizations at once"
         raise bad_request(message)
-    return Reply.of([_answered(request, one) for one in asked])
+    return Reply.of([_answered(request, one) for one in permissions])
 
 
-def _answered(request: Request, asked: PermissionCheck) -> PermissionDecision:
-    if asked.resource not in RESOURCES:
-        raise bad_request(f'Bad request: Invalid ACL resource requested: "{asked.resource}"')
-    if asked.access not in {"read", "write"} and (asked.resource, asked.access) != LISTING:
-        wrong = f"Invalid access level for {asked.resource} resource: {asked.access}"
+def _answered(request: Request, permission: PermissionCheck) -> PermissionDecision:
+    if permission.resource not in RESOURCES:
+        raise bad_request(f'Bad request: Invalid ACL resource requested: "{permission.resource}"')
+    if (
+        permission.access not in {"read", "write"}
+        and (permission.resource, permission.access) != LISTING
+    ):
+        wrong = f"Invalid access level for {permission.resource} resource: {permission.access}"
         raise bad_request(f"Bad request: {wrong}")
-    resource, access = RESOURCES[asked.resource], cast(Access, asked.access)
+    resource, access = RESOURCES[permission.resource], cast(Access, permission.access)
     return PermissionDecision(
-        resource=asked.resource,
-        segment=asked.segment,
-        access=asked.access,
-        allow=request.authorizer.allows(resource, asked.segment, access),
+        resource=permission.resource,
+        segment=permission.segment,
+        access=permission.access,
+        allow=request.authorizer.allows(resource, permission.segment, access),
     )

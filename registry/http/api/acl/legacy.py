@@ -26,7 +26,7 @@ from lictor.runtime.interfaces import uuid4
 
 from .bodies import OldTokenBody
 from .policies import rules_problem
-from .routes import NOT_FOUND, looked_up, route
+from .routes import NOT_FOUND, checked_id, route
 
 MISSING: Final = "Missing ACL"
 CLIENT: Final = "client"
@@ -78,7 +78,7 @@ async def _write(request: Request, body: OldTokenBody, secret: str) -> Reply[Wri
         raise Refused("Invalid ACL Type")
     if problem := await request.process_body(_legacy_problem, body.rules):
         raise Refused(f"ACL rule compilation failed: {problem}")
-    old = await _found(request, secret)
+    old = await _find_token(request, secret)
     record = ACLToken(
         accessor_id=old.accessor_id if old else uuid4(request.context.runtime.rng),
         secret_id=secret,
@@ -106,7 +106,7 @@ def _legacy_problem(rules: str) -> str:
     return ""
 
 
-async def _found(request: Request, secret: str) -> ACLToken | None:
+async def _find_token(request: Request, secret: str) -> ACLToken | None:
     found: ACLToken | None = (await request.server.read(ReadOwnToken(secret))).value
     return found
 
@@ -118,7 +118,7 @@ async def destroy_old_token(request: Request) -> Reply[bool]:
     await require_acl_at_servers(request, "write")
     if secret == ANONYMOUS_SECRET:
         raise PermissionDenied("Permission denied: Cannot delete anonymous token")
-    found = await _found(request, secret)
+    found = await _find_token(request, secret)
     if found is not None:
         await request.server.write(DeleteToken(found.accessor_id), request.origin)
     return Reply.of(True)  # noqa: FBT003 - the answer
@@ -140,7 +140,7 @@ async def clone_old_token(request: Request) -> Reply[Written]:
     """Clone a token, identified by its secret."""
     secret = request.required(MISSING)
     await require_acl_at_servers(request, "write")
-    found = await _found(request, secret)
+    found = await _find_token(request, secret)
     if found is None:
         raise PermissionDenied("Permission denied")
     accessor = uuid4(request.context.runtime.rng)
@@ -193,4 +193,4 @@ def translate_rules_of(request: Request) -> Ask[Text]:
         return Reply(body=translated(answer.value.rules).encode())
 
     accessor = request.required("Bad request: Missing token ID")
-    return Ask(ReadToken(looked_up("token", accessor)), present)
+    return Ask(ReadToken(checked_id("token", accessor)), present)

@@ -29,7 +29,7 @@ from .bodies import (
     templated_policies,
 )
 from .responses import GRANT_SELECTORS, ListedPolicy, Policy, Role, listed_policy, policy, role
-from .routes import looked_up, one, one_or_none, route, several, written
+from .routes import checked_id, one, one_or_none, read_list, route, written
 
 NO_POLICY_ID = "Bad request: Missing policy ID"
 NO_ROLE_ID = "Bad request: Missing role ID"
@@ -43,7 +43,7 @@ _POLICIES: Final = records(
 @route("GET", "/v1/acl/policies", acl="acl:read", blocking=True, listing=_POLICIES)
 def list_policies(_: Request) -> Ask[list[ListedPolicy]]:
     """List policies, without their rules."""
-    return several(ListPolicies(), listed_policy)
+    return read_list(ListPolicies(), listed_policy)
 
 
 @route("PUT", "/v1/acl/policy", acl="acl:write", body=PolicyBody)
@@ -59,7 +59,7 @@ def create_policy(request: Request) -> Awaitable[Reply[Policy]]:
 def read_policy(request: Request) -> Ask[Policy]:
     """Read a policy."""
     id_ = request.required(NO_POLICY_ID)
-    return one(ReadPolicy(looked_up("policy", id_)), policy)
+    return one(ReadPolicy(checked_id("policy", id_)), policy)
 
 
 @route("PUT", "/v1/acl/policy/{id}", acl="acl:write", body=PolicyBody)
@@ -76,7 +76,7 @@ def change_policy(request: Request) -> Awaitable[Reply[Policy]]:
 @route("DELETE", "/v1/acl/policy/{id}", acl="acl:write")
 def delete_policy(request: Request) -> Command:
     """Delete a policy; an unknown ID is not an error."""
-    id_ = looked_up("policy", request.required(NO_POLICY_ID))
+    id_ = checked_id("policy", request.required(NO_POLICY_ID))
     if id_ == READ_ONLY.id:
         raise Refused(f"Delete operation not permitted on the {READ_ONLY.name} policy")
     return DeletePolicy(id_)
@@ -136,13 +136,13 @@ def rules_problem(rules: str) -> str:
 )  # fmt: skip
 def list_roles(request: Request) -> Ask[list[Role]]:
     """List roles, optionally those linked to ``?policy``."""
-    return several(ListRoles(request.query.get("policy") or ""), role)
+    return read_list(ListRoles(request.query.get("policy") or ""), role)
 
 
 @route("GET", "/v1/acl/role/{id}", acl="acl:read", blocking=True)
 def read_role(request: Request) -> Ask[Role]:
     """Read a role."""
-    return one_or_none(ReadRole(looked_up("role", request.required(NO_ROLE_ID))), role)
+    return one_or_none(ReadRole(checked_id("role", request.required(NO_ROLE_ID))), role)
 
 
 @route("PUT", "/v1/acl/role", acl="acl:write", body=RoleBody)
@@ -171,7 +171,7 @@ def write_role(request: Request) -> Awaitable[Reply[Role]]:
 @route("DELETE", "/v1/acl/role/{id}", acl="acl:write")
 def delete_role(request: Request) -> Command:
     """Delete a role; an unknown ID is not an error."""
-    return DeleteRole(looked_up("role", request.required(NO_ROLE_ID)))
+    return DeleteRole(checked_id("role", request.required(NO_ROLE_ID)))
 
 
 @route("GET", "/v1/acl/role/name/{name}", acl="acl:read", blocking=True)

@@ -25,7 +25,7 @@ READ_TRIES: Final = 10
 """Attempts to read back a write while a rate limit rejects the read."""
 
 
-def _gate(request: Request) -> None:
+def _require_acls_enabled(request: Request) -> None:
     """Reject every request with 401 if ACLs are disabled."""
     if not request.config.acl_enabled:
         raise StatusError(401, DISABLED)
@@ -41,11 +41,11 @@ route = RouteTable(
         "expanded": ("boolean", "Include the token's policies and roles, with their rules."),
     },
     forward="reads", audit="denied", in_primary=True, rpc_prefix=True, index_on_failure=True,
-    gate=_gate,
+    gate=_require_acls_enabled,
 )  # fmt: skip
 
 
-def looked_up(what: str, text: str) -> str:
+def checked_id(what: str, text: str) -> str:
     """The ID ``text`` of a ``what`` in lower case; raises ``Refused`` if it is not a UUID."""
     return checked_uuid(text, f"failed acl {what} lookup")
 
@@ -72,7 +72,7 @@ def one_or_none(question: Question, show: Callable[[Any], T]) -> Ask[T]:
     return Ask(question, present)
 
 
-def several(question: Question, show: Callable[[Any], T]) -> Ask[list[T]]:
+def read_list(question: Question, show: Callable[[Any], T]) -> Ask[list[T]]:
     """Query a list of records."""
     return Ask(question, lambda answer: Reply.of([show(row) for row in answer.value]))
 

@@ -32,7 +32,7 @@ from .bodies import (
 )
 from .expanded import read_expanded
 from .responses import GRANT_SELECTORS, ExpandedToken, Token, listed_token, token
-from .routes import NOT_FOUND, looked_up, one, route, several, written
+from .routes import NOT_FOUND, checked_id, one, read_list, route, written
 
 NO_ID: Final = "Bad request: Missing token ID"
 DECODING: Final = "Token decoding failed"
@@ -41,7 +41,7 @@ MAX_INSTANT: Final = 2**63 - 1
 
 
 @route("PUT", "/v1/acl/bootstrap", acl="public", body=BootstrapBody)
-async def make_first_token(request: Request) -> Reply[Token]:
+async def bootstrap_acls(request: Request) -> Reply[Token]:
     """Bootstrap ACLs: create the initial management token. Succeeds only once."""
     body = BootstrapBody()
     if b"bootstrapsecret" in request.body.lower():  # Consul 1.8 ignores the body
@@ -64,12 +64,12 @@ _TOKENS: Final = records(
 )  # fmt: skip
 def list_tokens(request: Request) -> Ask[list[Token]]:
     """List tokens, optionally by ``?policy``, ``?role``, ``?authmethod`` or ``?servicename``."""
-    wanted = [request.query.get(name) or "" for name in ("policy", "role", "authmethod")]
-    if sum(map(bool, wanted)) > 1:
+    filters = [request.query.get(name) or "" for name in ("policy", "role", "authmethod")]
+    if sum(map(bool, filters)) > 1:
         raise Refused("can only filter by one of policy, role, or methodName at a time")
-    policy, role, method = wanted
+    policy, role, method = filters
     service = request.query.get("servicename") or ""
-    return several(ListTokens(policy, role, method, service), listed_token)
+    return read_list(ListTokens(policy, role, method, service), listed_token)
 
 
 @route("PUT", "/v1/acl/token", acl="acl:write", body=TokenBody)
@@ -87,7 +87,7 @@ def read_own_token(request: Request) -> Ask[Token]:
 @route("GET", "/v1/acl/token/{accessor}", acl="acl:read", blocking=True, query=("expanded",))
 def read_token(request: Request) -> Ask[Token] | Awaitable[Reply[ExpandedToken]]:
     """Read a token by accessor ID; with ``?expanded``, also its policies and roles."""
-    question = ReadToken(looked_up("token", request.required(NO_ID)))
+    question = ReadToken(checked_id("token", request.required(NO_ID)))
     if "expanded" in request.query and request.flag("expanded") is not False:
         return read_expanded(request, question)
     return one(question, token)
@@ -120,7 +120,7 @@ async def delete_token(request: Request) -> Reply[bool]:
 async def clone_token(request: Request) -> Reply[Token]:
     """Clone a token."""
     body = await request.process_body(read_body, request, TokenBody, DECODING)
-    accessor = looked_up("token", request.rest)
+    accessor = checked_id("token", request.rest)
     old = (await request.server.read(ReadToken(accessor))).value
     if old is None:
         raise PermissionDenied(NOT_FOUND)

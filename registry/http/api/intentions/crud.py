@@ -122,7 +122,7 @@ async def replace_intention(request: Request) -> Reply[Written]:
     if _is_for(old, _ends_of(body)):
         await _write(request, _set(body, source))
     else:
-        await _write(request, _place(body, source, only_new=True, old_id=old.id))
+        await _write(request, _replace_command(body, source, only_new=True, old_id=old.id))
     return Reply.of({"ID": old.id})
 
 
@@ -140,9 +140,9 @@ async def delete_intention(request: Request) -> Reply[bool]:
 @route("GET", PATH + "/exact", acl="intentions:read", since="1.9", query=("source", "destination"))
 async def read_exact(request: Request) -> Reply[Intention]:
     """Read the intention with exactly this source and destination."""
-    wanted = ends(request)
-    for rule in await _from(request, wanted.source):
-        if _is_for(rule, wanted):
+    pair = ends(request)
+    for rule in await _from(request, pair.source):
+        if _is_for(rule, pair):
             return Reply.of(rule)
     raise NotFound("Intention not found")
 
@@ -153,21 +153,21 @@ async def read_exact(request: Request) -> Reply[Intention]:
 )  # fmt: skip
 async def write_exact(request: Request) -> Reply[bool]:
     """Create or update the intention with this source and destination; its ID is preserved."""
-    wanted = ends(request)
+    pair = ends(request)
     body = await request.process_body(_decode, request, DECODE_FAILED)
     merged = msgspec.structs.replace(
         body,
-        source_ns=wanted.source_ns,
-        source_name=wanted.source,
-        destination_ns=wanted.destination_ns,
-        destination_name=wanted.destination,
+        source_ns=pair.source_ns,
+        source_name=pair.source,
+        destination_ns=pair.destination_ns,
+        destination_name=pair.destination,
     )
     merged = await _validated(request, merged)
     check_datacenter(request.query, request.config.datacenter)
     now = int(request.context.runtime.clock.wall() * 1e9)
     id_, created = uuid4(request.context.runtime.rng), now
-    for rule in await _from(request, wanted.source):
-        if rule.id and _is_for(rule, wanted):
+    for rule in await _from(request, pair.source):
+        if rule.id and _is_for(rule, pair):
             id_, created = rule.id, await _created(request, rule)
     made = _source(merged, id_=id_, created=created, updated=now)
     return Reply.of(cast(bool, await _write(request, _set(merged, made))))
@@ -200,15 +200,15 @@ async def match_intentions(request: Request) -> Reply[dict[str, list[Intention] 
     names = request.query.all("name")
     if not names:
         raise StatusError(500, "required query parameter 'name' not set")
-    wanted = {name: _service(name) for name in names}
-    for _, name in wanted.values():
+    requested = {name: _service(name) for name in names}
+    for _, name in requested.values():
         request.require("intentions", name, "read")
     if by == "destination" and len(names) == 1 and "index" in request.query:
-        return await _watched(request, names[0], *wanted[names[0]])
+        return await _watched(request, names[0], *requested[names[0]])
     if by == "source":
-        matched = await request.offload(_by_source, (await _answer(request)).value, wanted)
+        matched = await request.offload(_by_source, (await _answer(request)).value, requested)
     else:
-        matched = await _by_destination(request, wanted)
+        matched = await _by_destination(request, requested)
     return Reply.of({text: found or None for text, found in matched.items()})
 
 
@@ -224,21 +224,21 @@ class IntentionCheck(TypedDict):
 )  # fmt: skip
 async def check_intention(request: Request) -> Reply[IntentionCheck]:
     """Check whether one service may connect to another."""
-    asked = ends(request)
+    pair = ends(request)
     check_datacenter(request.query, request.config.datacenter)
     source_type = request.query.get("source-type")
     if source_type not in {"", CONSUL}:
         raise Refused(f'unsupported SourceType: "{source_type}"')
-    request.require("service", asked.destination, "read")
-    answer = await read_matching(request, asked.destination, asked.destination_ns)
+    request.require("service", pair.destination, "read")
+    answer = await read_matching(request, pair.destination, pair.destination_ns)
     verdict = rules.decide(
-        intentions_from(answer.value, asked.source),
-        source=asked.source,
-        destination=asked.destination,
+        intentions_from(answer.value, pair.source),
+        source=pair.source,
+        destination=pair.destination,
         default_allow=request.config.default_allow,
         index=answer.index,
-        source_ns=asked.source_ns,
-        destination_ns=asked.destination_ns,
+        source_ns=pair.source_ns,
+        destination_ns=pair.destination_ns,
     )
     return Reply.of({"Allowed": verdict.allowed})
 
@@ -313,10 +313,10 @@ def _set(
     """The command that writes ``source`` for the destination of ``body``."""
     if (body.source_ns, body.destination_ns) == DEFAULT_NAMESPACES:
         return SetIntention(body.destination_name, source, only_new=only_new)
-    return _place(body, source, only_new=only_new)
+    return _replace_command(body, source, only_new=only_new)
 
 
-def _place(
+def _replace_command(
     body: IntentionBody,
     source: SourceIntention,
     *,
@@ -405,22 +405,22 @@ async def _from(request: Request, source: str) -> list[Intention]:
 
 
 async def _by_destination(
-    request: Request, wanted: Mapping[str, tuple[str, str]]
+    request: Request, requested: Mapping[str, tuple[str, str]]
 ) -> dict[str, list[Intention]]:
     found: dict[str, list[ServiceIntentions]] = {}
     total = 0
-    for text, (space, name) in wanted.items():
+    for text, (space, name) in requested.items():
         found[text] = (await read_matching(request, name, space)).value
         total += sum(len(entry.sources) for entry in found[text])
-        if len(wanted) > 1:  # wildcard intentions are repeated for each name
+        if len(requested) > 1:  # wildcard intentions are repeated for each name
             input_limits.MATCHED.check(total)
-    return await _sorted(request, found, wanted)
+    return await _sorted(request, found, requested)
 
 
 async def _sorted(
     request: Request,
     found: Mapping[str, list[ServiceIntentions]],
-    wanted: Mapping[str, tuple[str, str]],
+    requested: Mapping[str, tuple[str, str]],
 ) -> dict[str, list[Intention]]:
     """For each wanted destination, the matching intentions among its entries in ``found``."""
 
@@ -429,7 +429,7 @@ async def _sorted(
             text: rules.matching(
                 intentions(found[text]), by="destination", name=name, namespace=space
             )
-            for text, (space, name) in wanted.items()
+            for text, (space, name) in requested.items()
         }
 
     total = sum(len(entry.sources) for entries in found.values() for entry in entries)
@@ -437,17 +437,17 @@ async def _sorted(
 
 
 def _by_source(
-    entries: Iterable[ServiceIntentions], wanted: Mapping[str, tuple[str, str]]
+    entries: Iterable[ServiceIntentions], requested: Mapping[str, tuple[str, str]]
 ) -> dict[str, list[Intention]]:
     by_name: defaultdict[str, list[Intention]] = defaultdict(list)
-    for rule in intentions_from(entries, *(name for _, name in wanted.values())):
+    for rule in intentions_from(entries, *(name for _, name in requested.values())):
         by_name[rule.source.lower()].append(rule)
     matched: dict[str, list[Intention]] = {}
     total = 0
-    for text, (space, name) in wanted.items():
+    for text, (space, name) in requested.items():
         among = [rule for key in {name.lower(), rules.WILDCARD} for rule in by_name[key]]
         total += len(among)
-        if len(wanted) > 1:
+        if len(requested) > 1:
             input_limits.MATCHED.check(total)
         matched[text] = rules.matching(among, by="source", name=name, namespace=space)
     return matched
@@ -471,9 +471,9 @@ async def _created(request: Request, rule: Intention) -> int:
     return 0
 
 
-def _is_for(rule: Intention, wanted: Ends) -> bool:
+def _is_for(rule: Intention, pair: Ends) -> bool:
     """Whether ``rule`` has this source and destination, ignoring case."""
-    return _ends_of(rule).folded == wanted.folded
+    return _ends_of(rule).folded == pair.folded
 
 
 async def _find(request: Request) -> Intention | None:

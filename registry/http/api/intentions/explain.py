@@ -70,26 +70,26 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
     request.require("intentions", about.destination, "read")
     answer = await read_matching(request, about.destination, about.destination_ns)
     found = await matching_intentions(request, answer, about.destination_ns, about.destination)
-    asked, ambiguous, rejected = await _asked(request)
-    deciding = [rule for rule in found if rules.is_about(rule, about.source_ns, about.source)][:1]
-    tokens, unloaded = await _tokens(request, deciding, asked)
+    http_request, ambiguous, rejected = await _http_request(request)
+    deciding = [rule for rule in found if rules.applies_to(rule, about.source_ns, about.source)][:1]
+    tokens, unloaded = await _tokens(request, deciding, http_request)
     verdict = await request.offload(  # it may compile thousands of regular expressions
         rules.decide,
         found,
         source=about.source,
         destination=about.destination,
         default_allow=request.config.default_allow,
-        request=asked,
+        request=http_request,
         index=answer.index,
         source_ns=about.source_ns,
         destination_ns=about.destination_ns,
         jwt_refusal=tokens.refusal if tokens else None,
     )
-    refusal = rejected or _refusal(verdict.rule, asked, ambiguous=ambiguous)
+    refusal = rejected or _refusal(verdict.rule, http_request, ambiguous=ambiguous)
     considered = [
         Considered(
             rule=rule,
-            applies=rules.is_about(rule, about.source_ns, about.source),
+            applies=rules.applies_to(rule, about.source_ns, about.source),
             decides=rule is verdict.rule,
         )
         for rule in found
@@ -98,7 +98,7 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
         IntentionExplanation(
             source=rules.qualified(about.source, about.source_ns),
             destination=rules.qualified(about.destination, about.destination_ns),
-            request=asked,
+            request=http_request,
             allowed=verdict.allowed and not refusal,
             reason=refusal or verdict.reason + (unloaded if verdict.jwt_refusal else ""),
             precedence=verdict.precedence,
@@ -111,14 +111,14 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
 
 
 async def _tokens(
-    request: Request, deciding: list[Intention], asked: HTTPAsked | None
+    request: Request, deciding: list[Intention], http_request: HTTPAsked | None
 ) -> tuple[Tokens | None, str]:
-    """The tokens of ``asked``, if a JWT is required, and a remark on keys that did not load.
+    """The request's tokens, if a JWT is required, and a remark on keys that did not load.
 
     This agent loads the keys as a sidecar would.
     """
     names = rules.jwt_providers(deciding)
-    if asked is None or not names:
+    if http_request is None or not names:
         return None, ""
     runtime, providers, key_sets, unloaded = request.context.runtime, [], {}, ""
     for name in names:
@@ -132,10 +132,12 @@ async def _tokens(
         except Refused as error:
             unloaded += f" (this agent cannot load the keys of {name}, a sidecar may: {error})"
     authenticator = await request.offload(Authenticator, providers, key_sets)
-    return authenticator.tokens(asked.path, asked.headers, now=runtime.clock.wall()), unloaded
+    return authenticator.tokens(
+        http_request.path, http_request.headers, now=runtime.clock.wall()
+    ), unloaded
 
 
-async def _asked(request: Request) -> tuple[HTTPAsked | None, bool, str]:
+async def _http_request(request: Request) -> tuple[HTTPAsked | None, bool, str]:
     """The request as a sidecar sees it (``None`` for TCP), and whether its path is ambiguous.
 
     The third value is the reason if the ``mesh`` entry rejects or redirects it.
@@ -157,8 +159,8 @@ async def _asked(request: Request) -> tuple[HTTPAsked | None, bool, str]:
     result = normalize(await _normalization(request), method, tuple(headers), target)
     if isinstance(result, Rejection):
         return HTTPAsked(method=method, path=path, headers=tuple(headers)), False, result.reason
-    kept, target = result
-    return HTTPAsked(method=method, path=target.text, headers=kept), target.ambiguous, ""
+    filtered, target = result
+    return HTTPAsked(method=method, path=target.text, headers=filtered), target.ambiguous, ""
 
 
 async def _normalization(request: Request) -> RequestNormalization | None:
@@ -172,12 +174,12 @@ async def _normalization(request: Request) -> RequestNormalization | None:
     return http.incoming.request_normalization
 
 
-def _refusal(rule: rules.Rule | None, asked: HTTPAsked | None, *, ambiguous: bool) -> str:
-    """Why a sidecar rejects ``asked`` before evaluating the permissions of ``rule``, if it does."""
-    if rule is None or not rule.permissions or asked is None:
+def _refusal(rule: rules.Rule | None, http_request: HTTPAsked | None, *, ambiguous: bool) -> str:
+    """Why a sidecar rejects ``http_request`` before evaluating ``rule``'s permissions, if so."""
+    if rule is None or not rule.permissions or http_request is None:
         return ""
-    if ambiguous and permissions.look_at_paths(rule.permissions):
+    if ambiguous and permissions.match_on_path(rule.permissions):
         return permissions.AMBIGUOUS
-    if permissions.has_lookalike(asked.headers, permissions.fields_of(rule.permissions)):
+    if permissions.has_lookalike(http_request.headers, permissions.fields_of(rule.permissions)):
         return permissions.AMBIGUOUS_FIELD
     return ""

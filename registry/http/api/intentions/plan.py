@@ -8,7 +8,7 @@ from typing import Any, Final
 from lictor.connect.discovery.config_entries import INTENTIONS
 from lictor.connect.intentions.flows import Flow
 from lictor.connect.intentions.match import WILDCARD
-from lictor.connect.intentions.plan import Change, changes, in_order, together
+from lictor.connect.intentions.plan import Change, changes, merge_flows, sort_changes
 from lictor.registry.compat import durations, json_decode
 from lictor.registry.config_entries.bodies import IntentionsBody
 from lictor.registry.config_entries.validation import kind_of, read_intentions
@@ -25,7 +25,7 @@ from lictor.registry.model.records import Record, ServiceIntentions
 
 from .responses import intentions
 
-MAX_DRAFT: Final = input_limits.DRAFT_ENTRIES.most
+MAX_DRAFT: Final = input_limits.DRAFT_ENTRIES.maximum
 
 route = RouteTable(
     "lictor",
@@ -82,7 +82,7 @@ def _changes(
     before = [entry for entry in current if entry.name.lower() in concerned]
     after = [entry for entry in before if not (_is_here(entry) and entry.name.lower() in drafted)]
     after += [entry for name, entry in drafted.items() if name in concerned]
-    return in_order(
+    return sort_changes(
         changes(
             flows, before=intentions(before), after=intentions(after), default_allow=default_allow
         )
@@ -133,7 +133,7 @@ def _concerned(
     flows: list[Flow], drafted: Mapping[str, ServiceIntentions], *, since: int
 ) -> list[Flow]:
     """The flows that the draft concerns."""
-    return together(
+    return merge_flows(
         flow
         for flow in flows
         if flow.last_seen >= since and (WILDCARD in drafted or flow.destination.lower() in drafted)

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from lictor.connect.intentions.jwt_config import JWTRequirement
-from lictor.connect.intentions.match import WILDCARD, order
+from lictor.connect.intentions.match import WILDCARD, sort_key
 from lictor.connect.intentions.permissions import Permission
 from lictor.registry.http.api.lists import by, sortable
 from lictor.registry.http.routing.pagination import Key
@@ -80,7 +80,7 @@ def go_time(nanoseconds: int) -> str:
 def intentions(entries: Iterable[ServiceIntentions]) -> list[Intention]:
     """Every intention in ``entries``, in order of precedence."""
     shown = (_shown(entry, source) for entry in entries for source in entry.sources)
-    return ordered(shown, key=order)
+    return ordered(shown, key=sort_key)
 
 
 def intentions_from(entries: Iterable[ServiceIntentions], *sources: str) -> list[Intention]:
@@ -92,7 +92,7 @@ def intentions_from(entries: Iterable[ServiceIntentions], *sources: str) -> list
         for source in entry.sources
         if source.name.lower() in names
     )
-    return ordered(shown, key=order)
+    return ordered(shown, key=sort_key)
 
 
 def _shown(entry: ServiceIntentions, source: SourceIntention) -> Intention:

@@ -101,7 +101,7 @@ def test_create_sends_what_the_flags_grant(lictor, agent):
         ),
     ],
 )
-def test_an_update_replaces_or_adds_and_keeps_what_it_does_not_know(
+def test_an_update_replaces_or_merges_and_keeps_unknown_fields(
     lictor, agent, words, policies, services
 ):
     path = f"/v1/acl/token/{ACCESSOR}"
@@ -119,12 +119,12 @@ def test_an_update_replaces_or_adds_and_keeps_what_it_does_not_know(
         ("a", "Error determining token ID: Partial token ID is not unique\n"),
     ],
 )
-def test_the_start_of_an_id_must_mean_one(lictor, agent, start, expected):
+def test_an_id_prefix_must_be_unambiguous(lictor, agent, start, expected):
     agent.answers["GET /v1/acl/tokens"] = [[{"AccessorID": "ab"}, {"AccessorID": "ac"}]]
     assert lictor("acl", "token", "delete", f"-id={start}").stderr == expected
 
 
-def test_anonymous_is_a_name(lictor, agent):
+def test_the_anonymous_token_is_found_by_name(lictor, agent):
     path = "/v1/acl/token/00000000-0000-0000-0000-000000000002"
     agent.answers[f"GET {path}"] = TOKEN
     assert lictor("acl", "token", "read", "-id=anonymous").code == 0
@@ -239,7 +239,7 @@ def test_logout(lictor, agent):
     ("kind", "path"),
     [("role", "roles"), ("auth-method", "auth-methods"), ("binding-rule", "binding-rules")],
 )
-def test_of_none_nothing_is_printed(lictor, agent, kind, path):
+def test_an_empty_list_prints_nothing(lictor, agent, kind, path):
     """Scripts count lines."""
     agent.answers[f"GET /v1/acl/{path}"] = [[]]
     assert lictor("acl", kind, "list").stdout == ""
@@ -253,7 +253,7 @@ def test_the_configuration_of_a_method_is_written_as_go_writes_it(lictor, agent)
 
 
 @pytest.mark.parametrize("words", [["bootstrap"], ["token", "create", "-policy-name=one"]])
-def test_no_token_is_made_that_could_not_be_shown(lictor, agent, words):
+def test_no_token_is_created_if_it_cannot_be_printed(lictor, agent, words):
     agent.answers |= {"PUT /v1/acl/bootstrap": TOKEN, "PUT /v1/acl/token": TOKEN}
     outcome = lictor("acl", *words, "-format=yaml")
     assert (outcome.code, outcome.stderr) == (

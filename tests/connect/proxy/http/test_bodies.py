@@ -19,15 +19,15 @@ from lictor.connect.proxy.http.parser import CHUNKED, UNTIL_CLOSE, Framing, Malf
 cuts = st.lists(st.integers(0, 400), max_size=12)
 
 
-def pieces(raw, cuts):
-    places = [0, *sorted(cut % (len(raw) + 1) for cut in cuts), len(raw)]
-    return [raw[one:other] for one, other in pairwise(places)]
+def split_at(raw, cuts):
+    offsets = [0, *sorted(cut % (len(raw) + 1) for cut in cuts), len(raw)]
+    return [raw[one:other] for one, other in pairwise(offsets)]
 
 
 def read(framing, raw, cuts=()):
     body, buffer, received = reader(framing), bytearray(), b""
-    for piece in pieces(raw, cuts):
-        buffer += piece
+    for part in split_at(raw, cuts):
+        buffer += part
         if not body.done:
             received += body.take(buffer)
     return received, body.done, bytes(buffer)
@@ -41,12 +41,12 @@ def outcome(framing, raw, cuts=()):
 
 
 @given(st.binary(max_size=50), st.integers(0, 60), cuts)
-def test_a_counted_body_leaves_the_rest(raw, length, cuts):
+def test_a_content_length_body_leaves_the_following_bytes(raw, length, cuts):
     assert read(Framing(length), raw, cuts) == (raw[:length], len(raw) >= length, raw[length:])
 
 
 @given(st.binary(max_size=50), cuts)
-def test_without_a_count_everything_is_body(raw, cuts):
+def test_a_body_without_a_length_takes_all_bytes(raw, cuts):
     assert read(UNTIL_CLOSE, raw, cuts) == (raw, False, b"")
 
 
@@ -65,7 +65,7 @@ noisy = st.builds(
 
 
 @given(noisy, cuts)
-def test_however_it_is_cut_the_outcome_is_the_same(raw, cuts):
+def test_chunk_parsing_is_independent_of_read_boundaries(raw, cuts):
     assert outcome(CHUNKED, raw, cuts) == outcome(CHUNKED, raw)
 
 

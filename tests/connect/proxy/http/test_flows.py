@@ -13,7 +13,7 @@ def test_each_request_is_noted_with_the_pattern_of_its_path():
     rule = Rule(source="web", destination="db", permissions=READS)
     world = serving(rule)
     for line in (b"GET /users/7?x=1", b"GET /users/8", b"PUT /users/8"):
-        world.web().say(line + b" HTTP/1.1\r\nHost: db\r\nContent-Length: 0\r\n\r\n")
+        world.web().send(line + b" HTTP/1.1\r\nHost: db\r\nContent-Length: 0\r\n\r\n")
     world.pass_time(HEARTBEAT_INTERVAL)
     world.settle()
     (noted,) = world.noted

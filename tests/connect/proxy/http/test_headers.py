@@ -117,10 +117,10 @@ def test_a_bodiless_response_has_no_framing_headers():
         assert answer(status, ("Content-Length", "3")).headers == ()
 
 
-def test_a_change_of_protocol_is_passed_back():
+def test_a_protocol_switch_is_returned_downstream():
     head = answer(101, ("Connection", "upgrade"), ("Upgrade", "x"), to=request(upgrade="websocket"))
     assert head.headers == (("Connection", "upgrade"), ("Upgrade", "websocket"))
 
 
-def test_hop_by_hop_of_an_answer():
+def test_hop_by_hop_response_headers_are_dropped():
     assert end_to_end((("Connection", "x-a"), ("X-A", "1"), ("X-B", "2"))) == (("X-B", "2"),)

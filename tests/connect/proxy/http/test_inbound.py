@@ -17,9 +17,9 @@ from support.mesh.http_callee import (
     READING,
     WEB,
     answered,
-    asked,
+    forwarded_request,
     get,
-    heard,
+    received_by,
     serving,
 )
 from support.mesh.worker import APP
@@ -40,10 +40,10 @@ def world():
     return serving()
 
 
-def cut(raw, places):
+def cut(raw, offsets):
     """``raw`` in pieces."""
-    places = sorted({0, len(raw), *(each % len(raw) for each in places)})
-    return [raw[one:other] for one, other in pairwise(places)]
+    offsets = sorted({0, len(raw), *(each % len(raw) for each in offsets)})
+    return [raw[one:other] for one, other in pairwise(offsets)]
 
 
 def outcomes(world):
@@ -56,9 +56,9 @@ def outcomes(world):
 
 def test_an_allowed_request_is_forwarded_with_its_identity():
     world = serving(WEB)
-    peer = world.web().say(get("/a?b", "X-Forwarded-Client-Cert: URI=spiffe://x/admin"))
+    peer = world.web().send(get("/a?b", "X-Forwarded-Client-Cert: URI=spiffe://x/admin"))
     shown = ssl.PEM_cert_to_DER_cert(authority().leaf(uri("web")).cert_pem)
-    head = asked(world).decode()
+    head = forwarded_request(world).decode()
     assert head.startswith("GET /a?b HTTP/1.1\r\nHost: db\r\nx-forwarded-client-cert: By=")
     assert f"By={uri('db')};Hash=" in head
     assert f";URI={uri('web')}\r\n\r\n" in head
@@ -67,26 +67,26 @@ def test_an_allowed_request_is_forwarded_with_its_identity():
     assert answered(world, peer) == FINE
 
 
-@pytest.mark.parametrize(("patience", "status"), [(15.0, 504), (3.0, 504), (0.0, None)])
-def test_the_request_timeout_applies_until_the_response_starts(world, patience, status):
-    world.change(public=replace(world.snapshot.public, request_timeout=patience))
-    peer = world.web().say(get("/"))
-    world.pass_time(patience - 0.1 if patience else 100.0)
-    assert heard(peer) == b""
+@pytest.mark.parametrize(("request_timeout", "status"), [(15.0, 504), (3.0, 504), (0.0, None)])
+def test_the_request_timeout_applies_until_the_response_starts(world, request_timeout, status):
+    world.change(public=replace(world.snapshot.public, request_timeout=request_timeout))
+    peer = world.web().send(get("/"))
+    world.pass_time(request_timeout - 0.1 if request_timeout else 100.0)
+    assert received_by(peer) == b""
     world.pass_time(0.2)
-    assert heard(peer).startswith(b"HTTP/1.1 504 " if status else b"")
+    assert received_by(peer).startswith(b"HTTP/1.1 504 " if status else b"")
 
 
 def test_a_denied_request_gets_403_and_the_connection_stays_open():
     world = serving(WEB)
-    peer = world.web().say(get("/admin/x"))
-    assert heard(peer).startswith(b"HTTP/1.1 403 Forbidden\r\n")
+    peer = world.web().send(get("/admin/x"))
+    assert received_by(peer).startswith(b"HTTP/1.1 403 Forbidden\r\n")
     assert world.applications == []
     assert outcomes(world) == [(403, "denied", "/admin/x")]
     assert world.access_entries[-1].access.reason == "web => db denies it by its HTTP permission 1"
     assert world.counts("lictor_proxy_denials_total") == {("web", "web => db", "7"): 1}
-    peer.say(get("/fine"))
-    assert asked(world).startswith(b"GET /fine ")
+    peer.send(get("/fine"))
+    assert forwarded_request(world).startswith(b"GET /fine ")
 
 
 @pytest.mark.parametrize(
@@ -101,27 +101,27 @@ def test_a_denied_request_gets_403_and_the_connection_stays_open():
         "/admin/../admin",
     ],
 )
-def test_no_spelling_slips_past_a_permission(spelling):
+def test_path_encoding_cannot_bypass_a_permission(spelling):
     world = serving(WEB)
-    assert heard(world.web().say(get(spelling))).startswith(b"HTTP/1.1 403 ")
+    assert received_by(world.web().send(get(spelling))).startswith(b"HTTP/1.1 403 ")
     assert world.applications == []
 
 
-def test_no_path_is_too_long_for_an_expression_that_denies():
+def test_a_deny_regex_applies_to_paths_of_any_length():
     admin = Permission(action="deny", http=HTTPPermission(path_regex="/admin/.*"))
     world = serving(Rule(source="web", destination="db", permissions=(admin, READING)))
     peer = world.web()
     for length in (1, MAX_HEAD // 2):
-        assert heard(peer.say(get("/admin/" + "x" * length))).startswith(b"HTTP/1.1 403 ")
+        assert received_by(peer.send(get("/admin/" + "x" * length))).startswith(b"HTTP/1.1 403 ")
 
 
 @pytest.mark.parametrize("spelling", ["/x%2f..%2fadmin", "/..;/admin", "/%2561dmin", "/x\\admin"])
 def test_ambiguous_paths_are_refused_if_permissions_match_on_paths(spelling):
     world = serving(WEB)
-    assert heard(world.web().say(get(spelling))).startswith(b"HTTP/1.1 400 ")
+    assert received_by(world.web().send(get(spelling))).startswith(b"HTTP/1.1 400 ")
     world = serving(ALL)
-    world.web().say(get(spelling))
-    assert asked(world)
+    world.web().send(get(spelling))
+    assert forwarded_request(world)
 
 
 def test_ambiguous_headers_are_refused_if_permissions_match_on_them():
@@ -132,77 +132,77 @@ def test_ambiguous_headers_are_refused_if_permissions_match_on_them():
     twice = get("/", "X-Tenant: a", "X_Tenant: b")
     world = serving(rule)
     peer = world.web()
-    assert heard(peer.say(twice)).startswith(b"HTTP/1.1 400 ")
+    assert received_by(peer.send(twice)).startswith(b"HTTP/1.1 400 ")
     assert world.applications == []
-    peer.say(get("/", "X-Tenant: a", "X_Other: b"))
-    assert b"X_Other: b" in asked(world)
+    peer.send(get("/", "X-Tenant: a", "X_Other: b"))
+    assert b"X_Other: b" in forwarded_request(world)
     world = serving(ALL)
-    world.web().say(twice)
-    assert b"X_Tenant: b" in asked(world)
+    world.web().send(twice)
+    assert b"X_Tenant: b" in forwarded_request(world)
 
 
 def test_a_policy_change_applies_to_an_open_connection():
     world = serving(ALL)
-    peer = world.web().say(get("/1"))
+    peer = world.web().send(get("/1"))
     assert answered(world, peer) == FINE
     world.change(policy=Policy(rules=(NONE,)))
-    assert heard(peer.say(get("/2"))).startswith(b"HTTP/1.1 403 ")
+    assert received_by(peer.send(get("/2"))).startswith(b"HTTP/1.1 403 ")
     world.change(policy=Policy(rules=(ALL,)))
-    peer.say(get("/3"))
-    assert b"GET /3 " in asked(world)
+    peer.send(get("/3"))
+    assert b"GET /3 " in forwarded_request(world)
 
 
 def test_a_service_without_an_allow_rule_gets_403():
     world = serving(ALL)
-    peer = world.peer(authority().leaf(uri("api"))).say(get())
-    assert b"\r\n\r\nRBAC: access denied" in heard(peer)
+    peer = world.peer(authority().leaf(uri("api"))).send(get())
+    assert b"\r\n\r\nRBAC: access denied" in received_by(peer)
 
 
 def test_connections_to_the_application_are_used_again(world):
     peer = world.web()
     for _ in range(3):
-        peer.say(get())
+        peer.send(get())
         assert answered(world, peer) == FINE
     assert len(world.applications) == 1
 
 
 def test_pipelined_requests_are_answered_in_order_one_at_a_time():
     world = serving(WEB)
-    peer = world.web().say(get("/1") + get("/admin") + get("/3"))
-    assert asked(world).startswith(b"GET /1 ")
+    peer = world.web().send(get("/1") + get("/admin") + get("/3"))
+    assert forwarded_request(world).startswith(b"GET /1 ")
     first = answered(world, peer)
     assert first.startswith(FINE + b"HTTP/1.1 403 ")
-    assert asked(world).startswith(b"GET /3 ")
+    assert forwarded_request(world).startswith(b"GET /3 ")
     assert answered(world, peer) == FINE
 
 
 def test_a_body_streams_through(world):
-    peer = world.web().say(get("/", "Content-Length: 6", method="POST", body=b"abc"))
-    assert asked(world).endswith(b"\r\n\r\nabc")
-    peer.say(b"def" + get("/next"))
-    assert asked(world) == b"def"
+    peer = world.web().send(get("/", "Content-Length: 6", method="POST", body=b"abc"))
+    assert forwarded_request(world).endswith(b"\r\n\r\nabc")
+    peer.send(b"def" + get("/next"))
+    assert forwarded_request(world) == b"def"
     assert answered(world, peer) == FINE
-    assert asked(world).startswith(b"GET /next ")
+    assert forwarded_request(world).startswith(b"GET /next ")
 
 
 def test_chunks_stream_both_ways(world):
-    peer = world.web().say(
+    peer = world.web().send(
         get("/", "Transfer-Encoding: chunked", method="POST", body=b"3\r\nabc\r\n")
     )
-    assert asked(world).endswith(b"Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n")
-    peer.say(b"0\r\n\r\n")
-    assert asked(world) == b"0\r\n\r\n"
+    assert forwarded_request(world).endswith(b"Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n")
+    peer.send(b"0\r\n\r\n")
+    assert forwarded_request(world) == b"0\r\n\r\n"
     answer = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
     assert answered(world, peer, answer) == answer
     assert answered(world, peer, b"2\r\nok\r\n0\r\n\r\n") == b"2\r\nok\r\n0\r\n\r\n"
 
 
-def test_an_answer_until_the_end_is_cut_into_chunks(world):
-    peer = world.web().say(get())
+def test_a_close_delimited_response_is_chunked(world):
+    peer = world.web().send(get())
     answered(world, peer, b"HTTP/1.1 200 OK\r\n\r\nab")
     world.applications[0].close()
-    assert heard(peer) == b"0\r\n\r\n"
-    peer.say(get())
+    assert received_by(peer) == b"0\r\n\r\n"
+    peer.send(get())
     assert len(world.applications) == 2
 
 
@@ -217,27 +217,27 @@ def test_an_answer_until_the_end_is_cut_into_chunks(world):
 def test_an_answer_without_a_body_is_not_waited_for(world, method, answer):
     peer = world.web()
     for _ in range(2):
-        peer.say(get(method=method))
+        peer.send(get(method=method))
         assert answered(world, peer, answer) == answer
     assert len(world.applications) == 1
 
 
 def test_100_continue_comes_from_the_application(world):
     peer = world.web()
-    peer.say(get("/", "Expect: 100-continue", "Content-Length: 3", method="PUT"))
-    assert b"Expect: 100-continue\r\n" in asked(world)
+    peer.send(get("/", "Expect: 100-continue", "Content-Length: 3", method="PUT"))
+    assert b"Expect: 100-continue\r\n" in forwarded_request(world)
     interim = b"HTTP/1.1 100 Continue\r\n\r\n"
     assert answered(world, peer, interim) == interim
-    peer.say(b"abc")
-    assert asked(world) == b"abc"
+    peer.send(b"abc")
+    assert forwarded_request(world) == b"abc"
     assert answered(world, peer) == FINE
 
 
 def test_a_denied_client_need_not_send_its_body():
     world = serving(WEB)
     peer = world.web()
-    peer.say(get("/", "Expect: 100-continue", "Content-Length: 3", method="PUT"))
-    assert heard(peer).startswith(b"HTTP/1.1 403 ")
+    peer.send(get("/", "Expect: 100-continue", "Content-Length: 3", method="PUT"))
+    assert received_by(peer).startswith(b"HTTP/1.1 403 ")
     assert peer.closed
 
 
@@ -248,32 +248,32 @@ def test_a_client_denied_mid_upload_gets_its_response():
     for _ in range(800):
         peer.tls.write(bytes(1000))  # small records, as Go begins
     peer.end.send(peer.outgoing.read())
-    assert heard(peer).startswith(b"HTTP/1.1 403 ")
+    assert received_by(peer).startswith(b"HTTP/1.1 403 ")
     assert peer.closed
 
 
 def test_a_websocket_is_a_tunnel_after_the_verdict():
     world = serving(WEB)
-    peer = world.web().say(get("/chat", "Connection: Upgrade", "Upgrade: websocket"))
-    assert b"Connection: upgrade\r\nUpgrade: websocket\r\n" in asked(world)
+    peer = world.web().send(get("/chat", "Connection: Upgrade", "Upgrade: websocket"))
+    assert b"Connection: upgrade\r\nUpgrade: websocket\r\n" in forwarded_request(world)
     head = (
         b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\r\nhi"
     )
     assert answered(world, peer, head).endswith(b"\r\n\r\nhi")
-    peer.say(b"\x81\x00GET /admin HTTP/1.1\r\n\r\n")
-    assert asked(world) == b"\x81\x00GET /admin HTTP/1.1\r\n\r\n"
+    peer.send(b"\x81\x00GET /admin HTTP/1.1\r\n\r\n")
+    assert forwarded_request(world) == b"\x81\x00GET /admin HTTP/1.1\r\n\r\n"
     assert answered(world, peer, b"\x00\xff") == b"\x00\xff"
     world.change(policy=Policy(rules=(WEB,), index=9))
     assert answered(world, peer, b"still") == b"still"
     world.change(policy=Policy(rules=(NONE,)))
-    peer.go_on()
+    peer.pump()
     assert peer.cut_off
     assert world.applications[0].was_reset
 
 
-def test_an_answer_without_end_does_not_outlive_the_rule_that_allowed_it():
+def test_an_endless_response_is_closed_when_its_intention_is_revoked():
     world = serving(ALL)
-    stream, short = world.web().say(get("/events")), world.web().say(get("/"))
+    stream, short = world.web().send(get("/events")), world.web().send(get("/"))
     head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
     event = b"3\r\none\r\n"
     assert answered(world, stream, head + event, 0) == head + event
@@ -284,36 +284,38 @@ def test_an_answer_without_end_does_not_outlive_the_rule_that_allowed_it():
     assert answered(world, short, number=1) == FINE
     assert answered(world, stream, event, 0) == event
     world.pass_time(1.1)
-    assert stream.go_on().cut_off
+    assert stream.pump().cut_off
     assert world.applications[0].was_reset
     assert outcomes(world)[-1] == (200, "denied", "/events")
 
 
 def test_a_tunnel_ends_when_the_application_does(world):
-    peer = world.web().say(get("/", "Connection: Upgrade", "Upgrade: x"))
+    peer = world.web().send(get("/", "Connection: Upgrade", "Upgrade: x"))
     answered(world, peer, b"HTTP/1.1 101 Switching\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n")
     world.applications[0].close()
-    peer.go_on()
+    peer.pump()
     assert peer.closed
 
 
 def test_a_tunnel_ends_when_the_caller_does(world):
-    peer = world.web().say(get("/", "Connection: Upgrade", "Upgrade: x"))
+    peer = world.web().send(get("/", "Connection: Upgrade", "Upgrade: x"))
     head = b"HTTP/1.1 101 Switching\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n"
     answered(world, peer, head)
-    peer.say(b"last")
+    peer.send(b"last")
     peer.goodbye()
-    assert asked(world).endswith(b"last")
+    assert forwarded_request(world).endswith(b"last")
     (app,) = world.applications
     assert (app.other_ended, app.was_reset) == (True, False)
     app.close()
-    assert peer.go_on().closed
+    assert peer.pump().closed
 
 
 def test_an_http2_upgrade_cannot_bypass_rbac(world):
     peer = world.web()
-    peer.say(get("/", "Connection: Upgrade, HTTP2-Settings", "Upgrade: h2c", "HTTP2-Settings: AAA"))
-    head = asked(world).lower()
+    peer.send(
+        get("/", "Connection: Upgrade, HTTP2-Settings", "Upgrade: h2c", "HTTP2-Settings: AAA")
+    )
+    head = forwarded_request(world).lower()
     assert b"upgrade" not in head
     assert b"http2-settings" not in head
     answered(world, peer, b"HTTP/1.1 101 Switching\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n")
@@ -336,35 +338,35 @@ def test_an_http2_upgrade_cannot_bypass_rbac(world):
 )
 def test_a_malformed_request_is_answered_and_ends_reading(world, raw, status):
     peer = world.web()
-    for piece in cut(raw + get("/smuggled"), range(0, len(raw), 30_000)):
-        peer.say(piece)
-    assert heard(peer).startswith(b"HTTP/1.1 %d " % status)
+    for chunk in cut(raw + get("/smuggled"), range(0, len(raw), 30_000)):
+        peer.send(chunk)
+    assert received_by(peer).startswith(b"HTTP/1.1 %d " % status)
     assert peer.closed
     assert all(b"smuggled" not in app.read() for app in world.applications)
     assert outcomes(world)[-1][:2] == (status, "malformed")
 
 
 def test_a_head_that_takes_too_long_is_answered_408(world):
-    peer = world.web().say(b"GET / HTTP/1.1\r\nHos")
+    peer = world.web().send(b"GET / HTTP/1.1\r\nHos")
     for _ in range(int(HEAD_TIMEOUT) - 1):
         world.pass_time(1)
-        peer.say(b"t")
-    assert heard(peer) == b""
+        peer.send(b"t")
+    assert received_by(peer) == b""
     world.pass_time(1.1)
-    assert heard(peer).startswith(b"HTTP/1.1 408 ")
+    assert received_by(peer).startswith(b"HTTP/1.1 408 ")
     assert peer.closed
 
 
 def test_an_idle_connection_is_closed_without_a_response(world):
     peer = world.web()
     world.pass_time(IDLE_TIMEOUT + 1)
-    assert heard(peer) == b""
+    assert received_by(peer) == b""
     assert peer.closed
 
 
 def test_a_stalled_downstream_times_out(world):
-    half = world.web().say(get("/", "Content-Length: 9", method="PUT", body=b"abc"))
-    stalled, stream = world.web().say(get("/much")), world.web().say(get("/events"))
+    half = world.web().send(get("/", "Content-Length: 9", method="PUT", body=b"abc"))
+    stalled, stream = world.web().send(get("/much")), world.web().send(get("/events"))
     answer = b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n"
     assert answered(world, stream, answer, 2) == answer
     world.applications[1].send(answer)
@@ -372,14 +374,14 @@ def test_a_stalled_downstream_times_out(world):
         world.applications[1].send(bytes(50_000))
         world.settle()  # and its caller reads nothing
     world.pass_time(2 * IDLE_TIMEOUT)
-    assert half.go_on().cut_off
+    assert half.pump().cut_off
     assert [app.was_reset for app in world.applications] == [True, True, False]
-    assert stalled.go_on().cut_off
+    assert stalled.pump().cut_off
     assert answered(world, stream, b"still", 2) == b"still"
 
 
 def test_a_silent_stream_ends_some_time_after_its_caller(world):
-    peer = world.web().say(get("/events"))
+    peer = world.web().send(get("/events"))
     answered(world, peer, b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
     peer.goodbye()
     world.pass_time(2 * IDLE_TIMEOUT)
@@ -387,57 +389,57 @@ def test_a_silent_stream_ends_some_time_after_its_caller(world):
     assert world.worker.state.connection_count == 0
 
 
-def test_an_application_that_does_not_answer_is_given_up(world):
-    peer = world.web().say(get())
+def test_a_silent_application_times_out(world):
+    peer = world.web().send(get())
     world.pass_time(REQUEST_TIMEOUT + 0.1)
-    assert heard(peer).startswith(b"HTTP/1.1 504 ")
+    assert received_by(peer).startswith(b"HTTP/1.1 504 ")
     assert world.applications[0].was_reset
     assert outcomes(world) == [(504, "timeout", "/")]
 
 
-def test_an_application_that_is_not_there_is_503(world):
+def test_an_unreachable_application_gives_503(world):
     del world.io.outside[APP]
-    peer = world.web().say(get())
-    assert heard(peer).startswith(b"HTTP/1.1 503 ")
+    peer = world.web().send(get())
+    assert received_by(peer).startswith(b"HTTP/1.1 503 ")
     assert outcomes(world) == [(503, "unreachable", "/")]
     assert world.counts("lictor_proxy_retries_total") == {("db", "again"): 2, ("db", "given up"): 1}
 
 
 def test_an_application_that_does_not_accept_is_504(world):
     world.io.silent.add(APP)
-    peer = world.web().say(get())
+    peer = world.web().send(get())
     world.pass_time(5.1)
-    assert heard(peer).startswith(b"HTTP/1.1 504 ")
+    assert received_by(peer).startswith(b"HTTP/1.1 504 ")
 
 
 def test_only_idempotent_requests_are_retried(world):
-    peer = world.web().say(get())
+    peer = world.web().send(get())
     world.applications[0].close()
-    peer.go_on()
-    assert asked(world, 1).startswith(b"GET / ")
+    peer.pump()
+    assert forwarded_request(world, 1).startswith(b"GET / ")
     assert answered(world, peer, number=1) == FINE
-    peer.say(get(method="POST"))
-    assert asked(world, 1).startswith(b"POST / ")
+    peer.send(get(method="POST"))
+    assert forwarded_request(world, 1).startswith(b"POST / ")
     world.applications[1].close()
-    assert heard(peer).startswith(b"HTTP/1.1 503 ")
+    assert received_by(peer).startswith(b"HTTP/1.1 503 ")
     assert len(world.applications) == 2
 
 
 def test_a_retried_empty_chunked_body_is_terminated(world):
     raw = get("/", "Transfer-Encoding: chunked", method="DELETE", body=b"0\r\n\r\n")
-    peer = world.web().say(raw)
-    first = asked(world)
+    peer = world.web().send(raw)
+    first = forwarded_request(world)
     assert first.endswith(b"\r\n\r\n0\r\n\r\n")
     world.applications[0].close()
-    peer.go_on()
-    assert asked(world, 1) == first
+    peer.pump()
+    assert forwarded_request(world, 1) == first
 
 
-def test_half_an_answer_is_cut_off(world):
-    peer = world.web().say(get())
+def test_a_truncated_response_closes_the_connection(world):
+    peer = world.web().send(get())
     answered(world, peer, b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nab")
     world.applications[0].close()
-    peer.go_on()
+    peer.pump()
     assert peer.cut_off
     assert outcomes(world) == [(200, "reset", "/")]
 
@@ -451,44 +453,44 @@ def test_half_an_answer_is_cut_off(world):
     ],
 )
 def test_a_malformed_response_is_502(world, answer):
-    peer = world.web().say(get())
-    heard_ = b""
+    peer = world.web().send(get())
+    received = b""
     for at in range(0, len(answer), 30_000):
-        heard_ += answered(world, peer, answer[at : at + 30_000])
-    assert heard_.startswith(b"HTTP/1.1 502 ")
+        received += answered(world, peer, answer[at : at + 30_000])
+    assert received.startswith(b"HTTP/1.1 502 ")
 
 
 def test_unsolicited_upstream_data_reaches_no_request(world):
-    peer = world.web().say(get("/1"))
+    peer = world.web().send(get("/1"))
     assert answered(world, peer, FINE + FINE) == FINE
-    peer.say(get("/2"))
+    peer.send(get("/2"))
     assert len(world.applications) == 2
     world.applications[1].send(FINE)
-    assert heard(peer) == FINE
+    assert received_by(peer) == FINE
     world.applications[1].send(FINE)  # while it idles
     world.settle()
-    peer.say(get("/3"))
+    peer.send(get("/3"))
     assert len(world.applications) == 3
 
 
-def test_a_caller_that_leaves_takes_its_request_with_it(world):
-    peer = world.web().say(get("/", "Content-Length: 9", method="PUT", body=b"abc"))
+def test_a_downstream_disconnect_cancels_its_request(world):
+    peer = world.web().send(get("/", "Content-Length: 9", method="PUT", body=b"abc"))
     peer.end.reset()
     world.settle()
     assert world.applications[0].was_reset
     assert outcomes(world)[-1][1] == "reset"
 
 
-def test_old_callers_get_their_answer_to_the_end_of_the_connection(world):
-    peer = world.web().say(b"GET / HTTP/1.0\r\n\r\n")
-    assert asked(world).startswith(b"GET / HTTP/1.1\r\nHost: localhost\r\n")
+def test_http_1_0_clients_get_a_close_delimited_response(world):
+    peer = world.web().send(b"GET / HTTP/1.0\r\n\r\n")
+    assert forwarded_request(world).startswith(b"GET / HTTP/1.1\r\nHost: localhost\r\n")
     answer = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"
     assert answered(world, peer, answer) == b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nok"
     assert peer.closed
 
 
 def test_a_slow_caller_holds_up_the_application(world):
-    peer = world.web().say(get())
+    peer = world.web().send(get())
     size = 3 << 20
     app = world.applications[0]
     app.send(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % size)
@@ -505,34 +507,34 @@ def test_a_slow_caller_holds_up_the_application(world):
         try:
             sent += app.send(bytes(min(64 * 1024, size - sent)))
         except BlockingIOError:
-            peer.go_on(2)
+            peer.pump(2)
     for _ in range(20):
-        peer.go_on()
+        peer.pump()
     assert len(peer.received.partition(b"\r\n\r\n")[2]) == size
 
 
-def test_a_caller_that_takes_no_answers_has_no_more_made(world):
+def test_pipelining_pauses_while_the_client_does_not_read(world):
     """Each is written whole, so they would pile up here."""
-    peer = world.web().say(get())
+    peer = world.web().send(get())
     answer = b"HTTP/1.1 200 OK\r\nContent-Length: 50000\r\n\r\n" + bytes(50_000)
     peer.tls.write(get() * 19)
     peer.end.send(peer.outgoing.read())
     world.settle()
     (app,), made = world.applications, 0
-    while asked(world):
+    while forwarded_request(world):
         app.send(answer)
         world.settle()  # and the caller reads nothing
         made += 1
     assert made <= 3
-    peer.go_on()
-    while asked(world):
+    peer.pump()
+    while forwarded_request(world):
         app.send(answer)
-        peer.go_on()
+        peer.pump()
     assert peer.received == answer * 20
 
 
 def test_a_slow_caller_gets_its_last_answer_whole(world):
-    peer = world.web().say(get("/", "Connection: close"))
+    peer = world.web().send(get("/", "Connection: close"))
     (app,), (connection,) = world.applications, world.worker.state.inbound
     app.send(b"HTTP/1.1 200 OK\r\nContent-Length: 100000\r\n\r\n" + bytes(50_000))
     world.settle()
@@ -540,7 +542,7 @@ def test_a_slow_caller_gets_its_last_answer_whole(world):
     world.settle()
     world.pass_time(60)  # and the caller reads nothing
     assert connection in world.worker.state.inbound
-    peer.go_on(30)
+    peer.pump(30)
     assert len(peer.received.partition(b"\r\n\r\n")[2]) == 100_000
     assert peer.closed
     peer.end.close()
@@ -549,7 +551,7 @@ def test_a_slow_caller_gets_its_last_answer_whole(world):
 
 
 def test_a_slow_application_holds_up_the_caller(world):
-    peer = world.web().say(get("/", f"Content-Length: {8 << 20}", method="PUT"))
+    peer = world.web().send(get("/", f"Content-Length: {8 << 20}", method="PUT"))
     peer.tls.write(bytes(1 << 20))
     peer.tls.write(bytes(1 << 20))
     left = peer.outgoing.read()
@@ -565,9 +567,9 @@ def test_a_slow_application_holds_up_the_caller(world):
 
 
 def test_draining_finishes_the_request_in_flight(world):
-    idle, busy = world.web(), world.web().say(get())
+    idle, busy = world.web(), world.web().send(get())
     world.send(Drain())
-    idle.go_on()
+    idle.pump()
     assert idle.closed
     got = answered(world, busy)
     assert b"Connection: close" in got
@@ -576,7 +578,7 @@ def test_draining_finishes_the_request_in_flight(world):
 
 
 def test_a_client_that_does_not_read_cannot_block_draining(world):
-    world.web().say(get("/", "Connection: close"))
+    world.web().send(get("/", "Connection: close"))
     (app,) = world.applications
     app.send(b"HTTP/1.1 200 OK\r\nContent-Length: 100000\r\n\r\n" + bytes(50_000))
     world.settle()
@@ -589,7 +591,7 @@ def test_a_client_that_does_not_read_cannot_block_draining(world):
 
 def test_requests_are_counted_and_logged():
     world = serving(access_log=True)
-    peer = world.web().say(get("/a?secret=1"))
+    peer = world.web().send(get("/a?secret=1"))
     answered(world, peer)
     access = world.access_entries[-1].access
     assert (access.method, access.path, access.status) == ("GET", "/a", 200)
@@ -625,16 +627,16 @@ def talk(talk_cuts, answer_cuts):
         b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n5",
     ]
     seen = b""
-    for piece in cut(TALK, talk_cuts):
-        peer.tls.write(piece)
-        peer.go_on(1)
+    for chunk in cut(TALK, talk_cuts):
+        peer.tls.write(chunk)
+        peer.pump(1)
     for answer in answers:
-        peer.go_on(2)
+        peer.pump(2)
         seen += b"".join(app.read() for app in world.applications)
-        for piece in cut(answer, answer_cuts):
-            world.applications[-1].send(piece)
+        for chunk in cut(answer, answer_cuts):
+            world.applications[-1].send(chunk)
             world.settle()
-    peer.go_on()
+    peer.pump()
     return unchunked(seen), unchunked(peer.received), peer.closed
 
 
@@ -651,5 +653,5 @@ cuts = st.lists(st.integers(0, 2000), max_size=8)
 @settings(max_examples=20)
 @given(cuts, cuts)
 @example(list(range(len(TALK))), list(range(200)))
-def test_however_it_is_cut_both_sides_see_the_same(talk_cuts, answer_cuts):
+def test_forwarding_is_independent_of_read_boundaries(talk_cuts, answer_cuts):
     assert talk(talk_cuts, answer_cuts) == talk([], [])

@@ -3,7 +3,16 @@
 import pytest
 from msgspec import convert
 from msgspec.structs import replace
-from support.mesh.http_callee import ALL, FINE, WEB, answered, asked, get, heard, serving
+from support.mesh.http_callee import (
+    ALL,
+    FINE,
+    WEB,
+    answered,
+    forwarded_request,
+    get,
+    received_by,
+    serving,
+)
 
 from lictor.connect.discovery.config_entries import InstanceRateLimits, MeshSettings
 from lictor.connect.intentions.permissions import HeaderPermission, HTTPPermission, Permission
@@ -16,8 +25,12 @@ def normalizing(**settings):
 
 def outcome(world, request):
     """The target that the application gets, or the status of the refusal."""
-    peer = world.web().say(request)
-    return asked(world).split()[1].decode() if world.applications else int(heard(peer).split()[1])
+    peer = world.web().send(request)
+    return (
+        forwarded_request(world).split()[1].decode()
+        if world.applications
+        else int(received_by(peer).split()[1])
+    )
 
 
 @pytest.mark.parametrize(
@@ -42,8 +55,8 @@ def test_the_target_is_normalized_only_for_permissions_or_on_request(rule, setti
 
 def test_a_redirect_stays_on_the_host():
     world = serving(mesh=normalizing(PathWithEscapedSlashesAction="UNESCAPE_AND_REDIRECT"))
-    assert b"\r\nLocation: /example.test/\r\n" in heard(
-        world.web().say(get("/%2F%5Cexample.test/"))
+    assert b"\r\nLocation: /example.test/\r\n" in received_by(
+        world.web().send(get("/%2F%5Cexample.test/"))
     )
 
 
@@ -54,11 +67,11 @@ def denying(**header):
     return Rule(source="web", destination="db", permissions=permissions)
 
 
-def test_trailers_cannot_bring_what_headers_may_not():
+def test_trailers_cannot_carry_forbidden_headers():
     world = serving(denying(present=True))
     trailers = b"0\r\nX_Role: admin\r\nX-Forwarded-Client-Cert: x\r\nHost: y\r\nSum: 1\r\n\r\n"
-    world.web().say(get("/", "Transfer-Encoding: chunked", method="POST", body=trailers))
-    assert asked(world).endswith(b"\r\n\r\n0\r\nSum: 1\r\n\r\n")
+    world.web().send(get("/", "Transfer-Encoding: chunked", method="POST", body=trailers))
+    assert forwarded_request(world).endswith(b"\r\n\r\n0\r\nSum: 1\r\n\r\n")
 
 
 def test_a_raised_header_limit_does_not_let_a_long_value_past_a_deny_rule():
@@ -70,8 +83,8 @@ def test_reauthorizing_a_request_takes_no_token_and_is_not_limited():
     world = serving()
     limits = InstanceRateLimits(requests_per_second=1)
     world.change(public=replace(world.snapshot.public, rate_limits=limits))
-    peer = world.web().say(get())
-    refused = heard(world.web().say(get()))
+    peer = world.web().send(get())
+    refused = received_by(world.web().send(get()))
     assert refused.startswith(b"HTTP/1.1 429 ")
     assert b"x-envoy-ratelimited: true" in refused
     for index in (1, 2):
@@ -83,6 +96,6 @@ def test_reauthorizing_a_request_takes_no_token_and_is_not_limited():
 def test_the_local_idle_timeout_ends_a_silent_request():
     world = serving()
     world.change(public=replace(world.snapshot.public, idle_timeout=2.0))
-    peer = world.web().say(get())
+    peer = world.web().send(get())
     world.pass_time(2.1)
-    assert heard(peer).endswith(b"stream timeout")
+    assert received_by(peer).endswith(b"stream timeout")

@@ -17,17 +17,17 @@ def test_every_request_of_one_connection_finds_its_own_endpoint():
     calling = Calling(ONE, TWO, THREE)
     app, seen = calling.open(), Counter()
     for _ in range(9):
-        got, asked = calling.ask(app)
+        got, requests = calling.ask(app)
         assert got == FINE
-        seen[asked[0][0].port] += 1
+        seen[requests[0][0].port] += 1
     assert seen == {1: 3, 2: 3, 3: 3}
     assert [len(peers) for peers in calling.callers.values()] == [1, 1, 1]
 
 
 def test_the_applications_xfcc_is_not_forwarded():
     calling = Calling(ONE)
-    _, asked = calling.ask(calling.open(), get("/a", "X-Forwarded-Client-Cert: URI=x", "X-A: 1"))
-    assert asked[0][1] == get("/a", "X-A: 1")
+    _, requests = calling.ask(calling.open(), get("/a", "X-Forwarded-Client-Cert: URI=x", "X-A: 1"))
+    assert requests[0][1] == get("/a", "X-A: 1")
 
 
 @pytest.mark.parametrize("method", ["GET", "POST"])
@@ -82,7 +82,7 @@ def test_consecutive_5xx_responses_eject_an_endpoint():
                 if peer.received:
                     peer.received = b""
                     seen[one.port] += 1
-                    peer.say(bad if one is ONE else FINE)
+                    peer.send(bad if one is ONE else FINE)
         calling.world.settle()
         app.read()
     assert seen == {1: 5, 2: 15}
@@ -99,7 +99,7 @@ def test_the_circuit_breaker_refuses_requests_over_its_limits():
     assert second.read().startswith(b"HTTP/1.1 503 ")
     assert calling.world.counts("lictor_proxy_overflows_total") == {("cache", "requests"): 1}
     calling.callers[ONE][0].received = b""
-    calling.callers[ONE][0].say(FINE)
+    calling.callers[ONE][0].send(FINE)
     calling.world.settle()
     assert first.read() == FINE
     assert calling.ask(second)[0] == FINE
@@ -114,7 +114,7 @@ def test_a_pending_request_gets_the_next_free_connection():
     (peer,) = calling.callers[ONE]
     for app in (first, second):
         peer.received = b""
-        peer.say(FINE)
+        peer.send(FINE)
         calling.settle()
         assert app.read() == FINE
     assert len(calling.callers[ONE]) == 1
@@ -130,14 +130,14 @@ class Worker(Calling):
         self.settle()
 
     @property
-    def asked(self):
+    def requests(self):
         """Who has a request to answer."""
         return [peer for peer in self.callers[ONE] if peer.received]
 
     def answer(self):
-        for peer in self.asked:
+        for peer in self.requests:
             peer.received = b""
-            peer.say(FINE)
+            peer.send(FINE)
         self.settle()
 
     def wait(self):
@@ -155,21 +155,21 @@ def test_another_workers_idle_connections_starve_no_request():
     one.begin(4)
     one.answer()
     other.begin(4)
-    assert len(other.asked) == 1
+    assert len(other.requests) == 1
     one.wait()
     other.wait()
-    assert len(other.asked) == 4
+    assert len(other.requests) == 4
     assert all(peer.end.other_ended for peer in one.callers[ONE])
 
 
-def test_workers_that_both_lack_connections_come_to_have_as_many():
+def test_contending_workers_converge_on_equal_connection_shares():
     one, other = two_workers(max_connections=4)
     one.begin(12)
     other.begin(12)
-    assert (len(one.asked), len(other.asked)) == (4, 1)
+    assert (len(one.requests), len(other.requests)) == (4, 1)
     one.answer()
     other.wait()
-    assert (len(one.asked), len(other.asked)) == (2, 2)
+    assert (len(one.requests), len(other.requests)) == (2, 2)
 
 
 def test_a_worker_keeps_its_connections_without_waiters():
@@ -188,7 +188,7 @@ def test_a_request_that_finds_a_connection_is_not_pending():
     one.world.io.silent.add(Address(host=ONE.host, port=ONE.port))
     one.begin(1)
     other.begin(2)
-    assert len(other.asked) == 1
+    assert len(other.requests) == 1
     assert other.world.counts("lictor_proxy_overflows_total") == {("cache", "pending"): 1}
 
 
@@ -203,7 +203,7 @@ def test_idle_connections_time_out():
     assert len(calling.callers[ONE]) == 2
 
 
-def test_other_certificates_mean_other_connections():
+def test_new_certificates_use_new_connections():
     calling = Calling(ONE)
     app = calling.open()
     calling.ask(app)
@@ -223,16 +223,16 @@ def test_a_removed_upstream_gets_no_more_requests():
     assert idle.other_ended
     assert not busy.other_ended
     (peer,) = (peer for peers in calling.callers.values() for peer in peers if peer.received)
-    peer.say(FINE)
+    peer.send(FINE)
     calling.settle()
     assert busy.read().endswith(b"Connection: close\r\n\r\nok")
     assert busy.other_ended
     assert all(peer.end.other_ended for peers in calling.callers.values() for peer in peers)
 
 
-def asked_by(calling, app, raw):
-    _, asked = calling.ask(app, raw)
-    return asked[0][0].port
+def endpoint_port(calling, app, raw):
+    _, requests = calling.ask(app, raw)
+    return requests[0][0].port
 
 
 def test_routes_match_on_request_attributes():
@@ -246,12 +246,12 @@ def test_routes_match_on_request_attributes():
     router = Node(type="router", name="cache", routes=routes)
     calling = Calling(ONE, TWO, chain=chain("router", router=router), clusters=CLUSTERS, order=())
     app = calling.open()
-    assert asked_by(calling, app, get("/")) == 1
-    assert asked_by(calling, app, get("/api/x")) == 2
-    assert asked_by(calling, app, get("/x/../%61pi")) == 2
-    assert asked_by(calling, app, get("/api/x", method="DELETE")) == 1
-    assert asked_by(calling, app, get("/?Debug=1")) == 2
-    assert asked_by(calling, app, get("/?debug=1")) == 1
+    assert endpoint_port(calling, app, get("/")) == 1
+    assert endpoint_port(calling, app, get("/api/x")) == 2
+    assert endpoint_port(calling, app, get("/x/../%61pi")) == 2
+    assert endpoint_port(calling, app, get("/api/x", method="DELETE")) == 1
+    assert endpoint_port(calling, app, get("/?Debug=1")) == 2
+    assert endpoint_port(calling, app, get("/?debug=1")) == 1
 
 
 def test_splits_are_by_weight():
@@ -261,6 +261,6 @@ def test_splits_are_by_weight():
         ONE, TWO, chain=chain("splitter", splitter=splitter), clusters=CLUSTERS, order=()
     )
     app = calling.open()
-    seen = Counter(asked_by(calling, app, get()) for _ in range(60))
+    seen = Counter(endpoint_port(calling, app, get()) for _ in range(60))
     assert 3 <= seen[2] <= 25
     assert seen[1] + seen[2] == 60

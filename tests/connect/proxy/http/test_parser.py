@@ -126,7 +126,7 @@ def test_permitted_upgrades(lines, upgrade):
     assert parse_request(head(*lines)).upgrade == upgrade
 
 
-def test_which_requests_are_the_last():
+def test_connection_persistence_is_detected():
     assert not parse_request(head("Connection: x, Close")).persistent
     assert not parse_request(head("Connection: keep-alive", first="GET / HTTP/1.0")).persistent
 

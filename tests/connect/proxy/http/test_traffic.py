@@ -45,12 +45,12 @@ def answer(calling, response):
     """Answer the one waiting request, and return it."""
     (peer,) = waiting(calling)
     request, peer.received = peer.received, b""
-    peer.say(response) if response else peer.goodbye()
+    peer.send(response) if response else peer.goodbye()
     return request
 
 
 def buffered(calling):
-    (upstreams,) = calling.world.worker._ways.values()
+    (upstreams,) = calling.world.worker._upstreams.values()
     return upstreams.buffers.used
 
 
@@ -181,7 +181,7 @@ def test_a_silent_mirror_is_bounded_and_delays_nothing():
     for _ in range(MAX_MIRRORS + 2):
         app.send(post(b"x"))
         calling.world.settle()
-        calling.callers[ONE][0].go_on(4).say(FINE)
+        calling.callers[ONE][0].pump(4).send(FINE)
         assert app.read() == FINE
     assert (len(calling.callers[TWO]), buffered(calling)) == (MAX_MIRRORS, MAX_MIRRORS)
     calling.world.pass_time(16)

@@ -178,9 +178,9 @@ def test_an_invalid_address_raises_oserror(host, port):
         system.listen(address, shared=False)
 
 
-def test_a_host_may_be_known_by_name():
+def test_connect_accepts_a_host_name():
     system = EpollIO()
-    system._names = HostResolver(look_up, patience=30.0)
+    system._names = HostResolver(look_up, timeout=30.0)
     listening = system.listen(ANY, shared=False)
     port = system.bound(listening).port
     ours, _ = system.connect(Address(host="localhost", port=port))
@@ -189,7 +189,7 @@ def test_a_host_may_be_known_by_name():
         each.close()
 
 
-def test_a_reset_is_seen_as_one():
+def test_a_connection_reset_is_reported():
     system = EpollIO()
     listening, ours, accepted = connected(system)
     system.reset(ours)
@@ -199,7 +199,7 @@ def test_a_reset_is_seen_as_one():
         each.close()
 
 
-def test_a_refused_connection_says_so_once_it_is_known():
+def test_a_refused_connection_is_reported():
     system = EpollIO()
     listening = system.listen(ANY, shared=False)
     address = system.bound(listening)

@@ -16,10 +16,10 @@ class Server:
     def __init__(self):
         self.answers = threading.Event()
         self.address = "10.0.0.1"
-        self.asked = 0
+        self.lookups = 0
 
     def look_up(self, host):
-        self.asked += 1
+        self.lookups += 1
         self.answers.wait(LONG)
         if not self.address:
             raise OSError(-2, "Name or service not known")
@@ -34,11 +34,11 @@ def test_ip_literals_need_no_lookup():
 
 def test_a_slow_lookup_does_not_block_the_loop():
     server = Server()
-    names = HostResolver(server.look_up, patience=0.0)
+    names = HostResolver(server.look_up, timeout=0.0)
     for _ in range(3):
         with pytest.raises(OSError, match="still being looked up"):
             names.address_of("db", 0.0)
-    assert server.asked == 1
+    assert server.lookups == 1
     server.answers.set()
     for _ in count():
         try:
@@ -52,7 +52,7 @@ def test_a_slow_lookup_does_not_block_the_loop():
 def test_the_last_address_stays_until_a_new_one_resolves():
     server = Server()
     server.answers.set()
-    names = HostResolver(server.look_up, patience=LONG)
+    names = HostResolver(server.look_up, timeout=LONG)
     assert names.address_of("db", 0.0) == "10.0.0.1"
     server.address = ""
     for again in range(1, 4):
@@ -64,4 +64,4 @@ def test_a_lookup_failure_is_reported():
     server.answers.set()
     server.address = ""
     with pytest.raises(OSError, match="Name or service not known"):
-        HostResolver(server.look_up, patience=LONG).address_of("db", 0.0)
+        HostResolver(server.look_up, timeout=LONG).address_of("db", 0.0)

@@ -60,7 +60,7 @@ def test_the_upstream_limit_spans_workers():
     one, other = pair.worlds
     callers, _ = (each.sidecar(CACHE, authority().leaf(uri("cache"))) for each in pair.worlds)
     calling = one.call()
-    callers[0].go_on()
+    callers[0].pump()
     assert not is_refused(other)
     assert is_refused(one)
     assert is_refused(other)
@@ -75,7 +75,7 @@ def test_a_close_in_progress_in_another_worker_refuses_no_caller():
     one, other = pair.worlds
     before, after = (each.sidecar(CACHE, authority().leaf(uri("cache"))) for each in pair.worlds)
     ending = one.call()
-    before[0].go_on()
+    before[0].pump()
     calling = other.call()
     ending.reset()
     one.settle()
@@ -128,7 +128,7 @@ def failing_pair():
 
 
 def left_out(world):
-    return world.worker._ways["cache"].detector.out(now=world.io.now)
+    return world.worker._upstreams["cache"].detector.out(now=world.io.now)
 
 
 @pytest.mark.parametrize("first", [0, 1])
@@ -144,14 +144,14 @@ def test_failures_count_together_and_their_ejection_once(first):
     assert not any(world.result for world in pair.worlds)
 
 
-def test_a_success_anywhere_ends_a_row_of_failures():
+def test_a_success_in_any_worker_resets_consecutive_failures():
     pair = failing_pair()
     one, other = pair.worlds
     one.call()
     spread(pair)
     served = other.sidecar(CACHE, authority().leaf(uri("cache")))
     other.call()
-    served[0].go_on()
+    served[0].pump()
     spread(pair)
     for _ in range(2):  # the turn of the second endpoint may be first
         if not one.result:
@@ -197,14 +197,14 @@ def test_usage_from_before_a_limit_counts():
     assert other.requests.take() is None
 
 
-def test_a_worker_may_have_the_least_it_needs():
+def test_a_worker_gets_its_guaranteed_minimum():
     """Or it would wait for a connection that another one keeps for later."""
     one, other = pair_of_limits()
     for each in (one, other):
         each.update(connections=1)
-    assert one.connections.take(least=1) is None
-    assert other.connections.take(least=1) is None
-    assert other.connections.take(least=1)
+    assert one.connections.take(guaranteed=1) is None
+    assert other.connections.take(guaranteed=1) is None
+    assert other.connections.take(guaranteed=1)
 
 
 def test_every_limit_has_a_row_of_its_own_and_without_one_a_worker_counts_alone(monkeypatch):
@@ -286,7 +286,7 @@ def test_a_new_worker_serves_the_same_upstream_at_an_address_as_the_others(liste
     assert (list(posts.listening), list(posts.failing)) == (["cache"], ["db"])
 
 
-def test_a_port_that_is_left_to_the_kernel_is_the_same_for_all(listeners):
+def test_all_workers_share_one_ephemeral_port(listeners):
     memory, anywhere = memoryview(bytearray(size_of(2))), Address(host="127.0.0.1", port=0)
     first, second = (listeners(memory, own, "db", "cache", address=anywhere) for own in (0, 1))
     places = first.listening
@@ -302,4 +302,4 @@ def test_an_address_that_another_worker_is_about_to_leave_is_soon_tried_again():
     world.change(public=Public(bind=taken.address, app=APP))
     taken.close()
     world.pass_time(0.2)
-    assert world.heard[-1].listening == {"public": taken.address}
+    assert world.reports[-1].listening == {"public": taken.address}

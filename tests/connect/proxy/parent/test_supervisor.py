@@ -135,12 +135,12 @@ def test_every_worker_gets_the_snapshot_including_new_ones():
 def test_listeners_are_logged_once():
     async def main():
         async with FakePool(size=2) as pool:
-            for said in (
+            for message in (
                 Configured(1, {}, {"public": "in use"}),
                 Configured(1, {"public": PUBLIC}),
             ):
                 for worker in pool.workers * 2:
-                    worker.send(said)
+                    worker.send(message)
 
     with capture_logs() as logs:
         in_virtual_time(main)
@@ -308,13 +308,13 @@ def test_a_drained_worker_is_not_replaced():
     "noise",
     [b"", b"\xc1", b"\x90", b"\x81\xa4type\xa4news", b"\x81\xa4type\xa1\xff", b"\x81\xa1\xff\x01"],
 )
-def test_noise_is_no_message(noise):
+def test_random_bytes_are_not_a_message(noise):
     for decode in (decode_to_worker, decode_from_worker):
         with pytest.raises(BadFrame):
             decode(noise)
 
 
-def test_frames_come_in_any_pieces():
+def test_frames_are_parsed_across_any_read_boundaries():
     whole = frame(Drain()) + frame(Configure(SNAPSHOT)) + frame(StatsRequest())
     frames, found = Frames(), []
     for at in range(0, len(whole), 7):

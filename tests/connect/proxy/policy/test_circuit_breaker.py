@@ -18,7 +18,7 @@ def test_over_the_limit_is_refused_with_its_name():
     assert limits.requests.take() is None
 
 
-def test_a_lower_limit_ends_nothing():
+def test_lowering_the_limit_closes_nothing():
     limits = CircuitBreaker()
     limits.update(connections=2)
     limits.connections.take()
@@ -34,11 +34,11 @@ def test_releasing_without_acquiring_fails():
 
 
 @given(st.integers(1, 5), st.lists(st.booleans(), max_size=50))
-def test_never_more_than_the_limit(most, takes):
-    meter = Meter("requests", most)
+def test_usage_never_exceeds_the_limit(maximum, takes):
+    meter = Meter("requests", maximum)
     for take in takes:
         if take:
-            assert (meter.take() is None) == (meter.used <= most) or meter.used == most
+            assert (meter.take() is None) == (meter.used <= maximum) or meter.used == maximum
         elif meter.used:
             meter.give()
-        assert 0 <= meter.used <= most
+        assert 0 <= meter.used <= maximum

@@ -76,7 +76,7 @@ def test_least_request_picks_the_less_busy_of_two():
     assert set(chosen(made, 40)) == {"e0", "e1"}
 
 
-def test_the_larger_one_may_be_busier():
+def test_a_heavier_endpoint_may_have_more_active_requests():
     made = balancer("least_request", 1, 4)
     made.begin("e0")
     for _ in range(3):
@@ -119,7 +119,7 @@ def test_a_peak_applies_at_once_and_a_lower_latency_gradually():
     observed=st.lists(st.tuples(st.floats(0, 10), st.floats(0, 100)), min_size=1, max_size=20),
     later=st.floats(0, 100),
 )
-def test_the_average_stays_among_what_was_observed(observed, later):
+def test_the_ewma_stays_within_the_observed_range(observed, later):
     load, now = Load("e", 1), 0.0
     for latency, after in observed:
         now += after
@@ -192,7 +192,7 @@ def hashed_to(candidates, keys=3000):
     return [balancer.choose(now=0.0, hashed=hash_of(str(key))).key for key in range(keys)]
 
 
-def test_hashing_follows_the_weights_and_moves_only_the_keys_of_who_left():
+def test_hashing_follows_weights_and_remaps_only_removed_endpoints():
     candidates = [Candidate("a", 1), Candidate("b", 2), Candidate("c", 3)]
     before, after = hashed_to(candidates), hashed_to(candidates[:0:-1])
     assert [round(before.count(key) / 500) for key in "abc"] == [1, 2, 3]
@@ -202,8 +202,8 @@ def test_hashing_follows_the_weights_and_moves_only_the_keys_of_who_left():
 def test_a_farther_priority_is_used_only_without_a_nearer_one():
     balancer = LoadBalancer(random.Random(1), policy="random")
     balancer.update([Candidate("zone"), Candidate("region", 1, 1), Candidate("far", 9, 2)])
-    for usable, wanted in ((None, "zone"), ({"region", "far"}, "region"), ({"far"}, "far")):
-        assert {balancer.choose(now=0.0, usable=usable).key for _ in range(20)} == {wanted}
+    for usable, expected in ((None, "zone"), ({"region", "far"}, "region"), ({"far"}, "far")):
+        assert {balancer.choose(now=0.0, usable=usable).key for _ in range(20)} == {expected}
 
 
 def test_least_request_compares_choice_count_endpoints():

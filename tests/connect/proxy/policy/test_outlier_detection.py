@@ -62,7 +62,7 @@ def test_the_last_endpoint_is_never_ejected():
 
 
 @pytest.mark.parametrize(
-    ("endpoints", "percent", "most"),
+    ("endpoints", "percent", "maximum"),
     [
         (1, 50, 0),
         (2, 50, 1),
@@ -74,8 +74,8 @@ def test_the_last_endpoint_is_never_ejected():
         (0, 50, -1),
     ],
 )
-def test_max_ejection_percent(endpoints, percent, most):
-    assert OutlierDetector(max_percent=percent).most(endpoints) == most
+def test_max_ejection_percent(endpoints, percent, maximum):
+    assert OutlierDetector(max_percent=percent).max_ejected(endpoints) == maximum
 
 
 def test_panic_mode_uses_all_endpoints():
@@ -144,6 +144,6 @@ def test_some_endpoint_is_always_usable_and_ejections_are_bounded(steps, percent
         usable = made.usable(now=now)
         assert usable.keys <= made.keys
         assert bool(usable.keys) == bool(made.keys)
-        assert len(made.keys - usable.keys) <= max(made.most(len(made.keys)), 0)
+        assert len(made.keys - usable.keys) <= max(made.max_ejected(len(made.keys)), 0)
         due = made.next_deadline(now=now)
         assert (due is not None) == bool(made.out(now=now))

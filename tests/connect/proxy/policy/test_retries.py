@@ -39,7 +39,7 @@ def decided(failure, *, method="GET", attempts=1, body_begun=False, budget=None)
         (Failure.NOT_CONNECTED, {"attempts": MAX_ATTEMPTS}, False, "3 attempts were made"),
         (
             Failure.RESET,
-            {"budget": RetryBudget(least=0.0)},
+            {"budget": RetryBudget(min_retries=0.0)},
             False,
             "the retry budget is exhausted",
         ),
@@ -66,7 +66,7 @@ def test_a_possibly_executed_request_is_not_retried(failure, method, attempts, b
 
 @given(st.integers(0, 300))
 def test_retries_are_a_share_of_requests(asked):
-    budget = RetryBudget(share=0.2, least=3.0)
+    budget = RetryBudget(share=0.2, min_retries=3.0)
     for _ in range(asked):
         budget.ask(now=0.0)
     spent = sum(budget.spend(now=0.0) for _ in range(1000))
@@ -74,7 +74,7 @@ def test_retries_are_a_share_of_requests(asked):
 
 
 def test_the_budget_grows_again():
-    budget = RetryBudget(least=1.0)
+    budget = RetryBudget(min_retries=1.0)
     assert budget.spend(now=0.0)
     assert not budget.spend(now=0.0)
     assert budget.spend(now=100.0)

@@ -25,9 +25,9 @@ class Flood:
         self.is_blocked = False
         self.sizes = []
 
-    def transfer(self, most):
+    def transfer(self, maximum):
         self.poured.append(self)
-        self.sizes.append(most)
+        self.sizes.append(maximum)
         self.buffers -= 1
         return self.buffers > 0
 
@@ -98,8 +98,8 @@ def test_a_failed_transfer_yields_its_turn():
 class Stuck(Flood):
     """Its target takes the first buffer, and not all of the second."""
 
-    def transfer(self, most):
-        super().transfer(most)
+    def transfer(self, maximum):
+        super().transfer(maximum)
         self.is_blocked = len(self.sizes) == 2
         return not self.is_blocked
 
@@ -133,7 +133,7 @@ def test_bulk_data_and_eof_arrive_in_both_directions():
     world.settle()
     for peer, app, content in zip(peers, world.applications, contents, strict=True):
         assert app.read() == content
-        assert peer.go_on().received == content[::-1]
+        assert peer.pump().received == content[::-1]
         peer.goodbye()
     assert not world.worker.state.connection_count
 
@@ -169,7 +169,7 @@ def test_bulk_data_reaches_a_slow_reader():
     app.send(content)
     for _ in range(20):
         world.settle()
-        peer.go_on()
+        peer.pump()
     assert peer.received == content
 
 

@@ -25,16 +25,16 @@ CONTENT = Random(3).randbytes(700_000)
 def pump(world, peer, app, *, upward=b"", downward=b"", chooser):
     """Move both contents through the relay in pieces, as far as it takes them."""
     got_up, got_down = bytearray(), bytearray()
-    pieces = {"up": upward, "down": downward}
+    chunks = {"up": upward, "down": downward}
     for _ in range(4000):
-        if pieces["up"] and len(peer.end.other.arrived) < peer.end.capacity // 2:
+        if chunks["up"] and len(peer.end.other.arrived) < peer.end.capacity // 2:
             size = chooser.randint(1, 40_000)
-            peer.tls.write(pieces["up"][:size])
-            pieces["up"] = pieces["up"][size:]
-        if pieces["down"]:
+            peer.tls.write(chunks["up"][:size])
+            chunks["up"] = chunks["up"][size:]
+        if chunks["down"]:
             with suppress(BlockingIOError):
-                sent = app.send(pieces["down"][: chooser.randint(1, 40_000)])
-                pieces["down"] = pieces["down"][sent:]
+                sent = app.send(chunks["down"][: chooser.randint(1, 40_000)])
+                chunks["down"] = chunks["down"][sent:]
         if content := peer.outgoing.read():
             sent = peer.end.send(content)
             while sent < len(content):
@@ -53,7 +53,7 @@ def pump(world, peer, app, *, upward=b"", downward=b"", chooser):
             got_down += peer.received
             peer.received = b""
         if (
-            not any(pieces.values())
+            not any(chunks.values())
             and len(got_up) == len(upward)
             and len(got_down) == len(downward)
         ):
@@ -63,7 +63,7 @@ def pump(world, peer, app, *, upward=b"", downward=b"", chooser):
 
 @settings(max_examples=12, deadline=None, derandomize=True)
 @given(capacity=st.integers(6_000, 200_000), seed=st.integers(0, 2**16))
-def test_everything_arrives_in_order_whatever_fits(capacity, seed):
+def test_data_arrives_in_order_at_any_buffer_size(capacity, seed):
     world = WorkerHarness(capacity=capacity)
     peer = world.web()
     (app,) = world.applications
@@ -87,7 +87,7 @@ def test_batched_messages_reach_the_right_peers():
     speak_at_once(world, peers)
     world.settle()
     for number, (peer, app) in enumerate(zip(peers, world.applications, strict=True)):
-        assert (app.read(), peer.go_on(1).received) == (b"up %d" % number, b"down %d" % number)
+        assert (app.read(), peer.pump(1).received) == (b"up %d" % number, b"down %d" % number)
 
 
 @pytest.mark.parametrize("step", ["receive", "decrypt", "encrypt", "send"])
@@ -105,7 +105,7 @@ def test_a_failure_in_a_batch_affects_one_relay(step, error):
     speak_at_once(world, peers)
     world.settle()
     assert [app.was_reset for app in world.applications] == [True, False]
-    assert (world.applications[1].read(), peers[1].go_on().received) == (b"up 1", b"down 1")
+    assert (world.applications[1].read(), peers[1].pump().received) == (b"up 1", b"down 1")
     assert world.worker.state.connection_count == 1
 
 
@@ -142,13 +142,13 @@ def test_the_end_of_one_direction_leaves_the_other_open():
     world = WorkerHarness()
     peer = world.web()
     (app,) = world.applications
-    peer.say(b"all I have").goodbye()
+    peer.send(b"all I have").goodbye()
     assert app.read() == b"all I have"
     assert app.other_ended
     app.send(b"a late answer")
-    assert peer.go_on().received == b"a late answer"
+    assert peer.pump().received == b"a late answer"
     app.close()
-    assert peer.go_on().closed
+    assert peer.pump().closed
     assert world.worker.state.connection_count == 0
 
 
@@ -158,9 +158,9 @@ def test_the_application_may_end_first():
     (app,) = world.applications
     app.send(b"all I have")
     app.shutdown(1)
-    assert peer.go_on().received == b"all I have"
+    assert peer.pump().received == b"all I have"
     assert peer.closed
-    peer.say(b"thank you")
+    peer.send(b"thank you")
     assert app.read() == b"thank you"
     peer.goodbye()
     assert app.other_ended
@@ -191,7 +191,7 @@ def test_eof_follows_the_buffered_data():
 
 def test_a_stream_that_is_cut_off_cuts_off_the_other():
     world = WorkerHarness()
-    peer = world.web().say(b"half of")
+    peer = world.web().send(b"half of")
     (app,) = world.applications
     peer.end.close()  # without goodbye
     world.settle()
@@ -199,12 +199,12 @@ def test_a_stream_that_is_cut_off_cuts_off_the_other():
     assert world.access_entries[-1].access.outcome == "reset"
 
 
-def test_an_application_that_crashes_is_no_end_but_a_break():
+def test_an_application_crash_is_relayed_as_a_reset():
     world = WorkerHarness()
-    peer = world.web().say(b"x")
+    peer = world.web().send(b"x")
     world.applications[0].reset()
     world.settle()
-    assert peer.go_on().cut_off
+    assert peer.pump().cut_off
     assert not peer.closed
 
 
@@ -212,7 +212,7 @@ def test_an_application_that_crashes_is_no_end_but_a_break():
 def test_openssl_memory_is_freed_on_close(cut_off):
     """And not when the collector comes by, which does not know how much that is."""
     world = WorkerHarness()
-    peer = world.web().say(b"x")
+    peer = world.web().send(b"x")
     (inbound,) = world.worker.state.inbound
     gone = []
     weakref.finalize(inbound._stream.tls, gone.append, 1)
@@ -225,14 +225,14 @@ def test_openssl_memory_is_freed_on_close(cut_off):
         else:
             peer.goodbye()
             world.applications[0].close()
-        peer.go_on()
+        peer.pump()
         world.pass_time(0)  # what is cancelled is dropped
         assert gone == [1]
     finally:
         gc.enable()
 
 
-def test_noise_amid_records_breaks_the_connection():
+def test_garbage_between_tls_records_closes_the_connection():
     world = WorkerHarness()
     peer = world.web()
     peer.end.send(b"\x17\x03\x03\x00\x20" + b"\0" * 32)
@@ -263,20 +263,20 @@ def test_records_of_any_size_arrive(size):
     world = WorkerHarness(capacity=1 << 20)
     peer = world.peer(authority().leaf(uri("web")))
     (app,) = world.applications
-    peer.say(CONTENT[:size])
+    peer.send(CONTENT[:size])
     assert app.read() == CONTENT[:size]
     app.send(CONTENT[-size:])
-    assert peer.go_on(30).received == CONTENT[-size:]
+    assert peer.pump(30).received == CONTENT[-size:]
 
 
 def test_bytes_are_counted_as_the_application_sees_them():
     world = WorkerHarness()
-    peer = world.web().say(b"12345")
+    peer = world.web().send(b"12345")
     (app,) = world.applications
     app.send(b"123")
-    peer.go_on().goodbye()
+    peer.pump().goodbye()
     app.close()
-    peer.go_on()
+    peer.pump()
     assert world.counts("lictor_proxy_bytes_total") == {
         ("inbound", "web", "received"): 5,
         ("inbound", "web", "sent"): 3,

@@ -36,8 +36,8 @@ def first_flight(context, name=None):
 def in_records(flight, size):
     """``flight``, one record, as records of at most ``size`` bytes."""
     body = flight[5:]
-    pieces = [body[at : at + size] for at in range(0, len(body), size)]
-    return b"".join(flight[:3] + len(piece).to_bytes(2) + piece for piece in pieces)
+    chunks = [body[at : at + size] for at in range(0, len(body), size)]
+    return b"".join(flight[:3] + len(chunk).to_bytes(2) + chunk for chunk in chunks)
 
 
 def test_the_client_uses_p256_whatever_the_host_prefers():
@@ -61,7 +61,7 @@ def test_many_small_records_are_not_read_again_and_again():
     assert offered(b"\x16\x03\x01\x00\x00" * MAX_RECORDS) == ()
 
 
-def test_waits_for_the_whole_of_it():
+def test_an_incomplete_client_hello_is_waited_for():
     flight = hello("h2")
     assert all(offered(flight[:length]) is None for length in range(len(flight)))
     assert offered(flight + b"more") == (b"h2",)
@@ -112,7 +112,7 @@ def test_alpn_follows_the_service_protocol(protocol, offers, agreed):
     assert agreed is None or agreed in preferred(protocol)
 
 
-def test_a_service_without_a_proxy_refuses_them_as_well():
+def test_a_native_service_rejects_unsupported_alpn():
     newest = server_context(authority().leaf(uri("db")))
     context = authorizing_context(
         ssl.PROTOCOL_TLS_SERVER, lambda: newest, lambda _: pytest.fail("judged")

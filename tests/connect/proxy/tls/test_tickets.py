@@ -10,12 +10,12 @@ SNAPSHOT = snapshot(authority().leaf(uri("db")))
 def present_ticket(issuer, receiver, **changes):
     """Get a ticket from ``issuer``; present it to ``receiver`` after a snapshot change."""
     context = client_context(authority().leaf(uri("web")))
-    first = Peer(issuer, issuer.io.call(PUBLIC), context).go_on()
+    first = Peer(issuer, issuer.io.call(PUBLIC), context).pump()
     issuer.applications[0].send(b"with the ticket")
-    session = first.go_on().tls.session
+    session = first.pump().tls.session
     assert session.has_ticket
     receiver.change(**changes)
-    return Peer(receiver, receiver.io.call(PUBLIC), context, session=session).go_on()
+    return Peer(receiver, receiver.io.call(PUBLIC), context, session=session).pump()
 
 
 @pytest.mark.parametrize(

@@ -45,9 +45,9 @@ class Sidecar:
 
         def ask():
             peer.received = b""
-            peer.say(QUESTION)
+            peer.send(QUESTION)
             self.answer()
-            return peer.go_on().received == ANSWER
+            return peer.pump().received == ANSWER
 
         return ask, peer.end.close
 
@@ -68,11 +68,11 @@ class Sidecar:
             self.world.settle()
             for cache in self.caches:
                 if not cache.end.was_reset:
-                    cache.go_on(1)
+                    cache.pump(1)
         for cache in self.caches:
             if cache.received:
                 cache.received = b""
-                cache.say(ANSWER)
+                cache.send(ANSWER)
         for app in self.world.applications:
             if not app.closed and not app.was_reset and app.read():
                 app.send(ANSWER)
@@ -135,7 +135,7 @@ def test_a_connection_that_fails_to_abort_is_reset_on_both_sides(monkeypatch):
     assert ask()
     (app,) = sidecar.world.applications
     monkeypatch.setattr(Relay, "abort", fail)
-    monkeypatch.setattr(Relay, "happened", fail)
+    monkeypatch.setattr(Relay, "on_events", fail)
     app.reset()
     sidecar.world.settle()
     assert sidecar.world.worker.state.connection_count == 0
@@ -167,7 +167,7 @@ def test_a_change_of_policy_reaches_everyone_although_one_fails(monkeypatch):
     sidecar.world.change(
         policy=Policy(rules=(Rule(source="web", destination="db", action="deny"),))
     )
-    assert all(peer.go_on().cut_off for peer in peers)
+    assert all(peer.pump().cut_off for peer in peers)
 
 
 def test_a_failed_upstream_update_affects_no_other(monkeypatch):
@@ -175,12 +175,12 @@ def test_a_failed_upstream_update_affects_no_other(monkeypatch):
     ask, _ = sidecar.inbound()
     monkeypatch.setattr(EndpointSelector, "update", fail)
     sidecar.world.change(access_log=True)
-    assert sidecar.world.heard[-1].failing == {"cache": "unexpected InjectedFault: odd"}
-    assert LOCAL not in sidecar.world.heard[-1].listening.values()
+    assert sidecar.world.reports[-1].failing == {"cache": "unexpected InjectedFault: odd"}
+    assert LOCAL not in sidecar.world.reports[-1].listening.values()
     assert ask()
     monkeypatch.undo()
     sidecar.world.change(access_log=False)
-    assert sidecar.world.heard[-1].failing == {}
+    assert sidecar.world.reports[-1].failing == {}
     ask, _ = sidecar.outbound()
     assert ask()
 

@@ -46,11 +46,11 @@ def outcome(world):
 
 
 def test_an_allowed_connection_is_relayed_in_both_directions(world):
-    peer = world.web().say(b"question")
+    peer = world.web().send(b"question")
     (app,) = world.applications
     assert app.read() == b"question"
     app.send(b"answer")
-    assert peer.go_on().received == b"answer"
+    assert peer.pump().received == b"answer"
 
 
 def test_nothing_is_dialled_before_the_verdict(world):
@@ -149,11 +149,11 @@ def test_unverified_peers_are_refused(world, who):
 def test_a_resumed_session_is_verified_like_a_new_one(world, later):
     """OpenSSL does not look at the certificate again: whether it is valid still, we do."""
     context = client_context(authority().leaf(uri("web")))
-    first = Peer(world, world.io.call(PUBLIC), context).go_on()
+    first = Peer(world, world.io.call(PUBLIC), context).pump()
     world.applications[0].send(b"with the ticket")
-    first.go_on().goodbye()
+    first.pump().goodbye()
     world.io.jump(later)
-    second = Peer(world, world.io.call(PUBLIC), context, session=first.tls.session).go_on()
+    second = Peer(world, world.io.call(PUBLIC), context, session=first.tls.session).pump()
     assert second.tls.session_reused
     allowed = later < DAY.total_seconds()
     assert (len(world.applications) == 2) is allowed
@@ -168,9 +168,9 @@ def test_tickets_are_issued_while_a_client_lacks_one(monkeypatch):
     context = client_context(authority().leaf(uri("web")))
 
     def call(session=None):
-        peer = Peer(world, world.io.call(PUBLIC), context, session=session).go_on()
+        peer = Peer(world, world.io.call(PUBLIC), context, session=session).pump()
         world.applications[-1].send(b"with the ticket, if there is one")
-        return peer.go_on().tls
+        return peer.pump().tls
 
     last = call()
     for _ in range(4):
@@ -181,11 +181,11 @@ def test_tickets_are_issued_while_a_client_lacks_one(monkeypatch):
 
 def test_a_resumed_session_is_authorized_by_the_latest_policy(world):
     context = client_context(authority().leaf(uri("web")))
-    first = Peer(world, world.io.call(PUBLIC), context).go_on()
+    first = Peer(world, world.io.call(PUBLIC), context).pump()
     world.applications[0].send(b"with the ticket")
-    first.go_on().goodbye()
+    first.pump().goodbye()
     world.change(policy=Policy(rules=(DENY_WEB,)))
-    second = Peer(world, world.io.call(PUBLIC), context, session=first.tls.session).go_on()
+    second = Peer(world, world.io.call(PUBLIC), context, session=first.tls.session).pump()
     assert second.tls.session_reused
     assert second.cut_off
     assert len(world.applications) == 1
@@ -213,12 +213,12 @@ def test_an_old_version_of_tls_is_refused():
     assert world.applications == []
 
 
-def test_tls_1_2_will_do():
+def test_tls_1_2_is_accepted():
     def adjust(context):
         context.maximum_version = ssl.TLSVersion.TLSv1_2
 
     world = WorkerHarness()
-    peer = world.peer(authority().leaf(uri("web")), adjust=adjust).say(b"x")
+    peer = world.peer(authority().leaf(uri("web")), adjust=adjust).send(b"x")
     assert peer.tls.version() == "TLSv1.2"
     assert world.applications[0].read() == b"x"
 
@@ -241,16 +241,16 @@ def test_a_slow_handshake_times_out(world):
     assert outcome(world) == ("timeout", "the handshake took too long")
 
 
-def test_a_change_of_policy_ends_what_is_denied_now_and_nothing_else(world):
+def test_a_policy_change_closes_only_denied_connections(world):
     both = (ALLOW_WEB, Rule(source="api", destination="db", action="allow"))
     world.change(policy=Policy(rules=both))
     web, api = world.web(), world.peer(authority().leaf(uri("api")))
     first, second = world.applications
     world.change(policy=Policy(rules=(DENY_WEB, both[1])))
-    assert web.go_on().cut_off
+    assert web.pump().cut_off
     assert first.was_reset
     assert outcome(world) == ("denied", "web => db (deny, precedence 9)")
-    api.say(b"still here")
+    api.send(b"still here")
     assert second.read() == b"still here"
 
 
@@ -258,14 +258,14 @@ def test_a_handshake_in_progress_is_authorized_by_the_latest_policy(world):
     end = world.io.call(PUBLIC)
     world.settle()
     world.change(policy=Policy(rules=(DENY_WEB,)))
-    Peer(world, end, client_context(authority().leaf(uri("web")))).go_on()
+    Peer(world, end, client_context(authority().leaf(uri("web")))).pump()
     assert world.applications == []
 
 
 def test_a_stale_policy_denies_new_and_open_connections(world):
     peer = world.web()
     world.change(policy=Policy(rules=(ALLOW_WEB,), default_allow=True, closed="too old"))
-    assert peer.go_on().cut_off
+    assert peer.pump().cut_off
     world.web()
     assert len(world.applications) == 1
     assert outcome(world) == ("denied", "too old")
@@ -292,28 +292,28 @@ def test_a_downstream_that_sends_and_leaves_early_is_authorized_once(world):
     assert len(world.io.watched) == watched
 
 
-def test_an_application_that_is_not_there_is_the_callers_loss(world):
+def test_an_unreachable_application_closes_the_downstream(world):
     del world.io.outside[APP]
     assert world.web().cut_off
     assert outcome(world) == ("no_endpoint", "the application: Connection refused")
 
 
-def test_an_application_that_does_not_answer_is_given_up(world):
+def test_a_silent_application_times_out(world):
     world.io.silent.add(APP)
     peer = world.web()
     world.pass_time(5.1)
-    assert peer.go_on().cut_off
+    assert peer.pump().cut_off
     assert outcome(world)[0] == "timeout"
 
 
-def test_more_connections_than_the_service_wants_are_turned_away(world):
+def test_connections_over_the_inbound_limit_are_refused(world):
     world.change(public=Public(bind=PUBLIC, app=APP, max_connections=2))
     kept = [world.web(), world.web()]
     assert world.web().cut_off
     assert outcome(world) == ("overflow", "more than 2 connections")
     kept[0].goodbye()
     world.applications[0].close()
-    kept[0].go_on()
+    kept[0].pump()
     assert not world.web().cut_off
 
 
@@ -324,9 +324,9 @@ def test_excess_connections_wait_in_the_accept_queue(world):
     assert not second.handshake_done
     first.goodbye()
     world.applications[0].close()
-    first.go_on()
+    first.pump()
     world.pass_time(0.2)
-    assert second.go_on().handshake_done
+    assert second.pump().handshake_done
 
 
 def test_a_handshake_counts_until_authorization(world):
@@ -337,10 +337,10 @@ def test_a_handshake_counts_until_authorization(world):
     assert not peer.handshake_done
     slow.close()
     world.pass_time(0.2)
-    assert peer.go_on().handshake_done
+    assert peer.pump().handshake_done
 
 
-def take_up_room(world, count):
+def fill_slots(world, count):
     """Connect so often, and begin to say hello."""
     idle = [world.io.call(PUBLIC) for _ in range(count)]
     for end in idle:
@@ -350,12 +350,12 @@ def take_up_room(world, count):
 
 def test_idle_handshakes_yield_to_waiting_ones(world):
     world.change(bounds=bounds(max_handshakes=3))
-    idle = take_up_room(world, 20)
+    idle = fill_slots(world, 20)
     peer = world.web()
     assert not peer.handshake_done
     for _ in range(10):
         world.pass_time(0.11)
-    assert peer.go_on().handshake_done
+    assert peer.pump().handshake_done
     assert not any(end.other_ended for end in idle)
     world.pass_time(10)
     assert all(end.other_ended for end in idle)
@@ -368,18 +368,18 @@ def test_a_parked_connection_resumes_on_its_client_hello(world):
     peer = world.web()
     for _ in range(3):
         world.pass_time(0.11)
-    assert peer.go_on().handshake_done
-    Peer(world, late, client_context(authority().leaf(uri("web")))).go_on()
+    assert peer.pump().handshake_done
+    Peer(world, late, client_context(authority().leaf(uri("web")))).pump()
     assert len(world.applications) == 2
 
 
 def test_parked_connections_are_closed_at_the_limit(world):
     world.change(bounds=bounds(max_handshakes=1, max_connections=4))
-    idle = take_up_room(world, 6)
+    idle = fill_slots(world, 6)
     peer = world.web()
     for _ in range(12):
         world.pass_time(0.11)
-    assert peer.go_on().handshake_done
+    assert peer.pump().handshake_done
     assert sum(end.other_ended for end in idle) >= 3
     assert ("timeout", "shed under load") in {
         (record.access.outcome, record.access.reason) for record in world.access_entries
@@ -391,7 +391,7 @@ def test_parked_connections_leave_descriptors_for_the_application(world):
     there = endpoint(1)
     callers = world.sidecar(there, authority().leaf(uri("cache")))
     world.change(bounds=bounds(max_handshakes=1, max_connections=4), upstreams=(upstream(there),))
-    idle = take_up_room(world, 3)
+    idle = fill_slots(world, 3)
     for _ in range(6):
         world.pass_time(0.11)
     assert not any(end.other_ended for end in idle)
@@ -399,7 +399,7 @@ def test_parked_connections_leave_descriptors_for_the_application(world):
         world.call()
         world.pass_time(0.11)
         assert len(callers) == calls
-        callers[-1].go_on()
+        callers[-1].pump()
 
 
 def test_descriptor_exhaustion_loses_no_connection(world):
@@ -409,40 +409,40 @@ def test_descriptor_exhaustion_loses_no_connection(world):
     assert not peer.cut_off
     world.io.exhausted = False
     world.pass_time(0.2)
-    assert peer.go_on().handshake_done
+    assert peer.pump().handshake_done
     assert len(world.applications) == 1
 
 
 def test_unauthenticated_peers_leave_descriptors_for_authorized_ones(world):
     """A caller takes two: with the last one it would be let in, and reach no application."""
     world.io.files = 80
-    take_up_room(world, world.io.files - 1)
+    fill_slots(world, world.io.files - 1)
     peer = world.web()
     for _ in range(20):
         world.pass_time(0.11)
-    assert peer.go_on().handshake_done
+    assert peer.pump().handshake_done
     assert not peer.cut_off
     assert len(world.applications) == 1
 
 
-def test_another_public_address_is_served_and_the_old_one_left(world):
+def test_a_changed_public_address_replaces_the_listener(world):
     other = Address(host="10.0.0.1", port=21999)
     peer = world.web()
     world.change(public=Public(bind=other, app=APP))
-    assert world.heard[-1].listening == {"public": other}
-    assert world.io.places[PUBLIC].closed
-    peer.say(b"goes on")
+    assert world.reports[-1].listening == {"public": other}
+    assert world.io.listeners[PUBLIC].closed
+    peer.send(b"goes on")
     assert world.applications[0].read() == b"goes on"
 
 
 def test_a_failed_bind_is_reported_and_retried(world):
     taken = world.io.listen(Address(host="10.0.0.1", port=1), shared=False)
     world.change(public=Public(bind=taken.address, app=APP))
-    assert world.heard[-1].failing == {"public": "listen 10.0.0.1:1: Address already in use"}
+    assert world.reports[-1].failing == {"public": "listen 10.0.0.1:1: Address already in use"}
     taken.close()
     world.pass_time(2.1)
-    assert world.heard[-1].listening == {"public": taken.address}
-    assert world.heard[-1].failing == {}
+    assert world.reports[-1].listening == {"public": taken.address}
+    assert world.reports[-1].failing == {}
 
 
 def test_a_late_bind_does_not_hide_other_failures(world):
@@ -453,11 +453,11 @@ def test_a_late_bind_does_not_hide_other_failures(world):
         public=Public(bind=first.address, app=APP),
         upstreams=(upstream(endpoint(1), bind=second.address),),
     )
-    assert set(world.heard[-1].failing) == {"public", "cache"}
+    assert set(world.reports[-1].failing) == {"public", "cache"}
     first.close()
     world.pass_time(2.1)
-    assert set(world.heard[-1].listening) == {"public"}
-    assert set(world.heard[-1].failing) == {"cache"}
+    assert set(world.reports[-1].listening) == {"public"}
+    assert set(world.reports[-1].failing) == {"cache"}
 
 
 def test_upstreams_of_one_name_and_one_called_public_are_all_served():
@@ -469,7 +469,7 @@ def test_upstreams_of_one_name_and_one_called_public_are_all_served():
             upstream(there, name=name, bind=bind) for name, bind in zip(names, binds, strict=True)
         )
     )
-    assert sorted(map(str, world.heard[-1].listening.values())) == sorted(
+    assert sorted(map(str, world.reports[-1].listening.values())) == sorted(
         map(str, [PUBLIC, *binds])
     )
     assert not world.web().cut_off
@@ -477,7 +477,7 @@ def test_upstreams_of_one_name_and_one_called_public_are_all_served():
 
 def test_credentials_that_cannot_be_used_leave_the_old_ones_in_force(world):
     world.change(leaf=replace(world.snapshot.leaf, cert_pem="nonsense", serial="77"))
-    assert world.heard[-1].failing["leaf"].startswith("leaf 77 cannot be used: ")
+    assert world.reports[-1].failing["leaf"].startswith("leaf 77 cannot be used: ")
     assert not world.web().cut_off
 
 
@@ -491,23 +491,23 @@ def test_a_leaf_that_came_while_no_file_could_be_opened_is_tried_again(monkeypat
     with monkeypatch.context() as patch:
         patch.setattr(world.io, "private_file", full)
         world.change(leaf=authority().leaf(uri("db"), until=DAY * 2))
-        assert "Too many open files" in world.heard[-1].failing["leaf"]
+        assert "Too many open files" in world.reports[-1].failing["leaf"]
     world.pass_time(2.1)
-    assert world.heard[-1].failing == {}
+    assert world.reports[-1].failing == {}
     assert world.counts(expiry) != before
 
 
 def test_draining_stops_accepting_and_lets_connections_finish(world):
     peer = world.web()
     world.send(Drain())
-    assert world.io.places[PUBLIC].closed
+    assert world.io.listeners[PUBLIC].closed
     assert not world.worker.done
-    peer.say(b"last words")
+    peer.send(b"last words")
     (app,) = world.applications
     assert app.read() == b"last words"
     peer.goodbye()
     app.close()
-    peer.go_on()
+    peer.pump()
     assert world.worker.done
 
 
@@ -515,7 +515,7 @@ def test_the_drain_timeout_resets_connections(world):
     peer = world.web()
     world.send(Drain())
     world.pass_time(10.1)
-    assert peer.go_on().cut_off
+    assert peer.pump().cut_off
     assert world.worker.done
 
 
@@ -526,18 +526,18 @@ def test_a_worker_without_a_parent_ends(world):
 
 def test_an_unconfigured_worker_exits_too():
     world = WorkerHarness(snapshot(authority().leaf(uri("db")), public=None))
-    assert world.heard[-1].listening == {}
+    assert world.reports[-1].listening == {}
     world.orphan()
     assert world.worker.done
 
 
-def test_nothing_is_watched_any_more_once_all_have_gone(world):
+def test_no_descriptor_is_watched_after_all_connections_close(world):
     watched = len(world.io.watched)
     for _ in range(3):
         peer = world.web()
-        peer.say(b"x").goodbye()
+        peer.send(b"x").goodbye()
         world.applications[-1].close()
-        peer.go_on()
+        peer.pump()
     assert len(world.io.watched) == watched
     assert all(isinstance(one, End) and one.other.closed for one in world.applications)
 
@@ -545,7 +545,7 @@ def test_nothing_is_watched_any_more_once_all_have_gone(world):
 def test_memory_is_released_after_a_peak(monkeypatch):
     monkeypatch.setattr("lictor.connect.proxy.worker.main.TRIM_THRESHOLD", 8)
     world = WorkerHarness()
-    connection_count = take_up_room(world, 10)
+    connection_count = fill_slots(world, 10)
     world.settle()
     world.pass_time(HEARTBEAT_INTERVAL)
     assert world.io.tidied == 0

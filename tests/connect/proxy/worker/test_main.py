@@ -15,7 +15,7 @@ HEAVY = ("asyncio", "aiohttp", "cryptography", "prometheus_client", "structlog",
 
 
 @pytest.mark.slow
-def test_a_worker_is_light():
+def test_a_worker_imports_no_heavy_module():
     script = f"import sys, lictor.connect.proxy.worker.main; print({HEAVY!r} & sys.modules.keys())"
     script = script.replace(repr(HEAVY), repr(set(HEAVY)))
     done = subprocess.run(

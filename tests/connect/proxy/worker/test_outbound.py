@@ -41,22 +41,22 @@ def outcome(world):
     return access.outcome, access.reason, access.attempts
 
 
-def test_the_application_reaches_its_upstream_as_the_service_it_is(world):
+def test_the_upstream_sees_the_local_services_identity(world):
     callers = cache(world)
     app = world.call()
     app.send(b"question")
     (caller,) = callers
-    assert caller.go_on().received == b"question"
+    assert caller.pump().received == b"question"
     (name,) = [value for kind, value in caller.tls.getpeercert()["subjectAltName"] if kind == "URI"]
     assert name == uri("web")
-    caller.say(b"answer")
+    caller.send(b"answer")
     assert app.read() == b"answer"
 
 
 def test_a_server_first_protocol_works(world):
     callers = cache(world)
     app = world.call()
-    callers[0].go_on().say(b"220 hello")
+    callers[0].pump().send(b"220 hello")
     assert app.read() == b"220 hello"
 
 
@@ -74,25 +74,25 @@ IMPOSTORS = {
 
 
 @pytest.mark.parametrize("who", IMPOSTORS)
-def test_not_a_byte_goes_to_an_impostor(who):
+def test_no_data_is_sent_to_a_wrong_identity(who):
     make, kind = IMPOSTORS[who]
     world = world_of(upstream(CACHE))
     callers = world.sidecar(CACHE, make(), roots=[authority().pem, another_root().pem])
     app = world.call()
     app.send(b"secret")
-    callers[0].go_on()
+    callers[0].pump()
     assert callers[0].received == b""
     assert app.was_reset
     assert outcome(world)[0] == "handshake"
     assert world.counts("lictor_proxy_handshakes_total") == {("outbound", kind): 1}
 
 
-def test_another_endpoint_is_tried_when_one_is_not_there():
+def test_an_unreachable_endpoint_is_skipped():
     world = world_of(upstream(CACHE, endpoint(2), endpoint(3)))
     callers = cache(world, endpoint(3))
     for _ in range(3):
         world.call().send(b"x")
-        assert callers[-1].go_on().received == b"x"
+        assert callers[-1].pump().received == b"x"
     assert len(callers) == 3
 
 
@@ -103,12 +103,12 @@ def test_another_endpoint_is_tried_after_an_identity_mismatch():
     for _ in range(2):
         world.call().send(b"x")
         for impostor in impostors:
-            impostor.go_on()
-        assert callers[-1].go_on().received == b"x"
+            impostor.pump()
+        assert callers[-1].pump().received == b"x"
     assert all(impostor.received == b"" for impostor in impostors)
 
 
-def test_an_endpoint_that_does_not_answer_is_given_up_for_another():
+def test_a_silent_endpoint_times_out_and_another_is_tried():
     world = world_of(upstream(CACHE, endpoint(2)))
     world.io.silent.add(Address(host="10.0.0.9", port=1))
     callers = cache(world, endpoint(2))
@@ -116,7 +116,7 @@ def test_an_endpoint_that_does_not_answer_is_given_up_for_another():
     app.send(b"x")
     if not callers:
         world.pass_time(5.1)
-    assert callers[0].go_on().received == b"x"
+    assert callers[0].pump().received == b"x"
 
 
 def test_an_endpoint_that_never_ends_its_handshake_is_given_up(world):
@@ -164,10 +164,10 @@ def test_a_failover_cluster_is_used_if_the_first_is_empty():
     world = world_of(upstream(clusters=clusters, order=("t", "u")))
     callers = world.sidecar(spare, authority().leaf(uri("spare")))
     world.call().send(b"x")
-    assert callers[0].go_on().received == b"x"
+    assert callers[0].pump().received == b"x"
 
 
-def test_endpoints_take_turns():
+def test_endpoints_are_used_round_robin():
     world = world_of(upstream(CACHE, endpoint(2)))
     callers = {port: cache(world, endpoint(port)) for port in (1, 2)}
     for _ in range(10):
@@ -183,23 +183,23 @@ def test_more_connections_than_the_limit_are_refused_until_one_ends():
     assert outcome(world)[0] == "overflow"
     assert world.counts("lictor_proxy_overflows_total") == {("cache", "connections"): 1}
     first.close()
-    callers[0].go_on().goodbye()
+    callers[0].pump().goodbye()
     assert not world.call().was_reset
 
 
 def test_without_descriptors_the_application_is_turned_away_and_no_endpoint_blamed():
     world = world_of(upstream(CACHE, ejection=Ejection(max_failures=1)))
     accepted = world.io.call(LOCAL)
-    place = world.io.places[LOCAL]
+    listener = world.io.listeners[LOCAL]
     real = world.io.connect
     world.io.connect = lambda _: (_ for _ in ()).throw(OSError(24, "Too many open files"))
     world.settle()
     assert accepted.was_reset
-    assert not place.waiting
+    assert not listener.waiting
     world.io.connect = real
     callers = cache(world)
     world.call().send(b"x")
-    assert callers[0].go_on().received == b"x"
+    assert callers[0].pump().received == b"x"
     assert world.counts("lictor_proxy_ejections_total") == {}
 
 
@@ -209,39 +209,39 @@ def test_a_connection_is_pending_until_it_has_an_endpoint(world):
     first, second = world.io.call(LOCAL), world.io.call(LOCAL)
     world.settle()
     assert len(callers) == 1
-    callers[0].go_on()
+    callers[0].pump()
     world.settle()
     assert len(callers) == 2
     first.send(b"1")
     second.send(b"2")
-    assert [caller.go_on().received for caller in callers] == [b"1", b"2"]
+    assert [caller.pump().received for caller in callers] == [b"1", b"2"]
 
 
 def test_the_second_handshake_resumes_the_session_of_the_first(world):
     callers = cache(world)
     for _ in range(2):
         app = world.call()
-        callers[-1].go_on().say(b"x")
+        callers[-1].pump().send(b"x")
         app.close()
-        callers[-1].go_on().goodbye()
+        callers[-1].pump().goodbye()
     assert [caller.tls.session_reused for caller in callers] == [False, True]
 
 
 def test_new_credentials_mean_a_new_handshake_and_open_connections_go_on(world):
     callers = cache(world, roots=[authority().pem, another_root().pem])
     app = world.call()
-    callers[-1].go_on().say(b"x")
+    callers[-1].pump().send(b"x")
     app.close()
-    callers[-1].go_on().goodbye()
+    callers[-1].pump().goodbye()
     kept = world.call()
-    callers[-1].go_on().say(b"y")
+    callers[-1].pump().send(b"y")
     world.change(
         leaf=another_root().leaf(uri("web")), roots_pem=(authority().pem, another_root().pem)
     )
     kept.send(b"still")
-    assert callers[1].go_on().received == b"still"
+    assert callers[1].pump().received == b"still"
     world.call().send(b"new")
-    assert callers[2].go_on().received == b"new"
+    assert callers[2].pump().received == b"new"
     assert [caller.tls.session_reused for caller in callers] == [False, True, False]
     serials = {caller.tls.getpeercert()["serialNumber"] for caller in callers[1:]}
     assert len(serials) == 2
@@ -251,7 +251,7 @@ def test_a_removed_root_is_not_trusted(world):
     callers = cache(world)
     world.change(leaf=another_root().leaf(uri("web")), roots_pem=(another_root().pem,))
     app = world.call()
-    callers[0].go_on()
+    callers[0].pump()
     assert app.was_reset
     assert callers[0].received == b""
 
@@ -260,29 +260,29 @@ def test_endpoints_come_and_go_without_a_connection_ending(world):
     callers = cache(world)
     others = cache(world, endpoint(2))
     app = world.call()
-    callers[0].go_on()
+    callers[0].pump()
     world.change(upstreams=(upstream(endpoint(2)),))
     app.send(b"old")
-    assert callers[0].go_on().received == b"old"
+    assert callers[0].pump().received == b"old"
     world.call().send(b"new")
-    assert others[0].go_on().received == b"new"
+    assert others[0].pump().received == b"new"
 
 
-def test_an_upstream_that_is_gone_is_served_no_more(world):
+def test_a_removed_upstream_is_no_longer_served(world):
     world.change(upstreams=())
-    assert world.io.places[LOCAL].closed
-    assert world.heard[-1].listening == {}
+    assert world.io.listeners[LOCAL].closed
+    assert world.reports[-1].listening == {}
 
 
 def test_a_half_closed_connection_times_out(world):
     world.change(bounds=bounds(half_closed_timeout=60.0))
     callers = cache(world)
     app = world.call()
-    callers[0].go_on()
+    callers[0].pump()
     app.shutdown(1)
-    assert callers[0].go_on().closed
+    assert callers[0].pump().closed
     world.pass_time(50)
-    callers[0].say(b"not silent")
+    callers[0].send(b"not silent")
     world.pass_time(50)
     assert app.read() == b"not silent"
     assert not app.was_reset
@@ -295,7 +295,7 @@ def test_the_idle_timeout_applies_if_set(world):
     world.change(bounds=bounds(idle_timeout=30.0))
     callers = cache(world)
     app = world.call()
-    callers[0].go_on()
+    callers[0].pump()
     world.pass_time(29)
     app.send(b"x")
     world.settle()

@@ -26,10 +26,10 @@ BODIES = {
 @asynccontextmanager
 async def serving(*, secure=False):
     """Yields its URL, and the paths that it was asked for."""
-    asked = []
+    requests = []
 
     async def answer(request):
-        asked.append(request.path)
+        requests.append(request.path)
         if request.path == "/moved":
             return web.Response(status=307, headers={"Location": request.query.get("to", "/moved")})
         if request.path == "/gzip":
@@ -38,8 +38,8 @@ async def serving(*, secure=False):
             return web.Response(body=BODIES[request.path])
         response = web.StreamResponse(status=503 if request.path == "/down" else 200)
         await response.prepare(request)
-        for piece in (b'{"keys"', b":", b"[]}"):
-            await response.write(piece)
+        for chunk in (b'{"keys"', b":", b"[]}"):
+            await response.write(chunk)
             for _ in range(10):  # lets the client see each piece alone
                 await asyncio.sleep(0)
         return response
@@ -49,7 +49,7 @@ async def serving(*, secure=False):
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=context if secure else None).start()
     try:
-        yield f"http{'s' * secure}://127.0.0.1:{runner.addresses[0][1]}", asked
+        yield f"http{'s' * secure}://127.0.0.1:{runner.addresses[0][1]}", requests
     finally:
         await runner.cleanup()
 
@@ -88,7 +88,7 @@ async def test_a_bad_response_is_refused_with_its_reason_and_no_password(path, w
 
 
 async def test_redirects_are_followed_but_never_with_a_token_or_to_plain_http():
-    async with serving() as (plain, asked), serving(secure=True) as (secure, _):
+    async with serving() as (plain, requests), serving(secure=True) as (secure, _):
         assert await ask(f"{plain}/moved?to={secure}/moved?to=/keys") == {"keys": []}
         for more in ({"token": "t"}, {"body": {}}):
             with pytest.raises(Refused, match="307"):
@@ -96,11 +96,11 @@ async def test_redirects_are_followed_but_never_with_a_token_or_to_plain_http():
         for start in (secure, f"{plain}/moved?to={secure}"):
             with pytest.raises(Refused, match="from HTTPS to HTTP"):
                 await ask(f"{start}/moved?to={plain.upper()}/keys")
-        assert set(asked) == {"/moved"}
+        assert set(requests) == {"/moved"}
 
 
 async def test_an_invalid_ca_certificate_is_refused():
-    async with serving(secure=True) as (url, asked):
+    async with serving(secure=True) as (url, requests):
         with pytest.raises(Refused, match="certificate"):
             await RealHTTPClient().ask(url, ca_cert="é")
-        assert not asked
+        assert not requests

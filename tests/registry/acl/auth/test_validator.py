@@ -31,7 +31,7 @@ class Provider:
     def __init__(self, world):
         self.run, self.clock = world.run, world.host("s1").runtime.clock
         self.prover = validator.LoginValidator(self.clock, self)
-        self.asked, self.delay = [], 0.1
+        self.requests, self.delay = [], 0.1
         self.documents = {
             "openid-configuration": {"issuer": BASE, "jwks_uri": f"{BASE}/keys"},
             "keys": {"keys": [jwk(KEY, "old")]},
@@ -39,7 +39,7 @@ class Provider:
         }
 
     async def ask(self, url, *, ca_cert, token="", body=None):
-        self.asked.append(url)
+        self.requests.append(url)
         found = self.documents.get(url.rpartition("/")[2])
         await asyncio.sleep(self.delay)
         if found is None:
@@ -227,7 +227,7 @@ def test_forged_tokens_cause_fetches_at_a_bounded_rate(provider, up):
     for number in range(100):
         assert provider.refusal(provider.token(NEW_KEY, str(number)))
         provider.wait(0.05)
-    assert len(provider.asked) <= jwks.FETCH_BURST + 5 / jwks.FETCH_INTERVAL
+    assert len(provider.requests) <= jwks.FETCH_BURST + 5 / jwks.FETCH_INTERVAL
     provider.documents["keys"] = {"keys": [jwk(NEW_KEY, "new")]}
     provider.wait(jwks.FETCH_INTERVAL)
     assert not provider.refusal(provider.token(NEW_KEY, "new"))
@@ -236,7 +236,7 @@ def test_forged_tokens_cause_fetches_at_a_bounded_rate(provider, up):
 def test_concurrent_logins_share_one_fetch_and_their_number_is_bounded(provider):
     outcomes = provider.together([provider.token()] * (validator.MAX_PENDING + 2))
     assert outcomes == [validator.Identity] * validator.MAX_PENDING + [Overloaded] * 2
-    assert len(provider.asked) == 1
+    assert len(provider.requests) == 1
 
 
 def test_a_cancelled_login_does_not_cancel_the_fetch_of_another(provider):
@@ -247,7 +247,7 @@ def test_a_cancelled_login_does_not_cancel_the_fetch_of_another(provider):
         return await second
 
     assert isinstance(provider.run(log_in()), validator.Identity)
-    assert len(provider.asked) == 1
+    assert len(provider.requests) == 1
 
 
 def test_logins_that_try_many_keys_take_turns_with_the_event_loop(provider, monkeypatch):
@@ -291,7 +291,7 @@ def review(provider, username, authenticated=True):
 def test_only_a_service_account_logs_in_by_kubernetes(provider, username):
     review(provider, username)
     assert "unexpected username format" in provider.refusal(config=KUBERNETES)
-    assert len(provider.asked) == 1
+    assert len(provider.requests) == 1
 
 
 def test_a_token_review_must_report_authenticated(provider):

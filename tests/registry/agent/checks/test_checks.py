@@ -57,7 +57,7 @@ async def test_a_request_carries_consuls_headers():
     ]
 
 
-async def test_method_body_and_headers_are_those_asked_for():
+async def test_the_configured_method_body_and_headers_are_sent():
     async with Web(reply("200 OK")) as web:
         found = await http(
             web.url,
@@ -175,7 +175,7 @@ async def test_a_tcp_check_connects():
     assert (found.status, found.output) == ("passing", f"TCP connect 127.0.0.1:{web.port}: Success")
 
 
-async def test_an_address_without_a_host_means_this_one():
+async def test_an_address_without_a_host_means_localhost():
     async with Web(reply("200 OK")) as web:
         found = await probe_tcp(SystemNetwork(), rules(TCP=f":{web.port}"))
         assert (found.status, found.output) == ("passing", f"TCP connect :{web.port}: Success")
@@ -219,11 +219,11 @@ def test_errors_of_the_network_read_like_gos(error, text):
 
 
 @pytest.mark.parametrize(
-    ("address", "wanted"),
+    ("address", "expected"),
     [("h:1", ("h", 1)), ("[::1]:80", ("::1", 80)), (":8", ("", 8))],
 )
-def test_addresses_are_split(address, wanted):
-    assert host_port(address) == wanted
+def test_addresses_are_split(address, expected):
+    assert host_port(address) == expected
 
 
 @pytest.mark.parametrize("address", ["h", "::1", "[::1]", "h:", "h:99999", "h:-1", "h:²"])
@@ -282,10 +282,10 @@ def test_undecodable_bodies_are_shown():
     assert found.output == "HTTP GET u: 200 OK Output: \ufffd"
 
 
-def test_a_tail_keeps_the_last_bytes_of_any_pieces():
+def test_a_tail_keeps_the_last_bytes_of_any_chunks():
     tail = Tail(4)
-    for piece in (b"ab", b"", b"cde", b"fghijk", b"l"):
-        tail.add(piece)
+    for chunk in (b"ab", b"", b"cde", b"fghijk", b"l"):
+        tail.add(chunk)
     assert (tail.content, tail.total) == (b"ijkl", 12)
 
 

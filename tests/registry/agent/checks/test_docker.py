@@ -19,7 +19,7 @@ from lictor.registry.model.definitions import CheckRules
 MS = 1_000_000
 
 
-def piece(stream, data):
+def frame(stream, data):
     return bytes((stream, 0, 0, 0)) + len(data).to_bytes(4, "big") + data
 
 
@@ -28,7 +28,7 @@ class Engine:
 
     def __init__(self, *, created=(201, b'{"Id":"e1"}'), started=(200, b""), inspected=(200, b"")):
         self.answers = [created, started, inspected]
-        self.asked = []
+        self.requests = []
         self.hangs = False
         self.gone = asyncio.Event()
 
@@ -38,9 +38,9 @@ class Engine:
                 head = (await reader.readuntil(b"\r\n\r\n")).decode().split("\r\n")
                 sizes = [line for line in head if line.lower().startswith("content-length:")]
                 body = await reader.readexactly(int(sizes[0].split(":")[1])) if sizes else b""
-                self.asked.append((head[0], json.loads(body) if body else None))
-                status, answer = self.answers[len(self.asked) - 1]
-                start = len(self.asked) == 2 and status == 200
+                self.requests.append((head[0], json.loads(body) if body else None))
+                status, answer = self.answers[len(self.requests) - 1]
+                start = len(self.requests) == 2 and status == 200
                 size = "" if start else f"Content-Length: {len(answer)}\r\n"
                 writer.write(f"HTTP/1.1 {status} X\r\n{size}\r\n".encode() + answer)
                 if start and self.hangs:
@@ -72,7 +72,7 @@ async def check(engine, tmp_path, *, keep=4096, timeout=5000, container="web"):
 
 @pytest.mark.parametrize(("code", "status"), [(0, "passing"), (1, "warning"), (2, "critical")])
 async def test_the_exit_code_decides(code, status, tmp_path):
-    output = piece(1, b"out\n") + piece(2, b"err\n")
+    output = frame(1, b"out\n") + frame(2, b"err\n")
     engine = Engine(started=(200, output), inspected=ended(code))
     found = await check(engine, tmp_path)
     assert (found.status, found.output) == (status, "out\nerr\n")
@@ -81,7 +81,7 @@ async def test_the_exit_code_decides(code, status, tmp_path):
 async def test_a_command_is_created_started_and_inspected(tmp_path):
     engine = Engine(inspected=ended(0))
     await check(engine, tmp_path, container="a/b c")
-    assert engine.asked == [
+    assert engine.requests == [
         (
             "POST /containers/a%2Fb%20c/exec HTTP/1.1",
             {
@@ -98,7 +98,7 @@ async def test_a_command_is_created_started_and_inspected(tmp_path):
 
 
 async def test_long_output_is_truncated_to_its_end(tmp_path):
-    engine = Engine(started=(200, piece(1, b"x" * 90_000 + b"12345")), inspected=ended(0))
+    engine = Engine(started=(200, frame(1, b"x" * 90_000 + b"12345")), inspected=ended(0))
     found = await check(engine, tmp_path, keep=5)
     assert found.output == "Captured 5 of 90005 bytes\n...\n12345"
 
@@ -148,7 +148,7 @@ WORDS = b'{"message":"why"}'
         ),
     ],
 )
-async def test_an_engine_that_does_not_run_it_is_quoted(answers, output, tmp_path):
+async def test_an_engine_error_is_quoted(answers, output, tmp_path):
     found = await check(Engine(**answers), tmp_path)
     assert (found.status, found.output) == ("critical", output)
 
@@ -158,8 +158,8 @@ async def test_an_endless_error_body_is_truncated(tmp_path):
     assert found.output.count("z") == 1024
 
 
-async def test_a_command_that_does_not_end_is_given_up(tmp_path):
-    engine = Engine(started=(200, piece(1, b"still here")))
+async def test_a_hanging_command_times_out(tmp_path):
+    engine = Engine(started=(200, frame(1, b"still here")))
     engine.hangs = True
     found = await check(engine, tmp_path, timeout=50)
     assert found.status == "critical"
@@ -183,7 +183,7 @@ async def test_a_command_that_does_not_end_is_given_up(tmp_path):
         ("ssh://there", "error creating Docker client: invalid host ssh://there"),
     ],
 )
-async def test_an_engine_that_is_not_there_is_named(host, output):
+async def test_an_unreachable_engine_is_named(host, output):
     fields = msgspec.convert({"DockerContainerID": "web", "Args": ["x"]}, CheckRules)
     found = await probe(RealContainers(host), fields, keep=10)
     assert (found.status, found.output) == ("critical", output)
@@ -194,12 +194,12 @@ frames = st.lists(st.tuples(st.sampled_from((0, 1, 2)), st.binary(max_size=20)),
 
 @given(frames=frames, cuts=st.lists(st.integers(0, 200), max_size=8))
 def test_a_stream_reads_alike_wherever_it_is_cut(frames, cuts):
-    stream = b"".join(piece(*each) for each in frames)
+    stream = b"".join(frame(*each) for each in frames)
     found = bytearray()
-    pieces = StreamDemuxer(found.extend)
+    demuxer = StreamDemuxer(found.extend)
     edges = sorted({0, len(stream), *(cut for cut in cuts if cut < len(stream))})
     for start, end in pairwise(edges):
-        pieces.feed(stream[start:end])
+        demuxer.feed(stream[start:end])
     assert bytes(found) == b"".join(data for _, data in frames)
 
 

@@ -47,7 +47,7 @@ async def h2ping(web, **fields):
         (b"", "critical", "EOF"),
     ],
 )
-async def test_an_h2ping_check_wants_its_pong(answer, status, output):
+async def test_an_h2ping_check_requires_a_ping_ack(answer, status, output):
     async with Web(answer, until=PREFACE) as web:
         assert await h2ping(web, H2PingUseTLS=False) == (status, output)
 

@@ -20,14 +20,14 @@ class Slow:
     def __init__(self, seconds):
         self._seconds = seconds
         self._began = asyncio.get_running_loop().time()
-        self.asked = {}
-        self.waiting = self.most = 0
+        self.request_times = {}
+        self.waiting = self.peak = 0
 
     async def request(self, request):
         now = asyncio.get_running_loop().time()
-        self.asked.setdefault(request.url, []).append(now - self._began)
+        self.request_times.setdefault(request.url, []).append(now - self._began)
         self.waiting += 1
-        self.most = max(self.most, self.waiting)
+        self.peak = max(self.peak, self.waiting)
         await asyncio.sleep(self._seconds)
         self.waiting -= 1
         return HTTPResponse(status=200, reason="OK", body=b"")
@@ -50,8 +50,8 @@ def checked(count, *, interval, takes, during):
         return world.run(story(world.host("a").runtime))
 
 
-def test_checks_that_start_together_are_spread_over_their_interval_and_keep_their_place():
-    asked = checked(300, interval=10, takes=0.5, during=20.0).asked.values()
+def test_checks_are_staggered_over_their_interval_and_keep_their_phase():
+    asked = checked(300, interval=10, takes=0.5, during=20.0).request_times.values()
     by_second = Counter(int(first) for first, _ in asked)
     assert sorted(by_second) == list(range(10))
     assert max(by_second.values()) < 60
@@ -60,5 +60,5 @@ def test_checks_that_start_together_are_spread_over_their_interval_and_keep_thei
 
 def test_512_checks_wait_for_the_network_at_once_and_the_others_get_their_turn():
     web = checked(600, interval=1, takes=5.0, during=7.0)
-    assert web.most == 512
-    assert len(web.asked) == 600
+    assert web.peak == 512
+    assert len(web.request_times) == 600

@@ -59,7 +59,7 @@ async def test_long_output_is_truncated_to_its_end():
     assert found.output == "Captured 5 of 11 bytes\n...\n7890\n"
 
 
-async def test_a_command_is_no_shell_line():
+async def test_a_command_is_not_run_through_a_shell():
     found = await script("/bin/echo", "$HOME;", "`id`")
     assert found.output == "$HOME; `id`\n"
 

@@ -6,7 +6,7 @@ import asyncio
 import json
 
 import pytest
-from support.manual_clock import HandClock
+from support.manual_clock import ManualClock
 from support.memory_server import MemoryAgent
 from support.polling import until
 
@@ -21,7 +21,7 @@ DATACENTERS = "/v1/catalog/datacenters?cached"
 
 @pytest.fixture
 def clock():
-    return HandClock()
+    return ManualClock()
 
 
 @pytest.fixture
@@ -85,12 +85,12 @@ async def test_cached_is_ignored_when_the_cache_is_disabled():
         (f"{WEB}&filter=Service.Port==80", False),
     ],
 )
-async def test_what_has_an_answer_of_its_own(agent, path, hit):
+async def test_distinct_requests_have_separate_cache_entries(agent, path, hit):
     await agent.get(WEB)
     assert cache_headers(await agent.get(path))[0] == ("HIT" if hit else "MISS")
 
 
-async def test_a_change_is_there_without_being_asked_for(agent):
+async def test_a_background_refresh_picks_up_a_change(agent):
     assert b'"Port":80' in (await agent.get(WEB)).body
     await register(agent, 81)
     received = await agent.get(WEB)

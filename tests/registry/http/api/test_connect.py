@@ -32,7 +32,7 @@ async def written(agent, body=None):
     assert (received.status, received.body) == (200, b"true"), received.text
 
 
-async def test_of_a_resolver_the_timeout_is_printed_first(agent):
+async def test_a_resolver_prints_its_timeout_first(agent):
     """As Consul 1.8.7 does."""
     await written(agent, {"Kind": "service-resolver", "Name": "a", "ConnectTimeout": "9s"})
     one = b'{"ConnectTimeout":"9s","Kind":"service-resolver","Name":"a","CreateIndex":'
@@ -67,7 +67,7 @@ async def test_explain_decides_and_says_why(agent, query, allowed, permission):
     ]
 
 
-async def test_explain_refuses_what_is_no_header(agent):
+async def test_explain_rejects_a_malformed_header(agent):
     path = "/v1/lictor/intentions/explain?source=a&destination=b&header=x"
     received = await agent.get(path)
     assert (received.status, received.text) == (400, 'header "x" is not of the form name:value')
@@ -181,14 +181,14 @@ async def test_a_cas_delete_returns_its_result(agent):
         },
     ],
 )
-async def test_takes_kinds_that_are_newer(agent, entry):
+async def test_newer_config_entry_kinds_are_accepted(agent, entry):
     await written(agent, entry)
     name = entry.get("Name", "mesh")
     found = json.loads((await agent.get(f"/v1/config/{entry['Kind']}/{name}")).body)
     assert {key: found[key] for key in entry} == entry
 
 
-async def test_without_a_mesh_its_endpoints_say_so():
+async def test_connect_endpoints_fail_when_connect_is_disabled():
     async with MemoryAgent(connect=False) as agent:
         for path in ("/v1/connect/ca/roots", "/v1/connect/ca/configuration"):
             received = await agent.get(path)
@@ -266,7 +266,7 @@ async def test_only_the_first_roots_request_is_a_cache_miss(agent):
 
 
 @pytest.mark.parametrize(("length", "status"), [(256, 200), (257, 400)])
-async def test_a_protocol_has_a_name_of_some_length(agent, length, status):
+async def test_the_protocol_name_length_is_limited(agent, length, status):
     body = json.dumps({"OverrideProtocol": "x" * length}).encode()
     assert (await agent.request("POST", "/v1/discovery-chain/a", body)).status == status
 

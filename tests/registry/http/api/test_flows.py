@@ -135,7 +135,7 @@ async def test_a_draft_is_about_its_destination_in_any_letter_case(agent):
     assert found == [("breaks", "web", "api")]
 
 
-async def test_a_draft_of_everything_is_about_every_destination(agent):
+async def test_a_wildcard_draft_covers_every_destination(agent):
     await reported(agent, flow("web"), flow("web", "db"))
     found = effects(await planned(agent, draft("*", ("*", "deny"))))
     assert found == [("breaks", "web", "api"), ("breaks", "web", "db")]
@@ -200,7 +200,7 @@ ODD = st.one_of(
 @pytest.mark.slow
 @given(st.dictionaries(st.sampled_from(sorted(flow("a", path="/", method="GET"))), ODD), st.data())
 @settings(max_examples=60, deadline=None)
-def test_nothing_that_is_sent_breaks_the_agent(changes, data):
+def test_arbitrary_input_does_not_break_the_agent(changes, data):
     entry = draft("api", ("web", "allow")) | {
         data.draw(st.sampled_from(["Name", "Sources"])): data.draw(ODD)
     }

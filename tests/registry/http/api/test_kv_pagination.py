@@ -19,7 +19,7 @@ from lictor.registry.state import table
 KEYS = {"o": 1, "p/a": 0, "p/b/1": 0, "p/b/2": 1, "p/c": 1, "p/d/1": 0, "p/e": 1, "q": 1}
 """With their flags."""
 
-ASKED = {
+QUERIES = {
     "recurse": ["p/a", "p/b/1", "p/b/2", "p/c", "p/d/1", "p/e"],
     "keys": ["p/a", "p/b/1", "p/b/2", "p/c", "p/d/1", "p/e"],
     "keys&separator=/": ["p/a", "p/b/", "p/c", "p/d/", "p/e"],
@@ -41,25 +41,25 @@ def names(received):
     return [row if isinstance(row, str) else row["Key"] for row in json.loads(received.body)]
 
 
-async def walk(agent, asked, limit):
+async def walk(agent, query, limit):
     found, after = [], ""
     while after is not None:
-        received = await agent.get(f"/v1/kv/p/?{asked}&limit={limit}&after={after}")
+        received = await agent.get(f"/v1/kv/p/?{query}&limit={limit}&after={after}")
         found.append(names(received))
         after = received.headers.get(NEXT)
     return found
 
 
-@pytest.mark.parametrize(("asked", "whole"), ASKED.items())
-async def test_every_page_but_the_last_is_full(agent, asked, whole):
-    assert names(await agent.get(f"/v1/kv/p/?{asked}")) == whole
+@pytest.mark.parametrize(("query", "whole"), QUERIES.items())
+async def test_every_page_but_the_last_is_full(agent, query, whole):
+    assert names(await agent.get(f"/v1/kv/p/?{query}")) == whole
     for limit in (1, 2, 3, 2**64 - 1):
         parts = [whole[at : at + limit] for at in range(0, len(whole), limit)]
-        assert await walk(agent, asked, limit) == parts
+        assert await walk(agent, query, limit) == parts
 
 
-@pytest.mark.parametrize(("asked", "whole"), ASKED.items())
-async def test_a_server_without_pagination_gives_the_same_pages(agent, monkeypatch, asked, whole):
+@pytest.mark.parametrize(("query", "whole"), QUERIES.items())
+async def test_a_server_without_pagination_gives_the_same_pages(agent, monkeypatch, query, whole):
     def overlooking(server, question):
         plain = msgspec.structs.replace(plain_question(question), after="", limit=0)
         is_filtered = isinstance(question, Filtered)
@@ -67,7 +67,7 @@ async def test_a_server_without_pagination_gives_the_same_pages(agent, monkeypat
 
     ask = MemoryServer.ask
     monkeypatch.setattr(MemoryServer, "ask", overlooking)
-    assert await walk(agent, asked, 1) == [[name] for name in whole]
+    assert await walk(agent, query, 1) == [[name] for name in whole]
 
 
 def test_a_server_that_cannot_filter_names_is_not_asked_to():
@@ -87,8 +87,8 @@ async def test_a_page_continues_after_a_missing_key(agent, after, count):
     assert (received.status, len(names(received))) == (200, count)
 
 
-@pytest.mark.parametrize("asked", ASKED)
-async def test_a_page_of_many_keys_reads_few(agent, monkeypatch, asked):
+@pytest.mark.parametrize("query", QUERIES)
+async def test_a_page_of_many_keys_reads_few(agent, monkeypatch, query):
     class Counted(dict):
         looks = 0
 
@@ -104,7 +104,7 @@ async def test_a_page_of_many_keys_reads_few(agent, monkeypatch, asked):
     values = []
     ask = agent.server.ask
     monkeypatch.setattr(agent.server, "ask", lambda q: values.append(ask(q).value) or ask(q))
-    received = await agent.get(f"/v1/kv/p/?{asked}&limit=2&after={token(('p/m100',))}")
+    received = await agent.get(f"/v1/kv/p/?{query}&limit=2&after={token(('p/m100',))}")
     assert names(received) == ["p/m101", "p/m102"]
     assert kv.rows.looks < 10
     assert [len(value) for value in values] == [3]

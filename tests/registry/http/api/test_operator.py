@@ -21,7 +21,7 @@ CONFIGURATION = "/v1/operator/autopilot/configuration"
 PEER = Peer(id="i1", node="n1", address="a:1", leader=True, protocol_version="3", voter=True)
 
 
-async def test_before_there_are_settings_the_defaults_count(agent):
+async def test_autopilot_defaults_apply_before_any_are_stored(agent):
     shown = json.loads((await agent.get(CONFIGURATION)).body)
     assert (shown["CleanupDeadServers"], shown["ServerStabilizationTime"]) == (True, "10s")
     assert (shown["CreateIndex"], shown["ModifyIndex"]) == (0, 0)
@@ -45,12 +45,12 @@ async def test_the_status_code_reports_server_health(agent, healthy, status, kin
     assert decoded == {"Healthy": healthy, "FailureTolerance": 0, "Servers": None}
 
 
-async def test_peers_are_those_of_the_leader_unless_stale_ones_will_do(agent):
+async def test_peers_come_from_the_leader_unless_stale_is_set(agent):
     agent.server.results[ListPeers] = Peers(servers=(PEER,), index=0)
     for query in ("", "?stale", "?consistent"):
         found = await agent.get(f"/v1/operator/raft/configuration{query}")
         assert json.loads(found.body)["Servers"][0]["ID"] == "i1"
-    assert agent.server.orders == [ListPeers(), ListPeers(stale=True), ListPeers()]
+    assert agent.server.operator_requests == [ListPeers(), ListPeers(stale=True), ListPeers()]
 
 
 async def test_a_peer_is_removed_by_one_name(agent):
@@ -58,7 +58,7 @@ async def test_a_peer_is_removed_by_one_name(agent):
     path = "/v1/operator/raft/peer"
     for query, status in (("?id=x", 200), ("?address=a:1", 200), ("", 400), ("?id&address", 400)):
         assert (await agent.request("DELETE", path + query)).status == status
-    assert agent.server.orders == [RemovePeer(id="x"), RemovePeer(address="a:1")]
+    assert agent.server.operator_requests == [RemovePeer(id="x"), RemovePeer(address="a:1")]
 
 
 @pytest.mark.parametrize("method", ["POST", "PUT"])
@@ -68,6 +68,6 @@ async def test_leadership_is_moved(agent, method):
     assert (refused.status, refused.text) == (500, "No cluster leader")
     agent.server.results[TransferLeader] = True
     assert (await agent.request(method, f"{path}?id=x", b"")).text == '{"Success":true}'
-    assert agent.server.orders == [TransferLeader(), TransferLeader("x")]
+    assert agent.server.operator_requests == [TransferLeader(), TransferLeader("x")]
     agent.server.results[TransferLeader] = Refused("leadership transfer timeout")
     assert (await agent.request(method, path, b"")).text == "leadership transfer timeout"

@@ -12,7 +12,7 @@ from lictor.registry.errors import Unavailable
 from lictor.registry.rpc.protocol import Area
 
 
-class Countries:
+class FakeDatacenters:
     """Fake remote datacenters with fixed results."""
 
     def __init__(self, agent, **others):
@@ -24,7 +24,7 @@ class Countries:
         return [Area("dc1"), *map(Area, self.others)]
 
 
-class There:
+class FakeDatacenter:
     def __init__(self, agent):
         self.agent = agent
 
@@ -37,8 +37,8 @@ class Unreachable:
         raise Unavailable("nobody there")
 
 
-async def make(agent, **wanted):
-    body = {"Name": "q", "Service": {"Service": "web", **wanted}}
+async def make(agent, **criteria):
+    body = {"Name": "q", "Service": {"Service": "web", **criteria}}
     assert (await agent.request("POST", "/v1/query", json.dumps(body).encode())).status == 200
 
 
@@ -62,7 +62,7 @@ async def execute(agent, query="", **headers):
 async def test_an_empty_result_fails_over_to_other_datacenters(agent):
     async with MemoryAgent() as other:
         await register(other, 1, 2)
-        Countries(agent, dc2=Unreachable(), dc3=There(other))
+        FakeDatacenters(agent, dc2=Unreachable(), dc3=FakeDatacenter(other))
         await make(agent, Failover={"NearestN": 1, "Datacenters": ["dc9", "dc3"]})
         nodes, found = await execute(agent)
         assert (sorted(nodes), found["Datacenter"], found["Failovers"]) == (["m1", "m2"], "dc3", 2)

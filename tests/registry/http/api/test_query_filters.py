@@ -23,7 +23,7 @@ async def saved(agent, expression):
     return await agent.request("POST", "/v1/query", json.dumps(body).encode())
 
 
-async def test_it_selects_what_the_query_finds(agent):
+async def test_a_query_filter_selects_instances(agent):
     assert (await saved(agent, 'Node.Meta.env == "prod"')).status == 200
     found = json.loads((await agent.get("/v1/query/q/execute")).body)
     assert [each["Node"]["Node"] for each in found["Nodes"]] == ["n1"]
@@ -32,14 +32,14 @@ async def test_it_selects_what_the_query_finds(agent):
 
 
 @pytest.mark.parametrize("expression", ["Node.Meta.env ==", "Nobody == x", "Service.Port == x"])
-async def test_one_that_cannot_be_read_is_refused_when_it_is_saved(agent, expression):
+async def test_an_invalid_query_filter_is_refused_when_saved(agent, expression):
     received = await saved(agent, expression)
     assert received.status == 500
     assert received.text.startswith(f"Invalid prepared query: Bad Filter '{expression}': ")
     assert json.loads((await agent.get("/v1/query")).body) == []
 
 
-async def test_a_query_without_one_looks_as_in_consul(agent):
+async def test_a_query_without_a_filter_is_shown_as_in_consul(agent):
     await saved(agent, "")
     (stored,) = json.loads((await agent.get("/v1/query")).body)
     assert "Filter" not in stored["Service"]

@@ -37,7 +37,7 @@ def test_no_parameter_that_a_handler_reads_is_left_out():
     assert read <= DECLARED
 
 
-def test_every_parameter_of_the_go_client_has_a_fate():
+def test_every_go_client_parameter_is_accounted_for():
     sent = """
         acquire address authmethod by cached cas compile-dc connect consistent datacenter dc
         destination enable expanded filter flags format global hash id index keys local-only
@@ -76,11 +76,11 @@ def test_two_classes_cannot_share_a_schema_name():
         schemas.of(Node)
 
 
-def test_every_reference_leads_somewhere():
+def test_every_schema_reference_resolves():
     text = json.dumps(DOCUMENT)
-    wanted = set(re.findall(r'"#/components/schemas/(\w+)"', text))
-    assert wanted == set(DOCUMENT["components"]["schemas"])
-    assert {"RegisterBody", "ServiceDefinition", "QueryBody"} <= wanted
+    expected = set(re.findall(r'"#/components/schemas/(\w+)"', text))
+    assert expected == set(DOCUMENT["components"]["schemas"])
+    assert {"RegisterBody", "ServiceDefinition", "QueryBody"} <= expected
 
 
 @pytest.mark.parametrize(
@@ -109,7 +109,7 @@ def test_a_list_names_what_a_filter_selects_by():
     assert {"Node.Meta", "Service.TaggedAddresses.Port", "Checks.Status"} <= set(selectors)
 
 
-async def test_the_agent_serves_it():
+async def test_the_agent_serves_the_openapi_document():
     async with MemoryAgent() as agent:
         shown = json.loads((await agent.get("/v1/lictor/openapi.json")).body)
     assert shown["openapi"] == "3.1.0"

@@ -54,7 +54,7 @@ async def test_query_and_configured_headers_are_forwarded_without_the_token(way)
     assert "secret" not in str(asked.raw_headers)
 
 
-async def test_no_page_and_no_cookie_comes_back(way):
+async def test_html_and_cookies_are_not_returned(way):
     way.answer(
         web.Response(text="<script>", content_type="text/html", headers={"Set-Cookie": "a=b"})
     )
@@ -79,7 +79,7 @@ async def test_only_allowlisted_paths_are_requested(way):
     assert way.asked.empty()
 
 
-async def test_a_redirect_is_not_followed_and_too_much_is_not_taken(way):
+async def test_redirects_and_oversized_responses_are_refused(way):
     way.answer(web.Response(status=302, headers={"Location": "/admin"}))
     way.answer(web.Response(body=bytes(metrics_proxy.MAX_BYTES + 1)))
     assert [(await way.agent.get(QUERY)).status for _ in range(2)] == [502, 502]
@@ -100,7 +100,7 @@ async def test_upstream_requests_are_limited_and_time_out(way, monkeypatch):
 @pytest.mark.parametrize(
     ("settings", "status"), [("", 404), ('base_url = "http://x" path_allowlist = ["/other"]', 403)]
 )
-async def test_there_is_only_what_is_configured(settings, status):
+async def test_only_the_configured_provider_is_proxied(settings, status):
     async with MemoryAgent(metrics_server=configured(settings)) as agent:
         assert (await agent.get(QUERY)).status == status
 

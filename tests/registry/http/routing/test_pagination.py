@@ -15,7 +15,7 @@ from lictor.registry.http.api.table import GROUPS
 from lictor.registry.http.routing import pagination
 from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.outcomes import Reply
-from lictor.registry.http.routing.pagination import NEXT, SplitList, asked, token
+from lictor.registry.http.routing.pagination import NEXT, SplitList, parse_part, token
 
 LISTS = {row.path: row.listing for group in GROUPS for row in group.rows if row.listing}
 QUERIES, SERVICES = "/v1/query", "/v1/catalog/services"
@@ -23,7 +23,7 @@ PEERS, DATACENTERS = "/v1/status/peers", "/v1/catalog/datacenters"
 
 
 def part(reply, path, query):
-    return SplitList(reply, LISTS[path], query).part(asked(query))
+    return SplitList(reply, LISTS[path], query).part(parse_part(query))
 
 
 def parts(value, path, limit):
@@ -195,4 +195,4 @@ def test_a_legacy_token_secret_is_not_in_the_cursor():
     rows = [{"ID": f"secret-{number}", "CreateIndex": 1} for number in range(2)]
     query = parse_query("limit=1")
     after = part(Reply.of(rows), "/v1/acl/list", query).headers[NEXT]
-    assert "secret" not in "".join(asked(parse_query(f"after={after}")).after)
+    assert "secret" not in "".join(parse_part(parse_query(f"after={after}")).after)

@@ -151,7 +151,7 @@ async def test_a_body_that_looks_like_a_known_read_is_a_body(agent, client):
     assert agent.http.response_cache.hits == 0
 
 
-async def test_a_head_in_pieces_is_put_together(agent, client):
+async def test_a_fragmented_head_is_reassembled(agent, client):
     await agent.put("/v1/kv/a", b"a")
     whole = head("GET", "/v1/kv/a?raw")
     await warm(client, "/v1/kv/a?raw")
@@ -253,7 +253,7 @@ async def test_a_cached_stale_read_has_current_staleness_headers(agent, client):
     assert agent.http.response_cache.hits == 2
 
 
-async def test_what_is_asked_once_is_neither_cached_nor_watched(agent, client):
+async def test_a_one_off_read_is_neither_cached_nor_watched(agent, client):
     before = len(agent.server.machine.answers)
     for number in range(50):
         assert (await client.request("GET", f"/v1/kv/{number}")).status == 404
@@ -324,9 +324,9 @@ async def test_input_behind_an_unanswered_request_is_bounded(agent, client):
 
 
 @pytest.mark.parametrize("rest", [(b"o", b"n", b"e"), (b"one" + head("GET", "/v1/kv/c"),)])
-async def test_a_value_may_come_in_pieces_or_with_the_next_request(agent, client, rest):
-    for piece in (head("PUT", "/v1/kv/a", b"one"), *rest):
-        client.send(piece)
+async def test_a_body_may_arrive_in_chunks_or_with_the_next_request(agent, client, rest):
+    for chunk in (head("PUT", "/v1/kv/a", b"one"), *rest):
+        client.send(chunk)
         for _ in range(10):
             await asyncio.sleep(0)
     assert (await client.receive()).body == b"true"
@@ -334,7 +334,7 @@ async def test_a_value_may_come_in_pieces_or_with_the_next_request(agent, client
 
 
 @pytest.mark.parametrize(("method", "status"), [("GET", 200), ("PUT", 405)])
-async def test_a_body_that_nobody_reads_is_skipped(client, method, status):
+async def test_an_unread_body_is_skipped(client, method, status):
     body = head("DELETE", "/v1/kv/a") * 20_000
     assert (await client.request(method, "/v1/status/leader", body)).status == status
     assert (await client.request("GET", "/v1/kv/a")).status == 404

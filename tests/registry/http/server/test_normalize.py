@@ -71,7 +71,7 @@ async def test_a_path_may_have_unescaped_non_ascii_bytes(agent, client):
         assert (await client.receive()).text == "x"
 
 
-async def test_a_request_typed_in_pieces_is_answered(client):
+async def test_a_fragmented_request_is_answered(client):
     for _ in range(2):
         for line in (b"GET /v1/status/leader HTTP/1.1\n", b"Host: x\n", b"\n"):
             client.send(line)

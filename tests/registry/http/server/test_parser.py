@@ -106,12 +106,12 @@ REQUESTS = [
 ]
 
 
-async def answers_to(pieces):
-    """What a fresh agent answers to all of REQUESTS, sent in ``pieces``."""
+async def answers_to(chunks):
+    """What a fresh agent answers to all of REQUESTS, sent in ``chunks``."""
     async with MemoryAgent() as agent:
         client = await agent.connect()
-        for piece in pieces:
-            client.send(piece)
+        for chunk in chunks:
+            client.send(chunk)
             await client.writer.drain()
             await asyncio.sleep(0)
         found = [await client.receive() for _ in REQUESTS]
@@ -123,7 +123,7 @@ WHOLE = b"".join(REQUESTS)
 
 
 @pytest.mark.parametrize(
-    "pieces",
+    "chunks",
     [
         REQUESTS,
         [WHOLE],
@@ -134,8 +134,8 @@ WHOLE = b"".join(REQUESTS)
     ],
     ids=["one by one", "at once", "in pieces", "one, then the rest", "two, then each", "cut"],
 )
-async def test_answers_are_the_same_however_requests_arrive(pieces):
-    assert await answers_to(pieces) == [
+async def test_answers_are_the_same_however_requests_arrive(chunks):
+    assert await answers_to(chunks) == [
         (200, b"true"),
         (200, b"one"),
         (500, b'strconv.ParseUint: parsing "x": invalid syntax'),

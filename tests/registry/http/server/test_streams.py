@@ -7,7 +7,7 @@ import json
 
 import pytest
 from support import manual_clock
-from support.manual_clock import HandClock
+from support.manual_clock import ManualClock
 from support.memory_server import MemoryAgent, head
 from support.polling import until
 
@@ -126,7 +126,7 @@ async def test_a_slow_client_loses_the_oldest_lines_and_gets_a_warning():
 async def test_metrics_come_again_every_interval(agent, client, runtime):
     await opened(client, "/v1/agent/metrics/stream")
     first = json.loads(await chunk(client))
-    assert isinstance(runtime.clock, HandClock)
+    assert isinstance(runtime.clock, ManualClock)
     runtime.clock.advance(10.0)
     second = json.loads(await chunk(client))
     assert first["Timestamp"] < second["Timestamp"]

@@ -26,7 +26,9 @@ def play(scenario, context=lambda: server_context(CA), *, api=Echo):
 
         async def story():
             host = world.host("server")
-            arrivals = AdmissionControl(Rejections(host.runtime.clock), patience=5.0, per_source=10)
+            arrivals = AdmissionControl(
+                Rejections(host.runtime.clock), handshake_timeout=5.0, per_source=10
+            )
             factory = TLSConnections(api, context, arrivals)
             await host.runtime.network.serve_stream(factory, host.address, PORT)
 

@@ -11,10 +11,10 @@ from lictor.registry.model.prepared_query import QueryFailover
 from lictor.registry.model.questions import ExecuteQuery, FindAddress, FindInstances
 from lictor.registry.queries.prepared.execute import (
     Caller,
-    Elsewhere,
     NameDatacenters,
+    QueryDatacenter,
     execute,
-    places_to_look,
+    failover_datacenters,
 )
 
 HERE = Caller(datacenter="dc1", node="n2", address="10.0.0.3")
@@ -27,7 +27,7 @@ class Datacenter(Log):
         super().__init__()
         self.datacenters = ["dc1", "dc3", "dc2"]
         self.elsewhere = {}
-        self.asked = []
+        self.questions = []
         for one in queries:
             self.do(SetQuery(one))
 
@@ -39,10 +39,10 @@ class Datacenter(Log):
                 step = steps.send(value)
             except StopIteration as end:
                 return end.value
-            self.asked.append(step)
+            self.questions.append(step)
             if isinstance(step, NameDatacenters):
                 value = self.datacenters
-            elif isinstance(step, Elsewhere):
+            elif isinstance(step, QueryDatacenter):
                 value = self.elsewhere.get(step.datacenter, ())
             else:
                 value = self.answers.get(step).value
@@ -56,8 +56,8 @@ def names(found):
 def four():
     """Instances on n1 to n4; n4 has no coordinate, and the others lie on a line."""
 
-    def made(**wanted):
-        cluster = Datacenter(query(1, "q", **wanted))
+    def made(**criteria):
+        cluster = Datacenter(query(1, "q", **criteria))
         for number in (1, 2, 3, 4):
             cluster.do(
                 RegisterEntity(
@@ -66,8 +66,8 @@ def four():
                     checks=(check(f"n{number}", "c", service_id="web"),),
                 )
             )
-        places = tuple(coordinate(f"n{number}", number / 10) for number in (1, 2, 3))
-        cluster.do(UpdateCoordinates(places))
+        coordinates = tuple(coordinate(f"n{number}", number / 10) for number in (1, 2, 3))
+        cluster.do(UpdateCoordinates(coordinates))
         return cluster
 
     return made
@@ -80,7 +80,7 @@ def test_an_unknown_query_returns_none():
 def test_execution_without_near_takes_one_read(four):
     cluster = four()
     found = cluster.run()
-    assert cluster.asked == [ExecuteQuery("q")]
+    assert cluster.questions == [ExecuteQuery("q")]
     assert (found.distances, found.datacenter, found.failovers) == ((), "dc1", 0)
     backwards = found.arranged(lambda nodes: nodes[::-1])
     assert names(backwards) == ["n4", "n3", "n2", "n1"]
@@ -107,8 +107,8 @@ def test_near_ip_is_ignored_for_an_unknown_client(four, address):
     caller = Caller(datacenter="dc1", node="n2", address=address)
     cluster = four(near="_ip")
     assert cluster.run(caller=caller).distances == ()
-    assert ExecuteQuery("q") in cluster.asked
-    assert (FindAddress(address) in cluster.asked) == bool(address)
+    assert ExecuteQuery("q") in cluster.questions
+    assert (FindAddress(address) in cluster.questions) == bool(address)
 
 
 def test_a_client_at_a_services_own_address_is_on_no_node(four):
@@ -134,7 +134,7 @@ def far(nearest=0, *datacenters):
     ],
 )
 def test_failover_tries_nearest_then_named_datacenters_once_each(failover, order):
-    assert places_to_look(failover, ["dc1", "dc3", "dc2"], "dc1") == order
+    assert failover_datacenters(failover, ["dc1", "dc3", "dc2"], "dc1") == order
 
 
 def test_failover_stops_at_the_first_result():
@@ -142,10 +142,10 @@ def test_failover_stops_at_the_first_result():
     cluster.elsewhere = {"dc3": (), "dc2": ("there",)}
     found = cluster.run(connect=True)
     sought = FindInstances(service="db", connect=True, tags=("a",), node_meta=(("b", "c"),))
-    assert cluster.asked[1:] == [
+    assert cluster.questions[1:] == [
         NameDatacenters(),
-        Elsewhere("dc3", sought),
-        Elsewhere("dc2", sought),
+        QueryDatacenter("dc3", sought),
+        QueryDatacenter("dc2", sought),
     ]
     assert (found.nodes, found.datacenter, found.failovers) == (("there",), "dc2", 2)
 
@@ -159,7 +159,7 @@ def test_exhausted_failover_reports_the_last_datacenter():
 def test_local_results_prevent_failover(four):
     cluster = four(failover=far(2))
     assert cluster.run().failovers == 0
-    assert NameDatacenters() not in cluster.asked
+    assert NameDatacenters() not in cluster.questions
 
 
 def test_no_targets_means_no_failover():
@@ -173,8 +173,8 @@ def test_a_remote_datacenter_applies_the_same_selection(four):
     cluster.do(RegisterEntity(node("n1"), checks=(check("n1", "d", status="critical"),)))
     cluster.do(RegisterEntity(node("n2", meta={"b": "c"})))
 
-    def found(**wanted):
-        question = FindInstances(service="WEB", **wanted)
+    def found(**criteria):
+        question = FindInstances(service="WEB", **criteria)
         return names(cluster.answers.get(question).value)
 
     assert found() == ["n2", "n3", "n4"]

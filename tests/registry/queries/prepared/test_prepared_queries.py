@@ -116,7 +116,7 @@ def three(log):
 
 
 @pytest.mark.parametrize(
-    ("wanted", "found"),
+    ("criteria", "found"),
     [
         ({}, ["n1", "n2"]),
         ({"only_passing": True}, ["n1"]),
@@ -131,8 +131,8 @@ def three(log):
         ({"connect": True}, []),
     ],
 )
-def test_instance_selection(three, wanted, found):
-    put(three, query(1, "q", "Web", **wanted))
+def test_instance_selection(three, criteria, found):
+    put(three, query(1, "q", "Web", **criteria))
     match = three.value(ExecuteQuery("q"))
     assert sorted(instance.node.name for instance in match.nodes) == found
 
@@ -151,14 +151,14 @@ def test_an_answer_lives_until_the_query_or_what_it_finds_changes(three):
     assert three.value(ExecuteQuery("geo-x")).query.service.service == "db"
 
 
-def test_groups_of_the_name(log):
+def test_name_regexp_groups_are_interpolated(log):
     put(log, query(1, "geo-", "${match(2)}.${match(1)}${match(9)}", prefix=True,
                    regexp="^geo-(.*)-(.*)$"))  # fmt: skip
     assert explained(log, "geo-db-eu") == "eu.db"
     assert explained(log, "geo-db") == "."
 
 
-def test_a_filter_is_one_condition_more(log):
+def test_a_filter_is_an_additional_condition(log):
     for number, env in enumerate(("prod", "test", "prod"), 1):
         log.do(RegisterEntity(node=node(f"n{number}"), service=service("web", meta={"env": env})))
     put(

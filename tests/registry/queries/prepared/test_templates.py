@@ -71,12 +71,12 @@ def test_evaluation_errors_give_a_reason(text, expected):
     assert str(raised.value) == expected
 
 
-pieces = st.sampled_from(
+fragments = st.sampled_from(
     ["${", "}", "$", '"', "(", ")", "-", "1", "+", "name.full", "match(", ",", " ", "\\", "x"]
 )
 
 
-@given(st.lists(pieces, max_size=40).map("".join))
+@given(st.lists(fragments, max_size=40).map("".join))
 @example("${" + "(" * 5000)
 @example("${" + "-" * 5000 + "1}")
 @example("${" + '"${' * 5000)

@@ -33,7 +33,7 @@ from lictor.registry.queries.acl_filter import HIDDEN
 from lictor.registry.rpc.protocol import AuthenticatableCall
 from lictor.registry.server.acl.permissions import (
     CALLS,
-    ORDERS,
+    OPERATOR_REQUESTS,
 )
 from lictor.registry.state.declarations import COMMANDS
 from lictor.registry.state.permissions.check import PermissionCheck
@@ -50,8 +50,8 @@ class StateWithToken(Log):
     def allow(self, rules, *, datacenters=()):
         self.do(SetPolicy(policy(id=POLICY, name="p", rules=rules, datacenters=datacenters)))
 
-    def see(self, question, *, secret=SECRET, manner=DENY):
-        return self.answers.get(q.WithToken(question, secret, manner))
+    def see(self, question, *, secret=SECRET, acl_settings=DENY):
+        return self.answers.get(q.WithToken(question, secret, acl_settings))
 
 
 @pytest.fixture
@@ -75,14 +75,14 @@ def world():
 
 
 def test_every_operator_request_has_a_row():
-    orders = {
+    requests = {
         kind
         for kind in vars(operator).values()
         if isinstance(kind, type)
         and issubclass(kind, OperatorRequest)
         and kind is not OperatorRequest
     }
-    assert set(ORDERS) == orders
+    assert set(OPERATOR_REQUESTS) == requests
 
 
 def test_every_call_that_can_carry_a_token_has_a_row():
@@ -122,7 +122,7 @@ def test_a_folder_is_listed_if_a_key_below_it_is_readable(world, rules, prefix, 
     assert world.see(q.NameKeys(prefix, separator="/", limit=limit)).value == names
 
 
-def test_what_is_named_is_denied_be_it_there_or_not(world):
+def test_a_named_read_is_denied_whether_or_not_it_exists(world):
     for key in ("b", "none"):
         with pytest.raises(
             PermissionDenied, match=f"^Permission denied: .*'key:read' on \"{key}\"$"
@@ -136,7 +136,7 @@ def test_an_unknown_token_is_rejected_except_on_public_reads(world):
     assert world.see(q.ReadCARoots(), secret="someone").value.roots == ()
 
 
-def test_a_filter_finds_nothing_by_what_may_not_be_seen(world):
+def test_a_filter_cannot_match_unreadable_data(world):
     world.allow('node_prefix "" { policy = "read" }')
     hidden = q.Filtered(q.DumpNodes(), "Services.Service == db")
     assert world.see(hidden).value == []
@@ -144,7 +144,7 @@ def test_a_filter_finds_nothing_by_what_may_not_be_seen(world):
     assert [dump.node for dump in world.see(hidden).value] == ["n2"]
 
 
-def test_an_instance_takes_its_node_and_its_service(world):
+def test_reading_an_instance_needs_node_and_service_read(world):
     world.allow('service "web" { policy = "read" }')
     assert world.see(q.ServiceHealth("web")).value == []
     world.allow('service "web" { policy = "read" } node "n1" { policy = "read" }')
@@ -162,20 +162,20 @@ def test_an_address_does_not_reveal_an_unreadable_service(world):
     assert world.see(q.FindAddress("10.0.0.9")).value.service == "web"
 
 
-def test_a_policy_holds_where_it_says(world):
+def test_a_policy_applies_only_in_its_datacenters(world):
     world.allow('key_prefix "" { policy = "read" }', datacenters=("dc2",))
     assert world.see(q.ListKeys("")).value == []
     there = ACLSettings(datacenter="dc2", default="deny")
-    assert len(world.see(q.ListKeys(""), manner=there).value) == 2
+    assert len(world.see(q.ListKeys(""), acl_settings=there).value) == 2
 
 
-def test_to_list_keys_may_take_more_than_to_read_them(world):
+def test_listing_keys_may_need_key_list(world):
     strict = ACLSettings(datacenter="dc1", default="deny", lists_keys=True)
     world.allow('key_prefix "" { policy = "read" }')
     with pytest.raises(PermissionDenied):
-        world.see(q.ListKeys("a/"), manner=strict)
+        world.see(q.ListKeys("a/"), acl_settings=strict)
     world.allow('key_prefix "" { policy = "list" }')
-    assert len(world.see(q.ListKeys("a/"), manner=strict).value) == 1
+    assert len(world.see(q.ListKeys("a/"), acl_settings=strict).value) == 1
 
 
 def test_a_prepared_query_uses_its_own_token_and_does_not_reveal_it(world):
@@ -189,7 +189,7 @@ def test_a_prepared_query_uses_its_own_token_and_does_not_reveal_it(world):
     assert shown.token == HIDDEN
 
 
-def test_a_template_that_fits_every_name_takes_the_right_to_every_name(world):
+def test_a_catch_all_template_needs_permission_for_every_name(world):
     template = query(1, "", prefix=True)
     assert not allowed(
         permission_check(world, 'query "a" { policy = "write" }'), SetQuery(template)
@@ -211,9 +211,9 @@ def test_permissions_are_the_tokens_or_anonymous(world):
     granted = world.see(q.ReadRights()).value
     assert granted.accessor.startswith("3333")
     assert granted.authorizer.allows("operator", "", "read")
-    nobody = world.see(q.ReadRights(), secret="").value
-    assert nobody.accessor in {"", ANONYMOUS_ID}
-    assert not nobody.authorizer.allows("operator", "", "read")
+    anonymous = world.see(q.ReadRights(), secret="").value
+    assert anonymous.accessor in {"", ANONYMOUS_ID}
+    assert not anonymous.authorizer.allows("operator", "", "read")
 
 
 # -- what is to be done ---------------------------------------------------------------------------
@@ -231,7 +231,7 @@ def allowed(permission_check, command):
     return True
 
 
-def test_a_registration_takes_the_node_only_where_that_changes(world):
+def test_a_registration_needs_node_write_only_if_the_node_changes(world):
     caller = permission_check(world, 'service "web" { policy = "write" }')
     known = world.state.nodes.rows["n1"]
     assert allowed(caller, RegisterEntity(known, service=service("web", port=9)))
@@ -253,7 +253,7 @@ def test_an_instance_cannot_be_taken_from_another_service(world):
     assert not allowed(caller, RegisterEntity(known, service=service("web", id="db")))
 
 
-def test_nor_a_check_from_its_node(world):
+def test_a_check_cannot_be_taken_from_its_node(world):
     """A critical ``serfHealth`` ends every session of its node, and hides its services."""
     world.do(RegisterEntity(world.state.nodes.rows["n1"], checks=(check("n1", "serfHealth"),)))
     known = world.state.nodes.rows["n1"]
@@ -265,7 +265,7 @@ def test_nor_a_check_from_its_node(world):
     assert not allowed(caller, RegisterEntity(known, service("web"), (taken,)))
 
 
-def test_steps_of_transactions_take_nothing_from_others_either(world):
+def test_transaction_steps_cannot_take_over_other_services_records(world):
     world.do(RegisterEntity(world.state.nodes.rows["n2"], checks=(check("n2", "serfHealth"),)))
     world.do(RegisterEntity(world.state.nodes.rows["n2"], service("web")))
     caller = permission_check(world, 'service "web" { policy = "write" }')
@@ -278,7 +278,7 @@ def test_steps_of_transactions_take_nothing_from_others_either(world):
     assert [error.op_index for error in refused.errors] == [0, 1]
 
 
-def test_what_is_named_twice_in_a_command_cannot_be_two_things(world):
+def test_an_id_repeated_in_a_command_must_have_one_owner(world):
     """HTTP never sends such, but anybody may who reaches the servers' port."""
     caller = permission_check(
         world, 'service "web" { policy = "write" } session "n1" { policy = "write" }'
@@ -292,7 +292,7 @@ def test_what_is_named_twice_in_a_command_cannot_be_two_things(world):
     assert not allowed(caller, CreateSession(session("s2", "n1", node_checks=())))
 
 
-def test_what_is_unknown_is_refused_and_not_denied(world):
+def test_an_unknown_object_is_refused_rather_than_denied(world):
     caller = permission_check(world, 'service "web" { policy = "write" }')
     assert allowed(caller, DeregisterEntity("n1", service_id="web"))
     with pytest.raises(Refused, match="Unknown service 'none'"):

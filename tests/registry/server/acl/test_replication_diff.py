@@ -16,7 +16,7 @@ from lictor.registry.model.questions import ListPolicies, ListTokens
 from lictor.registry.server.acl.replication_diff import BATCH_BYTES, copies
 
 
-def test_only_what_differs_is_written_whatever_its_indexes():
+def test_only_changed_records_are_written_regardless_of_index():
     ours = [policy(1, modify_index=7), policy(2), policy(3)]
     theirs = [policy(1, modify_index=9), policy(2, rules="new"), policy(4)]
     assert copies(CopyPolicies, ours, theirs) == [
@@ -37,7 +37,7 @@ def test_many_long_policies_come_in_entries_that_the_log_takes():
     assert [len(command.written) for command in commands] == [2, 2, 1]
 
 
-def test_a_state_becomes_the_other_and_then_there_is_nothing_to_do():
+def test_applying_the_diff_converges():
     there, here = Log(), Log()
     there.time = 5
     for log in (there, here):

@@ -23,7 +23,7 @@ HOUR = 3600 * 1_000_000_000
 SECRET = "22222222-0000-0000-0000-000000000002"
 
 
-class Wall:
+class InstantClock:
     """A clock at which an hour passes as soon as a task waits for it."""
 
     def __init__(self):
@@ -50,10 +50,10 @@ class Web:
 
     def __init__(self, **documents):
         self.documents = documents
-        self.asked = []
+        self.requests = []
 
     async def ask(self, url, *, ca_cert, token="", body=None):
-        self.asked.append((url, token, body))
+        self.requests.append((url, token, body))
         name = url.rsplit("/", 1)[-1].replace("-", "_").replace(".", "_")
         if name not in self.documents:
             raise Refused(f"nothing at {url}")
@@ -62,7 +62,7 @@ class Web:
 
 @pytest.fixture
 def server():
-    return MemoryServer(replace(system_runtime(), clock=Wall()))
+    return MemoryServer(replace(system_runtime(), clock=InstantClock()))
 
 
 def keeper(server, *, web=None, **options):
@@ -112,12 +112,12 @@ def by(server, kind, **config):
 
 
 def bind(server, name, **changes):
-    wanted = {**rule(BindName=name), **changes}
+    body = {**rule(BindName=name), **changes}
     server.apply(
         SetBindingRule(
             BindingRule(
-                id=SECRET, description="", auth_method="j", selector=wanted.get("Selector", ""),
-                bind_type=wanted["BindType"], bind_name=name, create_index=0, modify_index=0,
+                id=SECRET, description="", auth_method="j", selector=body.get("Selector", ""),
+                bind_type=body["BindType"], bind_name=name, create_index=0, modify_index=0,
             )
         )
     )  # fmt: skip
@@ -147,7 +147,7 @@ async def test_keys_may_be_where_an_identity_provider_has_them(server):
     forged = jwt.encode({"sub": "web", **times}, OTHER_KEY, algorithm="ES256")
     with pytest.raises(Refused, match="no known key"):
         await keeping.execute(log_in(forged))
-    assert len(web.asked) == 4  # once more for the signature that no cached key made
+    assert len(web.requests) == 4  # once more for the signature that no cached key made
     assert await keeping.execute(LogOut(token.secret_id, SERVER))
     with pytest.raises(NoToken):
         await keeping.execute(LogOut(token.secret_id, SERVER))
@@ -164,7 +164,7 @@ async def test_a_service_account_is_identified_by_token_review(server):
     keeping = keeper(server, web=web)
     token = await keeping.execute(log_in(whole()))
     assert [identity.service_name for identity in token.service_identities] == ["basket"]
-    assert {asked[1] for asked in web.asked} == {"ours"}
+    assert {request[1] for request in web.requests} == {"ours"}
     web.documents["tokenreviews"] = {"status": {"authenticated": False}}
     with pytest.raises(PermissionDenied):
         await keeping.execute(log_in(whole()))

@@ -124,7 +124,7 @@ async def test_leadership_lost_and_regained_at_once_restarts_the_routine(mesh):
 
 
 @run_by(play, cluster_id="AAAA2222-0000-0000-0000-000000000000", leaf_cert_ttl="24h")
-async def test_the_configuration_file_sets_it_up(mesh):
+async def test_the_configuration_file_initializes_the_ca(mesh):
     config = mesh.server.value(ReadCAConfiguration()).config
     leaf, _, _ = await mesh.leaves.get("web")
     assert mesh.roots.trust_domain == "aaaa2222-0000-0000-0000-000000000000.consul"
@@ -196,7 +196,7 @@ async def test_a_rotation_reaches_waiting_proxies_within_half_a_minute(mesh):
 
 
 @run_by(play)
-async def test_a_root_that_was_rotated_out_loses_its_key_and_then_its_place(mesh):
+async def test_a_retired_root_loses_its_key_and_is_then_pruned(mesh):
     old = mesh.roots.active_root_id
     await mesh.configure(PrivateKey=certificates.make_key())
     signers = mesh.server.machine.state.ca_signers.rows
@@ -213,7 +213,7 @@ async def test_the_same_settings_change_nothing(mesh):
 
 
 @run_by(play)
-async def test_what_tests_say_of_the_providers_state_is_shown_and_stays(mesh):
+async def test_the_provider_test_state_is_shown_and_preserved(mesh):
     await mesh.configure(test_state={"a": "b", "c": 1})
     await mesh.configure(LeafCertTTL="71h")
     assert mesh.server.value(ReadCAConfiguration()).state == {"a": "b"}
@@ -271,7 +271,7 @@ async def test_a_snapshot_carries_the_authority(mesh):
 @pytest.mark.slow
 @pytest.mark.soak
 @run_by(play)
-async def test_a_year_of_leaves_and_roots(mesh):
+async def test_leaves_and_roots_stay_valid_for_a_year(mesh):
     """A root a quarter, leaves of three days: nobody ever holds a leaf that does not verify."""
     names = ("web", "db")
     seen = {name: set() for name in names}

@@ -36,8 +36,8 @@ def log():
                 node(name), service=service("web"), checks=(check(name, "x", status="warning"),)
             )
         )
-    places = (at("A", 1.0), at("b", 0.1), at("c", 0.2), at("nobody", 0.0))
-    made.do(UpdateCoordinates(places))
+    coordinates = (at("A", 1.0), at("b", 0.1), at("c", 0.2), at("nobody", 0.0))
+    made.do(UpdateCoordinates(coordinates))
     return made
 
 
@@ -83,7 +83,7 @@ def test_answers_are_sorted_by_distance(log, question):
     assert names(log, q.Near(question, "nobody")) == names(log, question)
 
 
-def test_what_is_filtered_can_be_sorted(log):
+def test_filtered_results_can_be_sorted(log):
     question = q.Near(q.Filtered(q.ListNodes(), "Node != c"), "c")
     assert names(log, question) == ["B", "a", "d"]
     call = rpc_codec.reading_call(question, mode="stale", index=3, wait=1.0)
@@ -100,7 +100,7 @@ def test_a_sorted_answer_follows_the_nodes_without_a_new_index(log):
     assert (after.index, names(log, question)) == (before.index, ["a", "c", "B", "d"])
 
 
-def test_the_newest_place_of_each_node_is_written_in_batches():
+def test_the_newest_coordinate_of_each_node_is_written_in_batches():
     placements = CoordinateUpdates(CoordinateLimits(batch_size=2, max_batches=2))
     for number in range(6):
         placements.note(at(f"n{number}", float(number)))
@@ -113,7 +113,7 @@ def test_the_newest_place_of_each_node_is_written_in_batches():
 
 
 @pytest.mark.parametrize(
-    ("place", "why"),
+    ("coordinate", "why"),
     [
         (NodeCoordinate(node="a", coord=Coordinate((1.0, 2.0))), "incompatible coordinate"),
         (at("a", float("nan")), "invalid coordinate"),
@@ -121,9 +121,9 @@ def test_the_newest_place_of_each_node_is_written_in_batches():
         (at("a", error=float("inf")), "invalid coordinate"),
     ],
 )
-def test_an_invalid_coordinate_is_refused(place, why):
+def test_an_invalid_coordinate_is_refused(coordinate, why):
     with pytest.raises(Refused, match=why):
-        CoordinateUpdates().note(place)
+        CoordinateUpdates().note(coordinate)
 
 
 @in_world(seed=1)
@@ -157,8 +157,8 @@ async def test_the_coordinate_update_rate_scales_with_the_cluster(world):
     notifications = []
 
     class Servers:
-        async def update_coordinate(self, place):
-            notifications.append((host.clock.now(), place.node))
+        async def update_coordinate(self, coordinate):
+            notifications.append((host.clock.now(), coordinate.node))
             if len(notifications) == 2:
                 raise NoLeader("nobody")
 

@@ -24,7 +24,7 @@ def flow(source="web", destination="db", last=100, count=1, **changes):
     return msgspec.structs.replace(plain, **changes)
 
 
-def asked(path, **changes):
+def http_flow(path, **changes):
     return flow(protocol="http", method="GET", path=path, **changes)
 
 
@@ -36,7 +36,7 @@ def listed(log, question=None):
     return log.answers.get(question or ListFlows()).value
 
 
-def test_what_is_counted_again_is_added(log):
+def test_repeated_flows_are_summed(log):
     log.do(record(flow(count=2, last=5)))
     log.do(record(flow(count=3, last=9, rule="other"), flow("api")))
     api, web = listed(log)
@@ -45,7 +45,7 @@ def test_what_is_counted_again_is_added(log):
     assert (web.create_index, web.modify_index) == (1, 2)
 
 
-def test_the_least_recent_go_when_there_are_too_many_or_too_old(log):
+def test_the_oldest_flows_are_evicted_by_count_and_age(log):
     log.do(record(*(flow(f"s{number}", last=number) for number in range(6)), kept=4))
     assert [row.source for row in listed(log)] == ["s2", "s3", "s4", "s5"]
     log.do(record(oldest=5))
@@ -54,14 +54,14 @@ def test_the_least_recent_go_when_there_are_too_many_or_too_old(log):
 
 def test_paths_of_a_pair_are_bounded_across_reporters(log):
     for path in ("/a", "/b", "/c", "/a", "/d"):
-        log.do(record(asked(path), patterns=2))
-    log.do(record(asked("/c", source="api"), patterns=2))
+        log.do(record(http_flow(path), patterns=2))
+    log.do(record(http_flow("/c", source="api"), patterns=2))
     assert [(row.source, row.path, row.count) for row in listed(log)] == [
         ("api", "/c", 1), ("web", ANY_PATH, 2), ("web", "/a", 2), ("web", "/b", 1),
     ]  # fmt: skip
 
 
-def test_lists_are_of_what_was_asked_for(log):
+def test_flow_lists_are_filtered(log):
     log.do(record(flow(), flow("api"), flow(destination="api", allowed=False)))
     assert [row.destination for row in listed(log, ListFlows(source="web"))] == ["api", "db"]
     assert [row.source for row in listed(log, ListFlows(destination="db"))] == ["api", "web"]
@@ -127,7 +127,7 @@ def test_a_leader_writes_at_once_and_then_once_a_period():
     assert sum(command.flows[0].count for _, command in written) == 25
 
 
-def test_what_is_too_much_for_one_entry_waits_for_the_next():
+def test_flows_beyond_one_entry_wait_for_the_next():
     async def story(keeper, clock, _):
         keeper.note([flow(f"s{number}") for number in range(BATCH + 3)])
         await clock.sleep(30)
@@ -135,7 +135,7 @@ def test_what_is_too_much_for_one_entry_waits_for_the_next():
     assert [(when, len(command.flows)) for when, command in play(story)] == [(0, BATCH), (10, 3)]
 
 
-def test_what_could_not_be_written_is_written_later():
+def test_a_failed_write_is_retried():
     async def fails(keeper, clock, _):
         keeper.note([flow(count=2)])
         await clock.sleep(1)

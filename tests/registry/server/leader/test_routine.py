@@ -28,12 +28,12 @@ async def test_a_routine_ends_with_leadership(clock):
             await clock.sleep(1.0)
             done.append(clock.now())
 
-    duty = LeaderRoutine("test")
-    duty.begin(work)
-    duty.begin(work)  # held already
+    routine = LeaderRoutine("test")
+    routine.begin(work)
+    routine.begin(work)  # held already
     await clock.sleep(2.5)
-    await duty.end()
-    assert not duty.is_running
+    await routine.end()
+    assert not routine.is_running
     await clock.sleep(5.0)
     assert len(done) == 2
 
@@ -47,14 +47,14 @@ async def test_leadership_lost_and_regained_at_once_restarts_the_routine(clock):
             await clock.sleep(1.0)
             done.append(clock.now())
 
-    duty = LeaderRoutine("test")
-    duty.begin(work)
-    leaving = duty.end()
-    duty.begin(work)
+    routine = LeaderRoutine("test")
+    routine.begin(work)
+    leaving = routine.end()
+    routine.begin(work)
     await leaving
-    assert duty.is_running
+    assert routine.is_running
     await clock.sleep(2.5)
-    await duty.end()
+    await routine.end()
     assert len(done) == 2
 
 
@@ -160,7 +160,7 @@ async def test_a_session_that_is_renewed_while_it_cannot_be_ended_lives(clock):
 
 @run_by(play)
 async def test_coordinates_are_written_by_a_leader_that_had_just_stepped_down(clock):
-    place = NodeCoordinate(node="a", coord=Coordinate())
+    coordinate = NodeCoordinate(node="a", coord=Coordinate())
     written = []
 
     async def submit(command):
@@ -171,7 +171,7 @@ async def test_coordinates_are_written_by_a_leader_that_had_just_stepped_down(cl
     leaving = keeper.step_down()
     keeper.lead()
     await leaving
-    keeper.note(place)
+    keeper.note(coordinate)
     await clock.sleep(60.0)
     await keeper.step_down()
-    assert written == [UpdateCoordinates((place,))]
+    assert written == [UpdateCoordinates((coordinate,))]

@@ -5,11 +5,11 @@ from ipaddress import ip_address
 import pytest
 from support.consul_snapshots import (
     CHECK,
+    COORDINATE,
     DEFAULT_SCOPE,
     INDEXES,
     KEY,
     NODE,
-    PLACE,
     QUERY,
     SERVICE,
     entry,
@@ -54,7 +54,7 @@ def test_a_foreign_node_with_a_local_name_is_left_out_with_all_that_is_on_it(sco
         record(0, {**foreign, "Service": SERVICE}),
         record(0, {**foreign, "Check": CHECK}),
         record(0, {**NODE, **DEFAULT_SCOPE}),
-        record(6, [{**PLACE, **scope}]),
+        record(6, [{**COORDINATE, **scope}]),
     )
     assert [node.address for node in state.nodes.rows.values()] == ["10.0.0.9"]
     assert state.services.rows == state.checks.rows == state.coordinates.rows == {}

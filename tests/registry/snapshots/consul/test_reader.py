@@ -8,12 +8,12 @@ from support.consul_snapshots import (
     AUTOPILOT,
     BINDING_RULE,
     CHECK,
+    COORDINATE,
     DEFAULTS,
     HEAD,
     INTENTION,
     KEY,
     NODE,
-    PLACE,
     POLICY,
     QUERY,
     RESOLVER,
@@ -99,7 +99,7 @@ def test_rules_keep_their_namespaces():
 @pytest.mark.parametrize("size", [1, 1000])
 def test_cluster_configuration_is_imported(size):
     losses, state = read(
-        record(6, [PLACE, {**PLACE, "Segment": "s"}]),
+        record(6, [COORDINATE, {**COORDINATE, "Segment": "s"}]),
         record(7, QUERY),
         record(9, AUTOPILOT),
         entry(RESOLVER),
@@ -202,7 +202,7 @@ def test_a_malformed_consul_state_is_a_value_error(stream, expected):
 
 
 @given(st.binary(max_size=200))
-def test_noise_is_a_value_error_or_nothing(noise):
+def test_random_bytes_raise_only_value_error(noise):
     reader = Reader(State())
     try:
         reader.feed(HEAD + noise)

@@ -85,7 +85,7 @@ async def test_the_preview_of_every_template_is_a_policy_that_can_be_written(nam
         ("builtin/service", 'a" { policy = "read" } acl = "write" service "b', "invalid name"),
     ],
 )
-async def test_a_templated_policy_needs_a_template_and_a_name_that_is_no_more_than_one(
+async def test_a_templated_policy_needs_a_template_and_a_valid_name(
     holder, template, name, complaint
 ):
     body = {"TemplatedPolicies": [{"TemplateName": template, "TemplateVariables": {"Name": name}}]}

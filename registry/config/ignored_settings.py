@@ -1,4 +1,4 @@
-"""Applies the declared fate of each given setting: an error, a warning, or neither."""
+"""Applies the support level of each given setting: an error, a warning, or neither."""
 
 from __future__ import annotations
 
@@ -12,7 +12,9 @@ from .keys import ENTERPRISE, Key
 from .schema import ListOf, Shape
 
 
-def check_fates(given: Mapping[str, Any], shape: Shape, *, warn: Callable[[str], None]) -> None:
+def warn_about_ignored(
+    given: Mapping[str, Any], shape: Shape, *, warn: Callable[[str], None]
+) -> None:
     """Warn about each ignored setting in the decoded values ``given``.
 
     The messages name settings, never their values, which may be secrets.
@@ -22,7 +24,7 @@ def check_fates(given: Mapping[str, Any], shape: Shape, *, warn: Callable[[str],
     """
     errors: list[str] = []
     for path, key, value in _unimplemented(given, shape, ""):
-        if key.fate == "refused":
+        if key.support == "refused":
             errors.append(f'"{path}" is not supported. {key.help}')
         elif key is ENTERPRISE:
             warn(f'"{path}" is a Consul Enterprise configuration and will have no effect')
@@ -50,7 +52,7 @@ def _unimplemented(
 ) -> Iterator[tuple[str, Key, Any]]:
     for name, value in given.items():
         key, path = shape.keys.get(name), prefix + name
-        if key is not None and key.fate != "implemented":
+        if key is not None and key.support != "implemented":
             if value not in key.unless:
                 yield path, key, value
             continue

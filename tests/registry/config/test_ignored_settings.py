@@ -41,25 +41,25 @@ def declaration(path):
     return kind, key
 
 
-def test_every_key_of_consul_has_its_fate():
-    fates = []
+def test_every_consul_key_is_implemented_ignored_or_refused():
+    support_levels = []
     for path in consul_keys():
         kind, key = declaration(path)
-        fates.append(key.fate if key else "implemented")
-        if fates[-1] == "implemented":
+        support_levels.append(key.support if key else "implemented")
+        if support_levels[-1] == "implemented":
             continue
         value = SAMPLES[kind] if SAMPLES[kind] not in key.unless else False
         for name in reversed(path):
             value = {name: value}
         try:
-            fate, expected = "ignored", "\n".join(warned("server = true", json.dumps(value)))
+            support, expected = "ignored", "\n".join(warned("server = true", json.dumps(value)))
         except InvalidConfig as error:
-            fate, expected = "refused", str(error)
+            support, expected = "refused", str(error)
         if path[-1] != "enable_mesh_gateway_wan_federation":  # it needs other settings too
-            assert fate == key.fate, (path, expected)
+            assert support == key.support, (path, expected)
         assert path[-1].replace(".", "_") in expected
-    assert len(fates) > 500
-    assert set(fates) == {"implemented", "refused", "ignored"}
+    assert len(support_levels) > 500
+    assert set(support_levels) == {"implemented", "refused", "ignored"}
 
 
 def sample(kind):
@@ -124,7 +124,7 @@ def test_an_upstream_in_a_peer_is_refused_and_not_taken_for_the_local_service():
         "disable_update_check = true raft_protocol = 3 ports { grpc = 8502 }",
     ],
 )
-def test_a_value_that_asks_for_nothing_is_accepted_in_silence(text):
+def test_a_no_op_value_is_accepted_without_a_warning(text):
     assert warned(text) == ()
 
 
@@ -139,7 +139,7 @@ def test_a_value_that_asks_for_nothing_is_accepted_in_silence(text):
         ('domain = "a"\ndomain = "b"', 'At 2:1: the key "domain" is given twice'),
     ],
 )
-def test_what_is_not_used_is_named(text, named):
+def test_an_ignored_setting_is_named_in_a_warning(text, named):
     (warning,) = warned(text)
     assert named in warning
 
