@@ -22,7 +22,7 @@ EFFECTS: Final[tuple[Effect, ...]] = ("breaks", "may break", "opens", "may open"
 """In report order: most severe first."""
 
 
-class Ruling(Record, frozen=True, kw_only=True):
+class PlannedVerdict(Record, frozen=True, kw_only=True):
     """A possible verdict and its reason."""
 
     allowed: bool
@@ -44,9 +44,9 @@ class Change(Record, frozen=True, kw_only=True):
     first_seen: int
     """Seconds since the Unix epoch, like ``last_seen``."""
     last_seen: int
-    before: tuple[Ruling, ...]
+    before: tuple[PlannedVerdict, ...]
     """The current verdict; several if it depends on something that was not recorded."""
-    after: tuple[Ruling, ...]
+    after: tuple[PlannedVerdict, ...]
 
 
 def changes(
@@ -163,5 +163,7 @@ def _change(effect: Effect, flow: Flow, today: list[Verdict], tomorrow: list[Ver
     )
 
 
-def _ruling(verdict: Verdict) -> Ruling:
-    return Ruling(allowed=verdict.allowed, reason=verdict.reason, precedence=verdict.precedence)
+def _ruling(verdict: Verdict) -> PlannedVerdict:
+    return PlannedVerdict(
+        allowed=verdict.allowed, reason=verdict.reason, precedence=verdict.precedence
+    )

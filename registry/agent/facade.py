@@ -25,7 +25,7 @@ from lictor.registry.membership.coordinates import Coordinate
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.events import UserEvent as GossipedEvent
 from lictor.registry.membership.pool import Pool
-from lictor.registry.model.operator import ChangeKeyrings, ListKeyrings, Ring, SelfCheck
+from lictor.registry.model.operator import ChangeKeyrings, KeyringResponse, ListKeyrings, SelfCheck
 from lictor.registry.server.server import Server
 from lictor.runtime.interfaces import Runtime
 
@@ -40,7 +40,7 @@ from .identity import configured_definitions, configured_identity
 from .leaf_certs import LeafCerts
 from .remote_exec import EVENT as EXEC
 from .remote_exec import RemoteExec
-from .responses import ShownMember
+from .responses import AgentMember
 from .resync import sync_on_new_epoch
 from .tokens import AgentTokens
 from .user_events import PREFIX, RecentEvents, UserEvent, decode, encode, filters_match, index_of
@@ -150,7 +150,7 @@ class AgentFacade(Agent):
 
     # -- what the API asks besides the local part -------------------------------------------------
 
-    def members(self, *, wan: bool = False) -> Sequence[ShownMember] | None:
+    def members(self, *, wan: bool = False) -> Sequence[AgentMember] | None:
         """The members of the LAN, or of the WAN, this agent first; ``None`` outside of the WAN."""
         pool = self._pool(wan=wan)
         if pool is None:
@@ -224,7 +224,9 @@ class AgentFacade(Agent):
             if newest != index or not await self._clock.wait(changed, until=until):
                 return found, newest
 
-    async def keys(self, *, local_only: bool, relay_factor: int, token: str = "") -> list[Ring]:
+    async def keys(
+        self, *, local_only: bool, relay_factor: int, token: str = ""
+    ) -> list[KeyringResponse]:
         """The gossip keys of each pool, or with ``local_only`` of the local LAN pool.
 
         Requests to other datacenters carry ``token``.
@@ -249,7 +251,7 @@ class AgentFacade(Agent):
 
     async def _run_keyring_operation(
         self, request: ListKeyrings | ChangeKeyrings, token: str
-    ) -> list[Ring]:
+    ) -> list[KeyringResponse]:
         """Run a keyring operation in this and every other datacenter."""
         own, server = self._config.datacenter, self._server.with_token(token)
         here = operate_keyrings(self._keyring_pools(), request)

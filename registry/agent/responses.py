@@ -49,7 +49,7 @@ class AgentService(ServiceFields, frozen=True, kw_only=True):
     datacenter: str = ""
 
 
-class ZeroDefinition(Record, frozen=True, kw_only=True):
+class EmptyCheckDefinition(Record, frozen=True, kw_only=True):
     """The empty check definition in a local health response."""
 
     interval: str
@@ -63,7 +63,7 @@ class ZeroDefinition(Record, frozen=True, kw_only=True):
     tcp: str
 
 
-ZERO_DEFINITION: Final = ZeroDefinition(
+ZERO_DEFINITION: Final = EmptyCheckDefinition(
     interval="0s",
     timeout="0s",
     deregister_critical_service_after="0s",
@@ -89,7 +89,7 @@ class LocalHealthCheck(Record, frozen=True, kw_only=True):
     service_name: str
     service_tags: tuple[str, ...] | None
     type: str
-    definition: ZeroDefinition
+    definition: EmptyCheckDefinition
     create_index: int
     modify_index: int
 
@@ -133,7 +133,7 @@ def local_health_check(check: HealthCheck) -> LocalHealthCheck:
     )
 
 
-class ShownMember(Record, frozen=True, kw_only=True):
+class AgentMember(Record, frozen=True, kw_only=True):
     """A member as ``/v1/agent/members`` shows it."""
 
     name: str

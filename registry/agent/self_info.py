@@ -9,12 +9,12 @@ from lictor.raft.node.node import Node
 from lictor.registry.membership.events import Member
 from lictor.registry.model.server_tags import OWN_TAGS
 
-from .responses import ShownMember
+from .responses import AgentMember
 
 
-def member(found: Member) -> ShownMember:
+def member(found: Member) -> AgentMember:
     """The API representation of a member."""
-    return ShownMember(
+    return AgentMember(
         name=found.name,
         addr=found.address,
         port=found.port,

@@ -46,7 +46,7 @@ class UserEvent(Record, frozen=True, kw_only=True):
     """Lamport time of its delivery; 0 in the response to firing it."""
 
 
-class ShownEvent(Record, frozen=True, kw_only=True):
+class EventResponse(Record, frozen=True, kw_only=True):
     """An event as ``/v1/event`` returns it, with every field."""
 
     id: str
@@ -75,9 +75,9 @@ _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(_OnWire)
 
 
-def shown(event: UserEvent) -> ShownEvent:
+def shown(event: UserEvent) -> EventResponse:
     """``event`` as ``/v1/event`` shows it."""
-    return ShownEvent(
+    return EventResponse(
         id=event.id,
         name=event.name,
         payload=event.payload,

@@ -19,7 +19,7 @@ from lictor.registry.errors import Refused, RegistryError
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.membership.keyring_queries import KeyringReport
 from lictor.registry.membership.pool import Pool
-from lictor.registry.model.operator import ChangeKeyrings, Keyrings, ListKeyrings, Ring
+from lictor.registry.model.operator import ChangeKeyrings, KeyringResponse, Keyrings, ListKeyrings
 
 if TYPE_CHECKING:
     from lictor.registry.backend.interface import Operator
@@ -57,7 +57,7 @@ async def operate_keyrings(
 
 
 async def _list(pools: Sequence[KeyringPool], request: ListKeyrings) -> Keyrings:
-    found: list[Ring] = []
+    found: list[KeyringResponse] = []
     failures: list[str] = []
     for pool in pools:
         try:
@@ -67,7 +67,7 @@ async def _list(pools: Sequence[KeyringPool], request: ListKeyrings) -> Keyrings
             continue
         failures += _failures(pool, report)
         found.append(
-            Ring(
+            KeyringResponse(
                 wan=pool.wan,
                 datacenter=pool.datacenter,
                 segment="",
@@ -110,7 +110,7 @@ async def operate_remote_keyrings(
     return found
 
 
-def all_keyrings(parts: Sequence[Keyrings]) -> list[Ring]:
+def all_keyrings(parts: Sequence[Keyrings]) -> list[KeyringResponse]:
     """The keyrings of all ``parts``.
 
     Raises:

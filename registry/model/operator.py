@@ -257,7 +257,7 @@ class StateReport(Record, frozen=True, kw_only=True):
     read_replicas: tuple[str, ...] = ()
 
 
-class Ring(Record, frozen=True, kw_only=True):
+class KeyringResponse(Record, frozen=True, kw_only=True):
     """The keyring of one gossip pool (``/v1/operator/keyring``). Numbers count members."""
 
     wan: bool = msgspec.field(name="WAN")
@@ -271,7 +271,7 @@ class Ring(Record, frozen=True, kw_only=True):
 class Keyrings(Record, frozen=True, kw_only=True):
     """The result of a keyring operation."""
 
-    rings: tuple[Ring, ...] = ()
+    rings: tuple[KeyringResponse, ...] = ()
     failures: tuple[str, ...] = ()
     """The members that failed or did not answer, with the reason."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, TypedDict, TypeVar
 
-from lictor.registry.agent.responses import AgentService, LocalHealth, ShownMember
+from lictor.registry.agent.responses import AgentMember, AgentService, LocalHealth
 from lictor.registry.agent.sidecar import with_sidecar
 from lictor.registry.compat.encoding import encode_json
 from lictor.registry.compat.url import quoted
@@ -27,8 +27,8 @@ from .agent_bodies import AgentTokenBody, CheckUpdate
 from .agent_responses import (
     NO_HEALTH,
     AgentSelf,
-    NoHealth,
     SelfConfig,
+    UnknownServiceHealth,
 )
 from .coordinate import shown_coordinate
 from .filters import AGENT_SERVICE_FIELDS, MEMBER_FIELDS, agent_checks, agent_services, members
@@ -109,7 +109,7 @@ def read_build(request: Request) -> Reply[Build]:
     "GET", "/v1/agent/members", acl="node:read", namespaced=False, query=("wan",),
     listing=Listing(by("Name"), MEMBER_FIELDS),
 )  # fmt: skip
-def list_members(request: Request) -> Reply[None] | Render[list[ShownMember]]:
+def list_members(request: Request) -> Reply[None] | Render[list[AgentMember]]:
     """List the LAN gossip members known to this agent, or with ``?wan`` the WAN members."""
     if request.query.get("segment") not in {"", "_all"}:
         if request.query.get("wan"):
@@ -336,7 +336,8 @@ async def _report(request: Request, status: str, output: str) -> Reply[Empty]:
 
 @route(
     "GET", "/v1/agent/health/service/id/{service}", acl="service:read",
-    errors={404: NoHealth | str} | dict.fromkeys((429, 503), LocalHealth), namespaced=False,
+    errors={404: UnknownServiceHealth | str} | dict.fromkeys((429, 503), LocalHealth),
+    namespaced=False,
     query=("format",),
 )  # fmt: skip
 def read_health(request: Request) -> Reply[LocalHealth | Text]:

@@ -13,7 +13,7 @@ from lictor.registry.acl.authorizer import MANAGEMENT, Access, Authorizer, Resou
 from lictor.registry.acl.permissions import require_any, require_stored
 from lictor.registry.acl.proxy_settings import require_settings
 from lictor.registry.agent.definitions import node_service, service_checks
-from lictor.registry.agent.responses import ShownMember
+from lictor.registry.agent.responses import AgentMember
 from lictor.registry.agent.sidecar import with_sidecar
 from lictor.registry.compat.url import quoted
 from lictor.registry.errors import Refused
@@ -38,7 +38,7 @@ def filtered_header(request: Request, found: Sized, seen: Sized) -> dict[str, st
     return {"X-Consul-Results-Filtered-By-Acls": "true"}
 
 
-def members(request: Request, found: Sequence[ShownMember]) -> Sequence[ShownMember]:
+def members(request: Request, found: Sequence[AgentMember]) -> Sequence[AgentMember]:
     """Filter the members by ``node:read``."""
     allows = request.authorizer.allows
     if request.authorizer is MANAGEMENT:

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 import msgspec
 
-from lictor.registry.agent.responses import ShownMember
+from lictor.registry.agent.responses import AgentMember
 from lictor.registry.model.records import CRITICAL, Record
 
-from .coordinate import ShownCoordinate
+from .coordinate import NetworkCoordinate
 
 
 class SelfConfig(Record, frozen=True, kw_only=True):
@@ -32,8 +32,8 @@ class AgentSelf(Record, frozen=True, kw_only=True):
 
     config: SelfConfig
     debug_config: Mapping[str, Any]
-    coord: ShownCoordinate
-    member: ShownMember | None
+    coord: NetworkCoordinate
+    member: AgentMember | None
     stats: Mapping[str, Mapping[str, str]]
     meta: Mapping[str, str]
     xds: Mapping[str, Any] | None = msgspec.field(name="xDS", default=None)
@@ -48,7 +48,7 @@ class Gauge(Record, frozen=True, kw_only=True):
     labels: dict[str, str]
 
 
-class Sampled(Record, frozen=True, kw_only=True):
+class SampledValue(Record, frozen=True, kw_only=True):
     """A counter's or a distribution's samples in one interval."""
 
     name: str
@@ -68,11 +68,11 @@ class Metrics(Record, frozen=True, kw_only=True):
     timestamp: str
     gauges: tuple[Gauge, ...]
     points: tuple[Gauge, ...]
-    counters: tuple[Sampled, ...]
-    samples: tuple[Sampled, ...]
+    counters: tuple[SampledValue, ...]
+    samples: tuple[SampledValue, ...]
 
 
-class NoHealth(Record, frozen=True, kw_only=True):
+class UnknownServiceHealth(Record, frozen=True, kw_only=True):
     """The health response for an unknown service."""
 
     aggregated_status: str
@@ -80,4 +80,4 @@ class NoHealth(Record, frozen=True, kw_only=True):
     checks: None
 
 
-NO_HEALTH: Final = NoHealth(aggregated_status=CRITICAL, service=None, checks=None)
+NO_HEALTH: Final = UnknownServiceHealth(aggregated_status=CRITICAL, service=None, checks=None)

@@ -24,7 +24,7 @@ route = RouteTable(
 )
 
 
-class ShownCoordinate(Record, frozen=True, kw_only=True):
+class NetworkCoordinate(Record, frozen=True, kw_only=True):
     """A coordinate, with numbers formatted as in Go."""
 
     vec: tuple[msgspec.Raw, ...]
@@ -33,20 +33,20 @@ class ShownCoordinate(Record, frozen=True, kw_only=True):
     height: msgspec.Raw
 
 
-class ShownPlace(Record, frozen=True, kw_only=True):
+class CoordinateEntry(Record, frozen=True, kw_only=True):
     """A node and its coordinate."""
 
     node: str
     segment: str
-    coord: ShownCoordinate
+    coord: NetworkCoordinate
 
 
-class ShownArea(Record, frozen=True, kw_only=True):
+class DatacenterCoordinates(Record, frozen=True, kw_only=True):
     """The WAN coordinates of one datacenter's servers."""
 
     datacenter: str
     area_id: str
-    coordinates: tuple[ShownPlace, ...]
+    coordinates: tuple[CoordinateEntry, ...]
 
 
 class CoordinateBody(Record, frozen=True, kw_only=True):
@@ -67,9 +67,9 @@ class UpdateBody(Record, frozen=True, kw_only=True):
     coord: CoordinateBody | None = None
 
 
-def shown_coordinate(coordinate: Coordinate) -> ShownCoordinate:
+def shown_coordinate(coordinate: Coordinate) -> NetworkCoordinate:
     """The response form of ``coordinate``."""
-    return ShownCoordinate(
+    return NetworkCoordinate(
         vec=tuple(map(go_float, coordinate.vec)),
         error=go_float(coordinate.error),
         adjustment=go_float(coordinate.adjustment),
@@ -77,21 +77,24 @@ def shown_coordinate(coordinate: Coordinate) -> ShownCoordinate:
     )
 
 
-def _shown(row: NodeCoordinate, name: str = "") -> ShownPlace:
-    return ShownPlace(node=name or row.node, segment=row.segment, coord=shown_coordinate(row.coord))
+def _shown(row: NodeCoordinate, name: str = "") -> CoordinateEntry:
+    return CoordinateEntry(
+        node=name or row.node, segment=row.segment, coord=shown_coordinate(row.coord)
+    )
 
 
 @route(
     "GET", "/v1/coordinate/datacenters", acl="public", query=("dc",),
-    listing=records(by("Datacenter"), ShownArea, "Datacenter", "AreaID"), forward="none",
+    listing=records(by("Datacenter"), DatacenterCoordinates, "Datacenter", "AreaID"),
+    forward="none",
 )  # fmt: skip
-async def list_datacenters(request: Request) -> Reply[list[ShownArea]]:
+async def list_datacenters(request: Request) -> Reply[list[DatacenterCoordinates]]:
     """List the WAN coordinates of the servers, by datacenter."""
     _check_enabled(request)
     areas = await request.server.areas()
     return Reply.of(
         [
-            ShownArea(
+            DatacenterCoordinates(
                 datacenter=area.datacenter,
                 area_id="wan",
                 coordinates=tuple(map(_shown, area.places)),
@@ -103,27 +106,27 @@ async def list_datacenters(request: Request) -> Reply[list[ShownArea]]:
 
 @route(
     "GET", "/v1/coordinate/nodes", acl="node:read", blocking=True,
-    listing=records(caseless("Node", "Segment"), ShownPlace, "Node", "Segment"),
+    listing=records(caseless("Node", "Segment"), CoordinateEntry, "Node", "Segment"),
 )  # fmt: skip
-def list_nodes(request: Request) -> Ask[list[ShownPlace]]:
+def list_nodes(request: Request) -> Ask[list[CoordinateEntry]]:
     """List the LAN coordinates of all nodes."""
     _check_enabled(request)
     return Ask(ListCoordinates(request.query.get("segment")), _present_all)
 
 
-def _present_all(answer: Answer) -> Reply[list[ShownPlace]]:
+def _present_all(answer: Answer) -> Reply[list[CoordinateEntry]]:
     return Reply.of([_shown(row) for row in answer.value])
 
 
 @route("GET", "/v1/coordinate/node/{node}", acl="node:read", blocking=True)
-def read_node(request: Request) -> Ask[list[ShownPlace]]:
+def read_node(request: Request) -> Ask[list[CoordinateEntry]]:
     """Read a node's LAN coordinate."""
     _check_enabled(request)
     question = ReadCoordinates(request.rest, request.query.get("segment"))
     return Ask(question, partial(_present_node, name=request.rest))
 
 
-def _present_node(answer: Answer, *, name: str) -> Reply[list[ShownPlace]]:
+def _present_node(answer: Answer, *, name: str) -> Reply[list[CoordinateEntry]]:
     if not answer.value:
         raise StatusError(404, "")  # without index headers
     return Reply.of([_shown(row, name) for row in answer.value])

@@ -6,7 +6,7 @@ from typing import Final
 
 from lictor.registry.agent.user_events import (
     PREFIX,
-    ShownEvent,
+    EventResponse,
     UserEvent,
     check_filters,
     encode,
@@ -36,7 +36,7 @@ route = RouteTable(
 @route(
     "PUT", "/v1/event/fire/{name}", acl="event:write", query=("node", "service", "tag"), body=bytes
 )
-async def fire(request: Request) -> Reply[ShownEvent]:
+async def fire(request: Request) -> Reply[EventResponse]:
     """Fire a user event at all agents, or those matching ``?node``, ``?service`` and ``?tag``."""
     query = request.query
     event = UserEvent(
@@ -59,7 +59,14 @@ async def fire(request: Request) -> Reply[ShownEvent]:
 
 
 _EVENTS: Final = records(
-    by("LTime", "ID"), ShownEvent, "ID", "Name", "NodeFilter", "ServiceFilter", "TagFilter", "LTime"
+    by("LTime", "ID"),
+    EventResponse,
+    "ID",
+    "Name",
+    "NodeFilter",
+    "ServiceFilter",
+    "TagFilter",
+    "LTime",
 )
 
 
@@ -67,7 +74,7 @@ _EVENTS: Final = records(
     "GET", "/v1/event/list", acl="event:read", waits=True, query=("name", "dc"), listing=_EVENTS,
     forward="none",
 )  # fmt: skip
-async def list_events(request: Request) -> Reply[list[ShownEvent]]:
+async def list_events(request: Request) -> Reply[list[EventResponse]]:
     """List the recent events that matched this agent, optionally by ``?name``."""
     wait, index = waiting(request.query)
     name = request.query.get("name")

@@ -56,7 +56,7 @@ class FederationState(Record, frozen=True, kw_only=True):
     modify_index: int
 
 
-class OneState(Record, frozen=True, kw_only=True):
+class FederationStateResponse(Record, frozen=True, kw_only=True):
     """One federation state with its query metadata."""
 
     state: FederationState
@@ -89,7 +89,7 @@ async def list_gateways(request: Request) -> Ask[dict[str, tuple[GatewayInstance
 
 
 @route("GET", "/v1/internal/federation-state/{datacenter}", acl="operator:read", blocking=True)
-async def read_state(request: Request) -> Ask[OneState]:
+async def read_state(request: Request) -> Ask[FederationStateResponse]:
     """Read a datacenter's federation state."""
     if not request.rest:
         raise bad_request("Bad request: Missing datacenter name")
@@ -107,12 +107,12 @@ async def read_state(request: Request) -> Ask[OneState]:
     return Ask(GATEWAYS, lambda _: _one(request, found), once=True)
 
 
-def _one(request: Request, state: FederationState | None) -> Reply[OneState]:
+def _one(request: Request, state: FederationState | None) -> Reply[FederationStateResponse]:
     if state is None:
         raise StatusError(404, "")
     server = request.server
     return Reply.of(
-        OneState(
+        FederationStateResponse(
             state=state,
             index=state.modify_index,
             last_contact=round(server.last_contact * 1e9),

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from lictor.registry.agent.responses import AgentService, ShownMember
+from lictor.registry.agent.responses import AgentMember, AgentService
 from lictor.registry.errors import Refused
 from lictor.registry.filter import (
     CHECK_FIELDS,
@@ -19,7 +19,7 @@ from lictor.registry.http.routing.request import Request
 
 from .intentions.responses import Intention
 
-MEMBER_FIELDS: Final = fields_of(ShownMember, ("Name", "Addr", "Port", "Tags", "Status"))
+MEMBER_FIELDS: Final = fields_of(AgentMember, ("Name", "Addr", "Port", "Tags", "Status"))
 
 INTENTION_FIELDS: Final = fields_of(
     Intention,
@@ -67,7 +67,7 @@ def agent_checks(request: Request, checks: Mapping[str, Any]) -> dict[str, Any]:
     return {id_: row for id_, row in checks.items() if keep(row)}
 
 
-def members(request: Request, found: Iterable[ShownMember]) -> list[ShownMember]:
+def members(request: Request, found: Iterable[AgentMember]) -> list[AgentMember]:
     """The members that match the filter."""
     keep = compile_filter(request.query.get("filter"), MEMBER_FIELDS)
     return list(filter(keep, found))

@@ -14,7 +14,7 @@ from lictor.registry.http.routing.outcomes import Empty, Reply
 from lictor.registry.http.routing.pagination import Key
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.model.operator import Ring
+from lictor.registry.model.operator import KeyringResponse
 from lictor.registry.model.records import Record
 
 from .lists import records
@@ -49,9 +49,9 @@ def _wan_first(keyring: Any) -> Key:
 
 @route(
     "GET", "/v1/operator/keyring", acl="keyring:read", query=("relay-factor", "local-only", "dc"),
-    listing=records(_wan_first, Ring, "Datacenter", "WAN", "Segment", "NumNodes"),
+    listing=records(_wan_first, KeyringResponse, "Datacenter", "WAN", "Segment", "NumNodes"),
 )  # fmt: skip
-async def list_keys(request: Request) -> Reply[Sequence[Ring]]:
+async def list_keys(request: Request) -> Reply[Sequence[KeyringResponse]]:
     """List the keys of each gossip pool, and how many members have each."""
     relay_factor = _relay_factor(request)
     local_only = _local_only(request)

@@ -19,7 +19,7 @@ from lictor.registry.telemetry.collector import PrometheusCollector, Telemetry
 from lictor.registry.telemetry.intervals import Delta
 
 from .agent_acl import require_agent
-from .agent_responses import Gauge, Metrics, Sampled
+from .agent_responses import Gauge, Metrics, SampledValue
 
 STREAM_INTERVAL: Final = 10.0
 """Seconds. Source: Consul, the interval of its metrics."""
@@ -105,8 +105,8 @@ def _now(request: Request) -> Metrics:
     )
 
 
-def _sampled(one: Delta) -> Sampled:
-    return Sampled(
+def _sampled(one: Delta) -> SampledValue:
+    return SampledValue(
         name=one.name,
         count=one.times,
         rate=go_float(one.rate),

@@ -20,7 +20,7 @@ from lictor.registry.filter import HEALTH_FIELDS, QUERY_FIELDS, compile_filter
 from lictor.registry.http.routing.datacenter import RPC_ERROR_PREFIX
 from lictor.registry.http.routing.errors import StatusError, checked_uuid
 from lictor.registry.http.routing.options import check_datacenter
-from lictor.registry.http.routing.outcomes import Ask, Empty, Propose, Reply, Written
+from lictor.registry.http.routing.outcomes import Ask, Empty, IDResponse, Propose, Reply
 from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import cache_headers, index_headers
@@ -75,7 +75,7 @@ class QueryBody(Record, frozen=True, kw_only=True):
     modify_index: Uint = Uint(0)
 
 
-class Explained(Record, frozen=True, kw_only=True):
+class QueryExplanation(Record, frozen=True, kw_only=True):
     """A rendered prepared query, with query metadata."""
 
     query: PreparedQuery
@@ -93,7 +93,7 @@ class Found(NamedTuple):
     nodes: Sequence[CheckServiceNode]
 
 
-class Executed(Record, frozen=True, kw_only=True):
+class QueryExecution(Record, frozen=True, kw_only=True):
     """The result of a prepared query, with query metadata."""
 
     service: str
@@ -115,7 +115,7 @@ def list_queries(_: Request) -> ListQueries:
 
 
 @route("POST", "/v1/query", acl="query:write", audit="denied", acl_optional=True, body=QueryBody)
-def create_query(request: Request) -> Propose[Written]:
+def create_query(request: Request) -> Propose[IDResponse]:
     """Create a prepared query and return its ID."""
     body = _body(request)
     check_datacenter(request.query, request.config.datacenter)
@@ -180,7 +180,7 @@ def delete_query(request: Request) -> Propose[Empty]:
     "GET", "/v1/query/{query}/execute", acl="service:read", local_acl=True, cacheable=True,
     reads_options=True, query=("near", "limit", "connect"),
 )  # fmt: skip
-def execute_query(request: Request) -> Reply[Executed] | Awaitable[Reply[Executed]]:
+def execute_query(request: Request) -> Reply[QueryExecution] | Awaitable[Reply[QueryExecution]]:
     """Execute a prepared query by ID or name."""
     input_limits.NAME.check(len(request.rest), "query")
     limit = _limit(request)
@@ -195,7 +195,7 @@ def execute_query(request: Request) -> Reply[Executed] | Awaitable[Reply[Execute
     )
 
 
-async def _execute_cached(request: Request, *, connect: bool, limit: int) -> Reply[Executed]:
+async def _execute_cached(request: Request, *, connect: bool, limit: int) -> Reply[QueryExecution]:
     """Execute through the agent's cache, which serves a result that is fresh enough."""
 
     async def fetch() -> Found:
@@ -216,16 +216,16 @@ async def _execute_cached(request: Request, *, connect: bool, limit: int) -> Rep
 
 
 @one("GET", "/v1/query/{query}/explain", acl="query:read", reads_options=True)
-def explain_query(request: Request) -> Ask[Explained]:
+def explain_query(request: Request) -> Ask[QueryExplanation]:
     """Show a prepared query, by ID or name, with its template rendered."""
     input_limits.NAME.check(len(request.rest), "query")
     return Ask(ExplainQuery(request.rest), partial(_present_explained, request), once=True)
 
 
-def _present_explained(request: Request, answer: Answer) -> Reply[Explained]:
+def _present_explained(request: Request, answer: Answer) -> Reply[QueryExplanation]:
     if answer.value is None:
         raise _unknown(request)
-    return _reply(Explained(query=answer.value, **_freshness(request)))
+    return _reply(QueryExplanation(query=answer.value, **_freshness(request)))
 
 
 def _picked(request: Request, found: Execution | None, limit: int) -> Found:
@@ -236,10 +236,10 @@ def _picked(request: Request, found: Execution | None, limit: int) -> Found:
     return Found(found, nodes[:limit] if limit > 0 else nodes)
 
 
-def _present_executed(request: Request, found: Found) -> Reply[Executed]:
+def _present_executed(request: Request, found: Found) -> Reply[QueryExecution]:
     execution = found.execution
     reply = _reply(
-        Executed(
+        QueryExecution(
             service=execution.query.service.service,
             nodes=found.nodes,
             dns=execution.query.dns,

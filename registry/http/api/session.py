@@ -11,7 +11,7 @@ from lictor.registry.filter import SESSION_FIELDS
 from lictor.registry.http.routing.datacenter import RPC_ERROR_PREFIX
 from lictor.registry.http.routing.errors import StatusError, checked_uuid
 from lictor.registry.http.routing.options import check_datacenter, refuse_namespace
-from lictor.registry.http.routing.outcomes import Propose, Reply, Written
+from lictor.registry.http.routing.outcomes import IDResponse, Propose, Reply
 from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
@@ -61,7 +61,7 @@ class SessionBody(Record, frozen=True, kw_only=True):
 
 
 @route("PUT", "/v1/session/create", acl="session:write", body=SessionBody)
-def create_session(request: Request) -> Propose[Written]:
+def create_session(request: Request) -> Propose[IDResponse]:
     """Create a session; without a body, for this agent's node."""
     body = request.decode(SessionBody, strict=False, empty_is_null=True)
     check_datacenter(request.query, request.config.datacenter)

@@ -125,7 +125,7 @@ class StepBody(Record, frozen=True, kw_only=True):
     check: CheckStep | None = None
 
 
-class SettledRead(Record, frozen=True, kw_only=True):
+class TxnReadResponse(Record, frozen=True, kw_only=True):
     """The response to a read-only transaction."""
 
     results: Results
@@ -150,10 +150,10 @@ enable_fast_path(
 
 @route(
     "PUT", "/v1/txn", acl="key:write", body_limit="txn_max_req_len", audit="denied",
-    acl_optional=True, transaction=True, errors={409: Settled | SettledRead},
+    acl_optional=True, transaction=True, errors={409: Settled | TxnReadResponse},
     body=list[dict[str, Any]],
 )  # fmt: skip
-async def apply_transaction(request: Request) -> Reply[Settled] | Render[Settled | SettledRead]:
+async def apply_transaction(request: Request) -> Reply[Settled] | Render[Settled | TxnReadResponse]:
     """Apply up to 128 KV, node, service and check operations atomically."""
     steps = await request.process_body(_steps, request)
     if request.config.validate_keys:
@@ -222,7 +222,7 @@ def _recorded(results: Results) -> Results:
     )
 
 
-def _read(request: Request, outcome: Callable[[], Settled]) -> Render[SettledRead]:
+def _read(request: Request, outcome: Callable[[], Settled]) -> Render[TxnReadResponse]:
     server = request.server
     # no lag: a client agent has just asked, and a server either leads or has asked the leader
     contact = round(server.last_contact * 1000) if request.config.server else 0
@@ -232,9 +232,9 @@ def _read(request: Request, outcome: Callable[[], Settled]) -> Render[SettledRea
         "X-Consul-Lastcontact": str(contact),
     }
 
-    def reply() -> Reply[SettledRead]:
+    def reply() -> Reply[TxnReadResponse]:
         settled = outcome()
-        body = SettledRead(
+        body = TxnReadResponse(
             results=_recorded(settled.results),
             errors=settled.errors,
             index=0,

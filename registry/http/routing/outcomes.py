@@ -30,7 +30,7 @@ T = TypeVar("T")
 Body = TypeVar("Body", covariant=True, default=object)
 
 
-class Written(TypedDict):
+class IDResponse(TypedDict):
     """The response to a write that returns the ID of its record."""
 
     ID: str

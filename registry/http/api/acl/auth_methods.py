@@ -26,7 +26,14 @@ from lictor.registry.state.tokens import MAX_TOKEN_TTL
 from lictor.runtime.interfaces import uuid4
 
 from .bodies import AuthMethodBody, BindingRuleBody, LoginBody, read_body, variables
-from .responses import ListedMethod, ShownMethod, Token, auth_method, listed_method, token
+from .responses import (
+    AuthMethodListEntry,
+    AuthMethodResponse,
+    Token,
+    auth_method,
+    listed_method,
+    token,
+)
 from .routes import checked_id, one_or_none, read_list, route, written
 
 NO_NAME: Final = "Bad request: Missing auth method name"
@@ -34,25 +41,25 @@ NO_RULE: Final = "Bad request: Missing binding rule ID"
 
 
 _METHODS: Final = records(
-    caseless("Name"), ListedMethod, "Name", "Type", "DisplayName", "Description"
+    caseless("Name"), AuthMethodListEntry, "Name", "Type", "DisplayName", "Description"
 )
 
 
 @route("GET", "/v1/acl/auth-methods", acl="acl:read", blocking=True, listing=_METHODS)
-def list_auth_methods(_: Request) -> Ask[list[ListedMethod]]:
+def list_auth_methods(_: Request) -> Ask[list[AuthMethodListEntry]]:
     """List auth methods, without their configuration."""
     return read_list(q.ListAuthMethods(), listed_method)
 
 
 @route("GET", "/v1/acl/auth-method/{name}", acl="acl:read", blocking=True)
-def read_auth_method(request: Request) -> Ask[ShownMethod]:
+def read_auth_method(request: Request) -> Ask[AuthMethodResponse]:
     """Read an auth method."""
     return one_or_none(q.ReadAuthMethod(request.required(NO_NAME)), auth_method)
 
 
 @route("PUT", "/v1/acl/auth-method", acl="acl:write", body=AuthMethodBody)
 @route("PUT", "/v1/acl/auth-method/{name}", acl="acl:write", body=AuthMethodBody)
-async def write_auth_method(request: Request) -> Reply[ShownMethod]:
+async def write_auth_method(request: Request) -> Reply[AuthMethodResponse]:
     """Create or update an auth method."""
     from lictor.registry.acl.auth.methods import settings_problem  # lazy: it loads OpenSSL
 

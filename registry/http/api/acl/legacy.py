@@ -13,7 +13,7 @@ from lictor.registry.errors import PermissionDenied, Refused
 from lictor.registry.http.api.lists import records, sortable
 from lictor.registry.http.routing.acl_precedence import require_acl_at_servers
 from lictor.registry.http.routing.errors import bad_request
-from lictor.registry.http.routing.outcomes import Ask, Reply, Text, Written
+from lictor.registry.http.routing.outcomes import Ask, IDResponse, Reply, Text
 from lictor.registry.http.routing.pagination import Key
 from lictor.registry.http.routing.request import Request
 from lictor.registry.limits import input_limits
@@ -33,7 +33,7 @@ CLIENT: Final = "client"
 MANAGEMENT: Final = "management"
 
 
-class OldToken(Record, frozen=True, kw_only=True):
+class LegacyToken(Record, frozen=True, kw_only=True):
     """A legacy token in a response."""
 
     id: str
@@ -44,8 +44,8 @@ class OldToken(Record, frozen=True, kw_only=True):
     modify_index: int
 
 
-def _old(record: ACLToken) -> OldToken:
-    return OldToken(
+def _old(record: ACLToken) -> LegacyToken:
+    return LegacyToken(
         id=record.secret_id,
         name=record.description,
         type=record.type,
@@ -56,14 +56,14 @@ def _old(record: ACLToken) -> OldToken:
 
 
 @route("PUT", "/v1/acl/create", acl="acl:write", body=OldTokenBody)
-async def create_old_token(request: Request) -> Reply[Written]:
+async def create_old_token(request: Request) -> Reply[IDResponse]:
     """Create a legacy token."""
     body = await request.process_body(request.decode, OldTokenBody, empty_is_null=True)
     return await _write(request, body, body.id or secret_uuid())
 
 
 @route("PUT", "/v1/acl/update", acl="acl:write", body=OldTokenBody)
-async def update_old_token(request: Request) -> Reply[Written]:
+async def update_old_token(request: Request) -> Reply[IDResponse]:
     """Update a legacy token, or create it."""
     body = await request.process_body(request.decode, OldTokenBody)
     if not body.id:
@@ -71,7 +71,7 @@ async def update_old_token(request: Request) -> Reply[Written]:
     return await _write(request, body, body.id)
 
 
-async def _write(request: Request, body: OldTokenBody, secret: str) -> Reply[Written]:
+async def _write(request: Request, body: OldTokenBody, secret: str) -> Reply[IDResponse]:
     await require_acl_at_servers(request, "write")
     kind = body.type or CLIENT
     if kind not in {CLIENT, MANAGEMENT}:
@@ -91,7 +91,7 @@ async def _write(request: Request, body: OldTokenBody, secret: str) -> Reply[Wri
         modify_index=0,
     )
     await request.server.write(SetToken(record, exists=old is not None), request.origin)
-    return Reply.of(Written(ID=secret))
+    return Reply.of(IDResponse(ID=secret))
 
 
 def _legacy_problem(rules: str) -> str:
@@ -125,10 +125,10 @@ async def destroy_old_token(request: Request) -> Reply[bool]:
 
 
 @route("GET", "/v1/acl/info/{id}", acl="public", blocking=True)
-def read_old_token(request: Request) -> Ask[list[OldToken]]:
+def read_old_token(request: Request) -> Ask[list[LegacyToken]]:
     """Read a legacy token by its secret, as a list."""
 
-    def present(answer: Answer) -> Reply[list[OldToken]]:
+    def present(answer: Answer) -> Reply[list[LegacyToken]]:
         found = answer.value
         return Reply.of([_old(found)] if found is not None and found.type else [])
 
@@ -136,7 +136,7 @@ def read_old_token(request: Request) -> Ask[list[OldToken]]:
 
 
 @route("PUT", "/v1/acl/clone/{id}", acl="acl:write", secret_in_path=True)
-async def clone_old_token(request: Request) -> Reply[Written]:
+async def clone_old_token(request: Request) -> Reply[IDResponse]:
     """Clone a token, identified by its secret."""
     secret = request.required(MISSING)
     await require_acl_at_servers(request, "write")
@@ -146,7 +146,7 @@ async def clone_old_token(request: Request) -> Reply[Written]:
     accessor = uuid4(request.context.runtime.rng)
     copy = msgspec.structs.replace(found, accessor_id=accessor, secret_id=secret_uuid())
     await request.server.write(SetToken(copy), request.origin)
-    return Reply.of(Written(ID=copy.secret_id))
+    return Reply.of(IDResponse(ID=copy.secret_id))
 
 
 def _oldest(token: Any) -> Key:
@@ -156,9 +156,9 @@ def _oldest(token: Any) -> Key:
 
 @route(
     "GET", "/v1/acl/list", acl="acl:write", blocking=True,
-    listing=records(_oldest, OldToken, "Name", "Type", "Rules"),
+    listing=records(_oldest, LegacyToken, "Name", "Type", "Rules"),
 )  # fmt: skip
-async def list_old_tokens(request: Request) -> Ask[list[OldToken]]:
+async def list_old_tokens(request: Request) -> Ask[list[LegacyToken]]:
     """List legacy tokens, including their secrets."""
     await require_acl_at_servers(request, "write")
     return Ask(

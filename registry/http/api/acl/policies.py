@@ -28,7 +28,7 @@ from .bodies import (
     service_identities,
     templated_policies,
 )
-from .responses import GRANT_SELECTORS, ListedPolicy, Policy, Role, listed_policy, policy, role
+from .responses import GRANT_SELECTORS, Policy, PolicyListEntry, Role, listed_policy, policy, role
 from .routes import checked_id, one, one_or_none, read_list, route, written
 
 NO_POLICY_ID = "Bad request: Missing policy ID"
@@ -36,12 +36,12 @@ NO_ROLE_ID = "Bad request: Missing role ID"
 
 
 _POLICIES: Final = records(
-    caseless("Name"), ListedPolicy, "ID", "Name", "Description", "Datacenters"
+    caseless("Name"), PolicyListEntry, "ID", "Name", "Description", "Datacenters"
 )
 
 
 @route("GET", "/v1/acl/policies", acl="acl:read", blocking=True, listing=_POLICIES)
-def list_policies(_: Request) -> Ask[list[ListedPolicy]]:
+def list_policies(_: Request) -> Ask[list[PolicyListEntry]]:
     """List policies, without their rules."""
     return read_list(ListPolicies(), listed_policy)
 

@@ -99,7 +99,7 @@ class Policy(Record, frozen=True, kw_only=True):
     modify_index: int
 
 
-class ListedPolicy(Record, frozen=True, kw_only=True):
+class PolicyListEntry(Record, frozen=True, kw_only=True):
     """A policy in a list."""
 
     id: str
@@ -125,9 +125,9 @@ def policy(record: ACLPolicy) -> Policy:
     )
 
 
-def listed_policy(record: ACLPolicy) -> ListedPolicy:
+def listed_policy(record: ACLPolicy) -> PolicyListEntry:
     """A policy in a list, without its rules."""
-    return ListedPolicy(
+    return PolicyListEntry(
         id=record.id,
         name=record.name,
         description=record.description,
@@ -169,7 +169,7 @@ def role(record: ACLRole) -> Role:
     )
 
 
-class ShownMethod(Record, frozen=True, kw_only=True):
+class AuthMethodResponse(Record, frozen=True, kw_only=True):
     """An auth method."""
 
     max_token_ttl: str = msgspec.field(name="MaxTokenTTL", default="")
@@ -186,10 +186,10 @@ class ShownMethod(Record, frozen=True, kw_only=True):
     # a repr ends up in tracebacks and logs
     @override
     def __repr__(self) -> str:
-        return f"ShownMethod(name={self.name!r})"
+        return f"AuthMethodResponse(name={self.name!r})"
 
 
-class ListedMethod(Record, frozen=True, kw_only=True):
+class AuthMethodListEntry(Record, frozen=True, kw_only=True):
     """An auth method in a list, without its configuration, which may hold secrets."""
 
     name: str
@@ -203,9 +203,9 @@ class ListedMethod(Record, frozen=True, kw_only=True):
     modify_index: int
 
 
-def auth_method(record: AuthMethod) -> ShownMethod:
+def auth_method(record: AuthMethod) -> AuthMethodResponse:
     """The response for one auth method."""
-    return ShownMethod(
+    return AuthMethodResponse(
         max_token_ttl=_ttl(record),
         name=record.name,
         type=record.type,
@@ -219,9 +219,9 @@ def auth_method(record: AuthMethod) -> ShownMethod:
     )
 
 
-def listed_method(record: AuthMethod) -> ListedMethod:
+def listed_method(record: AuthMethod) -> AuthMethodListEntry:
     """An auth method in a list."""
-    return ListedMethod(
+    return AuthMethodListEntry(
         name=record.name,
         type=record.type,
         display_name=record.display_name,

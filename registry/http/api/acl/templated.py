@@ -21,7 +21,7 @@ NAME_SCHEMA: Final = (
 )
 
 
-class ShownTemplate(Record, frozen=True, kw_only=True):
+class TemplatedPolicyResponse(Record, frozen=True, kw_only=True):
     """A template."""
 
     template_name: str
@@ -32,14 +32,14 @@ class ShownTemplate(Record, frozen=True, kw_only=True):
 
 
 @route("GET", "/v1/acl/templated-policies", acl="acl:read", local_acl=True, since="1.17")
-def list_templates(request: Request) -> Reply[dict[str, ShownTemplate]]:
+def list_templates(request: Request) -> Reply[dict[str, TemplatedPolicyResponse]]:
     """List templated policies, keyed by name."""
     request.require("acl", "", "read")
     return Reply.of({name: _shown(name) for name in TEMPLATES})
 
 
 @route("GET", "/v1/acl/templated-policy/name/{name}", acl="acl:read", local_acl=True, since="1.17")
-def read_template(request: Request) -> Reply[ShownTemplate]:
+def read_template(request: Request) -> Reply[TemplatedPolicyResponse]:
     """Read a templated policy."""
     request.require("acl", "", "read")
     return Reply.of(_shown(_named(request)))
@@ -67,9 +67,9 @@ def _named(request: Request) -> str:
     return request.rest
 
 
-def _shown(name: str) -> ShownTemplate:
+def _shown(name: str) -> TemplatedPolicyResponse:
     template = TEMPLATES[name]
-    return ShownTemplate(
+    return TemplatedPolicyResponse(
         template_name=name,
         schema=NAME_SCHEMA if template.takes_name else "",
         template=template.rules,

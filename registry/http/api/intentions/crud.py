@@ -26,7 +26,7 @@ from lictor.registry.http.routing.errors import (
     checked_uuid,
 )
 from lictor.registry.http.routing.options import check_datacenter
-from lictor.registry.http.routing.outcomes import Ask, Propose, Reply, Written
+from lictor.registry.http.routing.outcomes import Ask, IDResponse, Propose, Reply
 from lictor.registry.http.routing.pagination import Listing
 from lictor.registry.http.routing.past import at
 from lictor.registry.http.routing.request import Request
@@ -79,7 +79,7 @@ def list_intentions(request: Request) -> Ask[list[Intention]]:
 
 
 @route("POST", PATH, acl="intentions:write", body=IntentionBody)
-async def create_intention(request: Request) -> Propose[Written]:
+async def create_intention(request: Request) -> Propose[IDResponse]:
     """Create an intention and return its ID."""
     body = await request.process_body(_decode, request, "Failed to decode request body", 500)
     check_datacenter(request.query, request.config.datacenter)
@@ -107,7 +107,7 @@ async def read_intention(request: Request) -> Reply[Intention]:
 
 
 @route("PUT", PATH + "/{id}", acl="intentions:write", body=IntentionBody)
-async def replace_intention(request: Request) -> Reply[Written]:
+async def replace_intention(request: Request) -> Reply[IDResponse]:
     """Update an intention by ID; its source and destination may change."""
     body = await request.process_body(_decode, request, BAD_BODY)
     _defer_write_check(request, body)

@@ -33,7 +33,7 @@ route = RouteTable(
 )
 
 
-class Considered(Record, frozen=True, kw_only=True):
+class ConsideredIntention(Record, frozen=True, kw_only=True):
     """An intention that matches the destination, and its outcome."""
 
     rule: Intention
@@ -56,7 +56,7 @@ class IntentionExplanation(Record, frozen=True, kw_only=True):
     """The position of the HTTP permission that decided."""
     index: int
     """The index at which the state was read."""
-    considered: tuple[Considered, ...]
+    considered: tuple[ConsideredIntention, ...]
     """In evaluation order; the first that applies decides."""
 
 
@@ -87,7 +87,7 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
     )
     refusal = rejected or _refusal(verdict.rule, http_request, ambiguous=ambiguous)
     considered = [
-        Considered(
+        ConsideredIntention(
             rule=rule,
             applies=rules.applies_to(rule, about.source_ns, about.source),
             decides=rule is verdict.rule,
