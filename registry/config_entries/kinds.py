@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -20,9 +21,9 @@ def by_name(rows: Sequence[Kind[Any]]) -> dict[str, Kind[Any]]:
     Raises:
         TypeError: a kind that can be stored has no row or several, or a row has no such kind.
     """
-    declared, stored = sorted(row.name for row in rows), sorted([*TYPE_OF, INTENTIONS])
-    if declared != stored:
-        raise TypeError(f"the config entry kinds are {stored}, but the rows are for {declared}")
+    declared, stored = Counter(row.name for row in rows), Counter([*TYPE_OF, INTENTIONS])
+    if wrong := sorted((declared - stored) + (stored - declared)):
+        raise TypeError(f"{wrong} must be in AnyEntry, and have one row in the KINDS of a family")
     return {row.name: row for row in rows}
 
 

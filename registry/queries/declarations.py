@@ -42,8 +42,7 @@ class Query:
     """Takes a view and the question. No ACLs apply."""
     evaluate_as: Callable[[View, Caller, Any, Matches], object]
     """What the caller may see of the answer. Raises ``PermissionDenied`` if it may not ask."""
-    filters_itself: bool
-    """Whether the rule is a :class:`During`."""
+    acl: ACLFilter | During
     result: Any
     filter: Fields | None
     near: Callable[[Any], str] | None
@@ -81,7 +80,7 @@ def query(
         QUERIES[question] = Query(
             handler,
             acl.evaluate if isinstance(acl, During) else partial(_visible, handler, acl, nested),
-            isinstance(acl, During),
+            acl,
             hints["return"],
             filter,
             near,

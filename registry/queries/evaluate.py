@@ -23,7 +23,7 @@ from lictor.registry.state.view import View
 from lictor.runtime.imports import import_submodules
 
 from .acl_filter import Caller
-from .declarations import QUERIES
+from .declarations import QUERIES, During
 from .handlers.coordinates import distance_from
 from .handlers.history import watch_history
 
@@ -52,7 +52,7 @@ def _compiled(question: q.Filtered) -> Callable[[Any], bool]:
 
 def _filters_itself(question: q.Question) -> bool:
     declared = QUERIES.get(type(question))
-    return declared is not None and declared.filters_itself
+    return declared is not None and isinstance(declared.acl, During)
 
 
 def _filtered(view: View, question: q.Filtered) -> object:

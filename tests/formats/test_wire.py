@@ -44,6 +44,7 @@ from lictor.registry.model.questions import At, Filtered, Near, Question, WithTo
 from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.rpc import protocol as rpc_protocol
 from lictor.registry.rpc import versions as rpc_versions
+from lictor.registry.state.store import State
 
 SAMPLES = stored_samples()
 GROUPS = sorted({sample["format"].partition("/")[0] for sample in SAMPLES})
@@ -125,6 +126,20 @@ def test_the_format_gate_knows_all_that_a_command_has_gained_since_a_version(ver
                     missing |= {option.cls.__name__} - new_types
     assert not missing, f"add to registry/model/format_version.py: {sorted(missing)}"
     assert not too_many
+
+
+def test_each_table_declares_the_version_that_added_it():
+    first = {}
+    for version in range(format_version.FORMAT_VERSION, 0, -1):
+        first |= {each["format"]: version for each in stored_samples(f"v{version}")}
+    for table in State().tables:
+        since = first.get(f"table/{table.name}", format_version.FORMAT_VERSION)
+        assert table.since == since, f"the table {table.name} needs since={since}"
+
+
+def test_each_format_version_has_an_rpc_version_of_its_own():
+    versions = [added.rpc_version for _, added in sorted(format_version.ADDITIONS.items())]
+    assert versions == sorted(set(versions))
 
 
 @pytest.mark.parametrize(("protocol", "version"), [(4, 2), *rpc_versions.FORMATS.items()][:-1])

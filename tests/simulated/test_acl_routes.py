@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 import sys
 
 import pytest
+from acceptance.acl_login_cases import method
 from support.simulated_acl import ROOT, form_with_acls, with_acls
 from support.simulated_cluster import simulated
 
 from lictor.registry.acl.authorizer import Grant, compile_rights
 from lictor.registry.http.api.table import GROUPS
+from lictor.registry.model import questions as q
+from lictor.registry.queries.acl_filter import public
+from lictor.registry.queries.declarations import QUERIES
 
 ROUTES = [row for group in GROUPS for row in group.rows]
 GOSSIP_KEY = "3lg9DxVfKNzI8O+IQ5Ek+Q=="
@@ -21,6 +26,7 @@ NAME = "private"
 """What every object is called."""
 STREAM = "/v1/lictor/stream"
 """It never ends; ``test_change_stream.py`` checks what it shows."""
+UNENFORCED = "Enforce acl= in the query or command, or by request.require() with local_acl=True."
 FLAGS = {"enable_debug": True, "encrypt": GOSSIP_KEY, "connect.enabled": True}
 
 PUBLIC = {
@@ -50,6 +56,7 @@ PUBLIC = {
 
 INTENTION = {"SourceName": NAME, "DestinationName": NAME, "Action": "allow"}
 QUERY = {"Name": NAME, "Service": {"Service": NAME}}
+BINDING_RULE = {"AuthMethod": NAME, "BindType": "service", "BindName": NAME}
 SPIFFE = f"spiffe://{UNKNOWN}.consul/ns/default/dc/dc1/svc/web"
 BODIES = {
     "/v1/catalog/register": {
@@ -99,6 +106,17 @@ async def create_objects(cluster):
     )
     await cluster.call("c", "PUT", "/v1/acl/create", {"ID": LEGACY, "Name": NAME}, token=ROOT)
 
+    await cluster.manage("PUT", "/v1/acl/auth-method", method(NAME))
+    proxy = {"DestinationServiceName": NAME, "Mode": "transparent"}  # it gets a virtual address
+    sidecar = {"Name": "proxy", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
+    await cluster.manage("PUT", "/v1/agent/service/register", sidecar)
+    await cluster.manage("PUT", "/v1/coordinate/update", {"Node": "c", "Coord": {"Vec": [0.0] * 8}})
+    flow = {"Source": NAME, "Destination": NAME, "Protocol": "tcp", "Count": 1}
+    await cluster.manage(
+        "PUT", "/v1/lictor/flows", [flow | {"FirstSeen": 2**40, "LastSeen": 2**40}]
+    )
+    await asyncio.sleep(40.0)  # until coordinates and flows are written
+
     async def id_of(path, body, method="PUT"):
         return (await cluster.call("c", method, path, body, token=ROOT))["ID"]
 
@@ -108,7 +126,7 @@ async def create_objects(cluster):
         "/v1/query/": await id_of("/v1/query", QUERY, "POST"),
         "/v1/acl/policy/{": await id_of("/v1/acl/policy", {"Name": NAME}),
         "/v1/acl/role/{": await id_of("/v1/acl/role", {"Name": NAME}),
-        "/v1/acl/binding-rule/": UNKNOWN,
+        "/v1/acl/binding-rule/": await id_of("/v1/acl/binding-rule", BINDING_RULE),
         "/v1/acl/token/": (await cluster.manage("PUT", "/v1/acl/token", {}))["AccessorID"],
         "/v1/acl/": LEGACY,
     }
@@ -150,6 +168,11 @@ def is_denied(route, status, body):
     return status == 403 or (status == 409 and b"Permission denied" in body)
 
 
+def test_only_the_expected_queries_are_public():
+    found = {kind for kind, declared in QUERIES.items() if declared.acl is public}
+    assert found == {q.ReadCARoots, q.ReadHistoryStatus, q.ReadOwnToken}
+
+
 def test_every_route_names_its_permission_or_is_public():
     assert {f"{row.method} {row.path}" for row in ROUTES if not row.acl} == PUBLIC
 
@@ -160,6 +183,10 @@ def test_every_route_names_its_permission_or_is_public():
 async def test_without_a_token_no_route_shows_or_changes_anything_or_says_what_exists(cluster, at):
     ids = await create_objects(cluster)
     raft = cluster.agents["s0"].server.raft
+    empty = [
+        each.name for each in cluster.agents["s0"].server.machine.state.tables if not each.rows
+    ]
+    assert not empty, "create a record in create_objects(), or a read of it cannot show anything"
     for agent in cluster.agents.values():
         await agent.host.retire()  # anti-entropy writes to the log, too
     wrong = []
@@ -181,7 +208,7 @@ async def test_without_a_token_no_route_shows_or_changes_anything_or_says_what_e
         other, _ = await request(cluster, "", route, ids, exists=False, at=at)
         if other != status or raft.last_index != before:
             wrong.append(f"{label} answered {status} for what exists, and {other} otherwise")
-    assert not wrong, "\n".join(wrong)
+    assert not wrong, "\n".join([*wrong, UNENFORCED])
 
 
 @simulated()

@@ -180,7 +180,7 @@ async def filters(get, path, listing):
 
 async def is_no_list(get, path):
     status, _, body = await get(filled(path))
-    assert path in OF_ONE or not isinstance(body, list), path
+    assert path in OF_ONE or not isinstance(body, list), f"{path} needs listing="
     assert (await get(filled(path), filter="Bogus == 1", after="!"))[0] == status, path
 
 
@@ -208,12 +208,12 @@ async def test_exactly_the_blocking_routes_are_documented_as_blocking(user):
     async with asking(user) as get:
         for path in sorted(READS.keys() - NOT_SIMULATED):
             more = {"by": "destination", "name": "web"} if path.endswith("/match") else {}
-            status, headers, _ = await get(filled(path), index=0, **more)
-            if status != 200:
-                continue
-            begun, index = clock.time(), headers.get("X-Consul-Index", 1)
-            await get(filled(path), index=index, wait="200ms", **more)
-            waited[path] = clock.time() - begun >= 0.2
+            for _ in range(2):  # a background write, such as of coordinates, may end one wait
+                status, headers, _ = await get(filled(path), index=0, **more)
+                if status == 200 and not waited.get(path):
+                    begun, index = clock.time(), headers.get("X-Consul-Index", 1)
+                    await get(filled(path), index=index, wait="200ms", **more)
+                    waited[path] = clock.time() - begun >= 0.2
     assert len(waited) > 60
     assert [path for path in waited if waited[path] != READS[path].waits] == []
 
