@@ -23,7 +23,8 @@ def expected(version, name):
 
 def unpack(version, role, agent):
     with tarfile.open(FIXTURES / version / f"{role}.tar.gz") as packed:
-        packed.extractall(agent.directory, filter="data")
+        packed.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
+        packed.extractall(agent.directory)
 
 
 def without_agents(rows_by_table):

@@ -81,7 +81,8 @@ def install(commit: str, directory: Path) -> list[str]:
         ["git", "archive", commit], cwd=REPOSITORY, capture_output=True, check=True
     )
     with tarfile.open(fileobj=io.BytesIO(exported.stdout)) as archive:
-        archive.extractall(source, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
+        archive.extractall(source)
     subprocess.run([sys.executable, "-m", "venv", environment], check=True)
     pip = [environment / "bin" / "pip", "install", "--quiet", "--disable-pip-version-check"]
     subprocess.run([*pip, "-c", source / "requirements.lock", "-e", source], check=True)
