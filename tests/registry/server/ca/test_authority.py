@@ -298,7 +298,14 @@ async def test_leaves_and_roots_stay_valid_for_a_year(mesh):
     for count in map(len, seen.values()):
         assert 365 / 3 / 0.9 <= count <= 365 / 3 / 0.6 + 5
     assert len(mesh.roots.roots) == 1
-    assert mesh.registry.get_sample_value("lictor_connect_root_lifetime_seconds") is None
+
+
+def test_the_root_lifetime_is_not_reported_after_the_authority_stops():
+    async def scenario(mesh):
+        assert mesh.registry.get_sample_value("lictor_connect_root_lifetime_seconds") > 0
+        return mesh.registry
+
+    assert play(scenario).get_sample_value("lictor_connect_root_lifetime_seconds") is None
 
 
 @run_by(play)
