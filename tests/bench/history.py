@@ -72,7 +72,7 @@ def bounds(directory: Path, *, writes: int) -> Iterator[Row]:
     for name, arguments in (("on", []), ("off", [OFF])):
         side = Agents(directory / f"one-{name}", processes.lictor_command())
         agent = Agent("s", processes.lictor_command(), directory / f"one-{name}", arguments)
-        side.agents, samples = [agent], []
+        side.agents[:], samples = [agent], []  # one server, in place of its cluster's three
         with ExitStack() as stack:
             stack.callback(agent.kill)
             agent.start()
