@@ -63,6 +63,32 @@ RELEASED = {
         CatalogService CheckServiceNode NodeDump NodeServiceList NodeWithServices OperationFailed
         Settled catalog_service listed_check listed_service
     """,
+    "lictor.cli.commands.acl": """
+        acl auth_methods binding_rules explain policies roles rules setup templated tokens
+    """,
+    "lictor.raft.simulation.world": """
+        Host SimulatedClock SimulatedDisk SimulatedNetwork Stalled World
+    """,
+    "lictor.registry.acl.authorizer": """
+        MANAGEMENT MANAGEMENT_RULES READ_ONLY Access Authorizer Decision Default Grant Resource
+        compile_rights granted
+    """,
+    "lictor.registry.client.client": """
+        NO_SERVERS RemoteServers
+    """,
+    "lictor.registry.http.api.acl.general": """
+        auth_methods legacy policies route templated tokens
+    """,
+    "lictor.registry.http.routing.interfaces": """
+        AgentAccess HTTPConfig HealthCheck Mode ProcessAccess
+    """,
+    "lictor.registry.model.responses": """
+        CatalogService CheckServiceNode NodeDump NodeServiceList NodeWithServices OperationFailed
+        Settled catalog_service listed_check listed_service
+    """,
+    "lictor.runtime.interfaces": """
+        Clock Disk Listener Network Pinned Prompter Replacement Runtime uuid4
+    """,
     "lictor.testing": "TestAgent background_agent",
 }
 """Names by module. Add to it; never remove from it."""

@@ -8,8 +8,11 @@ from typing import Any, Protocol
 import msgspec
 from msgspec import field
 
+from lictor.registry.agent.facade import AgentFacade as AgentAccess
 from lictor.registry.limits import input_limits
 from lictor.registry.model.dns_explanation import DNSExplanation
+from lictor.registry.model.questions import Mode
+from lictor.registry.model.records import HealthCheck
 from lictor.registry.model.server_tags import COMPATIBLE_VERSION
 from lictor.registry.queries.blocking import DEFAULT_WAIT, MAX_WAIT
 from lictor.registry.telemetry.collector import MetricNames
@@ -137,3 +140,7 @@ class HTTPConfig(msgspec.Struct, frozen=True, kw_only=True):
     """If above 0, metrics are also served in the Prometheus format."""
     answer_lane: bool = True
     """Whether the response cache serves repeated reads without parsing them."""
+
+
+# AgentAccess, HealthCheck and Mode are here only because a release offered them
+__all__ = ["AgentAccess", "HTTPConfig", "HealthCheck", "Mode", "ProcessAccess"]
