@@ -40,7 +40,7 @@ from .identity import configured_definitions, configured_identity
 from .leaf_certs import LeafCerts
 from .remote_exec import EVENT as EXEC
 from .remote_exec import RemoteExec
-from .responses import AgentMember
+from .responses import AgentMember, Leaf
 from .resync import sync_on_new_epoch
 from .tokens import AgentTokens
 from .user_events import PREFIX, RecentEvents, UserEvent, decode, encode, filters_match, index_of
@@ -64,6 +64,8 @@ class AgentFacade(Agent):
 
     ``leave`` leaves the cluster and shuts down. ``reread`` reloads the configuration in every
     package, and raises :class:`InvalidConfig` for an invalid one.
+
+    It is released under the name ``AgentAccess``, so the methods that the HTTP API calls stay.
     """
 
     def __init__(
@@ -117,6 +119,18 @@ class AgentFacade(Agent):
         await self.leaves.close()
         await self._exec.close()
         await super().close()
+
+    async def leaf(
+        self,
+        service: str,
+        *,
+        index: int = 0,
+        wait: float = 0.0,
+        token: str = "",
+        names: tuple[str, ...] = (),
+    ) -> tuple[Leaf, bool, float]:
+        """A service's certificate; see :meth:`.leaf_certs.LeafCerts.get`."""
+        return await self.leaves.get(service, index=index, wait=wait, token=token, names=names)
 
     async def begin(self) -> None:
         """Start with the configured definitions; raises RegistryError for an invalid one."""
@@ -302,6 +316,14 @@ class AgentFacade(Agent):
         wan = self._pool(wan=True)
         found["serf_wan"] = wan.stats() if wan else self_info.serf_stats(1)
         return dict(sorted(found.items()))
+
+    def postdated_leaves(self) -> dict[str, tuple[float, bool]]:
+        """See :meth:`.leaf_certs.LeafCerts.postdated`."""
+        return self.leaves.postdated()
+
+    def leaf_postdated_to(self, service: str) -> int:
+        """See :meth:`.leaf_certs.LeafCerts.postdated_to`."""
+        return self.leaves.postdated_to(service)
 
     def self_check(self) -> SelfCheck:
         """What the configuration exposes, for ``lictor doctor``."""

@@ -148,7 +148,7 @@ async def read_leaf(request: Request) -> Reply[Leaf]:
     names = tuple(sorted(set(request.query.get("dns-san").split(",")) - {""}))
     if not all(name.isascii() and name.isprintable() for name in names):
         raise bad_request("Bad request: dns-san must be ASCII")
-    leaf, known, age = await request.agent.leaves.get(
+    leaf, known, age = await request.agent.leaf(
         request.rest, index=read.index, wait=read.wait, token=request.secret, names=names
     )
     cache = cache_headers(hit=known, age=age)

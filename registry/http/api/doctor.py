@@ -71,7 +71,7 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
         proxies=proxies if isinstance(proxies, Unknown) else proxies.proxies,
         postdated_leaves={
             service: leaf
-            for service, leaf in request.agent.leaves.postdated().items()
+            for service, leaf in request.agent.postdated_leaves().items()
             if not request.context.is_remote and authorizer.allows("service", service, "read")
         },
     )

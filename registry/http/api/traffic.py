@@ -36,7 +36,7 @@ class TrafficReport(TypedDict):
 async def report_proxy(request: Request) -> Reply[bool]:
     """Report a proxy's status, and its traffic since its last report."""
     report = await request.process_body(_decode_report, request.body)
-    start = request.agent.leaves.postdated_to(report.service)
+    start = request.agent.leaf_postdated_to(report.service)
     report = replace(report, node=request.config.node_name, certificate_postdated_to=start)
     await request.server.operate(ReportProxy(report))
     return Reply.of(True)  # noqa: FBT003 - the value is the answer
