@@ -124,14 +124,14 @@ async def test_a_member_reports_a_failed_keyring_write(world):
 @in_world(seed=1)
 async def test_idle_connections_do_not_block_joins(world):
     async with formed(world, 2) as cluster:
-        outsider = world.host("stranger").runtime.network
+        outsider = world.host("outsider").runtime.network
         address = cluster.pools["n0"].address
 
         async def crowd():
             for _ in range(2 * MAX_STREAMS):
                 await outsider.connect_stream(asyncio.Protocol, *address, timeout=5)
 
-        await cluster.on("stranger", crowd())
+        await cluster.on("outsider", crowd())
         cluster.make("late")
         await cluster.on("late", cluster.pools["late"].start())
         assert await cluster.on("late", cluster.pools["late"].join([address[0]])) == 1
@@ -147,11 +147,11 @@ async def test_idle_connections_do_not_block_joins(world):
 @in_world(seed=3)
 async def test_pools_with_different_keys_cannot_communicate(world):
     async with formed(world, 2, key=KEY) as cluster:
-        cluster.make("stranger", b"x" * 32)
-        outsider = cluster.pools["stranger"]
-        await cluster.on("stranger", outsider.start())
+        cluster.make("outsider", b"x" * 32)
+        outsider = cluster.pools["outsider"]
+        await cluster.on("outsider", outsider.start())
         with pytest.raises(JoinFailed):
-            await cluster.on("stranger", outsider.join([cluster.pools["n0"].address[0]]))
+            await cluster.on("outsider", outsider.join([cluster.pools["n0"].address[0]]))
         assert set(cluster.statuses("n0")) == {"n0", "n1"}
         dropped = cluster.registries["n0"].get_sample_value(
             "lictor_membership_dropped_total", {"pool": "lan", "reason": "no key fits"}
