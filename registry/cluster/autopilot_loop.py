@@ -15,6 +15,7 @@ from lictor.raft.membership import Change, ChangeKind, ChangeSet, assigning
 from lictor.registry.config import AgentConfig
 from lictor.registry.membership.errors import MembershipError
 from lictor.registry.model.commands import SetAutopilot
+from lictor.registry.model.format_version import IDENTITY_SINCE
 from lictor.registry.model.records import AutopilotSettings
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.rpc.protocol import ServerStatus
@@ -34,7 +35,7 @@ from .autopilot import (
     settings_of,
     unknown_to_gossip,
 )
-from .bootstrap import IDENTITY_SINCE, foreign_reason, joining, leaving, replaced, rollback_reason
+from .bootstrap import foreign_reason, joining, leaving, replaced, rollback_reason
 from .metrics import AutopilotMetrics
 
 log = structlog.get_logger("autopilot")

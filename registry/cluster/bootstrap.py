@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Final
 
 import msgspec
 
 from lictor.raft.membership import Change, ChangeKind, ChangeSet, Configuration, identified
+from lictor.registry.model.format_version import IDENTITY_SINCE
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.rpc.protocol import ServerStatus
-
-IDENTITY_SINCE: Final = 4
-"""The first format version whose servers store a cluster ID."""
 
 
 class BootstrapPeers(msgspec.Struct, frozen=True):

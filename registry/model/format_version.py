@@ -84,12 +84,17 @@ ADDITIONS: Final[dict[int, Additions]] = {
         optional_fields={"HealthCheck": ("interval", "timeout")},
     ),
     4: Additions(rpc_version=6),
+    5: Additions(rpc_version=7),
 }
 """By format version. Versions 1 and 2 have the same commands."""
 
 
 FORMAT_VERSION: Final = max(ADDITIONS)
 """The version of the stored and wire formats; servers advertise it since version 3."""
+
+
+IDENTITY_SINCE: Final = 4
+"""The first format version whose servers store a cluster ID."""
 
 
 class NeedsUpgrade(Exception):

@@ -33,6 +33,7 @@ from lictor.registry.compat.encoding import pack
 from lictor.registry.errors import NoLeader, Overloaded, Refused, RegistryError, Unavailable
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import AnyCommand, Origin
+from lictor.registry.model.format_version import IDENTITY_SINCE
 from lictor.registry.model.operator import (
     MeshRequest,
     ReadReplication,
@@ -462,7 +463,8 @@ class Server(WriteAPI):
         if not isinstance(call, Status) or call.knows_cluster_id or call.self_check:
             return ""
         gossip = self._gossip()
-        is_upgraded = self.raft.cluster_id and not (gossip and gossip.older_servers)
+        older = gossip.older_servers.values() if gossip else ()
+        is_upgraded = self.raft.cluster_id and all(each >= IDENTITY_SINCE for each in older)
         return "it follows no leader without its cluster ID" if is_upgraded else ""
 
     async def status_of(self, address: str, *, self_check: bool = False) -> ServerStatus | None:

@@ -290,10 +290,12 @@ async def test_a_blocking_query_ends_when_its_server_sets_its_log_aside(cluster,
     assert (await asyncio.wait_for(watch, 15))[0] == 404
 
 
-@simulated(3)
+@simulated()
 async def test_an_older_leader_of_another_cluster_is_not_told_that_a_server_is_healthy(
-    cluster, world
+    cluster, world, monkeypatch
 ):
+    monkeypatch.setattr(tags, "FORMAT_VERSION", 4)  # older, but with cluster IDs
+    await cluster.form(3)
     await asyncio.sleep(3)
     asking, address = cluster.agents["s0"].server, f"{world.host('s1').address}:8300"
     assert not (await asking.status_of(address)).storage_fault
