@@ -8,12 +8,14 @@ import structlog
 
 from lictor.registry.errors import RegistryError
 from lictor.registry.model import commands
+from lictor.registry.state import audit_log, history
+from lictor.registry.state.applied import Applied
 from lictor.registry.state.declarations import COMMANDS
 from lictor.registry.state.store import State, Transaction
 from lictor.registry.state.table import Topic
 from lictor.runtime.imports import import_submodules
 
-from .audit import audit
+from .audit import describe
 
 log = structlog.get_logger("registry")
 
@@ -49,20 +51,24 @@ def apply_in_order(
     """As :func:`apply`, with the topics in the order of the changes, repeats included."""
     tx = Transaction(state)
     results: list[object] = []
+    unrecorded: list[Applied] = []
     for index, data in entries:
         entry = commands.decode(data)
         command = entry.command
         declared = COMMANDS[type(command)]
+        if not declared.tables_only:
+            _record(tx, unrecorded)
+            unrecorded = []
         if limit is not None and declared.weight is not None:
             limit -= declared.weight(state, command)
             if limit < 0:
                 break
         tx.begin(index, entry.time)
         try:
-            results.append(declared.apply(tx, command))
+            result = declared.apply(tx, command)
         except RegistryError as error:
             tx.rollback()
-            results.append(error)
+            result = error
         except MemoryError:
             raise  # other servers may have had enough memory
         except Exception as error:
@@ -70,11 +76,24 @@ def apply_in_order(
             log.exception(
                 "fsm failed to apply command", index=tx.index, command=type(command).__name__
             )
-            results.append(RegistryError(f"internal error: {error}"))
-        if state.retention.max_bytes:
-            tx.record_history(entry.origin.accessor)
-        if state.retention.audit_max_bytes:
-            if declared.audit is not None:
-                audit(tx, entry, declared.audit, refused=isinstance(results[-1], RegistryError))
-            state.audit.evict(state.retention, state.time)
+            result = RegistryError(f"internal error: {error}")
+        results.append(result)
+        refused = isinstance(result, RegistryError)
+        unrecorded.append(Applied(tx.index, state.time, entry, tx.changes, refused))
+    _record(tx, unrecorded)
     return results, tx.commit()
+
+
+def _record(tx: Transaction, batch: list[Applied]) -> None:
+    """Add ``batch`` to the history and to the audit log, and evict what exceeds their limits."""
+    if not batch:
+        return
+    state = tx.state
+    retention = state.retention
+    if retention.max_bytes and state.history.record(batch, retention, state.time):
+        tx.touch(history.TOPIC)
+    if retention.audit_max_bytes:
+        if actions := describe(batch):
+            state.audit.record(actions)
+            tx.touch(audit_log.TOPIC)
+        state.audit.evict(retention, state.time)

@@ -13,7 +13,7 @@ from .records import AnyConfigEntry, CheckServiceNode, KVEntry, Record
 def timestamp(nanoseconds: int) -> str:
     """A log time in RFC 3339, rounded up to a microsecond so that ``?at`` it includes the entry."""
     seconds, microseconds = divmod(-(-nanoseconds // 1000), 1_000_000)
-    return f"{_second(seconds)}.{microseconds:06}Z"
+    return f"{_second(seconds)}.{str(microseconds).zfill(6)}Z"  # quicker than a format spec
 
 
 @lru_cache(maxsize=1)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Iterable
+from operator import attrgetter
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -16,6 +18,11 @@ TOPIC: Final[Topic] = ("audit",)
 
 LINE_COST: Final = 150
 """Estimated bytes of memory for a record, besides its line."""
+
+Action: TypeAlias = tuple[int, int, str, str, str, list[str], str]
+"""What a record says: index, log time, accessor, address, operation, objects and outcome."""
+
+_LINE: Final = attrgetter("line")
 
 
 class AuditLine(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -40,56 +47,44 @@ class AuditLog:
         self._first = 1
         """The number of the oldest record that is not evicted."""
 
-    def append(
-        self,
-        index: int,
-        time: int,
-        *,
-        accessor: str,
-        address: str,
-        operation: str,
-        objects: list[str],
-        outcome: str,
-    ) -> None:
-        """Seal and add a record."""
-        seq = self.last + 1
-        line, self.hash = sealed(
-            AuditRecord(
-                seq,
-                index,
-                timestamp(time),
-                accessor,
-                address,
-                operation,
-                objects,
-                outcome,
-                self.hash,
+    def record(self, actions: Iterable[Action]) -> None:
+        """Seal and add a record for each of ``actions``."""
+        lines, seq, digest = [], self.last, self.hash
+        for index, time, accessor, address, operation, objects, outcome in actions:
+            seq += 1
+            when = timestamp(time)
+            line, digest = sealed(
+                AuditRecord(
+                    seq, index, when, accessor, address, operation, objects, outcome, digest
+                )
             )
-        )
-        self.add(AuditLine(seq, index, time, line))
+            lines.append(AuditLine(seq, index, time, line))
+        self.hash = digest
+        self.extend(lines)
 
-    def add(self, line: AuditLine) -> None:
-        """Add a sealed record, which may come from a snapshot."""
+    def extend(self, lines: list[AuditLine]) -> None:
+        """Add sealed records, which may come from a snapshot."""
+        if not lines:
+            return
         if not self.size_bytes:
-            self._first = line.seq
-        self._lines.append(line)
-        self.last = line.seq
-        self.size_bytes += LINE_COST + len(line.line)
+            self._first = lines[0].seq
+        self._lines += lines
+        self.last = lines[-1].seq
+        self.size_bytes += sum(map(len, map(_LINE, lines)), LINE_COST * len(lines))
 
-    def evict(self, retention: Retention, time: int) -> None:
+    def evict(self, retention: Retention, now: int) -> None:
         """Drop the oldest records while a limit is exceeded."""
+        if not self.size_bytes:
+            return
         lines = self._lines
-        while self.size_bytes:
-            oldest = lines[self._first - lines[0].seq]
-            if (
-                self.size_bytes <= retention.audit_max_bytes
-                and oldest.time >= time - retention.max_age
-            ):
-                break
-            self._first += 1
-            self.size_bytes -= LINE_COST + len(oldest.line)
-        if lines and (self._first - lines[0].seq) * SLACK >= len(lines):
-            self._lines = lines[self._first - lines[0].seq :]
+        end = self._first - lines[0].seq
+        excess, oldest = self.size_bytes - retention.audit_max_bytes, now - retention.max_age
+        while end < len(lines) and (excess > 0 or lines[end].time < oldest):
+            excess -= LINE_COST + len(lines[end].line)
+            end += 1
+        self._first, self.size_bytes = lines[0].seq + end, retention.audit_max_bytes + excess
+        if end * SLACK >= len(lines):
+            self._lines = lines[end:]
 
     def read(self, after: int, limit: int | None = None) -> list[AuditLine]:
         """The retained records after the number ``after``, at most ``limit``."""

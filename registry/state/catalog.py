@@ -31,6 +31,7 @@ from .store import Transaction, mesh_names
     claims=claims.registration,
     weight=weights.of_registration,
     audit=Audit(targets=lambda write: [f"nodes/{write.node.name}"]),
+    tables_only=True,
 )
 def register(tx: Transaction, command: RegisterEntity) -> bool:
     """Atomically register a node, its service instance and its checks.
@@ -51,6 +52,7 @@ def register(tx: Transaction, command: RegisterEntity) -> bool:
     claims=claims.deregistration,
     weight=weights.of_deregistration,
     audit=Audit(targets=lambda write: [f"nodes/{write.node}"]),
+    tables_only=True,
 )
 def deregister(tx: Transaction, command: DeregisterEntity) -> bool:
     """Deregister a check, an instance or a node, if it exists."""

@@ -37,11 +37,13 @@ class Audit:
 class Declaration:
     """All that is declared of one command type; see :func:`command`."""
 
+    tag: str
     apply: Callable[[Transaction, Any], object]
     acl: Requirement
     claims: Callable[[State, InFlight, Any], Iterable[Claim]] | None
     weight: Callable[[State, Any], int] | None
     audit: Audit | None
+    tables_only: bool
 
 
 COMMANDS: Final[dict[type[Command], Declaration]] = {}
@@ -55,6 +57,7 @@ def command(
     claims: Callable[[State, InFlight, Any], Iterable[Claim]] | None = None,
     weight: Callable[[State, Any], int] | None = None,
     audit: Audit | None = _CHANGED_RECORDS,
+    tables_only: bool = False,
 ) -> Callable[[Handler], Handler]:
     """Declare the function that applies a command. Its second annotation gives the command type.
 
@@ -64,6 +67,8 @@ def command(
         claims: What it writes, if it succeeds, that the ``acl`` of a command depends on.
         weight: How many records it will touch, if that depends on the state (``weights.py``).
         audit: ``None`` for a measurement, or a step that only prepares a change.
+        tables_only: It uses neither the history, nor the audit log, nor their limits. The entries
+            before it can then be recorded together with it, which is faster.
     """
     if not callable(acl):
         raise TypeError("a command needs an ACL rule")
@@ -74,7 +79,8 @@ def command(
         [kind] = (each for each in get_args(accepted) or (accepted,) if issubclass(each, Command))
         if kind in COMMANDS:
             raise TypeError(f"{kind.__name__} already has a handler")
-        COMMANDS[kind] = Declaration(handler, acl, claims, weight, audit)
+        tag = str(kind.__struct_config__.tag)
+        COMMANDS[kind] = Declaration(tag, handler, acl, claims, weight, audit, tables_only)
         return handler
 
     return declare

@@ -12,16 +12,18 @@ Invariants
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Hashable, Iterable, Iterator
 from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
 
 from lictor.registry.errors import Gone, InvalidRequest
+from lictor.registry.limits.budget import metered
 from lictor.registry.model.history import Retention, timestamp
 from lictor.registry.model.records import KVEntry
 
+from .applied import Applied, Change
 from .table import Table, Topic
 
 TOPIC: Final[Topic] = ("history",)
@@ -94,11 +96,11 @@ class History:
         self.commits: list[Commit] = []
         self._evicted = 0
         """How many of ``commits`` are."""
-        self._entries_of = {table.name: table.public_indexes for table in tables}
-        self.versions: dict[str, dict[Hashable, list[Version]]] = {n: {} for n in self._entries_of}
+        self._indexes = {table.name: table.public_indexes for table in tables}
+        self.versions: dict[str, dict[Hashable, list[Version]]] = {n: {} for n in self._indexes}
         """By table and key, ascending."""
-        self._former: dict[Topic, dict[Hashable, int]] = {}
-        """By entry of a secondary index: the keys whose old records were in it, and how often."""
+        self._former: dict[Topic, dict[Hashable, Version]] = {}
+        """By entry of a secondary index and key: the last version whose old record was in it."""
 
     # -- reading ----------------------------------------------------------------------------------
 
@@ -167,49 +169,63 @@ class History:
 
     # -- writing ----------------------------------------------------------------------------------
 
-    def record(self, index: int, time: int, accessor: str, versions: list[Version]) -> None:
-        """Add the changes of one entry, which has each key once."""
-        cost = COMMIT_COST
-        for version in versions:
-            old = version.old
-            if type(old) is KVEntry:
-                cost += VERSION_COST + 2 * len(old.key) + len(old.value or b"")
-            elif old is None:
-                cost += VERSION_COST + len(str(version.key))
-            else:
-                cost += VERSION_COST + DECODED_FACTOR * len(_encode(old))
-        if cost > MAX_COMMIT_COST:
-            self.clear(index, time)
-        else:
-            self.add(Commit(index, time, accessor, cost, tuple(versions)))
+    def record(self, batch: Iterable[Applied], retention: Retention, now: int) -> bool:
+        """Add the changes of ``batch``, and evict; return whether any of the past was dropped.
 
-    def add(self, commit: Commit) -> None:
-        """Append ``commit``, which may come from a snapshot."""
-        for version in commit.versions:
-            self.versions[version.table].setdefault(version.key, []).append(version)
-            if version.old is not None and self._entries_of[version.table]:
-                self._count_former(version, 1)
-        self.commits.append(commit)
-        self.size_bytes += commit.cost
+        The result does not depend on how the log is split into batches: what one entry would have
+        evicted, a later one evicts too.
+        """
+        commits: list[Commit] = []
+        is_cleared = False
+        for applied in batch:
+            index, changes = applied.index, applied.changes
+            cost, versions = COMMIT_COST, []
+            for table, key, old, _, _ in changes if len(changes) < 2 else _once_per_key(changes):
+                if not table.has_history:
+                    continue
+                versions.append(Version(table.name, key, index, old))
+                if type(old) is KVEntry:
+                    cost += VERSION_COST + 2 * len(old.key) + len(old.value or b"")
+                elif old is None:
+                    cost += VERSION_COST + len(str(key))
+                else:
+                    cost += VERSION_COST + DECODED_FACTOR * len(_encode(old))
+            if cost > MAX_COMMIT_COST:
+                self.clear(index, applied.time)
+                commits, is_cleared = [], True
+            elif versions:
+                accessor = applied.entry.origin.accessor
+                commits.append(Commit(index, applied.time, accessor, cost, tuple(versions)))
+        self.extend(commits)
+        return self._evict(retention, now) or is_cleared
 
-    def evict(self, retention: Retention, time: int) -> bool:
-        """Drop the oldest commits while a limit is exceeded; return whether there were any."""
-        commits, extent, before = self.commits, self.extent, self._evicted
-        while self._evicted < len(commits):
-            commit = commits[self._evicted]
-            if self.size_bytes <= retention.max_bytes and commit.time >= time - retention.max_age:
-                break
-            extent.floor, extent.floor_time = commit.index, commit.time
-            self._evicted += 1
-            self.size_bytes -= commit.cost
+    def extend(self, commits: list[Commit]) -> None:
+        """Append ``commits``, which may come from a snapshot."""
+        by_table, indexes = self.versions, self._indexes
+        for commit in commits:
+            self.size_bytes += commit.cost
             for version in commit.versions:
-                self._forget(version)
-        if self._evicted == before:
+                by_table[version.table].setdefault(version.key, []).append(version)
+                if indexes[version.table] and version.old is not None:
+                    self._add_former(version)
+        self.commits += commits
+
+    def _evict(self, retention: Retention, now: int) -> bool:
+        """Drop the oldest commits while a limit is exceeded; return whether there were any."""
+        commits, extent, end = self.commits, self.extent, self._evicted
+        excess, oldest = self.size_bytes - retention.max_bytes, now - retention.max_age
+        while end < len(commits) and (excess > 0 or commits[end].time < oldest):
+            excess -= commits[end].cost
+            end += 1
+        if end == self._evicted:
             return False
+        extent.floor, extent.floor_time = commits[end - 1].index, commits[end - 1].time
+        self._forget(commits[self._evicted : end])
+        self._evicted, self.size_bytes = end, retention.max_bytes + excess
         if extent.gaps:
             extent.gaps = tuple(gap for gap in extent.gaps if gap.restored_index > extent.floor)
-        if self._evicted * SLACK >= len(commits):
-            self.commits, self._evicted = commits[self._evicted :], 0
+        if end * SLACK >= len(commits):
+            self.commits, self._evicted = commits[end:], 0
         return True
 
     def clear(self, index: int, time: int) -> None:
@@ -230,24 +246,38 @@ class History:
         self.extent.purged_at = index
         return count
 
-    def _forget(self, version: Version) -> None:
-        by_key = self.versions[version.table]
-        versions = by_key[version.key]
-        if versions[-1] is version:
-            del by_key[version.key]
-        elif versions[len(versions) // SLACK].index <= version.index:
-            by_key[version.key] = versions[bisect_right(versions, version.index, key=INDEX) :]
-        if version.old is not None and self._entries_of[version.table]:
-            self._count_former(version, -1)
+    def _forget(self, commits: list[Commit]) -> None:
+        """Remove the versions of ``commits``, which are the oldest, ascending."""
+        by_table, indexes = self.versions, self._indexes
+        for commit in commits:
+            for version in commit.versions:
+                by_key = by_table[version.table]
+                versions = by_key[version.key]
+                if versions[-1] is version:
+                    del by_key[version.key]
+                elif versions[slack := len(versions) // SLACK] is version:
+                    by_key[version.key] = versions[slack + 1 :]
+                if indexes[version.table] and version.old is not None:
+                    self._drop_former(version)
 
-    def _count_former(self, version: Version, change: int) -> None:
-        indexes: Mapping[str, Any] = self._entries_of[version.table]
-        for name, entries_of in indexes.items():
+    def _add_former(self, version: Version) -> None:
+        table, former = version.table, self._former
+        for name, entries_of in self._indexes[table].items():
             for entry in entries_of(version.old):
-                keys = self._former.setdefault((version.table, name, entry), {})
-                if count := keys.get(version.key, 0) + change:
-                    keys[version.key] = count
-                else:
+                former.setdefault((table, name, entry), {})[version.key] = version
+
+    def _drop_former(self, version: Version) -> None:
+        table, former = version.table, self._former
+        for name, entries_of in self._indexes[table].items():
+            for entry in entries_of(version.old):
+                keys = former.get((table, name, entry))
+                if keys and keys.get(version.key) is version:
                     del keys[version.key]
                     if not keys:
-                        del self._former[version.table, name, entry]
+                        del former[table, name, entry]
+
+
+def _once_per_key(changes: list[Change]) -> Iterable[Change]:
+    """The first change of each key, in the order of their last changes."""
+    first = {(change[0].name, change[1]): change for change in metered(reversed(changes))}
+    return metered(reversed(first.values()))

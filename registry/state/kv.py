@@ -35,6 +35,7 @@ BULK_DELETE: Final = 16_384
 _one_key: Final = command(
     acl=requires("key", attrgetter("key")),
     audit=Audit(summary=lambda write: f"kv/{write.key[:MAX_TEXT]}"),
+    tables_only=True,
 )
 _TREE: Final = Audit(summary=lambda write: f"kv/{write.prefix[:MAX_TEXT]}*")
 

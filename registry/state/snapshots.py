@@ -447,10 +447,10 @@ class Loader(Generic[StoreT]):
             for index, time, accessor, cost, stored in _STORED_COMMITS.decode(content.commits):
                 versions = tuple(map(self._version, stored))
                 if self._store_records:
-                    state.history.add(Commit(index, time, accessor, cost, versions))
+                    state.history.extend([Commit(index, time, accessor, cost, versions)])
         elif isinstance(content, AuditLines):
-            for line in content.lines if self._store_records else ():
-                state.audit.add(line)
+            if self._store_records:
+                state.audit.extend(content.lines)
         else:
             message = f"unexpected {type(content).__name__} frame in the snapshot"
             raise ValueError(message)  # noqa: TRY004 - the stream is wrong, not our types

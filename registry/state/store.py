@@ -9,11 +9,11 @@ Invariants
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable, Iterable, Iterator
+from collections.abc import Collection, Hashable, Iterable
 from copy import copy
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeVar
 
 from lictor.connect.discovery.config_entries import KIND_OF, AnyEntry, links
 from lictor.connect.intentions.flows import Flow
@@ -47,8 +47,9 @@ from lictor.registry.model.records import (
     destination_key,
 )
 
+from .applied import Change
 from .audit_log import AuditLog
-from .history import TOPIC, Gap, History, Version
+from .history import Gap, History
 from .snapshots import Loader, StateCopy, load
 from .table import Table, Topic, plain
 
@@ -343,17 +344,10 @@ def _session_checks(session: Session) -> Collection[tuple[str, str]]:
     return [(node, name) for name in session.check_ids]
 
 
-_Change: TypeAlias = tuple[Table[Any], Hashable, Any, int | None, int]
-"""Undo record: table, key, previous record, tombstone and table index."""
-
-
 class Transaction:
     """The changes of a batch of log entries. The current entry can be rolled back alone."""
 
-    __slots__ = (
-        "_changes", "_changes_before", "_lock_delays", "_topics", "_topics_before", "index",
-        "state", "time",
-    )  # fmt: skip
+    __slots__ = ("_lock_delays", "_topics", "_topics_before", "changes", "index", "state", "time")
 
     def __init__(self, state: State) -> None:
         self.state = state
@@ -361,10 +355,11 @@ class Transaction:
         """The index of the current entry."""
         self.time = state.time
         """The time of the current entry, in nanoseconds since the Unix epoch."""
-        self._changes: list[_Change] = []
+        self.changes: list[Change] = []
+        """The changes of the current entry. Each entry has a list of its own."""
         self._topics: list[Topic] = []
-        self._changes_before = self._topics_before = 0
-        """How many changes and topics belong to earlier entries."""
+        self._topics_before = 0
+        """How many topics belong to earlier entries."""
         self._lock_delays: dict[str, int] | None = None
 
     def begin(self, index: int, time: int) -> None:
@@ -374,14 +369,14 @@ class Transaction:
         self.time = time
         if time > state.time:
             state.time = time
-        self._changes_before = len(self._changes)
+        self.changes = []
         self._topics_before = len(self._topics)
         self._lock_delays = None
 
     @property
     def has_changed(self) -> bool:
         """Whether the current entry has changed a record."""
-        return len(self._changes) > self._changes_before
+        return bool(self.changes)
 
     def put(self, table: Table[R], record: R, *, anew: bool = False) -> R:
         """Store ``record`` with its indexes set; return the stored record.
@@ -404,7 +399,7 @@ class Transaction:
     def replace(self, table: Table[R], key: Hashable, old: R | None, new: R) -> None:
         """Replace ``old`` under ``key`` with ``new``, whose indexes are already set."""
         tombstone = table.tombstone_of(key) if old is None else None  # a live key has none
-        self._changes.append((table, key, old, tombstone, table.index))
+        self.changes.append((table, key, old, tombstone, table.index))
         self._topics += table.replace(key, old, new, self.index)
 
     def delete(self, table: Table[R], key: Hashable) -> R | None:
@@ -412,7 +407,7 @@ class Transaction:
         old = table.rows.get(key)
         if old is not None:
             spend(2)
-            self._changes.append((table, key, old, None, table.index))
+            self.changes.append((table, key, old, None, table.index))
             self._topics += table.delete(key, index=self.index)
         return old
 
@@ -426,37 +421,19 @@ class Transaction:
     def rollback(self) -> None:
         """Undo the changes of the current entry."""
         indexes: dict[Table[Any], int] = {}
-        for change in metered(self._changes[self._changes_before :]):
+        for change in metered(self.changes):
             indexes.setdefault(change[0], change[4])  # the earliest stays
-        for table, key, old, tombstone, _ in popped(self._changes, self._changes_before):
+        for table, key, old, tombstone, _ in popped(self.changes):
             table.revert(key, old, index=indexes[table], tombstone=tombstone)
         if self._lock_delays is not None:
             self.state.lock_delays = self._lock_delays
         truncate(self._topics, self._topics_before)
 
-    def changed_keys(self) -> Iterator[tuple[str, Hashable]]:
-        """The table and key of each change of the current entry."""
-        changes = map(self._changes.__getitem__, range(self._changes_before, len(self._changes)))
-        return ((change[0].name, change[1]) for change in changes)
-
     def touch(self, topic: Topic) -> None:
         """Invalidate the answers that depend on ``topic``, which belongs to no table."""
         self._topics.append(topic)
 
-    def record_history(self, accessor: str) -> None:
-        """End the current entry: add its changes to the history, and evict what is too old."""
-        state = self.state
-        history, versions = state.history, {}
-        changes = self._changes[self._changes_before :]
-        for table, key, old, _, _ in changes if len(changes) < 2 else metered(reversed(changes)):
-            if table.name in history.versions:  # the first change of a key is the one that stays
-                versions[table.name, key] = Version(table.name, key, self.index, old)
-        if versions:
-            history.record(self.index, state.time, accessor, [*reversed(versions.values())])
-        if history.evict(state.retention, state.time):
-            self._topics.append(TOPIC)
-
     def commit(self) -> list[Topic]:
         """Commit all entries; return the topics that they touched, in order and with repeats."""
-        truncate(self._changes)
+        truncate(self.changes)
         return self._topics

@@ -60,6 +60,7 @@ def _keys(write: ApplyOperations) -> list[str]:
     claims=claims.operations,
     weight=weights.of_operations,
     audit=Audit(targets=_keys),
+    tables_only=True,
 )
 def apply_operations(tx: Transaction, command: ApplyOperations) -> Settled:
     """Apply every operation; any failure leaves the state unchanged.

@@ -14,9 +14,9 @@ from lictor.registry.errors import Gone, InvalidRequest, Refused
 from lictor.registry.fsm.apply import apply
 from lictor.registry.model import commands as c
 from lictor.registry.model import questions as q
-from lictor.registry.model.audit import BrokenChain, ExportEnd, verify
+from lictor.registry.model.audit import AuditEvent, BrokenChain, ExportEnd, verify
 from lictor.registry.model.history import Retention
-from lictor.registry.state import table
+from lictor.registry.state import history, table
 from lictor.registry.state.store import State
 
 SESSION = "aaaaaaaa-0000-0000-0000-000000000001"
@@ -137,8 +137,23 @@ def test_the_events_of_the_stream_add_up_to_the_state_at_each_index(commands):
         assert instances == {(each.node.name, each.service.id): each for each in healthy}
 
 
-@settings(max_examples=20)
-@given(st.lists(COMMANDS, max_size=25))
+ON_THE_PAST = st.one_of(
+    st.builds(c.PurgeHistory, KEYS, st.booleans()),
+    st.builds(c.RecordAudit, st.just((AuditEvent("someone", "10.0.0.9", "PUT /", (), True),))),
+    st.builds(
+        c.SetRetention,
+        st.builds(
+            Retention,
+            st.sampled_from([3 * SECOND, 100 * SECOND]),
+            st.sampled_from([0, 2_000, 50_000]),
+            st.sampled_from([0, 1_000, 3_000]),
+        ),
+    ),
+)
+
+
+@settings(max_examples=40)
+@given(st.lists(COMMANDS | COMMANDS | ON_THE_PAST, min_size=8, max_size=25))
 def test_history_and_audit_do_not_depend_on_batches_or_snapshots(commands):
     commands = [c.SetRetention(Retention(10 * SECOND, 8_000, 3_000)), *commands]
     origin = c.Origin("someone", "10.0.0.9")
@@ -155,6 +170,20 @@ def test_history_and_audit_do_not_depend_on_batches_or_snapshots(commands):
     assert together.history.retained() == apart.history.retained()
     assert together.history.extent == apart.history.extent
     assert together.audit.read(0) == apart.audit.read(0)
+    assert together.kv.rows == apart.kv.rows
+    for entry in [("services", "name", "web"), ("checks", "state", "passing")]:
+        assert set(together.history.former(*entry)) == set(apart.history.former(*entry))
+
+
+def test_the_history_begins_anew_after_an_entry_of_a_batch_that_is_too_large(monkeypatch):
+    monkeypatch.setattr(history, "MAX_COMMIT_COST", 2_000)
+    log = Log().with_history()
+    writes = [c.SetKey("a", value) for value in (b"x" * 2_000, b"1", b"2")]
+    entries = [(at, c.encode(c.Entry(0, c.SERVER, each))) for at, each in enumerate(writes, 2)]
+    _, touched = apply(log.state, entries)
+    assert log.state.history.extent.floor == 3
+    assert [commit.index for commit in log.state.history.retained()] == [4]
+    assert history.TOPIC in touched
 
 
 def test_a_time_names_the_last_write_at_or_before_it_and_age_evicts():
