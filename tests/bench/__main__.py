@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import os
-import platform
 import sys
 import tempfile
 import time
@@ -152,8 +150,7 @@ def conditions(plan: Plan) -> str:
     """What the numbers depend on, in one sentence."""
     tool = "wrk and dnsperf" if plan.external_tools else "the bundled asyncio generator"
     return (
-        f"{os.cpu_count()} CPUs, {platform.system()} {platform.release()}, Python "
-        f"{platform.python_version()}; load by {tool} on the same machine; medians of "
+        f"{report.machine()}; load by {tool} on the same machine; medians of "
         f"{plan.rounds} alternating rounds of {plan.seconds:g} s, each after {plan.warm_up:g} s "
         "of warm-up; servers with one voter, durable, log level warn."
     )

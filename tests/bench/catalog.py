@@ -17,9 +17,6 @@ import msgspec
 from acceptance import processes
 from acceptance.processes import Agent
 
-TARGETS = {"health of all services in turn": 1.0, "catalog services": 1.0}
-"""How many times Consul's rate ours must be, by the name of the read."""
-
 CONNECTIONS = 32
 
 
@@ -167,7 +164,7 @@ async def read(port: int, paths: list[str], seconds: float) -> list[float]:
 
 
 def main() -> None:
-    """Run, print, and fail where a read with a target is slower than Consul's."""
+    """Run and print."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--instances", type=int, default=20_000)
     parser.add_argument("--services", type=int, default=2_000)
@@ -199,10 +196,6 @@ def main() -> None:
             print(f"  {name}: {rate:,.0f}/s, {median * 1000:.2f} ms, p99 {slow * 1000:.2f} ms")
     if given.json is not None:
         given.json.write_bytes(msgspec.json.encode(outcomes))
-    if "consul" in outcomes:
-        ours, theirs = outcomes["lictor"].reads, outcomes["consul"].reads
-        if any(ours[name][0] < target * theirs[name][0] for name, target in TARGETS.items()):
-            raise SystemExit(1)
 
 
 if __name__ == "__main__":

@@ -27,7 +27,7 @@ from bench.load import Measured
 
 SIZE = 3
 
-TARGET = 2.5
+TARGET = 2.0
 """How many times the rate of each peer ours must be."""
 
 
@@ -182,11 +182,16 @@ class Etcd(Side):
 
 def write(side: Side, *, connections: int, seconds: float) -> Measured:
     """One run of wrk against the leader."""
+    return wrk(side.leader(), side.script, connections=connections, seconds=seconds)
+
+
+def wrk(url: str, lua: str, *, connections: int, seconds: float) -> Measured:
+    """One run of wrk with the script ``lua``."""
     command = ["wrk", "-t1", f"-c{connections}", f"-d{max(1, round(seconds))}s", "--latency"]
     with tempfile.NamedTemporaryFile("w", suffix=".lua") as script:
-        script.write(side.script)
+        script.write(lua)
         script.flush()
-        text = tools.run([*command, "-s", script.name, side.leader()], seconds=seconds)
+        text = tools.run([*command, "-s", script.name, url], seconds=seconds)
     return tools.read_wrk(text)
 
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import base64
 import http.client
-import json
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 from pathlib import Path
 
+import msgspec
 import trustme
 from acceptance.processes import Agent, ProcessFailed, free_port
 from support.polling import attempts
@@ -32,6 +32,38 @@ DNS_RULES = 'service_prefix "" { policy = "read" }\nnode_prefix "" { policy = "r
 
 OPERATIONS = 64
 """Of one transaction."""
+
+
+def await_read(agent: Agent, path: str, token: str) -> None:
+    """Wait until ``token`` can read ``path`` at an agent that is starting."""
+    for _ in attempts(f"{path} at {agent.name}", seconds=60):
+        agent.check_running()
+        try:
+            if agent.request("GET", path, headers={"X-Consul-Token": token}).status == 200:
+                return
+        except (OSError, http.client.HTTPException):
+            continue
+
+
+def put_all(agent: Agent, path: str, bodies: Iterable[object]) -> None:
+    """PUT each of ``bodies`` as JSON with the management token, a few at a time."""
+
+    def put(body: object) -> None:
+        headers = {"X-Consul-Token": MANAGEMENT}
+        done = agent.request("PUT", path, msgspec.json.encode(body), headers, timeout=60)
+        if done.status != 200:
+            raise ProcessFailed(f"PUT {path}: {done.status} {done.text[:300]}")
+
+    remaining = iter(bodies)
+    with ThreadPoolExecutor(4) as pool:
+        while batch := list(islice(remaining, 256)):
+            list(pool.map(put, batch))
+
+
+def transact(agent: Agent, operations: Iterable[object]) -> None:
+    """Apply ``operations`` in transactions, in no particular order."""
+    remaining = iter(operations)
+    put_all(agent, "/v1/txn", iter(lambda: list(islice(remaining, OPERATIONS)), []))
 
 
 class Deployment:
@@ -66,16 +98,16 @@ class Deployment:
             '-hcl=retry_interval = "200ms"',
         ]
         self.server.launch()
-        self._await(self.server, "/v1/acl/token/self", MANAGEMENT)
+        await_read(self.server, "/v1/acl/token/self", MANAGEMENT)
         self.client.launch()
-        self._write("/v1/acl/policy", [{"Name": "app", "Rules": RULES}])
-        self._write("/v1/acl/policy", [{"Name": "dns", "Rules": DNS_RULES}])
-        self._write("/v1/acl/token", [{"SecretID": TOKEN, "Policies": [{"Name": "app"}]}])
+        put_all(self.server, "/v1/acl/policy", [{"Name": "app", "Rules": RULES}])
+        put_all(self.server, "/v1/acl/policy", [{"Name": "dns", "Rules": DNS_RULES}])
+        put_all(self.server, "/v1/acl/token", [{"SecretID": TOKEN, "Policies": [{"Name": "app"}]}])
         anonymous = "/v1/acl/token/00000000-0000-0000-0000-000000000002"
-        self._write(anonymous, [{"Policies": [{"Name": "dns"}]}])
+        put_all(self.server, anonymous, [{"Policies": [{"Name": "dns"}]}])
         for operations in (self._keys(), self._nodes(), self._services(), self._checks()):
-            self._write("/v1/txn", iter(lambda it=operations: list(islice(it, OPERATIONS)), []))
-        self._await(self.client, "/v1/kv/app/config/0", TOKEN)
+            transact(self.server, operations)
+        await_read(self.client, "/v1/kv/app/config/0", TOKEN)
         self._verify()
 
     def kill(self) -> None:
@@ -98,28 +130,6 @@ class Deployment:
             denied = agent.request("GET", "/v1/kv/app/config/0").status
             if (len(found), len(found[0]["Checks"]), denied) != (INSTANCES, 2, 403):
                 raise ProcessFailed(f"{agent.name} has other data or ACLs: {denied}, {found}")
-
-    def _await(self, agent: Agent, path: str, token: str) -> None:
-        for _ in attempts(f"{path} at {agent.name}", seconds=60):
-            agent.check_running()
-            try:
-                if agent.request("GET", path, headers={"X-Consul-Token": token}).status == 200:
-                    return
-            except (OSError, http.client.HTTPException):
-                continue
-
-    def _write(self, path: str, bodies: Iterable[object]) -> None:
-        def put(body: object) -> None:
-            done = self.server.request(
-                "PUT", path, json.dumps(body), {"X-Consul-Token": MANAGEMENT}, timeout=60
-            )
-            if done.status != 200:
-                raise ProcessFailed(f"PUT {path}: {done.status} {done.text[:300]}")
-
-        remaining = iter(bodies)
-        with ThreadPoolExecutor(4) as pool:
-            while batch := list(islice(remaining, 256)):
-                list(pool.map(put, batch))
 
     def _keys(self) -> Iterator[object]:
         for number in range(self.keys):

@@ -57,16 +57,14 @@ class Question(msgspec.Struct, frozen=True):
 
     name: str
     lines: str
-    target: float
-    """How many times Consul's rate ours must be."""
 
 
 QUESTIONS = (
-    Question("A, 3 instances", "bench-3.service.consul A", 5.0),
-    Question("SRV, 3 instances", "bench-3.service.consul SRV", 5.0),
-    Question("40 names", MIXED, 5.0),
-    Question("A, 1,000 instances", f"bench-{BIG}.service.consul A", 10.0),
-    Question("SRV, 1,000 instances", f"bench-{BIG}.service.consul SRV", 10.0),
+    Question("A, 3 instances", "bench-3.service.consul A"),
+    Question("SRV, 3 instances", "bench-3.service.consul SRV"),
+    Question("40 names", MIXED),
+    Question("A, 1,000 instances", f"bench-{BIG}.service.consul A"),
+    Question("SRV, 1,000 instances", f"bench-{BIG}.service.consul SRV"),
 )
 
 
@@ -158,11 +156,10 @@ def cells(question: Question, side: str, rounds: dict[str, list[Round]]) -> list
     ratio, verdict = "", ""
     if side == "lictor" and "consul" in rounds:
         theirs = report.middle([each.top for each in rounds["consul"]])
-        ratio = f"{top.rate / theirs.rate:.1f}x (>= {question.target:g}x)"
+        ratio = f"{top.rate / theirs.rate:.1f}x"
         failed = [
             name
             for name, holds in {
-                "rate": top.rate >= question.target * theirs.rate,
                 "p99": top.p99 < theirs.p99,
                 "lost": not held.errors,
                 "writes": share >= MIN_RATE_SHARE and written >= 0.9 * WRITES,

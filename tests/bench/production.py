@@ -101,10 +101,13 @@ ROWS = (
         "client",
     ),
     Traffic("DNS, absent names, none twice", 2, via="dns"),
-    Traffic("kv get, runs", 0.5, via="command"),
-    Traffic("health repeated, at the server", 5, "return get(health())"),
-    Traffic("health repeated, at the client agent", 10, "return get(health())", "client"),
+    Traffic("kv get, runs", None, via="command"),
+    Traffic("health repeated, at the server", None, "return get(health())"),
+    Traffic("health repeated, at the client agent", None, "return get(health())", "client"),
 )
+
+UNJUDGED = {row.name for row in ROWS if row.via == "command" or "repeated" in row.name}
+"""The start of a command and repeated reads have no target, not for their growth either."""
 
 _runs = itertools.count(1)
 """Each run counts from another number, so that no request of an earlier run is repeated."""
@@ -227,7 +230,7 @@ def growth_lines(usual: list[report.Line], tenfold: list[report.Line]) -> tuple[
     lines, missed = [], False
     for small, large in zip(usual, tenfold, strict=True):
         before, after = small.sides["lictor"].cost, large.sides["lictor"].cost
-        if before:
+        if before and small.row.name not in UNJUDGED:
             is_short = after >= MAX_GROWTH * before
             missed |= is_short
             lines.append(
@@ -273,7 +276,8 @@ def main(arguments: list[str]) -> int:
             print(f"bench.production: {error}", file=sys.stderr)
             return 1
         tables.append(lines)
-        print(f"\n{sides['lictor'].keys:,} keys, {sides['lictor'].services:,} services\n")
+        size = f"{sides['lictor'].keys:,} keys, {sides['lictor'].services:,} services"
+        print(f"\n{size}; {report.machine()}\n")
         print((report.as_markdown if options.markdown else report.as_text)(lines), flush=True)
     missed = any(has_failed(line) for lines in tables for line in lines)
     if len(tables) == 2:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import platform
+import sysconfig
 from statistics import median
 
 import msgspec
@@ -77,6 +80,8 @@ def formatted(figure: float, unit: str) -> str:
         return f"{figure / 1000:.1f} kB" if figure < 1e6 else f"{figure / 1e6:.1f} MB"
     if unit == "s":
         return in_ms(figure) if figure < 1 else f"{figure:.2f} s"
+    if unit == "count":
+        return f"{figure:,.0f}"
     return f"{figure:.2%} of a core" if unit == "share" else f"{figure:,.0f}/s"
 
 
@@ -158,6 +163,27 @@ def as_text(lines: list[Line]) -> str:
 
 def as_markdown(lines: list[Line]) -> str:
     """For docs/bench.md."""
-    head, *rest = table(lines)
-    rule = ["---" if column in WORDS else "---:" for column in range(len(HEAD))]
+    return markdown(table(lines), WORDS)
+
+
+def markdown(rows: list[list[str]], words: set[int]) -> str:
+    """As :func:`aligned`, for a document."""
+    head, *rest = rows
+    rule = ["---" if column in words else "---:" for column in range(len(head))]
     return "\n".join("| " + " | ".join(row) + " |" for row in [head, rule, *rest])
+
+
+def optimizations(configure_arguments: str) -> str:
+    """How a Python was optimized, going by the arguments of its ``configure``."""
+    options = {"--enable-optimizations": "PGO", "--with-lto": "LTO"}
+    found = [name for option, name in options.items() if option in configure_arguments]
+    return f"optimized with {' and '.join(found)}" if found else "not optimized"
+
+
+def machine() -> str:
+    """The machine and the build of this Python, which also runs Lictor."""
+    build = optimizations(sysconfig.get_config_var("CONFIG_ARGS") or "")
+    return (
+        f"{os.cpu_count()} CPUs, {platform.system()} {platform.release()}, "
+        f"Python {platform.python_version()} ({build})"
+    )

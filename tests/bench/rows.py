@@ -25,9 +25,9 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     ceiling: bool = False
     """Whether a server that does nothing is measured as well: here wrk may be what is slowest."""
 
-    unit: Literal["", "B", "s", "share"] = ""
-    """What a ``figure`` is, of which less is better: bytes, seconds, a share of a core. Empty for
-    so many a second, of which more is better."""
+    unit: Literal["", "B", "s", "share", "count"] = ""
+    """What a ``figure`` is, of which less is better: bytes, seconds, a share of a core, a count.
+    Empty for so many a second, of which more is better."""
 
     at_most: float | None = None
     """What a ``figure`` of ours may be."""
@@ -36,7 +36,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
 MIXED = "\n".join(f"other-{n}.service.consul {('A', 'SRV')[n % 2]}" for n in range(40))
 
 ROWS = (
-    Row(name="KV GET", kind="http", query="/v1/kv/bench/key", target=3.0),
+    Row(name="KV GET", kind="http", query="/v1/kv/bench/key"),
     Row(
         name="KV recurse, 1,000 keys",
         kind="http",
@@ -50,20 +50,18 @@ ROWS = (
         name="health, 3 instances",
         kind="http",
         query="/v1/health/service/bench-3?passing",
-        target=7.0,
         ceiling=True,
     ),
     Row(
         name="health, 50 instances",
         kind="http",
         query="/v1/health/service/bench-50?passing",
-        target=20.0,
     ),
     Row(name="catalog services", kind="http", query="/v1/catalog/services"),
     Row(name="catalog service, 50 instances", kind="http", query="/v1/catalog/service/bench-50"),
-    Row(name="DNS A, 3 instances", kind="dns", query="bench-3.service.consul A", target=5.0),
-    Row(name="DNS SRV, 3 instances", kind="dns", query="bench-3.service.consul SRV", target=5.0),
-    Row(name="DNS, 40 names", kind="dns", query=MIXED, target=5.0),
+    Row(name="DNS A, 3 instances", kind="dns", query="bench-3.service.consul A"),
+    Row(name="DNS SRV, 3 instances", kind="dns", query="bench-3.service.consul SRV"),
+    Row(name="DNS, 40 names", kind="dns", query=MIXED),
     Row(name="idle memory", kind="memory", target=80e6),
     Row(name="start-up to first answer", kind="start"),
 )

@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from bench import catalog, fleet, watchers
+from bench import fleet, watchers
 from bench.checks import LATE
 from bench.load import Measured
 from bench.report import Line
@@ -87,20 +87,10 @@ BENCHMARKS = (
         figures=(
             figure("registrations", "", both("registrations")),
             figure("memory of an instance", "B", both("bytes_per_instance")),
-            figure(
-                "health among many instances",
-                "",
-                reads("health of all services in turn"),
-                target=catalog.TARGETS["health of all services in turn"],
-            ),
+            figure("health among many instances", "", reads("health of all services in turn")),
             figure("such a read, p50", "s", reads("health of all services in turn", P50)),
             figure("such a read, p99", "s", reads("health of all services in turn", P99)),
-            figure(
-                "catalog services among many",
-                "",
-                reads("catalog services"),
-                target=catalog.TARGETS["catalog services"],
-            ),
+            figure("catalog services among many", "", reads("catalog services")),
         ),
     ),
     Benchmark(

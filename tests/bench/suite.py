@@ -9,6 +9,8 @@ import subprocess
 import sys
 from typing import NamedTuple
 
+from bench import report
+
 
 class Benchmark(NamedTuple):
     """A module, and its arguments for a full and for a quick run."""
@@ -20,6 +22,7 @@ class Benchmark(NamedTuple):
 
 BENCHMARKS = (
     Benchmark("bench.production", "--short"),
+    Benchmark("bench.fleet_load", "--quick"),
     Benchmark("bench", "--quick"),
     Benchmark("bench.dns", "--rounds 1 --seconds 1"),
     Benchmark("bench.clusters", "--quick"),
@@ -53,7 +56,7 @@ def commands(arguments: list[str]) -> list[list[str]]:
 def main(arguments: list[str]) -> int:
     failed = []
     for command in commands(arguments):
-        print(f"\n== python -m {' '.join(command)}", flush=True)
+        print(f"\n== python -m {' '.join(command)}\n{report.machine()}", flush=True)
         if subprocess.run([sys.executable, "-m", *command], check=False).returncode:
             failed.append(command[0])
     if failed:

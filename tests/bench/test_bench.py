@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 import math
 from collections.abc import Callable
 
@@ -10,6 +11,7 @@ import pytest
 from acceptance.processes import ProcessFailed
 
 from bench import dns, failover, load, proxy, report, rows, scale, tools, turns
+from bench.fleet_load import client, flood
 from bench.load import Measured
 from bench.report import Line
 from bench.rows import Row
@@ -56,6 +58,38 @@ def test_dnsperf_is_read():
 def test_a_tool_that_printed_something_else_fails():
     with pytest.raises(tools.ToolFailed):
         tools.read_wrk("unable to connect")
+
+
+def test_a_floods_refused_requests_do_not_count_as_served():
+    assert flood.read_flood(WRK) == pytest.approx((17550 / 1.1, 40 / 1.1))
+    with pytest.raises(tools.ToolFailed):
+        flood.read_flood(WRK.replace("responses: 40", "responses: 17590"))
+
+
+@pytest.mark.parametrize(
+    ("arguments", "build"),
+    [
+        ("'--enable-shared'", "not optimized"),
+        ("'--enable-optimizations' '--with-lto=full'", "optimized with PGO and LTO"),
+    ],
+)
+def test_the_python_build_is_named(arguments, build):
+    assert report.optimizations(arguments) == build
+
+
+def test_a_response_without_the_change_fails_the_benchmark():
+    zipped = gzip.compress(b'["change-1"]')
+    reply = client.Reply(0.0, status=200, is_zipped=True, pieces=[zipped[:5], zipped[5:]])
+    assert reply.require("change-1").json() == ["change-1"]
+    with pytest.raises(ProcessFailed):
+        reply.require("change-2")
+
+
+@pytest.mark.parametrize(("errors", "verdict"), [(0, "ok"), (1, "short")])
+def test_a_count_may_have_the_target_of_none(errors, verdict):
+    row = Row(name="errors", kind="figure", unit="count", at_most=0)
+    cells = report.table([Line(row, {"lictor": Measured(errors, 0, 0)})])[1]
+    assert (cells[1], cells[9]) == (str(errors), verdict)
 
 
 def line(target: float | None, ours: float, theirs: float | None, kind: str = "http") -> Line:
@@ -115,7 +149,7 @@ def test_scale_benchmarks_are_rows_of_the_table():
     assert cells["processor time of an idle agent"][1] == "0.14% of a core"
     assert cells["the loop's lateness under checks, p99"][1] == "15.00 ms"
     assert cells["such a read, p99"][1] == "200.00 ms"
-    assert cells["health among many instances"][7:10] == ["0.50x", ">= 1x", "short"]
+    assert cells["health among many instances"][7:10] == ["0.50x", "", "-"]
 
 
 def test_scale_benchmarks_are_chosen_by_the_names_of_their_rows():
@@ -246,14 +280,14 @@ def dns_round(rate: float, **changes: object) -> dns.Round:
     ("rate", "changes", "verdict"),
     [
         (500.0, {}, "ok"),
-        (499.0, {}, "short: rate"),
+        (99.0, {}, "ok"),
         (500.0, {"top": Measured(500.0, 0.001, 0.0031)}, "short: p99"),
         (500.0, {"held": Measured(400.0, 0.0, 0.0, 1)}, "short: lost"),
         (500.0, {"shares": [0.7, 0.79, 1.0]}, "short: writes"),
         (500.0, {"written": 899.0}, "short: writes"),
     ],
 )
-def test_the_dns_verdict_uses_rate_delay_loss_and_writes(rate, changes, verdict):
+def test_the_dns_verdict_uses_delay_loss_and_writes_but_not_the_rate(rate, changes, verdict):
     theirs = dns_round(100.0, top=Measured(100.0, 0.001, 0.003))
     rounds = {"lictor": [dns_round(rate, **changes)], "consul": [theirs]}
     assert dns.cells(dns.QUESTIONS[0], "lictor", rounds)[-1] == verdict

@@ -29,8 +29,8 @@ WITHIN = 1.5
 MAX_BYTES = 8 * 1024
 """Of the agent's memory, for one watcher."""
 
-SPARE_FILES = 50
-"""That an agent needs for itself."""
+SPARE_FILES = 320
+"""That an agent needs for itself, or keeps in reserve for Raft, gossip and RPC."""
 
 BATCH = 250
 """Connections opened at once."""

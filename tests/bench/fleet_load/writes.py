@@ -1,0 +1,38 @@
+"""The writes of ``bench.clusters`` on three servers, with a token under default deny."""
+
+from __future__ import annotations
+
+from bench import clusters, report
+from bench.fleet_load.sides import Plan, figure, lines_of, running
+from bench.report import Line
+
+CONNECTIONS = 32
+ROUNDS = 3
+SECONDS = 4
+
+
+async def measure(plan: Plan) -> list[Line]:
+    rounds, seconds = (1, 1) if plan.quick else (ROUNDS, SECONDS)
+    with running(plan, servers=3) as sides:
+        scripts, runs = {}, {name: [] for name in sides}
+        for name, side in sides.items():
+            header = f'wrk.headers["X-Consul-Token"] = "{side.team_token("bench")}"'
+            scripts[name] = header + clusters.PUT
+            clusters.wrk(side.leader.url, scripts[name], connections=CONNECTIONS, seconds=1)
+        for _ in range(rounds):
+            for name, side in sides.items():
+                url = side.leader.url
+                done = clusters.wrk(url, scripts[name], connections=CONNECTIONS, seconds=seconds)
+                runs[name].append(done)
+                await side.settle()
+    middles = {name: report.middle(each) for name, each in runs.items()}
+    name = f"writes on three servers, history on, {CONNECTIONS} clients"
+    rows = (
+        figure(name, "", target=clusters.TARGET),
+        figure("the same: p50", "s"),
+        figure("the same: p99", "s"),
+        figure("the same: errors", "count", at_most=0),
+    )
+    return lines_of(
+        rows, {side: [(it.rate, it.p50, it.p99, it.errors)] for side, it in middles.items()}
+    )
