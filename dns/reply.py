@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 import msgspec
@@ -61,3 +61,5 @@ class Reply:
     """The Unix time that it contains, as an SOA serial; 0 if none."""
     orders: int = 1
     """How many instances it lists in shuffled order."""
+    address_records: Callable[[], Sequence[bytes]] | None = None
+    """Returns the encoded address records of all those instances, including the truncated ones."""

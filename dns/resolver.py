@@ -6,6 +6,7 @@ Pure: the registry's answers, the order of instances and the time come from a :c
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from ipaddress import IPv4Address, IPv6Address
 from typing import Any, Final
 
@@ -21,14 +22,15 @@ from .aliases import Aliases
 from .apex import SERVER_SERVICE, Apex, nameable
 from .context import Context, DNSQuestion
 from .datacenters import DatacenterNames, names_of
+from .large_services import MIN_INSTANCES, LargeServices, lacks_type
 from .names import Name, below, texts
 from .nonterminals import NonTerminals, parents
 from .options import DNSOptions
 from .prepared_query import executed
-from .records import AAAA, ANY, DS, NS, PTR, SOA, TXT, A, Record, address, ptr, texts_of_meta
+from .records import AAAA, ANY, DS, NS, PTR, SOA, SRV, TXT, A, Record, address, ptr, texts_of_meta
 from .reply import Reply
 from .selection import at_port, healthy, trace_filtered, trace_untagged
-from .service_records import InstanceSet, ServiceRecords
+from .service_records import InstanceSet, ServiceRecords, address_records
 from .ttls import NEVER, TTL, TTLs
 from .wire import NOERROR, NOTIMP, NXDOMAIN, REFUSED, Query
 from .zone import Lookup, Zone
@@ -40,6 +42,7 @@ NO_VIRTUAL: Final = 'only services of the mesh with Mode = "transparent" have a 
 NO_GATEWAY: Final = "no ingress gateway exposes the service"
 
 NO_TYPE: Final = "the name has no record of this type"
+NO_INSTANCE_OF_TYPE: Final = "no instance has a record of this type"
 NAMES_BELOW: Final = "the name only has names below it"
 
 _SERVICES: Final = q.NameServices()
@@ -69,8 +72,7 @@ class Resolver:
         if zone.alt_domain and not is_alternate:
             swapped = msgspec.structs.replace(zone, domain=zone.alt_domain, alt_domain=zone.domain)
             self._alternate = Resolver(swapped, options, recurses=recurses, is_alternate=True)
-        self._selected: tuple[Sequence[CheckServiceNode], list[CheckServiceNode]] = ((), [])
-        """A service's instances and the healthy ones: a large service is shuffled often."""
+        self._large = LargeServices(only_passing=options.only_passing)
 
     def resolve(self, query: Query, context: Context) -> Reply:
         """The reply to ``query``, before truncation.
@@ -137,7 +139,7 @@ class Resolver:
         servers = reply.authority if question.qtype == SOA else reply.answers
         answer = context.ask(q.ServiceHealth(SERVER_SERVICE))
         reply.depends_on.append(answer)
-        found = self._healthy(answer.value, context)
+        found = healthy(answer.value, context.trace, only_passing=self._options.only_passing)
         reply.orders = len(found)
         ttl = self._trace_ttl(self._ttls.node, context)
         ordered = context.order(nameable(found))
@@ -185,10 +187,8 @@ class Resolver:
             untagged = msgspec.structs.replace(question, tags=())
             everybody = self._ask(untagged, lookup.datacenter, context, reply)
             trace_untagged(everybody.value if everybody else (), question.tags, context.trace)
-        instances, if_empty = answer.value, NO_TAGGED if tags else NO_INSTANCE
-        if instances and lookup.port:
-            instances, if_empty = at_port(instances, lookup.port, context.trace), NO_PORT
-        self._services(instances, lookup, dns_question, context, reply, if_empty=if_empty)
+        if_empty = NO_TAGGED if tags else NO_INSTANCE
+        self._services(answer.value, lookup, dns_question, context, reply, if_empty=if_empty)
 
     def ingress(
         self, lookup: zones.IngressLookup, dns_question: DNSQuestion, context: Context, reply: Reply
@@ -362,21 +362,23 @@ class Resolver:
         if_empty: str,
     ) -> None:
         """Answer with the healthy ``instances``. ``if_empty`` is the reason if there are none."""
-        if not instances:
-            self._deny(reply, context, if_empty)
-            return
-        found = context.order(self._healthy(instances, context))
+        port = lookup.port if isinstance(lookup, zones.ServiceLookup) else ""
         ttl = self._ttls.service(lookup.name)
-        self._instances(found, lookup.datacenter, ttl, question, context, reply)
-
-    def _healthy(
-        self, instances: Sequence[CheckServiceNode], context: Context
-    ) -> list[CheckServiceNode]:
-        known, found = self._selected
-        if instances is not known or context.trace.enabled:
+        if len(instances) >= MIN_INSTANCES and not context.trace.enabled:
+            found = self._large.healthy(lookup, instances, port)
+            listed = InstanceSet(found, ttl.seconds, self._datacenter_names(lookup.datacenter))
+            reply.address_records = partial(self._large.address_records, lookup, listed, question)
+            if question.qtype != SRV and lacks_type(listed, question, reply.address_records):
+                self._no_data(reply, context, NO_INSTANCE_OF_TYPE)
+                return
+        else:
+            if instances and port:
+                instances, if_empty = at_port(instances, port, context.trace), NO_PORT
+            if not instances:
+                self._deny(reply, context, if_empty)
+                return
             found = healthy(instances, context.trace, only_passing=self._options.only_passing)
-            self._selected = instances, found
-        return found
+        self._instances(context.order(found), lookup.datacenter, ttl, question, context, reply)
 
     def _instances(
         self,
@@ -396,9 +398,10 @@ class Resolver:
         found = InstanceSet(
             instances, self._trace_ttl(ttl, context), self._datacenter_names(datacenter)
         )
+        reply.address_records = reply.address_records or partial(address_records, found, question)
         self._listing.fill(found, question, context, reply)
         if not reply.answers:
-            self._no_data(reply, context, "no instance has a record of this type")
+            self._no_data(reply, context, NO_INSTANCE_OF_TYPE)
 
     # -- names, times and the rest -----------------------------------------------------------------
 

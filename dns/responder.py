@@ -5,7 +5,7 @@ A reply that has to wait, such as for a recursor, is returned as a coroutine.
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from typing import Final, TypeAlias
 
@@ -25,14 +25,14 @@ from .explanation import Evidence, explain
 from .metrics import DNSMetrics
 from .negative_cache import Listing
 from .options import DNSOptions
-from .records import AAAA, CNAME, A
+from .records import AAAA, CNAME, A, Record
 from .recursors import Recursors
 from .reply import Reply
 from .resolver import Resolver
 from .response_cache import ResponseCache
-from .shuffle import MAX_PERMUTED, Shuffler, ring_of
+from .shuffle import MAX_PERMUTED, Ring, Shuffler, ring_of, shuffled
 from .trace import RecordingTrace
-from .truncation import MAX_TCP_ANSWERS, fit, overflow_count, shorten, udp_size
+from .truncation import fit, overflow_count, shorten, udp_size
 from .zone import Zone
 
 log = structlog.get_logger("dns")
@@ -97,7 +97,7 @@ class Responder:
             return self._reject(query)
         shuffler = self._cache(tcp=tcp).shuffler(packet[2:])
         wall = self._runtime.clock.wall()
-        needed = self._needed(query, shuffler, tcp=tcp)
+        needed = overflow_count(query, self._options, tcp=tcp)
         source = self._source
         context = Context(
             source.ask,
@@ -182,7 +182,7 @@ class Responder:
         tcp: bool,
         client: str,
     ) -> bytes:
-        needed = self._needed(query, shuffler, tcp=tcp)
+        needed = overflow_count(query, self._options, tcp=tcp)
         async_query = self._async_query()
         try:
             reply = await async_query.reply(
@@ -241,10 +241,6 @@ class Responder:
             return encoded
         if not all(answer.live for answer in reply.depends_on):  # asked for the first time
             return encoded
-        ring = None
-        if len(listed) == reply.orders > MAX_PERMUTED:  # every instance has its own record
-            at = wire.NAME_OFFSET + len(query.question)
-            ring = ring_of(listed, encoded[2:], at=at, shown=len(reply.answers))
         self._cache(tcp=tcp).store(
             packet[2:],
             encoded[2:],
@@ -252,19 +248,36 @@ class Responder:
             second=reply.second,
             instances=reply.orders if reply.answers else 1,
             shuffler=shuffler,
-            ring=ring,
+            ring=self._ring(query, reply, listed, encoded[2:], shuffler),
             folds=folds,
         )
         return encoded
 
-    def _needed(self, query: wire.Query, shuffler: Shuffler, *, tcp: bool) -> int:
-        """How many answers the resolver needs to build.
+    def _ring(
+        self,
+        query: wire.Query,
+        reply: Reply,
+        listed: Sequence[Record],
+        encoded: bytes,
+        shuffler: Shuffler,
+    ) -> Ring | None:
+        """The ring of all orders of ``reply``, if every instance has a record of its own.
 
-        For a repeated query it builds all of them once, since they may form a :class:`Ring`.
+        ``listed`` are its answers before truncation. If they are not those of all instances, the
+        ring is built only when the query is repeated.
         """
-        if shuffler.turn == 1 and query.qtype in _RING_TYPES:
-            return 1 + MAX_TCP_ANSWERS
-        return overflow_count(query, self._options, tcp=tcp)
+        if reply.orders <= MAX_PERMUTED or any(record.names for record in listed):
+            return None
+        if len(listed) == reply.orders:
+            records = [wire.answer_wire(record) for record in listed]
+        elif shuffler.turn == 2 and query.qtype in _RING_TYPES and reply.address_records:
+            own = reply.address_records()
+            if not all(own) or len(set(own)) != reply.orders:
+                return None
+            records = shuffled(own, self._runtime.rng)
+        else:
+            return None
+        return ring_of(records, reply.answers, encoded, at=wire.NAME_OFFSET + len(query.question))
 
     def _async_query(self) -> AsyncQuery:
         return AsyncQuery(self._resolver, self._source, self._recursors, self._runtime.clock)

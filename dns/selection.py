@@ -33,12 +33,17 @@ def at_port(
     """The ``instances`` that have a port of the lower-cased ``name``, with that as their port."""
     found = []
     for instance in instances:
-        port = next((it.port for it in instance.service.ports if it.name.lower() == name), None)
-        if port is None:
+        if (moved := with_port(instance, name)) is None:
             trace.omit(instance, f"lacks the port {name}")
         else:
-            found.append(replace(instance, service=replace(instance.service, port=port)))
+            found.append(moved)
     return found
+
+
+def with_port(instance: CheckServiceNode, name: str) -> CheckServiceNode | None:
+    """``instance`` with its port of the lower-cased ``name`` as its port, if it has one."""
+    port = next((it.port for it in instance.service.ports if it.name.lower() == name), None)
+    return None if port is None else replace(instance, service=replace(instance.service, port=port))
 
 
 def trace_untagged(

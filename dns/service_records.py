@@ -17,7 +17,7 @@ from .names import Name, below
 from .options import DNSOptions
 from .records import ANY, SRV, Record, address, cname, parse_ip, srv, texts_of_meta
 from .reply import Reply
-from .wire import MAX_MESSAGE
+from .wire import MAX_MESSAGE, answer_wire
 
 Follow: TypeAlias = Callable[[Name, DNSQuestion, Context, Reply, int | None], Sequence[Record]]
 """Returns the records of a CNAME target, with our TTL if one is given."""
@@ -141,6 +141,32 @@ class ServiceRecords:
                 reply.additional += meta
             if len(reply.answers) >= context.enough:
                 break
+
+
+class AddressEncoder(msgspec.Struct, frozen=True):
+    """Encodes the answer that an instance contributes to a question that is not for SRV."""
+
+    settings: InstanceSet
+    question: DNSQuestion
+
+    @classmethod
+    def of(cls, found: InstanceSet, question: DNSQuestion) -> AddressEncoder:
+        """One that is equal for other instances, and for other spellings of the name."""
+        settings = msgspec.structs.replace(found, instances=())
+        return cls(settings, DNSQuestion(question.name.lower(), question.qtype))
+
+    def __call__(self, instance: CheckServiceNode) -> bytes | None:
+        """The address record; empty for a CNAME, and ``None`` if there is neither."""
+        decided = _address(instance, self.settings, self.question, set())
+        if isinstance(decided, Record):
+            return answer_wire(decided)
+        return b"" if isinstance(decided, bytes) else None
+
+
+def address_records(found: InstanceSet, question: DNSQuestion) -> list[bytes]:
+    """What :class:`AddressEncoder` returns for the instances that have an answer."""
+    encoded = map(AddressEncoder.of(found, question), found.instances)
+    return [record for record in encoded if record is not None]
 
 
 def _address(

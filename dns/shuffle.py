@@ -7,9 +7,12 @@ Up to three instances get every permutation. With more, an address reply is a sl
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import cycle, islice, permutations, repeat
+from functools import partial
+from itertools import chain, cycle, islice, permutations, repeat
 from random import Random
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
+
+from typing_extensions import override
 
 from .records import Record
 from .wire import answer_wire
@@ -33,18 +36,67 @@ TURNS_BYTES: Final = 16 * (PREDRAWN + MAX_ORDERS)
 """Upper bound on the memory of those draws, excluding the replies."""
 
 
+def shuffled(items: Sequence[T], rng: Random) -> list[T]:
+    """``items`` in a random order. Unlike ``Random.shuffle`` it runs no Python code per item."""
+    draws = iter(memoryview(rng.randbytes(4 * len(items))).cast("I"))
+    return sorted(items, key=partial(next, draws))
+
+
+class _Permutation:
+    """A random order of ``size`` positions, drawn only as far as it is read.
+
+    Source: the Fisher-Yates shuffle, with the swaps kept in a map.
+    """
+
+    def __init__(self, size: int, rng: Random) -> None:
+        self.size = size
+        self._random = rng.random
+        self._drawn: list[int] = []
+        self._swapped: dict[int, int] = {}
+
+    def at(self, place: int) -> int:
+        drawn, swapped = self._drawn, self._swapped
+        while (first := len(drawn)) <= place:
+            chosen = first + int(self._random() * (self.size - first))
+            drawn.append(swapped.get(chosen, chosen))
+            swapped[chosen] = swapped.pop(first, first)
+        return drawn[place]
+
+
+class _Rotation(Sequence[T]):
+    """``items`` in the order of ``permutation``, from its place ``start`` on and around."""
+
+    def __init__(self, items: Sequence[T], permutation: _Permutation, start: int) -> None:
+        self._items = items
+        self._permutation = permutation
+        self._start = start
+
+    @override
+    def __len__(self) -> int:
+        return len(self._items)
+
+    @override
+    def __iter__(self) -> Iterator[T]:
+        places = chain(range(self._start, len(self._items)), range(self._start))
+        return map(self._items.__getitem__, map(self._permutation.at, places))
+
+    @override
+    def __getitem__(self, index: Any) -> Any:
+        return list(self)[index]
+
+
 class Shuffler:
     """Generates orders of the same instances in which each comes first equally often."""
 
     def __init__(self, rng: Random) -> None:
         self._rng = rng
         self._all: list[tuple[int, ...]] = []
-        self._base: list[int] = []
+        self._base: _Permutation | None = None
         self.turn = 0
         """How many orders were drawn."""
 
     def order(self, items: Sequence[T]) -> Sequence[T]:
-        """``items`` in the next order."""
+        """``items`` in the next order. A long one costs only as much as is iterated over."""
         size = len(items)
         if size < 2:
             return items
@@ -53,16 +105,13 @@ class Shuffler:
                 self._all = list(permutations(range(size)))
                 self._rng.shuffle(self._all)
                 self.turn = 0
-            chosen: Sequence[int] = self._all[self.turn % len(self._all)]
+            ordered: Sequence[T] = [items[at] for at in self._all[self.turn % len(self._all)]]
         else:
-            at = self.turn % size
-            if at == 0 or len(self._base) != size:
-                self._base = list(range(size))
-                self._rng.shuffle(self._base)
-                at = self.turn = 0
-            chosen = self._base[at:] + self._base[:at]
+            if self.turn % size == 0 or self._base is None or self._base.size != size:
+                self._base, self.turn = _Permutation(size, self._rng), 0
+            ordered = _Rotation(items, self._base, self.turn)
         self.turn += 1
-        return [items[position] for position in chosen]
+        return ordered
 
 
 def orders_to_cache(instances: int, size: int) -> int:
@@ -128,15 +177,14 @@ class Ring:
         return self._head + self._records[start : start + self._shown] + self._tail
 
 
-def ring_of(answers: Sequence[Record], wire: bytes, *, at: int, shown: int) -> Ring | None:
-    """The ring of ``answers``, or ``None``. ``wire`` has the first ``shown`` at offset ``at``."""
-    if not 0 < shown <= len(answers) or any(record.names for record in answers):
+def ring_of(
+    records: Sequence[bytes], answers: Sequence[Record], wire: bytes, *, at: int
+) -> Ring | None:
+    """The ring of ``records``, or ``None``. They replace ``answers``, at ``at`` in ``wire``."""
+    if not 0 < len(answers) <= len(records) or len(set(map(len, records))) > 1:
         return None
-    records = [answer_wire(record) for record in answers]
-    if len({len(record) for record in records}) > 1:
-        return None
-    body = b"".join(records[:shown])
+    body = b"".join(map(answer_wire, answers))
     end = at + len(body)
     if wire[at:end] != body:
         return None
-    return Ring(records, shown=shown, head=wire[:at], tail=wire[end:])
+    return Ring(records, shown=len(answers), head=wire[:at], tail=wire[end:])
