@@ -11,7 +11,8 @@ import msgspec
 
 from lictor.connect.errors import ConnectError
 from lictor.connect.intentions.flows import Flow
-from lictor.connect.proxycfg.snapshot import MAX_BYTES, Address, Snapshot
+from lictor.connect.proxycfg.snapshot import MAX_BYTES, Address, Endpoint, Snapshot
+from lictor.runtime.projection import Edit
 
 from .access_log import Access
 from .stats import Report
@@ -29,6 +30,23 @@ class Configure(msgspec.Struct, frozen=True, tag="news"):
     """To a worker: apply this snapshot."""
 
     snapshot: Snapshot
+
+
+class EndpointEdit(msgspec.Struct, frozen=True):
+    """A change of one list of endpoints."""
+
+    upstream: int
+    """Its position in the snapshot."""
+    cluster: str | None
+    """``None`` for the instances that are dialed directly."""
+    edit: Edit[Endpoint]
+
+
+class UpdateEndpoints(msgspec.Struct, frozen=True, tag="endpoints"):
+    """To a worker: apply the previous snapshot with these changes, as ``version``."""
+
+    version: int
+    edits: list[EndpointEdit]
 
 
 class StatsRequest(msgspec.Struct, frozen=True, tag="report?"):
@@ -87,7 +105,7 @@ class EndpointResult(msgspec.Struct, frozen=True, tag="fared"):
     """Empty for a success."""
 
 
-ToWorker: TypeAlias = Configure | StatsRequest | Drain | EndpointResult
+ToWorker: TypeAlias = Configure | UpdateEndpoints | StatsRequest | Drain | EndpointResult
 FromWorker: TypeAlias = (
     Configured | AccessEntry | StatsReport | FlowReport | FaultReport | EndpointResult
 )

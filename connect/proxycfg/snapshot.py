@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 from typing_extensions import override
 
 from lictor.connect.discovery.chain import Chain
@@ -234,6 +235,11 @@ class Upstream(Part, frozen=True):
             if found := self.clusters[name].endpoints:
                 return found
         return ()
+
+    def without_endpoints(self) -> Upstream:
+        """Its settings, which a change of instances does not affect."""
+        clusters = {name: replace(each, endpoints=()) for name, each in self.clusters.items()}
+        return replace(self, clusters=clusters, dialed_directly=())
 
 
 class Bounds(Part, frozen=True):

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.chain import Chain, Node, Target
-from lictor.connect.discovery.hosts import HOST_NAME
 
-from . import agent_responses as api
 from . import external, mesh_gateways
+from .endpoints import Conversion, DirectConversion, virtual_addresses
 from .settings import block, number, seconds, text
 from .snapshot import (
     HTTP,
@@ -22,21 +21,15 @@ from .snapshot import (
     TCP,
     Cluster,
     Ejection,
-    Endpoint,
     Locality,
     Upstream,
 )
-from .spec import QUERY, UpstreamSpec, locality_of
+from .spec import QUERY, UpstreamSpec
 from .watches import (
-    TERMINATING,
     AgentResponses,
     addresses_question,
     chain_question,
-    instances_questions,
 )
-
-VIRTUAL_TAGS: Final = ("consul-virtual", "virtual")
-"""The tagged addresses that are virtual IPs: the cluster's, and one that was registered."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,35 +66,23 @@ def upstream_of(spec: UpstreamSpec, responses: AgentResponses, caller: Caller) -
             whole, spec.external, datacenter=caller.datacenter, trust_domain=caller.trust_domain
         )
     if responses.transparent and responses.is_local(spec):
-        instances = responses.instances(addresses_question(spec.name, caller.datacenter))
-        chain = responses.chains.get(chain_question(spec.name, spec.datacenter))
-        shared = _with_addresses(shared, chain, instances, caller)
+        shared = _with_addresses(shared, spec, responses, caller)
     return _chain_upstream(shared, spec, responses, caller)
 
 
 def _with_addresses(
-    upstream: Upstream, chain: Chain | None, instances: tuple[api.ServiceEntry, ...], caller: Caller
+    upstream: Upstream, spec: UpstreamSpec, responses: AgentResponses, caller: Caller
 ) -> Upstream:
     """``upstream`` with the addresses at which a transparent proxy's application dials it."""
-    virtual = {
-        tagged.address
-        for each in instances
-        for tag, tagged in (each.service.tagged_addresses or {}).items()
-        if tag in VIRTUAL_TAGS and tagged.address
-    }
-    if chain is not None:
+    question = addresses_question(spec.name, caller.datacenter)
+    virtual = set[str]().union(*set(responses.reader.projected(question, virtual_addresses)))
+    if (chain := responses.chains.get(chain_question(spec.name, spec.datacenter))) is not None:
         virtual.update(chain.auto_virtual_ips, chain.manual_virtual_ips)
-    direct = (
-        msgspec.structs.replace(each, checks=None)  # the caller chose it, whatever its health
-        for each in instances
-        if (proxy := each.service.proxy)
-        and proxy.transparent_proxy
-        and proxy.transparent_proxy.dialed_directly
-    )
+    direct = DirectConversion(caller.trust_domain, caller.datacenter)
     return msgspec.structs.replace(
         upstream,
         virtual_addresses=tuple(sorted(virtual)),
-        dialed_directly=endpoints_of(direct, caller.trust_domain, caller.datacenter),
+        dialed_directly=direct.watched(responses.reader, question),
     )
 
 
@@ -114,7 +95,7 @@ def _query_upstream(
     cluster = Cluster(
         name=spec.name,
         sni=f"{spec.name}.default.{datacenter}.query.{caller.trust_domain}",
-        endpoints=endpoints_of(nodes, caller.trust_domain, found.datacenter if found else ""),
+        endpoints=Conversion(caller.trust_domain, found.datacenter if found else "").of(nodes),
         connect_timeout=number(spec.config, "connect_timeout_ms", 5000) / 1000,
     )
     return msgspec.structs.replace(
@@ -136,20 +117,26 @@ def _chain_upstream(
         for name in node.resolver.targets
     }
     clusters = {}
-    for name, question in instances_questions(chain, transparent=responses.transparent).items():
+    for name, question in responses.targets(chain).items():
         target = chain.targets[name]
-        instances = responses.instances(question)
-        reached = (caller.trust_domain, target.datacenter, target.service, target.sni)
-        endpoints, mode = endpoints_of(instances, *reached), _mesh_gateway(spec, target, caller)
+        convert = Conversion(
+            caller.trust_domain,
+            target.datacenter,
+            target.service,
+            target.sni,
+            _near(target, caller),
+        )
+        endpoints = convert.watched(responses.reader, question)
+        mode = _mesh_gateway(spec, target, caller)
         via = caller.datacenter if mode == "local" else target.datacenter
         gateways = responses.mesh_gateways(via) if mode else None
         if gateways is not None and endpoints:  # without a healthy instance, it fails over
             addressed = mesh_gateways.addressed(gateways, wan=mode == "remote")
-            endpoints = endpoints_of(addressed, *reached)
+            endpoints = convert.of(addressed)
         clusters[name] = Cluster(
             name=name,
             sni=target.sni,
-            endpoints=_prioritized(endpoints, target, caller.locality),
+            endpoints=endpoints,
             connect_timeout=timeouts.get(name, 5.0),
             identity=ServiceIdentity(caller.trust_domain, target.datacenter, target.service).uri,
             mesh_gateway=mode,
@@ -188,58 +175,10 @@ def _mesh_gateway(spec: UpstreamSpec, target: Target, caller: Caller) -> str:
     return mode if mode in {"local", "remote"} else ""
 
 
-def _prioritized(
-    endpoints: tuple[Endpoint, ...], target: Target, own: Locality
-) -> tuple[Endpoint, ...]:
-    """``endpoints`` with their priority for a caller in ``own``, if the target asks for it."""
+def _near(target: Target, caller: Caller) -> Locality:
+    """The caller's locality, if the target gives priority to nearer endpoints."""
     prioritize = target.prioritize_by_locality
-    if prioritize is None or prioritize.mode != "failover" or own == Locality():
-        return endpoints
-    return tuple(
-        msgspec.structs.replace(
-            each,
-            priority=0 if each.locality == own else 1 if each.locality.region == own.region else 2,
-        )
-        for each in endpoints
-    )
-
-
-def endpoints_of(
-    instances: Iterable[api.ServiceEntry],
-    trust_domain: str,
-    datacenter: str,
-    service: str = "",
-    sni: str = "",
-) -> tuple[Endpoint, ...]:
-    """Endpoints for the non-critical ``instances``.
-
-    ``service`` is their expected identity, and ``sni`` the name to ask a gateway for.
-    """
-    found = []
-    for each in instances:
-        statuses = {check.status for check in each.checks or ()}
-        weights = each.service.weights
-        weight = weights.passing if statuses <= {"passing"} else weights.warning
-        if "critical" in statuses or weight < 1:
-            continue
-        proxy = each.service.proxy
-        whom = service or (proxy and proxy.destination_service_name) or each.service.service
-        is_gateway = each.service.kind in {TERMINATING, mesh_gateways.KIND}
-        where = datacenter if is_gateway else each.node.datacenter or datacenter
-        identity = ServiceIdentity(trust_domain, where, whom)
-        found.append(
-            Endpoint(
-                host=each.service.address or each.node.address,
-                port=each.service.port,
-                identity=identity.uri,
-                node=each.node.node,
-                service_id=each.service.id,
-                weight=weight,
-                locality=locality_of(each.service.locality or each.node.locality),
-                sni=sni if is_gateway and HOST_NAME.fullmatch(sni) else "",
-            )
-        )
-    return tuple(sorted(found, key=lambda endpoint: (endpoint.key, endpoint.service_id)))
+    return caller.locality if prioritize and prioritize.mode == "failover" else Locality()
 
 
 def _ejection(config: Mapping[str, Any]) -> Ejection:

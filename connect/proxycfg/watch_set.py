@@ -12,13 +12,20 @@ from random import Random
 from typing import Any, Final, TypeVar
 
 from lictor.runtime.interfaces import Clock
+from lictor.runtime.lru import LRUMap
+from lictor.runtime.projection import Projection, project
 
 from .agent_api import Agent, AgentFailure, Question, Reply, watch
+from .agent_responses import ServiceEntry
+from .instances import InstanceWatch
 
 T = TypeVar("T")
 
 COALESCE: Final = 0.01
 """Seconds within which updates are coalesced into one pass."""
+
+MAX_PROJECTIONS: Final = 16
+"""Of one watch. It needs one for each cluster with other settings; outdated ones are evicted."""
 
 
 class WatchSet:
@@ -40,6 +47,7 @@ class WatchSet:
         self._on_status = on_status
         self._tasks: dict[Question, asyncio.Task[None]] = {}
         self._used: set[Question] = set()
+        self._projections: dict[Question, LRUMap[object, Projection[Any]]] = {}
         self.group = asyncio.TaskGroup()
         self.changed = asyncio.Event()
         """Set when a response differs from the last, or a watch fails in a new way or recovers."""
@@ -77,8 +85,31 @@ class WatchSet:
         """:meth:`read` with a decoder, which may raise AgentFailure. A watch keeps its first."""
         self._used.add(question)
         if question not in self._tasks:
-            self._tasks[question] = self.group.create_task(self._watch(question, decode))
+            self._start(question, self._agent, decode)
         return self.responses.get(question)
+
+    def instances(self, question: Question) -> tuple[ServiceEntry, ...] | None:
+        """:meth:`read` for a health query. Unchanged instances stay the same objects."""
+        self._used.add(question)
+        if question not in self._tasks:
+            changes = InstanceWatch(self._agent, question.path)
+            self._start(question, changes, changes.decode)
+            self._projections[question] = LRUMap(MAX_PROJECTIONS)
+        return self.responses.get(question)
+
+    def projected(
+        self,
+        question: Question,
+        convert: Callable[[ServiceEntry], T | None],
+        *,
+        key: Callable[[T], Any] | None = None,
+    ) -> tuple[T, ...]:
+        """:meth:`instances`, converted as by :func:`~lictor.runtime.projection.project`."""
+        instances = self.instances(question) or ()
+        latest = self._projections[question]
+        made: Projection[T] = project(instances, convert, latest.get((convert, key)), key=key)
+        latest.put((convert, key), made)
+        return made.values
 
     def sweep(self) -> None:
         """Cancel the watches that this pass has not read."""
@@ -86,8 +117,14 @@ class WatchSet:
             self._tasks.pop(question).cancel()
             self.responses.pop(question, None)
             self.failing.pop(question, None)
+            self._projections.pop(question, None)
 
-    async def _watch(self, question: Question, decode: Callable[[Reply], object]) -> None:
+    def _start(self, question: Question, agent: Agent, decode: Callable[[Reply], object]) -> None:
+        self._tasks[question] = self.group.create_task(self._watch(question, agent, decode))
+
+    async def _watch(
+        self, question: Question, agent: Agent, decode: Callable[[Reply], object]
+    ) -> None:
         def received(reply: Reply) -> None:
             if (value := decode(reply)) != self.responses.get(question):
                 self.responses[question] = value
@@ -103,4 +140,4 @@ class WatchSet:
             if type(before) is not type(failure):
                 self.changed.set()
 
-        await watch(self._agent, self._clock, self._rng, question, received, failed)
+        await watch(agent, self._clock, self._rng, question, received, failed)

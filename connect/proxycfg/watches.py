@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Final, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 
@@ -34,6 +34,18 @@ class Reader(Protocol):
 
     def read(self, question: Question, shape: type[T]) -> T | None:
         """The latest response to ``question``; ``None`` while there is none."""
+
+    def instances(self, question: Question) -> tuple[api.ServiceEntry, ...] | None:
+        """:meth:`read` for a health query."""
+
+    def projected(
+        self,
+        question: Question,
+        convert: Callable[[api.ServiceEntry], T | None],
+        *,
+        key: Callable[[T], Any] | None = None,
+    ) -> tuple[T, ...]:
+        """Its instances, converted as by :func:`~lictor.runtime.projection.project`."""
 
 
 @dataclass(slots=True)
@@ -96,9 +108,13 @@ class AgentResponses:
         """Whether ``upstream`` is a service of the proxy's datacenter."""
         return upstream.kind != QUERY and upstream.datacenter in {"", self.datacenter}
 
+    def targets(self, chain: Chain) -> dict[str, Question]:
+        """The watches for the instances of each target in ``chain``, by target id."""
+        return instances_questions(chain, transparent=self.transparent)
+
     def instances(self, question: Question) -> tuple[api.ServiceEntry, ...]:
         """The result of a health query; empty while there is none."""
-        return self.reader.read(question, tuple[api.ServiceEntry, ...]) or ()
+        return self.reader.instances(question) or ()
 
     def query_result(self, name: str) -> api.QueryResult | None:
         """The result of a prepared query."""

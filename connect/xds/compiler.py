@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 import msgspec
 
+from .assignments import Assignment, assign
 from .protos import InvalidResource, serialize
-from .resource import JSON, SERVICES, Definition, Part, Resource, Resources, Unsupported
+from .resource import JSON, SERVICES, Definition, Part, Resource, Resources, Unsupported, version_of
 
 
 @dataclass(slots=True)
@@ -20,6 +20,8 @@ class CompiledPart:
     resources: list[tuple[str, Resource]]
     unsupported: list[str]
     expires: int = 0
+    assignment: Assignment | None = None
+    """For endpoints: their last valid encoding, from which the next is derived."""
 
 
 class Compiler:
@@ -63,31 +65,36 @@ class Compiler:
 
     def compile(self, part: Part) -> CompiledPart:
         """Build and serialize one part."""
-        compiled = CompiledPart(part, [], [])
+        known = self._parts.get(part.key)
+        compiled = CompiledPart(part, [], [], assignment=known.assignment if known else None)
         for built in part.build(*part.arguments):
             if isinstance(built, Unsupported):
                 compiled.unsupported.append(built.text)
-            elif resource := self._resource(built, compiled.unsupported):
+            elif resource := self._resource(built, compiled):
                 compiled.resources.append((built.type_url, resource))
                 compiled.expires = built.expires or compiled.expires
         return compiled
 
-    def _resource(self, definition: Definition, errors: list[str]) -> Resource | None:
+    def _resource(self, definition: Definition, compiled: CompiledPart) -> Resource | None:
         """``definition`` serialized; if it is invalid, its fallback or the last valid one."""
         last = self.resources[definition.type_url].get(definition.name)
         fallback = None
         try:
+            if definition.endpoints is not None:
+                made = assign(definition.name, definition.endpoints, compiled.assignment)
+                compiled.assignment = made
+                return made.resource
             if definition.fallback is not None:
                 fallback = _serialized(definition, definition.fallback, last and last.fallback)
             return replace(_serialized(definition, definition.config, last), fallback=fallback)
         except InvalidResource as error:
-            errors.append(f"{SERVICES[definition.type_url]} {definition.name} is invalid: {error}")
+            service = SERVICES[definition.type_url]
+            compiled.unsupported.append(f"{service} {definition.name} is invalid: {error}")
             return fallback or last
 
 
 def _serialized(definition: Definition, config: JSON, last: Resource | None) -> Resource:
-    # hashes the JSON: protobuf orders the maps within an Any differently in each process
-    version = hashlib.sha256(msgspec.json.encode(config, order="sorted")).hexdigest()[:16]
+    version = version_of(msgspec.json.encode(config, order="sorted"))
     if last is not None and last.version == version:
         return last
     return Resource(definition.name, version, serialize(definition.type_url, config))

@@ -5,7 +5,8 @@ from __future__ import annotations
 import importlib
 import pkgutil
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from functools import lru_cache
 from typing import Any, Final
 
@@ -40,27 +41,46 @@ def preload() -> None:
 def serialize(type_url: str, config: JSON) -> bytes:
     """``config`` as a message of ``type_url``. Raises InvalidResource."""
     message = _message_class(type_url.removeprefix(TYPE_PREFIX))()
+    with _parsing():
+        for name in _embedded_types(config):
+            _message_class(name)
+        json_format.ParseDict(config, message)
+    return _bytes(message)
+
+
+def serialize_endpoint(config: JSON) -> bytes:
+    """A ``LocalityLbEndpoints`` with only this ``LbEndpoint``. Raises InvalidResource."""
+    group = _message_class("envoy.config.endpoint.v3.LocalityLbEndpoints")()
+    weight = {"value": config["load_balancing_weight"]}
+    with _parsing():  # ``ParseDict`` would need 100 µs
+        group.lb_endpoints.add(**config | {"load_balancing_weight": weight})
+    return _bytes(group)
+
+
+def serialize_assignment(config: JSON, groups: Iterable[bytes]) -> bytes:
+    """A ``ClusterLoadAssignment``: ``config``, with the endpoints of each of its groups.
+
+    Those are joined results of :func:`serialize_endpoint`. Raises InvalidResource.
+    """
+    message = _message_class(ENDPOINTS.removeprefix(TYPE_PREFIX))()
+    with _parsing():
+        json_format.ParseDict(config, message)
+    for group, endpoints in zip(message.endpoints, groups, strict=True):
+        group.MergeFromString(endpoints)
+    return _bytes(message)
+
+
+@contextmanager
+def _parsing() -> Iterator[None]:
     try:
-        if type_url == ENDPOINTS:
-            _parse_assignment(config, message)
-        else:
-            for name in _embedded_types(config):
-                _message_class(name)
-            json_format.ParseDict(config, message)
+        yield
     except (json_format.Error, RecursionError, TypeError, ValueError) as error:
         raise InvalidResource(str(error).partition("\n")[0][:500]) from error
+
+
+def _bytes(message: Any) -> bytes:
     body: bytes = message.SerializeToString(deterministic=True)
     return body
-
-
-def _parse_assignment(config: JSON, message: Any) -> None:
-    """Parse a ClusterLoadAssignment. ``ParseDict`` would need 100 µs for each endpoint."""
-    json_format.ParseDict(config | {"endpoints": None}, message)
-    for group in config["endpoints"]:
-        parsed = json_format.ParseDict(group | {"lb_endpoints": None}, message.endpoints.add())
-        for endpoint in group["lb_endpoints"]:
-            weight = {"value": endpoint["load_balancing_weight"]}
-            parsed.lb_endpoints.add(**endpoint | {"load_balancing_weight": weight})
 
 
 def _embedded_types(value: object) -> Iterator[str]:

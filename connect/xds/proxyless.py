@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 from typing_extensions import override
 
-from lictor.connect.discovery.hosts import is_ip
+from lictor.connect.discovery.chain import Chain
 from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg.agent_api import Question
 from lictor.connect.proxycfg.snapshot import Address, Locality, Upstream
@@ -20,14 +20,14 @@ from lictor.connect.proxycfg.spec import UpstreamSpec
 from lictor.connect.proxycfg.upstreams import Caller, upstream_of
 from lictor.connect.proxycfg.watch_set import COALESCE, WatchSet
 from lictor.connect.proxycfg.watcher import ROOTS
-from lictor.connect.proxycfg.watches import AgentResponses, chain_question, instances_questions
+from lictor.connect.proxycfg.watches import AgentResponses, chain_question
 
 from .client import CERTIFICATE_PROVIDER, Client, Publish
 from .local_agent import LocalAgent
 from .resource import CLUSTER, JSON, LISTENER, Built, Definition, Part, Unsupported
 from .resources import clusters, routes
 from .resources.base import ADS, extension, typed
-from .resources.endpoints import endpoints_resource
+from .resources.endpoints import endpoints_resource, with_ip
 from .resources.listeners import CONNECTION_MANAGER, ROUTER
 from .shares import PacedAPI
 
@@ -50,9 +50,11 @@ class _PlaintextResponses(_MeshResponses):
     """Those for a client without one."""
 
     @override
-    def instances(self, question: Question) -> tuple[api.ServiceEntry, ...]:
-        path = question.path.replace("/v1/health/connect/", "/v1/health/service/", 1)
-        return super().instances(replace(question, path=path))
+    def targets(self, chain: Chain) -> dict[str, Question]:
+        return {
+            name: replace(each, path=each.path.replace("/health/connect/", "/health/service/", 1))
+            for name, each in super().targets(chain).items()
+        }
 
 
 class ProxylessSource:
@@ -106,7 +108,7 @@ class ProxylessSource:
         for question in map(chain_question, self._services):
             if response := self._watches.read(question, api.ChainResponse):
                 responses.chains[question] = response.chain
-                for each in instances_questions(response.chain).values():
+                for each in responses.targets(response.chain).values():
                     responses.instances(each)
 
     def _refresh(self) -> None:
@@ -125,10 +127,10 @@ class ProxylessSource:
 def parts(upstream: Upstream, *, secure: bool) -> Iterator[Part]:
     """The parts for the target ``xds:///`` and the name of ``upstream``."""
     upstream = replace(upstream, protocol="grpc")
-    yield Part(upstream.name, _service, (clusters.without_endpoints(upstream), secure))
+    yield Part(upstream.name, _service, (upstream.without_endpoints(), secure))
     for target, cluster in upstream.clusters.items():
         name = clusters.cluster_name(upstream, target)
-        by_address = tuple(each for each in cluster.endpoints if is_ip(each.host))
+        by_address = with_ip(cluster.endpoints)
         yield Part(f"endpoints {name}", endpoints_resource, (name, by_address))
         if len(by_address) < len(cluster.endpoints):
             yield Part(f"names {name}", _host_names, (name,))

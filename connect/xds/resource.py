@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
+
+from lictor.connect.proxycfg.snapshot import Endpoint
 
 JSON: TypeAlias = dict[str, Any]
 """A protobuf message in its JSON form. A member that is ``None`` is unset."""
@@ -41,6 +44,8 @@ class Definition:
     """
     expires: int = 0
     """For a certificate: its end, in seconds since the Unix epoch."""
+    endpoints: tuple[Endpoint, ...] | None = None
+    """For EDS: its content, which :mod:`.assignments` encodes. ``config`` has only the name."""
 
     @property
     def name(self) -> str:
@@ -82,6 +87,11 @@ class Resource:
     """A hash of the content, so that it is the same after a restart of the agent."""
     body: bytes = field(repr=False)
     fallback: Resource | None = None
+
+
+def version_of(sorted_json: bytes) -> str:
+    """A resource's version. It hashes the JSON: protobuf's order of maps differs by process."""
+    return hashlib.sha256(sorted_json).hexdigest()[:16]
 
 
 Resources: TypeAlias = Mapping[str, Mapping[str, Resource]]

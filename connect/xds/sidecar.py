@@ -39,7 +39,7 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
     yield Part("expose", expose.exposed_paths, exposed)
     redirected = []
     for upstream in upstreams:
-        name, settings = clusters.upstream_id(upstream), clusters.without_endpoints(upstream)
+        name, settings = clusters.upstream_id(upstream), upstream.without_endpoints()
         yield from clusters.upstream_parts(context, upstream)
         yield Part(f"routes {name}", outbound.upstream_route_configuration, (context, settings))
         if upstream.bind.port or upstream.bind.path:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, Protocol
 
 import structlog
@@ -12,6 +13,7 @@ from typing_extensions import override
 from lictor.connect.intentions.flows import Flows
 from lictor.connect.proxy import ipc
 from lictor.connect.proxy.access_log import Access
+from lictor.connect.proxy.endpoint_updates import update_between
 from lictor.connect.proxy.stats import Aggregator, Report
 from lictor.connect.proxycfg.snapshot import Snapshot
 from lictor.runtime.backoff import backoff_delay
@@ -107,8 +109,9 @@ class Supervisor:
         """Workers that sent a message since the last liveness check."""
         self._configured: dict[int, ipc.Configured] = {}
         self._counted: dict[int, asyncio.Event] = {}
+        self._snapshot: Snapshot | None = None
         self._snapshot_frame = b""
-        """The frame with the latest snapshot."""
+        """The frame with that whole snapshot; empty until one is needed."""
         self._omitted = ""
         """What was trimmed from it."""
         self._leaving = False
@@ -118,13 +121,24 @@ class Supervisor:
         """How many times a worker was replaced."""
 
     def publish(self, snapshot: Snapshot) -> None:
-        """Send ``snapshot`` to every worker."""
-        self._snapshot_frame, omitted = fit(snapshot)
-        if omitted and not self._omitted:  # log once, not on every endpoint change
-            log.error("snapshot is too large", lack=omitted)
-        self._omitted = omitted
+        """Send ``snapshot`` to every worker; if only endpoints have changed, only those."""
+        before, self._snapshot, self._snapshot_frame = self._snapshot, snapshot, b""
+        encoded = b""
+        # a trimmed snapshot is no base for changes
+        if before and not self._omitted and (update := update_between(before, snapshot)):
+            with suppress(ipc.BadFrame):  # too large; the whole one is trimmed
+                encoded = ipc.frame(update)
+        encoded = encoded or self._whole_frame(snapshot)
         for number in tuple(self._lines):
-            self._send(number, self._snapshot_frame)
+            self._send(number, encoded)
+
+    def _whole_frame(self, snapshot: Snapshot) -> bytes:
+        if not self._snapshot_frame:
+            self._snapshot_frame, omitted = fit(snapshot)
+            if omitted and not self._omitted:  # log once, not on every endpoint change
+                log.error("snapshot is too large", lack=omitted)
+            self._omitted = omitted
+        return self._snapshot_frame
 
     @property
     def configured(self) -> dict[int, ipc.Configured]:
@@ -188,8 +202,8 @@ class Supervisor:
         log.debug("worker started", worker=number, pid=process.pid)
         self._lines[number], self._processes[number] = line, process
         try:
-            if self._snapshot_frame:
-                self._send(number, self._snapshot_frame)
+            if self._snapshot is not None:
+                self._send(number, self._whole_frame(self._snapshot))
             if self._leaving:
                 self._send(number, ipc.frame(ipc.Drain()))
             async with asyncio.TaskGroup() as group:

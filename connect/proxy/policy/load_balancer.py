@@ -15,6 +15,7 @@ from collections.abc import Callable, Container, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from math import exp, log
+from operator import attrgetter
 from typing import Final, Generic, TypeVar
 
 import msgspec
@@ -221,7 +222,7 @@ class LoadBalancer(Generic[KeyT]):
     """Tracks the load of one upstream's endpoints and chooses among them.
 
     Invariants
-        B1  ``loads`` has exactly the candidates of the last :meth:`update`.
+        B1  ``loads`` has exactly the candidates of the last :meth:`update`, with later changes.
         B2  Work begun on an endpoint that was since removed is forgotten, never counted elsewhere.
     """
 
@@ -237,16 +238,21 @@ class LoadBalancer(Generic[KeyT]):
         """Replace the endpoints with ``candidates``; those that remain keep their load."""
         if policy is not None:
             self.policy = known_policy(policy)
-        retained: dict[KeyT, Load[KeyT]] = {}
+        listed = {candidate.key: candidate for candidate in candidates}
+        self.change(self.loads.keys() - listed.keys(), listed.values())
+        self.loads = {key: self.loads[key] for key in listed}
+
+    def change(self, removed: Iterable[KeyT], candidates: Iterable[Candidate[KeyT]]) -> None:
+        """Remove some endpoints, and add or update ``candidates``."""
+        for key in removed:
+            del self.loads[key]
         for candidate in candidates:
             weight = min(max(candidate.weight, 0), MAX_WEIGHT)
-            load = self.loads.get(candidate.key) or Load(candidate.key, weight)
+            load = self.loads.setdefault(candidate.key, Load(candidate.key, weight))
             load.weight, load.priority = weight, candidate.priority
             if self.policy in HASHING and not load.seed:
                 load.seed = hash_of(repr(candidate.key))
-            retained[candidate.key] = load
-        self.loads = retained
-        self._tiered = len({load.priority for load in retained.values()}) > 1
+        self._tiered = len(set(map(attrgetter("priority"), self.loads.values()))) > 1
 
     def choose(
         self, *, now: float, usable: Container[KeyT] | None = None, hashed: int | None = None

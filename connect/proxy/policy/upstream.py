@@ -7,12 +7,17 @@ from random import Random
 from typing import TypeAlias
 
 from lictor.connect.proxycfg.snapshot import Endpoint, Upstream
+from lictor.runtime.projection import edit_between
 
 from .circuit_breaker import CircuitBreaker
 from .load_balancer import Candidate, LoadBalancer, hash_of
 from .outlier_detection import OutlierDetector
 
 Key: TypeAlias = tuple[str, int, str]
+
+
+def _candidate(endpoint: Endpoint) -> Candidate[Key]:
+    return Candidate(endpoint.key, endpoint.weight, endpoint.priority)
 
 
 class EndpointSelector:
@@ -34,6 +39,9 @@ class EndpointSelector:
         self.limits = limits or CircuitBreaker()
         self.dialling = 0
         """Connections that have no endpoint yet."""
+        self.endpoints: dict[Key, Endpoint] = {}
+        self._listed: tuple[Endpoint, ...] = ()
+        self._policy: str | None = None
         self.update(upstream)
 
     def update(self, upstream: Upstream) -> None:
@@ -43,11 +51,7 @@ class EndpointSelector:
             (one.connect_timeout for name in upstream.order
              if (one := upstream.clusters[name]).endpoints), 5.0
         )  # fmt: skip
-        self.endpoints = {endpoint.key: endpoint for endpoint in upstream.endpoints}
-        self.balancer.update(
-            (Candidate(key, each.weight, each.priority) for key, each in self.endpoints.items()),
-            policy=upstream.balance,
-        )
+        self._update_endpoints(upstream.endpoints, upstream.balance)
         settings = upstream.load_balancer
         least_request = settings.least_request_config if settings else None
         self.balancer.choice_count = least_request.choice_count if least_request else 2
@@ -59,12 +63,35 @@ class EndpointSelector:
         self.detector.enforcing = ejection.enforcing
         self.detector.base_time = ejection.base_time
         self.detector.max_percent = ejection.max_percent
-        self.detector.update(self.endpoints)
         self.limits.update(
             connections=upstream.max_connections,
             pending=upstream.max_pending_requests,
             requests=upstream.max_concurrent_requests,
         )
+
+    def _update_endpoints(self, listed: tuple[Endpoint, ...], policy: str) -> None:
+        if policy != self._policy or not self._edit_endpoints(listed):
+            self.endpoints = {endpoint.key: endpoint for endpoint in listed}
+            self.balancer.update(map(_candidate, self.endpoints.values()), policy=policy)
+        if listed is not self._listed:
+            self.detector.update(self.endpoints)
+        self._listed, self._policy = listed, policy
+
+    def _edit_endpoints(self, listed: tuple[Endpoint, ...]) -> bool:
+        """Apply only what has changed; return ``False`` if all must be applied instead."""
+        if listed is self._listed:
+            return True
+        edit = edit_between(self._listed, listed)
+        # of endpoints with equal keys the last one counts, which an edit does not show
+        if len(self.endpoints) < len(self._listed) or len(edit.added) == len(listed):
+            return False
+        gone = {self._listed[position].key for position in edit.removed}
+        added = {endpoint.key: endpoint for _, endpoint in edit.added}
+        for key in gone:
+            del self.endpoints[key]
+        self.endpoints |= added
+        self.balancer.change(gone - added.keys(), map(_candidate, added.values()))
+        return len(self.endpoints) == len(listed)
 
     @property
     def timeout(self) -> float:

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final
 
 from lictor.connect.proxy import ipc
+from lictor.connect.proxy.endpoint_updates import updated
 from lictor.connect.proxy.http.inbound import Application
 from lictor.connect.proxy.http.outbound import OutboundRequests, Upstreams
 from lictor.connect.proxy.io.epoll import EpollIO, new_process_group
@@ -89,6 +90,9 @@ class Worker:
         """Handle a message from the parent."""
         if isinstance(message, ipc.Configure):
             self._apply(message.snapshot)
+        elif isinstance(message, ipc.UpdateEndpoints):
+            assert self._newest is not None, "the parent sends a whole snapshot first"
+            self._apply(updated(self._newest, message))
         elif isinstance(message, ipc.StatsRequest):
             self._send_message(
                 ipc.StatsReport(self.state.tally.report(), self._parent.dropped_messages)

@@ -8,7 +8,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg.agent_api import Question
 from lictor.connect.proxycfg.settings import Config, block, number, text
@@ -25,7 +24,7 @@ from lictor.connect.xds.resource import (
 )
 from lictor.connect.xds.resources import clusters, extensions, tls
 from lictor.connect.xds.resources.context import Context
-from lictor.connect.xds.resources.endpoints import assignment, endpoints_resource
+from lictor.connect.xds.resources.endpoints import assignment, endpoints_resource, with_ip
 from lictor.connect.xds.resources.extensions import Filters
 from lictor.connect.xds.resources.listeners import TLS_INSPECTOR, listener
 
@@ -63,7 +62,7 @@ class Gateway:
     def upstreams(self) -> dict[str, Upstream]:
         """The upstreams whose chains are known, without their endpoints."""
         found = self.snapshot.upstreams
-        return {each.name: clusters.without_endpoints(each) for each in found if each.clusters}
+        return {each.name: each.without_endpoints() for each in found if each.clusters}
 
     def binds(self, port: int = 0) -> list[Address]:
         """The addresses to listen on; with ``port``, their hosts at that port."""
@@ -153,7 +152,7 @@ def plain_cluster(
 ) -> Iterator[Part]:
     """A cluster without the mesh's TLS; ``members`` override its settings."""
     timeout = number(gateway.snapshot.config, "connect_timeout_ms", 5000) / 1000
-    by_name = () if all(is_ip(each.host) for each in endpoints) else endpoints
+    by_name = endpoints if len(with_ip(endpoints)) < len(endpoints) else ()
     yield Part(f"cluster {name}", _plain_cluster, (name, timeout, by_name, members))
     if not by_name:
         yield Part(f"endpoints {name}", endpoints_resource, (name, endpoints))

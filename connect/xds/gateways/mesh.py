@@ -7,11 +7,10 @@ from typing import Any, Final
 
 from lictor.connect.discovery.compiler import service_sni
 from lictor.connect.discovery.traffic_entries import ServiceResolver, Subset
-from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg import mesh_gateways
 from lictor.connect.proxycfg.agent_api import Question
+from lictor.connect.proxycfg.endpoints import Conversion
 from lictor.connect.proxycfg.snapshot import Address
-from lictor.connect.proxycfg.upstreams import endpoints_of
 from lictor.connect.proxycfg.watches import connect_question
 from lictor.connect.xds.resource import Built, Part
 from lictor.connect.xds.resources.base import extension
@@ -50,12 +49,9 @@ def parts(inputs: Inputs) -> list[Part] | None:
         instances = [
             each
             for name in inputs.read(mesh_gateways.names_question(datacenter), dict[str, Any]) or ()
-            for each in inputs.read(
-                mesh_gateways.instances_question(name, datacenter), tuple[api.ServiceEntry, ...]
-            )
-            or ()
+            for each in inputs.instances(mesh_gateways.instances_question(name, datacenter)) or ()
         ]
-        endpoints = endpoints_of(mesh_gateways.addressed(instances, wan=True), domain, datacenter)
+        endpoints = Conversion(domain, datacenter).of(mesh_gateways.addressed(instances, wan=True))
         remote.append(f"{datacenter}.internal.{domain}")
         found += plain_cluster(gateway, remote[-1], endpoints, {})
     arguments = (
@@ -75,9 +71,10 @@ def _local(
     datacenter, domain = gateway.snapshot.datacenter, gateway.snapshot.trust_domain
     for name, subset in subsets.items():
         question = connect_question(service, datacenter, subset)
-        if instances := inputs.read(question, tuple[api.ServiceEntry, ...]):
+        if inputs.instances(question):
             sni = service_sni(service, subset=name, datacenter=datacenter, trust_domain=domain)
-            yield from plain_cluster(gateway, sni, endpoints_of(instances, domain, datacenter), {})
+            endpoints = Conversion(domain, datacenter).watched(inputs, question)
+            yield from plain_cluster(gateway, sni, endpoints, {})
 
 
 def _listeners(

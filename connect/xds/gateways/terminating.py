@@ -20,9 +20,9 @@ from lictor.connect.discovery.traffic_entries import ServiceResolver, Subset
 from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg import external
 from lictor.connect.proxycfg.agent_api import Question
+from lictor.connect.proxycfg.endpoints import Conversion
 from lictor.connect.proxycfg.snapshot import Address, Ejection, Endpoint, Policy, Public, Snapshot
 from lictor.connect.proxycfg.spec import ProxySpec
-from lictor.connect.proxycfg.upstreams import endpoints_of
 from lictor.connect.proxycfg.watches import defaults_question, subset_query
 from lictor.connect.xds.resource import JSON, Built, Part
 from lictor.connect.xds.resources import clusters, tls
@@ -105,9 +105,8 @@ def _targets(
     targets = {}
     for name, subset in {"": Subset(), **(resolver.subsets if resolver else {})}.items():
         question = Question(f"/v1/health/service/{service}", subset_query(subset))
-        instances = inputs.read(question, tuple[api.ServiceEntry, ...])
-        endpoints = endpoints_of(instances or (), snapshot.trust_domain, snapshot.datacenter)
-        if not name and instances == ():
+        endpoints = Conversion(snapshot.trust_domain, snapshot.datacenter).watched(inputs, question)
+        if not name and inputs.instances(question) == ():
             endpoints = tuple(unregistered.values())
         targets[service_sni(service, subset=name, **where)] = endpoints
     for address, endpoint in unregistered.items():

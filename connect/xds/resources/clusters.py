@@ -6,8 +6,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from msgspec.structs import replace
-
 from lictor.connect.discovery.chain import Node
 from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.discovery.traffic_entries import LoadBalancer
@@ -28,7 +26,7 @@ from .base import (
     typed,
 )
 from .context import Context
-from .endpoints import assignment, endpoints_resource
+from .endpoints import assignment, endpoints_resource, with_ip
 
 POLICIES: Final = {
     "round_robin": "ROUND_ROBIN",
@@ -72,12 +70,6 @@ def resolver_cluster(upstream: Upstream, node: Node | None = None) -> str:
         node = upstream.chain.nodes[following.next_node]
     name = cluster_name(upstream, node.resolver.target)
     return f"failover~{name}" if len(node.resolver.targets) > 1 else name
-
-
-def without_endpoints(upstream: Upstream) -> Upstream:
-    """``upstream`` as the argument of a part that endpoint changes do not concern."""
-    clusters = {name: replace(each, endpoints=()) for name, each in upstream.clusters.items()}
-    return replace(upstream, clusters=clusters, dialed_directly=())
 
 
 def protocol_options(protocol: str) -> JSON:
@@ -191,14 +183,14 @@ class _Discovered:
     def of(cls, cluster: Cluster) -> _Discovered:
         identities = {cluster.identity} if cluster.identity else None
         identities = identities or {each.identity for each in cluster.endpoints}
-        named = not all(is_ip(each.host) for each in cluster.endpoints)
+        named = len(with_ip(cluster.endpoints)) < len(cluster.endpoints)
         return cls(tuple(sorted(identities)), cluster.endpoints if named else ())
 
 
 def upstream_parts(context: Context, upstream: Upstream) -> Iterator[Part]:
     """The parts for the clusters and endpoints of ``upstream``."""
     discovered = {target: _Discovered.of(each) for target, each in upstream.clusters.items()}
-    arguments = (context, without_endpoints(upstream), discovered)
+    arguments = (context, upstream.without_endpoints(), discovered)
     yield Part(f"clusters {upstream_id(upstream)}", _upstream_clusters, arguments)
     for target, cluster in upstream.clusters.items():
         if not discovered[target].by_name:

@@ -2,46 +2,74 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Iterable, Sequence
+from functools import lru_cache
+from itertools import compress, groupby
+from operator import attrgetter
+from typing import Final, TypeVar
 
+from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.proxycfg.snapshot import Endpoint
 from lictor.connect.xds.resource import ENDPOINTS, JSON, Built, Definition
 
 from .base import socket_address
+
+T = TypeVar("T")
 
 OVERPROVISIONING: Final = 100_000
 """Percent. So high that traffic moves to the next priority only when no endpoint is usable."""
 MAX_WEIGHT: Final = 50_000
 """So that the sum of all weights fits 32 bits."""
 
+_host: Final = attrgetter("host")
+_port: Final = attrgetter("port")
+_priority: Final = attrgetter("priority")
+_is_ip: Final = lru_cache(maxsize=65_536)(is_ip)
 
-def assignment(cluster: str, endpoints: Iterable[Endpoint]) -> JSON:
-    """The ``ClusterLoadAssignment`` of ``cluster``. Its priorities have no gaps."""
-    groups: dict[int, list[JSON]] = {}
-    for each in {(one.host, one.port): one for one in endpoints if one.port}.values():
-        groups.setdefault(each.priority, []).append(
-            {
-                "endpoint": {"address": socket_address(each.host, each.port)},
-                "load_balancing_weight": min(each.weight, MAX_WEIGHT),
-            }
-        )
+
+def with_ip(endpoints: tuple[Endpoint, ...]) -> tuple[Endpoint, ...]:
+    """The ``endpoints`` that EDS can carry: those without a host name for an address."""
+    has_ip = list(map(_is_ip, map(_host, endpoints)))
+    return endpoints if all(has_ip) else tuple(compress(endpoints, has_ip))
+
+
+def by_priority(endpoints: Sequence[T]) -> list[list[T]]:
+    """``endpoints`` in groups of ascending priority; of those with one address, only the last.
+
+    They need a ``host``, a ``port`` and a ``priority``. No Python code runs for each.
+    """
+    ports = list(map(_port, endpoints))
+    addressed = zip(zip(map(_host, endpoints), ports, strict=True), endpoints, strict=True)
+    unique = dict(compress(addressed, ports)).values()
+    return [list(group) for _, group in groupby(sorted(unique, key=_priority), _priority)]
+
+
+def lb_endpoint(endpoint: Endpoint) -> JSON:
+    """The ``LbEndpoint`` of ``endpoint``."""
+    return {
+        "endpoint": {"address": socket_address(endpoint.host, endpoint.port)},
+        "load_balancing_weight": min(endpoint.weight, MAX_WEIGHT),
+    }
+
+
+def grouped(cluster: str, groups: Iterable[object]) -> JSON:
+    """The ``ClusterLoadAssignment`` of ``cluster`` with the ``lb_endpoints`` of each priority."""
     return {
         "cluster_name": cluster,
         "endpoints": [
             # gRPC ignores a group without a locality or a weight
-            {
-                "locality": {},
-                "load_balancing_weight": 1,
-                "priority": at,
-                "lb_endpoints": groups[key],
-            }
-            for at, key in enumerate(sorted(groups))
+            {"locality": {}, "load_balancing_weight": 1, "priority": at, "lb_endpoints": group}
+            for at, group in enumerate(groups)
         ],
         "policy": {"overprovisioning_factor": OVERPROVISIONING},
     }
 
 
+def assignment(cluster: str, endpoints: Sequence[Endpoint]) -> JSON:
+    """The ``ClusterLoadAssignment`` of ``cluster``. Its priorities have no gaps."""
+    return grouped(cluster, (list(map(lb_endpoint, group)) for group in by_priority(endpoints)))
+
+
 def endpoints_resource(cluster: str, endpoints: tuple[Endpoint, ...]) -> Built:
     """The EDS resource of ``cluster``."""
-    yield Definition(ENDPOINTS, assignment(cluster, endpoints))
+    yield Definition(ENDPOINTS, {"cluster_name": cluster}, endpoints=endpoints)

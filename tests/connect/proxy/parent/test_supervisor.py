@@ -11,7 +11,9 @@ from support.mesh.agent import LoopClock, in_virtual_time
 from support.mesh.authority import authority, uri
 from support.mesh.worker import PUBLIC, endpoint, snapshot, upstream
 
+from lictor.connect.proxy import ipc
 from lictor.connect.proxy.access_log import Access
+from lictor.connect.proxy.endpoint_updates import updated
 from lictor.connect.proxy.ipc import (
     HEARTBEAT_INTERVAL,
     AccessEntry,
@@ -128,6 +130,38 @@ def test_every_worker_gets_the_snapshot_including_new_ones():
             assert not pool.supervisor.ready
             assert pool.workers[2].received == [Configure(SNAPSHOT)]
             assert pool.supervisor.restarts == 1
+
+    in_virtual_time(main)
+
+
+def test_running_workers_get_changed_endpoints_and_new_ones_the_whole_snapshot():
+    first = replace(SNAPSHOT, upstreams=(upstream(endpoint(1)),))
+    second = replace(first, version=2, upstreams=(upstream(endpoint(1), endpoint(2)),))
+
+    async def main():
+        async with FakePool() as pool:
+            pool.supervisor.publish(first)
+            pool.supervisor.publish(second)
+            assert updated(first, pool.workers[0].received[1]) == second
+            pool.workers[0].end(-9)
+            await asyncio.sleep(1)
+            assert pool.workers[1].received == [Configure(second)]
+
+    in_virtual_time(main)
+
+
+def test_a_trimmed_snapshot_is_no_base_for_changes(monkeypatch):
+    many = [endpoint(port) for port in range(1, 200)]
+    monkeypatch.setattr(ipc, "MAX_BYTES", len(frame(Configure(SNAPSHOT))) + 5000)
+
+    async def main():
+        async with FakePool() as pool:
+            for count in (1, *range(20, 200, 20)):  # it outgrows the limit in small steps
+                pool.supervisor.publish(replace(SNAPSHOT, upstreams=(upstream(*many[:count]),)))
+            pool.workers[0].end(-9)
+            await asyncio.sleep(1)
+            pool.supervisor.publish(replace(SNAPSHOT, upstreams=(upstream(*many),)))
+            assert [type(each) for each in pool.workers[1].received] == [Configure, Configure]
 
     in_virtual_time(main)
 
