@@ -50,6 +50,8 @@ class Leadership:
             member: self._new_progress(next_index=last + 1, active=False)
             for member in core.configuration.members
         }
+        self.followers = self._other_members()
+        """Every other member, ascending."""
         own = self.progress.get(core.id)
         if own is not None:
             own.match = last
@@ -75,9 +77,7 @@ class Leadership:
             active=active,
         )
 
-    @property
-    def followers(self) -> list[int]:
-        """Every other member, ascending."""
+    def _other_members(self) -> list[int]:
         me = self._core.id
         return [member for member in sorted(self.progress) if member != me]
 
@@ -211,7 +211,7 @@ class Leadership:
                 () if progress.match else log.checksums(previous),
             )
         )
-        progress.sent_entries(len(entries), size_of(entries))
+        progress.sent_entries(len(entries), size_of(entries) if entries else 0)
         progress.sent_commit = log.committed
         if progress.next + core.config.max_append_entries <= log.committed:
             progress.shrink_window()
@@ -298,6 +298,7 @@ class Leadership:
                 self.progress[member] = self._new_progress(
                     next_index=max(core.log.last_index, 1), active=True
                 )
+        self.followers = self._other_members()
         self.is_retiring = core.id not in core.configuration.all_voters
         self.is_lease_forfeit |= self.is_retiring  # D4
         if self.is_retiring and core.config.on_removal is OnRemoval.STEP_DOWN:

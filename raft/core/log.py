@@ -4,7 +4,7 @@ Every entry since the last compaction is in memory, so no read waits for the dis
 the length and the size.
 
 Invariants
-    L1  ``_entries[i].index == base_index + 1 + i``: no gap.
+    L1  ``_entries[i].index == base_index + 1 + i``: no gap. The last has ``last_index``.
     L2  applied <= committed <= last_index, and base_index <= applied.
     L3  No committed entry is ever replaced.
     L4  ``stable`` is the last index known to be on disk *in this form*. Replacing an entry lowers
@@ -46,6 +46,7 @@ class Log:
         "base_term",
         "committed",
         "compacted_terms",
+        "last_index",
         "pending_snapshot",
         "size_bytes",
         "stable",
@@ -64,11 +65,13 @@ class Log:
         self.base_index = base_index
         self.base_term = base_term
         self._entries = list(entries)
+        self.last_index = base_index + len(self._entries)
+        """The last index; ``base_index`` while there are no entries."""
         self.compacted_terms = compacted_terms
         """Where the latest terms of the compacted entries begin, ascending."""
         self.applied = base_index if applied is None else applied
         self.committed = self.applied
-        self.stable = base_index + len(self._entries)
+        self.stable = self.last_index
         self.writing = self.stable
         self.size_bytes = size_of(entries)
         self.pending_snapshot: SnapshotHeader | None = None
@@ -82,11 +85,6 @@ class Log:
     def first_index(self) -> int:
         """The index of the first entry that is not compacted."""
         return self.base_index + 1
-
-    @property
-    def last_index(self) -> int:
-        """The last index; ``base_index`` while there are no entries."""
-        return self.base_index + len(self._entries)
 
     @property
     def last_term(self) -> int:
@@ -195,6 +193,7 @@ class Log:
             self.stable = min(self.stable, after)  # L4
             self.writing = min(self.writing, after)  # L4
         self._entries.extend(entries)
+        self.last_index = after + len(entries)
         self.size_bytes += size_of(entries)
         return self.last_index
 
@@ -283,7 +282,7 @@ class Log:
         """Replace the whole log by ``snapshot``."""
         self._entries.clear()
         self.size_bytes = 0
-        self.base_index = snapshot.index
+        self.base_index = self.last_index = snapshot.index
         self.base_term = snapshot.term
         self.committed = snapshot.index
         self.stable = snapshot.index

@@ -240,9 +240,7 @@ class Driver:
                         self._maybe_snapshot()
                 elif self._applies_meanwhile():
                     await self._apply_meanwhile()
-                self._outbox.add(self.core.take_messages())
-                self._send()
-                self.reads.answer(self.core.take_reads())
+                self._take_outputs()
                 if self.proposals.is_queued and not self.writer.in_flight:
                     self.wakeup.set()  # more than one batch, or queued during the last write
                 await self.wakeup.future
@@ -316,6 +314,13 @@ class Driver:
                 self.reads.requeue(now, after=-1.0)  # the old leader may be gone
         self.reads.ask(core, now)
         self._follow_lease(now)
+
+    def _take_outputs(self) -> None:
+        if messages := self.core.take_messages():
+            self._outbox.add(messages)
+        self._send()
+        if reads := self.core.take_reads():
+            self.reads.answer(reads)
 
     def _take_proposals(self) -> None:
         if not self.proposals.is_queued:
@@ -422,9 +427,7 @@ class Driver:
         """Step messages and ticks while applying takes long, as during a slow write."""
         if not self.closing:
             self._take_inputs()
-            self._outbox.add(self.core.take_messages())
-            self._send()
-            self.reads.answer(self.core.take_reads())
+            self._take_outputs()
 
     def _maybe_snapshot(self) -> None:
         if self.snapshots.is_due(self.core, self.applier.index):

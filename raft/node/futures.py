@@ -11,6 +11,7 @@ import asyncio
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
+from itertools import count, repeat
 from typing import TypeVar
 
 from lictor.raft.core.raft import Core
@@ -33,6 +34,8 @@ class Proposals:
         self._appended: deque[tuple[int, int, asyncio.Future[object]]] = deque()
         self.queued_bytes = 0
         """Bytes of the commands that wait to be appended."""
+        self.is_queued = False
+        """Whether something waits to be appended."""
 
     def __len__(self) -> int:
         return len(self._appended) + len(self._commands) + len(self._changes)
@@ -43,12 +46,14 @@ class Proposals:
         self._commands.append(command)
         self._proposers.append(future)
         self.queued_bytes += len(command)
+        self.is_queued = True
         return future
 
     def add_change(self, changes: ChangeSet) -> asyncio.Future[object]:
         """Queue a membership change."""
         future: asyncio.Future[object] = self._loop.create_future()
         self._changes.append((changes, future))
+        self.is_queued = True
         return future
 
     def append(self, core: Core, limit: int) -> int:
@@ -61,6 +66,7 @@ class Proposals:
             else:
                 self._appended.append((index, term, future))
         self._changes.clear()
+        self.is_queued = len(self._commands) > limit
         if not self._commands:
             return 0
         batch, self._commands = self._commands[:limit], self._commands[limit:]
@@ -72,13 +78,8 @@ class Proposals:
             for future in proposers:
                 _fail(future, error)
             return 0
-        self._appended.extend([(at, term, future) for at, future in enumerate(proposers, first)])
+        self._appended.extend(zip(count(first), repeat(term), proposers, strict=False))
         return len(batch)
-
-    @property
-    def is_queued(self) -> bool:
-        """Whether something waits to be appended."""
-        return bool(self._commands or self._changes)
 
     def resolve(
         self, entries: Iterable[Entry], results: Iterable[object], leader: int | None
@@ -109,6 +110,7 @@ class Proposals:
         self._proposers.clear()
         self.queued_bytes = 0
         self._changes.clear()
+        self.is_queued = False
 
 
 class _Read:

@@ -89,11 +89,10 @@ class Node:
         """The cluster ID of the first leader that reached this member while it had no state."""
         self._leader_state.listen(self._confirm_freshness)
 
-    @property
+    @cached_property
     def _driver(self) -> Driver:
-        if self._started is None:
-            raise RuntimeError("the raft node is not started")
-        return self._started
+        """``_started``, for what needs a driver. A plain attribute once the node is started."""
+        raise RuntimeError("the raft node is not started")
 
     @cached_property
     def failed(self) -> asyncio.Future[BaseException]:
@@ -110,7 +109,7 @@ class Node:
         """
         self._machine.snapshot()(self._initial_state.append)
         recovered = await recover(self._config, self._storage, self._thread, self._runtime.rng)
-        self._started = driver = await self._drive(recovered)
+        self._started = self._driver = driver = await self._drive(recovered)
         self._export_gauges()
         if self._transport is not None:
             self._transport.attach(self)
@@ -181,7 +180,7 @@ class Node:
             hard = HardState(driver.core.term, driver.core.vote, driver.core.log.applied)
             await self._thread.run(lambda: storage.save(hard, []))
             path, recovered = await self._thread.run(lambda: storage.set_aside(reason))
-            self._started = await self._drive(recovered)
+            self._started = self._driver = await self._drive(recovered)
         except StorageError as error:
             self.failed.set_result(StorageError(f"{reason}; its files were not set aside: {error}"))
             return
