@@ -275,15 +275,14 @@ class Table(Generic[R]):
             before = entries_of(old) if old is not None else ()
             if not now and not before:
                 continue
-            retained = set(now)
-            for entry in retained:
+            for entry in now:
                 self._writable(name, entry)[key] = record
-            gone = set(before) - retained
+            gone = () if now == before else set(before).difference(now)
             for entry in gone:
                 self._leave(name, entry, key)
             if name in self._private:
                 continue
-            for entry in (*retained, *gone):
+            for entry in (*now, *gone):
                 self._changed[name, entry] = index
                 touched.append((self.name, name, entry))
         return touched
