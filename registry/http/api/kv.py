@@ -140,6 +140,8 @@ def write_key(request: Request) -> AnyCommand:
     key = request.required(MISSING_KEY)
     if request.config.validate_keys:
         validate_key(key)
+    if not query.raw:
+        return SetKey(key, request.body)
     _refuse_conflict(request, "cas", "acquire", "release")
     flags = request.number("flags") if "flags" in query else 0
     if "cas" in query:

@@ -191,8 +191,8 @@ class Request:
     def origin(self) -> Origin:
         """The client address and request ID that a write records in the Raft log."""
         if self._origin is None:
-            request_id = f"{self.context.runtime.rng.getrandbits(64):016x}"
-            self._origin = Origin(address=self.remote, request_id=request_id)
+            request_id = self.context.runtime.rng.getrandbits(64).to_bytes(8).hex()
+            self._origin = Origin("", self.remote, request_id)
         return self._origin
 
     @property

@@ -238,8 +238,9 @@ class Dispatcher:
         return self._responder.later(exchange, change, partial(self._written, exchange, propose))
 
     def _written(self, exchange: Exchange, propose: Propose, result: object) -> Wire:
-        reply = propose.present(result) if propose.present else Reply.of(result)
-        return self._responder.reply(exchange, reply)
+        if propose.present is None:
+            return self._responder.result(exchange, result)
+        return self._responder.reply(exchange, propose.present(result))
 
     def _shielded(self, change: Awaitable[T]) -> Awaitable[T]:
         """Run ``change`` to completion even if the client disconnects."""

@@ -40,6 +40,8 @@ class Responder:
         self.encoder = ResponseEncoder(context.config)
         self._config = context.config
         self._counts = metrics.answers
+        self._booleans: dict[tuple[bool, bool, bool], Wire] = {}
+        """By value, indentation and compression."""
         self._workers = Workers(context.runtime.offload)
 
     def encode(self, exchange: Exchange, reply: Reply) -> Wire:
@@ -56,6 +58,16 @@ class Responder:
         """The response for a short ``reply``."""
         self.count(exchange, reply.status, reply.body)
         return self.encode(exchange, reply)
+
+    def result(self, exchange: Exchange, value: object) -> Wire:
+        """The response with a write's result as JSON. Most are booleans, which are encoded once."""
+        if type(value) is not bool:
+            return self.reply(exchange, Reply.of(value))
+        self.count(exchange, 200)
+        form = (value, exchange.pretty, exchange.sent.head.accepts_gzip)
+        if form not in self._booleans:
+            self._booleans[form] = self.encode(exchange, Reply.of(value))
+        return self._booleans[form]
 
     def render(
         self, exchange: Exchange, build: Callable[[], Wire], shared: Answer | None = None
