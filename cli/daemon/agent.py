@@ -254,6 +254,7 @@ class RunningAgent:
             self.server,
             tokens=self._tokens,
             tls=self.port.security.grpc,
+            workers=self._http.workers,
         )
         if self._sinks:
             flushing = push_metrics(self._sinks, self._telemetry.measured, self._runtime)

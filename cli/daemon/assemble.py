@@ -448,6 +448,7 @@ def _assemble_agent(
         cache=cache,
         tokens=tokens,
         limiter=port.limiter,
+        workers=server.evaluator.workers if isinstance(server, Server) else None,
     )
     if tokens is not None:
         tokens.listeners.append(lambda _: dns.forget())

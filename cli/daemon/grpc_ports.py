@@ -26,6 +26,7 @@ from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.backend.interface import Backend
 from lictor.registry.config import AgentConfig, Listen
 from lictor.registry.http.server.server import HTTPServer
+from lictor.registry.limits.workers import Workers
 from lictor.registry.telemetry.collector import MetricNames
 from lictor.runtime.descriptors import DescriptorBudget
 from lictor.runtime.interfaces import Listener, Runtime
@@ -128,6 +129,7 @@ class GRPCPorts:
         *,
         tokens: AgentTokens | None,
         tls: Callable[[], SSLContext | None],
+        workers: Workers,
     ) -> XDSServer | None:
         """Serve xDS on the ports that are on; ``None`` if none is.
 
@@ -150,7 +152,12 @@ class GRPCPorts:
             answer_lane=False,
         )
         self._api = HTTPServer(
-            settings, runtime=self._runtime, server=backend, agent=host, tokens=tokens
+            settings,
+            runtime=self._runtime,
+            server=backend,
+            agent=host,
+            tokens=tokens,
+            workers=workers,
         )
         facts = AgentFacts(
             node_name=config.node_name,

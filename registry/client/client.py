@@ -52,6 +52,7 @@ from lictor.registry.snapshots.remote import open_remote, restore_remote
 from lictor.registry.snapshots.save import ArchiveReader
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Runtime
+from lictor.runtime.tasks import Abandonable
 
 from .failover import ServerFailover, rpc_addresses
 from .recent_reads import RecentReads
@@ -203,13 +204,14 @@ class RemoteServers(WriteAPI):
         call, now = reading_call(question, mode=mode, index=0, wait=0.0), self._clock.now()
         address = self._failover.reader(call, now, stale=mode == "stale")
         try:
-            sent = self._callers.begin(address, call)
+            begun = self._callers.begin_read(address, call)
         except UnicodeEncodeError:  # see can_ask()
             return None
-        if sent is None:
+        if begun is None:
             return None
         self._recent.add(question)
-        done: asyncio.Future[Answer | None] = asyncio.get_running_loop().create_future()
+        done: Abandonable[Answer | None] = Abandonable()
+        sent, done.abandon = begun
         sent.add_done_callback(partial(self._arrived, question, mode, address, now, done))
         return done
 

@@ -18,7 +18,7 @@ from prometheus_client.core import CounterMetricFamily, Metric
 from prometheus_client.registry import Collector
 from typing_extensions import override
 
-from lictor.registry.errors import Overloaded
+from lictor.registry.errors import Overloaded, RegistryError
 from lictor.runtime.interfaces import Clock
 
 T = TypeVar("T")
@@ -157,7 +157,7 @@ class RateLimiter(Collector):
         yield exceeded
 
 
-def retry_after(error: Overloaded) -> int:
+def retry_after(error: RegistryError) -> int:
     """Seconds after which the request may be sent again.
 
     Read from the text, since only an error's kind and text cross the RPC connection.

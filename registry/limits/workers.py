@@ -1,48 +1,222 @@
-"""Runs a computation on the event loop if it is short, and in a worker thread if it is not."""
+"""Shares an agent's event loop, threads and write pipeline fairly among its callers.
+
+A computation runs on the loop if it is short, and in a thread if it is not. It may be aborted and
+run again, so it must be pure. Whatever waits here raises ``Overloaded`` if its caller has too much
+waiting, and is dropped if its task is cancelled.
+
+Invariants
+    I1  In one iteration of the loop, expensive work begins for one slice at most.
+    I2  While work waits for the loop, no other expensive work begins before it is picked.
+    I3  While work waits for the loop, or any slice is spent, the next slice is scheduled.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Hashable
+from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
 from weakref import WeakValueDictionary
 
-from lictor.runtime.interfaces import Offload
+from lictor.runtime.interfaces import Runtime
 
-from .budget import LOOP_BUDGET, Budget, OverBudget, offloaded
+from .budget import LOOP_BUDGET, Budget, OverBudget, offloaded, spent
+from .callers import Callers, Usage
+from .gate import Gate, Job, JobQueue, Slot
+from .input_limits import KIB, MIB
 
 T = TypeVar("T")
 
-MAX_THREADS: Final = 4
-"""Computations of one :class:`Workers` that run at a time; the others wait in order."""
+CHEAP_UNITS: Final = 64
+"""Work units up to which a computation runs at once, however busy the loop is."""
+
+UNIT_SECONDS: Final = 2e-6
+"""The least that a work unit is charged. A slice is as long as ``LOOP_BUDGET`` of them."""
+
+THREADS: Final = 2
+"""Evaluations that run at a time, and as many encodings. They share one core with the loop."""
+
+WRITE_WINDOW: Final = 2 * MIB
+"""The weight of the large writes in progress. A small write waits behind that much at most."""
+
+WRITE_LEASE: Final = 1.0
+"""Seconds after which a write stops counting: it waits for something else, such as a leader."""
+
+SMALL_WRITE: Final = KIB
+"""Bytes of records up to which a write never waits."""
+
+RECORD_WEIGHT: Final = 8
+"""The weight of a byte that is decoded into records; that of a KV value's is 1."""
+
+
+def write_weight(size_bytes: int, *, is_value: bool) -> int:
+    """The weight of a write of a KV value or of records; 0 if it is small.
+
+    Four fit the window, however large they are, so that decoding and replication overlap.
+    """
+    weight = size_bytes if is_value else size_bytes * RECORD_WEIGHT
+    return min(weight, WRITE_WINDOW // 4) if weight > SMALL_WRITE * RECORD_WEIGHT else 0
+
+
+class MustQueue(OverBudget):
+    """The computation is not cheap, and the loop is busy; see :meth:`Workers.in_turn`."""
 
 
 class Workers:
-    """A bounded number of threads. An action may be aborted and run again: it must be pure."""
+    """The fair queues of one agent."""
 
-    def __init__(self, offload: Offload) -> None:
-        self._offload = offload
+    def __init__(self, runtime: Runtime, callers: Callers | None = None) -> None:
+        clock = runtime.clock
+        self._now = clock.now
+        self._offload = runtime.offload
+        self.callers = callers = callers or Callers(clock)
+        self.evaluations = Gate(clock, callers, THREADS)
+        self._encodings = Gate(clock, callers, THREADS)
+        self._requests = Gate(clock, callers, 1)
+        self._writes = Gate(clock, callers, WRITE_WINDOW, lease=WRITE_LEASE)
         self._locks: WeakValueDictionary[Hashable, asyncio.Lock] = WeakValueDictionary()
-        self.slots = asyncio.Semaphore(MAX_THREADS)
-        """One is held for each call of :meth:`offload`."""
+        self._turns = JobQueue()
+        self._spent = 0.0
+        """Seconds of this slice that are used."""
+        self._is_scheduled = False
+        self._is_busy = False
+        """Whether expensive work must wait (I1, I2)."""
 
-    async def run(self, action: Callable[[], T], *, shared: Hashable = None) -> T:
-        """The result of ``action``.
+    async def admit_write(self, weight: int, size_bytes: int) -> Slot:
+        """Wait until a write of that :func:`write_weight` may begin. Release it at its end."""
+        slot = await self._writes.acquire(weight, size_bytes=size_bytes)
+        slot.usage.body_bytes += size_bytes
+        return slot
 
-        Actions with the same ``shared`` run one at a time, so that the first can fill a cache for
-        the others.
+    # -- the event loop ---------------------------------------------------------------------------
+
+    def attempt(self, action: Callable[[], T], turn_of: Usage | None = None) -> T:
+        """The result of ``action``, now. ``turn_of`` is set by :meth:`in_turn`.
+
+        Raises:
+            MustQueue: it is not cheap, and other work goes first.
+            OverBudget: it is too long for the loop.
         """
-        lock = asyncio.Lock()
-        async with lock if shared is None else self._locks.setdefault(shared, lock):
+        if self._is_busy and turn_of is None:
             try:
-                with Budget(LOOP_BUDGET):
+                with Budget(CHEAP_UNITS):
                     return action()
             except OverBudget:
-                pass
-            async with self.slots:
-                return await self.offload(action)
+                raise MustQueue from None
+        budget, began = Budget(LOOP_BUDGET), self._now()
+        try:
+            with budget:
+                return action()
+        finally:
+            if turn_of is not None or budget.spent > CHEAP_UNITS:
+                least = min(budget.spent, LOOP_BUDGET) * UNIT_SECONDS
+                self._charge(turn_of or self.callers.current(), max(self._now() - began, least))
 
-    async def offload(self, action: Callable[[], T]) -> T:
-        """The result of ``action``, from another thread. The caller holds one of :attr:`slots`."""
-        return await self._offload(partial(offloaded, action))
+    async def in_turn(self, action: Callable[[], T]) -> T:
+        """The result of ``action``, in the caller's turn. It handles ``OverBudget`` itself."""
+        usage = self.callers.current()
+        return await self._wait(usage, partial(self.attempt, action, usage))
+
+    def try_admit(self, units: int) -> bool:
+        """Charge work that cannot be aborted or timed, if it may begin now; whether it may."""
+        if self._is_busy:
+            return False
+        self._charge(self.callers.current(), units * UNIT_SECONDS)
+        return True
+
+    async def admit(self, units: int) -> None:
+        """Return when such work may begin."""
+        if not self.try_admit(units):
+            usage = self.callers.current()
+            await self._wait(usage, partial(self._charge, usage, units * UNIT_SECONDS))
+
+    async def _wait(self, usage: Usage, action: Callable[[], T]) -> T:
+        self._is_busy = True
+        self._schedule()
+        job = Job(usage, action, asyncio.get_running_loop().create_future())
+        result: T = await self._turns.wait(job, now=self._now())
+        return result
+
+    def _charge(self, usage: Usage, seconds: float) -> None:
+        usage.seconds += seconds
+        self._turns.charge(usage.caller, seconds)
+        self._spent += seconds
+        self._is_busy |= self._spent >= LOOP_BUDGET * UNIT_SECONDS
+        self._schedule()
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_soon(self._run_slice)
+
+    def _run_slice(self) -> None:
+        turns, length = self._turns, LOOP_BUDGET * UNIT_SECONDS
+        self._is_scheduled, self._spent = False, 0.0
+        while turns.length and self._spent < length:
+            turns.run(next(turns.heads()))
+        self._is_busy = self._spent >= length
+
+    # -- threads ----------------------------------------------------------------------------------
+
+    async def run(self, action: Callable[[], T], *, shared: Hashable = None) -> T:
+        """The result of ``action``, from the loop or a thread.
+
+        Long actions with the same ``shared`` run one at a time, so that the first can fill a cache
+        for the others.
+        """
+
+        def if_short() -> list[T]:
+            with suppress(OverBudget):
+                return [action()]
+            return []
+
+        if self._is_busy:
+            with Budget(CHEAP_UNITS):
+                results = if_short()
+            results = results or await self.in_turn(if_short)
+        else:
+            results = self.attempt(if_short)
+        if results:
+            return results[0]
+        with await self._encodings.acquire() as slot:
+            if shared is None:
+                return await self.offload(slot, action)
+            async with self._locks.setdefault(shared, asyncio.Lock()):
+                with Budget(CHEAP_UNITS):
+                    results = if_short()
+                return results[0] if results else await self.offload(slot, action)
+
+    async def offload(self, slot: Slot, action: Callable[[], T]) -> T:
+        """The result of ``action``, from the thread that ``slot`` stands for."""
+        began, units = self._now(), 0
+
+        def counted() -> T:
+            nonlocal units
+            result = action()
+            units = spent()
+            return result
+
+        try:
+            return await self._offload(partial(offloaded, counted))
+        finally:
+            slot.usage.seconds += max(self._now() - began, units * UNIT_SECONDS)
+
+    async def run_whole(self, action: Callable[[], T], *, size_bytes: int) -> T:
+        """The result of ``action``, which does not report its work, from a thread.
+
+        ``size_bytes`` is what it holds while it waits.
+        """
+        slot = await self._requests.acquire(size_bytes=size_bytes)
+        began = self._now()
+
+        def ended(task: asyncio.Future[T]) -> None:
+            slot.usage.seconds += self._now() - began
+            slot.release()
+            if not task.cancelled():
+                task.exception()  # mark it retrieved: the caller may be gone
+
+        # such a thread cannot be stopped, so it keeps its slot when the caller leaves
+        task = asyncio.ensure_future(self._offload(lambda _: action()))
+        task.add_done_callback(ended)
+        return await asyncio.shield(task)

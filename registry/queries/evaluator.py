@@ -2,22 +2,23 @@
 
 A question is first evaluated on the loop, within a budget. If that is exceeded, it is evaluated in
 a worker thread, on a copy-on-write fork of the state. Writes go on meanwhile and never restart it.
+Callers take turns at both (:mod:`~lictor.registry.limits.workers`).
 
 Invariants
     I1  An answer shows the state at one index, no lower than the state's when it was asked for.
     I2  An offloaded answer is cached, and live, only if nothing that it read has changed since.
-    I3  One iteration of the loop spends about two budgets at most, besides small questions.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from functools import partial
+from math import inf
 from typing import Final
 
 from lictor.registry.errors import RegistryError
-from lictor.registry.limits.budget import LOOP_BUDGET, Budget, OverBudget
+from lictor.registry.limits.budget import LOOP_BUDGET, OverBudget
+from lictor.registry.limits.callers import Callers
 from lictor.registry.limits.workers import Workers
 from lictor.registry.model.questions import Question
 from lictor.registry.state.store import State
@@ -26,9 +27,7 @@ from lictor.runtime.lru import LRUMap
 
 from .answer_cache import Answer, AnswerCache, evaluate
 from .evaluate import authorize
-
-SMALL_QUESTION_UNITS: Final = 64
-"""Work units up to which a question is evaluated at once, however busy the loop is."""
+from .token_resolver import accessor_of
 
 WAKE_UNITS: Final = 32
 """Units that answering one woken blocking query is counted as."""
@@ -43,8 +42,8 @@ class _Evaluation:
     task: asyncio.Task[Answer]
 
     def __init__(self) -> None:
-        self.index = 0
-        """The index of the state that it reads, once it has started."""
+        self.index = inf
+        """The index of the state that it reads. Until it starts, it is recent enough for anyone."""
         self.waiters = 0
 
 
@@ -54,15 +53,11 @@ class Evaluator:
     def __init__(self, answers: AnswerCache, runtime: Runtime) -> None:
         self.clock = runtime.clock
         self._answers = answers
-        self._evaluators = Workers(runtime.offload)
-        self.workers = Workers(runtime.offload)
-        """For encoding results, which does not wait behind evaluations."""
+        callers = Callers(runtime.clock, lambda secret: accessor_of(answers.state, secret))
+        self.workers = Workers(runtime, callers)
+        """Those of the whole server."""
         self._running: dict[Question, _Evaluation] = {}
         self._long: LRUMap[Question, None] = LRUMap(MAX_SLOW_QUESTIONS)
-        self._spent = 0
-        """Units spent in this iteration of the loop."""
-        self._queue: deque[asyncio.Future[None]] = deque()
-        """Callers that wait for an iteration with budget left."""
 
     def find(self, question: Question, *, watched: bool = True) -> Answer | None:
         """The answer, if it is cached or can be evaluated now; else use :meth:`read`.
@@ -75,17 +70,11 @@ class Evaluator:
         answer = self._answers.cached(question)
         if answer is not None or (self._long and question in self._long):
             return answer
-        budget = Budget(LOOP_BUDGET if self._spent < LOOP_BUDGET else SMALL_QUESTION_UNITS)
         try:
-            with budget:
-                return self._answers.compute(question, watched=watched)
-        except OverBudget:
-            if budget.limit == LOOP_BUDGET:
-                self._long[question] = None
+            return self.workers.attempt(partial(self._answers.compute, question, watched=watched))
+        except OverBudget as error:
+            self._note(question, error)
             return None
-        finally:
-            if budget.spent > SMALL_QUESTION_UNITS and budget.limit == LOOP_BUDGET:
-                self._charge(budget.spent)
 
     async def read(self, question: Question, *, watched: bool = True) -> Answer:
         """The answer (I1), as from :meth:`find`. It is not live if the state changed meanwhile.
@@ -96,7 +85,9 @@ class Evaluator:
         request_index = self._answers.state.index
         while (answer := self.find(question, watched=watched)) is None:
             if question not in self._long:
-                await self._next_iteration()
+                answer = await self.workers.in_turn(partial(self._in_turn, question, watched))
+                if answer is not None:
+                    break
                 continue
             authorize(self._answers.state, question)
             evaluation = self._running.get(question) or self._start(question)
@@ -116,9 +107,23 @@ class Evaluator:
 
     async def admit(self) -> None:
         """Return when a woken blocking query may go on: thousands take several iterations."""
-        while self._spent >= LOOP_BUDGET:
-            await self._next_iteration()
-        self._charge(WAKE_UNITS)
+        await self.workers.admit(WAKE_UNITS)
+
+    def _in_turn(self, question: Question, watched: bool) -> Answer | None:  # noqa: FBT001
+        """:meth:`find`, with a whole budget. An earlier turn may have done the work."""
+        answer = self._answers.cached(question)
+        if answer is not None or question in self._long:
+            return answer
+        try:
+            return self._answers.compute(question, watched=watched)
+        except OverBudget as error:
+            self._note(question, error)
+            return None
+
+    def _note(self, question: Question, error: OverBudget) -> None:
+        """Remember that ``question`` needs a thread. A subclass only asks for another turn."""
+        if type(error) is OverBudget:
+            self._long[question] = None
 
     def _start(self, question: Question) -> _Evaluation:
         evaluation = self._running[question] = _Evaluation()
@@ -138,12 +143,12 @@ class Evaluator:
     async def _run(self, question: Question, evaluation: _Evaluation) -> Answer:
         answers = self._answers
         try:
-            async with self._evaluators.slots:
+            with await self.workers.evaluations.acquire() as slot:
                 fork = answers.state.fork()
                 evaluation.index = fork.index
                 with answers.recording() as changes:
                     work = partial(_evaluate_fork, fork, question, answers)
-                    answer = await self._evaluators.offload(work)
+                    answer = await self.workers.offload(slot, work)
             answers.adopt(answer, changes)  # I2
             if answer.weight <= LOOP_BUDGET:
                 self._long.pop(question, None)
@@ -154,26 +159,6 @@ class Evaluator:
     def _end(self, question: Question, evaluation: _Evaluation) -> None:
         if self._running.get(question) is evaluation:
             del self._running[question]
-
-    def _charge(self, units: int) -> None:
-        if not self._spent:
-            asyncio.get_running_loop().call_soon(self._renew)
-        self._spent += units
-
-    def _renew(self) -> None:
-        """A new iteration of the loop has a new budget (I3)."""
-        self._spent = 0
-        for _ in range(min(len(self._queue), LOOP_BUDGET // WAKE_UNITS)):
-            waiter = self._queue.popleft()
-            if not waiter.done():
-                waiter.set_result(None)
-        if self._queue:
-            self._charge(1)
-
-    async def _next_iteration(self) -> None:
-        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._queue.append(waiter)
-        await waiter
 
 
 def _evaluate_fork(fork: State, question: Question, owner: AnswerCache) -> Answer:

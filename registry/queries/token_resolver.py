@@ -136,6 +136,13 @@ def shared_authorizer(state: State, secret: str, settings: ACLSettings) -> Autho
     return authorizer if granted.accessor and granted.accessor != ANONYMOUS_ID else None
 
 
+def accessor_of(state: State, secret: str) -> str:
+    """The accessor ID of the token with this secret; empty if there is none."""
+    return next(
+        (token.accessor_id for token in state.tokens.by("secret", secret_digest(secret))), ""
+    )
+
+
 def _remember(
     secret: str, own: View, token: ACLToken, granted: Granted, settings: ACLSettings
 ) -> _Resolution:

@@ -14,6 +14,8 @@ from lictor.raft.transport.frames import HANDSHAKE_FRAME_LIMIT, Refused, Welcome
 from lictor.raft.transport.handshake import Handshake, Rejected
 from lictor.registry import errors
 from lictor.registry.errors import Overloaded, TooLarge, Unavailable
+from lictor.registry.limits.gate import Slot
+from lictor.registry.limits.workers import SMALL_WRITE
 from lictor.runtime.admission import AdmittedConnection, close_gracefully
 from lictor.runtime.rejections import Reason
 from lictor.runtime.work_queue import Steps
@@ -33,6 +35,7 @@ from .codec import (
 )
 from .limits import MAX_VALUES, check_call, count_values
 from .protocol import Call, Fence, Outcome, Read, Status, Unwatch, Watch, plain_call
+from .sources import source_of, weight_of
 from .subscriber import Subscriber, Watched
 from .versions import is_known
 
@@ -262,9 +265,9 @@ class Caller(_Framed):
 class Callee(_Framed):
     """The server end of an RPC connection.
 
-    Each call runs as a task, except watches and those that ``begin`` accepts. A read is cancelled
-    when its caller abandons it. Reading pauses while the caller does not read its responses, or
-    while its calls wait for the event loop.
+    Each call runs as a task, except watches and those that ``begin`` accepts. A read, or a large
+    write that still waits for its turn, is cancelled when its caller abandons it. Reading pauses
+    while the caller does not read its responses, or while its calls wait for the event loop.
     """
 
     def __init__(
@@ -287,8 +290,9 @@ class Callee(_Framed):
         self._is_full = False
         """Whether the caller reads too slowly."""
         self._is_paused = False
-        self._reads: dict[int, asyncio.Task[None]] = {}
-        """Reads that may block, by call id; only their caller needs the result."""
+        self._cancellable: dict[int, asyncio.Task[None]] = {}
+        """Reads, and writes that have not begun, by call id; only their caller needs them."""
+        self._workers = None if watched is None else watched.evaluator.workers
         self._subscriber = Subscriber(watched, self._reply) if watched is not None else None
 
     @override
@@ -351,24 +355,37 @@ class Callee(_Framed):
             return
         self._accepting.check_cluster()  # this server may have been new at the handshake
         call = decode_call(payload)
-        check_call(call, len(payload))
+        size_bytes, workers = len(payload), self._workers
+        check_call(call, size_bytes)
+        if workers is not None:
+            workers.callers.enter(*source_of(call, self._arrival.source))
         if isinstance(call, Watch | Unwatch):
             if isinstance(call, Unwatch):
-                self._cancel_reads(call.call_ids)
+                self._cancel(call.call_ids)
             if self._subscriber is not None:
                 self._subscriber.receive(call_id, call)
             return
-        if not self._begin(call, partial(self._reply, call_id)):
-            self._spawn(call_id, call, len(payload))
+        if size_bytes > SMALL_WRITE and workers and (weight := weight_of(call, size_bytes)):
+            admit = partial(workers.admit_write, weight, size_bytes)
+            self._spawn(
+                call_id, partial(self._write, call_id, call, admit), size_bytes, droppable=True
+            )
+        elif not self._begin(call, partial(self._reply, call_id)):
+            is_read = isinstance(plain_call(call), Read)
+            self._spawn(
+                call_id, partial(self._execute, call_id, call), size_bytes, droppable=is_read
+            )
 
-    def _spawn(self, call_id: int, call: Call, size_bytes: int) -> None:
-        """Execute ``call`` in a task of its own."""
+    def _spawn(
+        self, call_id: int, work: Callable[[], Awaitable[None]], size_bytes: int, *, droppable: bool
+    ) -> None:
+        """Do the ``work`` of a call in a task of its own."""
         if len(self._tasks) >= MAX_CALLS or self._task_bytes + size_bytes > MAX_CALL_BYTES:
             self._reply(call_id, failed(Overloaded("too many calls are in flight")))
             return
 
         async def throttled() -> None:
-            await self._arrival.arrivals.call_tasks.run(self, self._execute(call_id, call))
+            await self._arrival.arrivals.call_tasks.run(self, work())
 
         def ended(task: asyncio.Task[None]) -> None:
             self._tasks.discard(task)
@@ -378,15 +395,32 @@ class Callee(_Framed):
         self._tasks.add(task)
         self._task_bytes += size_bytes
         task.add_done_callback(ended)
-        if isinstance(plain_call(call), Read):
-            self._reads[call_id] = task
-            task.add_done_callback(lambda _: self._reads.pop(call_id, None))
+        if droppable:
+            self._cancellable[call_id] = task
+            task.add_done_callback(lambda _: self._cancellable.pop(call_id, None))
 
-    def _cancel_reads(self, call_ids: Iterable[int]) -> None:
-        """Cancel the reads that the caller has abandoned."""
+    def _cancel(self, call_ids: Iterable[int]) -> None:
+        """Cancel the calls that the caller has abandoned, where that is still possible."""
         for call_id in call_ids:
-            if (read := self._reads.get(call_id)) is not None:
-                read.cancel()
+            if (task := self._cancellable.get(call_id)) is not None:
+                task.cancel()
+
+    async def _write(self, call_id: int, call: Call, admit: Callable[[], Awaitable[Slot]]) -> None:
+        """Execute a large write in its caller's turn."""
+        try:
+            slot = await admit()
+        except Overloaded as error:
+            self._reply(call_id, failed(error))
+            return
+        self._cancellable.pop(call_id, None)
+
+        def reply(outcome: Outcome) -> None:
+            slot.release()
+            self._reply(call_id, outcome)
+
+        if not self._begin(call, reply):
+            with slot:
+                await self._execute(call_id, call)
 
     async def _execute(self, call_id: int, call: Call) -> None:
         try:
@@ -435,9 +469,9 @@ class Callee(_Framed):
 
     @override
     def connection_lost(self, exc: Exception | None) -> None:
-        # calls other than reads run to completion: a write may already be committed
+        # other calls run to completion: a write may already be committed
         self.transport = None
-        self._cancel_reads(tuple(self._reads))
+        self._cancel(tuple(self._cancellable))
         self._arrival.leave()
         if self._subscriber is not None:
             self._subscriber.close()

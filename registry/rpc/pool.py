@@ -71,11 +71,25 @@ class ConnectionPool:
 
         Returns ``None`` and sends nothing if not connected. Raises as :meth:`Caller.begin` does.
         """
+        caller = self._open_caller(address)
+        return None if caller is None else caller.begin(call)[1]
+
+    def begin_read(
+        self, address: str, call: Call
+    ) -> tuple[asyncio.Future[Outcome], Callable[[], None]] | None:
+        """:meth:`begin`, with a function that makes the server drop the call."""
+        caller = self._open_caller(address)
+        if caller is None:
+            return None
+        call_id, done = caller.begin(call)
+        return done, partial(caller.unwatch, (call_id,))
+
+    def _open_caller(self, address: str) -> Caller | None:
         caller = self._callers.get(address)
         if caller is None or not caller.is_open:
             return None
         self._watch(address, caller)
-        return caller.begin(call)[1]
+        return caller
 
     def _watch(self, address: str, caller: Caller) -> None:
         if caller not in self._watches:

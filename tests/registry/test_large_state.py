@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from types import SimpleNamespace
 
 import large_states
 import msgspec
@@ -16,7 +17,7 @@ from lictor.registry.compat import encoding
 from lictor.registry.errors import NoToken, PermissionDenied, TooLarge
 from lictor.registry.fsm import fsm
 from lictor.registry.fsm.fsm import FSM
-from lictor.registry.limits import budget
+from lictor.registry.limits import budget, workers
 from lictor.registry.model import commands as c
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.queries import answer_cache, evaluator
@@ -36,7 +37,7 @@ TREE = c.KeyOperation("get-tree", "big/")
 @pytest.fixture(autouse=True)
 def small_budgets(monkeypatch):
     """A state of hundreds of records counts as large."""
-    for module in (evaluator, answer_cache):
+    for module in (evaluator, answer_cache, workers):
         monkeypatch.setattr(module, "LOOP_BUDGET", 96)
     monkeypatch.setattr(budget, "SORT_BATCH", 16)
     monkeypatch.setattr(fsm, "LOOP_RECORDS", 96)
@@ -76,7 +77,10 @@ class Reading:
             await self.go.wait()
             return await runtime.offload(action)
 
-        self.evaluator = Evaluator(self.machine.answers, replace(runtime, offload=offload))
+        stopped = SimpleNamespace(now=lambda: 0.0)  # so that only work units use up a slice
+        self.evaluator = Evaluator(
+            self.machine.answers, replace(runtime, offload=offload, clock=stopped)
+        )
 
     async def begin(self, question):
         task = asyncio.ensure_future(self.evaluator.read(question))

@@ -18,6 +18,8 @@ from lictor.registry.compat.json_decode import decode
 from lictor.registry.compat.json_syntax import InvalidJson
 from lictor.registry.compat.url import Query, parse_bool, parse_uint
 from lictor.registry.errors import Refused, RegistryError
+from lictor.registry.limits.input_limits import KIB
+from lictor.registry.limits.workers import Workers
 from lictor.registry.model.commands import Origin
 from lictor.registry.telemetry.intervals import Intervals
 from lictor.runtime.interfaces import Runtime
@@ -25,7 +27,6 @@ from lictor.runtime.lru import LRUMap
 
 from . import options
 from .errors import DECODE_FAILED, bad_request
-from .offload_queue import LARGE_BODY, OffloadQueue
 from .options import ReadOptions
 from .response import cache_headers
 
@@ -41,6 +42,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 P = ParamSpec("P")
 
+LARGE_BODY: Final = 16 * KIB
+"""Bytes above which a body is not decoded on the loop. The worst of this size takes 40 ms."""
 
 MAX_CACHE_KEYS: Final = 1000
 """The capacity of :class:`CacheHeaders`, in keys."""
@@ -81,8 +84,8 @@ class ServerContext:
     """All metrics of this process."""
     intervals: Intervals
     cache: Cache
+    workers: Workers
     cache_headers: CacheHeaders = field(default_factory=CacheHeaders)
-    offloads: OffloadQueue = field(default_factory=OffloadQueue)
     process: ProcessAccess | None = None
     names: DNSExplainer | None = None
     """``None`` if DNS is disabled."""
@@ -261,12 +264,10 @@ class Request:
         """Call the pure ``function`` in a worker thread.
 
         Raises:
-            Overloaded: too many large requests are queued.
+            Overloaded: the caller has too many large requests waiting.
         """
         action = partial(function, *args, **kwargs)
-        return await self.context.offloads.run(
-            self.context.runtime, action, size_bytes=len(self.body)
-        )
+        return await self.context.workers.run_whole(action, size_bytes=len(self.body))
 
     async def process_body(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Call ``function``, whose cost grows with the body: in a thread if the body is large."""

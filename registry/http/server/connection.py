@@ -42,6 +42,14 @@ LINGER_TIMEOUT: Final = 0.5
 BODY_LINGER_TIMEOUT: Final = 10.0
 """The same for the rest of a rejected body: many clients read only after they have sent it."""
 
+PROBE: Final = b"HTTP/1.1 "
+"""How every response begins. A client that has closed its connection looks like one that has only
+half-closed it and still waits, until it is sent something: then it resets the connection. So while
+a response is late, these bytes go ahead of it, one by one."""
+
+PROBE_DELAY: Final = 0.02
+"""Seconds before the first such byte; each further delay is twice as long."""
+
 _BLOCKING: Final = re.compile(r"[?&](?:index|hash)=[^&]")
 """Matches the target of a blocking query."""
 
@@ -53,8 +61,8 @@ class Connection(asyncio.Protocol):
 
     __slots__ = (
         "_address", "_batch", "_clock", "_drained", "_eof", "_full_since", "_handle", "_limiter",
-        "_linger", "_parser", "_reading", "_request", "_scheduled", "_then", "_transport",
-        "_used_at", "_waiting", "head_since",
+        "_linger", "_parser", "_probed", "_probing", "_reading", "_request", "_scheduled",
+        "_streaming", "_then", "_transport", "_used_at", "_waiting", "head_since",
     )  # fmt: skip
 
     def __init__(
@@ -89,6 +97,12 @@ class Connection(asyncio.Protocol):
         """Whether it waits in the batch to parse more."""
         self._eof = False
         """Whether the client has half-closed the connection."""
+        self._probing: Message | None = None
+        """The last request for which the client was probed."""
+        self._streaming = False
+        """Whether the head of a streamed response has been sent, and not yet its end."""
+        self._probed = 0
+        """Bytes of the next response that have been sent as probes."""
         self._used_at = 0.0
         self.head_since: float | None = None
         """When the wait for the rest of a head began."""
@@ -218,6 +232,24 @@ class Connection(asyncio.Protocol):
             or not (request.body is None or request.body.complete or buffered)
         ):
             transport.close()  # the client has gone, or the body will never end
+        elif self._probing is not request and (request.body is None or request.body.complete):
+            self._probing = request
+            asyncio.get_running_loop().call_later(PROBE_DELAY, self._probe, request)
+
+    def _probe(self, request: Message) -> None:
+        """Find out whether the client still waits for ``request``; see :data:`PROBE`."""
+        transport, sent = self._transport, self._probed
+        if transport is None or transport.is_closing() or self._request is not request:
+            return
+        if self._waiting is not None and not self._streaming and sent < len(PROBE):
+            self._probed += 1
+            transport.write(PROBE[sent : sent + 1])
+            asyncio.get_running_loop().call_later(PROBE_DELAY * 2**sent, self._probe, request)
+
+    def _unsent(self, head: bytes) -> bytes:
+        """The ``head`` of a response, without what was sent as probes."""
+        sent, self._probed = self._probed, 0
+        return head[sent:]
 
     def _schedule(self) -> None:
         """Continue to parse soon."""
@@ -282,12 +314,13 @@ class Connection(asyncio.Protocol):
             end = b"Connection: keep-alive\r\n\r\n" if head.is_http_1_0 else b"\r\n"
         date = _dates.line(self._clock.wall())
         content = b"" if request.method == "HEAD" else wire.body
+        start = self._unsent(wire.head) if self._probed else wire.head
         if len(content) >= LARGE:
-            transport.writelines((b"".join((wire.head, date, wire.tail, end)), content))
+            transport.writelines((b"".join((start, date, wire.tail, end)), content))
         elif stays and is_read and not self._parser.buffer:
-            self._batch.write(transport, b"".join((wire.head, date, wire.tail, end, content)))
+            self._batch.write(transport, b"".join((start, date, wire.tail, end, content)))
         else:
-            transport.write(b"".join((wire.head, date, wire.tail, end, content)))
+            transport.write(b"".join((start, date, wire.tail, end, content)))
         self._request = None
         if not (stays and is_read):
             self._answered(transport, request, stays=stays)
@@ -302,7 +335,8 @@ class Connection(asyncio.Protocol):
             stays = chunked and request.head.keep_alive
             end = b"Transfer-Encoding: chunked\r\n" if chunked else b""
             end += b"\r\n" if stays else b"Connection: close\r\n\r\n"
-            transport.write(streamed.head + _dates.line(self._clock.wall()) + end)
+            self._streaming = True
+            transport.write(self._unsent(streamed.head) + _dates.line(self._clock.wall()) + end)
             while (chunk := await streamed.chunks.next()) and not transport.is_closing():
                 transport.write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if chunked else chunk)
                 if self._drained is not None:
@@ -328,6 +362,7 @@ class Connection(asyncio.Protocol):
 
     def _streamed(self, done: asyncio.Future[bool]) -> None:
         stays, transport, request = done.result(), self._transport, self._request
+        self._streaming = False
         if transport is not None and request is not None and not transport.is_closing():
             self._answered(transport, request, stays=stays)
 
@@ -346,7 +381,7 @@ class Connection(asyncio.Protocol):
     def _reject(self, transport: asyncio.Transport, status: int) -> None:
         """Refuse malformed input. A request that is answered already gets no second response."""
         if self._waiting is not None or self.body_since is None:
-            transport.write(rejection(status, _dates.line(self._clock.wall())))
+            transport.write(self._unsent(rejection(status, _dates.line(self._clock.wall()))))
         self._abandon_request()
         self._end(transport, LINGER_TIMEOUT)
 

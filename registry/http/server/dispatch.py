@@ -23,22 +23,24 @@ from lictor.registry.http.routing.acl_precedence import call_with_acls
 from lictor.registry.http.routing.outcomes import Ask, Outcome, Propose, Render, Reply, Stream
 from lictor.registry.http.routing.request import Request, ServerContext, token_of
 from lictor.registry.http.routing.response import Wire
-from lictor.registry.http.routing.routes import Match, Router
+from lictor.registry.http.routing.routes import Handler, Match, Router
 from lictor.registry.limits import input_limits
+from lictor.registry.limits.gate import Slot
 from lictor.registry.limits.rate_limits import RateLimiter
+from lictor.registry.limits.workers import SMALL_WRITE
 from lictor.registry.model.commands import Command
 from lictor.registry.model.questions import Question
 
 from . import large_bodies
 from .admission import operation_of
 from .body import BodyReader
-from .exchange import Exchange, Pending, Work
+from .exchange import Exchange, Pending, Work, finished
 from .headers import BadRequest
 from .metrics import HTTPMetrics
 from .parser import Message
 from .reads import Reads
 from .resolve import RouteResolver, unsupported_method
-from .responder import Responder
+from .responder import LARGE_RESPONSE, Responder
 from .response_cache import MAX_KEY, ResponseCache
 
 T = TypeVar("T")
@@ -63,6 +65,7 @@ class Dispatcher:
         config, clock = context.config, context.runtime.clock
         self._context = context
         self._cache = cache
+        self._enter = context.workers.callers.enter
         self._resolver = RouteResolver(router, config)
         self._bodies = BodyReader(config, clock)
         self._responder = Responder(context, metrics)
@@ -83,14 +86,17 @@ class Dispatcher:
             BadRequest: the target is malformed.
         """
         if sent.method == "GET" and (found := self._cache.find(sent)) is not None:
-            return found if isinstance(found, Wire) else Pending(found, partial(self._retry, sent))
+            if not isinstance(found, Wire):
+                return Pending(found, partial(self._retry, sent))
+            return found if len(found.body) < LARGE_RESPONSE else self._route(sent, found)
         return self._route(sent)
 
     def _retry(self, sent: Message, confirmation: asyncio.Future[bool]) -> Work:
         found = self._cache.find_confirmed(sent) if confirmation.result() else None
-        return found or self._route(sent)
+        return found if found and len(found.body) < LARGE_RESPONSE else self._route(sent, found)
 
-    def _route(self, sent: Message) -> Work:
+    def _route(self, sent: Message, cached: Wire | None = None) -> Work:
+        """A large ``cached`` response is routed too, to find out whose turn it must wait for."""
         if sent.method == "HEAD" and sent.head.length:  # as in Go's server
             raise BadRequest
         raw_path, _, raw_query = sent.target.partition("?")
@@ -107,9 +113,11 @@ class Dispatcher:
         if match is None:
             assert reply is not None
             return self._encoder.wire(sent, reply, routed=False)
-        return self._routed(sent, match, path, raw_query)
+        return self._routed(sent, match, path, raw_query, cached)
 
-    def _routed(self, sent: Message, match: Match, path: str, raw_query: str) -> Work:
+    def _routed(
+        self, sent: Message, match: Match, path: str, raw_query: str, cached: Wire | None
+    ) -> Work:
         """Continue with the endpoint that ``path`` matched."""
         head = sent.head
         refusal = self._resolver.refusal(sent.method, path, sent.remote, head.headers)
@@ -139,6 +147,10 @@ class Dispatcher:
         )
         token = token_of(head.headers, query) if "token" in query.names else head.token
         exchange = Exchange(sent, route, query, request, token, pretty)
+        secret = "" if context.tokens is None else token or context.tokens.default
+        self._enter(secret, sent.remote, route.method, route.path)
+        if cached is not None:
+            return self._responder.send(exchange, cached)
         try:
             body = b"" if sent.body is None else self._bodies.whole(sent, route)
             if isinstance(body, bytes):
@@ -181,9 +193,27 @@ class Dispatcher:
         if exchange.query.raw and "at" in exchange.query:
             past.check(request, route)
         decide = route.handler if self._context.tokens is None else partial(call_with_acls, route)
-        if request.body and large_bodies.is_large(route, request.body):
-            decide = partial(large_bodies.handled, route, decide)
+        if len(request.body) > SMALL_WRITE and large_bodies.weight_of(route, request.body):
+            admission = large_bodies.admitted(route, request)
+            return self._responder.later(exchange, admission, partial(self._hold, exchange, decide))
         return self._execute(exchange, decide(request))
+
+    def _hold(self, exchange: Exchange, decide: Handler, slot: Slot) -> Work:
+        """Execute a large write. It keeps ``slot`` until it is done, even if the client leaves."""
+        request, route = exchange.request, exchange.route
+        if large_bodies.is_large(route, request.body):
+            decide = partial(large_bodies.handled, route, decide)
+        try:
+            work = self._execute(exchange, decide(request))
+        except BaseException:
+            slot.release()
+            raise
+        if isinstance(work, Pending):
+            work.future.add_done_callback(slot.release)
+            return work
+        task = asyncio.ensure_future(finished(work))
+        task.add_done_callback(slot.release)
+        return self._shielded(task)
 
     def _execute(self, exchange: Exchange, outcome: Outcome | Awaitable[Outcome]) -> Work:
         """Start to execute the handler's outcome."""

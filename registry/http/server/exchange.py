@@ -13,6 +13,7 @@ from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.response import Wire
 from lictor.registry.http.routing.routes import Route
 from lictor.registry.queries.wait_wheel import Wait
+from lictor.runtime.tasks import Abandonable
 
 from .encode import Streamed
 from .parser import Message
@@ -48,6 +49,8 @@ def abandon(future: asyncio.Future[Any]) -> None:
     """Stop waiting for ``future``. A proposal still runs to completion."""
     if isinstance(future, asyncio.Task | Wait):
         future.cancel()
+    elif isinstance(future, Abandonable):
+        future.abandon()
 
 
 async def finished(work: Work) -> Wire | Streamed:

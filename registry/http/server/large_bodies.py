@@ -1,7 +1,7 @@
-"""Requests with a large body: authorized first, then decoded and validated off the event loop.
+"""Requests with a large body: queued by caller, authorized, then decoded off the event loop.
 
-A small request is decoded before its token is checked, as in Consul. A large one is denied at once
-if no body could make its token sufficient.
+A small request is decoded before its token is checked, as in Consul. A large one is denied without
+decoding if no body could make its token sufficient.
 
 A synchronous handler then runs in a worker thread, so it must only translate the request and not
 read the state. A coroutine handler decodes with ``Request.process_body``.
@@ -11,23 +11,52 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from inspect import iscoroutinefunction
-from typing import get_args
+from typing import Final, get_args
 
 from lictor.registry.acl.authorizer import Authorizer, Resource
 from lictor.registry.acl.permissions import DENIED
 from lictor.registry.backend.interface import Reader
 from lictor.registry.errors import PermissionDenied
 from lictor.registry.http.routing.acl_precedence import ACL_PERMISSIONS
-from lictor.registry.http.routing.offload_queue import LARGE_BODY
 from lictor.registry.http.routing.outcomes import Outcome
-from lictor.registry.http.routing.request import Request
+from lictor.registry.http.routing.request import LARGE_BODY, Request
 from lictor.registry.http.routing.routes import Handler, Route
+from lictor.registry.limits.gate import Slot
+from lictor.registry.limits.workers import write_weight
 from lictor.registry.model.questions import ReadRights
+
+VALUE_LIMIT: Final = "kv_max_value_size"
+"""The body limit of the routes whose body is a KV value, which is never decoded."""
+
+BYTES_PER_UNIT: Final = 8
+"""Of a body that is decoded on the loop: the estimate of its work."""
+
+
+def weight_of(route: Route, body: bytes) -> int:
+    """The weight of a request among the large writes; 0 if it is not one."""
+    return write_weight(len(body), is_value=route.body_limit == VALUE_LIMIT)
+
+
+async def admitted(route: Route, request: Request) -> Slot:
+    """Wait until the large write ``request`` may begin.
+
+    Raises:
+        Overloaded: its caller has too much waiting.
+    """
+    workers, size = request.context.workers, len(request.body)
+    slot = await workers.admit_write(weight_of(route, request.body), size)
+    if route.body_limit != VALUE_LIMIT and size <= LARGE_BODY:
+        try:
+            await workers.admit(size // BYTES_PER_UNIT)
+        except BaseException:
+            slot.release()
+            raise
+    return slot
 
 
 def is_large(route: Route, body: bytes) -> bool:
-    """Whether ``body`` is too large to decode on the loop. KV values are never decoded."""
-    return len(body) > LARGE_BODY and route.body_limit != "kv_max_value_size"
+    """Whether ``body`` is too large to decode on the loop."""
+    return len(body) > LARGE_BODY and route.body_limit != VALUE_LIMIT
 
 
 def may_be_allowed(route: Route, authorizer: Authorizer) -> bool:

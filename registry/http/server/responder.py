@@ -5,20 +5,20 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
+from http import HTTPStatus
 from typing import Any, Final, TypeVar
 
 import structlog
 
-from lictor.registry.errors import Gone, Overloaded, RegistryError
+from lictor.registry.errors import Gone, RegistryError
 from lictor.registry.http.routing import audited, datacenter
 from lictor.registry.http.routing.errors import StatusError, status_of
 from lictor.registry.http.routing.outcomes import Reply
 from lictor.registry.http.routing.request import ServerContext
 from lictor.registry.http.routing.response import Wire, index_headers
 from lictor.registry.http.routing.routes import Route
-from lictor.registry.limits.budget import LOOP_BUDGET, Budget, OverBudget
+from lictor.registry.limits.budget import OverBudget
 from lictor.registry.limits.rate_limits import retry_after
-from lictor.registry.limits.workers import Workers
 from lictor.registry.queries.answer_cache import Answer
 
 from .encode import ResponseEncoder, Streamed
@@ -32,6 +32,11 @@ log = structlog.get_logger("http")
 MAX_ERROR: Final = 16 * 1024
 """The longest error message sent, in characters; it may quote part of the request."""
 
+LARGE_RESPONSE: Final = 128 * 1024
+"""Bytes from which sending a response is expensive work."""
+
+SENT_BYTES_PER_UNIT: Final = 4096
+
 
 class Responder:
     """The last stage of every routed request. Whatever a continuation raises becomes a response."""
@@ -42,7 +47,7 @@ class Responder:
         self._counts = metrics.answers
         self._booleans: dict[tuple[bool, bool, bool], Wire] = {}
         """By value, indentation and compression."""
-        self._workers = Workers(context.runtime.offload)
+        self._workers = context.workers
 
     def encode(self, exchange: Exchange, reply: Reply) -> Wire:
         """``reply`` as bytes; also from a worker thread."""
@@ -72,18 +77,24 @@ class Responder:
     def render(
         self, exchange: Exchange, build: Callable[[], Wire], shared: Answer | None = None
     ) -> Work:
-        """``build()``, from a worker thread if it is slow. ``shared`` is its only input, if any."""
+        """``build()``, later if it is expensive. ``shared`` is its only input, if any."""
         try:
-            with Budget(LOOP_BUDGET):
-                wire = build()
+            wire = self._workers.attempt(build)
         except OverBudget:
             building = self._workers.run(build, shared=shared)
             return self.later(exchange, building, partial(self._rendered, exchange))
         return self._rendered(exchange, wire)
 
-    def _rendered(self, exchange: Exchange, wire: Wire) -> Wire:
+    def _rendered(self, exchange: Exchange, wire: Wire) -> Work:
         self.count(exchange, wire.status, wire.body)
-        return wire
+        return wire if len(wire.body) < LARGE_RESPONSE else self.send(exchange, wire)
+
+    def send(self, exchange: Exchange, wire: Wire) -> Work:
+        """The large response ``wire``, in its caller's turn."""
+        units = len(wire.body) // SENT_BYTES_PER_UNIT
+        if self._workers.try_admit(units):
+            return wire
+        return self.later(exchange, self._workers.admit(units), lambda _: wire)
 
     async def later(
         self, exchange: Exchange, awaitable: Awaitable[T], then: Callable[[T], Work]
@@ -136,7 +147,7 @@ def _failure(route: Route, error: RegistryError) -> Reply:
         headers = index_headers(0, known_leader=False, last_contact=0.0)
     if isinstance(error, Gone):
         headers["X-Lictor-Oldest-Index"] = str(error.oldest)
-    if isinstance(error, Overloaded):
+    if status_of(error) == HTTPStatus.TOO_MANY_REQUESTS:
         headers["Retry-After"] = str(retry_after(error))
     text = str(error)[:MAX_ERROR].encode("utf-8", "surrogateescape")
     return Reply(status_of(error), text, headers=headers)

@@ -9,6 +9,7 @@ from functools import lru_cache, partial
 
 from prometheus_client.registry import CollectorRegistry
 
+from lictor.registry.agent.accessors import Accessors
 from lictor.registry.agent.acl_cache import ACLCache
 from lictor.registry.agent.audit_reporter import AuditReporter
 from lictor.registry.agent.cache import Cache
@@ -25,7 +26,9 @@ from lictor.registry.http.routing.interfaces import (
 )
 from lictor.registry.http.routing.request import ServerContext
 from lictor.registry.http.routing.routes import Router, RouteTable
+from lictor.registry.limits.callers import Callers
 from lictor.registry.limits.rate_limits import RateLimiter
+from lictor.registry.limits.workers import Workers
 from lictor.registry.telemetry.intervals import Intervals
 from lictor.runtime.admission import AdmissionControl
 from lictor.runtime.interfaces import Listener, Runtime
@@ -58,8 +61,16 @@ class HTTPServer:
         cache: Cache | None = None,
         tokens: AgentTokens | None = None,
         limiter: RateLimiter | None = None,
+        workers: Workers | None = None,
     ) -> None:
-        """``tokens`` are the agent's own; ``None`` if ACLs are disabled."""
+        """``tokens`` are the agent's own; ``None`` if ACLs are disabled.
+
+        ``workers`` are the agent's fair queues, if it has them already, as a server does.
+        """
+        self._accessors = accessors = Accessors(server, tokens)
+        self.workers = workers or Workers(
+            runtime, Callers(runtime.clock, accessors.get, accessors.look_up)
+        )
         self._config = config
         self._runtime = runtime
         self.response_cache = ResponseCache(
@@ -96,6 +107,7 @@ class HTTPServer:
             names=names,
             openapi=lru_cache(lambda: document(self.router.rows, version=own_version())),
             cache=self.cache,
+            workers=self.workers,
             tokens=tokens,
             acl_cache=acl_cache,
             audit=self._audit,
@@ -173,5 +185,6 @@ class HTTPServer:
         await self._dispatcher.reads.blocking.close()
         await self.response_cache.close()
         await self._audit.close()
+        await self._accessors.close()
         await self.cache.close()
         self._connections = None

@@ -3,7 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
+from typing import TypeVar
+
+T = TypeVar("T")
+
+
+class Abandonable(asyncio.Future[T]):
+    """The result of work that has no task to cancel. After ``abandon()`` it may never arrive."""
+
+    abandon: Callable[[], None]
 
 
 async def cancel_and_wait(*tasks: asyncio.Task[object] | None) -> None:

@@ -119,6 +119,7 @@ def request_with(query, headers, tokens=None):
         metrics=None,
         intervals=None,
         cache=Cache(server, runtime),
+        workers=None,
         tokens=tokens,
     )
     return Request(

@@ -1,0 +1,177 @@
+"""One caller floods a simulated cluster, at each way in; the others are served.
+
+Budgets are small, so that a list of a few hundred keys needs a thread. A thread takes one second.
+"""
+
+import asyncio
+import json
+from dataclasses import replace
+
+import pytest
+from support.network_client import Exchange
+from support.polling import eventually
+from support.simulated_acl import READER, ROOT, WRITER, form_with_tokens, grant
+from support.simulated_cluster import WRITTEN, SimulatedCluster, simulated
+
+from lictor.registry.limits import fair_queue, workers
+from lictor.registry.model.commands import SetKey
+from lictor.registry.queries import answer_cache, evaluator
+
+FLOOD = 30
+VALUE = b"v" * 10_000
+"""Four of these fit the window of large writes."""
+
+
+@pytest.fixture(autouse=True)
+def small_budgets(monkeypatch):
+    for module in (evaluator, answer_cache, workers):
+        monkeypatch.setattr(module, "LOOP_BUDGET", 100)
+    monkeypatch.setattr(workers, "WRITE_WINDOW", 4 * len(VALUE))
+
+
+async def slowly(action):
+    await asyncio.sleep(1.0)
+    return action(lambda: None)
+
+
+async def form(cluster, servers, *, acls=True):
+    for name in (*(f"s{number}" for number in range(servers)), "c"):
+        host = cluster.world.host(name)
+        host._runtime = replace(host.runtime, offload=slowly)
+    if acls:
+        await form_with_tokens(cluster, servers)
+        rules = 'key_prefix "" { policy = "write" } session_prefix "" { policy = "write" }'
+        await grant(cluster, ROOT, rules + 'operator = "read"')
+    else:
+        await SimulatedCluster.form(cluster, servers)
+        await cluster.start_client()
+        await eventually(lambda: cluster.writes("c"))
+    await asyncio.gather(*(cluster.apply(SetKey(f"a/{number}", b"")) for number in range(200)))
+
+
+def listing(number):
+    """A path whose answer is the key ``a/<number>``, found by a scan."""
+    return f"/v1/kv/a/?recurse&filter=Key%3D%3D%22a/{number}%22"
+
+
+def start(requests):
+    return [asyncio.ensure_future(request) for request in requests]
+
+
+def done(tasks):
+    return sum(task.done() for task in tasks)
+
+
+async def send(cluster, name, method, path, body=b""):
+    """The transport and protocol of a connection on which the flooding token made a request."""
+    transport, exchange = await cluster.connect(name, Exchange)
+    head = f"{method} {path} HTTP/1.1\r\nHost: a\r\nX-Consul-Token: {WRITER}\r\n"
+    transport.write(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
+    return transport, exchange
+
+
+@simulated(3, form=form)
+async def test_writes_of_another_token_overtake_a_backlog_of_large_writes(cluster, world):
+    leader = await cluster.leader()
+    term = cluster.servers[leader].raft.term
+    world.wire.latency = (0.01, 0.01)
+    ways = [(name, name) for name in (leader, await cluster.follower(), "c")]
+    for flooded, used in [*ways, ("c", leader), (leader, "c")]:
+        flood = start(cluster.put(flooded, f"f/{n}", VALUE, token=WRITER) for n in range(2 * FLOOD))
+        await eventually(lambda: done(flood))  # noqa: B023 - awaited in this iteration
+        others = (cluster.put(used, "other", value, token=ROOT) for value in (b"small", VALUE))
+        assert await asyncio.gather(*others) == [WRITTEN] * 2
+        assert done(flood) < FLOOD, (flooded, used)
+        assert await asyncio.gather(*flood) == [WRITTEN] * 2 * FLOOD
+    assert cluster.servers[leader].raft.term == term
+
+
+@simulated(1, form=form)
+async def test_reads_of_another_token_and_the_clusters_own_work_go_on_under_a_flood(cluster):
+    session = await cluster.call(
+        "c", "PUT", "/v1/session/create", {"TTL": "10s", "Node": "s0"}, token=ROOT
+    )
+    for first, name in ((0, "s0"), (100, "c")):
+        numbers = range(first, first + FLOOD)
+        flood = start(cluster.get(name, listing(number), token=WRITER) for number in numbers)
+        await asyncio.sleep(0.5)
+        [found] = await cluster.get(name, listing(first + 99), token=READER)
+        assert found["Key"] == f"a/{first + 99}"
+        assert await cluster.put(name, "k", token=WRITER) == WRITTEN
+        assert (await cluster.dns(name, "consul.service.consul")).header.qr
+        assert done(flood) < FLOOD // 4
+        while done(flood) < FLOOD:
+            await cluster.call(name, "PUT", f"/v1/session/renew/{session['ID']}", token=ROOT)
+            await asyncio.sleep(2.0)
+        assert [task.result()[0]["Key"] for task in flood] == [f"a/{n}" for n in numbers]
+
+
+@simulated(1, form=form, acls=False)
+async def test_without_acls_callers_are_addresses_whatever_token_they_send(cluster):
+    flood = start(cluster.get("s0", listing(n), token=f"invented-{n}") for n in range(FLOOD))
+    await asyncio.sleep(0.5)
+    assert len(await cluster.get("s0", listing(99), source="elsewhere")) == 1
+    assert done(flood) < FLOOD // 4
+    await asyncio.gather(*flood)
+
+
+@simulated(1, form=form)
+async def test_invented_tokens_share_one_place_in_the_queue_of_large_bodies(cluster):
+    body = json.dumps([{"KV": {"Verb": "set", "Key": "k", "Value": "dnZ2" * 5000}}]).encode()
+    for name in ("s0", "c"):
+        await cluster.call(name, "PUT", "/v1/txn", body, token=WRITER)  # a client learns it
+        flood = start(
+            cluster.status(name, "PUT", "/v1/txn", body, token=f"invented-{number}")
+            for number in range(FLOOD)
+        )
+        await asyncio.sleep(0.5)
+        await cluster.call(name, "PUT", "/v1/txn", body, token=WRITER)
+        assert done(flood) < FLOOD // 4
+        assert set(await asyncio.gather(*flood)) == {403}
+
+
+@simulated(1, form=form)
+async def test_reads_of_a_closed_connection_are_dropped_and_a_half_closed_one_is_answered(cluster):
+    answers = cluster.servers["s0"].answers
+    for first, name in ((0, "s0"), (100, "c")):
+        before = answers.evaluations
+        sent = [await send(cluster, name, "GET", listing(first + n)) for n in range(FLOOD)]
+        *gone, (waiting, exchange) = sent
+        await asyncio.sleep(0.1)
+        waiting.write_eof()
+        for transport, _ in gone:
+            transport.close()
+        await exchange.closed
+        assert exchange.received.startswith(b"HTTP/1.1 200 OK\r\n")
+        await asyncio.sleep(FLOOD)
+        assert answers.evaluations - before < FLOOD // 3, name
+
+
+@simulated(3, form=form)
+async def test_queued_writes_of_a_closed_connection_are_dropped_and_begun_ones_complete(
+    cluster, world
+):
+    leader = await cluster.leader()
+    world.wire.latency = (0.02, 0.02)
+    for name in (leader, await cluster.follower(), "c"):
+        requests = (send(cluster, name, "PUT", f"/v1/kv/{name}/{n}", VALUE) for n in range(FLOOD))
+        for transport, _ in await asyncio.gather(*requests):
+            transport.close()
+        await asyncio.sleep(5.0)
+        written = await cluster.get(leader, f"/v1/kv/{name}/?keys", token=ROOT)
+        assert 4 <= len(written) <= FLOOD // 2, name
+
+
+@simulated(1, form=form)
+async def test_only_the_flooding_token_is_refused_and_it_is_told_when_to_retry(
+    cluster, monkeypatch
+):
+    monkeypatch.setattr(fair_queue, "LONG_BACKLOG", 10)
+    monkeypatch.setattr(fair_queue, "MAX_DELAY", 1.0)
+    flood = start(cluster.status("s0", "GET", listing(n), token=WRITER) for n in range(FLOOD))
+    await asyncio.sleep(2.0)
+    for number, name in enumerate(("s0", "c"), 100):
+        refused = await cluster.response(name, "GET", listing(number), token=WRITER)
+        assert (refused.status, refused.headers["retry-after"]) == (429, "1")
+        assert await cluster.status(name, "GET", listing(number), token=READER) == 200
+    assert set(await asyncio.gather(*flood)) == {200}
