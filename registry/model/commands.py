@@ -10,10 +10,9 @@ stop (``registry/fsm/apply.py``).
 
 from __future__ import annotations
 
-from functools import reduce
-from types import GenericAlias
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, Union, cast
+from typing import TYPE_CHECKING, Final, TypeAlias, Union
 
+import msgpack
 import msgspec
 
 from lictor.connect.discovery.config_entries import AnyEntry
@@ -545,14 +544,11 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     command: AnyCommand
 
 
-SPARE_LEVELS: Final = 32
-"""Extra nesting for the trial decode, so that an entry near the recursion limit cannot fail later
-on a deeper stack. Data levels, not calls: since Python 3.12 calls do not count against a decoder.
+MAX_LEVELS: Final = 512
+"""Of nesting in an entry. Each server must decode it, and Python's own limit differs: under 1,000
+levels in 3.11, and whatever fits the thread's stack in 3.14.
 """
-_WRAPPING: Final = b"\x91" * SPARE_LEVELS  # one-element arrays
-_wrapped: msgspec.msgpack.Decoder[object] = msgspec.msgpack.Decoder(
-    reduce(lambda inner, _: GenericAlias(list, inner), range(SPARE_LEVELS), cast("Any", Entry))
-)
+_WRAPPING: Final = b"\x91" * (1024 - MAX_LEVELS)  # one-element arrays; msgpack reads 1,024 levels
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Entry] = msgspec.msgpack.Decoder(Entry)
@@ -570,8 +566,19 @@ def encode(entry: Entry) -> bytes:
     """
     data = _encoder.encode(entry)
     if type(entry.command) not in _PLAIN and not _is_of_keys(entry.command):
-        _wrapped.decode(_WRAPPING + data)
+        _check_nesting(data)
+        _decoder.decode(data)
     return data
+
+
+def _check_nesting(data: bytes) -> None:
+    if len(data) > MAX_LEVELS:  # a level takes a byte at least
+        unpacker = msgpack.Unpacker(max_buffer_size=len(_WRAPPING) + len(data))
+        unpacker.feed(_WRAPPING + data)
+        try:
+            unpacker.skip()
+        except msgpack.StackError:
+            raise RecursionError(f"a command is nested more than {MAX_LEVELS} levels") from None
 
 
 def _is_of_keys(command: AnyCommand) -> bool:

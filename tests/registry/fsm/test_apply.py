@@ -101,6 +101,7 @@ def test_a_too_deeply_nested_command_is_not_proposed():
         with suppress(RecursionError):
             data = register(nested(depth + step))
             depth += step
+    assert 200 < depth < 512  # what the HTTP API allows, and what every Python decodes
     assert msgspec.msgpack.decode(b"\x91" * 20 + data)  # as within a snapshot, or an answer
     assert deeper(20, lambda: decode(data)).command.service.id == "web"
 
