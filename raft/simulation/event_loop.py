@@ -113,8 +113,9 @@ class VirtualLoop(asyncio.BaseEventLoop):
         loop: asyncio.AbstractEventLoop,
         coroutine: Coroutine[Any, Any, T] | Generator[Any, None, T],
         context: contextvars.Context | None = None,
+        **options: Any,  # Python 3.14 also passes the name
     ) -> asyncio.Task[T]:
-        task = asyncio.Task(coroutine, loop=loop, context=context)
+        task = asyncio.Task(coroutine, loop=loop, context=context, **options)
         self._made += 1
         number = self._made
         owner = self.owner.get() if context is None else context.get(self.owner)

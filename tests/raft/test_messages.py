@@ -62,7 +62,7 @@ def test_a_term_too_large_to_store_is_refused(message):
 def test_a_deeply_nested_message_is_refused(read):
     """It may follow what is known, where newer versions have more to say."""
     known = encode(Heartbeat(1, 2, 3, 7)) if read is decode else encode_control(Welcome())
-    with pytest.raises(MalformedMessage, match="recursion"):
+    with pytest.raises(MalformedMessage, match=r"recursion|Stack overflow"):
         read(bytes([known[0] + 1]) + known[1:] + b"\x91" * 400_000 + b"\xc0")
 
 
