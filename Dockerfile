@@ -1,5 +1,5 @@
 # Any image with Python 3.11 or newer works. A tag moves: for a repeatable build, pass one with its digest.
-ARG PYTHON_IMAGE=python:3.12-slim
+ARG PYTHON_IMAGE=python:3.14-slim
 FROM ${PYTHON_IMAGE}
 
 # pip reads these, to install from a source other than PyPI.

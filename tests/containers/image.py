@@ -17,7 +17,7 @@ from acceptance.processes import REPOSITORY
 
 from containers.shell import CommandFailed, Steps, run, words_of, works
 
-USUAL = "python:3.12-slim"
+USUAL = "python:3.14-slim"
 PULL_SECONDS = 120.0
 
 RELEASE = "bookworm"
