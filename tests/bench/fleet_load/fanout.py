@@ -47,14 +47,13 @@ class Watchers:
 
     @classmethod
     async def start(cls, side: Side, catalog: Catalog, connections: Connections) -> Watchers:
-        """Load the catalog, and have each watcher read the service once."""
+        """Load the catalog, and connect the watchers."""
         catalog.load(side.leader)
         opened = [
             await connections.open(side.client, token) for token in side.workload_tokens(WATCHERS)
         ]
         watchers = cls(side, catalog, await connections.open(side.leader, MANAGEMENT), opened)
-        for connection in opened:
-            watchers.index = (await connection.request("GET", PATH)).require().index
+        watchers.index = (await opened[0].request("GET", PATH)).require().index
         return watchers
 
     async def change(self, instance: int) -> tuple[float, ...]:
