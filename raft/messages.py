@@ -61,6 +61,8 @@ MAX_TERM_STARTS = 128
 
 _ENTRY_HEADER = Struct(">QQB")
 _DATA = attrgetter("data")
+_KIND = attrgetter("kind")
+_CHANGE = int(EntryKind.CHANGE)
 
 
 def make_entry(index: int, term: int, kind: int, data: bytes) -> Entry:
@@ -77,6 +79,11 @@ def is_intact(entry: Entry) -> bool:
 def size_of(entries: Sequence[Entry]) -> int:
     """The size of ``entries`` in bytes, as every limit counts it."""
     return sum(map(len, map(_DATA, entries)), ENTRY_OVERHEAD * len(entries))
+
+
+def has_change(entries: Sequence[Entry]) -> bool:
+    """Whether one of ``entries`` is a membership change."""
+    return _CHANGE in map(_KIND, entries)
 
 
 class HardState(msgspec.Struct, frozen=True, array_like=True, gc=False):

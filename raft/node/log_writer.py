@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -11,7 +11,7 @@ from lictor.raft.core.log import Log
 from lictor.raft.core.raft import Ready
 from lictor.raft.core.watermark import Position
 from lictor.raft.errors import DiskFull
-from lictor.raft.messages import Entry, EntryKind, HardState
+from lictor.raft.messages import HardState, has_change
 from lictor.raft.storage.interfaces import CommitNote, ConflictStorage, Storage
 from lictor.runtime.interfaces import Clock, Disk
 
@@ -90,7 +90,7 @@ class LogWriter:
     @staticmethod
     def is_needed(ready: Ready) -> bool:
         """Whether ``ready`` has something that cannot wait for a later write."""
-        return ready.must_sync or ready.snapshot is not None or _has_change(ready.committed)  # W3
+        return ready.must_sync or ready.snapshot is not None or has_change(ready.committed)  # W3
 
     def defer(self, hard: HardState) -> None:
         """Defer the commit index of ``hard`` to a later write, and note it without a flush."""
@@ -191,8 +191,8 @@ class LogWriter:
         return (
             (hard.term, hard.vote) != (stored.term, stored.vote)
             or hard.commit - stored.commit >= COMMIT_LAG
-            or _has_change(ready.entries)  # W1
-            or _has_change(ready.committed)  # W3
+            or has_change(ready.entries)  # W1
+            or has_change(ready.committed)  # W3
         )
 
     async def finish(self) -> Ready:
@@ -211,7 +211,3 @@ class LogWriter:
         self._metrics.write_seconds.observe(self.last - self._began)
         self._metrics.write_entries.observe(len(ready.entries))
         return ready
-
-
-def _has_change(entries: Sequence[Entry]) -> bool:
-    return EntryKind.CHANGE in [entry.kind for entry in entries]

@@ -71,7 +71,7 @@ MUTANTS: tuple[Mutant, ...] = (
     ),
     fault(
         "a membership change is written without the commit index",
-        "or _has_change(ready.entries)",
+        "or has_change(ready.entries)",
         "or False",
         "node/test_log_writer.py::test_a_membership_change_is_written_with_the_preceding_commit_index",
     ),
