@@ -1,4 +1,4 @@
-"""``lictor operator``: Raft peers, autopilot and usage."""
+"""``lictor operator``: Raft peers, autopilot, usage and the costliest callers."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from lictor.cli.console.flags import LONG_DURATION, LONG_UINT, SWITCH, TEXT, VAL
 from lictor.cli.console.formats import format_flag, to_json, wants_json
 from lictor.cli.console.terminal import echo, echo_block, echo_data, escape
 from lictor.registry.compat import durations
+from lictor.registry.model.operator import AgentCallers
 from lictor.registry.model.responses import Usage
 
 from .base import Group
@@ -26,6 +27,7 @@ operator = Group(
 
     $ lictor operator raft list-peers
     $ lictor operator autopilot get-config
+    $ lictor operator top
     """,
 )
 
@@ -349,3 +351,50 @@ def count_instances(
         rows = [(kind, str(count)) for kind, count in sorted(kinds.items())]
         parts.append("Connect Services\n" + columns([("Type", "Service instances"), *rows]))
     echo_block("\n\n".join(parts))
+
+
+class Top(msgspec.Struct, frozen=True, rename="pascal"):
+    """The costliest callers of each agent."""
+
+    agents: list[AgentCallers]
+
+
+@operator.command("top", http=Http.SERVER, summary="List the costliest callers")
+@flag("-rows", LONG_UINT, "How many rows to show.", default=20)
+@format_flag
+def top(agent: Client, args: tuple[str, ...], rows: int, format: str) -> None:
+    """Lists the callers that have cost most in the last 30 to 60 seconds.
+
+    It covers every server and the agent that is asked. A caller is a token's
+    accessor ID, or an address if it has no valid token. Load is the estimated
+    share of one core. The token needs operator:read.
+
+    $ lictor operator top
+    """
+    as_json = wants_json(format)
+    with error_prefix("Error reading the callers"):
+        answer = agent.get("/v1/lictor/top", {"rows": str(rows)})
+        agents = answer.decode(Top).agents
+    if as_json:
+        echo_data(to_json(answer.value()))
+        return
+    loads = [
+        (caller.cost_seconds / max(each.seconds, 1.0), each.node, caller)
+        for each in agents
+        for caller in each.callers
+    ]
+    lines = [
+        (
+            node,
+            caller.accessor_id or caller.address or "-",
+            caller.route,
+            f"{load:.1%}",
+            *map(str, (caller.requests, caller.body_bytes, caller.queued, caller.rejected)),
+        )
+        for load, node, caller in sorted(loads, key=lambda each: -each[0])[:rows]
+    ]
+    head = ("Node", "Caller", "Route", "Load", "Requests", "Bytes", "Queued", "Rejected")
+    echo_block(columns([head, *lines]))
+    for each in agents:
+        if each.error:
+            echo(f"No report from {escape(each.node)}: {escape(each.error)}", err=True)

@@ -53,6 +53,7 @@ from lictor.registry.server.reconcile import Member
 from lictor.registry.server.replica import Replica
 from lictor.registry.server.server import Server
 from lictor.registry.snapshots.service import Snapshots
+from lictor.registry.telemetry.caller_metrics import CallerMetrics
 from lictor.registry.telemetry.collector import Telemetry
 from lictor.registry.telemetry.read_metrics import ReadMetrics
 from lictor.runtime.descriptors import Priority
@@ -452,6 +453,7 @@ def _assemble_agent(
     )
     if tokens is not None:
         tokens.listeners.append(lambda _: dns.forget())
+    CallerMetrics(port.metrics, http.workers)
     ReadMetrics(
         port.metrics,
         cache=cache,

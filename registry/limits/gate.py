@@ -39,6 +39,9 @@ class JobQueue(FairQueue[Job]):
     so do the tokens that a client agent still counts for their address.
     """
 
+    rejected = 0
+    """How many jobs it has refused."""
+
     async def wait(self, job: Job, *, now: float, size_bytes: int = 0) -> Any:
         """The result of ``job``, once it is :meth:`run`.
 
@@ -50,6 +53,7 @@ class JobQueue(FairQueue[Job]):
         usage.queued += 1
         for refused in self.push(entry):
             if not refused.value.done.done():
+                self.rejected += 1
                 refused.value.usage.rejected += 1
                 refused.value.done.set_exception(Overloaded(REFUSAL))
         try:
@@ -84,7 +88,7 @@ class Gate:
         self._callers = callers
         self._capacity = capacity
         self._lease = lease
-        self._queue = JobQueue()
+        self.queue = JobQueue()
         self._held: dict[str, int] = {}
         self._total = 0
 
@@ -95,7 +99,7 @@ class Gate:
             Overloaded: the caller has too much waiting.
         """
         usage = self._callers.current()
-        if not self._queue.length and self._fits(usage.caller, weight):
+        if not self.queue.length and self._fits(usage.caller, weight):
             return self._grant(usage, weight)
         loop = asyncio.get_running_loop()
         done: asyncio.Future[Slot] = loop.create_future()
@@ -103,7 +107,7 @@ class Gate:
         if usage.caller not in self._held:
             loop.call_soon(self._admit)
         try:
-            await self._queue.wait(job, now=self._clock.now(), size_bytes=size_bytes)
+            await self.queue.wait(job, now=self._clock.now(), size_bytes=size_bytes)
         except asyncio.CancelledError:
             if done.done() and not done.cancelled() and done.exception() is None:
                 done.result().release()
@@ -122,17 +126,17 @@ class Gate:
             self._total -= weight
             if rest := self._held.pop(caller) - weight:
                 self._held[caller] = rest
-            self._queue.charge(caller, weight * (self._clock.now() - began))
+            self.queue.charge(caller, weight * (self._clock.now() - began))
             self._admit()
 
         return Slot(usage, release, self._lease)
 
     def _admit(self) -> None:
-        while self._queue.length and (entry := self._next()) is not None:
-            self._queue.run(entry)
+        while self.queue.length and (entry := self._next()) is not None:
+            self.queue.run(entry)
 
     def _next(self) -> Entry[Job] | None:
-        for entry in self._queue.heads():
+        for entry in self.queue.heads():
             if self._fits(entry.caller, entry.value.weight):
                 return entry
             if entry.caller not in self._held:

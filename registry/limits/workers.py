@@ -77,6 +77,14 @@ class Workers:
         self._writes = Gate(clock, callers, WRITE_WINDOW, lease=WRITE_LEASE)
         self._locks: WeakValueDictionary[Hashable, asyncio.Lock] = WeakValueDictionary()
         self._turns = JobQueue()
+        self.queues = {
+            "loop": self._turns,
+            "evaluations": self.evaluations.queue,
+            "encodings": self._encodings.queue,
+            "requests": self._requests.queue,
+            "writes": self._writes.queue,
+        }
+        """By their name in metrics."""
         self._spent = 0.0
         """Seconds of this slice that are used."""
         self._is_scheduled = False

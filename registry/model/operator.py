@@ -112,6 +112,17 @@ class ReadServers(OperatorRequest, frozen=True, tag="ReadServers"):
     """Read every server's health and self-check. Result: a list of :class:`ServerReport`."""
 
 
+class ReadCallers(OperatorRequest, frozen=True, tag="ReadCallers"):
+    """Read every server's costliest callers. Any server answers, and asks the others.
+
+    Result: a list of :class:`AgentCallers`.
+    """
+
+    limit: int
+    node: str = ""
+    """If set, only the receiving server reports, under this name."""
+
+
 class ReportProxy(OperatorRequest, frozen=True, tag="ReportProxy"):
     """Give the leader a proxy's report. Result: ``True``."""
 
@@ -175,6 +186,7 @@ AnyOperatorRequest: TypeAlias = (
     | ChangeKeyrings
     | ReadReplication
     | ReadServers
+    | ReadCallers
     | ReportAudit
     | TokenRequest
     | MeshRequest
@@ -334,6 +346,33 @@ class ServerReport(Record, frozen=True, kw_only=True):
         return not self.healthy and not self.storage_fault and self.serf_status == "alive"
 
 
+class CallerCost(Record, frozen=True, kw_only=True):
+    """What one caller has cost one agent on one route. It has an accessor ID or an address."""
+
+    accessor_id: str
+    address: str
+    route: str
+    """An HTTP method and path, or ``RPC`` and the name of a call."""
+    cost_seconds: float
+    """An estimate of the time that the agent worked for it."""
+    requests: int
+    body_bytes: int
+    """Of its large writes."""
+    queued: int
+    """How often its work had to wait."""
+    rejected: int
+
+
+class AgentCallers(Record, frozen=True, kw_only=True):
+    """The costliest callers of one agent during the last ``seconds``, costliest first."""
+
+    node: str
+    seconds: float
+    callers: tuple[CallerCost, ...]
+    error: str
+    """Why that server gave no report; empty if it did."""
+
+
 class Proxies(msgspec.Struct, frozen=True):
     """The running proxies, by node and ID."""
 
@@ -364,6 +403,7 @@ RESULTS: Final[dict[type[OperatorRequest], Any]] = {
     LogIn: ACLToken,
     LogOut: bool,
     ReadServers: list[ServerReport],
+    ReadCallers: list[AgentCallers],
     ReportProxy: bool,
     ReportAudit: bool,
     ListProxies: Proxies,

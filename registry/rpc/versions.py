@@ -22,6 +22,7 @@ from lictor.registry.model.operator import (
     ChangeKeyrings,
     ListKeyrings,
     ListProxies,
+    ReadCallers,
     ReadReplication,
     ReadServers,
     ReadTraffic,
@@ -67,6 +68,7 @@ ADDED: Final[dict[int, tuple[type, ...]]] = {
         ListProxies,
         ReadTraffic,
     ),
+    7: (ReadCallers,),
 }
 """The calls, operator requests and commands that each protocol version added."""
 

@@ -35,7 +35,12 @@ from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import AnyCommand, Origin
 from lictor.registry.model.format_version import IDENTITY_SINCE
 from lictor.registry.model.operator import (
+    AgentCallers,
+    ListPeers,
     MeshRequest,
+    Peer,
+    Peers,
+    ReadCallers,
     ReadReplication,
     ReportAudit,
     SelfCheck,
@@ -99,6 +104,7 @@ from .forwarding import Forwarder
 from .gossip import GossipSource
 from .leader.loop import LeaderLoop
 from .replica import Replica
+from .top import costliest, costliest_at
 
 CATCH_UP_WAIT: Final = 1.0
 """Seconds that a server which is far behind lets a blocking query wait at the leader at a time."""
@@ -193,7 +199,7 @@ class Server(WriteAPI):
         authorized = await self._authorize(request.secret, request.call)
         if authorized.denied is not None:
             return authorized.denied
-        result = await self._run(authorized.call, authorized.accessor)
+        result = await self._run(authorized.call, authorized.accessor, request.secret)
         if authorized.filter_by is None:
             return result
         visible = partial(visible_results, authorized.filter_by, result)
@@ -204,7 +210,9 @@ class Server(WriteAPI):
             return Authorized(call)
         return await self._acl.authorize(secret, call)
 
-    async def _run(self, call: AuthenticatableCall, accessor: str | None = "") -> object:
+    async def _run(
+        self, call: AuthenticatableCall, accessor: str | None = "", secret: str | None = None
+    ) -> object:
         """Pass an authorized call to the collaborator that executes it."""
         if isinstance(call, Write):
             return await self._replica.write(call.command, call.origin)
@@ -215,6 +223,9 @@ class Server(WriteAPI):
                 return await self.leader.operate(call.order, accessor)
             if (gossip := self._gossip()) is None:
                 raise NotLeader(None)
+            if isinstance(call.order, ReadCallers):
+                peers = cast(Peers, await gossip.operate(ListPeers(stale=True)))
+                return await self._read_callers(call.order, peers, secret)
             return await gossip.operate(call.order)
         if isinstance(call, FireEvent):
             if (gossip := self._gossip()) is None:
@@ -222,6 +233,21 @@ class Server(WriteAPI):
             gossip.fire(call.name, call.payload)
             return None
         return await self.snapshots.handle(call)
+
+    async def _read_callers(
+        self, request: ReadCallers, peers: Peers, secret: str | None
+    ) -> list[AgentCallers]:
+        here = partial(costliest, self.evaluator.workers.callers, request.limit)
+        if request.node:
+            return [here(request.node)]
+        own = self.raft.address_of(self.raft.node_id)
+
+        async def report(peer: Peer) -> AgentCallers:
+            if peer.address == own or (peer.leader and self.raft.is_leader):
+                return here(peer.node)
+            return await costliest_at(self._pool, peer, request.limit, secret)
+
+        return await asyncio.gather(*map(report, sorted(peers.servers, key=lambda each: each.node)))
 
     def propose(
         self, command: AnyCommand, origin: Origin, secret: str | None = None

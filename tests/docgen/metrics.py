@@ -45,6 +45,7 @@ unless `telemetry.disable_hostname` is set. Prometheus gets only the gauges, wit
 
 COMPONENTS = {
     "autopilot": "Autopilot",
+    "caller": "Callers",
     "connect": "Mesh certificates",
     "dns": "DNS",
     "http": "HTTP",

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 from support.network_client import Exchange
 from support.polling import eventually
-from support.simulated_acl import READER, ROOT, WRITER, form_with_tokens, grant
+from support.simulated_acl import READER, ROOT, WRITER, accessor, form_with_tokens, grant
 from support.simulated_cluster import WRITTEN, SimulatedCluster, simulated
 
 from lictor.registry.limits import fair_queue, workers
@@ -175,3 +175,27 @@ async def test_only_the_flooding_token_is_refused_and_it_is_told_when_to_retry(
         assert (refused.status, refused.headers["retry-after"]) == (429, "1")
         assert await cluster.status(name, "GET", listing(number), token=READER) == 200
     assert set(await asyncio.gather(*flood)) == {200}
+
+
+@simulated(3, form=form)
+async def test_top_names_the_costliest_token_of_each_server_at_any_agent(cluster):
+    leader, follower = await cluster.leader(), await cluster.follower()
+    down = next(name for name in cluster.servers if name not in {leader, follower})
+    cluster.crash(down)
+    await asyncio.gather(*(cluster.get(follower, listing(n), token=WRITER) for n in range(4)))
+    await asyncio.gather(*(cluster.put("c", "k", VALUE * 10, token=WRITER) for _ in range(20)))
+    for name in (follower, "c"):
+        assert await cluster.status(name, "GET", "/v1/lictor/top", token=WRITER) == 403
+        assert await cluster.status(name, "GET", "/v1/lictor/top?rows=0", token=ROOT) == 400
+        found = await cluster.call(name, "GET", "/v1/lictor/top", token=ROOT)
+        agents = {each["Node"]: each for each in found["Agents"]}
+        assert set(agents) == {*cluster.names, name}
+        assert [node for node, each in agents.items() if each["Error"]] == [down]
+        reads, writes = agents[follower]["Callers"][0], agents[leader]["Callers"][0]
+        assert reads["AccessorID"] == writes["AccessorID"] == accessor(WRITER)
+        assert (reads["Route"], reads["Requests"]) == ("GET /v1/kv/{key}", 4)
+        assert (writes["Route"], writes["Requests"]) == ("RPC SetKey", 20)
+        assert WRITER not in json.dumps(found)
+    metrics = await cluster.call(follower, "GET", "/v1/agent/metrics", token=READER)
+    [costliest] = [each for each in metrics["Gauges"] if "caller_cost" in each["Name"]]
+    assert costliest["Labels"]["accessor"] == accessor(WRITER)

@@ -20,6 +20,7 @@ from lictor.registry.model.operator import (
     ListKeyrings,
     ListPeers,
     ListProxies,
+    ReadCallers,
     ReadTraffic,
     ReportAudit,
 )
@@ -52,7 +53,7 @@ def needs_leader(call: AuthenticatableCall) -> bool:
     """Whether only the leader can execute ``call``."""
     if isinstance(call, Operate):
         request = call.order
-        return not isinstance(request, ListKeyrings | ChangeKeyrings | ListPeers) or (
+        return not isinstance(request, ListKeyrings | ChangeKeyrings | ListPeers | ReadCallers) or (
             isinstance(request, ListPeers) and not request.stale
         )
     if isinstance(call, OpenSnapshot):

@@ -163,3 +163,23 @@ def test_usage_is_summed_over_datacenters(lictor, agent):
         "Connect Services\nType           Service instances\nconnect-proxy  2\nmesh-gateway   0\n"
     )
     assert "Cannot specify both" in lictor(*command, "-billable", "-connect").stderr
+
+
+def test_top_ranks_the_callers_of_all_agents_by_load_and_reports_a_silent_server(lictor, agent):
+    counts = {"Requests": 1, "BodyBytes": 0, "Queued": 0, "Rejected": 0, "CostSeconds": 6.0}
+    token = counts | {"AccessorID": "accessor-a", "Address": "", "Route": "RPC SetKey"}
+    address = counts | {"AccessorID": "", "Address": "10.0.0.7", "Route": "GET /v1/kv/{key}"}
+    agent.answers["GET /v1/lictor/top"] = {
+        "Agents": [
+            {"Node": "s0", "Seconds": 60, "Callers": [token], "Error": ""},
+            {"Node": "s1", "Seconds": 30, "Callers": [address], "Error": ""},
+            {"Node": "s2", "Seconds": 0, "Callers": [], "Error": "refused"},
+        ]
+    }
+    result = lictor("operator", "top")
+    rows = [line.split() for line in result.stdout.splitlines()[1:]]
+    assert [(*row[:2], row[4]) for row in rows] == [
+        ("s1", "10.0.0.7", "20.0%"),
+        ("s0", "accessor-a", "10.0%"),
+    ]
+    assert "s2" in result.stderr

@@ -1,0 +1,47 @@
+"""Collects the costliest callers of the servers, for ``lictor operator top``."""
+
+from __future__ import annotations
+
+from lictor.registry.errors import RegistryError
+from lictor.registry.limits.callers import Callers
+from lictor.registry.model.operator import AgentCallers, CallerCost, Peer, ReadCallers
+from lictor.registry.rpc.codec import raised, result_of
+from lictor.registry.rpc.pool import ConnectionPool
+from lictor.registry.rpc.protocol import AuthenticatedCall, Failed, Operate, Returned
+
+
+def costliest(callers: Callers, limit: int, node: str) -> AgentCallers:
+    """The report of the agent ``node``, which is this one."""
+    rows, seconds = callers.costliest(limit)
+    costs = (
+        CallerCost(
+            accessor_id=row.accessor,
+            address=row.address,
+            route=row.route,
+            cost_seconds=round(row.cost, 4),
+            requests=row.requests,
+            body_bytes=row.body_bytes,
+            queued=row.queued,
+            rejected=row.rejected,
+        )
+        for row in rows
+    )
+    return AgentCallers(node=node, seconds=round(seconds, 1), callers=tuple(costs), error="")
+
+
+async def costliest_at(
+    pool: ConnectionPool, peer: Peer, limit: int, secret: str | None
+) -> AgentCallers:
+    """The report of another server, which authorizes ``secret`` itself, or why there is none."""
+    call = Operate(ReadCallers(limit, node=peer.node))
+    try:
+        outcome = await pool.call(
+            peer.address, call if secret is None else AuthenticatedCall(secret, call)
+        )
+        if isinstance(outcome, Returned):
+            reports: tuple[AgentCallers] = result_of(outcome, tuple[AgentCallers])
+            return reports[0]
+        error = str(raised(outcome)) if isinstance(outcome, Failed) else "it is not ready"
+    except (OSError, RegistryError) as failure:
+        error = str(failure) or "it is unreachable"
+    return AgentCallers(node=peer.node, seconds=0.0, callers=(), error=error)
