@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from lictor.registry.model.prepared_query import QueryService
 from lictor.registry.model.records import CheckServiceNode
-from lictor.registry.queries.handlers.catalog import missing_tags
+from lictor.registry.queries.handlers.catalog_rows import missing_tags
 from lictor.registry.queries.prepared.selection import exclusion_reasons
 
 from .instances import answerable, excluding_check

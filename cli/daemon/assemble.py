@@ -459,7 +459,7 @@ def _assemble_agent(
         cache=cache,
         answers=server.answers if isinstance(server, Server) else server.copies.owner,
         uplink=server.uplink if isinstance(server, RemoteServers) else None,
-        watches=lambda: server.all_watches if isinstance(server, Server) else 0,
+        watches=lambda: server.watches.count if isinstance(server, Server) else 0,
     )
     running = RunningAgent(
         config,

@@ -16,6 +16,7 @@ from functools import cached_property, lru_cache
 from typing import Final, Literal, NamedTuple, TypeAlias, get_args
 
 import msgspec
+from typing_extensions import override
 
 from lictor.registry.model.acl import (
     READ_ONLY_ID,
@@ -211,6 +212,43 @@ class _Table:
     def _sorted_names(self) -> list[str]:
         return sorted({*self.exact, *self.prefixes})
 
+    @cached_property
+    def readable(self) -> ReadableNames:
+        return ReadableNames(self)
+
+
+class ReadableNames:
+    """The names of one resource that a token may read.
+
+    Equal for tokens whose rules for it differ only in their policies or in access above ``read``.
+    """
+
+    def __init__(self, table: _Table) -> None:
+        self._table = table
+        exact, prefixes = (
+            frozenset((name, held.gives("read")) for name, held in rules.items())
+            for rules in (table.exact, table.prefixes)
+        )
+        self._rules = (exact, prefixes, table.find_prefix("").gives("read"))
+        self._has_all = all(held.gives("read") for held in table.below(""))
+
+    def __contains__(self, name: object) -> bool:
+        return isinstance(name, str) and self._table.find(name).access != "deny"
+
+    def has_all(self, prefix: str = "") -> bool:
+        """Whether it has every possible name that starts with ``prefix``."""
+        if self._has_all or not prefix:
+            return self._has_all
+        return all(held.gives("read") for held in self._table.below(prefix))
+
+    @override
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, ReadableNames) and self._rules == other._rules
+
+    @override
+    def __hash__(self) -> int:
+        return hash(self._rules)
+
 
 class Authorizer:
     """The immutable permissions of a token. Built by :func:`compile_rights`."""
@@ -305,6 +343,10 @@ class Authorizer:
     def allows_all(self, resource: Resource, prefix: str, access: Access) -> bool:
         """Whether ``access`` is allowed for every possible name that starts with ``prefix``."""
         return all(held.gives(access) for held in self._tables[resource].below(prefix))
+
+    def readable(self, resource: Resource) -> ReadableNames:
+        """The names of ``resource`` that may be read. Not for ``intentions``."""
+        return self._tables[resource].readable
 
     def allows_any(self, resource: Resource, access: Access, *, prefix: str = "") -> bool:
         """Whether ``access`` is allowed for at least one name that starts with ``prefix``."""

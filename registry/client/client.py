@@ -18,7 +18,7 @@ from typing_extensions import override
 from lictor.registry.backend.interface import Backend
 from lictor.registry.backend.token_scoped import TokenScopedBackend
 from lictor.registry.backend.writes import WriteAPI
-from lictor.registry.errors import NoLeader, Overloaded, Refused, RegistryError
+from lictor.registry.errors import NoLeader, Overloaded, PermissionDenied, Refused, RegistryError
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.model import questions as q
 from lictor.registry.model.acl_settings import ACLSettings
@@ -256,7 +256,7 @@ class RemoteServers(WriteAPI):
             return await self._read_once(question, mode=mode)
         until = self._clock.now() + effective_wait(wait)
         try:
-            current = partial(self._current, question, mode)
+            current = partial(self._current, question, mode, blocks=index > 0)
             return await self._blocking.run(await current(), index, wait, current)
         except Overloaded:  # no subscription: too many, or the watch takes too long
             left = until - self._clock.now()
@@ -279,7 +279,7 @@ class RemoteServers(WriteAPI):
         is_repeated = self._recent.is_repeated(question, subscriptions=len(self.copies))
         return is_repeated and q.plain_question(question) not in self._synced
 
-    async def _current(self, question: q.Question, mode: q.Mode) -> Answer:
+    async def _current(self, question: q.Question, mode: q.Mode, *, blocks: bool) -> Answer:
         """The cached answer if it is as fresh as ``mode`` requires, else one from a server."""
         copies, uplink = self.copies, self.uplink
         until = self._clock.now() + self._hold
@@ -288,7 +288,13 @@ class RemoteServers(WriteAPI):
             if found is not None:
                 return found
         await uplink.attached()
-        await copies.get(question, until=until)
+        try:
+            await copies.get(question, until=until, blocks=blocks)
+        except PermissionDenied:  # a follower may not have the token or its policy yet
+            if mode == "stale":
+                raise
+            await uplink.confirm(mode)
+            await copies.get(question, until=self._clock.now() + self._hold, blocks=blocks)
         await uplink.confirm(mode)
         is_fresh = uplink.is_responsive if mode == "stale" else not copies.is_unconfirmed(question)
         found = copies.find(question)  # again: the earlier one may be outdated

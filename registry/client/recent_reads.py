@@ -7,16 +7,15 @@ from typing import Final
 
 from lictor.registry.model.questions import Question
 
-from .subscriptions import MAX_COPIES
-
 REPEAT_WINDOW: Final = 10.0
 """A read that is repeated within this many seconds gets a subscription."""
 
 FEW_COPIES: Final = 64
 """With this many subscriptions, a question needs two repeats to get another."""
 
-REPEATS_TO_EVICT: Final = 8
-"""The repeats that it needs to replace another subscription."""
+MANY_COPIES: Final = 2048
+MANY_REPEATS: Final = 8
+"""With that many subscriptions, it needs these: each takes memory on a server."""
 
 MAX_RECENT_READS: Final = 4096
 """Most questions remembered for detecting a repeat."""
@@ -52,4 +51,4 @@ class RecentReads:
         # among many keys a second read is often chance, which is not worth a watch
         if subscriptions < FEW_COPIES:
             return True
-        return before[1] >= (2 if subscriptions < MAX_COPIES else REPEATS_TO_EVICT)
+        return before[1] >= (2 if subscriptions < MANY_COPIES else MANY_REPEATS)

@@ -1,11 +1,14 @@
 """A client agent's subscriptions: cached copies of answers, each kept current by a server watch.
 
 However many callers read or block, a question costs the servers one watch, and a change one
-message. A copy is dropped if it is not read between two changes, or for some time.
+message. A list arrives as deltas, and the copies of all tokens that see the same rows share them. A
+copy is dropped once its updates since it was last read outweigh it, or if it is not read for some
+time.
 
 Invariants
-    I1  While attached, every copy has a watch in flight on that one connection, started no later
-        than the loop iteration in which its answer arrived.
+    I1  While attached, every copy has a watch in flight on that one connection. Only that of a
+        list lasts. Any other ends with its answer, and the next starts in the same loop iteration,
+        so that whole results arrive no faster than they are taken.
     I2  A copy's index never decreases, whichever server answers, except after a snapshot restore.
     I3  ``copy.answer.live`` holds for every stored copy that has an answer, and only for those.
     I4  ``_unproven`` has every copy whose watch started after the last answered fence. Its answer
@@ -17,49 +20,81 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import structlog
+from msgspec.structs import replace
 
 from lictor.registry.errors import NoLeader, Overloaded, RegistryError, Unavailable
 from lictor.registry.model.questions import Question, plain_question
-from lictor.registry.queries.answer_cache import Answer, AnswerCache
-from lictor.registry.rpc.codec import answer_of, raised, result_of, watch_call
+from lictor.registry.queries.answer import Answer, RowAnswer
+from lictor.registry.queries.answer_cache import AnswerCache
+from lictor.registry.queries.materializer import plan_of
+from lictor.registry.queries.rows import RowList
+from lictor.registry.queries.shared_rows import SharedRows
+from lictor.registry.rpc.codec import answer_of, raised, result_of, subscribe_call, watch_call
 from lictor.registry.rpc.connection import Caller
-from lictor.registry.rpc.protocol import NO_VERSION, Failed, Outcome, Reading, Returned
+from lictor.registry.rpc.deltas import Diverged, applied, buckets_of, decode_delta, is_map
+from lictor.registry.rpc.protocol import (
+    NO_VERSION,
+    Failed,
+    Outcome,
+    Reading,
+    Returned,
+    Subscribe,
+    Update,
+)
+from lictor.registry.rpc.versions import SINCE
 from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Clock
 
+from .shared_lists import SharedLists
+
 log = structlog.get_logger("client")
 
-MAX_COPIES: Final = 2048
-MAX_BYTES: Final = 64 * 1024 * 1024
-"""Limit on the encoded size of all copies."""
+MAX_BYTES: Final = 256 * 1024 * 1024
+"""Limit on the estimated size of all copies."""
+
+COPY_COST: Final = 4096
+"""Estimated bytes of a copy and its waiting request, besides the encoded result."""
+
+UPDATE_COST: Final = 256
+"""What an update weighs besides its bytes."""
+
+MIN_UNREAD: Final = 16 * 1024
+"""Bytes of deltas that even a short list may get between two reads."""
+
+MAX_PASSED_OVER: Final = 64
+"""Copies in use that one eviction skips before it gives up."""
+
+AWAITED_FOR: Final = 10.0
+"""Seconds for which a blocking query protects its copy while it is not waiting for a change."""
 
 IDLE_TIMEOUT: Final = 60.0
 """Seconds after which an unread copy is dropped."""
 
+TOO_MANY: Final = "rpc error making call: too many answers are watched"
+
 
 class _Copy:
     __slots__ = (
-        "answer",
-        "as_of",
-        "begun",
-        "call_id",
-        "caller",
-        "error",
-        "known",
-        "last_read_at",
-        "question",
-        "ready",
-        "size",
-        "unconfirmed",
-        "watched_at",
+        "answer", "arriving", "as_of", "awaited_until", "begun", "call_id", "caller", "error",
+        "kind", "known", "last_read_at", "lasts", "may_start_over", "question", "ready", "shared",
+        "size", "unconfirmed", "unread_bytes", "watched_at",
     )  # fmt: skip
 
     def __init__(self, question: Question, now: float) -> None:
         self.question = question
+        self.kind = type(plain_question(question))
         self.answer: Answer | None = None
+        self.shared: SharedRows | None = None
+        """The rows of the answer, if the server sent it as rows."""
+        self.arriving: RowList | None = None
+        """The rows after the parts of a delta that have arrived."""
+        self.may_start_over = True
+        self.lasts = False
+        """Whether its watch goes on after an update."""
         self.known = NO_VERSION
         """The answer's version on the current server."""
         self.as_of = 0
@@ -71,7 +106,11 @@ class _Copy:
         """When that watch was sent. Its update is no older, however late it is read."""
         self.unconfirmed = False
         """Whether the last fence failed to confirm the answer."""
-        self.size = 0
+        self.size = COPY_COST
+        """Without shared rows."""
+        self.unread_bytes = 0
+        """Of the updates since it was last read."""
+        self.awaited_until = 0.0
         self.last_read_at = now
         self.ready = asyncio.Event()
         """Set when there is an answer, or an error instead."""
@@ -87,6 +126,8 @@ class _Copy:
 def _is_same(one: Answer, other: Answer) -> bool:
     if one.filtered != other.filtered:
         return False
+    if one.rows is not None and other.rows is not None:
+        return one.rows.digest == other.rows.digest
     if one.is_large or other.is_large:
         return one.is_large and other.is_large and one.packed == other.packed
     return bool(one.value == other.value)
@@ -105,7 +146,6 @@ class Subscriptions:
         lost: Callable[[Caller], None],
         on_update: Callable[[Reading, float], None],
         *,
-        max_copies: int = MAX_COPIES,
         max_bytes: int = MAX_BYTES,
     ) -> None:
         self.owner = AnswerCache(State())
@@ -121,7 +161,7 @@ class Subscriptions:
         self._copies: OrderedDict[Question, _Copy] = OrderedDict()
         self._unproven: dict[_Copy, None] = {}
         self._bytes = 0
-        self._max_copies = max_copies
+        self._lists = SharedLists()
         self._max_bytes = max_bytes
 
     def __len__(self) -> int:
@@ -132,8 +172,8 @@ class Subscriptions:
 
     @property
     def size_bytes(self) -> int:
-        """The encoded size of all copies."""
-        return self._bytes
+        """The estimated size of all copies."""
+        return self._bytes + self._lists.size_bytes
 
     def find(self, question: Question) -> Answer | None:
         """The copy of the answer, if there is one."""
@@ -144,25 +184,27 @@ class Subscriptions:
         self._copies.move_to_end(question)
         return copy.answer
 
-    async def get(self, question: Question, *, until: float) -> Answer:
-        """The copy of the answer; subscribes if there is none.
+    async def get(self, question: Question, *, until: float, blocks: bool = False) -> Answer:
+        """The copy of the answer; subscribes if there is none. The caller ``blocks`` on it next.
 
         Raises:
             NoLeader: no server was reached by the instant ``until``.
             Overloaded: the subscription limit is reached, or the server left the watch unanswered.
             RegistryError: the read failed.
         """
-        found = self.find(question)
-        if found is not None:
-            return found
         copy = self._copies.get(question)
         if copy is None:
             self._evict()
             copy = self._copies[question] = _Copy(question, self._clock.now())
+            self._bytes += copy.size
             self._watch(copy)
+        if blocks:
+            copy.awaited_until = self._clock.now() + AWAITED_FOR
+        if (found := self.find(question)) is not None:
+            return found
         if not await self._clock.wait(copy.ready, until=until) and copy.caller is not None:
             # an older server loses a watch that arrives while it starts
-            log.warning("watch not answered", query=type(plain_question(question)).__name__)
+            log.warning("watch not answered", query=copy.kind.__name__)
             copy.caller.unwatch((copy.call_id,))
             self._end(copy, Overloaded("rpc error making call: the watch was not answered"))
         if copy.error is not None:
@@ -217,11 +259,11 @@ class Subscriptions:
                     copy.answer.was_read = False
             elif now - copy.last_read_at >= IDLE_TIMEOUT:
                 idle.append(copy)
-        self._drop(idle)
+        self._drop(idle, Overloaded(TOO_MANY))
 
     def end_all(self) -> None:
         """Drop every copy, because none is known to be current."""
-        self._drop(list(self._copies.values()))
+        self._drop(list(self._copies.values()), NoLeader("No cluster leader"))
 
     # -- watches -----------------------------------------------------------------------------------
 
@@ -233,76 +275,119 @@ class Subscriptions:
 
     def _watch(self, copy: _Copy) -> None:
         caller = self._caller
-        copy.caller = None
+        copy.caller = copy.arriving = None
         if caller is None:
             return  # attach() starts it
-        call = watch_call(copy.question, index=copy.known, as_of=copy.as_of)
+        copy.lasts = caller.version >= SINCE[Subscribe] and plan_of(copy.question) is not None
+        make = subscribe_call if copy.lasts else watch_call
+        call = make(copy.question, index=copy.known, as_of=copy.as_of)
+        if copy.lasts and copy.shared is not None:
+            call = replace(call, digest=copy.shared.rows.digest, buckets=buckets_of(copy.shared))
         try:
-            call_id, outcome = caller.begin(call)
+            copy.call_id = caller.watch(call, partial(self._arrived, copy, caller))
         except Unavailable:
             self._lost(caller)
             return
         except RegistryError as error:
             self._end(copy, error)
             return
-        copy.caller, copy.call_id = caller, call_id
+        copy.caller = caller
         self.begun += 1
         copy.begun, copy.watched_at = self.begun, self._clock.now()
         self._unproven[copy] = None
-        # a callback, so that it runs before any task that awaits a later response
-        outcome.add_done_callback(lambda done: self._arrived(copy, caller, call_id, done))
 
-    def _arrived(
-        self, copy: _Copy, caller: Caller, call_id: int, done: asyncio.Future[Outcome]
-    ) -> None:
-        if done.cancelled():
+    def _arrived(self, copy: _Copy, caller: Caller, outcome: Outcome | None) -> None:
+        if outcome is None:
+            if copy.caller is caller:
+                copy.caller = None
+                self._lost(caller)
             return
-        error = done.exception()
-        if copy.caller is not caller or copy.call_id != call_id:
-            return  # from an abandoned connection
-        if error is not None:
-            copy.caller = None
-            self._lost(caller)
-            return
-        outcome = done.result()
+        call_id = copy.call_id
+        if not copy.lasts:
+            caller.forget(call_id)
         try:
-            if isinstance(outcome, Failed):
+            if not isinstance(outcome, Returned):
+                assert isinstance(outcome, Failed)
                 raise raised(outcome)
-            assert isinstance(outcome, Returned)
-            reading: Reading = result_of(outcome, Reading)
-            self._take(copy, reading)
+            if copy.lasts:
+                self._update(copy, result_of(outcome, Update))
+            else:
+                self._take(copy, result_of(outcome, Reading), None)
+        except Diverged as diverged:
+            self._start_over(copy, caller, diverged)
         except ValueError as malformed:
             self._end(copy, Unavailable(f"rpc error making call: {malformed}"))
         except RegistryError as failure:
             self._end(copy, failure)
+        if copy.lasts and copy.caller is None:
+            caller.unwatch((call_id,))
 
-    def _take(self, copy: _Copy, reading: Reading) -> None:
-        """Store the update ``reading``."""
+    def _update(self, copy: _Copy, update: Update) -> None:
+        """Apply one message of a lasting watch."""
+        if not update.is_delta:
+            self._take(copy, update.reading, None)
+            return
+        delta, rows = decode_delta(update.reading.value), copy.arriving
+        copy.unread_bytes += 0 if delta.is_last else len(update.reading.value)
+        shared = self._lists.find(copy.kind, delta.digest) if delta.is_last else None
+        if shared is None:
+            if rows is None:
+                rows = self._lists.rows(copy.kind, delta.base)
+            copy.arriving = rows = applied(rows, delta, copy.kind)
+            shared = SharedRows(rows, is_map=is_map(copy.kind))
+        if delta.is_last:
+            copy.arriving = None
+            self._take(copy, update.reading, shared)
+
+    def _start_over(self, copy: _Copy, caller: Caller, reason: Diverged) -> None:
+        """Ask for the whole result: a delta referred to a copy that was dropped meanwhile."""
+        log.debug("watch restarted", query=copy.kind.__name__, reason=str(reason))
+        if not copy.may_start_over:
+            self._end(copy, Overloaded(f"rpc error making call: {reason}"))
+            return
+        caller.unwatch((copy.call_id,))
+        self._share(copy, None)
+        copy.known, copy.may_start_over = NO_VERSION, False
+        if copy.answer is not None:  # it is outdated, and no fence would wait for the new one
+            copy.answer.drop()
+            copy.answer = None
+            copy.ready.clear()
+        self._watch(copy)
+
+    def _take(self, copy: _Copy, reading: Reading, shared: SharedRows | None) -> None:
+        """Store the update ``reading``, whose value is ``shared`` if that is given."""
         self.changes += 1
         self._on_update(reading, copy.watched_at)
-        old = copy.answer
-        in_use = copy.is_in_use
-        answer = answer_of(copy.question, reading, self.owner)
-        copy.known, copy.as_of, copy.unconfirmed = (
-            reading.version or reading.index,
-            reading.as_of,
-            False,
-        )
-        if old is not None and reading.index != old.index and _is_same(answer, old):
-            # the same empty result from another server, evaluated at another index
-            self._watch(copy)
-            return
-        answer.was_read = False
-        copy.answer = answer
-        self._bytes += len(reading.value) - copy.size
-        copy.size = len(reading.value)
-        copy.ready.set()
-        if in_use:
-            self._watch(copy)
+        old, in_use = copy.answer, copy.is_in_use
+        if shared is None:
+            answer = answer_of(copy.question, reading, self.owner)
         else:
-            self._forget(copy)
-        if old is not None:
-            old.drop()
+            answer = RowAnswer(copy.question, shared, reading.index, set(), self.owner)
+            answer.filtered = reading.filtered
+        copy.known, copy.as_of = reading.version or reading.index, reading.as_of
+        copy.unconfirmed, copy.may_start_over = False, True
+        self._share(copy, shared)
+        size = COPY_COST + (0 if shared else len(reading.value))
+        self._bytes += size - copy.size
+        copy.size = size
+        # else the same empty result from another server, evaluated at another index
+        if old is None or reading.index == old.index or not _is_same(answer, old):
+            answer.was_read = False
+            copy.answer = answer
+            copy.ready.set()
+            copy.unread_bytes = (
+                0 if in_use else copy.unread_bytes + len(reading.value) + UPDATE_COST
+            )
+            if copy.unread_bytes > (max(shared.rows.size_bytes, MIN_UNREAD) if shared else 0):
+                self._forget(copy)
+            if old is not None:
+                old.drop()
+        if not copy.lasts and copy.caller is not None:
+            self._watch(copy)
+
+    def _share(self, copy: _Copy, shared: SharedRows | None) -> None:
+        self._lists.replace(copy.kind, copy.shared, shared)
+        copy.shared = shared
 
     def _end(self, copy: _Copy, error: RegistryError) -> None:
         """Drop ``copy`` and fail its waiters with ``error``."""
@@ -310,11 +395,11 @@ class Subscriptions:
         self._forget(copy)
         copy.ready.set()
 
-    def _drop(self, copies: list[_Copy]) -> None:
+    def _drop(self, copies: list[_Copy], error: RegistryError) -> None:
         caller = self._caller
         watched = tuple(copy.call_id for copy in copies if copy.caller is caller)
         for copy in copies:
-            self._end(copy, NoLeader("No cluster leader"))
+            self._end(copy, error)
         if caller is not None and watched:
             caller.unwatch(watched)
 
@@ -323,23 +408,21 @@ class Subscriptions:
             return
         del self._copies[copy.question]
         self._bytes -= copy.size
+        self._share(copy, None)
         self._unproven.pop(copy, None)
         copy.caller = None
         if copy.answer is not None:
             copy.answer.drop()
 
     def _evict(self) -> None:
-        """Evict the least recently used copies without a waiter, or raise ``Overloaded``."""
-        surplus: list[_Copy] = []
-        size = self._bytes
-        for copy in self._copies.values():
-            full = len(self._copies) - len(surplus) >= self._max_copies or size > self._max_bytes
-            if not full:
-                break
-            if copy.answer is not None and not copy.answer.watchers:
-                surplus.append(copy)
-                size -= copy.size
-        else:
-            if len(self._copies) - len(surplus) >= self._max_copies:
-                raise Overloaded("rpc error making call: too many answers are watched")
-        self._drop(surplus)
+        """Make room for a copy by evicting the least recently used, or raise ``Overloaded``."""
+        now, passed_over = self._clock.now(), 0
+        while self.size_bytes + COPY_COST > self._max_bytes:
+            if passed_over >= min(MAX_PASSED_OVER, len(self._copies)):
+                raise Overloaded(TOO_MANY)
+            copy = next(iter(self._copies.values()))
+            if copy.answer is None or copy.answer.watchers or now < copy.awaited_until:
+                self._copies.move_to_end(copy.question)
+                passed_over += 1
+            else:
+                self._drop([copy], Overloaded(TOO_MANY))

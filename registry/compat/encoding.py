@@ -87,13 +87,19 @@ def pack(value: object) -> bytes:
 def _long_msgpack(value: Any) -> bytes:
     if type(value) is dict:
         return _msgpack.encode(value)  # maps are by service, and nothing is sorted or escaped
-    count = len(value)
-    parts = [_ARRAY_16.pack(0xDC, count) if count < 1 << 16 else _ARRAY_32.pack(0xDD, count)]
+    parts = [array_header(len(value))]
     for group in _groups(value):
         encoded = _msgpack.encode(group)
         spend(units_of(len(encoded)))
         parts.append(encoded[1 if len(group) < 16 else _ARRAY_16.size :])
     return b"".join(parts)
+
+
+def array_header(count: int) -> bytes:
+    """What precedes ``count`` items in MessagePack."""
+    if count < 16:
+        return bytes((0x90 | count,))
+    return _ARRAY_16.pack(0xDC, count) if count < 1 << 16 else _ARRAY_32.pack(0xDD, count)
 
 
 def _is_long(value: Any) -> bool:

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
 from itertools import chain, islice
+from math import inf
 from threading import local
 from typing import Any, Final, TypeVar
 
@@ -93,6 +94,12 @@ def spent() -> int:
     """Units that the current computation has spent."""
     budget = _thread.budget
     return 0 if budget is None else budget.spent
+
+
+def remaining() -> float:
+    """Units that the current computation may still spend on the event loop."""
+    budget = _thread.budget
+    return inf if budget is None else budget.limit - budget.spent
 
 
 def offloaded(action: Callable[[], T], pause: Callable[[], None]) -> T:

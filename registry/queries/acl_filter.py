@@ -8,8 +8,8 @@ Source: observed on Consul 1.8.7.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Any, Final, TypeAlias
+from collections.abc import Callable, Container, Iterable
+from typing import Any, Final, TypeAlias, cast
 
 from lictor.registry.acl.authorizer import Access, Authorizer, Resource
 from lictor.registry.acl.permissions import require
@@ -105,3 +105,31 @@ def requires(
         return value
 
     return apply
+
+
+class RowsNamed:
+    """A rule that keeps the rows whose names are all readable.
+
+    Each keyword is a resource, and gives a row's name of it, or ``None`` if the row has none.
+    """
+
+    def __init__(self, **names: Callable[[Any], str | None]) -> None:
+        self.names = cast("dict[Resource, Callable[[Any], str | None]]", names)
+
+    def __call__(self, caller: Caller, _: Question, value: Iterable[Any]) -> object:
+        """The readable rows of ``value``."""
+        authorizer = caller.authorizer  # rejects an unknown token even if there are no rows
+        for resource, name_of in self.names.items():
+            if not (readable := authorizer.readable(resource)).has_all():
+                value = [row for row in metered(value) if is_among(name_of(row), readable)]
+        return value
+
+    def allows(self, caller: Caller, row: object) -> bool:
+        """Whether one row is readable."""
+        readable = caller.authorizer.readable
+        return all(is_among(name_of(row), readable(each)) for each, name_of in self.names.items())
+
+
+def is_among(name: str | None, readable: Container[str]) -> bool:
+    """Whether ``name`` does not hide its row."""
+    return name is None or name in readable

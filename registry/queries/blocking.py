@@ -44,7 +44,7 @@ def must_block(answer: Answer, index: int) -> bool:
     """
     if not index or answer.index <= index:
         return index != 0
-    if answer.is_large:
+    if answer.is_large or answer.rows is not None:
         return False
     value = answer.value
     return type(value) is KVEntry and value.modify_index == index

@@ -16,6 +16,7 @@ from lictor.registry.model.questions import Question
 from lictor.registry.state.view import View
 
 from .acl_filter import ACLFilter, Caller
+from .row_source import RowSource
 
 Handler = TypeVar("Handler", bound=Callable[..., object])
 
@@ -47,6 +48,7 @@ class Query:
     filter: Fields | None
     near: Callable[[Any], str] | None
     since_rpc: int
+    rows: type[RowSource] | None
 
 
 QUERIES: Final[dict[type[Question], Query]] = {}
@@ -59,6 +61,7 @@ def query(
     near: Callable[[Any], str] | None = None,
     nested: bool = False,
     since_rpc: int = 1,
+    rows: type[RowSource] | None = None,
 ) -> Callable[[Handler], Handler]:
     """Declare the handler of a question. Its annotations give the question and the result type.
 
@@ -68,6 +71,7 @@ def query(
         near: The node of a row, if ``?near=`` can sort the answer.
         nested: Whether ``acl`` can also omit items inside the rows of the answer.
         since_rpc: The RPC protocol version that added the question.
+        rows: How to evaluate one record at a time, if the answer is a list that can be long.
     """
     if not (isinstance(acl, During) or callable(acl)):
         raise TypeError("a query needs an ACL rule")
@@ -85,6 +89,7 @@ def query(
             filter,
             near,
             since_rpc,
+            rows,
         )
         return handler
 

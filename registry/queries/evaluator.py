@@ -2,7 +2,8 @@
 
 A question is first evaluated on the loop, within a budget. If that is exceeded, it is evaluated in
 a worker thread, on a copy-on-write fork of the state. Writes go on meanwhile and never restart it.
-Callers take turns at both (:mod:`~lictor.registry.limits.workers`).
+A materialized list is instead brought up to date on the loop, one budget at a time. Callers take
+turns at both (:mod:`~lictor.registry.limits.workers`).
 
 Invariants
     I1  An answer shows the state at one index, no lower than the state's when it was asked for.
@@ -27,6 +28,7 @@ from lictor.runtime.lru import LRUMap
 
 from .answer_cache import Answer, AnswerCache, evaluate
 from .evaluate import authorize
+from .materializer import plan_of
 from .token_resolver import accessor_of
 
 WAKE_UNITS: Final = 32
@@ -103,7 +105,7 @@ class Evaluator:
 
     async def packed(self, answer: Answer) -> bytes:
         """``answer.packed``, from a worker thread if that takes long."""
-        return await self.workers.run(lambda: answer.packed, shared=answer)
+        return await self.workers.run(lambda: answer.packed, shared=answer.encodings)
 
     async def admit(self) -> None:
         """Return when a woken blocking query may go on: thousands take several iterations."""
@@ -150,7 +152,7 @@ class Evaluator:
                     work = partial(_evaluate_fork, fork, question, answers)
                     answer = await self.workers.offload(slot, work)
             answers.adopt(answer, changes)  # I2
-            if answer.weight <= LOOP_BUDGET:
+            if answer.weight <= LOOP_BUDGET or plan_of(question):  # it may be materialized next
                 self._long.pop(question, None)
             return answer
         finally:

@@ -23,10 +23,11 @@ from lictor.registry import errors
 from lictor.registry.compat.encoding import WHOLE_BYTES
 from lictor.registry.errors import RegistryError, TooLarge, Unavailable
 from lictor.registry.model import questions as q
-from lictor.registry.queries.answer_cache import Answer, AnswerCache, PackedAnswer
+from lictor.registry.queries.answer import Answer, PackedAnswer
+from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.queries.evaluate import RESULTS
 
-from .protocol import Call, Failed, Outcome, Read, Reading, Returned, Watch
+from .protocol import Call, Failed, Outcome, Read, Reading, Returned, Subscribe, Watch
 from .versions import VERSIONS
 
 PREFACE: Final = b"LRPC\x01"
@@ -154,6 +155,14 @@ def watch_call(question: q.Question, *, index: int, as_of: int) -> Watch:
     """The :class:`Watch` call for ``question``."""
     inner, expression, near, secret, at = _parts(question)
     return Watch(inner, expression, index, as_of, near, secret, at)
+
+
+def subscribe_call(
+    question: q.Question, *, index: int, as_of: int, digest: int | None = None, buckets: bytes = b""
+) -> Subscribe:
+    """The :class:`Subscribe` call for ``question``."""
+    inner, expression, near, secret, at = _parts(question)
+    return Subscribe(inner, expression, index, as_of, near, secret, at, digest, buckets)
 
 
 def can_ask(question: q.Question) -> bool:

@@ -125,6 +125,7 @@ class Caller(_Framed):
         super().__init__(self._refused)
         self._preface = preface
         self._calls: dict[int, asyncio.Future[Outcome]] = {}
+        self._watches: dict[int, Callable[[Outcome | None], None]] = {}
         self._next = 0
         self._opening = handshake.open()
         self.settled = asyncio.Event()
@@ -193,29 +194,46 @@ class Caller(_Framed):
         Raises:
             Overloaded, Unavailable, errors.Refused: it was not sent.
         """
+        inner = plain_call(call)
+        waits = isinstance(inner, Read) and inner.index > 0
+        call_id = self._start(
+            call, is_full=len(self._calls) >= MAX_CALLS * (3 if waits else 4) // 4
+        )
+        done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+        self._calls[call_id] = done
+        return call_id, done
+
+    def watch(self, call: Watch, receive: Callable[[Outcome | None], None]) -> int:
+        """As :meth:`begin`, for a watch, which counts against no limit here. Returns its id.
+
+        ``receive`` gets each outcome as it arrives, until :meth:`forget`; ``None`` if it is lost.
+        """
+        call_id = self._start(call, is_full=False)
+        self._watches[call_id] = receive
+        return call_id
+
+    def _start(self, call: Call, *, is_full: bool) -> int:
         if not is_known(call, self.version):
             raise errors.Refused("rpc error making call: the server is of an older release")
         transport = self.transport
         if self.lost or transport is None or transport.is_closing():
             raise Unavailable("rpc error making call: EOF")
-        inner = plain_call(call)
-        waits = isinstance(inner, Read) and inner.index > 0
-        max_calls = MAX_CALLS * 3 // 4 if waits else MAX_CALLS
-        if len(self._calls) >= max_calls or transport.get_write_buffer_size() > MAX_QUEUED:
+        if is_full or transport.get_write_buffer_size() > MAX_QUEUED:
             raise Overloaded("rpc error making call: too many calls are in flight")
+        call_id = self._next_id()
+        self._send(frame(call_id, call))
+        return call_id
+
+    def _next_id(self) -> int:
         self._next = self._next % 0xFFFFFFFF + 1  # 0 is reserved for the handshake
-        call_id = self._next
-        sent = frame(call_id, call)
-        done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
-        self._calls[call_id] = done
-        self._send(sent)
-        return call_id, done
+        while self._next in self._watches:  # a watch can outlast a round of all ids
+            self._next = self._next % 0xFFFFFFFF + 1
+        return self._next
 
     def ping(self) -> None:
         """Provoke a response, to test that the server is alive."""
         if self.is_open:
-            self._next = self._next % 0xFFFFFFFF + 1
-            self._send(frame(self._next, Status()))  # the response is ignored
+            self._send(frame(self._next_id(), Status()))  # the response is ignored
 
     def unwatch(self, call_ids: tuple[int, ...]) -> None:
         """Cancel watches; they get no outcome."""
@@ -227,6 +245,7 @@ class Caller(_Framed):
     def forget(self, call_id: int) -> None:
         """Stop waiting for the outcome of ``call_id``."""
         self._calls.pop(call_id, None)
+        self._watches.pop(call_id, None)
 
     def _received(self, call_id: int, payload: bytes) -> None:
         if not self.handshake_done:
@@ -234,8 +253,11 @@ class Caller(_Framed):
             return
         outcome = decode_outcome(payload)
         done = self._calls.pop(call_id, None)
-        if done is not None and not done.done():
-            done.set_result(outcome)
+        if done is not None:
+            if not done.done():
+                done.set_result(outcome)
+        elif (receive := self._watches.get(call_id)) is not None:
+            receive(outcome)
 
     def _answer(self, call_id: int, payload: bytes) -> None:
         reply = self._opening.answer(decode_handshake(call_id, payload))
@@ -260,6 +282,9 @@ class Caller(_Framed):
             if not done.done():
                 done.set_exception(Unavailable("rpc error making call: EOF"))
                 done.exception()  # mark it retrieved, in case the caller has gone
+        watches, self._watches = self._watches, {}
+        for receive in watches.values():
+            receive(None)
 
 
 class Callee(_Framed):

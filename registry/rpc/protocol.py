@@ -156,6 +156,43 @@ NO_VERSION: Final = -1
 """A version that no result has."""
 
 
+class Subscribe(Watch, frozen=True, tag=8):
+    """A watch that lasts: each change gives an :class:`Update`. Since version 7."""
+
+    digest: int | None = None
+    """Of the rows that the caller has, if it has rows."""
+
+    buckets: bytes = b""
+    """Their digests by bucket; see ``deltas.py``."""
+
+
+class Update(msgspec.Struct, frozen=True, array_like=True):
+    """One of the results of :class:`Subscribe`."""
+
+    reading: Reading
+    is_delta: bool = False
+    """Whether the reading's value is a :class:`Delta`, and not the whole result."""
+
+
+class Delta(msgspec.Struct, frozen=True, array_like=True):
+    """How a list of rows differs from one that the caller has; or a part of that."""
+
+    base: int
+    """The digest of the list to start from: no rows, or those of any of the caller's watches."""
+
+    digest: int
+    """Of the list after the last part."""
+
+    bucket_count: int = 0
+    stale_buckets: list[int] = []
+    """Of that many buckets, those whose rows are all removed first."""
+
+    rows: list[tuple[tuple[str, ...], bytes | None]] = []
+    """The key of each changed row, and its record as MessagePack; ``None`` removes it."""
+
+    is_last: bool = True
+
+
 class Unwatch(msgspec.Struct, frozen=True, array_like=True, tag=6):
     """Cancel watches and reads of this connection; neither they nor this call get an outcome."""
 
@@ -367,6 +404,7 @@ Call: TypeAlias = (
     | Status
     | Read
     | Watch
+    | Subscribe
     | Unwatch
     | Fence
     | Operate

@@ -1,42 +1,55 @@
 """The server side of watches: the query results that one connection subscribes to.
 
-A watch is answered once, when the result differs from the caller's copy; the caller then watches
-again. Updates do not queue up for a slow caller: it gets the newest result when it reads.
+A ``Watch`` gets the whole result once, when it differs from the caller's copy, and is then sent
+again. A ``Subscribe`` gets an update for every change: for a list of rows, a delta. Updates do not
+queue up for a slow caller: when it reads again, it gets one to the newest result.
 
 Invariants
     I1  A watch is in exactly one of: listening to the live result that its caller has, ``_dirty``
-        because that may have changed, ``_slow`` while it is evaluated, or answered and gone.
+        because that may have changed, ``_slow`` while it is evaluated, or ended.
     I2  The outcome of a fence is sent after those of all earlier watches whose results had changed
         by then. A stale fence does not wait for ``_slow`` ones, and no fence waits for those whose
         caller has no result yet.
+    I3  ``_held`` counts the lists that the caller has once it has read all that was sent.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
+from itertools import islice
 from typing import Final, Protocol
 
 import msgspec
 
 from lictor.registry.errors import Overloaded, RegistryError
 from lictor.registry.limits.budget import LOOP_BUDGET, Budget, OverBudget
-from lictor.registry.model.questions import Mode, Question
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.limits.callers import SOURCE
+from lictor.registry.model.questions import Mode, Question, length_of, plain_question
+from lictor.registry.queries.answer import Answer, RowAnswer
 from lictor.registry.queries.evaluator import Evaluator
+from lictor.registry.queries.rows import RowList
 
+from . import deltas
 from .codec import failed, returned
-from .protocol import NO_VERSION, Fence, FenceResult, Outcome, Reading, Unwatch, Watch
+from .deltas import Parts
+from .protocol import (
+    NO_VERSION,
+    Fence,
+    FenceResult,
+    Outcome,
+    Reading,
+    Subscribe,
+    Unwatch,
+    Update,
+    Watch,
+)
+from .watch_table import WATCH_COST, WatchTable
 
-MAX_WATCHES: Final = 4096
-"""Of one connection."""
-
-MAX_ALL_WATCHES: Final = 200_000
-"""Of all connections together."""
-
-WATCHES_PER_STEP: Final = 64
-"""Watches examined before yielding to the event loop."""
+WATCHES_PER_TURN: Final = 64
+"""Watches examined before another connection has its turn."""
 
 FENCE_TIMEOUT: Final = 0.5
 """Seconds that a fence waits for long evaluations. Then their watches are ended, so that the caller
@@ -52,8 +65,7 @@ TOO_SLOW: Final = "the query is too slow to be watched"
 class Watched(Protocol):
     """The server interface that watches use."""
 
-    all_watches: int
-    """How many there are, over all connections."""
+    watches: WatchTable
 
     @property
     def evaluator(self) -> Evaluator:
@@ -80,29 +92,38 @@ class Watched(Protocol):
 
 class _Watch:
     __slots__ = (
-        "answer",
-        "as_of",
-        "call_id",
-        "has_copy",
-        "index",
-        "owner",
-        "question",
-        "slow_since",
-    )
+        "answer", "as_of", "buckets", "call_id", "digest", "has_copy", "index", "lasts", "owner",
+        "question", "rows", "size", "slow_since", "source",
+    )  # fmt: skip
 
-    def __init__(
-        self, owner: Subscriber, call_id: int, question: Question, index: int, as_of: int
-    ) -> None:
+    def __init__(self, owner: Subscriber, call_id: int, question: Question, call: Watch) -> None:
         self.owner = owner
         self.call_id = call_id
         self.question = question
-        self.index = index
-        self.has_copy = index != NO_VERSION
-        self.as_of = as_of
+        self.source = SOURCE.get()
+        """Whose share its evaluations take."""
+        self.size = WATCH_COST + length_of(question)
+        self.index = call.index
+        self.has_copy = call.index != NO_VERSION
+        self.as_of = call.as_of
+        self.lasts = isinstance(call, Subscribe)
+        self.rows: RowList | None = None
+        """The caller's copy, if this server has seen it."""
+        self.digest: int | None = None
+        """Of the caller's copy, if that is a list of rows."""
+        self.buckets = b""
+        """What else is known of it while ``rows`` is not."""
+        if isinstance(call, Subscribe):
+            self.digest, self.buckets = call.digest, call.buckets
+            self.size += len(call.buckets)
         self.slow_since = 0.0
         """When its last long evaluation began."""
         self.answer: Answer | None = None
         """What it listens to."""
+
+    @property
+    def kind(self) -> type[Question]:
+        return type(plain_question(self.question))
 
     def dropped(self) -> None:
         self.answer = None
@@ -114,14 +135,18 @@ class Subscriber:
 
     def __init__(self, watched: Watched, reply: Callable[[int, Outcome], None]) -> None:
         self._watched = watched
+        self._table = watched.watches
         self._reply = reply
         self._watches: dict[int, _Watch] = {}
+        self._bytes = 0
         self._dirty: dict[int, _Watch] = {}
         self._slow: dict[int, asyncio.Task[None]] = {}
+        self._held: Counter[tuple[type[Question], int]] = Counter()
+        """By type of question and digest. Other tokens' watches get a reference to these."""
+        self._transfer = asyncio.Lock()
+        """Held while a long update is made and sent, so that the next can refer to it."""
         self._writable = asyncio.Event()
         self._writable.set()
-        self._scheduled = False
-        self._closed = False
         self._invalidating: asyncio.Task[None] | None = None
         """Checks whether callers that are ahead of us have results from another cluster's log."""
 
@@ -133,17 +158,16 @@ class Subscriber:
         if isinstance(call, Unwatch):
             for each in call.call_ids:
                 self._forget(each)
-        elif call_id in self._watches:
+            return
+        watch = _Watch(self, call_id, self._watched.scoped_question(call), call)
+        if call_id in self._watches:
             self._reply(call_id, failed(RegistryError("this watch already exists")))
-        elif len(self._watches) >= MAX_WATCHES or self._watched.all_watches >= MAX_ALL_WATCHES:
-            self._reply(call_id, failed(Overloaded("too many answers are watched")))
-        else:
-            watch = _Watch(
-                self, call_id, self._watched.scoped_question(call), call.index, call.as_of
-            )
+        elif self._table.admit(watch.size, held_bytes=self._bytes):
             self._watches[call_id] = watch
-            self._watched.all_watches += 1
+            self._bytes += watch.size
             self.examine_soon(watch)
+        else:
+            self._reply(call_id, failed(Overloaded("too many answers are watched")))
 
     async def fence(self, call: Fence) -> Outcome:
         """Wait until the state is fresh and every change is sent (I2), or raise NoLeader."""
@@ -169,13 +193,12 @@ class Subscriber:
         return self._watched.last_contact + evaluating
 
     async def _examine_all(self, due: list[_Watch]) -> None:
-        for at in range(0, len(due), WATCHES_PER_STEP):
+        for watch in due:
             await self._writable.wait()
-            for watch in due[at : at + WATCHES_PER_STEP]:
-                if watch.call_id in self._dirty:
-                    self._examine(watch)
-            if at + WATCHES_PER_STEP < len(due):
-                await _turn()
+            if watch.call_id in self._dirty:
+                await self._table.turn()
+            if watch.call_id in self._dirty:
+                self._examine(watch)
 
     async def _settle_slow(self) -> None:
         """Wait for the copies that are being evaluated, or end their watches (I2)."""
@@ -228,7 +251,6 @@ class Subscriber:
 
     def close(self) -> None:
         """Drop every watch; the connection is closed."""
-        self._closed = True
         if self._invalidating is not None:
             self._invalidating.cancel()
         self._writable.set()
@@ -241,40 +263,36 @@ class Subscriber:
         self._schedule()
 
     def _schedule(self) -> None:
-        if self._dirty and not self._scheduled and not self._closed:
-            self._scheduled = True
-            asyncio.get_running_loop().call_soon(self._flush)
+        if self._dirty:
+            self._table.enqueue(self._flush)
 
     def _flush(self) -> None:
-        self._scheduled = False
-        if not self._writable.is_set():
-            return
-        examined = 0
-        lagging = 0
-        for watch in tuple(self._dirty.values()):
-            if watch.as_of > self._watched.applied_index:
-                lagging += 1
-                continue
+        applied = self._watched.applied_index
+        ready = (watch for watch in self._dirty.values() if watch.as_of <= applied)
+        for count, watch in enumerate(list(islice(ready, WATCHES_PER_TURN + 1))):
+            if not self._writable.is_set():
+                return
+            if count == WATCHES_PER_TURN or not self._table.has_time:
+                self._schedule()
+                return
             self._examine(watch)
-            examined += 1
-            if examined == WATCHES_PER_STEP:
-                break
-        if len(self._dirty) > lagging:
-            self._schedule()
 
     def _examine(self, watch: _Watch) -> None:
-        """Answer ``watch``, or have it listen."""
+        """Update the caller's copy if it is outdated, and have ``watch`` listen."""
         watched = self._watched
         if watch.as_of > watched.applied_index:
             return  # the caller is ahead of us; the next fence retries
         self._dirty.pop(watch.call_id)
+        self._table.charge()
+        SOURCE.set(watch.source)
         try:
             answer = watched.evaluator.find(watch.question)
             if answer is not None:
                 with Budget(LOOP_BUDGET):
-                    packed = b"" if answer.version == watch.index else answer.packed
-                self._conclude(watch, answer, packed, watched.applied_index)
-                return
+                    parts = self._encode(watch, answer)
+                if len(parts) < 2:
+                    self._conclude(watch, answer, parts, watched.applied_index)
+                    return
         except OverBudget:
             pass
         except Exception as error:  # noqa: BLE001 - the caller must not wait for a lost watch (I1)
@@ -283,8 +301,22 @@ class Subscriber:
         watch.slow_since = watched.evaluator.clock.now()
         self._slow[watch.call_id] = asyncio.get_running_loop().create_task(self._evaluate(watch))
 
+    def _encode(self, watch: _Watch, answer: Answer) -> Parts:
+        """What the caller lacks of ``answer``; also from a worker thread."""
+        is_same_version = answer.version == watch.index
+        if not (watch.lasts and isinstance(answer, RowAnswer)):
+            return () if is_same_version else (answer.packed,)
+        digest = answer.rows.digest
+        if is_same_version and watch.digest in {digest, None}:
+            return ()
+        if digest == watch.digest or (watch.kind, digest) in self._held:
+            return deltas.reference(digest)
+        if watch.rows is None and watch.digest is not None:
+            return deltas.since_buckets(watch.digest, watch.buckets, answer.shared)
+        return deltas.since(watch.rows or RowList(), answer.shared)
+
     async def _evaluate(self, watch: _Watch) -> None:
-        """:meth:`_examine`, where evaluating or encoding the answer takes long."""
+        """:meth:`_examine`, where evaluating, encoding or sending the answer takes long."""
         watched, evaluator = self._watched, self._watched.evaluator
         as_of = watched.applied_index
         done = asyncio.Event()
@@ -296,32 +328,62 @@ class Subscriber:
             ):
                 raise Overloaded(TOO_SLOW)
             answer = reading.result()
-            packed = b"" if answer.version == watch.index else await evaluator.packed(answer)
-            await self._writable.wait()
+            async with self._transfer:
+                await self._turn_to_send()
+                encode = partial(self._encode, watch, answer)
+                parts = await evaluator.workers.run(encode, shared=answer.encodings)
+                for part in parts[:-1]:
+                    self._send(watch, answer, part, as_of)
+                    await self._turn_to_send()
+                del self._slow[watch.call_id]
+                as_of = watched.applied_index if answer.live else max(as_of, answer.evaluated_at)
+                self._conclude(watch, answer, parts[-1:], as_of)
         except Exception as error:  # noqa: BLE001 - it is the caller's to see
-            del self._slow[watch.call_id]
+            self._slow.pop(watch.call_id, None)
             self._end(watch, failed(error))
-        else:
-            del self._slow[watch.call_id]
-            as_of = watched.applied_index if answer.live else max(as_of, answer.evaluated_at)
-            self._conclude(watch, answer, packed, as_of)
         finally:
             reading.cancel()
 
-    def _conclude(self, watch: _Watch, answer: Answer, packed: bytes, as_of: int) -> None:
-        """Send ``answer``, current at ``as_of``; an empty ``packed`` means the caller has it."""
-        if packed:
-            watched, value = self._watched, msgspec.Raw(packed)
-            reading = Reading(
-                answer.index, watched.known_leader, self._copies_age(), value, as_of,
-                answer.version, answer.filtered,
-            )  # fmt: skip
-            self._end(watch, returned(reading))
-        elif answer.live:
+    async def _turn_to_send(self) -> None:
+        await self._writable.wait()
+        await self._table.turn()
+
+    def _conclude(self, watch: _Watch, answer: Answer, last: Parts, as_of: int) -> None:
+        """Send the ``last`` part of ``answer``, current at ``as_of``, unless the caller has it."""
+        if last:
+            self._send(watch, answer, last[0], as_of)
+            if not watch.lasts:
+                self._forget(watch.call_id)
+            if watch.call_id not in self._watches:
+                return
+            watch.index, watch.as_of, watch.has_copy = answer.version, as_of, True
+        if last or (watch.digest is not None and answer.rows is not None):
+            self._hold(watch, answer.rows)
+        if answer.live:
             watch.answer = answer
             answer.listen(watch.dropped)
         else:
             self.examine_soon(watch)
+
+    def _send(self, watch: _Watch, answer: Answer, packed: bytes, as_of: int) -> None:
+        reading = Reading(
+            answer.index, self._watched.known_leader, self._copies_age(), msgspec.Raw(packed),
+            as_of, answer.version, answer.filtered,
+        )  # fmt: skip
+        self._table.charge(len(packed))
+        is_delta = answer.rows is not None
+        self._reply(watch.call_id, returned(Update(reading, is_delta) if watch.lasts else reading))
+
+    def _hold(self, watch: _Watch, rows: RowList | None) -> None:
+        """Note that the caller's copy is ``rows``; ``None`` if it is no list of rows (I3)."""
+        if watch.rows is not None:
+            held = (watch.kind, watch.rows.digest)
+            self._held[held] -= 1
+            if not self._held[held]:
+                del self._held[held]
+        watch.rows, watch.digest, watch.buckets = rows, None if rows is None else rows.digest, b""
+        if rows is not None:
+            self._held[watch.kind, rows.digest] += 1
 
     def _end(self, watch: _Watch, outcome: Outcome) -> None:
         self._forget(watch.call_id)
@@ -334,7 +396,9 @@ class Subscriber:
         watch = self._watches.pop(call_id, None)
         if watch is None:
             return
-        self._watched.all_watches -= 1
+        self._table.release(watch.size)
+        self._bytes -= watch.size
+        self._hold(watch, None)
         if watch.answer is not None:
             watch.answer.ignore(watch.dropped)
             watch.answer = None
@@ -342,10 +406,3 @@ class Subscriber:
 
 def _set(event: asyncio.Event, _: object) -> None:
     event.set()
-
-
-async def _turn() -> None:
-    """Yield to the event loop."""
-    turned = asyncio.Event()
-    asyncio.get_running_loop().call_soon(turned.set)
-    await turned.wait()

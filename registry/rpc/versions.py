@@ -39,6 +39,7 @@ from .protocol import (
     Read,
     Report,
     SignLeaf,
+    Subscribe,
     Watch,
     Write,
     plain_call,
@@ -68,7 +69,7 @@ ADDED: Final[dict[int, tuple[type, ...]]] = {
         ListProxies,
         ReadTraffic,
     ),
-    7: (ReadCallers,),
+    7: (ReadCallers, Subscribe),
 }
 """The calls, operator requests and commands that each protocol version added."""
 
@@ -102,7 +103,7 @@ def _since(call: Call) -> int:
     if isinstance(call, Forward):
         return max(2 if isinstance(call.call, SignLeaf | Report) else 1, _since(call.call))
     if isinstance(call, Read | Watch):
-        return _read_since(call)
+        return max(SINCE.get(type(call), 1), _read_since(call))
     if isinstance(call, Write):
         return SINCE.get(type(call.command), 1)
     return SINCE.get(type(call.order if isinstance(call, Operate) else call), 1)

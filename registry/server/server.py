@@ -91,6 +91,7 @@ from lictor.registry.rpc.protocol import (
     Watch,
     Write,
 )
+from lictor.registry.rpc.watch_table import WatchTable
 from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.snapshots.remote import open_remote, restore_remote
 from lictor.registry.snapshots.save import ArchiveReader
@@ -145,8 +146,7 @@ class Server(WriteAPI):
         self.machine = replica.machine
         self.evaluator = replica.evaluator
         self.acl_settings = ACLSettings() if acl is None else acl.settings
-        self.all_watches = 0
-        """Number of answers that client agents subscribe to here."""
+        self.watches = WatchTable(lambda: self.answers.watched_bytes)
         # bound, not wrapped: most of these run on every read
         self.ask = replica.ask
         self.try_read = replica.try_read

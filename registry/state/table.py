@@ -6,6 +6,7 @@ topics, derived from the index entries whose content changed.
 A topic is a tuple: ``(table,)`` for any change, ``(table, "key", k)`` for one primary key, and
 ``(table, index, k)`` for one entry of a secondary index. A reader of an ordered table may also
 watch ``(table, "prefix", p)``, which every key topic whose key begins with ``p`` stands for.
+``(table, index, k, key)`` says which record has left an entry; the state no longer shows that.
 
 Invariants
     I1  ``rows[key_of(r)] is r`` for every record, and each index entry of ``r`` holds ``r``.
@@ -164,11 +165,15 @@ class Table(Generic[R]):
         rows = self._entries[index].get(entry)
         return rows.values() if rows else ()
 
+    def entry(self, index: str, entry: Hashable) -> Mapping[Hashable, R]:
+        """The records in one entry of a secondary index, by primary key."""
+        return self._entries[index].get(entry) or {}
+
     def count(self, index: str, entry: Hashable) -> int:
         """How many records one entry of a secondary index has."""
         return len(self._entries[index].get(entry, ()))
 
-    def entries(self, index: str) -> Iterable[Hashable]:
+    def entries(self, index: str) -> Collection[Hashable]:
         """The entries of a secondary index that hold a record now."""
         return self._entries[index].keys()
 
@@ -285,6 +290,8 @@ class Table(Generic[R]):
             for entry in (*now, *gone):
                 self._changed[name, entry] = index
                 touched.append((self.name, name, entry))
+            if gone:
+                touched += [(self.name, name, entry, key) for entry in gone]
         return touched
 
     def delete(self, key: Hashable, *, index: int) -> list[Topic]:
@@ -304,7 +311,7 @@ class Table(Generic[R]):
                 self._leave(name, entry, key)
                 if name not in self._private:
                     self._changed[name, entry] = index
-                    touched.append((self.name, name, entry))
+                    touched += ((self.name, name, entry), (self.name, name, entry, key))
         return touched
 
     @contextmanager

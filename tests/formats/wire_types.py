@@ -117,6 +117,8 @@ FORMATS: dict[str, Format] = {
     **{f"order-result/{tag(order)}": result(kind) for order, kind in operator.RESULTS.items()},
     "result/status": result(rpc_protocol.ServerStatus),
     "result/read": result(rpc_protocol.Reading),
+    "result/subscribe": result(rpc_protocol.Update),
+    "result/subscribe/delta": result(rpc_protocol.Delta),
     "result/fence": result(rpc_protocol.FenceResult),
     "result/open-snapshot": result(rpc_protocol.TransferHandle),
     "result/finish-restore": result(LeftOut),

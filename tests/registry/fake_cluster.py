@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 
+from msgspec.structs import replace
+
 from lictor.registry.client.client import RemoteServers
 from lictor.registry.errors import NoLeader, RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands import SERVER, Entry, SetKey, encode
+from lictor.registry.model.questions import WithToken
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.queries.evaluator import Evaluator
 from lictor.registry.rpc.codec import encoded, failed, question_of, returned
@@ -15,6 +18,7 @@ from lictor.registry.rpc.connection import Callee
 from lictor.registry.rpc.listener import PortMultiplexer
 from lictor.registry.rpc.protocol import Fence, Read, Reading
 from lictor.registry.rpc.versions import VERSIONS
+from lictor.registry.rpc.watch_table import WatchTable
 from lictor.runtime.admission import AdmissionControl
 from lictor.runtime.rejections import Rejections
 
@@ -28,7 +32,7 @@ class FakeServer:
         self.cluster = cluster
         self.host = cluster.world.host(name)
         self.begin_anew()
-        self.all_watches = 0
+        self.watches = WatchTable(lambda: self.answers.watched_bytes)
         self.lags = False
         self.leader = True
         self.silent = False
@@ -68,7 +72,8 @@ class FakeServer:
         self.machine.apply([(first + at, entry) for at, entry in enumerate(new)])
 
     def scoped_question(self, call):
-        return question_of(call)
+        question, settings = question_of(call), self.cluster.acl_settings
+        return question if settings is None else WithToken(question, call.secret, settings)
 
     async def confirm(self, mode="default"):
         if self.silent:
@@ -85,11 +90,11 @@ class FakeServer:
         if isinstance(call, Read):
             try:
                 await self.confirm(call.mode)
-                answer = self.answers.get(question_of(call))
+                answer = self.answers.get(self.scoped_question(call))
             except RegistryError as error:
                 return failed(error)
-            value = encoded(answer.value)
-            return returned(Reading(answer.index, self.leader, self.last_contact, value))
+            reading = Reading(answer.index, self.leader, self.last_contact, encoded(answer.value))
+            return returned(replace(reading, filtered=answer.filtered))
         assert not isinstance(call, Fence)
         return returned(self.cluster.apply(call.command))
 
@@ -111,6 +116,7 @@ class FakeCluster:
     def __init__(self, world, *names):
         self.world = world
         self.log = []
+        self.acl_settings = None
         self.servers = {name: FakeServer(self, name) for name in names}
 
     def apply(self, command):
@@ -121,13 +127,26 @@ class FakeCluster:
                 server.follow()
         return True
 
+    def enable_acls(self, settings):
+        self.acl_settings = settings
+
+    def follower(self):
+        """A server that no client knows, and that follows the log only on request."""
+        server = FakeServer(self, "follower")
+        server.follow()
+        return server
+
     def put(self, key, value):
         self.apply(SetKey(key, value))
 
     async def client(self, name="client", **options):
-        """A client agent's view of those servers that are alive."""
+        """Start the servers, and :meth:`connect` a client."""
         for server in self.servers.values():
             await server.serve()
+        return await self.connect(name, **options)
+
+    async def connect(self, name, **options):
+        """A client agent's view of those servers that are alive."""
         host = self.world.host(name)
         infos = [
             ServerInfo(
@@ -142,7 +161,7 @@ class FakeCluster:
 
     @property
     def watches(self):
-        return sum(server.all_watches for server in self.servers.values())
+        return sum(server.watches.count for server in self.servers.values())
 
     @property
     def fences(self):

@@ -18,10 +18,13 @@ from lictor.registry.errors import NoToken, PermissionDenied, TooLarge
 from lictor.registry.fsm import fsm
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.limits import budget, workers
+from lictor.registry.limits.callers import SOURCE
 from lictor.registry.model import commands as c
 from lictor.registry.model.acl_settings import ACLSettings
-from lictor.registry.queries import answer_cache, evaluator
+from lictor.registry.queries import answer as answers
+from lictor.registry.queries import answer_cache, evaluator, materialized
 from lictor.registry.queries.evaluator import Evaluator
+from lictor.registry.queries.materializer import plan_of
 from lictor.registry.queries.wait_wheel import WAKE_AT_ONCE, WaitWheel
 from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.rpc import subscriber
@@ -37,12 +40,18 @@ TREE = c.KeyOperation("get-tree", "big/")
 @pytest.fixture(autouse=True)
 def small_budgets(monkeypatch):
     """A state of hundreds of records counts as large."""
-    for module in (evaluator, answer_cache, workers):
+    for module in (evaluator, answers, workers):
         monkeypatch.setattr(module, "LOOP_BUDGET", 96)
     monkeypatch.setattr(budget, "SORT_BATCH", 16)
     monkeypatch.setattr(fsm, "LOOP_RECORDS", 96)
     monkeypatch.setattr(table, "MAX_TOMBSTONES", 50)
     monkeypatch.setattr(table, "TOMBSTONE_BATCH", 7)
+
+
+@pytest.fixture
+def whole(monkeypatch):
+    """No list is materialized, as for one that changes too fast or is too large for that."""
+    monkeypatch.setattr(answer_cache, "plan_of", lambda _: None)
 
 
 def loaded():
@@ -122,6 +131,7 @@ CHANGES = [
 
 
 @pytest.mark.parametrize("question", LONG_QUESTIONS, ids=lambda it: type(it).__name__)
+@pytest.mark.usefixtures("whole")
 async def test_a_long_read_shows_one_index_whatever_is_written_meanwhile(question):
     reading, expected = Reading(), loaded().answers.get(question)
     task = await reading.begin(question)
@@ -136,6 +146,39 @@ async def test_a_long_read_shows_one_index_whatever_is_written_meanwhile(questio
     assert now.value == q.ask(answer_cache.View(reading.machine.state), question)
 
 
+@pytest.mark.parametrize(
+    "question", [*filter(plan_of, LONG_QUESTIONS)], ids=lambda it: type(it).__name__
+)
+async def test_a_long_list_is_built_in_slices_while_writes_go_on(question, monkeypatch):
+    monkeypatch.setattr(workers, "LOOP_BUDGET", 8)
+    monkeypatch.setattr(materialized, "MIN_LAG", 10_000)
+    reading = Reading()
+    task = asyncio.ensure_future(reading.evaluator.read(question))
+    await asyncio.sleep(0)
+    assert not task.done()
+    for command in CHANGES:
+        do(reading.machine, command)
+    found = await task
+    assert found.value == q.ask(answer_cache.View(reading.machine.state), question)
+    assert (found.live, reading.offloaded) == (True, 0)
+
+
+async def test_the_slices_of_another_caller_overtake_a_flood_of_filters():
+    reading = Reading()
+
+    async def read(address, number):
+        SOURCE.set(("", address, "GET", "list"))
+        question = q.Filtered(q.ListKeys("big/"), f'Key == "{key_of(number)}"')
+        return (await reading.evaluator.read(question, watched=False)).value
+
+    flood = [asyncio.ensure_future(read("10.0.0.1", number)) for number in range(30)]
+    await asyncio.sleep(0)
+    assert len(await asyncio.ensure_future(read("10.0.0.2", 99))) == 1
+    assert sum(task.done() for task in flood) < 3
+    assert [len(found) for found in await asyncio.gather(*flood)] == [1] * 30
+
+
+@pytest.mark.usefixtures("whole")
 async def test_a_long_answer_is_cached_until_what_it_read_changes():
     reading, question = Reading(), q.ListKeys("big/")
     task = await reading.begin(question)
@@ -147,6 +190,7 @@ async def test_a_long_answer_is_cached_until_what_it_read_changes():
     assert not answer.live
 
 
+@pytest.mark.usefixtures("whole")
 async def test_an_answer_with_very_many_topics_rests_on_whole_tables(monkeypatch):
     monkeypatch.setattr(answer_cache, "MAX_TOPICS", 50)
     made = loaded()
@@ -156,6 +200,7 @@ async def test_an_answer_with_very_many_topics_rests_on_whole_tables(monkeypatch
     assert not answer.live
 
 
+@pytest.mark.usefixtures("whole")
 async def test_readers_share_an_evaluation_unless_it_misses_a_write_before_their_request():
     reading, question = Reading(), q.ListKeys("big/")
     first = await reading.begin(question)
@@ -246,6 +291,8 @@ def test_a_long_command_is_unseen_until_it_is_whole_and_ends_in_the_same_state(c
     assert publish() == do(plain, command)
     assert frames(made.state) == frames(plain.state)
     assert [ours.live for ours, _ in watched] == [theirs.live for _, theirs in watched]
+    for question in questions:
+        assert made.answers.get(question).value == q.ask(answer_cache.View(made.state), question)
 
 
 @pytest.mark.parametrize("last", [TREE, c.KeyOperation("get", "missing")])
@@ -307,7 +354,11 @@ def test_encoding_in_batches_gives_the_bytes_of_one_call(question, monkeypatch):
 
 
 @pytest.mark.parametrize("seconds", [0.1, 2 * subscriber.FENCE_TIMEOUT, 30.0])
-def test_a_client_agent_never_reads_an_outdated_copy_of_a_long_answer(seconds, monkeypatch):
+@pytest.mark.parametrize("form", ["small_budgets", "whole"])
+def test_a_client_agent_never_reads_an_outdated_copy_of_a_long_answer(
+    seconds, form, request, monkeypatch
+):
+    request.getfixturevalue(form)
     monkeypatch.setattr(rpc_codec, "WHOLE_BYTES", 200)
 
     async def slowly(action):

@@ -115,7 +115,7 @@ async def one_off_reads_leave_nothing_behind(at):
     def kept():
         agents = at.cluster.agents
         servers = [agent.server for name, agent in agents.items() if name != "c"]
-        return len(at.cache), len(agents["c"].server.copies), [s.all_watches for s in servers]
+        return len(at.cache), len(agents["c"].server.copies), [s.watches.count for s in servers]
 
     await asyncio.sleep(1.0)
     before = kept()

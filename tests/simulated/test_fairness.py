@@ -15,7 +15,7 @@ from support.simulated_cluster import WRITTEN, SimulatedCluster, simulated
 
 from lictor.registry.limits import fair_queue, workers
 from lictor.registry.model.commands import SetKey
-from lictor.registry.queries import answer_cache, evaluator
+from lictor.registry.queries import answer, answer_cache, evaluator
 
 FLOOD = 30
 VALUE = b"v" * 10_000
@@ -24,8 +24,9 @@ VALUE = b"v" * 10_000
 
 @pytest.fixture(autouse=True)
 def small_budgets(monkeypatch):
-    for module in (evaluator, answer_cache, workers):
+    for module in (evaluator, answer, workers):
         monkeypatch.setattr(module, "LOOP_BUDGET", 100)
+    monkeypatch.setattr(answer_cache, "plan_of", lambda _: None)  # slices take no virtual time
     monkeypatch.setattr(workers, "WRITE_WINDOW", 4 * len(VALUE))
 
 

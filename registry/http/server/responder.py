@@ -81,7 +81,7 @@ class Responder:
         try:
             wire = self._workers.attempt(build)
         except OverBudget:
-            building = self._workers.run(build, shared=shared)
+            building = self._workers.run(build, shared=shared and shared.encodings)
             return self.later(exchange, building, partial(self._rendered, exchange))
         return self._rendered(exchange, wire)
 

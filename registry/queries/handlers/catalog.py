@@ -9,9 +9,6 @@ from collections import Counter
 from collections.abc import Iterable
 from ipaddress import ip_address
 from operator import attrgetter
-from typing import Final
-
-from msgspec.structs import replace
 
 from lictor.registry.filter import (
     CATALOG_SERVICE_FIELDS,
@@ -29,8 +26,6 @@ from lictor.registry.model.records import (
     CheckServiceNode,
     HealthCheck,
     Node,
-    NodeService,
-    ServiceAddress,
     ServiceInstance,
 )
 from lictor.registry.model.responses import (
@@ -43,31 +38,33 @@ from lictor.registry.model.responses import (
     listed_check,
     listed_service,
 )
-from lictor.registry.queries.acl_filter import Caller, requires, rows_where
+from lictor.registry.queries.acl_filter import Caller, requires
 from lictor.registry.queries.declarations import During, Matches, query
+from lictor.registry.queries.rows import Key
 from lictor.registry.state import mesh_config
 from lictor.registry.state.view import View
 
 from . import catalog_acl as acl
-from . import central_config
-
-_ONLY_PASSING: Final = frozenset({PASSING})
-_status: Final = attrgetter("status")
-
-VIRTUAL_TAG: Final = "consul-virtual"
-"""The tagged address under which a mesh instance shows the virtual IP of its service."""
-
-
-def _has_meta(node: Node | None, required: q.Meta) -> bool:
-    if not required:
-        return True
-    meta = (node.meta if node else None) or {}
-    return all(meta.get(key) == value for key, value in required)
-
-
-def missing_tags(service: NodeService, wanted: frozenset[str]) -> frozenset[str]:
-    """The tags in ``wanted`` (lower-cased) that ``service`` lacks, ignoring case."""
-    return wanted and wanted.difference(tag.lower() for tag in service.tags or ())
+from .catalog_rows import (
+    CheckRows,
+    DumpRows,
+    HealthRows,
+    InstanceQuestion,
+    InstanceRows,
+    NameRows,
+    NodeRows,
+    check_order,
+    check_range,
+    dumped_instance,
+    has_meta,
+    health_of,
+    instance_ranges,
+    merged,
+    order_of,
+    selected,
+    tags_by_name,
+    with_virtual_ip,
+)
 
 
 def _readable_names(
@@ -81,149 +78,67 @@ def _readable_names(
     return shown
 
 
-@query(acl=During(_readable_names), filter=CATALOG_SERVICE_FIELDS)
+@query(acl=During(_readable_names), filter=CATALOG_SERVICE_FIELDS, rows=NameRows)
 def name_services(
     view: View, question: q.NameServices, matches: Matches = None
 ) -> dict[str, list[str]]:
     """See :class:`~.questions.NameServices`."""
-    names: dict[str, dict[str, None]] = {}
-    for row in metered(view.all(view.state.services)):
-        if question.node_meta or matches:
-            node = view.get(view.state.nodes, row.node.lower())
-            if not _has_meta(node, question.node_meta):
-                continue
-            if matches and not (node and matches(catalog_service(node, row.service))):
-                continue
-        names.setdefault(row.service.name, {}).update(dict.fromkeys(row.service.tags or ()))
-    return {name: list(tags) for name, tags in ordered(names.items())}
+    rows = metered(view.all(view.state.services))
+    return dict(ordered(tags_by_name(view, rows, question.node_meta, matches).items()))
 
 
-def instances(
-    view: View, question: q.ServiceInstances | q.ServiceHealth
-) -> Iterable[tuple[Node, ServiceInstance]]:
+def instances(view: View, question: InstanceQuestion) -> Iterable[tuple[Node, ServiceInstance]]:
     """The wanted instances with their nodes, in order."""
-    services = view.state.services
-    if isinstance(question, q.ServiceHealth) and question.ingress:
-        rows = _gateways(view, question.name, mesh_config.INGRESS)
-    else:
-        index = "connect" if question.connect else "name"
-        rows = ordered(view.by(services, index, question.name.lower()), key=_instance_sort_key)
-    if question.connect:  # the gateways come last
-        rows += _gateways(view, question.name, mesh_config.TERMINATING)
+    services, rows = view.state.services, list[ServiceInstance]()
+    for within, kind in instance_ranges(view, question).items():
+        found = ordered(view.by(services, *within[1:]), key=_instance_sort_key)
+        rows += [row for row in found if row.service.kind == kind] if kind else found
     if not rows:
         view.raise_index(services.index)
-    if question.merged:
-        rows = _merged(view, rows)
-    required = frozenset(tag.lower() for tag in question.tags)
-    for row in rows:
-        node = view.get(view.state.nodes, row.node.lower())
-        is_short = len(required) > len(row.service.tags or ())  # bounds the cost by what is stored
-        if not node or is_short or (required and missing_tags(row.service, required)):
-            continue
-        if not question.node_meta or _has_meta(node, question.node_meta):
-            in_mesh = row.service.kind or row.service.connect.native
-            yield node, _with_virtual_ip(view, row) if in_mesh else row
+    tags = frozenset(tag.lower() for tag in question.tags)
+    return filter(None, (selected(view, question, row, tags) for row in rows))
 
 
-def _with_virtual_ip(view: View, row: ServiceInstance) -> ServiceInstance:
-    """``row`` with the virtual IP of the service whose mesh traffic it accepts, if there is one."""
-    service = row.service
-    name = service.name if service.connect.native else service.proxy.destination_service_name
-    found = view.get(view.state.virtual_addresses, name.lower()) if name else None
-    if found is None:
-        return row
-    virtual = {VIRTUAL_TAG: ServiceAddress(address=found.address, port=service.port)}
-    tagged = (service.tagged_addresses or {}) | virtual
-    return replace(row, service=replace(service, tagged_addresses=tagged))
-
-
-def _merged(view: View, rows: Iterable[ServiceInstance]) -> list[ServiceInstance]:
-    entries = mesh_config.ViewEntries(view)
-    return [
-        ServiceInstance(node=row.node, service=central_config.merged(entries, row.service))
-        for row in rows
-    ]
-
-
-def _instance_sort_key(row: ServiceInstance) -> tuple[str, str, str]:
-    """The sort key of an instance: node and ID, ignoring case."""
-    return row.node.lower(), row.service.id.lower(), row.service.id
-
-
-def _gateways(view: View, service: str, kind: str) -> list[ServiceInstance]:
-    """The instances of the gateways of ``kind`` that are linked to ``service``, each in order."""
-    return [
-        row
-        for name in ordered(mesh_config.gateways_of(view, service, kind), key=str.lower)
-        for row in ordered(
-            view.by(view.state.services, "name", name.lower()), key=_instance_sort_key
-        )
-        if row.service.kind == kind
-    ]
+def _instance_sort_key(row: ServiceInstance) -> Key:
+    return order_of(row.node, row.service.id)
 
 
 @query(
-    acl=rows_where(lambda caller, row: caller.instance(row.node, row.service_name)),
+    acl=acl.CATALOG_SERVICES,
     filter=CATALOG_SERVICE_FIELDS,
     near=attrgetter("node"),
+    rows=InstanceRows,
 )
 def service_instances(view: View, question: q.ServiceInstances) -> list[CatalogService]:
     """See :class:`~.questions.ServiceInstances`."""
     return [catalog_service(node, row.service) for node, row in instances(view, question)]
 
 
-@query(acl=rows_where(acl.may_read_instance), filter=HEALTH_FIELDS, near=attrgetter("node.name"))
+@query(acl=acl.INSTANCES, filter=HEALTH_FIELDS, near=attrgetter("node.name"), rows=HealthRows)
 def service_health(view: View, question: q.ServiceHealth) -> list[CheckServiceNode]:
     """See :class:`~.questions.ServiceHealth`."""
     result: list[CheckServiceNode] = []
     all_instances = not (question.tags or question.node_meta)
     for node, row in instances(view, question):
-        checks = _checks_of(view, node, row, row.service.name if all_instances else "")
-        if question.passing and not _ONLY_PASSING.issuperset(map(_status, checks)):
-            continue
-        result.append(
-            CheckServiceNode(node=node, service=listed_service(row.service), checks=checks)
-        )
+        service = row.service.name if all_instances else ""
+        if found := health_of(view, node, row, passing=question.passing, service=service):
+            result.append(found)
     return result
 
 
 def instance_health(view: View, node: Node, row: ServiceInstance) -> CheckServiceNode:
     """One instance as :func:`service_health` lists it."""
     if row.service.kind or row.service.connect.native:
-        row = _with_virtual_ip(view, row)
-    checks = _checks_of(view, node, row)
-    return CheckServiceNode(node=node, service=listed_service(row.service), checks=checks)
+        row = with_virtual_ip(view, row)
+    found = health_of(view, node, row)
+    assert found is not None
+    return found
 
 
-def _checks_of(
-    view: View, node: Node, row: ServiceInstance, service: str = ""
-) -> tuple[HealthCheck, ...]:
-    """The checks of an instance and its node, in list format."""
-    return tuple(map(listed_check, checks_on(view, node, row.service.id, service)))
-
-
-def checks_on(view: View, node: Node, instance: str, service: str = "") -> list[HealthCheck]:
-    """The checks that affect an instance: its node's, then its own, each by ID.
-
-    A caller that reads all instances of a ``service`` names it, and needs one topic for them.
-    """
-    name, checks = node.name.lower(), view.state.checks
-    shared = (checks.name, "service", service.lower()) if service else None
-    own = view.by(checks, "instance", (name, instance), within=shared)
-    for check in own if service else ():
-        if check.service_name != service:  # it keeps the name that it was written with
-            view.by(checks, "instance", (name, instance))
-    return _by_id(view.by(checks, "instance", (name, ""))) + _by_id(own)
-
-
-def _by_id(checks: list[HealthCheck]) -> list[HealthCheck]:
-    return sorted(checks, key=lambda check: check.check_id.lower()) if checks[1:] else checks
-
-
-@query(acl=rows_where(acl.may_read_node), filter=NODE_FIELDS, near=attrgetter("name"))
+@query(acl=acl.NODES, filter=NODE_FIELDS, near=attrgetter("name"), rows=NodeRows)
 def list_nodes(view: View, question: q.ListNodes) -> list[Node]:
     """See :class:`~.questions.ListNodes`."""
-    nodes = [n for n in view.all(view.state.nodes) if _has_meta(n, question.node_meta)]
+    nodes = [n for n in view.all(view.state.nodes) if has_meta(n, question.node_meta)]
     return ordered(nodes, key=lambda node: node.name.lower())
 
 
@@ -293,45 +208,38 @@ def list_node_services(view: View, question: q.ListNodeServices) -> NodeServiceL
     if node is None:
         return NodeServiceList(node=None, services=None)
     if question.merged:
-        rows = _merged(view, rows)
+        rows = [merged(view, row) for row in rows]
     services = tuple(listed_service(row.service) for row in rows)
     return NodeServiceList(node=node, services=services or None)
 
 
 def _listed_checks(
-    view: View, checks: Iterable[HealthCheck], node_meta: q.Meta = ()
+    view: View, question: q.NodeChecks | q.ServiceChecks | q.ChecksInState, node_meta: q.Meta = ()
 ) -> list[HealthCheck]:
-    filtered = checks
+    table, nodes, entry = view.state.checks, view.state.nodes, check_range(question)[1:]
+    view.raise_index(table.index)
+    checks = view.by(table, *entry) if entry else view.all(table)
     if node_meta:
-        nodes = view.state.nodes
-        filtered = [c for c in checks if _has_meta(view.get(nodes, c.node.lower()), node_meta)]
-    in_order = ordered(filtered, key=lambda check: (check.node.lower(), check.check_id.lower()))
-    return [listed_check(check) for check in metered(in_order)]
+        checks = [c for c in checks if has_meta(view.get(nodes, c.node.lower()), node_meta)]
+    return [listed_check(check) for check in metered(ordered(checks, key=check_order))]
 
 
-@query(acl=rows_where(acl.may_read_check), filter=CHECK_FIELDS)
+@query(acl=acl.CHECKS, filter=CHECK_FIELDS, rows=CheckRows)
 def node_checks(view: View, question: q.NodeChecks) -> list[HealthCheck]:
     """See :class:`~.questions.NodeChecks`."""
-    view.raise_index(view.state.checks.index)
-    return _listed_checks(view, view.by(view.state.checks, "node", question.node.lower()))
+    return _listed_checks(view, question)
 
 
-@query(acl=rows_where(acl.may_read_check), filter=CHECK_FIELDS, near=attrgetter("node"))
+@query(acl=acl.CHECKS, filter=CHECK_FIELDS, near=attrgetter("node"), rows=CheckRows)
 def service_checks(view: View, question: q.ServiceChecks) -> list[HealthCheck]:
     """See :class:`~.questions.ServiceChecks`."""
-    view.raise_index(view.state.checks.index)
-    found = view.by(view.state.checks, "service", question.name.lower())
-    return _listed_checks(view, found, question.node_meta)
+    return _listed_checks(view, question, question.node_meta)
 
 
-@query(acl=rows_where(acl.may_read_check), filter=CHECK_FIELDS, near=attrgetter("node"))
+@query(acl=acl.CHECKS, filter=CHECK_FIELDS, near=attrgetter("node"), rows=CheckRows)
 def checks_in_state(view: View, question: q.ChecksInState) -> list[HealthCheck]:
     """See :class:`~.questions.ChecksInState`."""
-    checks = view.state.checks
-    view.raise_index(checks.index)
-    if question.state == "any":
-        return _listed_checks(view, view.all(checks), question.node_meta)
-    return _listed_checks(view, view.by(checks, "state", question.state), question.node_meta)
+    return _listed_checks(view, question, question.node_meta)
 
 
 @query(acl=acl.node_dumps, filter=DUMP_FIELDS, nested=True)
@@ -367,7 +275,7 @@ def _dumped(view: View, node: Node) -> NodeDump:
     )
 
 
-@query(acl=rows_where(acl.may_read_instance), filter=HEALTH_FIELDS)
+@query(acl=acl.INSTANCES, filter=HEALTH_FIELDS, rows=DumpRows)
 def dump_services(view: View, _: q.DumpServices) -> list[CheckServiceNode]:
     """See :class:`~.questions.DumpServices`."""
     view.watch(view.state.nodes)
@@ -375,20 +283,15 @@ def dump_services(view: View, _: q.DumpServices) -> list[CheckServiceNode]:
     return _with_checks(view, view.all(view.state.services))
 
 
-@query(acl=rows_where(acl.may_read_instance), since_rpc=2)
+@query(acl=acl.INSTANCES, since_rpc=2, rows=DumpRows)
 def kind_instances(view: View, question: q.KindInstances) -> list[CheckServiceNode]:
     """See :class:`~.questions.KindInstances`."""
     return _with_checks(view, view.by(view.state.services, "kind", question.kind))
 
 
 def _with_checks(view: View, rows: Iterable[ServiceInstance]) -> list[CheckServiceNode]:
-    found: list[CheckServiceNode] = []
-    for row in ordered(rows, key=_instance_sort_key):
-        node = view.get(view.state.nodes, row.node.lower())
-        if node is not None:
-            checks = tuple(checks_on(view, node, row.service.id))
-            found.append(CheckServiceNode(node=node, service=row.service, checks=checks))
-    return found
+    found = (dumped_instance(view, row) for row in ordered(rows, key=_instance_sort_key))
+    return list(filter(None, found))
 
 
 @query(acl=acl.address_owner)

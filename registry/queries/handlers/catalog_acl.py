@@ -3,32 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from operator import attrgetter
+from typing import Final
 
 from msgspec.structs import replace
 
 from lictor.registry.limits.budget import metered
 from lictor.registry.model import questions as q
-from lictor.registry.model.records import CheckServiceNode, HealthCheck, Node, NodeService
+from lictor.registry.model.records import CheckServiceNode, Node, NodeService
 from lictor.registry.model.responses import NodeDump, NodeServiceList, NodeWithServices
-from lictor.registry.queries.acl_filter import Caller
+from lictor.registry.queries.acl_filter import Caller, RowsNamed
 
-
-def may_read_node(caller: Caller, node: Node) -> bool:
-    """Whether the node is readable."""
-    return caller.authorizer.allows("node", node.name, "read")
-
-
-def may_read_check(caller: Caller, check: HealthCheck) -> bool:
-    """Whether the check's node is readable, and its service if it has one."""
-    allows = caller.authorizer.allows
-    return allows("node", check.node, "read") and (
-        not check.service_name or allows("service", check.service_name, "read")
-    )
+NODES: Final = RowsNamed(node=attrgetter("name"))
+CHECKS: Final = RowsNamed(node=attrgetter("node"), service=lambda check: check.service_name or None)
+INSTANCES: Final = RowsNamed(node=attrgetter("node.name"), service=attrgetter("service.name"))
+CATALOG_SERVICES: Final = RowsNamed(node=attrgetter("node"), service=attrgetter("service_name"))
+SERVICE_NAMES: Final = RowsNamed(service=lambda item: next(iter(item)))
 
 
 def may_read_instance(caller: Caller, found: CheckServiceNode) -> bool:
     """Whether the instance's node and service are readable."""
-    return caller.instance(found.node.name, found.service.name)
+    return INSTANCES.allows(caller, found)
 
 
 def address_owner(
@@ -62,7 +57,7 @@ def node_services(
 ) -> NodeWithServices | None:
     """The node with its readable services; ``None`` if it is not readable itself."""
     allows = caller.authorizer.allows
-    if value is None or not may_read_node(caller, value.node):
+    if value is None or not NODES.allows(caller, value.node):
         return None
     filtered = {
         id_: each for id_, each in value.services.items() if allows("service", each.name, "read")
@@ -90,7 +85,7 @@ def _dumped(caller: Caller, dump: NodeDump) -> NodeDump | None:
     return replace(
         dump,
         services=_services(caller, dump.services),
-        checks=tuple(check for check in dump.checks if may_read_check(caller, check)),
+        checks=tuple(check for check in dump.checks if CHECKS.allows(caller, check)),
     )
 
 

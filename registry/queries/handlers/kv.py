@@ -6,15 +6,19 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
 from operator import attrgetter
-from typing import TypeVar
+from typing import Any, TypeVar
+
+from typing_extensions import override
 
 from lictor.registry.compat.encoding import units_of
 from lictor.registry.filter import KEY_FIELDS
 from lictor.registry.limits.budget import metered, spend
 from lictor.registry.model.questions import ListKeys, NameKeys, ReadKey
 from lictor.registry.model.records import KVEntry
-from lictor.registry.queries.acl_filter import Caller, requires
+from lictor.registry.queries.acl_filter import Caller, RowsNamed, requires
 from lictor.registry.queries.declarations import During, Matches, query
+from lictor.registry.queries.row_source import Range, RowSource
+from lictor.registry.queries.rows import Key
 from lictor.registry.state.table import Table
 from lictor.registry.state.view import View
 
@@ -62,13 +66,52 @@ def _readable_keys(
     return _select_names(view, question, sees, sees_below, matches)
 
 
-@query(acl=During(_readable_keys), filter=KEY_FIELDS)
+class KeyRows(RowSource):
+    """The rows of a ``ListKeys`` without pagination."""
+
+    guard = RowsNamed(key=attrgetter("key"))
+
+    def __init__(self, question: ListKeys | NameKeys, matches: Matches = None) -> None:
+        super().__init__(question, matches)
+        self.prefix = question.prefix
+
+    @classmethod
+    @override
+    def supports(cls, question: ListKeys | NameKeys, /, *, is_filtered: bool) -> bool:
+        is_cut = isinstance(question, NameKeys) and bool(question.separator or is_filtered)
+        return not (question.limit or question.after or is_cut)
+
+    @override
+    def authorize(self, caller: Caller) -> None:
+        key_filter(caller, self.prefix)
+
+    @override
+    def ranges(self, view: View) -> tuple[Range, ...]:
+        table = view.state.kv
+        view.raise_index(max(table.floor, table.tombstone_index(self.prefix)))
+        _raise_to_restore_index(view)
+        return (("kv", "prefix", self.prefix),)
+
+    @override
+    def rows(self, view: View, within: Range, key: Any) -> Iterator[tuple[Key, object]]:
+        entry = view.state.kv.rows.get(key)
+        view.raise_index(entry.modify_index if entry else 0)
+        yield (key,), entry if entry is None or isinstance(self.question, ListKeys) else key
+
+
+class KeyNameRows(KeyRows):
+    """The rows of a ``NameKeys`` without pagination, separator and filter."""
+
+    guard = RowsNamed(key=str)
+
+
+@query(acl=During(_readable_keys), filter=KEY_FIELDS, rows=KeyRows)
 def list_keys(view: View, question: ListKeys, matches: Matches = None) -> list[KVEntry]:
     """See :class:`~.questions.ListKeys`."""
     return _select_entries(view, question, None, matches)
 
 
-@query(acl=During(_readable_keys), filter=KEY_FIELDS)
+@query(acl=During(_readable_keys), filter=KEY_FIELDS, rows=KeyNameRows)
 def name_keys(view: View, question: NameKeys, matches: Matches = None) -> list[str]:
     """See :class:`~.questions.NameKeys`."""
     return _select_names(view, question, None, _any, matches)

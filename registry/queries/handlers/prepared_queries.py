@@ -28,10 +28,10 @@ from lictor.registry.state import prepared_queries
 from lictor.registry.state.view import View
 
 from .catalog import (
-    checks_on,
     instances,
 )
 from .catalog_acl import may_read_instance
+from .catalog_rows import checks_on
 from .coordinates import distance_from
 
 

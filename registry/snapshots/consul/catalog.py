@@ -19,7 +19,7 @@ from lictor.registry.model.records import (
     TransparentProxy,
     VirtualAddress,
 )
-from lictor.registry.queries.handlers.catalog import VIRTUAL_TAG
+from lictor.registry.queries.handlers.catalog_rows import VIRTUAL_TAG
 from lictor.registry.snapshots.losses import Loss
 from lictor.registry.state import virtual_ips
 from lictor.registry.state.store import State, Transaction

@@ -22,7 +22,7 @@ async def test_failover_continues_without_the_index_going_back(cluster, client):
     cluster.put("a", b"1")
     await warm(client)
     before = client.copies.find(ReadKey("a"))
-    attached = next(s for s in cluster.servers.values() if s.all_watches)
+    attached = next(s for s in cluster.servers.values() if s.watches.count)
     other = next(s for s in cluster.servers.values() if s is not attached)
     waiting = asyncio.ensure_future(client.read(ReadKey("a"), index=before.index))
     other.lags = True
@@ -35,7 +35,7 @@ async def test_failover_continues_without_the_index_going_back(cluster, client):
     await asyncio.sleep(0.5)
     assert not waiting.done()  # the other server is behind, and does not take us back
     assert client.copies.find(ReadKey("a")).index == first.index
-    assert other.all_watches == 1
+    assert other.watches.count == 1
     other.follow()
     await asyncio.sleep(1.5)
     assert not waiting.done()
@@ -71,7 +71,7 @@ async def test_failover_does_not_wake_queries_for_a_missing_key(cluster, client)
     cluster.put("other", b"1")
     await warm(client)
     index = client.copies.find(ReadKey("a")).index
-    attached = next(s for s in cluster.servers.values() if s.all_watches)
+    attached = next(s for s in cluster.servers.values() if s.watches.count)
     waiting = asyncio.ensure_future(client.read(ReadKey("a"), index=index))
     for number in range(5):
         cluster.put(f"x{number}", b"1")
@@ -86,7 +86,7 @@ async def test_failover_does_not_wake_queries_for_a_missing_key(cluster, client)
 async def test_a_server_that_falls_silent_is_left_for_another(cluster, client):
     cluster.put("a", b"1")
     await warm(client)
-    attached = next(s for s in cluster.servers.values() if s.all_watches)
+    attached = next(s for s in cluster.servers.values() if s.watches.count)
     attached.silent = True
     began = cluster.world.now
     assert await value(client) == b"1"
@@ -104,7 +104,7 @@ async def test_clients_spread_over_the_servers_and_change_them(cluster, client):
         await client.uplink.rebalance()
         await asyncio.sleep(0.1)
         assert cluster.watches == 1
-        seen |= {name for name, server in cluster.servers.items() if server.all_watches}
+        seen |= {name for name, server in cluster.servers.items() if server.watches.count}
         cluster.put("a", b"%d" % len(seen))
         assert await value(client) == b"%d" % len(seen)
     assert seen == set(cluster.servers)

@@ -40,8 +40,9 @@ async def test_a_read_sees_every_change_before_it_while_others_are_on_their_way(
             cluster.put("a", b"%d" % newest)
             await pause()
 
-    changing = asyncio.ensure_future(change())
+    cluster.put("a", b"0")
     await warm(client)
+    changing = asyncio.ensure_future(change())
     for _ in range(300):
         await pause()
         before = newest
@@ -197,14 +198,14 @@ async def test_a_server_without_a_leader_confirms_nothing(cluster, client):
 async def test_a_fence_on_an_abandoned_connection_confirms_nothing(cluster, client):
     cluster.put("a", b"old")
     await warm(client)
-    attached = next(s for s in cluster.servers.values() if s.all_watches)
+    attached = next(s for s in cluster.servers.values() if s.watches.count)
     other = next(s for s in cluster.servers.values() if s is not attached)
     other.lags, attached.pace = True, 1.0
     attached.callees[0].pause_writing()  # so that it does not report the change by itself
     cluster.put("a", b"new")
     reading = asyncio.ensure_future(value(client))
     await asyncio.sleep(0.1)
-    while not other.all_watches:
+    while not other.watches.count:
         await client.uplink.rebalance()
         await asyncio.sleep(0.01)
     assert await reading == b"new"
@@ -327,7 +328,7 @@ async def test_a_fence_times_out_without_subscriptions(cluster, client):
 async def test_staleness_comes_from_the_subscribed_server(cluster, client):
     cluster.put("a", b"1")
     await warm(client)
-    attached = next(s for s in cluster.servers.values() if s.all_watches)
+    attached = next(s for s in cluster.servers.values() if s.watches.count)
     attached.leader = False
     await asyncio.sleep(2 * server_connection.PING_INTERVAL)
     with pytest.raises(NoLeader):

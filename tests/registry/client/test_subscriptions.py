@@ -9,7 +9,7 @@ from lictor.registry.agent.cache import Cache
 from lictor.registry.client import server_connection, subscriptions
 from lictor.registry.errors import Unavailable
 from lictor.registry.model.questions import ReadKey
-from lictor.registry.rpc import subscriber
+from lictor.registry.rpc import watch_table
 
 from .scenario import play, value, warm, with_client
 
@@ -92,7 +92,7 @@ async def test_an_unread_copy_is_dropped_at_its_second_change(cluster, client):
 async def test_eviction_bounds_the_copies_and_spares_those_with_waiters(
     cluster, client, *, monkeypatch
 ):
-    client.copies._max_copies = 10
+    client.copies._max_bytes = 10.5 * subscriptions.COPY_COST
     waiting = asyncio.ensure_future(client.read(ReadKey("a"), index=1, wait=300.0))
     await asyncio.sleep(0.1)
     for number in range(30):
@@ -109,7 +109,7 @@ async def test_eviction_bounds_the_copies_and_spares_those_with_waiters(
 async def test_when_every_copy_is_waited_for_another_watcher_asks_the_server_itself(
     cluster, client
 ):
-    client.copies._max_copies = 1
+    client.copies._max_bytes = 1.5 * subscriptions.COPY_COST
     waiting = asyncio.ensure_future(client.read(ReadKey("a"), index=1, wait=300.0))
     await asyncio.sleep(0.1)
     cluster.put("b", b"x")
@@ -120,7 +120,7 @@ async def test_when_every_copy_is_waited_for_another_watcher_asks_the_server_its
 
 
 def test_a_refused_watch_falls_back_to_a_plain_read(monkeypatch):
-    monkeypatch.setattr(subscriber, "MAX_WATCHES", 2)
+    monkeypatch.setattr(watch_table, "MAX_CONNECTION_BYTES", 2.5 * watch_table.WATCH_COST)
 
     async def story(cluster, client):
         for number in range(5):

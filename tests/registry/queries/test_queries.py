@@ -163,15 +163,16 @@ def test_answers_are_bounded_and_watched_ones_stay(log):
     watched.watchers += 1
     for number in range(100):
         answers.get(q.ReadKey(str(number)))
-    assert len(answers) <= 10
+    assert len(answers) <= 1 + 10
     assert watched.live
 
 
-def test_big_bodies_push_out_the_oldest(log):
-    answers = AnswerCache(log.state, max_bytes=5_000)
+@pytest.mark.parametrize(("kind", "limit"), [(q.ReadKey, 450_000), (q.ListKeys, 1_350_000)])
+def test_big_bodies_push_out_the_oldest(log, kind, limit):
+    answers = AnswerCache(log.state, max_bytes=limit)
     for name in "abcd":
-        log.do(SetKey(name, b"x" * 1000))
-    kept = [answers.get(q.ListKeys(name)) for name in "abcd"]
+        log.do(SetKey(name, b"x" * 100_000))
+    kept = [answers.get(kind(name)) for name in "abcd"]
     for answer in kept:
         assert answer.body
     assert [answer.live for answer in kept] == [False, True, True, True]
@@ -200,9 +201,9 @@ def test_a_filter_keeps_matching_rows(log):
 
 def test_question_size_counts_against_the_cache_limit(log):
     """A caller needs neither permissions nor results to fill the cache."""
-    answers = AnswerCache(log.state, max_bytes=100_000)
+    answers = AnswerCache(log.state, max_bytes=1_000_000)
     for number in range(50):
-        answers.get(q.WithToken(q.ReadKey(f"{number}{'x' * 10_000}"), ""))
+        answers.get(q.WithToken(q.ReadKey(f"{number}{'x' * 120_000}"), ""))
     assert len(answers) < 10
 
 

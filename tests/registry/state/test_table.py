@@ -50,6 +50,9 @@ class TableMatchesADict(RuleBasedStateMachine):
         self.model[key] = row
         expected = {("rows",), ("rows", "key", key)}
         expected |= {("rows", "colour", c) for c in (*colours, *(old.colours if old else ()))}
+        expected |= {
+            ("rows", "colour", c, key) for c in (old.colours if old else ()) if c not in colours
+        }
         assert set(touched) == expected
 
     @rule(prefix=keys, separator=st.sampled_from(["/", "a", "ab"]))

@@ -1,0 +1,344 @@
+"""Answers list questions from materialized results, and marks those when the state changes.
+
+All tokens share the :class:`Result` of a question. Whether a token may read all of it is decided
+from its rules, without looking at a row; tokens that may not share a :class:`Selection` with those
+whose rules hide the same.
+
+Invariants
+    I1  ``_by_range`` has every result under each of its ranges, and ``_by_topic`` under the topics
+        in ``_topics``, so no change passes a result unnoticed.
+    I2  Every result and selection is in ``residents``. One that is dropped takes its selections
+        and its answers with it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Hashable, Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from lictor.registry.acl.authorizer import Authorizer, Resource
+from lictor.registry.filter import compile_filter
+from lictor.registry.limits.budget import LOOP_BUDGET, Budget, OverBudget, remaining, spend
+from lictor.registry.model import questions as q
+from lictor.registry.state.store import State
+from lictor.registry.state.table import Topic
+from lictor.registry.state.view import View
+from lictor.runtime.lru import LRUMap
+
+from .acl_filter import Caller, RowsNamed, is_among
+from .declarations import QUERIES
+from .evaluate import FILTERS
+from .materialized import Materialized, Outdated, Predicate, Result, Selection
+from .residents import Residents
+from .row_source import RowSource, changed_records, count_in
+from .topic_index import TopicIndex
+
+FEW_RECORDS: Final = 16
+MANY_RECORDS: Final = 512
+"""An unwatched question is materialized from its second read if it has more than a few records, and
+from its first if it has many."""
+
+RECORD_COST: Final = 1024
+"""Estimated bytes that a record adds to a result, before that is built."""
+
+MAX_ROW_UNITS: Final = 4 * LOOP_BUDGET
+"""Work that a slice may exceed its allowance by, to finish one row."""
+
+DECLINED_FOR: Final = 1024
+"""Log entries for which a question is evaluated whole, after it could not be followed."""
+
+FEW_SERVICES: Final = 16
+"""Up to this many service names in a result are each checked against a token's rules."""
+
+Scope: TypeAlias = tuple[tuple[Resource, Container[str]], ...]
+"""The readable names of each resource of which some may be hidden."""
+
+
+class Unfinished(OverBudget):
+    """The budget was used up, but the work so far is kept: ask again in the next iteration."""
+
+
+class Plan(NamedTuple):
+    """A question that is a list of rows, taken apart."""
+
+    source: type[RowSource]
+    plain: q.Question
+    filtered: q.Filtered | None
+    token: q.WithToken | None
+
+    @property
+    def whole(self) -> q.Question:
+        """The question of its :class:`Result`."""
+        return self.filtered if self.filtered and self.source.applies_filter else self.plain
+
+    def matches(self) -> Predicate | None:
+        """Its compiled filter. Raises Refused."""
+        if self.filtered is None:
+            return None
+        return compile_filter(self.filtered.expression, FILTERS[type(self.plain)])
+
+
+def plan_of(question: q.Question) -> Plan | None:
+    """The parts of ``question``, if it can be materialized."""
+    token = filtered = None
+    if type(question) is q.WithToken:
+        token, question = question, question.question
+    if type(question) is q.Filtered:
+        filtered, question = question, question.question
+    declared = QUERIES.get(type(question))
+    source = declared.rows if declared else None
+    if source is None or not source.supports(question, is_filtered=filtered is not None):
+        return None
+    return Plan(source, question, filtered, token)
+
+
+class Materializer:
+    """The results of one answer cache.
+
+    ``invalidate`` drops the answers that depend on a topic. ``is_repeat`` says whether something
+    was asked recently.
+    """
+
+    def __init__(
+        self,
+        residents: Residents[Any],
+        invalidate: Callable[[Topic], None],
+        is_repeat: Callable[[Hashable], bool],
+    ) -> None:
+        self._residents = residents
+        self._invalidate = invalidate
+        self._is_repeat = is_repeat
+        self._results: dict[q.Question, Result] = {}
+        self._by_range: TopicIndex[Result] = TopicIndex()
+        self._by_topic: TopicIndex[Result] = TopicIndex()
+        self._topics: dict[Result, set[Topic]] = {}
+        self._declined: LRUMap[q.Question, int] = LRUMap(256)
+        """Until which index of the state."""
+
+    def __len__(self) -> int:
+        return len(self._results)
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    def read(self, view: View, plan: Plan, *, watched: bool) -> list[Materialized] | None:
+        """The result and the selections of it that lead to the answer, which is the last.
+
+        ``view`` gets the answer's index and dependencies. ``None``: evaluate the question whole.
+
+        Raises:
+            Unfinished: ask again.
+            RegistryError: the question is refused.
+        """
+        state, chain = view.state, list[Materialized]()
+        if self._declined and any(
+            state.index < self._declined.get(each, 0)
+            for each in (plan.whole, plan.filtered)
+            if each
+        ):
+            return None
+        matches = plan.matches()
+        known = self._results.get(plan.whole)
+        source = known.source if known else plan.source(plan.plain, matches)
+        caller = Caller(view, plan.token.secret, plan.token.manner) if plan.token else None
+        if caller:
+            caller.granted  # noqa: B018 - an unknown token causes no work
+            source.authorize(caller)
+        allowance, is_done = remaining(), False
+        with Budget(allowance + MAX_ROW_UNITS) as budget:
+            try:
+                result = self._advance(view, plan, source, allowance, watched=watched)
+                if result is not None:
+                    chain.append(result)
+                    is_done = not result.is_wanted and self._select(
+                        chain, plan, caller, matches, allowance, watched=watched
+                    )
+            except BaseException as error:
+                self._give_up(plan, chain, until=state.index + DECLINED_FOR)
+                if not isinstance(error, OverBudget):
+                    raise
+                chain.clear()
+        for each in chain:
+            self._residents.put(each, each.cost)
+        if not chain:
+            spend(budget.spent)
+            return None
+        with suppress(OverBudget):  # it only counts: nothing is left to abort
+            spend(budget.spent)
+        self._residents.trim(keep=chain)
+        if not is_done:
+            raise Unfinished
+        view.topics.update(each.topic for each in chain)
+        return chain
+
+    def _advance(
+        self, view: View, plan: Plan, source: RowSource, allowance: float, *, watched: bool
+    ) -> Result | None:
+        """The result, after a slice of work on it; ``None`` if it is not worth having."""
+        result = self._results.get(plan.whole) or self._begin(view, plan, source, watched=watched)
+        if result is None:
+            return None
+        before = (result.range_topics, result.row_topics)
+        try:
+            result.advance(view.state, allowance)
+        except Outdated:
+            self.drop(result)
+            return self._advance(view, plan, source, allowance, watched=watched)
+        if result.range_topics is not before[0] or result.row_topics is not before[1]:
+            self._by_topic.remove(result, self._topics[result])
+            self._depend(result)
+        self._drop_lagging(result)
+        view.raise_index(result.index)
+        return result
+
+    def _begin(self, view: View, plan: Plan, source: RowSource, *, watched: bool) -> Result | None:
+        own = View(view.state)
+        ranges = source.ranges(own)
+        count = sum(count_in(own, each) for each in ranges)
+        if not (count and watched) and not self._is_worth_it(plan, count):
+            return None
+        result = self._results[plan.whole] = Result(plan.whole, source, own, ranges)
+        self._by_range.add(result, ranges)
+        self._depend(result)
+        return result
+
+    def _is_worth_it(self, plan: Plan, count: int) -> bool:
+        if count <= FEW_RECORDS or count * RECORD_COST > self._residents.max_bytes() // 2:
+            return False
+        return count > MANY_RECORDS or self._is_repeat(plan.whole)
+
+    def _depend(self, result: Result) -> None:
+        self._topics[result] = result.range_topics | result.row_topics
+        self._by_topic.add(result, self._topics[result])
+
+    def _select(
+        self,
+        chain: list[Materialized],
+        plan: Plan,
+        caller: Caller | None,
+        matches: Predicate | None,
+        allowance: float,
+        *,
+        watched: bool,
+    ) -> bool:
+        """Extend ``chain`` by what the caller may read, and then by what the filter matches."""
+        [result] = chain
+        assert isinstance(result, Result)
+        if caller and (scope := _scope(result, caller.authorizer)):
+            is_readable = partial(_is_readable, result.source.guard, scope)
+            if not self._extend(chain, scope, is_readable, allowance, is_kept=True):
+                return False
+            # not noted after a filter of what rows are made of, which could probe hidden records
+            is_probe = plan.filtered is not None and plan.source.applies_filter
+            if len(chain[-1].current.rows) < len(result.current.rows) and not is_probe:
+                caller.note_filtered()
+        if matches is None or plan.source.applies_filter:
+            return True
+        return self._extend(chain, plan.filtered, matches, allowance, is_kept=watched)
+
+    def _extend(
+        self,
+        chain: list[Materialized],
+        name: Hashable,
+        matches: Predicate,
+        allowance: float,
+        *,
+        is_kept: bool,
+    ) -> bool:
+        parent = chain[-1]
+        selection = parent.selections.get(name)
+        if selection is None:
+            selection = parent.selections[name] = Selection(parent, name, matches)
+            selection.is_transient = not is_kept and not self._is_repeat(name)
+        selection.is_transient &= not is_kept
+        chain.append(selection)
+        is_done = selection.advance(allowance)
+        self._drop_lagging(selection)
+        return is_done
+
+    def _drop_lagging(self, parent: Materialized) -> None:
+        while (lagging := parent.lagging()) is not None:
+            self.drop(lagging)
+
+    def _give_up(self, plan: Plan, chain: list[Materialized], *, until: int) -> None:
+        """Drop the list that was interrupted inside a row, and evaluate its question whole."""
+        failed = chain[-1] if chain else self._results.get(plan.whole)
+        self._declined[plan.filtered if chain and plan.filtered else plan.whole] = until
+        if failed is not None:
+            self.drop(failed)
+        for each in chain[:-1]:
+            self._residents.put(each, each.cost)
+
+    # -- following the state -----------------------------------------------------------------------
+
+    def touch(self, state: State, topics: set[Topic]) -> None:
+        """Mark the records that ``topics`` affect, and invalidate the answers of their results."""
+        stale = dict.fromkeys(self._by_topic.touched(topics), True)
+        for result in stale:
+            stale[result] = result.row_topics.isdisjoint(topics)
+        for result, within, key in self._affected(state, topics):
+            stale[result] = result.mark(within, key) and stale.get(result, True)
+        for result, is_kept in stale.items():
+            if is_kept:
+                self._invalidate(result.topic)
+                continue
+            if result.is_wanted:  # it changes faster than it is built
+                self._declined[result.question] = state.index + DECLINED_FOR
+            self.drop(result)
+
+    def _affected(
+        self, state: State, topics: set[Topic]
+    ) -> Iterator[tuple[Result, Topic, Hashable]]:
+        results = self._by_range.dependents
+        for within, key, join in changed_records(state, topics):
+            for result in results.get(within, ()):
+                if join in result.source.joins:
+                    yield result, within, key
+        for within, key in self._by_range.prefixes(topics):
+            for result in results[within]:
+                yield result, within, key
+
+    def touch_keys(self, table: str, keys: list[str]) -> None:
+        """Drop the results that have one of very many ``keys``, which are ascending."""
+        for result in self._by_range.touched_by_keys(table, keys):
+            self.drop(result)
+
+    def reset(self) -> None:
+        """Drop every result."""
+        self._declined.clear()
+        for result in tuple(self._results.values()):
+            self.drop(result)
+
+    def drop(self, dropped: Materialized) -> None:
+        """Drop a result or a selection (I2)."""
+        for selection in tuple(dropped.selections.values()):
+            self.drop(selection)
+        self._residents.discard(dropped)
+        if isinstance(dropped, Selection):
+            del dropped.parent.selections[dropped.name]
+        elif isinstance(dropped, Result):
+            del self._results[dropped.question]
+            self._by_range.remove(dropped, dropped.ranges)
+            self._by_topic.remove(dropped, self._topics.pop(dropped))
+        self._invalidate(dropped.topic)
+
+
+def _scope(result: Result, authorizer: Authorizer) -> Scope:
+    """What limits the rows that ``authorizer`` may read; empty if it may read all of them."""
+    scope: list[tuple[Resource, Container[str]]] = []
+    for resource in result.source.guard.names:
+        readable = authorizer.readable(resource)
+        if readable.has_all(result.source.prefix):
+            continue
+        if resource != "service" or len(result.services) > FEW_SERVICES:
+            scope.append((resource, readable))
+            continue
+        names = frozenset(name for name in result.services if name in readable)
+        if len(names) < len(result.services):
+            scope.append((resource, names))
+    return tuple(scope)
+
+
+def _is_readable(guard: RowsNamed, scope: Scope, value: object) -> bool:
+    return all(is_among(guard.names[resource](value), names) for resource, names in scope)

@@ -1,0 +1,166 @@
+"""Deltas between two versions of a list of rows: how a server makes them and a caller applies them.
+
+A list is named by its digest, which is the same on every server. To resume at a server that has
+never seen its version, a caller also sends the digests of *buckets*: row ``r`` is in bucket
+``r.digest % n``. The server then sends the rows of the buckets that differ. So neither side keeps a
+log of changes, and it works across restores, changed permissions and servers of any age.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from functools import cache
+from math import isqrt
+from struct import pack, unpack
+from typing import Any, Final, TypeAlias, get_args, get_origin
+
+import msgspec
+
+from lictor.registry.compat.encoding import units_of
+from lictor.registry.limits.budget import spend
+from lictor.registry.model.questions import Question
+from lictor.registry.queries.evaluate import RESULTS
+from lictor.registry.queries.rows import DIGEST_MASK, Key, Row, RowList
+from lictor.registry.queries.shared_rows import SharedRows
+
+from .protocol import Delta
+
+PART_BYTES: Final = 128 * 1024
+"""About the most that one message holds, so that neither side stalls on a long delta."""
+
+ROW_BYTES: Final = 128
+"""What a row counts for in a part besides its record."""
+
+MAX_BUCKETS: Final = 8192
+MAX_REMEMBERED: Final = 4
+"""Deltas that are kept with a version, for the callers that follow from the same one."""
+
+Parts: TypeAlias = tuple[bytes, ...]
+"""A delta as encoded :class:`Delta` messages."""
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(Delta).decode
+
+
+class Diverged(Exception):
+    """A delta does not give the list that the server has."""
+
+
+# -- the server ------------------------------------------------------------------------------------
+
+
+def reference(digest: int) -> Parts:
+    """The delta for a caller that already has the list with this digest."""
+    return (_encode(Delta(digest, digest)),)
+
+
+def since(old: RowList, new: SharedRows) -> Parts:
+    """The delta from ``old`` to ``new``; also from a worker thread."""
+
+    def encode() -> Parts:
+        changes = new.rows.changes_since(old).items() if old else ((r.key, r) for r in new.rows)
+        return tuple(_parts(Delta(old.digest, new.rows.digest), changes))
+
+    return _remembered(new, old.digest, encode)
+
+
+def since_buckets(digest: int, buckets: bytes, new: SharedRows) -> Parts:
+    """The delta to ``new`` from a list that is known by its digests; also from a worker thread."""
+    count = len(buckets) // 8
+    if len(buckets) % 8 or not 0 < count <= MAX_BUCKETS:
+        return since(RowList(), new)
+
+    def encode() -> Parts:
+        ours, theirs = _bucket_digests(new.rows, count), unpack(f">{count}Q", buckets)
+        stale = {at for at in range(count) if ours[at] != theirs[at]}
+        rows = ((row.key, row) for row in new.rows if row.digest % count in stale)
+        return tuple(_parts(Delta(digest, new.rows.digest, count, sorted(stale)), rows))
+
+    # both are the caller's claims, so no other caller may get this by the digest alone
+    return _remembered(new, (digest, buckets), encode)
+
+
+def _remembered(new: SharedRows, start: Hashable, encode: Callable[[], Parts]) -> Parts:
+    parts: Parts | None = new.deltas.get(start)
+    if parts is None:
+        parts = encode()
+        if len(new.deltas) >= MAX_REMEMBERED:
+            new.deltas.clear()
+        new.deltas[start] = parts
+    return parts
+
+
+def _parts(delta: Delta, changes: Iterable[tuple[Key, Row | None]]) -> Iterator[bytes]:
+    """``delta``, which has no rows yet, with ``changes`` and in as many messages as that takes."""
+    size = 0
+    for key, row in changes:
+        if size > PART_BYTES:
+            spend(len(delta.rows) // 4 + units_of(size))
+            yield _encode(msgspec.structs.replace(delta, is_last=False))
+            delta, size = Delta(delta.base, delta.digest), 0
+        delta.rows.append((key, row.packed if row else None))
+        size += ROW_BYTES + (len(row.packed) if row else 0)
+    yield _encode(delta)
+
+
+def _bucket_digests(rows: RowList, count: int) -> list[int]:
+    spend(len(rows) // 8 + count // 8)
+    sums = [0] * count
+    for row in rows:
+        digest = row.hashed or row.digest
+        sums[digest % count] += digest
+    return [each & DIGEST_MASK for each in sums]
+
+
+# -- the caller ------------------------------------------------------------------------------------
+
+
+def buckets_of(shared: SharedRows) -> bytes:
+    """The digests with which to resume from ``shared``.
+
+    More buckets cost more to send, and fewer make a change cost more rows; the square root balances
+    the two. The number is a power of two, so that callers with similar lists send the same.
+    """
+    buckets: bytes | None = shared.deltas.get("buckets")
+    if buckets is None:
+        size = len(shared.rows)
+        count = min(1 << min(size // 2, 4 * isqrt(size)).bit_length(), MAX_BUCKETS)
+        buckets = shared.deltas["buckets"] = pack(
+            f">{count}Q", *_bucket_digests(shared.rows, count)
+        )
+    return buckets
+
+
+def decode_delta(packed: msgspec.Raw) -> Delta:
+    """One part of a delta. Raises ``ValueError`` if it is malformed."""
+    return _decode(packed)
+
+
+def applied(rows: RowList, delta: Delta, question: type[Question]) -> RowList:
+    """``rows`` after one part of a delta for a ``question`` of that type.
+
+    Raises:
+        Diverged: it was the last part, and the result is not the server's list.
+    """
+    changes: dict[Key, Row | None] = {}
+    if delta.bucket_count:
+        count, stale = delta.bucket_count, set(delta.stale_buckets)
+        changes = {row.key: None for row in rows if row.digest % count in stale}
+    decode = _row_decoder(question)
+    for key, packed in delta.rows:
+        changes[key] = None if packed is None else Row(key, packed, None, decode)
+    rows = rows.updated(changes)
+    if rows.digest != delta.digest and delta.is_last:  # every part hashes its own rows
+        raise Diverged("a delta did not give the server's result")
+    return rows
+
+
+def is_map(question: type[Question]) -> bool:
+    """Whether the rows of a question are the items of a map."""
+    return get_origin(RESULTS[question]) is dict
+
+
+@cache
+def _row_decoder(question: type[Question]) -> Callable[[bytes], Any]:
+    kind = RESULTS[question]
+    return msgspec.msgpack.Decoder(kind if is_map(question) else get_args(kind)[0]).decode

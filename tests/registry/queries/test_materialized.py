@@ -1,0 +1,224 @@
+"""Materialized results equal fresh evaluations, and their cost follows the change."""
+
+import random
+
+import pytest
+from support import churn
+from support.catalog import Log, check, node, policy, service, token, uid
+from support.soak import sample
+
+from lictor.registry.errors import NoToken, RegistryError
+from lictor.registry.limits.budget import Budget
+from lictor.registry.model import commands as c
+from lictor.registry.model import questions as q
+from lictor.registry.model.acl import Link, ServiceIdentity
+from lictor.registry.queries import materialized, materializer, rows
+from lictor.registry.queries.answer_cache import AnswerCache
+from lictor.registry.queries.materializer import Unfinished
+
+WEB = q.ServiceHealth("web")
+
+
+def read_in_slices(log, question, rng, change):
+    """Read with a tiny budget, while commands go on between the slices."""
+    for _ in range(1000):
+        try:
+            with Budget(rng.choice((4, 40, 10_000))):
+                return log.answers.compute(question, watched=rng.random() < 0.8)
+        except Unfinished:
+            if rng.random() < 0.3:
+                change()
+        except materializer.OverBudget:
+            return log.answers.compute(question)
+    raise AssertionError("it never caught up")
+
+
+def is_rolled_back(log, command):
+    trial = Log()
+    trial.index, trial.machine.state = log.index, log.state.fork()
+    result = trial.do(command)
+    return isinstance(result, RegistryError) or bool(getattr(result, "errors", None))
+
+
+def outcome(log, question, rng, change):
+    """The answer, or the type of the error, and whether it was made just now."""
+    try:
+        cached = log.answers.cached(question)
+        return cached or read_in_slices(log, question, rng, change), cached is None
+    except RegistryError as error:
+        return type(error), False
+
+
+def assert_equal(answer, expected, *, with_index):
+    assert (answer.body, answer.packed) == (expected.body, expected.packed), answer.question
+    assert (answer.value, answer.filtered) == (expected.value, expected.filtered)
+    assert answer.index <= expected.index
+    if with_index:
+        assert (answer.index, answer.version) == (expected.index, expected.version)
+
+
+@pytest.mark.parametrize("seed", sample(range(600), 75))
+@pytest.mark.slow
+def test_after_any_commands_every_result_equals_a_fresh_evaluation(seed, monkeypatch):
+    """Two things raise the index of a fresh evaluation without waking a watcher, and so not that of
+    a cached answer: other changes of a table whose index it has, and a rolled-back command."""
+    rng, log, rollbacks = random.Random(seed), Log(), bool(seed % 2)
+    monkeypatch.setattr(rows, "PAGE_ROWS", rng.choice((1, 4, 64)))
+    monkeypatch.setattr(materialized, "MIN_LAG", rng.choice((2, 256)))
+    for name, values in {"FEW_RECORDS": (0, 16), "FEW_SERVICES": (1, 16)}.items():
+        monkeypatch.setattr(materializer, name, rng.choice(values))
+    monkeypatch.setattr(materializer, "DECLINED_FOR", 3)
+    log.machine.answers = AnswerCache(log.state, max_answers=rng.choice((30, 1000, 1000)))
+
+    def change(command=None):
+        command = command or churn.a_command(rng)
+        if rollbacks or not is_rolled_back(log, command):
+            log.do(command)
+
+    for command in churn.first_commands(rng):
+        change(command)
+    questions, snapshot, seen, last = [churn.a_question(rng) for _ in range(30)], b"", [], {}
+    for _ in range(50):
+        for _ in range(rng.choice((1, 1, 5))):
+            change()
+        if rng.random() < 0.06:
+            log.commit(*churn.restore_commands(snapshot) if snapshot else ())
+            snapshot = churn.saved(log.state)
+        for question in rng.sample(questions, 20):
+            answer, is_new = outcome(log, question, rng, change)
+            expected = churn.fresh(log.state, question)
+            if isinstance(expected, type):
+                assert answer is expected
+                continue
+            assert_equal(answer, expected, with_index=is_new and not rollbacks)
+            before, last[question] = last.get(question, answer), answer
+            assert answer.body == before.body or answer.version > before.version
+            seen.append((answer, expected.body))
+    assert sum(answer.rows is not None for answer, _ in seen) > 50
+    assert all(answer.body == body for answer, body in seen)  # no later change reaches an answer
+
+
+def instance(number, status="passing", host=None):
+    name = host or f"n{number:04}"
+    checks = (check(name, f"c{number}", service_id=f"w{number}", status=status),)
+    return c.RegisterEntity(node(name), service("web", id=f"w{number}"), checks, True)
+
+
+def fleet(size=300, host=None):
+    log = Log()
+    log.commit(c.InitializeACL(), *(instance(number, host=host) for number in range(size)))
+    return log
+
+
+def as_token(log, number, question, rules=""):
+    """``question`` for a new token with these rules, or else with a service identity."""
+    held = {"service_identities": (ServiceIdentity(service_name=f"s{number}"),)}
+    if rules:
+        log.commit(c.SetPolicy(policy(number, rules=rules)))
+        held = {"policies": (Link(id=uid(number)),)}
+    log.commit(c.SetToken(token(number, **held)))
+    return q.WithToken(question, uid(100 + number), churn.SETTINGS)
+
+
+def work(log, question):
+    with Budget(1e9) as budget:
+        assert log.answers.get(question).body
+    return budget.spent
+
+
+@pytest.mark.parametrize(
+    "question",
+    [
+        WEB,
+        q.ServiceHealth("web", passing=True),
+        q.ChecksInState("any"),
+        q.Filtered(q.ChecksInState("any"), 'Status == "passing"'),
+        q.DumpServices(),
+    ],
+)
+@pytest.mark.parametrize("host", [None, "one-node"])
+def test_one_changed_check_costs_a_fraction_of_the_list(question, host):
+    log = fleet(host=host)
+    asked = as_token(log, 1, question)
+    first, before = work(log, asked), log.answers.get(asked)
+    log.commit(instance(7, "critical", host))
+    assert not before.live
+    assert work(log, asked) < first / 10
+    assert len(log.answers.get(asked).rows.changes_since(before.rows)) == 1
+
+
+def test_one_changed_key_costs_a_fraction_of_its_prefix():
+    log = Log()
+    log.commit(*(c.SetKey(f"app/{number}", b"x") for number in range(300)))
+    first = work(log, q.ListKeys("app/"))
+    log.commit(c.DeleteKey("app/7"), c.SetKey("app/8", b"y"), c.SetKey("other", b"y"))
+    assert work(log, q.ListKeys("app/")) < first / 10
+
+
+@pytest.mark.parametrize("nodes", ["", "n00"])
+def test_tokens_that_see_the_same_rows_share_them_and_their_encoding(nodes):
+    log, answers = fleet(), []
+    for number in range(1, 4):
+        rules = f"""node_prefix "{nodes}" {{ policy = "read" }}
+            service "web" {{ policy = "read" }}  service "s{number}" {{ policy = "write" }}"""
+        asked = as_token(log, number, WEB, rules)
+        assert number == 1 or work(log, asked) < 10
+        answers.append(log.answers.get(asked))
+        assert answers[-1].body is answers[0].body
+        assert (len(answers[-1].value), answers[-1].filtered) == (
+            (100, True) if nodes else (300, False)
+        )
+
+
+def test_an_unknown_token_causes_no_work():
+    log = fleet()
+    with Budget(10), pytest.raises(NoToken):
+        log.answers.get(q.WithToken(WEB, "unknown", churn.SETTINGS))
+
+
+def test_a_filter_that_is_asked_once_leaves_nothing_behind():
+    log = fleet()
+    [result] = log.answers.get(WEB).chain
+    for number in range(5):
+        question = q.Filtered(WEB, f'Service.ID == "w{number}"')
+        assert len(log.answers.compute(question, watched=False).value) == 1
+    assert not result.selections
+
+
+def test_a_result_that_is_no_longer_read_is_no_longer_followed():
+    log = fleet(20)
+    log.answers.get(WEB)
+    for number in range(400):
+        log.commit(instance(1, ("critical", "passing")[number % 2]))
+    assert not len(log.answers._results)
+
+
+def test_a_list_that_changes_faster_than_it_is_built_is_evaluated_whole():
+    log = fleet(host="one-node")
+    for number in range(20):
+        try:
+            with Budget(100):
+                log.answers.compute(WEB)
+        except Unfinished:
+            log.commit(c.RegisterEntity(node("one-node", address=f"10.0.1.{number}")))
+        except materializer.OverBudget:
+            break
+    assert log.answers.get(WEB).rows is None
+
+
+def test_watched_results_leave_room_for_others():
+    log = fleet()
+    answers = log.machine.answers = AnswerCache(log.state, max_answers=5)
+    watched = []
+    for number in range(50):
+        watched.append(answers.get(q.NodeChecks(f"n{number:04}")))
+        watched[-1].watchers += 1
+    unwatched = [answers.get(q.ReadKey(key)) for key in "abc"]
+    assert all(answer.live for answer in watched + unwatched)
+    assert answers.watched_bytes
+    for answer in watched:
+        answer.watchers -= 1
+    for number in range(50):
+        answers.get(q.ReadKey(str(number)))
+    assert not any(answer.live for answer in watched)
+    assert (answers.watched_bytes, len(answers._results)) == (0, 0)
