@@ -12,7 +12,7 @@ from acceptance import processes
 from acceptance.processes import ProcessFailed
 
 from bench import report, tools
-from bench.fleet_load import fanout, first_reads, flood, watched, writes
+from bench.fleet_load import fanout, first_reads, flood, read_replica, share, watched, writes
 from bench.fleet_load.sides import OURS, PEER, Plan
 
 GROUPS = {
@@ -23,6 +23,8 @@ GROUPS = {
     "first-reads": first_reads.measure,
     "flood": flood.measure,
     "writes": writes.measure,
+    "share": share.measure,
+    "read-replica": read_replica.measure,
 }
 
 COLUMNS = (0, 1, 4, 7, 8, 9)

@@ -93,10 +93,13 @@ class Side:
 
     def term(self) -> int:
         """The highest Raft term of any server. Each election raises it."""
-        return max(
-            int(self.read("/v1/agent/self", server)["Stats"]["raft"]["term"])
-            for server in self.cluster.servers
-        )
+        return max(self._raft_stat(server, "term") for server in self.cluster.servers)
+
+    def applied(self, server: Agent) -> int:
+        return self._raft_stat(server, "applied_index")
+
+    def _raft_stat(self, server: Agent, name: str) -> int:
+        return int(self.read("/v1/agent/self", server)["Stats"]["raft"][name])
 
     def workload_tokens(self, count: int) -> list[str]:
         """Create tokens with a service identity each, which may read the whole catalog."""
@@ -176,6 +179,11 @@ def rpc_bytes_sent(server: Agent) -> int:
 
 def figure(name: str, unit: str, **targets: float) -> Row:
     return Row(name=name, kind="figure", unit=unit, **targets)
+
+
+def line(name: str, unit: str, value: float, **targets: float) -> Line:
+    """A figure that only our side has."""
+    return Line(figure(name, unit, **targets), {OURS: Measured(value, 0, 0)})
 
 
 def lines_of(rows: Iterable[Row], runs: Mapping[str, Sequence[Sequence[float]]]) -> list[Line]:

@@ -11,13 +11,17 @@ ROUNDS = 3
 SECONDS = 4
 
 
+def with_token(script: str, token: str) -> str:
+    """A script for wrk whose requests carry ``token``."""
+    return f'wrk.headers["X-Consul-Token"] = "{token}"\n{script}'
+
+
 async def measure(plan: Plan) -> list[Line]:
     rounds, seconds = (1, 1) if plan.quick else (ROUNDS, SECONDS)
     with running(plan, servers=3) as sides:
         scripts, runs = {}, {name: [] for name in sides}
         for name, side in sides.items():
-            header = f'wrk.headers["X-Consul-Token"] = "{side.team_token("bench")}"'
-            scripts[name] = header + clusters.PUT
+            scripts[name] = with_token(clusters.PUT, side.team_token("bench"))
             clusters.wrk(side.leader.url, scripts[name], connections=CONNECTIONS, seconds=1)
         for _ in range(rounds):
             for name, side in sides.items():
