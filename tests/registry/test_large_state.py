@@ -165,6 +165,7 @@ async def test_a_long_list_is_built_in_slices_while_writes_go_on(question, monke
 
 async def test_the_slices_of_another_caller_overtake_a_flood_of_filters():
     reading = Reading()
+    reading.machine.answers.get(q.ListKeys("big/"))
 
     async def read(address, number):
         SOURCE.set(("", address, "GET", "list"))
