@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable, Iterator
 from heapq import heapify, heappop
+from itertools import islice
 from typing import Any, Final, TypeAlias
 
 from typing_extensions import override
@@ -39,6 +40,9 @@ ENCODED_FACTOR: Final = 3
 
 MIN_LAG: Final = 256
 """Changes that a list may always fall behind before it is dropped."""
+
+SCAN_BATCH: Final = 32
+"""Rows that a new selection tests between two looks at its allowance."""
 
 Predicate: TypeAlias = Callable[[Any], bool]
 
@@ -190,8 +194,9 @@ class Selection(Materialized):
         self.seen = parent.replaced
         self._matches = matches
         self._source = parent.current.rows
-        """The version of the parent that it follows once ``_pending`` is used up."""
-        self._pending: Iterator[tuple[Key, Row | None]] = ((row.key, row) for row in self._source)
+        """The version of the parent that it follows once the next two are used up."""
+        self._unseen: Iterator[Row] = iter(self._source)
+        self._pending: Iterator[tuple[Key, Row | None]] = iter(())
 
     @property
     @override
@@ -211,16 +216,22 @@ class Selection(Materialized):
 
     def _select(self, allowance: float) -> bool:
         """Go through the pending changes; return whether that was all of them."""
-        rows, matches, is_done = self.current.rows, self._matches, True
+        rows, matches, is_done = self.current.rows, self._matches, False
         changes: dict[Key, Row | None] = {}
-        for key, row in self._pending:
-            if row is not None and matches(row.decoded):
-                changes[key] = row
-            elif rows.get(key) is not None:
-                changes[key] = None
-            spend(1)
+        while not is_done:
+            if unseen := list(islice(self._unseen, SCAN_BATCH)):
+                changes |= {row.key: row for row in unseen if matches(row.decoded)}
+                spend(len(unseen))
+            elif change := next(self._pending, None):
+                key, row = change
+                if row is not None and matches(row.decoded):
+                    changes[key] = row
+                elif rows.get(key) is not None:
+                    changes[key] = None
+                spend(1)
+            else:
+                is_done = True
             if spent() > allowance:
-                is_done = False
                 break
         self._apply(changes)
         return is_done

@@ -134,8 +134,11 @@ class RowList:
         if not changes:
             return self
         by_page: dict[int, list[Key]] = {}
-        for key in changes:
-            by_page.setdefault(bisect_right(self._first_keys, key, lo=1) - 1, []).append(key)
+        if self._pages and min(changes) < self._first_keys[-1]:
+            for key in changes:
+                by_page.setdefault(bisect_right(self._first_keys, key, lo=1) - 1, []).append(key)
+        else:  # as while a list is built
+            by_page[max(len(self._pages) - 1, 0)] = list(changes)
         new = RowList()
         new._pages, new._first_keys = self._pages.copy(), self._first_keys.copy()
         new._count, new.size_bytes = self._count, self.size_bytes

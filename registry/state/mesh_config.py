@@ -192,16 +192,19 @@ def chain_of(
 # -- gateways -------------------------------------------------------------------------------------
 
 
-def gateway_services(view: View, gateway: str) -> list[GatewayService]:
-    """The services linked to ``gateway``, by name and port; wildcards are expanded."""
+def gateway_services(view: View, gateway: str, *, only: str | None = None) -> list[GatewayService]:
+    """The services linked to ``gateway``, by name and port; wildcards are expanded.
+
+    With ``only``, a wildcard stands for that service at most, and does not depend on all others.
+    """
     view.raise_index(view.state.config_entries.index)
     found: list[GatewayService] = []
     for kind in (INGRESS, TERMINATING):
         entry = view.get(view.state.config_entries, (kind, gateway.lower()))
         if isinstance(entry, IngressGateway):
-            found += _ingress_services(view, entry)
+            found += _ingress_services(view, entry, only)
         elif isinstance(entry, TerminatingGateway):
-            found += _terminating_services(view, entry)
+            found += _terminating_services(view, entry, only)
     return sorted(found, key=lambda row: (row.service.name, row.port))
 
 
@@ -215,12 +218,12 @@ def gateways_of(view: View, service: str, kind: str) -> list[str]:
         for name in names
         if any(
             row.gateway_kind == kind and row.service.name.lower() == service.lower()
-            for row in gateway_services(view, name)
+            for row in gateway_services(view, name, only=service)
         )
     )
 
 
-def _ingress_services(view: View, entry: IngressGateway) -> list[GatewayService]:
+def _ingress_services(view: View, entry: IngressGateway, only: str | None) -> list[GatewayService]:
     found: dict[tuple[int, str], GatewayService] = {}
     """By port and name, as a service may be listed twice. Explicit names precede wildcards."""
     for listener in entry.listeners or ():
@@ -229,7 +232,7 @@ def _ingress_services(view: View, entry: IngressGateway) -> list[GatewayService]
                 row = _ingress_row(entry, listener, service, service.name)
                 found[listener.port, service.name] = row
                 continue
-            for name in _typical_services(view):
+            for name in _typical_services(view, only):
                 if protocol_of(ViewEntries(view), name) == listener.protocol:
                     row = _ingress_row(entry, listener, service, name)
                     found.setdefault((listener.port, name), row)
@@ -252,7 +255,9 @@ def _ingress_row(
     )
 
 
-def _terminating_services(view: View, entry: TerminatingGateway) -> list[GatewayService]:
+def _terminating_services(
+    view: View, entry: TerminatingGateway, only: str | None
+) -> list[GatewayService]:
     named = {service.name for service in entry.services or ()}
     found = []
     for service in entry.services or ():
@@ -261,7 +266,7 @@ def _terminating_services(view: View, entry: TerminatingGateway) -> list[Gateway
         else:
             found += [
                 _terminating_row(entry, service, name)
-                for name in sorted({*_typical_services(view), *external_destinations(view)})
+                for name in sorted({*_typical_services(view, only), *external_destinations(view)})
                 if name not in named
             ]
     return found
@@ -290,11 +295,13 @@ def external_destinations(view: View) -> list[str]:
     return [each.name for each in entries if isinstance(each, ServiceDefaults) and each.destination]
 
 
-def _typical_services(view: View) -> list[str]:
+def _typical_services(view: View, only: str | None) -> list[str]:
     """The names of services that are neither proxies nor gateways, nor the servers themselves."""
+    table = view.state.services
+    view.raise_index(table.index)
     names = {
         row.service.name
-        for row in view.all(view.state.services)
+        for row in (view.all(table) if only is None else view.by(table, "name", only.lower()))
         if not row.service.kind and row.service.name != "consul"
     }
     return sorted(names)

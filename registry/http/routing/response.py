@@ -20,6 +20,9 @@ GZIP_LEVEL: Final = 1
 GZIP_COST: Final = 4
 """How many times longer it takes to compress a body than to encode it."""
 
+MAX_ZIPPED_BYTES: Final = 64 * 1024 * 1024
+"""The newest body is cached up to this size, beyond the cache's bound: many may wait for it."""
+
 LARGE: Final = 16 * 1024
 """Bytes from which a body is sent without copying; a smaller one is cheaper to copy."""
 
@@ -97,7 +100,7 @@ class GzipCache:
 
     def zipped(self, body: bytes) -> bytes:
         """``body`` compressed with gzip. Thread-safe."""
-        may_keep = len(body) <= self._max_bytes
+        may_keep = len(body) <= MAX_ZIPPED_BYTES
         known = self._zipped.get(body) if may_keep else None
         if known is not None:
             return known
@@ -106,7 +109,7 @@ class GzipCache:
         with self._lock:
             if may_keep and self._zipped.setdefault(body, zipped) is zipped:
                 self._bytes += len(body) + len(zipped)
-            while self._bytes > self._max_bytes:
+            while self._bytes > self._max_bytes and len(self._zipped) > 1:
                 old, its = self._zipped.popitem(last=False)
                 self._bytes -= len(old) + len(its)
         return zipped

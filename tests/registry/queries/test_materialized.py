@@ -4,9 +4,10 @@ import random
 
 import pytest
 from support import churn
-from support.catalog import Log, check, node, policy, service, token, uid
+from support.catalog import NEW, Log, check, node, policy, service, token, uid
 from support.soak import sample
 
+from lictor.connect.discovery.config_entries import LinkedService, TerminatingGateway
 from lictor.registry.errors import NoToken, RegistryError
 from lictor.registry.limits.budget import Budget
 from lictor.registry.model import commands as c
@@ -168,6 +169,18 @@ def test_tokens_that_see_the_same_rows_share_them_and_their_encoding(nodes):
         assert (len(answers[-1].value), answers[-1].filtered) == (
             (100, True) if nodes else (300, False)
         )
+
+
+def test_a_wildcard_gateway_does_not_make_mesh_lists_depend_on_every_service():
+    log, linked = fleet(3), (LinkedService(name="*"),)
+    gateway = service("edge", kind="terminating-gateway")
+    log.commit(c.SetConfigEntry(TerminatingGateway(name="edge", services=linked, **NEW)))
+    log.commit(c.RegisterEntity(node("g"), gateway))
+    web, db = (log.answers.get(q.ServiceHealth(name, connect=True)) for name in ("web", "db"))
+    assert ([row.service.name for row in web.value], db.value) == (["edge"], [])
+    log.commit(c.RegisterEntity(node("h"), service("db")))
+    assert (web.live, db.live) == (True, False)
+    assert log.value(db.question) == web.value
 
 
 def test_an_unknown_token_causes_no_work():
