@@ -210,8 +210,8 @@ class RemoteServers(WriteAPI):
         if begun is None:
             return None
         self._recent.add(question)
-        done: Abandonable[Answer | None] = Abandonable()
-        sent, done.abandon = begun
+        sent, stop = begun
+        done: Abandonable[Answer | None] = Abandonable(stop)
         sent.add_done_callback(partial(self._arrived, question, mode, address, now, done))
         return done
 

@@ -87,6 +87,8 @@ class Callers:
         self._timer: asyncio.TimerHandle | None = None
         self._rows: dict[tuple[str, str, str], Usage] = {}
         self._previous: dict[tuple[str, str, str], Usage] = {}
+        self._found: dict[Source, Usage] = {}
+        """Rows of this period by source, so that a token is not looked up at every step."""
         self._began = self._previous_began = clock.now()
 
     def enter(self, secret: str, address: str, verb: str, name: str) -> None:
@@ -104,7 +106,13 @@ class Callers:
 
     def current(self) -> Usage:
         """The usage to which the running work counts."""
-        return self._usage(SOURCE.get(), is_costly=True)
+        source = SOURCE.get()
+        usage = self._found.get(source)
+        if usage is None or self._clock.now() - self._began >= PERIOD:
+            usage = self._usage(source, is_costly=True)
+            if (usage.accessor or not source[0]) and len(self._found) < MAX_ROWS:
+                self._found[source] = usage
+        return usage
 
     def costliest(self, limit: int) -> tuple[list[Usage], float]:
         """The ``limit`` costliest pairs of caller and route, and the seconds that they cover."""
@@ -139,7 +147,7 @@ class Callers:
         if usage is None:
             if len(self._rows) >= MAX_ROWS:
                 ranked = sorted(self._rows.items(), key=lambda each: -each[1].cost)
-                self._rows = dict(ranked[: MAX_ROWS // 2])
+                self._rows, self._found = dict(ranked[: MAX_ROWS // 2]), {}
             usage = self._rows[key] = Usage(*key)
         return usage
 
@@ -147,5 +155,6 @@ class Callers:
         periods = (self._clock.now() - self._began) // PERIOD
         if periods >= 1:
             self._previous, self._rows = self._rows if periods == 1 else {}, {}
+            self._found = {}
             self._began += periods * PERIOD
             self._previous_began = self._began - PERIOD

@@ -7,19 +7,18 @@ turns, and each flow is first come, first served.
 Source: Goyal, Vin and Cheng, "Start-time fair queueing".
 
 Invariants
-    I1  ``_order`` has exactly the ranks of the callers in ``_backlogs``; none of those is empty.
+    I1  ``_order`` is the sorted ranks of the callers in ``_backlogs``; none of those is empty.
     I2  A caller that is not in ``_served`` counts as served up to ``_level``.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from collections import OrderedDict
 from collections.abc import Hashable, Iterator
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Final, Generic, TypeVar
-
-from sortedcontainers import SortedList
 
 from .input_limits import QUEUED_BODIES
 
@@ -65,7 +64,7 @@ class FairQueue(Generic[T]):
         self._max_bytes = max_bytes
         self._size_bytes = 0
         self._backlogs: dict[str, _Backlog[T]] = {}
-        self._order: SortedList[tuple[float, int, str]] = SortedList()
+        self._order: list[tuple[float, int, str]] = []
         self._served: dict[str, float] = {}
         self._level = 0.0
         self._arrivals = count()
@@ -113,7 +112,7 @@ class FairQueue(Generic[T]):
             del backlog.flows[entry.flow]
         self._count(backlog, entry, -1)
         if not backlog.length:
-            self._order.remove(self._backlogs.pop(entry.caller).rank)
+            del self._order[bisect_left(self._order, self._backlogs.pop(entry.caller).rank)]
 
     def charge(self, caller: str, cost: float) -> None:
         """Count ``cost`` against ``caller``. What is used while nothing waits is free."""
@@ -127,12 +126,12 @@ class FairQueue(Generic[T]):
             self._served[caller] = max(self._served.get(caller, 0.0), self._level) + cost
         else:
             self._served[caller] = backlog.rank[0] + cost
-            self._order.remove(backlog.rank)
+            del self._order[bisect_left(self._order, backlog.rank)]
             backlog.rank = self._ranked(caller)
 
     def _ranked(self, caller: str) -> tuple[float, int, str]:
         rank = (max(self._served.get(caller, 0.0), self._level), next(self._arrivals), caller)
-        self._order.add(rank)
+        insort(self._order, rank)
         return rank
 
     def _count(self, backlog: _Backlog[T], entry: Entry[T], change: int) -> None:

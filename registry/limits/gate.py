@@ -1,18 +1,20 @@
-"""Drivers of a :class:`~.fair_queue.FairQueue`: tasks that wait in one, and a fair semaphore."""
+"""Drivers of a :class:`~.fair_queue.FairQueue`: jobs that wait in one, and a fair semaphore."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, TypeVar
+from functools import partial
+from typing import Any, Final, cast
+
+from typing_extensions import override
 
 from lictor.registry.errors import Overloaded
 from lictor.runtime.interfaces import Clock
+from lictor.runtime.tasks import Abandonable
 
 from .callers import SOURCE, Callers, Usage
 from .fair_queue import Entry, FairQueue
-
-T = TypeVar("T")
 
 JOB_BYTES: Final = 4096
 """The memory that a waiting request holds besides its body, estimated."""
@@ -23,17 +25,35 @@ RESERVE: Final = 4
 REFUSAL: Final = "too many expensive requests of this caller are waiting"
 
 
-class Job(NamedTuple):
-    """What a waiting task wants done when its turn comes."""
+class Job(Abandonable[Any]):
+    """The result of an ``action`` that waits for its turn. Cancelling it drops the action."""
 
-    usage: Usage
-    action: Callable[[], Any]
-    done: asyncio.Future[Any]
-    weight: int = 0
+    def __init__(self, usage: Usage, action: Callable[[], Any], weight: int = 0) -> None:
+        super().__init__()
+        self.usage = usage
+        self.action = action
+        self.weight = weight
+        self.place: tuple[JobQueue, Entry[Job]] | None = None
+        """Where it waits."""
+
+    @override
+    def cancel(self, msg: object = None) -> bool:
+        if self.place is not None:
+            (queue, entry), self.place = self.place, None
+            queue.discard(entry)
+        return super().cancel(msg)
+
+    @override
+    def abandon(self) -> None:
+        """Cancel it, or release the slot that it has got."""
+        if not self.cancel() and not self.cancelled() and self.exception() is None:
+            result = self.result()
+            if isinstance(result, Slot):
+                result.release()
 
 
 class JobQueue(FairQueue[Job]):
-    """Tasks that wait for their turn. The job of one that is cancelled is dropped.
+    """Jobs that wait for their turn.
 
     Each source is a flow. So the routes and addresses of a token take turns within its share, and
     so do the tokens that a client agent still counts for their address.
@@ -42,35 +62,27 @@ class JobQueue(FairQueue[Job]):
     rejected = 0
     """How many jobs it has refused."""
 
-    async def wait(self, job: Job, *, now: float, size_bytes: int = 0) -> Any:
-        """The result of ``job``, once it is :meth:`run`.
-
-        Raises:
-            Overloaded: its caller has too much waiting.
-        """
-        usage = job.usage
-        entry = Entry(usage.caller, SOURCE.get(), job, JOB_BYTES + size_bytes, now)
-        usage.queued += 1
+    def submit(self, job: Job, *, now: float, size_bytes: int = 0) -> Job:
+        """Add ``job``. It fails with ``Overloaded`` if its caller has too much waiting."""
+        entry = Entry(job.usage.caller, SOURCE.get(), job, JOB_BYTES + size_bytes, now)
+        job.place = (self, entry)
+        job.usage.queued += 1
         for refused in self.push(entry):
-            if not refused.value.done.done():
-                self.rejected += 1
-                refused.value.usage.rejected += 1
-                refused.value.done.set_exception(Overloaded(REFUSAL))
-        try:
-            return await job.done
-        except asyncio.CancelledError:
-            self.discard(entry)
-            raise
+            self.rejected += 1
+            refused.value.usage.rejected += 1
+            refused.value.place = None
+            refused.value.set_exception(Overloaded(REFUSAL))
+        return job
 
     def run(self, entry: Entry[Job]) -> None:
         """Run the job of ``entry``, one of :meth:`heads`."""
         job = entry.value
+        job.place = None
         self.take(entry)
-        if not job.done.cancelled():
-            try:
-                job.done.set_result(job.action())
-            except Exception as error:  # noqa: BLE001 - it is raised in the task that waits
-                job.done.set_exception(error)
+        try:
+            job.set_result(job.action())
+        except Exception as error:  # noqa: BLE001 - it is raised where the job is awaited
+            job.set_exception(error)
 
 
 class Gate:
@@ -92,27 +104,28 @@ class Gate:
         self._held: dict[str, int] = {}
         self._total = 0
 
+    def request(self, weight: int = 1, *, size_bytes: int = 0) -> Slot | Job:
+        """A slot for the current caller, or a job that yields one and holds ``size_bytes``."""
+        usage = self._callers.current()
+        if not self.queue.length and self._fits(usage.caller, weight):
+            return self._grant(usage, weight)
+        if usage.caller not in self._held:
+            asyncio.get_running_loop().call_soon(self._admit)
+        job = Job(usage, partial(self._grant, usage, weight), weight)
+        return self.queue.submit(job, now=self._clock.now(), size_bytes=size_bytes)
+
     async def acquire(self, weight: int = 1, *, size_bytes: int = 0) -> Slot:
-        """A slot for the current caller, whose request holds ``size_bytes`` while it waits.
+        """Wait for the slot of a :meth:`request`.
 
         Raises:
             Overloaded: the caller has too much waiting.
         """
-        usage = self._callers.current()
-        if not self.queue.length and self._fits(usage.caller, weight):
-            return self._grant(usage, weight)
-        loop = asyncio.get_running_loop()
-        done: asyncio.Future[Slot] = loop.create_future()
-        job = Job(usage, lambda: self._grant(usage, weight), done, weight)
-        if usage.caller not in self._held:
-            loop.call_soon(self._admit)
+        job = self.request(weight, size_bytes=size_bytes)
         try:
-            await self.queue.wait(job, now=self._clock.now(), size_bytes=size_bytes)
+            return job if isinstance(job, Slot) else cast(Slot, await job)
         except asyncio.CancelledError:
-            if done.done() and not done.cancelled() and done.exception() is None:
-                done.result().release()
+            cast(Job, job).abandon()
             raise
-        return done.result()
 
     def _fits(self, caller: str, weight: int) -> bool:
         return self._total + weight <= self._capacity * (1 if caller in self._held else RESERVE)

@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Hashable
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from typing import Final, TypeVar
 from weakref import WeakValueDictionary
@@ -43,10 +44,10 @@ WRITE_WINDOW: Final = 2 * MIB
 WRITE_LEASE: Final = 1.0
 """Seconds after which a write stops counting: it waits for something else, such as a leader."""
 
-SMALL_WRITE: Final = KIB
+SMALL_WRITE: Final = 2 * KIB
 """Bytes of records up to which a write never waits."""
 
-RECORD_WEIGHT: Final = 8
+RECORD_WEIGHT: Final = 4
 """The weight of a byte that is decoded into records; that of a KV value's is 1."""
 
 
@@ -74,7 +75,7 @@ class Workers:
         self.evaluations = Gate(clock, callers, THREADS)
         self._encodings = Gate(clock, callers, THREADS)
         self._requests = Gate(clock, callers, 1)
-        self._writes = Gate(clock, callers, WRITE_WINDOW, lease=WRITE_LEASE)
+        self.writes = Gate(clock, callers, WRITE_WINDOW, lease=WRITE_LEASE)
         self._locks: WeakValueDictionary[Hashable, asyncio.Lock] = WeakValueDictionary()
         self._turns = JobQueue()
         self.queues = {
@@ -82,7 +83,7 @@ class Workers:
             "evaluations": self.evaluations.queue,
             "encodings": self._encodings.queue,
             "requests": self._requests.queue,
-            "writes": self._writes.queue,
+            "writes": self.writes.queue,
         }
         """By their name in metrics."""
         self._spent = 0.0
@@ -90,12 +91,6 @@ class Workers:
         self._is_scheduled = False
         self._is_busy = False
         """Whether expensive work must wait (I1, I2)."""
-
-    async def admit_write(self, weight: int, size_bytes: int) -> Slot:
-        """Wait until a write of that :func:`write_weight` may begin. Release it at its end."""
-        slot = await self._writes.acquire(weight, size_bytes=size_bytes)
-        slot.usage.body_bytes += size_bytes
-        return slot
 
     # -- the event loop ---------------------------------------------------------------------------
 
@@ -121,30 +116,39 @@ class Workers:
                 least = min(budget.spent, LOOP_BUDGET) * UNIT_SECONDS
                 self._charge(turn_of or self.callers.current(), max(self._now() - began, least))
 
-    async def in_turn(self, action: Callable[[], T]) -> T:
+    def in_turn(self, action: Callable[[], T]) -> asyncio.Future[T]:
         """The result of ``action``, in the caller's turn. It handles ``OverBudget`` itself."""
         usage = self.callers.current()
-        return await self._wait(usage, partial(self.attempt, action, usage))
+        return self._submit(usage, partial(self.attempt, action, usage))
 
-    def try_admit(self, units: int) -> bool:
-        """Charge work that cannot be aborted or timed, if it may begin now; whether it may."""
+    def admit(self, units: int) -> Job | None:
+        """Charge work that cannot be timed. It may begin now, or else when the job is done."""
+        usage = self.callers.current()
         if self._is_busy:
-            return False
-        self._charge(self.callers.current(), units * UNIT_SECONDS)
-        return True
+            return self._submit(usage, partial(self._charge, usage, units * UNIT_SECONDS))
+        self._charge(usage, units * UNIT_SECONDS)
+        return None
 
-    async def admit(self, units: int) -> None:
-        """Return when such work may begin."""
-        if not self.try_admit(units):
-            usage = self.callers.current()
-            await self._wait(usage, partial(self._charge, usage, units * UNIT_SECONDS))
+    def timed(self, action: Callable[[], T], *, later_units: int = 0) -> T | Job:
+        """Run ``action``, which cannot be aborted: now, or else as a job in the caller's turn.
 
-    async def _wait(self, usage: Usage, action: Callable[[], T]) -> T:
+        ``later_units`` is an estimate of the work that it leaves to a task.
+        """
+        usage = self.callers.current()
+
+        def run() -> T:
+            began = self._now()
+            try:
+                return action()
+            finally:
+                self._charge(usage, self._now() - began + later_units * UNIT_SECONDS)
+
+        return self._submit(usage, partial(copy_context().run, run)) if self._is_busy else run()
+
+    def _submit(self, usage: Usage, action: Callable[[], object]) -> Job:
         self._is_busy = True
         self._schedule()
-        job = Job(usage, action, asyncio.get_running_loop().create_future())
-        result: T = await self._turns.wait(job, now=self._now())
-        return result
+        return self._turns.submit(Job(usage, action), now=self._now())
 
     def _charge(self, usage: Usage, seconds: float) -> None:
         usage.seconds += seconds

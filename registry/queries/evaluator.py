@@ -109,7 +109,8 @@ class Evaluator:
 
     async def admit(self) -> None:
         """Return when a woken blocking query may go on: thousands take several iterations."""
-        await self.workers.admit(WAKE_UNITS)
+        if (turn := self.workers.admit(WAKE_UNITS)) is not None:
+            await turn
 
     def _in_turn(self, question: Question, watched: bool) -> Answer | None:  # noqa: FBT001
         """:meth:`find`, with a whole budget. An earlier turn may have done the work."""

@@ -14,7 +14,7 @@ from lictor.raft.transport.frames import HANDSHAKE_FRAME_LIMIT, Refused, Welcome
 from lictor.raft.transport.handshake import Handshake, Rejected
 from lictor.registry import errors
 from lictor.registry.errors import Overloaded, TooLarge, Unavailable
-from lictor.registry.limits.gate import Slot
+from lictor.registry.limits.gate import Job, Slot
 from lictor.registry.limits.workers import SMALL_WRITE
 from lictor.runtime.admission import AdmittedConnection, close_gracefully
 from lictor.runtime.rejections import Reason
@@ -57,7 +57,9 @@ MAX_UNREAD: Final = RESULT_LIMIT
 COALESCE_BYTES: Final = 32 * 1024
 """Bytes of frames that are coalesced into one write per event loop iteration."""
 
-Begin: TypeAlias = Callable[[Call, Callable[[Outcome], None]], bool]
+Reply: TypeAlias = Callable[[Outcome], None]
+
+Begin: TypeAlias = Callable[[Call, Reply], bool]
 """Tries to start a call without a task, given a reply callback; returns whether it did."""
 
 
@@ -315,7 +317,7 @@ class Callee(_Framed):
         self._is_full = False
         """Whether the caller reads too slowly."""
         self._is_paused = False
-        self._cancellable: dict[int, asyncio.Task[None]] = {}
+        self._cancellable: dict[int, Callable[[], object]] = {}
         """Reads, and writes that have not begun, by call id; only their caller needs them."""
         self._workers = None if watched is None else watched.evaluator.workers
         self._subscriber = Subscriber(watched, self._reply) if watched is not None else None
@@ -380,8 +382,11 @@ class Callee(_Framed):
             return
         self._accepting.check_cluster()  # this server may have been new at the handshake
         call = decode_call(payload)
-        size_bytes, workers = len(payload), self._workers
-        check_call(call, size_bytes)
+        check_call(call, len(payload))
+        self._serve(call_id, call, len(payload))
+
+    def _serve(self, call_id: int, call: Call, size_bytes: int) -> None:
+        workers = self._workers
         if workers is not None:
             workers.callers.enter(*source_of(call, self._arrival.source))
         if isinstance(call, Watch | Unwatch):
@@ -391,26 +396,44 @@ class Callee(_Framed):
                 self._subscriber.receive(call_id, call)
             return
         if size_bytes > SMALL_WRITE and workers and (weight := weight_of(call, size_bytes)):
-            admit = partial(workers.admit_write, weight, size_bytes)
-            self._spawn(
-                call_id, partial(self._write, call_id, call, admit), size_bytes, droppable=True
-            )
-        elif not self._begin(call, partial(self._reply, call_id)):
-            is_read = isinstance(plain_call(call), Read)
-            self._spawn(
-                call_id, partial(self._execute, call_id, call), size_bytes, droppable=is_read
-            )
+            slot = workers.writes.request(weight, size_bytes=size_bytes)
+            if isinstance(slot, Job):
+                self._cancellable[call_id] = slot.abandon
+                slot.add_done_callback(partial(self._granted, call_id, call, size_bytes))
+            else:
+                self._write(call_id, call, size_bytes, slot)
+        elif not self._begin(call, reply := partial(self._reply, call_id)):
+            self._spawn(call_id, call, size_bytes, reply)
 
-    def _spawn(
-        self, call_id: int, work: Callable[[], Awaitable[None]], size_bytes: int, *, droppable: bool
+    def _granted(
+        self, call_id: int, call: Call, size_bytes: int, job: asyncio.Future[Slot]
     ) -> None:
-        """Do the ``work`` of a call in a task of its own."""
+        if self._cancellable.pop(call_id, None) is None or job.cancelled():
+            return
+        if (error := job.exception()) is None:
+            self._write(call_id, call, size_bytes, job.result())
+        else:
+            self._reply(call_id, failed(error))
+
+    def _write(self, call_id: int, call: Call, size_bytes: int, slot: Slot) -> None:
+        """Execute a large write, which holds ``slot`` until it has its outcome."""
+
+        def reply(outcome: Outcome) -> None:
+            slot.release()
+            self._reply(call_id, outcome)
+
+        slot.usage.body_bytes += size_bytes
+        if not self._begin(call, reply):
+            self._spawn(call_id, call, size_bytes, reply)
+
+    def _spawn(self, call_id: int, call: Call, size_bytes: int, reply: Reply) -> None:
+        """Execute ``call`` in a task of its own."""
         if len(self._tasks) >= MAX_CALLS or self._task_bytes + size_bytes > MAX_CALL_BYTES:
-            self._reply(call_id, failed(Overloaded("too many calls are in flight")))
+            reply(failed(Overloaded("too many calls are in flight")))
             return
 
         async def throttled() -> None:
-            await self._arrival.arrivals.call_tasks.run(self, work())
+            await self._arrival.arrivals.call_tasks.run(self, self._execute(call, reply))
 
         def ended(task: asyncio.Task[None]) -> None:
             self._tasks.discard(task)
@@ -420,34 +443,17 @@ class Callee(_Framed):
         self._tasks.add(task)
         self._task_bytes += size_bytes
         task.add_done_callback(ended)
-        if droppable:
-            self._cancellable[call_id] = task
+        if isinstance(plain_call(call), Read):
+            self._cancellable[call_id] = task.cancel
             task.add_done_callback(lambda _: self._cancellable.pop(call_id, None))
 
     def _cancel(self, call_ids: Iterable[int]) -> None:
         """Cancel the calls that the caller has abandoned, where that is still possible."""
         for call_id in call_ids:
-            if (task := self._cancellable.get(call_id)) is not None:
-                task.cancel()
+            if (cancel := self._cancellable.pop(call_id, None)) is not None:
+                cancel()
 
-    async def _write(self, call_id: int, call: Call, admit: Callable[[], Awaitable[Slot]]) -> None:
-        """Execute a large write in its caller's turn."""
-        try:
-            slot = await admit()
-        except Overloaded as error:
-            self._reply(call_id, failed(error))
-            return
-        self._cancellable.pop(call_id, None)
-
-        def reply(outcome: Outcome) -> None:
-            slot.release()
-            self._reply(call_id, outcome)
-
-        if not self._begin(call, reply):
-            with slot:
-                await self._execute(call_id, call)
-
-    async def _execute(self, call_id: int, call: Call) -> None:
+    async def _execute(self, call: Call, reply: Reply) -> None:
         try:
             if isinstance(call, Fence) and self._subscriber is not None:
                 outcome: Outcome = await self._subscriber.fence(call)
@@ -455,7 +461,7 @@ class Callee(_Framed):
                 outcome = await self._handle(call)
         except Exception as error:  # noqa: BLE001  # it is the caller's to see
             outcome = failed(error)
-        self._reply(call_id, outcome)
+        reply(outcome)
 
     def _reply(self, call_id: int, outcome: Outcome) -> None:
         transport = self.transport

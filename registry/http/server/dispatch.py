@@ -25,9 +25,8 @@ from lictor.registry.http.routing.request import Request, ServerContext, token_o
 from lictor.registry.http.routing.response import Wire
 from lictor.registry.http.routing.routes import Handler, Match, Router
 from lictor.registry.limits import input_limits
-from lictor.registry.limits.gate import Slot
+from lictor.registry.limits.gate import Job, Slot
 from lictor.registry.limits.rate_limits import RateLimiter
-from lictor.registry.limits.workers import SMALL_WRITE
 from lictor.registry.model.commands import Command
 from lictor.registry.model.questions import Question
 
@@ -65,6 +64,7 @@ class Dispatcher:
         config, clock = context.config, context.runtime.clock
         self._context = context
         self._cache = cache
+        self._workers = context.workers
         self._enter = context.workers.callers.enter
         self._resolver = RouteResolver(router, config)
         self._bodies = BodyReader(config, clock)
@@ -193,27 +193,50 @@ class Dispatcher:
         if exchange.query.raw and "at" in exchange.query:
             past.check(request, route)
         decide = route.handler if self._context.tokens is None else partial(call_with_acls, route)
-        if len(request.body) > SMALL_WRITE and large_bodies.weight_of(route, request.body):
-            admission = large_bodies.admitted(route, request)
-            return self._responder.later(exchange, admission, partial(self._hold, exchange, decide))
+        if len(request.body) > large_bodies.SMALL_BODY:
+            return self._queue(exchange, decide)
         return self._execute(exchange, decide(request))
 
-    def _hold(self, exchange: Exchange, decide: Handler, slot: Slot) -> Work:
-        """Execute a large write. It keeps ``slot`` until it is done, even if the client leaves."""
-        request, route = exchange.request, exchange.route
-        if large_bodies.is_large(route, request.body):
+    def _queue(self, exchange: Exchange, decide: Handler) -> Work:
+        """Handle a sizable body: wait for room among the large writes, then for the loop."""
+        route, body = exchange.route, exchange.request.body
+        if large_bodies.is_large(route, body):
             decide = partial(large_bodies.handled, route, decide)
+        if not (weight := large_bodies.weight_of(route, body)):
+            return self._take_turn(exchange, decide, None)
+        slot = self._workers.writes.request(weight, size_bytes=len(body))
+        if isinstance(slot, Job):
+            return self._responder.after(exchange, slot, self._granted, decide)
+        return self._take_turn(exchange, decide, slot)
+
+    def _granted(self, exchange: Exchange, decide: Handler, job: Job) -> Work:
+        return self._take_turn(exchange, decide, job.result())
+
+    def _take_turn(self, exchange: Exchange, decide: Handler, slot: Slot | None) -> Work:
+        route, body = exchange.route, exchange.request.body
+        start = partial(self._start, exchange, decide, slot)
+        turn = self._workers.timed(start, later_units=large_bodies.later_units(route, body))
+        if not isinstance(turn, Job):
+            return turn
+        if slot is not None:
+            turn.add_done_callback(partial(_release_if_dropped, slot))
+        return self._responder.after(exchange, turn, lambda _, done: done.result())
+
+    def _start(self, exchange: Exchange, decide: Handler, slot: Slot | None) -> Pending:
+        """Execute the request to its end, even if the client leaves, and then release ``slot``."""
         try:
-            work = self._execute(exchange, decide(request))
-        except BaseException:
-            slot.release()
-            raise
+            work = self._execute(exchange, decide(exchange.request))
+        except Exception as error:  # noqa: BLE001 - becomes a response; logged if unexpected
+            work = self._responder.failed(exchange, error)
         if isinstance(work, Pending):
-            work.future.add_done_callback(slot.release)
-            return work
-        task = asyncio.ensure_future(finished(work))
-        task.add_done_callback(slot.release)
-        return self._shielded(task)
+            end = work.future
+        else:
+            end = asyncio.ensure_future(finished(work))
+            work = Pending(self._shielded(end), asyncio.Future.result)
+        if slot is not None:
+            slot.usage.body_bytes += len(exchange.request.body)
+            end.add_done_callback(slot.release)
+        return work
 
     def _execute(self, exchange: Exchange, outcome: Outcome | Awaitable[Outcome]) -> Work:
         """Start to execute the handler's outcome."""
@@ -272,7 +295,7 @@ class Dispatcher:
             return self._responder.result(exchange, result)
         return self._responder.reply(exchange, propose.present(result))
 
-    def _shielded(self, change: Awaitable[T]) -> Awaitable[T]:
+    def _shielded(self, change: Awaitable[T]) -> asyncio.Future[T]:
         """Run ``change`` to completion even if the client disconnects."""
         task = asyncio.ensure_future(change)
         self._writes.add(task)
@@ -283,6 +306,11 @@ class Dispatcher:
         self._writes.discard(task)
         if not task.cancelled():
             task.exception()  # mark it retrieved: the client may be gone
+
+
+def _release_if_dropped(slot: Slot, turn: asyncio.Future[Work]) -> None:
+    if turn.cancelled() or turn.exception() is not None:
+        slot.release()
 
 
 def _with_token(context: ServerContext, secret: str) -> ServerContext:

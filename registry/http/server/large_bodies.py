@@ -21,7 +21,6 @@ from lictor.registry.http.routing.acl_precedence import ACL_PERMISSIONS
 from lictor.registry.http.routing.outcomes import Outcome
 from lictor.registry.http.routing.request import LARGE_BODY, Request
 from lictor.registry.http.routing.routes import Handler, Route
-from lictor.registry.limits.gate import Slot
 from lictor.registry.limits.workers import write_weight
 from lictor.registry.model.questions import ReadRights
 
@@ -29,7 +28,9 @@ VALUE_LIMIT: Final = "kv_max_value_size"
 """The body limit of the routes whose body is a KV value, which is never decoded."""
 
 BYTES_PER_UNIT: Final = 8
-"""Of a body that is decoded on the loop: the estimate of its work."""
+
+SMALL_BODY: Final = 1024
+"""Bytes up to which a request is handled at once, however busy the loop is."""
 
 
 def weight_of(route: Route, body: bytes) -> int:
@@ -37,21 +38,10 @@ def weight_of(route: Route, body: bytes) -> int:
     return write_weight(len(body), is_value=route.body_limit == VALUE_LIMIT)
 
 
-async def admitted(route: Route, request: Request) -> Slot:
-    """Wait until the large write ``request`` may begin.
-
-    Raises:
-        Overloaded: its caller has too much waiting.
-    """
-    workers, size = request.context.workers, len(request.body)
-    slot = await workers.admit_write(weight_of(route, request.body), size)
-    if route.body_limit != VALUE_LIMIT and size <= LARGE_BODY:
-        try:
-            await workers.admit(size // BYTES_PER_UNIT)
-        except BaseException:
-            slot.release()
-            raise
-    return slot
+def later_units(route: Route, body: bytes) -> int:
+    """An estimate of the decoding that a coroutine handler will do on the loop."""
+    is_deferred = len(body) <= LARGE_BODY and iscoroutinefunction(route.handler)
+    return len(body) // BYTES_PER_UNIT if is_deferred else 0
 
 
 def is_large(route: Route, body: bytes) -> bool:

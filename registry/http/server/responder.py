@@ -91,10 +91,8 @@ class Responder:
 
     def send(self, exchange: Exchange, wire: Wire) -> Work:
         """The large response ``wire``, in its caller's turn."""
-        units = len(wire.body) // SENT_BYTES_PER_UNIT
-        if self._workers.try_admit(units):
-            return wire
-        return self.later(exchange, self._workers.admit(units), lambda _: wire)
+        turn = self._workers.admit(len(wire.body) // SENT_BYTES_PER_UNIT)
+        return wire if turn is None else self.later(exchange, turn, lambda _: wire)
 
     async def later(
         self, exchange: Exchange, awaitable: Awaitable[T], then: Callable[[T], Work]

@@ -10,9 +10,15 @@ T = TypeVar("T")
 
 
 class Abandonable(asyncio.Future[T]):
-    """The result of work that has no task to cancel. After ``abandon()`` it may never arrive."""
+    """The result of work that has no task to cancel."""
 
-    abandon: Callable[[], None]
+    def __init__(self, stop: Callable[[], None] = lambda: None) -> None:
+        super().__init__()
+        self._stop = stop
+
+    def abandon(self) -> None:
+        """Stop the work, as its result is not needed. That may then never arrive."""
+        self._stop()
 
 
 async def cancel_and_wait(*tasks: asyncio.Task[object] | None) -> None:

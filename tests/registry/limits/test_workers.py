@@ -51,7 +51,7 @@ async def test_cheap_work_runs_at_once_and_expensive_work_in_turn(world):
     await asyncio.gather(*tasks)
     assert order == ["flood", "flood", "other", *["flood"] * 18]
     await asyncio.sleep(0.1)
-    assert workers.try_admit(1), "an idle loop makes nothing wait"
+    assert workers.admit(1) is None, "an idle loop makes nothing wait"
 
 
 @in_world(seed=1)
