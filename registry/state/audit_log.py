@@ -11,6 +11,7 @@ import msgspec
 from lictor.registry.model.audit import GENESIS, AuditRecord, sealed
 from lictor.registry.model.history import Retention, timestamp
 
+from .gc_untracked import untracked
 from .history import SLACK
 from .table import Topic
 
@@ -84,7 +85,7 @@ class AuditLog:
             end += 1
         self._first, self.size_bytes = lines[0].seq + end, retention.audit_max_bytes + excess
         if end * SLACK >= len(lines):
-            self._lines = lines[end:]
+            self._lines = untracked(lines[end:])
 
     def read(self, after: int, limit: int | None = None) -> list[AuditLine]:
         """The retained records after the number ``after``, at most ``limit``."""

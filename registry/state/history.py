@@ -24,6 +24,7 @@ from lictor.registry.model.history import Retention, timestamp
 from lictor.registry.model.records import KVEntry
 
 from .applied import Applied, Change
+from .gc_untracked import untracked
 from .table import Table, Topic
 
 TOPIC: Final[Topic] = ("history",)
@@ -155,7 +156,7 @@ class History:
 
     def retained(self) -> list[Commit]:
         """A copy of the commits that are not evicted."""
-        return self.commits[self._evicted :]
+        return untracked(self.commits[self._evicted :])
 
     def commit_at(self, index: int) -> Commit | None:
         """The commit with this index."""
@@ -225,7 +226,7 @@ class History:
         if extent.gaps:
             extent.gaps = tuple(gap for gap in extent.gaps if gap.restored_index > extent.floor)
         if end * SLACK >= len(commits):
-            self.commits, self._evicted = commits[end:], 0
+            self.commits, self._evicted = untracked(commits[end:]), 0
         return True
 
     def clear(self, index: int, time: int) -> None:
@@ -256,7 +257,7 @@ class History:
                 if versions[-1] is version:
                     del by_key[version.key]
                 elif versions[slack := len(versions) // SLACK] is version:
-                    by_key[version.key] = versions[slack + 1 :]
+                    by_key[version.key] = untracked(versions[slack + 1 :])
                 if indexes[version.table] and version.old is not None:
                     self._drop_former(version)
 
