@@ -90,6 +90,16 @@ class FairQueue(Generic[T]):
             self.discard(refused[-1])
         return refused
 
+    def resume(self, entry: Entry[T]) -> None:
+        """Put back ``entry``, which was just taken and is unfinished, ahead of its flow."""
+        backlog = self._backlogs.get(entry.caller)
+        if backlog is None:
+            backlog = self._backlogs[entry.caller] = _Backlog(self._ranked(entry.caller))
+        flow = backlog.flows.setdefault(entry.flow, OrderedDict())
+        flow[entry] = None
+        flow.move_to_end(entry, last=False)
+        self._count(backlog, entry, 1)
+
     def heads(self) -> Iterator[Entry[T]]:
         """The next entry of each caller, least served first. Any change ends the iteration."""
         return (self._backlogs[caller].head for _, _, caller in self._order)

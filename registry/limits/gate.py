@@ -13,6 +13,7 @@ from lictor.registry.errors import Overloaded
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import Abandonable
 
+from .budget import OverBudget
 from .callers import SOURCE, Callers, Usage
 from .fair_queue import Entry, FairQueue
 
@@ -75,12 +76,15 @@ class JobQueue(FairQueue[Job]):
         return job
 
     def run(self, entry: Entry[Job]) -> None:
-        """Run the job of ``entry``, one of :meth:`heads`."""
+        """Run the job of ``entry``, one of :meth:`heads`. Over budget, it keeps its place."""
         job = entry.value
         job.place = None
         self.take(entry)
         try:
             job.set_result(job.action())
+        except OverBudget:
+            job.place = (self, entry)
+            self.resume(entry)
         except Exception as error:  # noqa: BLE001 - it is raised where the job is awaited
             job.set_exception(error)
 

@@ -38,7 +38,7 @@ UNIT_SECONDS: Final = 2e-6
 THREADS: Final = 2
 """Evaluations that run at a time, and as many encodings. They share one core with the loop."""
 
-WRITE_WINDOW: Final = 2 * MIB
+WRITE_WINDOW: Final = MIB
 """The weight of the large writes in progress. A small write waits behind that much at most."""
 
 WRITE_LEASE: Final = 1.0
@@ -117,7 +117,10 @@ class Workers:
                 self._charge(turn_of or self.callers.current(), max(self._now() - began, least))
 
     def in_turn(self, action: Callable[[], T]) -> asyncio.Future[T]:
-        """The result of ``action``, in the caller's turn. It handles ``OverBudget`` itself."""
+        """The result of ``action``, in the caller's turn.
+
+        If it raises ``OverBudget``, it has kept its progress, and goes on in the next turn.
+        """
         usage = self.callers.current()
         return self._submit(usage, partial(self.attempt, action, usage))
 

@@ -13,7 +13,9 @@ Invariants
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from functools import partial
+from itertools import count
 from math import inf
 from typing import Final
 
@@ -33,6 +35,10 @@ from .token_resolver import accessor_of
 
 WAKE_UNITS: Final = 32
 """Units that answering one woken blocking query is counted as."""
+
+MAX_TURNS: Final = 32
+"""Turns in a row that a list gets before its caller's later questions. Were they all advanced
+together, none would be answered until nearly all are."""
 
 MAX_SLOW_QUESTIONS: Final = 256
 """How many slow questions are remembered, so that they are not tried on the loop again."""
@@ -87,7 +93,8 @@ class Evaluator:
         request_index = self._answers.state.index
         while (answer := self.find(question, watched=watched)) is None:
             if question not in self._long:
-                answer = await self.workers.in_turn(partial(self._in_turn, question, watched))
+                turn = partial(self._in_turn, question, count(1), watched=watched)
+                answer = await self.workers.in_turn(turn)
                 if answer is not None:
                     break
                 continue
@@ -112,7 +119,7 @@ class Evaluator:
         if (turn := self.workers.admit(WAKE_UNITS)) is not None:
             await turn
 
-    def _in_turn(self, question: Question, watched: bool) -> Answer | None:  # noqa: FBT001
+    def _in_turn(self, question: Question, turns: Iterator[int], *, watched: bool) -> Answer | None:
         """:meth:`find`, with a whole budget. An earlier turn may have done the work."""
         answer = self._answers.cached(question)
         if answer is not None or question in self._long:
@@ -121,7 +128,9 @@ class Evaluator:
             return self._answers.compute(question, watched=watched)
         except OverBudget as error:
             self._note(question, error)
-            return None
+            if question in self._long or next(turns) >= MAX_TURNS:
+                return None
+            raise
 
     def _note(self, question: Question, error: OverBudget) -> None:
         """Remember that ``question`` needs a thread. A subclass only asks for another turn."""

@@ -176,6 +176,8 @@ async def test_the_slices_of_another_caller_overtake_a_flood_of_filters():
     await asyncio.sleep(0)
     assert len(await asyncio.ensure_future(read("10.0.0.2", 99))) == 1
     assert sum(task.done() for task in flood) < 3
+    await flood[2]
+    assert not any(task.done() for task in flood[5:]), "each is finished before later ones go on"
     assert [len(found) for found in await asyncio.gather(*flood)] == [1] * 30
 
 
