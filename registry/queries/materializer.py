@@ -37,8 +37,8 @@ from .topic_index import TopicIndex
 
 FEW_RECORDS: Final = 16
 MANY_RECORDS: Final = 512
-"""An unwatched question is materialized from its second read if it has more than a few records, and
-from its first if it has many."""
+"""A watched question is materialized at once if it has more than a few records, and else when it is
+evaluated again. For an unwatched one the same holds with many, and a few are never enough."""
 
 RECORD_COST: Final = 1024
 """Estimated bytes that a record adds to a result, before that is built."""
@@ -196,14 +196,16 @@ class Materializer:
         own = View(view.state)
         ranges = source.ranges(own)
         count = sum(count_in(own, each) for each in ranges)
-        if not (count and watched) and not self._is_worth_it(plan, count):
+        if not self._is_worth_it(plan, count, watched=watched):
             return None
         result = self._results[plan.whole] = Result(plan.whole, source, own, ranges)
         self._by_range.add(result, ranges)
         self._depend(result)
         return result
 
-    def _is_worth_it(self, plan: Plan, count: int) -> bool:
+    def _is_worth_it(self, plan: Plan, count: int, *, watched: bool) -> bool:
+        if watched and count:
+            return count > FEW_RECORDS or self._is_repeat(plan.whole)
         if count <= FEW_RECORDS or count * RECORD_COST > self._residents.max_bytes() // 2:
             return False
         return count > MANY_RECORDS or self._is_repeat(plan.whole)

@@ -7,7 +7,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
-WATCH_COST: Final = 2048
+WATCH_COST: Final = 4096
 """Estimated bytes of a watch and its answer, besides the question's text and the result."""
 
 MAX_BYTES: Final = 2 * 1024**3

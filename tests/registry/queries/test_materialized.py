@@ -219,7 +219,8 @@ def test_a_list_that_changes_faster_than_it_is_built_is_evaluated_whole():
     assert log.answers.get(WEB).rows is None
 
 
-def test_watched_results_leave_room_for_others():
+def test_watched_results_leave_room_for_others(monkeypatch):
+    monkeypatch.setattr(materializer, "FEW_RECORDS", 0)
     log = fleet()
     answers = log.machine.answers = AnswerCache(log.state, max_answers=5)
     watched = []

@@ -167,14 +167,14 @@ def test_answers_are_bounded_and_watched_ones_stay(log):
     assert watched.live
 
 
-@pytest.mark.parametrize(("kind", "limit"), [(q.ReadKey, 450_000), (q.ListKeys, 1_350_000)])
-def test_big_bodies_push_out_the_oldest(log, kind, limit):
+@pytest.mark.parametrize(
+    ("kind", "keys", "limit"), [(q.ReadKey, 1, 450_000), (q.ListKeys, 20, 27_000_000)]
+)
+def test_big_bodies_push_out_the_oldest(log, kind, keys, limit):
     answers = AnswerCache(log.state, max_bytes=limit)
     for name in "abcd":
-        log.do(SetKey(name, b"x" * 100_000))
-    kept = [answers.get(kind(name)) for name in "abcd"]
-    for answer in kept:
-        assert answer.body
+        log.commit(*(SetKey(name + "x" * length, b"x" * 100_000) for length in range(keys)))
+    kept = [answer for name in "abcd" if (answer := answers.get(kind(name))).body]
     assert [answer.live for answer in kept] == [False, True, True, True]
 
 
