@@ -77,7 +77,8 @@ def main(arguments: list[str]) -> int:
             print(f"bench.fleet_load: {name}: {error!r}", *notes, sep="\n", file=sys.stderr)
             failed = True
             continue
-        if options.peer or options.quick:  # the ratios to reach are to Consul, at full size
+        has_peer = PEER in lines[0].sides
+        if options.peer or options.quick or not has_peer:  # they are to Consul, at full size
             lines = [without_ratio_target(line) for line in lines]
         failed |= any(line.verdict() == "short" for line in lines)
         cells = [[row[column] for column in COLUMNS] for row in report.table(lines)]

@@ -79,12 +79,12 @@ class Watchers:
         return at_server, sent, delay, at_agent, own
 
 
-async def measure(plan: Plan, instances: int, rounds: int) -> list[Line]:
+async def measure(plan: Plan, instances: int) -> list[Line]:
     catalog = Catalog(nodes=instances, instances=instances, large=instances)
     with running(plan, clients=1) as sides, connecting(accepts_gzip=plan.gzip) as connections:
         watchers = {name: await Watchers.start(sides[name], catalog, connections) for name in sides}
         runs = {name: [] for name in sides}
-        for number in range(rounds):
+        for number in range(ROUNDS):
             for name in sides:
                 runs[name].append(await watchers[name].change((number + 1) * instances // 4))
     change = f"1 of {instances:,} instances changes, {WATCHERS} watchers"
@@ -99,9 +99,9 @@ async def measure(plan: Plan, instances: int, rounds: int) -> list[Line]:
 
 
 async def beside_peer(plan: Plan) -> list[Line]:
-    return await measure(plan, plan.size(INSTANCES), ROUNDS)
+    return await measure(plan, plan.size(INSTANCES))
 
 
 async def tenfold(plan: Plan) -> list[Line]:
     """Ours alone: the bytes must not grow with the service."""
-    return await measure(plan.only(OURS), 10 * plan.size(INSTANCES), 1)
+    return await measure(plan.only(OURS), 10 * plan.size(INSTANCES))

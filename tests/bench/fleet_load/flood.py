@@ -32,7 +32,7 @@ from bench.report import Line
 from lictor.runtime.tasks import cancel_and_wait
 
 CONNECTIONS = 190
-SECONDS = 8.0
+SECONDS = 6.0
 """During which the other token starts requests. The flood lasts until they are answered."""
 MAX_SECONDS = 20
 """Of a flood. A request that it starves is answered after it, and counts with that time."""

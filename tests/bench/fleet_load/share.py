@@ -92,7 +92,11 @@ class Fleet:
         return [
             line(f"memory with {count:,} connections of {WATCHES} watches each", "B", after),
             line("the same: per connection", "B", (connected - before) / count),
-            line("the same: per watch, with results", "B", (after - connected) / count / WATCHES),
+            line(
+                "the same: per watch, most with a result of their own",
+                "B",
+                (after - connected) / count / WATCHES,
+            ),
             line("the first results of all: server CPU", "s", spent),
             line("the same: bytes from the server", "B", sent),
             line("idle CPU, with a ping a second from each", "share", idle),
@@ -133,7 +137,7 @@ class Fleet:
             await stand_in.subscribe()
 
         tally, term = self.tally, self.side.term()
-        tally.failed_attempts, tally.slowest_ping = 0, 0.0
+        tally.failed_attempts, tally.late_pings, tally.slowest_ping = 0, 0, 0.0
         spent, sent, began = cpu_time(server), tally.bytes_received, time.perf_counter()
         for stand_in in self.stand_ins:
             stand_in.disconnect()
@@ -151,6 +155,7 @@ class Fleet:
             line("the same: bytes from the server", "B", sent),
             line("the same: attempts to connect that failed", "count", tally.failed_attempts),
             line("the same: slowest ping", "s", tally.slowest_ping),
+            line("the same: pings too slow for an agent to stay", "count", tally.late_pings),
         ]
 
 

@@ -19,7 +19,7 @@ from random import Random
 from acceptance.processes import Agent, ProcessFailed
 
 from lictor.raft.transport.handshake import Handshake
-from lictor.registry.client.server_connection import PING_INTERVAL, RETRY_INTERVAL
+from lictor.registry.client.server_connection import PING_INTERVAL, PING_TIMEOUT, RETRY_INTERVAL
 from lictor.registry.errors import Unavailable
 from lictor.registry.model.questions import Question, ServiceHealth, WithToken
 from lictor.registry.queries.rows import RowList
@@ -52,6 +52,8 @@ class Tally:
     """To connect."""
     errors: int = 0
     slowest_ping: float = 0.0
+    late_pings: int = 0
+    """Those after which an agent would have left the server."""
 
 
 class CountingCaller(Caller):
@@ -163,6 +165,7 @@ class StandIn:
                     self._tally.errors += caller is self._caller
                 took = time.perf_counter() - began
                 self._tally.slowest_ping = max(self._tally.slowest_ping, took)
+                self._tally.late_pings += took > PING_TIMEOUT
             await asyncio.sleep(PING_INTERVAL)
 
     def _watch(self, caller: Caller, copy: Copy) -> None:
