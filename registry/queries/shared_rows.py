@@ -45,7 +45,7 @@ class SharedRows:
     def value(self) -> Any:
         """The records."""
         if self._value is None:
-            values = [row.value for row in metered(self.rows)]
+            values = [row.decoded or row.value for row in metered(self.rows)]
             if self.is_map:
                 self._value = {name: item for each in values for name, item in each.items()}
             else:

@@ -7,7 +7,7 @@ from dnslib import DNSRecord
 from support.dns.fixture import row, svc
 from support.dns.responder import ResponderHarness, question, responder_with, short
 
-from lictor.dns import resolver
+from lictor.dns import large_services, resolver, service_records
 from lictor.dns.large_services import MIN_INSTANCES
 from lictor.dns.options import DNSOptions
 
@@ -51,3 +51,23 @@ def test_replies_equal_those_that_are_prepared_anew(only_passing, monkeypatch):
                 found = short(served(world, packet, tcp=False).rr)
                 assert len(set(found)) == min(3, len(expected.rr))
                 assert set(found) <= set(short(expected.rr))
+
+
+def test_one_change_converts_one_instance(monkeypatch):
+    world, packets = responder_with(*map(instance, range(100))), []
+    packets += [question(NAME, qtype) for qtype in ("A", "AAAA") for _ in range(3)]
+    for packet in packets:
+        served(world, packet, tcp=False)
+    checked, encoded = [], []
+    check, encode = large_services.excluding_check, service_records.answer_wire
+    monkeypatch.setattr(
+        large_services, "excluding_check", lambda it, **how: checked.append(it) or check(it, **how)
+    )
+    monkeypatch.setattr(service_records, "answer_wire", lambda it: encoded.append(it) or encode(it))
+    world.registry.register(instance(50, address="10.6.0.1"))
+    for packet in packets:
+        served(world, packet, tcp=False)
+    assert len(checked) == 1
+    assert len(encoded) == 1 + 2  # the two uncached A replies also try the first instance
+    replies = (served(world, packets[0], tcp=False) for _ in range(300))
+    assert any("A 10.6.0.1" in short(reply.rr) for reply in replies)

@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.proxycfg.snapshot import Endpoint
 from lictor.connect.xds.resource import ENDPOINTS, JSON, Built, Definition
+from lictor.runtime.projection import Recent
 
 from .base import socket_address
 
@@ -25,12 +26,19 @@ _host: Final = attrgetter("host")
 _port: Final = attrgetter("port")
 _priority: Final = attrgetter("priority")
 _is_ip: Final = lru_cache(maxsize=65_536)(is_ip)
+_scanned: Final[Recent[tuple[tuple[Endpoint, ...], ...]]] = Recent(200_000)
+"""By the identity of a list, which many proxies share: that list, and :func:`with_ip` of it."""
 
 
 def with_ip(endpoints: tuple[Endpoint, ...]) -> tuple[Endpoint, ...]:
     """The ``endpoints`` that EDS can carry: those without a host name for an address."""
+    if known := _scanned.get(id(endpoints)):
+        return known[1]
     has_ip = list(map(_is_ip, map(_host, endpoints)))
-    return endpoints if all(has_ip) else tuple(compress(endpoints, has_ip))
+    found = endpoints if all(has_ip) else tuple(compress(endpoints, has_ip))
+    if len(endpoints) > 100:
+        _scanned.put(id(endpoints), (endpoints, found), len(endpoints))
+    return found
 
 
 def by_priority(endpoints: Sequence[T]) -> list[list[T]]:
