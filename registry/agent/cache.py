@@ -19,9 +19,9 @@ import structlog
 
 from lictor.registry.backend.interface import StatusReader
 from lictor.registry.errors import PermissionDenied, RegistryError, Unavailable
-from lictor.registry.model.questions import Filtered, Question, ServiceHealth, WithToken
-from lictor.registry.model.records import PASSING
-from lictor.registry.queries.answer_cache import Answer, AnswerCache
+from lictor.registry.model.questions import Filtered, Question, ServiceHealth, WithToken, length_of
+from lictor.registry.queries.answer import Answer, RowAnswer
+from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.queries.blocking import DEFAULT_WAIT, MAX_WAIT
 from lictor.registry.state.store import State
 from lictor.runtime.backoff import Backoff
@@ -29,13 +29,22 @@ from lictor.runtime.interfaces import Runtime
 from lictor.runtime.lru import LRUMap
 from lictor.runtime.tasks import cancel_and_wait
 
+from .cached_results import CachedResults, PassingRows, is_passing
+
 log = structlog.get_logger("cache")
 
 TTL: Final = 3 * 24 * 3600.0
 """Seconds after which an unused entry expires. Source: Consul."""
 
-MAX_ENTRIES: Final = 1024
-"""Entries of each kind; the least recently used one without waiters is evicted."""
+MAX_BYTES: Final = 192 * 1024 * 1024
+"""The estimated size of the refreshed entries, beyond which the least recently used one without
+waiters is evicted. It is less than a client agent allows for its subscriptions, which they hold."""
+
+ENTRY_BYTES: Final = 4096
+"""Estimated bytes of such an entry and its task, besides the question and the result."""
+
+MAX_FETCHED: Final = 1024
+"""Values that are fetched on demand."""
 
 MAX_EVICTION_SKIPS: Final = 32
 """Entries with waiters that eviction skips before it lets the cache grow instead."""
@@ -96,10 +105,14 @@ class CacheControl(msgspec.Struct, frozen=True):
 
 
 class _Entry:
-    def __init__(self, now: float) -> None:
+    def __init__(self, now: float, size_bytes: int) -> None:
+        self.size_bytes = size_bytes
+        """Without its result."""
         self.answer: Answer | None = None
         self.passing: Answer | None = None
         """``answer`` filtered to passing instances; computed on demand."""
+        self.passing_rows: PassingRows | None = None
+        """The last that were computed, from which the next are derived."""
         self.error: RegistryError | None = None
         """Why the last refresh failed."""
         self.failing_since: float | None = None
@@ -121,14 +134,16 @@ class Cache:
     """The cache of one agent."""
 
     def __init__(
-        self, servers: StatusReader, runtime: Runtime, *, max_entries: int = MAX_ENTRIES
+        self, servers: StatusReader, runtime: Runtime, *, max_bytes: int = MAX_BYTES
     ) -> None:
         self._servers = servers
         self._clock = runtime.clock
         self._rng = runtime.rng
-        self._max_entries = max_entries
+        self._max_bytes = max_bytes
+        self._entry_bytes = 0
+        self._results = CachedResults()
         self._entries: OrderedDict[tuple[Question, str], _Entry] = OrderedDict()
-        self._fetched: LRUMap[Hashable, tuple[float, Any]] = LRUMap(max_entries)
+        self._fetched: LRUMap[Hashable, tuple[float, Any]] = LRUMap(MAX_FETCHED)
         self._owner = AnswerCache(State())
         self.hits = 0
         self.misses = 0
@@ -136,10 +151,16 @@ class Cache:
     def __len__(self) -> int:
         return len(self._entries)
 
+    @property
+    def size_bytes(self) -> int:
+        """The estimated size of the refreshed entries."""
+        return self._entry_bytes + self._results.size_bytes
+
     async def close(self) -> None:
         """Stop all background refreshes."""
         tasks = [entry.task for entry in self._entries.values()]
-        self._entries.clear()
+        for key in tuple(self._entries):
+            self._remove(key)
         await cancel_and_wait(*tasks)
 
     # -- refreshed in the background --------------------------------------------------------------
@@ -198,8 +219,9 @@ class Cache:
         now = self._clock.now()
         entry = self._entries.get(key)
         if entry is None:
-            self._evict()
-            entry = self._entries[key] = _Entry(now)
+            entry = self._entries[key] = _Entry(now, ENTRY_BYTES + length_of(question) + len(token))
+            self._entry_bytes += entry.size_bytes
+            self._evict(keep=entry)
             refreshing = self._refresh(key, entry)
             entry.task = asyncio.get_running_loop().create_task(refreshing)
         entry.used_at = now
@@ -216,13 +238,14 @@ class Cache:
         whole = entry.answer
         assert whole is not None
         if entry.passing is None:
-            picked = [
-                each
-                for each in whole.value
-                if all(check.status == PASSING for check in each.checks)
-            ]
-            entry.passing = Answer(question, picked, whole.index, set(), self._owner)
-            entry.passing.weight = whole.weight
+            if whole.rows is None:
+                picked = list(filter(is_passing, whole.value))
+                entry.passing = Answer(question, picked, whole.index, set(), self._owner)
+                entry.passing.weight = whole.weight
+            else:
+                entry.passing_rows = self._results.passing(whole, whole.rows, entry.passing_rows)
+                shared = entry.passing_rows.shared
+                entry.passing = RowAnswer(question, shared, whole.index, set(), self._owner)
             entry.passing.filtered = whole.filtered
             entry.passing.live = False  # nothing would invalidate it
         return entry.passing
@@ -238,12 +261,10 @@ class Cache:
                 entry.error = (
                     error if isinstance(error, RegistryError) else Unavailable(repr(error))
                 )
-                if isinstance(
-                    error, PermissionDenied
-                ):  # a denied token gets no stale results either
+                # a denied token gets no stale results either
+                if entry.answer is None or isinstance(error, PermissionDenied):
+                    self._remove(key)
                     entry.answer = entry.passing = None
-                if entry.answer is None:
-                    self._entries.pop(key, None)
                     entry.notify()
                     return
                 if entry.failing_since is None:
@@ -256,14 +277,16 @@ class Cache:
             backoff.reset()
             entry.error = entry.failing_since = None
             if answer is not entry.answer:
+                self._results.replace(entry.answer, answer)
                 entry.answer, entry.passing = answer, None
                 entry.notify()
+                self._evict(keep=entry)
             index = max(answer.index, 1)
             if answer.was_read:  # also used by the fast path
                 entry.used_at = clock.now()
                 answer.was_read = False
             if clock.now() - entry.used_at > TTL:
-                self._entries.pop(key, None)
+                self._remove(key)
                 return
 
     async def _back_off(self, entry: _Entry, delay: float) -> None:
@@ -274,18 +297,23 @@ class Cache:
         await self._clock.sleep(FIRST_RETRY * jitter)
         await self._clock.wait(entry.retry_now, until=until)
 
-    def _evict(self) -> None:
+    def _evict(self, keep: _Entry) -> None:
         """Evict the least recently used entries over the limit, except those with waiters."""
-        passed_over = 0
-        while len(self._entries) >= self._max_entries and passed_over < MAX_EVICTION_SKIPS:
+        skips = min(MAX_EVICTION_SKIPS, len(self._entries))
+        while self.size_bytes > self._max_bytes and skips:
             key, oldest = next(iter(self._entries.items()))
-            if oldest.waiting:
+            if oldest.waiting or oldest is keep:
                 self._entries.move_to_end(key)
-                passed_over += 1
+                skips -= 1
                 continue
-            del self._entries[key]
+            self._remove(key)
             if oldest.task is not None:
                 oldest.task.cancel()
+
+    def _remove(self, key: tuple[Question, str]) -> None:
+        entry = self._entries.pop(key)
+        self._entry_bytes -= entry.size_bytes
+        self._results.replace(entry.answer, None)
 
     # -- fetched when it is too old ---------------------------------------------------------------
 

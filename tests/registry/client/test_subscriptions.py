@@ -5,7 +5,7 @@ import asyncio
 import msgspec
 import pytest
 
-from lictor.registry.agent.cache import Cache
+from lictor.registry.agent.cache import ENTRY_BYTES, Cache
 from lictor.registry.client import server_connection, subscriptions
 from lictor.registry.errors import Unavailable
 from lictor.registry.model.questions import ReadKey
@@ -134,7 +134,7 @@ def test_a_refused_watch_falls_back_to_a_plain_read(monkeypatch):
 
 @with_client()
 async def test_a_full_cache_does_not_evict_a_watched_entry(cluster, client):
-    cache = Cache(client, cluster.world.host("client").runtime, max_entries=2)
+    cache = Cache(client, cluster.world.host("client").runtime, max_bytes=3 * ENTRY_BYTES)
     cluster.put("a", b"1")
     index = (await cache.get(ReadKey("a"))).answer.index
     waiting = asyncio.ensure_future(cache.get(ReadKey("a"), index=index, wait=60.0))

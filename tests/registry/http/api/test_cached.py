@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import json
+from random import Random
 
 import pytest
+from support.catalog import check, node, service
 from support.manual_clock import ManualClock
 from support.memory_server import MemoryAgent
 from support.polling import until
 
-from lictor.registry.agent.cache import MAX_RETRY, TTL
+from lictor.registry.agent import cached_results
+from lictor.registry.agent.cache import ENTRY_BYTES, MAX_BYTES, MAX_RETRY, TTL
 from lictor.registry.errors import NoLeader
+from lictor.registry.model.commands import RegisterEntity
+from lictor.registry.model.questions import ServiceHealth
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.system import system_runtime
 
@@ -248,9 +253,36 @@ async def test_unused_and_oldest_entries_are_evicted(agent, clock):
     clock.advance(TTL + 1.0)
     await register(agent, 81)
     await until(lambda: not len(cache))
-    cache._max_entries = 3
+    assert not cache.size_bytes
+    cache._max_bytes = 4 * ENTRY_BYTES  # three with their questions and results
     for number in range(5):
         await agent.get(f"/v1/health/service/s{number}?cached")
     assert len(cache) == 3
     assert cache_headers(await agent.get("/v1/health/service/s0?cached"))[0] == "MISS"
     assert cache_headers(await agent.get("/v1/health/service/s4?cached"))[0] == "HIT"
+
+
+async def test_thousands_of_entries_stay_while_they_fit(agent):
+    cache, questions = agent.http.cache, [ServiceHealth(f"s{number}") for number in range(1500)]
+    await asyncio.gather(*map(cache.get, questions))
+    assert (await cache.get(questions[0])).hit
+    assert 20_000 * cache.size_bytes / len(questions) < MAX_BYTES / 2
+
+
+async def test_passing_instances_are_selected_again_only_where_they_changed(agent, monkeypatch):
+    def put(number, status):
+        name = f"p{number}"
+        checks = (check(name, "c", status=status),)
+        agent.server.apply(RegisterEntity(node=node(name), service=service("web"), checks=checks))
+
+    for number in range(100):
+        put(number, "passing")
+    rng, read, is_passing = Random(1), [], cached_results.is_passing
+    index = (await agent.get(f"{WEB}&passing")).headers["X-Consul-Index"]
+    monkeypatch.setattr(cached_results, "is_passing", lambda it: read.append(it) or is_passing(it))
+    for step, number in enumerate(rng.sample(range(100), 10), 1):
+        put(number, rng.choice(("warning", "critical")))
+        cached = await agent.get(f"{WEB}&passing&index={index}")
+        index = cached.headers["X-Consul-Index"]
+        assert cached.body == (await agent.get("/v1/health/service/web?passing")).body
+        assert len(read) == step
