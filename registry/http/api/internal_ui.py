@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
-from typing import Any, Final, TypedDict
+from typing import Final, TypedDict
 
 import msgspec
 
@@ -21,7 +21,6 @@ from lictor.registry.model.records import (
     CRITICAL,
     PASSING,
     WARNING,
-    CheckServiceNode,
     HealthCheck,
     Record,
 )
@@ -33,30 +32,15 @@ from lictor.registry.state.mesh_config import INGRESS, LinkedInstances
 from .filters import INTENTION_FIELDS
 from .intentions.responses import Intention, intentions, most_specific
 from .lists import by, caseless, records
+from .service_summaries import ServiceSummary, encode_summaries, summaries, summary
 
-EXTERNAL_SOURCE: Final = "external-source"
-CONNECT_PROXY: Final = "connect-proxy"
+MIN_SUMMARIZED: Final = 1000
+"""Instances that a remembered list counts as in itself, which bounds the number of lists."""
 
 route = RouteTable(
     "internal", {"peer": ("string", "Only services exported to this peer.")}, forward="reads",
     rpc_prefix=True, index_on_failure=True,
 )  # fmt: skip
-
-
-class ServiceSummary(Record, frozen=True, kw_only=True):
-    """A summary of all instances of a service."""
-
-    kind: str = ""
-    name: str
-    tags: tuple[str, ...] | None
-    nodes: tuple[str, ...] | None
-    instance_count: int
-    proxy_for: tuple[str, ...] = ()
-    checks_passing: int
-    checks_warning: int
-    checks_critical: int
-    external_sources: tuple[str, ...] | None
-    gateway_config: dict[str, Any]
 
 
 @route(
@@ -89,45 +73,16 @@ def _present_node(answer: Answer) -> Reply[NodeDump]:
 def list_services(request: Request) -> Ask[list[ServiceSummary]]:
     """Summarize each service: its instances, their nodes and its check counts."""
     refuse_namespace(request.query, request.headers)
-    return Ask(q.DumpServices(), lambda answer: Reply.of(summaries(answer.value)))
+    latest = request.context.summaries
 
+    def present(answer: Answer) -> Reply[list[ServiceSummary]]:
+        if answer.rows is None:
+            return Reply.of(summaries(answer.value))
+        encoded = encode_summaries(answer.rows, latest.get(answer.question))
+        latest.put(answer.question, encoded, MIN_SUMMARIZED + len(answer.rows))
+        return Reply(200, encoded.body, JSON)
 
-def summaries(instances: Iterable[CheckServiceNode]) -> list[ServiceSummary]:
-    """One summary per service in ``instances``, sorted by name."""
-    by_name: dict[str, list[CheckServiceNode]] = {}
-    for instance in instances:
-        by_name.setdefault(instance.service.name, []).append(instance)
-    return [_summary(name, by_name[name]) for name in sorted(by_name)]
-
-
-def _summary(
-    name: str, instances: list[CheckServiceNode], addresses: tuple[str, ...] = ()
-) -> ServiceSummary:
-    statuses = [check.status for instance in instances for check in instance.checks]
-    tags = {tag for instance in instances for tag in instance.service.tags or ()}
-    sources = dict.fromkeys(
-        source
-        for instance in instances
-        if (source := (instance.service.meta or {}).get(EXTERNAL_SOURCE))
-    )
-    proxied = dict.fromkeys(
-        instance.service.proxy.destination_service_name
-        for instance in instances
-        if instance.service.kind == CONNECT_PROXY
-    )
-    return ServiceSummary(
-        kind=instances[-1].service.kind if instances else "",
-        name=name,
-        tags=tuple(sorted(tags)) or None,
-        nodes=tuple(sorted(instance.node.name for instance in instances)) or None,
-        instance_count=len(instances),
-        proxy_for=tuple(proxied),
-        checks_passing=statuses.count("passing"),
-        checks_warning=statuses.count("warning"),
-        checks_critical=statuses.count("critical"),
-        external_sources=tuple(sources) or None,
-        gateway_config={"Addresses": addresses} if addresses else {},
-    )
+    return Ask(q.DumpServices(), present)
 
 
 _SUMMARIES: Final = records(
@@ -151,7 +106,7 @@ def list_gateway_services(request: Request) -> Ask[list[ServiceSummary]]:
             linked.setdefault(each.link.service.name, []).append(each)
         return Reply.of(
             [
-                _summary(
+                summary(
                     name,
                     [instance for each in found for instance in each.instances],
                     tuple(_addresses(found, config.datacenter, config.domain)),
@@ -245,7 +200,7 @@ def read_topology(request: Request) -> Ask[ServiceTopology]:
 
     def line(found: Neighbour) -> NeighbourSummary:
         return NeighbourSummary(
-            **msgspec.structs.asdict(_summary(found.name, list(found.instances))),
+            **msgspec.structs.asdict(summary(found.name, list(found.instances))),
             datacenter=config.datacenter,
             transparent_proxy=found.transparent,
             source=found.source,

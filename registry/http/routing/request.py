@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, ParamSpec, TypeVar
 
 from prometheus_client.registry import CollectorRegistry
 
@@ -24,6 +24,7 @@ from lictor.registry.model.commands import Origin
 from lictor.registry.telemetry.intervals import Intervals
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.lru import LRUMap
+from lictor.runtime.projection import Recent
 
 from . import options
 from .errors import DECODE_FAILED, bad_request
@@ -47,6 +48,12 @@ LARGE_BODY: Final = 16 * KIB
 
 MAX_CACHE_KEYS: Final = 1000
 """The capacity of :class:`CacheHeaders`, in keys."""
+
+MAX_SUMMARIZED: Final = 200_000
+"""Instances in the web UI's service lists that are kept, to be updated by the next read."""
+
+MAX_SENT_BYTES: Final = 32 * 1024 * 1024
+"""For the versions of instance lists from which ``/v1/lictor/health`` can send changes."""
 
 
 class CacheHeaders:
@@ -86,6 +93,8 @@ class ServerContext:
     cache: Cache
     workers: Workers
     cache_headers: CacheHeaders = field(default_factory=CacheHeaders)
+    summaries: Recent[Any] = field(default_factory=lambda: Recent(MAX_SUMMARIZED))
+    sent_lists: Recent[Any] = field(default_factory=lambda: Recent(MAX_SENT_BYTES))
     process: ProcessAccess | None = None
     names: DNSExplainer | None = None
     """``None`` if DNS is disabled."""

@@ -1,0 +1,137 @@
+"""The web UI's summaries of services. A list that is read again is updated where it has changed."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from lictor.registry.compat.encoding import encode_json
+from lictor.registry.limits.budget import spend
+from lictor.registry.model.records import CRITICAL, PASSING, WARNING, CheckServiceNode, Record
+from lictor.registry.queries.rows import Key, Row, RowList
+from lictor.runtime.projection import Projection, edit_between, project
+
+EXTERNAL_SOURCE: Final = "external-source"
+CONNECT_PROXY: Final = "connect-proxy"
+
+_name: Final = attrgetter("name")
+_order: Final = attrgetter("name", "key")
+
+
+class ServiceSummary(Record, frozen=True, kw_only=True):
+    """A summary of all instances of a service."""
+
+    kind: str = ""
+    name: str
+    tags: tuple[str, ...] | None
+    nodes: tuple[str, ...] | None
+    instance_count: int
+    proxy_for: tuple[str, ...] = ()
+    checks_passing: int
+    checks_warning: int
+    checks_critical: int
+    external_sources: tuple[str, ...] | None
+    gateway_config: dict[str, Any]
+
+
+class _Share(msgspec.Struct, frozen=True, gc=False):
+    """What one instance adds to the summary of its service."""
+
+    name: str
+    key: Key
+    kind: str
+    node: str
+    tags: tuple[str, ...]
+    proxy_for: tuple[str, ...]
+    source: str
+    passing: int
+    warning: int
+    critical: int
+
+
+def _share(instance: CheckServiceNode, key: Key = ()) -> _Share:
+    service, count = instance.service, [check.status for check in instance.checks].count
+    return _Share(
+        service.name,
+        key,
+        service.kind,
+        instance.node.name,
+        service.tags or (),
+        (service.proxy.destination_service_name,) if service.kind == CONNECT_PROXY else (),
+        (service.meta or {}).get(EXTERNAL_SOURCE, ""),
+        count(PASSING),
+        count(WARNING),
+        count(CRITICAL),
+    )
+
+
+def _row_share(row: Row) -> _Share:
+    spend(1)
+    return _share(row.value, row.key)
+
+
+def _total(name: str, shares: Sequence[_Share], addresses: tuple[str, ...] = ()) -> ServiceSummary:
+    def column(field: str) -> Iterator[Any]:
+        return map(attrgetter(field), shares)
+
+    return ServiceSummary(
+        kind=shares[-1].kind if shares else "",
+        name=name,
+        tags=tuple(sorted(set(chain.from_iterable(column("tags"))))) or None,
+        nodes=tuple(sorted(column("node"))) or None,
+        instance_count=len(shares),
+        proxy_for=tuple(dict.fromkeys(chain.from_iterable(column("proxy_for")))),
+        checks_passing=sum(column("passing")),
+        checks_warning=sum(column("warning")),
+        checks_critical=sum(column("critical")),
+        external_sources=tuple(dict.fromkeys(filter(None, column("source")))) or None,
+        gateway_config={"Addresses": addresses} if addresses else {},
+    )
+
+
+def summary(
+    name: str, instances: Iterable[CheckServiceNode], addresses: tuple[str, ...] = ()
+) -> ServiceSummary:
+    """The summary of one service; ``addresses`` are those at which a gateway accepts it."""
+    return _total(name, list(map(_share, instances)), addresses)
+
+
+def summaries(instances: Iterable[CheckServiceNode]) -> list[ServiceSummary]:
+    """One summary per service in ``instances``, sorted by name."""
+    by_name: dict[str, list[CheckServiceNode]] = {}
+    for instance in instances:
+        by_name.setdefault(instance.service.name, []).append(instance)
+    return [summary(name, by_name[name]) for name in sorted(by_name)]
+
+
+class EncodedSummaries(NamedTuple):
+    """:func:`summaries` as JSON, with what the next version is derived from."""
+
+    shares: Projection[_Share]
+    by_name: dict[str, bytes]
+
+    @property
+    def body(self) -> bytes:
+        """The list, sorted by name."""
+        return b"[%b]" % b",".join(map(self.by_name.__getitem__, sorted(self.by_name)))
+
+
+def encode_summaries(rows: RowList, earlier: EncodedSummaries | None) -> EncodedSummaries:
+    """The summaries of ``rows``. Only those that differ from ``earlier`` are built."""
+    projection = project(list(rows), _row_share, earlier.shares if earlier else None, key=_order)
+    by_name = dict(earlier.by_name) if earlier else {}
+    old, new = earlier.shares.values if earlier else (), projection.values
+    edit = edit_between(old, new)
+    for name in {old[at].name for at in edit.removed} | {it.name for _, it in edit.added}:
+        shares = new[bisect_left(new, name, key=_name) : bisect_right(new, name, key=_name)]
+        spend(4 + len(shares) // 8)
+        if shares:
+            by_name[name] = encode_json(_total(name, shares))
+        else:
+            del by_name[name]
+    return EncodedSummaries(projection, by_name)
