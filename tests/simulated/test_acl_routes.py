@@ -159,6 +159,7 @@ def is_empty(value):
 def shows_nothing(status, body):
     if status == 404:
         return NAME.encode() not in body
+    body = body.replace(b'"Version":"0000000000000000"', b'"Version":""')  # that of an empty list
     return status == 200 and is_empty(json.loads(body.replace(b'"Window":60.0', b'"Window":0')))
 
 

@@ -46,6 +46,9 @@ UNPAGED = {
 }  # fmt: skip
 """Bounded lists of history and of status, which take neither ``?filter`` nor a cursor."""
 
+CHANGES = {"/v1/lictor/health/service/{service}", "/v1/lictor/health/connect/{service}"}
+"""They take ``?filter`` but no cursor; see ``test_instance_changes.py``."""
+
 NOT_SIMULATED = {
     "/v1/agent/monitor", "/v1/agent/metrics/stream", "/v1/agent/host", "/debug/pprof/{profile}",
     "/v1/snapshot", "/v1/lictor/stream",
@@ -189,7 +192,7 @@ async def is_no_list(get, path):
 async def test_every_list_has_parts_and_a_filter_and_the_table_knows_every_list(user):
     await fill(user)
     async with asking(user) as get, asking(user, "s0") as of_server:
-        for path in sorted(READS.keys() - NOT_SIMULATED - UNPAGED):
+        for path in sorted(READS.keys() - NOT_SIMULATED - UNPAGED - CHANGES):
             listing = READS[path].listing
             ask = of_server if path == "/v1/operator/keyring" else get
             if listing is None:

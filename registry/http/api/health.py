@@ -58,7 +58,7 @@ _HEALTH: Final = Listing(caseless("Node.Node", "Service.ID"), HEALTH_FIELDS)
 )  # fmt: skip
 def list_service_health(request: Request) -> q.ServiceHealth:
     """List a service's instances with their checks."""
-    return _service_health(request, connect=False)
+    return service_health(request, connect=False)
 
 
 @route(
@@ -67,7 +67,7 @@ def list_service_health(request: Request) -> q.ServiceHealth:
 )  # fmt: skip
 def list_connect_health(request: Request) -> q.ServiceHealth:
     """List a service's mesh-capable instances with their checks."""
-    return _service_health(request, connect=True)
+    return service_health(request, connect=True)
 
 
 @route(
@@ -76,10 +76,11 @@ def list_connect_health(request: Request) -> q.ServiceHealth:
 )  # fmt: skip
 def list_ingress_health(request: Request) -> q.ServiceHealth:
     """List the ingress gateways for a service with their checks."""
-    return _service_health(request, connect=False, ingress=True)
+    return service_health(request, connect=False, ingress=True)
 
 
-def _service_health(request: Request, *, connect: bool, ingress: bool = False) -> q.ServiceHealth:
+def service_health(request: Request, *, connect: bool, ingress: bool = False) -> q.ServiceHealth:
+    """The question of a request for a service's instances."""
     name = request.required(MISSING_SERVICE)
     # Consul's agent validates ?passing last, after the servers have responded
     check_datacenter(request.query, request.config.datacenter)
