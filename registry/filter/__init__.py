@@ -15,6 +15,7 @@ from functools import lru_cache
 from typing import Any, Final, TypeVar
 
 from lictor.registry.errors import Refused
+from lictor.registry.limits.budget import LOOP_BUDGET, spend
 
 from .compiler import FieldMismatch, compiled
 from .fields import (
@@ -43,6 +44,8 @@ Row = TypeVar("Row")
 PREFIX: Final = "Failed to create boolean expression evaluator: "
 """The prefix of every filter error."""
 
+PATTERN_UNITS: Final = 128
+
 CACHED_FILTERS: Final = 64
 """The size of the cache of compiled filters."""
 
@@ -67,10 +70,16 @@ def compile_filter(text: str, fields: Fields) -> Callable[[Any], bool]:
     """
     if not text:
         return _everything
+    spend(compile_units(text))
     try:
         return compiled(parse(text), fields)
     except (Malformed, FieldMismatch) as error:
         raise Refused(PREFIX + str(error)) from None
+
+
+def compile_units(text: str) -> int:
+    """The least work of compiling ``text``. A short regular expression can take milliseconds."""
+    return min(len(text) // 4, LOOP_BUDGET // 4) + (PATTERN_UNITS if "matches" in text else 0)
 
 
 def _everything(_row: object) -> bool:

@@ -140,11 +140,12 @@ class Workers:
         usage = self.callers.current()
 
         def run() -> T:
-            began = self._now()
+            began, before = self._now(), usage.seconds
             try:
                 return action()
             finally:
-                self._charge(usage, self._now() - began + later_units * UNIT_SECONDS)
+                uncharged = max(self._now() - began - (usage.seconds - before), 0.0)
+                self._charge(usage, uncharged + later_units * UNIT_SECONDS)
 
         return self._submit(usage, partial(copy_context().run, run)) if self._is_busy else run()
 

@@ -14,6 +14,7 @@ from lictor.raft.transport.frames import HANDSHAKE_FRAME_LIMIT, Refused, Welcome
 from lictor.raft.transport.handshake import Handshake, Rejected
 from lictor.registry import errors
 from lictor.registry.errors import Overloaded, TooLarge, Unavailable
+from lictor.registry.limits.callers import SOURCE, Source
 from lictor.registry.limits.gate import Job, Slot
 from lictor.registry.limits.workers import SMALL_WRITE
 from lictor.runtime.admission import AdmittedConnection, close_gracefully
@@ -43,6 +44,7 @@ MAX_CALLS: Final = 4096
 """Limit on in-flight calls per connection.
 
 Blocking queries are rejected at three quarters of it, to leave capacity for writes and renewals.
+A quarter more is a reserve, of which each source may use a sixteenth.
 """
 
 MAX_CALL_BYTES: Final = 64 * 1024 * 1024
@@ -65,6 +67,11 @@ Begin: TypeAlias = Callable[[Call, Reply], bool]
 
 _BROKEN: Final = (MalformedFrame, MalformedMessage, Rejected)
 """Errors that close the connection."""
+
+
+def _max_calls() -> int:
+    """``MAX_CALLS`` with the reserve."""
+    return MAX_CALLS + MAX_CALLS // 4
 
 
 class _Framed(asyncio.Protocol):
@@ -127,6 +134,8 @@ class Caller(_Framed):
         super().__init__(self._refused)
         self._preface = preface
         self._calls: dict[int, asyncio.Future[Outcome]] = {}
+        self._reserved: dict[Source, set[int]] = {}
+        """The calls that were begun beyond ``MAX_CALLS``; some have ended."""
         self._watches: dict[int, Callable[[Outcome | None], None]] = {}
         self._next = 0
         self._opening = handshake.open()
@@ -198,12 +207,23 @@ class Caller(_Framed):
         """
         inner = plain_call(call)
         waits = isinstance(inner, Read) and inner.index > 0
-        call_id = self._start(
-            call, is_full=len(self._calls) >= MAX_CALLS * (3 if waits else 4) // 4
-        )
+        is_full = len(self._calls) >= MAX_CALLS * (3 if waits else 4) // 4
+        call_id = self._start(call, is_full=is_full and (waits or not self._has_reserve()))
         done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         self._calls[call_id] = done
+        if is_full:
+            self._reserved.setdefault(SOURCE.get(), set()).add(call_id)
         return call_id, done
+
+    def _has_reserve(self) -> bool:
+        """Whether the current source may exceed ``MAX_CALLS``, which another may have filled."""
+        if len(self._calls) >= _max_calls():
+            return False
+        if len(self._reserved) > MAX_CALLS // 4:
+            self._reserved.clear()
+        held = self._reserved.get(SOURCE.get(), set())
+        held &= {call_id for call_id in held if call_id in self._calls}
+        return len(held) < MAX_CALLS // 64
 
     def watch(self, call: Watch, receive: Callable[[Outcome | None], None]) -> int:
         """As :meth:`begin`, for a watch, which counts against no limit here. Returns its id.
@@ -428,7 +448,7 @@ class Callee(_Framed):
 
     def _spawn(self, call_id: int, call: Call, size_bytes: int, reply: Reply) -> None:
         """Execute ``call`` in a task of its own."""
-        if len(self._tasks) >= MAX_CALLS or self._task_bytes + size_bytes > MAX_CALL_BYTES:
+        if len(self._tasks) >= _max_calls() or self._task_bytes + size_bytes > MAX_CALL_BYTES:
             reply(failed(Overloaded("too many calls are in flight")))
             return
 

@@ -16,6 +16,7 @@ from support.simulated_cluster import WRITTEN, SimulatedCluster, simulated
 from lictor.registry.limits import fair_queue, workers
 from lictor.registry.model.commands import SetKey
 from lictor.registry.queries import answer, answer_cache, evaluator
+from lictor.registry.rpc import connection
 
 FLOOD = 30
 VALUE = b"v" * 10_000
@@ -200,3 +201,16 @@ async def test_top_names_the_costliest_token_of_each_server_at_any_agent(cluster
     metrics = await cluster.call(follower, "GET", "/v1/agent/metrics", token=READER)
     [costliest] = [each for each in metrics["Gauges"] if "caller_cost" in each["Name"]]
     assert costliest["Labels"]["accessor"] == accessor(WRITER)
+
+
+@simulated(1, form=form)
+async def test_a_flood_that_fills_a_client_agents_connection_is_the_one_refused(
+    cluster, monkeypatch
+):
+    monkeypatch.setattr(connection, "MAX_CALLS", 64)
+    flood = start(cluster.status("c", "GET", listing(n), token=WRITER) for n in range(90))
+    await asyncio.sleep(0.5)
+    assert await cluster.put("c", "k", token=ROOT) == WRITTEN
+    assert await cluster.status("c", "GET", listing(99), token=READER) == 200
+    assert {task.result() for task in flood if task.done()} == {200, 429}
+    await asyncio.gather(*flood)

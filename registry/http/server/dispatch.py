@@ -18,6 +18,7 @@ from lictor.raft.errors import NotLeader
 from lictor.registry.agent.acl_cache import ACLCache
 from lictor.registry.compat.url import BadEscape, decode_path, parse_query
 from lictor.registry.errors import RegistryError, TooLarge
+from lictor.registry.filter import compile_units
 from lictor.registry.http.routing import datacenter, options, pagination, past
 from lictor.registry.http.routing.acl_precedence import call_with_acls
 from lictor.registry.http.routing.outcomes import Ask, Outcome, Propose, Render, Reply, Stream
@@ -27,6 +28,7 @@ from lictor.registry.http.routing.routes import Handler, Match, Router
 from lictor.registry.limits import input_limits
 from lictor.registry.limits.gate import Job, Slot
 from lictor.registry.limits.rate_limits import RateLimiter
+from lictor.registry.limits.workers import CHEAP_UNITS
 from lictor.registry.model.commands import Command
 from lictor.registry.model.questions import Question
 
@@ -195,6 +197,8 @@ class Dispatcher:
         decide = route.handler if self._context.tokens is None else partial(call_with_acls, route)
         if len(request.body) > large_bodies.SMALL_BODY:
             return self._queue(exchange, decide)
+        if exchange.query.raw and _has_costly_filter(exchange):
+            return self._take_turn(exchange, decide, None)
         return self._execute(exchange, decide(request))
 
     def _queue(self, exchange: Exchange, decide: Handler) -> Work:
@@ -223,7 +227,7 @@ class Dispatcher:
         return self._responder.after(exchange, turn, lambda _, done: done.result())
 
     def _start(self, exchange: Exchange, decide: Handler, slot: Slot | None) -> Pending:
-        """Execute the request to its end, even if the client leaves, and then release ``slot``."""
+        """Execute the request; a write goes on if the client leaves. Then release ``slot``."""
         try:
             work = self._execute(exchange, decide(exchange.request))
         except Exception as error:  # noqa: BLE001 - becomes a response; logged if unexpected
@@ -232,7 +236,8 @@ class Dispatcher:
             end = work.future
         else:
             end = asyncio.ensure_future(finished(work))
-            work = Pending(self._shielded(end), asyncio.Future.result)
+            is_read = exchange.route.method == "GET"
+            work = Pending(end if is_read else self._shielded(end), asyncio.Future.result)
         if slot is not None:
             slot.usage.body_bytes += len(exchange.request.body)
             end.add_done_callback(slot.release)
@@ -306,6 +311,12 @@ class Dispatcher:
         self._writes.discard(task)
         if not task.cancelled():
             task.exception()  # mark it retrieved: the client may be gone
+
+
+def _has_costly_filter(exchange: Exchange) -> bool:
+    """Whether a read has a filter that is slow to compile, which its handler may do."""
+    query = exchange.query
+    return "filter" in query.names and compile_units(query.get("filter")) > CHEAP_UNITS
 
 
 def _release_if_dropped(slot: Slot, turn: asyncio.Future[Work]) -> None:

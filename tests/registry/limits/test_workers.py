@@ -5,6 +5,7 @@ import asyncio
 import pytest
 from support.scenarios import in_world
 
+from lictor.registry.filter import NODE_FIELDS, compile_filter
 from lictor.registry.limits import callers
 from lictor.registry.limits.budget import LOOP_BUDGET, spend
 from lictor.registry.limits.callers import MAX_ROWS, PERIOD, Callers
@@ -115,3 +116,13 @@ async def test_usage_is_bounded_keeps_the_costliest_and_expires(world):
     assert PERIOD <= seconds <= 2 * PERIOD
     await asyncio.sleep(PERIOD)
     assert known.costliest(10)[0] == []
+
+
+@pytest.mark.parametrize("text", ['Node matches "^slow"', " or ".join(["Node == slow"] * 50)])
+@in_world(seed=1)
+async def test_a_filter_that_is_slow_to_compile_waits_while_the_loop_is_busy(world, *, text):
+    workers = Workers(world.host("n").runtime)
+    workers.admit(LOOP_BUDGET)
+    assert workers.attempt(lambda: compile_filter("Node == quick", NODE_FIELDS))
+    with pytest.raises(MustQueue):
+        workers.attempt(lambda: compile_filter(text, NODE_FIELDS))
