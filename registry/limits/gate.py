@@ -63,9 +63,12 @@ class JobQueue(FairQueue[Job]):
     rejected = 0
     """How many jobs it has refused."""
 
-    def submit(self, job: Job, *, now: float, size_bytes: int = 0) -> Job:
-        """Add ``job``. It fails with ``Overloaded`` if its caller has too much waiting."""
-        entry = Entry(job.usage.caller, SOURCE.get(), job, JOB_BYTES + size_bytes, now)
+    def submit(self, job: Job, *, now: float, size_bytes: int = 0, stage: str = "") -> Job:
+        """Add ``job``. It fails with ``Overloaded`` if its caller has too much waiting.
+
+        Each ``stage`` is a flow too, so that a begun request does not queue behind all new ones.
+        """
+        entry = Entry(job.usage.caller, (SOURCE.get(), stage), job, JOB_BYTES + size_bytes, now)
         job.place = (self, entry)
         job.usage.queued += 1
         for refused in self.push(entry):

@@ -116,19 +116,19 @@ class Workers:
                 least = min(budget.spent, LOOP_BUDGET) * UNIT_SECONDS
                 self._charge(turn_of or self.callers.current(), max(self._now() - began, least))
 
-    def in_turn(self, action: Callable[[], T]) -> asyncio.Future[T]:
+    def in_turn(self, action: Callable[[], T], stage: str = "evaluate") -> asyncio.Future[T]:
         """The result of ``action``, in the caller's turn.
 
         If it raises ``OverBudget``, it has kept its progress, and goes on in the next turn.
         """
         usage = self.callers.current()
-        return self._submit(usage, partial(self.attempt, action, usage))
+        return self._submit(usage, partial(self.attempt, action, usage), stage)
 
     def admit(self, units: int) -> Job | None:
         """Charge work that cannot be timed. It may begin now, or else when the job is done."""
         usage = self.callers.current()
         if self._is_busy:
-            return self._submit(usage, partial(self._charge, usage, units * UNIT_SECONDS))
+            return self._submit(usage, partial(self._charge, usage, units * UNIT_SECONDS), "admit")
         self._charge(usage, units * UNIT_SECONDS)
         return None
 
@@ -147,12 +147,16 @@ class Workers:
                 uncharged = max(self._now() - began - (usage.seconds - before), 0.0)
                 self._charge(usage, uncharged + later_units * UNIT_SECONDS)
 
-        return self._submit(usage, partial(copy_context().run, run)) if self._is_busy else run()
+        return (
+            self._submit(usage, partial(copy_context().run, run), "handle")
+            if self._is_busy
+            else run()
+        )
 
-    def _submit(self, usage: Usage, action: Callable[[], object]) -> Job:
+    def _submit(self, usage: Usage, action: Callable[[], object], stage: str) -> Job:
         self._is_busy = True
         self._schedule()
-        return self._turns.submit(Job(usage, action), now=self._now())
+        return self._turns.submit(Job(usage, action), now=self._now(), stage=stage)
 
     def _charge(self, usage: Usage, seconds: float) -> None:
         usage.seconds += seconds
@@ -190,7 +194,7 @@ class Workers:
         if self._is_busy:
             with Budget(CHEAP_UNITS):
                 results = if_short()
-            results = results or await self.in_turn(if_short)
+            results = results or await self.in_turn(if_short, "encode")
         else:
             results = self.attempt(if_short)
         if results:

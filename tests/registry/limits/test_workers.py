@@ -126,3 +126,12 @@ async def test_a_filter_that_is_slow_to_compile_waits_while_the_loop_is_busy(wor
     assert workers.attempt(lambda: compile_filter("Node == quick", NODE_FIELDS))
     with pytest.raises(MustQueue):
         workers.attempt(lambda: compile_filter(text, NODE_FIELDS))
+
+
+@in_world(seed=1)
+async def test_a_result_is_encoded_without_waiting_for_the_callers_other_evaluations(world):
+    workers = Workers(world.host("n").runtime)
+    evaluations = [workers.in_turn(lambda: spend(LOOP_BUDGET)) for _ in range(20)]
+    await evaluations[0]
+    await workers.run(lambda: spend(LOOP_BUDGET))
+    assert sum(each.done() for each in evaluations) < 5
