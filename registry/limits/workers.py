@@ -20,6 +20,7 @@ from functools import partial
 from typing import Final, TypeVar
 from weakref import WeakValueDictionary
 
+from lictor.registry.errors import Overloaded, Unavailable
 from lictor.runtime.interfaces import Runtime
 
 from .budget import LOOP_BUDGET, Budget, OverBudget, offloaded, spent
@@ -206,6 +207,13 @@ class Workers:
                 with Budget(CHEAP_UNITS):
                     results = if_short()
                 return results[0] if results else await self.offload(slot, action)
+
+    async def run_after_write(self, action: Callable[[], T]) -> T:
+        """:meth:`run`, for a result of a write. ``Overloaded`` would say that nothing was done."""
+        try:
+            return await self.run(action)
+        except Overloaded as error:
+            raise Unavailable(f"it was executed, but the result is lost: {error}") from None
 
     async def offload(self, slot: Slot, action: Callable[[], T]) -> T:
         """The result of ``action``, from the thread that ``slot`` stands for."""

@@ -203,7 +203,7 @@ class Server(WriteAPI):
         if authorized.filter_by is None:
             return result
         visible = partial(visible_results, authorized.filter_by, result)
-        return await self.evaluator.workers.run(visible)
+        return await self.evaluator.workers.run_after_write(visible)
 
     async def _authorize(self, secret: str | None, call: AuthenticatableCall) -> Authorized:
         if self._acl is None or secret is None:
@@ -427,7 +427,7 @@ class Server(WriteAPI):
             result = await self._execute_here(call)
             if type(result) is Settled:  # a transaction's result can hold a whole KV tree
                 return Returned(
-                    msgspec.Raw(await self.evaluator.workers.run(partial(pack, result)))
+                    msgspec.Raw(await self.evaluator.workers.run_after_write(partial(pack, result)))
                 )
             return returned(result)
         except (NotLeader, HandingOver):

@@ -81,13 +81,18 @@ class Responder:
         try:
             wire = self._workers.attempt(build)
         except OverBudget:
-            building = self._workers.run(build, shared=shared and shared.encodings)
+            if exchange.route.method == "GET":
+                building = self._workers.run(build, shared=shared and shared.encodings)
+            else:
+                building = self._workers.run_after_write(build)
             return self.later(exchange, building, partial(self._rendered, exchange))
         return self._rendered(exchange, wire)
 
     def _rendered(self, exchange: Exchange, wire: Wire) -> Work:
         self.count(exchange, wire.status, wire.body)
-        return wire if len(wire.body) < LARGE_RESPONSE else self.send(exchange, wire)
+        if len(wire.body) < LARGE_RESPONSE or exchange.route.method != "GET":
+            return wire
+        return self.send(exchange, wire)
 
     def send(self, exchange: Exchange, wire: Wire) -> Work:
         """The large response ``wire``, in its caller's turn."""

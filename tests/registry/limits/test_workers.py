@@ -5,8 +5,9 @@ import asyncio
 import pytest
 from support.scenarios import in_world
 
+from lictor.registry.errors import Overloaded, Unavailable
 from lictor.registry.filter import NODE_FIELDS, compile_filter
-from lictor.registry.limits import callers
+from lictor.registry.limits import callers, fair_queue
 from lictor.registry.limits.budget import LOOP_BUDGET, spend
 from lictor.registry.limits.callers import MAX_ROWS, PERIOD, Callers
 from lictor.registry.limits.gate import RESERVE, Gate
@@ -135,3 +136,16 @@ async def test_a_result_is_encoded_without_waiting_for_the_callers_other_evaluat
     await evaluations[0]
     await workers.run(lambda: spend(LOOP_BUDGET))
     assert sum(each.done() for each in evaluations) < 5
+
+
+@in_world(seed=1)
+async def test_a_refusal_after_a_write_does_not_deny_the_write(world, *, monkeypatch):
+    monkeypatch.setattr(fair_queue, "LONG_BACKLOG", 1)
+    monkeypatch.setattr(fair_queue, "MAX_DELAY", -1.0)
+    workers = Workers(world.host("n").runtime)
+    waiting = workers.in_turn(lambda: "done")
+    with pytest.raises(Overloaded):
+        await workers.run(lambda: spend(LOOP_BUDGET))
+    with pytest.raises(Unavailable):
+        await workers.run_after_write(lambda: spend(LOOP_BUDGET))
+    assert await waiting == "done"

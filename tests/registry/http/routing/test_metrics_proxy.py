@@ -90,7 +90,8 @@ async def test_upstream_requests_are_limited_and_time_out(way, monkeypatch):
     monkeypatch.setattr(metrics_proxy, "MAX_ACTIVE", 1)
     first = asyncio.ensure_future(way.agent.get(QUERY))
     await way.asked.get()
-    assert (await way.agent.get(QUERY)).status == 429
+    refused = await way.agent.get(QUERY)
+    assert (refused.status, refused.headers["Retry-After"]) == (429, "1")
     way.answer(web.Response())
     assert (await first).status == 200
     monkeypatch.setattr(metrics_proxy, "TIMEOUT", 0.02)
