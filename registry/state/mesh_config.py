@@ -145,7 +145,7 @@ def exported(view: View, peer: str) -> list[str]:
         if any(peer in {"", consumer.peer} for consumer in service.consumers or ())
     }
     if WILDCARD in names:
-        names.update(_typical_services(view))
+        names.update(_typical_services(view, None))
     return sorted(names - {WILDCARD})
 
 
