@@ -252,7 +252,9 @@ class ServerConnection:
         if not isinstance(outcome, Returned):
             return None
         fence: FenceResult = result_of(outcome, FenceResult)
-        self.record_status(known_leader=fence.known_leader, last_contact=fence.last_contact, at=at)
+        if not fence.is_pending:
+            known_leader, age = fence.known_leader, fence.last_contact
+            self.record_status(known_leader=known_leader, last_contact=age, at=at)
         return fence
 
     # -- the connection ---------------------------------------------------------------------------
@@ -394,7 +396,7 @@ class ServerConnection:
         answered = asyncio.Event()
         at = self._clock.now()
         try:
-            call_id, outcome = caller.begin(Fence("stale"))
+            call_id, outcome = caller.begin(Fence("stale", is_ping=True))
         except RegistryError:
             self.lost(caller)
             return

@@ -563,8 +563,12 @@ def plain_question(question: Question) -> Question:
 
 def length_of(part: object) -> int:
     """The total length of the strings in a question or part of one, which the caller controls."""
-    if isinstance(part, str):
-        return len(part)
-    if isinstance(part, msgspec.Struct):
-        part = msgspec.structs.astuple(part)
-    return sum(map(length_of, part)) if isinstance(part, tuple) else 0
+    total, parts = 0, [part]
+    for each in parts:  # it grows meanwhile
+        if type(each) is str:
+            total += len(each)
+        elif type(each) is tuple:
+            parts += each
+        elif type(each) is not bool and isinstance(each, msgspec.Struct):
+            parts += msgspec.structs.astuple(each)
+    return total

@@ -423,7 +423,15 @@ class Callee(_Framed):
             else:
                 self._write(call_id, call, size_bytes, slot)
         elif not self._begin(call, reply := partial(self._reply, call_id)):
-            self._spawn(call_id, call, size_bytes, reply)
+            subscriber = self._subscriber
+            if (
+                type(call) is Fence
+                and subscriber is not None
+                and (now := subscriber.fence_now(call))
+            ):
+                reply(now)
+            else:
+                self._spawn(call_id, call, size_bytes, reply)
 
     def _granted(
         self, call_id: int, call: Call, size_bytes: int, job: asyncio.Future[Slot]

@@ -206,6 +206,8 @@ class Fence(msgspec.Struct, frozen=True, array_like=True, tag=7):
     """
 
     mode: q.Mode
+    is_ping: bool = False
+    """Whether a stale fence may be answered at once as pending. Since version 7."""
 
 
 class FenceResult(msgspec.Struct, frozen=True, array_like=True):
@@ -217,6 +219,9 @@ class FenceResult(msgspec.Struct, frozen=True, array_like=True):
 
     as_of: int = 0
     """Its applied index when the requested consistency was confirmed."""
+
+    is_pending: bool = False
+    """The server is alive, but has not come to all of the watches yet: nothing is confirmed."""
 
 
 class Operate(msgspec.Struct, frozen=True, array_like=True, tag=40):

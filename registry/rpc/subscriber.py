@@ -9,7 +9,7 @@ Invariants
         because that may have changed, ``_slow`` while it is evaluated, or ended.
     I2  The outcome of a fence is sent after those of all earlier watches whose results had changed
         by then. A stale fence does not wait for ``_slow`` ones, and no fence waits for those whose
-        caller has no result yet.
+        caller has no result yet. A ping that is answered as pending promises nothing.
     I3  ``_held`` counts the lists that the caller has once it has read all that was sent.
 """
 
@@ -48,7 +48,7 @@ from .protocol import (
 )
 from .watch_table import WATCH_COST, WatchTable
 
-WATCHES_PER_TURN: Final = 64
+WATCHES_PER_TURN: Final = 16
 """Watches examined before another connection has its turn."""
 
 FENCE_TIMEOUT: Final = 0.5
@@ -85,6 +85,12 @@ class Watched(Protocol):
 
     def scoped_question(self, call: Watch) -> Question:
         """The query in ``call``, restricted to what its token may read."""
+
+    def may_answer(self) -> bool:
+        """Whether the state satisfies the default mode now."""
+
+    def may_be_stale(self) -> bool:
+        """Whether it satisfies the stale mode now."""
 
     async def confirm(self, mode: Mode = "default") -> None:
         """Wait until the state satisfies the consistency ``mode``, or raise NoLeader."""
@@ -168,6 +174,27 @@ class Subscriber:
             self.examine_soon(watch)
         else:
             self._reply(call_id, failed(Overloaded("too many answers are watched")))
+
+    def fence_now(self, call: Fence) -> Outcome | None:
+        """:meth:`fence` without a task; ``None`` if it must wait.
+
+        A ping never waits for watches. When thousands of agents reconnect, each would otherwise
+        take the server for failed, and bring its watches to the next.
+        """
+        watched, is_stale = self._watched, call.mode == "stale"
+        if is_stale:
+            is_fresh = watched.known_leader and watched.may_be_stale()
+        else:
+            is_fresh = call.mode == "default" and not self._slow and watched.may_answer()
+        if not is_fresh or (self._dirty and self._ahead()):
+            return None
+        if self._dirty and not self._table.is_behind:
+            self._flush()
+        is_pending = any(watch.has_copy for watch in self._dirty.values())
+        if (is_pending and not call.is_ping) or (not is_stale and (is_pending or self._slow)):
+            return None
+        age, as_of = self._copies_age(), watched.applied_index
+        return returned(FenceResult(watched.known_leader, age, as_of, is_pending))
 
     async def fence(self, call: Fence) -> Outcome:
         """Wait until the state is fresh and every change is sent (I2), or raise NoLeader."""

@@ -19,8 +19,8 @@ MAX_CONNECTION_BYTES: Final = 256 * 1024**2
 ASSURED_BYTES: Final = 256 * 1024
 """What a connection's watches may take however much the others have."""
 
-STEPS: Final = 256
-"""Watches that are examined in one iteration of the event loop."""
+STEPS: Final = 64
+"""Watches examined in one iteration of the loop: few, so that calls are read during a rush."""
 
 STEP_BYTES: Final = 32 * 1024
 """Sending this much counts as examining one more."""
@@ -58,6 +58,11 @@ class WatchTable:
     def has_time(self) -> bool:
         """Whether this iteration of the loop has steps left."""
         return self._steps < STEPS
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether more connections wait than the next iteration can serve."""
+        return len(self._waiting) > STEPS // 2
 
     def charge(self, sent_bytes: int = 0) -> None:
         """Count one step, which sent so much."""

@@ -75,6 +75,12 @@ class FakeServer:
         question, settings = question_of(call), self.cluster.acl_settings
         return question if settings is None else WithToken(question, call.secret, settings)
 
+    def may_answer(self):
+        return False
+
+    def may_be_stale(self):
+        return not self.silent
+
     async def confirm(self, mode="default"):
         if self.silent:
             await asyncio.get_running_loop().create_future()

@@ -159,7 +159,7 @@ class StandIn:
                 began = time.perf_counter()
                 try:
                     self._tally.errors += not isinstance(
-                        await caller.call(Fence("stale")), Returned
+                        await caller.call(Fence("stale", is_ping=True)), Returned
                     )
                 except Unavailable:
                     self._tally.errors += caller is self._caller

@@ -113,6 +113,24 @@ async def test_a_slow_client_gets_one_delta_for_many_changes(cluster, client, *,
     assert sum(sent) < 2000
 
 
+@with_client("s1", "s2")
+async def test_a_server_that_is_behind_with_its_watches_is_kept_but_confirms_nothing(
+    cluster, client
+):
+    waiting = await watchers(client, fleet(cluster, 30, tokens=1))
+    server = attached(cluster)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(watch_table.WatchTable, "has_time", False)
+        patch.setattr(watch_table.WatchTable, "enqueue", lambda *_: None)
+        register(cluster, 7, "critical")
+        await asyncio.sleep(10)
+        assert attached(cluster) is server
+        assert client.last_contact >= 10
+        assert not client.may_be_stale()
+    [answer] = await waiting
+    assert answer.body == server.answers.get(WEB).body
+
+
 @with_client()
 async def test_a_changed_policy_or_a_deleted_token_takes_effect_at_once(cluster, client):
     narrowed, revoked, other = fleet(cluster, 30, tokens=3)
