@@ -27,7 +27,7 @@ from lictor.registry.state.store import State
 from lictor.registry.state.table import Topic
 from lictor.registry.state.view import View
 
-from .row_source import Range, RowSource, is_followed, keys_in
+from .row_source import Range, RowSource, count_in, is_followed, keys_in
 from .rows import Key, Row, RowList
 from .shared_rows import SharedRows
 
@@ -116,7 +116,7 @@ class Result(Materialized):
     @override
     def cost(self) -> int:
         rows = self.current.rows
-        return super().cost + ROW_COST * len(rows) + rows.size_bytes
+        return super().cost + ROW_COST * len(rows) + rows.size_bytes + self.source.size_bytes
 
     def mark(self, within: Range, key: Hashable) -> bool:
         """Note that a record has changed; return whether following it is still worth the work."""
@@ -142,18 +142,15 @@ class Result(Materialized):
             self.index, self._indexed_at = view.index, state.index
             if view.topics != self.range_topics:
                 self.range_topics = view.topics
-            self._marks_left = MIN_LAG + 2 * len(self.current.rows)
+            self._marks_left = MIN_LAG + 2 * sum(count_in(state, each) for each in self.ranges)
         return not self.is_wanted
 
     def _evaluate_rows(self, state: State, allowance: float) -> None:
         view, rows = View(state), self.current.rows
         changes: dict[Key, Row | None] = {}
-        for within, record in self._due():
-            for key, value in self.source.rows(view, within, record):
-                row = changes[key] = None if value is None else Row.of(key, value)
-                spend(2 + units_of(len(row.packed)) if row else 1)
-            if spent() > allowance:
-                break
+        for key, value in self._values(view, allowance):
+            row = changes[key] = None if value is None else Row.of(key, value)
+            spend(2 + units_of(len(row.packed)) if row else 1)
         service_of = self.source.guard.names.get("service")
         for key, row in tuple(changes.items()):
             old = rows.get(key)
@@ -167,6 +164,13 @@ class Result(Materialized):
         if read := {topic for topic in view.topics if not is_followed(topic)} - self.row_topics:
             self.row_topics = self.row_topics | read
         self._backlog = [each for each in self._backlog if each[1]]
+
+    def _values(self, view: View, allowance: float) -> Iterator[tuple[Key, object]]:
+        for within, record in self._due():
+            yield from self.source.rows(view, within, record)
+            if spent() > allowance:
+                break
+        yield from self.source.aggregates()
 
     def _due(self) -> Iterator[tuple[Range, Hashable]]:
         for within, keys in self._backlog:

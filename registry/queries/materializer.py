@@ -195,7 +195,7 @@ class Materializer:
     def _begin(self, view: View, plan: Plan, source: RowSource, *, watched: bool) -> Result | None:
         own = View(view.state)
         ranges = source.ranges(own)
-        count = sum(count_in(own, each) for each in ranges)
+        count = sum(count_in(view.state, each) for each in ranges)
         if not self._is_worth_it(plan, count, watched=watched):
             return None
         result = self._results[plan.whole] = Result(plan.whole, source, own, ranges)
@@ -206,7 +206,7 @@ class Materializer:
     def _is_worth_it(self, plan: Plan, count: int, *, watched: bool) -> bool:
         if watched and count:
             return count > FEW_RECORDS or self._is_repeat(plan.whole)
-        if count <= FEW_RECORDS or count * RECORD_COST > self._residents.max_bytes() // 2:
+        if count <= FEW_RECORDS or count * RECORD_COST > self._residents.max_bytes():
             return False
         return count > MANY_RECORDS or self._is_repeat(plan.whole)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
-from typing import Any, ClassVar, Final, Literal, TypeAlias
+from typing import Any, ClassVar, Literal, TypeAlias
 
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Table, Topic
@@ -23,9 +23,6 @@ Range: TypeAlias = tuple[Any, ...]
 Join: TypeAlias = Literal["own", "node", "checks"]
 """What a row is made of: its own record, that record's node, the checks of an instance."""
 
-SERVICE_NAMES: Final[Range] = ("services", "name")
-"""The entries of an index, not records: each lower-cased service name stands for its instances."""
-
 
 class RowSource(ABC):
     """The rows of one question."""
@@ -38,6 +35,8 @@ class RowSource(ABC):
     """Whether ``?filter=`` selects what rows are made of, and not whole rows."""
 
     joins: tuple[Join, ...] = ("own",)
+    size_bytes = 0
+    """The estimated size of what it remembers."""
     prefix = ""
     """What all guarded names start with."""
 
@@ -68,6 +67,10 @@ class RowSource(ABC):
         What it reads besides :attr:`joins` makes all rows be evaluated again when it changes.
         """
 
+    def aggregates(self) -> Iterable[tuple[Key, object]]:
+        """The changed rows that are made of many records, after :meth:`rows` has seen some."""
+        return ()
+
 
 def _table(state: State, within: Range) -> Table[Any]:
     table: Table[Any] = getattr(state, within[0])
@@ -77,9 +80,6 @@ def _table(state: State, within: Range) -> Table[Any]:
 def records(view: View, within: Range) -> Collection[Hashable]:
     """The keys in a range that is no prefix. The answer gets the range's index."""
     table = _table(view.state, within)
-    if within == SERVICE_NAMES:
-        view.raise_index(table.index)
-        return table.entries("name")
     view.raise_index(table.entry_index(*within[1:]) if within[1:] else table.index)
     return table.entry(*within[1:]) if within[1:] else table.rows
 
@@ -97,11 +97,12 @@ def keys_in(view: View, within: Range) -> list[Any]:
     return list(records(view, within))
 
 
-def count_in(view: View, within: Range) -> int:
+def count_in(state: State, within: Range) -> int:
     """How many records a range has, without reading them."""
+    table = _table(state, within)
     if within[1:2] == ("prefix",):
-        return _table(view.state, within).count_prefix(within[2])
-    return len(records(view, within))
+        return table.count_prefix(within[2])
+    return table.count(*within[1:]) if within[1:] else len(table.rows)
 
 
 def is_followed(topic: Topic) -> bool:
@@ -127,10 +128,6 @@ def changed_records(state: State, topics: Iterable[Topic]) -> Iterator[Change]:
             if table == "nodes":
                 yield from _in_ranges(services, services.entry("node", name), "node")
                 yield from _in_ranges(checks, checks.entry("node", name), "node")
-                for row in services.by("node", name):
-                    yield SERVICE_NAMES, row.service.name.lower(), "node"
-        elif (table, index) == SERVICE_NAMES:
-            yield SERVICE_NAMES, name, "own"
         elif index == "instance":
             assert isinstance(name, tuple)
             affected = (name,) if name[1] else services.entry("node", name[0])

@@ -38,8 +38,8 @@ from lictor.registry.model.responses import (
     listed_check,
     listed_service,
 )
-from lictor.registry.queries.acl_filter import Caller, requires
-from lictor.registry.queries.declarations import During, Matches, query
+from lictor.registry.queries.acl_filter import requires
+from lictor.registry.queries.declarations import query
 from lictor.registry.queries.rows import Key
 from lictor.registry.state import mesh_config
 from lictor.registry.state.view import View
@@ -51,7 +51,6 @@ from .catalog_rows import (
     HealthRows,
     InstanceQuestion,
     InstanceRows,
-    NameRows,
     NodeRows,
     check_order,
     check_range,
@@ -62,29 +61,8 @@ from .catalog_rows import (
     merged,
     order_of,
     selected,
-    tags_by_name,
     with_virtual_ip,
 )
-
-
-def _readable_names(
-    view: View, caller: Caller, question: q.NameServices, matches: Matches
-) -> dict[str, list[str]]:
-    names, allows = name_services(view, question, matches), caller.authorizer.allows
-    shown = {name: tags for name, tags in names.items() if allows("service", name, "read")}
-    # not noted after ?filter, which could otherwise probe the content of hidden records
-    if matches is None and len(shown) < len(names):
-        caller.note_filtered()
-    return shown
-
-
-@query(acl=During(_readable_names), filter=CATALOG_SERVICE_FIELDS, rows=NameRows)
-def name_services(
-    view: View, question: q.NameServices, matches: Matches = None
-) -> dict[str, list[str]]:
-    """See :class:`~.questions.NameServices`."""
-    rows = metered(view.all(view.state.services))
-    return dict(ordered(tags_by_name(view, rows, question.node_meta, matches).items()))
 
 
 def instances(view: View, question: InstanceQuestion) -> Iterable[tuple[Node, ServiceInstance]]:

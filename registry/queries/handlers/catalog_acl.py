@@ -18,7 +18,6 @@ NODES: Final = RowsNamed(node=attrgetter("name"))
 CHECKS: Final = RowsNamed(node=attrgetter("node"), service=lambda check: check.service_name or None)
 INSTANCES: Final = RowsNamed(node=attrgetter("node.name"), service=attrgetter("service.name"))
 CATALOG_SERVICES: Final = RowsNamed(node=attrgetter("node"), service=attrgetter("service_name"))
-SERVICE_NAMES: Final = RowsNamed(service=lambda item: next(iter(item)))
 
 
 def may_read_instance(caller: Caller, found: CheckServiceNode) -> bool:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from operator import attrgetter
 from typing import Any, Final
 
 from msgspec.structs import replace
 from typing_extensions import override
 
-from lictor.registry.limits.budget import spend
 from lictor.registry.model import questions as q
 from lictor.registry.model.records import (
     PASSING,
@@ -23,7 +22,6 @@ from lictor.registry.model.records import (
 from lictor.registry.model.responses import catalog_service, listed_check, listed_service
 from lictor.registry.queries.declarations import Matches
 from lictor.registry.queries.row_source import (
-    SERVICE_NAMES,
     Join,
     Range,
     RowSource,
@@ -153,28 +151,6 @@ def check_order(check: HealthCheck) -> Key:
     return order_of(check.node, check.check_id)
 
 
-def tags_by_name(
-    view: View, rows: Iterable[ServiceInstance], node_meta: q.Meta, matches: Matches
-) -> dict[str, list[str]]:
-    """The service names of the selected ``rows``, each with their tags, oldest instance first."""
-    since: dict[tuple[str, tuple[str, ...]], int] = {}
-    for row in rows:
-        service = row.service
-        if node_meta or matches:
-            node = view.get(view.state.nodes, row.node.lower())
-            if not has_meta(node, node_meta):
-                continue
-            if matches and not (node and matches(catalog_service(node, service))):
-                continue
-        form, created = (service.name, service.tags or ()), service.create_index
-        if since.setdefault(form, created) > created:
-            since[form] = created
-    names: dict[str, dict[str, None]] = {}
-    for _, (name, tags) in sorted(zip(since.values(), since, strict=True)):
-        names.setdefault(name, {}).update(dict.fromkeys(tags))
-    return {name: list(tags) for name, tags in names.items()}
-
-
 class InstanceRows(RowSource):
     """The rows of ``ServiceInstances``."""
 
@@ -290,32 +266,3 @@ class NodeRows(RowSource):
     def rows(self, view: View, within: Range, key: Any) -> Iterator[tuple[Key, object]]:
         node = record(view, within, key)
         yield (key,), node if has_meta(node, self.question.node_meta) else None
-
-
-class NameRows(RowSource):
-    """The rows of ``NameServices``. A changed instance costs a pass over those of its service."""
-
-    guard = acl.SERVICE_NAMES
-    is_map = True
-    applies_filter = True
-
-    def __init__(self, question: q.NameServices, matches: Matches = None) -> None:
-        super().__init__(question, matches)
-        self.joins = ("own", "node") if question.node_meta or matches else ("own",)
-        self._spellings: dict[str, tuple[str, ...]] = {}
-        """The names of rows that are not lower-cased, by their lower-cased form."""
-
-    @override
-    def ranges(self, view: View) -> tuple[Range, ...]:
-        records(view, SERVICE_NAMES)
-        return (SERVICE_NAMES,)
-
-    @override
-    def rows(self, view: View, within: Range, key: Any) -> Iterator[tuple[Key, object]]:
-        found = view.state.services.entry("name", key)
-        spend(len(found) // 8)
-        tags = tags_by_name(view, found.values(), self.question.node_meta, self.matches)
-        for name in {key, *self._spellings.pop(key, ()), *tags}:
-            yield (name,), {name: tags[name]} if name in tags else None
-        if others := tuple(name for name in tags if name != key):
-            self._spellings[key] = others

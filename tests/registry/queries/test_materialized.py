@@ -148,6 +148,14 @@ def test_one_changed_check_costs_a_fraction_of_the_list(question, host):
     assert len(log.answers.get(asked).rows.changes_since(before.rows)) == 1
 
 
+def test_one_changed_instance_costs_a_fraction_of_the_service_names():
+    log = fleet()
+    first = work(log, q.NameServices())
+    log.commit(c.RegisterEntity(node("n0000"), service("web", id="w0", tags=("new",))))
+    assert work(log, q.NameServices()) < first / 10
+    assert log.value(q.NameServices()) == {"web": ["new"]}
+
+
 def test_one_changed_key_costs_a_fraction_of_its_prefix():
     log = Log()
     log.commit(*(c.SetKey(f"app/{number}", b"x") for number in range(300)))
