@@ -61,7 +61,11 @@ class RouteResolver:
     ) -> Reply | None:
         """The 403 for a blocked path, or for a write from the wrong address or web page."""
         blocked = self._config.blocked_prefixes
-        if blocked and path.startswith(blocked):
+        # Lictor's own health routes serve what Consul's do
+        if blocked and (
+            path.startswith(blocked)
+            or path.replace("/v1/lictor/health/", "/v1/health/", 1).startswith(blocked)
+        ):
             return Reply(403, b"Endpoint is blocked by agent configuration")
         if method in READING:
             return None

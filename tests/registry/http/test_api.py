@@ -119,6 +119,12 @@ async def test_a_header_cannot_be_split_by_what_a_client_sent(agent):
 # -- refusals -------------------------------------------------------------------------------------
 
 
+async def test_a_blocked_health_path_is_also_blocked_in_its_form_with_changes(runtime):
+    async with MemoryAgent(runtime=runtime, blocked_prefixes=("/v1/health/service/db",)) as agent:
+        assert (await agent.get("/v1/lictor/health/service/db")).status == 403
+        assert (await agent.get("/v1/lictor/health/service/web")).status == 200
+
+
 async def test_blocked_endpoints_are_refused_before_their_method(runtime):
     async with MemoryAgent(runtime=runtime, blocked_prefixes=("/v1/kv",)) as agent:
         received = await agent.request("POST", "/v1/kv/x")
