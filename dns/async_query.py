@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from lictor.registry.errors import NoLeader, RegistryError
 from lictor.registry.model.questions import Question
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.runtime.interfaces import Clock
 
 from .backend import HOLD_TIMEOUT, DNSBackend

@@ -8,7 +8,7 @@ from typing import Final, Protocol
 from lictor.registry.backend.interface import Datacenters, LocalReader
 from lictor.registry.errors import NoLeader, NoServers, Refused
 from lictor.registry.model.questions import ExecuteQuery, Question, ReadNode, ServiceHealth
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.runtime.interfaces import Runtime
 
 from .errors import NeedsAnswer, NeedsDatacenters

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from lictor.registry.model.questions import Question
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 
 from .names import Name
 from .records import Record

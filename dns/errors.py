@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from lictor.registry.model.questions import Question
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 
 
 class DNSError(Exception):

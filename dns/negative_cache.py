@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from lictor.registry.model import questions as q
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 
 from .nonterminals import parents
 from .wire import NAME_OFFSET

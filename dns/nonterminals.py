@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from lictor.registry.model import questions as q
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 
 
 def parents(names: Iterable[str]) -> Iterator[str]:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from lictor.registry.errors import RegistryError
 from lictor.registry.model.questions import FindAddress, Question
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.prepared.execute import (
     Caller,
     Execution,

@@ -14,7 +14,7 @@ import msgspec
 
 from lictor.registry.model import questions as q
 from lictor.registry.model.records import CheckServiceNode, Node
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.prepared.execute import Caller
 
 from . import zone as zones

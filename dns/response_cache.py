@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from random import Random
 from typing import Final, TypeAlias
 
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 
 from .negative_cache import NegativeCache
 from .shuffle import TURNS_BYTES, Ring, Shuffler, orders_to_cache, turns

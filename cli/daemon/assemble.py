@@ -39,7 +39,7 @@ from lictor.registry.fsm.fsm import FSM
 from lictor.registry.http.server.server import HTTPServer
 from lictor.registry.model.commands import SERVER, AnyCommand, Origin
 from lictor.registry.model.questions import Question
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.registry.server.acl.enforcer import ACLEnforcer
 from lictor.registry.server.acl.replication import ACLReplicator
 from lictor.registry.server.acl.token_lifecycle import TokenLifecycle

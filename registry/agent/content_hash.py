@@ -16,8 +16,8 @@ import msgspec
 
 from lictor.connect.discovery.struct_hash import GoStruct, Value, struct_hash
 from lictor.connect.records import Record, UpstreamDefinition, go_name
+from lictor.registry.compat.encoding import encode_json
 from lictor.registry.model.definitions import ProxyDefinition
-from lictor.registry.queries.answer_cache import encode_json
 
 from .responses import AgentService
 

@@ -24,9 +24,9 @@ from typing import TypeVar
 import msgspec
 import structlog
 
+from lictor.registry.compat.encoding import encode_json
 from lictor.registry.model.definitions import CheckRules
 from lictor.registry.model.records import HealthCheck, NodeService, Record
-from lictor.registry.queries.answer_cache import encode_json
 from lictor.runtime.interfaces import Disk
 
 from .local_state import LocalCheck, LocalService, Source

@@ -19,7 +19,7 @@ from lictor.registry.model.operator import AnyOperatorRequest
 from lictor.registry.model.questions import Mode, Question
 from lictor.registry.model.records import CAConfiguration, NodeCoordinate, Session
 from lictor.registry.model.responses import IssuedLeaf
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.registry.rpc.protocol import Area
 from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.snapshots.save import ArchiveReader

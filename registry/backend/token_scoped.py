@@ -12,7 +12,7 @@ from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import AnyCommand, Origin
 from lictor.registry.model.questions import Mode, Question, WithToken
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.registry.rpc.protocol import Area, AuthenticatableCall, AuthenticatedCall, SignLeaf
 from lictor.registry.snapshots.losses import LeftOut
 from lictor.registry.snapshots.save import ArchiveReader

@@ -24,7 +24,8 @@ from lictor.registry.model import questions as q
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import AnyCommand, Origin
 from lictor.registry.model.server_tags import ServerInfo
-from lictor.registry.queries.answer_cache import Answer, AnswerCache
+from lictor.registry.queries.answer import Answer
+from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.queries.blocking import BlockingQueries, effective_wait
 from lictor.registry.rpc.admission import operation_of_question
 from lictor.registry.rpc.codec import answer_of, can_ask, leaders_result, reading_call, result_of

@@ -16,15 +16,13 @@ from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-from lictor.registry.compat.encoding import encode_json as encode_json
 from lictor.registry.limits.budget import is_offloaded, metered, spend, spent
 from lictor.registry.model.questions import Question
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Topic
 from lictor.registry.state.view import View
 
-from .answer import Answer as Answer
-from .answer import RowAnswer
+from .answer import Answer, RowAnswer
 from .evaluate import ask, split_filter
 from .materialized import Materialized, Selection
 from .materializer import RECORD_COST, Materializer, Plan, plan_of

@@ -13,7 +13,7 @@ from typing import Final
 from lictor.registry.model.records import KVEntry
 from lictor.runtime.interfaces import Runtime
 
-from .answer_cache import Answer
+from .answer import Answer
 from .wait_wheel import WaitWheel
 
 DEFAULT_WAIT: Final = 300.0

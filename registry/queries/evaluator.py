@@ -28,7 +28,8 @@ from lictor.registry.state.store import State
 from lictor.runtime.interfaces import Runtime
 from lictor.runtime.lru import LRUMap
 
-from .answer_cache import Answer, AnswerCache, evaluate
+from .answer import Answer
+from .answer_cache import AnswerCache, evaluate
 from .evaluate import authorize
 from .materializer import plan_of
 from .token_resolver import accessor_of

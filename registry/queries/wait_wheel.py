@@ -18,7 +18,7 @@ from typing_extensions import override
 
 from lictor.runtime.interfaces import Clock
 
-from .answer_cache import Answer
+from .answer import Answer
 
 SLOTS_PER_SECOND: Final = 20
 """Resolution of the wheel: a wait lasts up to one slot longer than requested."""

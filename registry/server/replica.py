@@ -14,7 +14,7 @@ from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands import AnyCommand, ApplyOperations, Entry, Origin, encode
 from lictor.registry.model.format_version import NeedsUpgrade, for_version
 from lictor.registry.model.questions import Mode, Question
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import BlockingQueries
 from lictor.registry.queries.evaluator import Evaluator
 from lictor.registry.state.store import State

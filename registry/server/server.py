@@ -48,7 +48,8 @@ from lictor.registry.model.operator import (
 )
 from lictor.registry.model.responses import Settled
 from lictor.registry.queries import Mode, Question, WithToken
-from lictor.registry.queries.answer_cache import Answer, AnswerCache
+from lictor.registry.queries.answer import Answer
+from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.queries.blocking import effective_wait, must_block
 from lictor.registry.queries.token_resolver import shared_authorizer
 from lictor.registry.rpc.codec import (

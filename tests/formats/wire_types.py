@@ -19,10 +19,10 @@ from lictor.raft.transport import frames
 from lictor.raft.transport.handshake import Handshake
 from lictor.registry.agent.persistence import CheckFile, ServiceFile, StateFile
 from lictor.registry.cluster.affiliation import Affiliation
+from lictor.registry.compat.encoding import encode_json
 from lictor.registry.model import commands, operator
 from lictor.registry.model.records import Session
 from lictor.registry.model.responses import IssuedLeaf, Settled
-from lictor.registry.queries.answer_cache import encode_json
 from lictor.registry.queries.evaluate import RESULTS
 from lictor.registry.rpc import codec as rpc_codec
 from lictor.registry.rpc import protocol as rpc_protocol

@@ -26,7 +26,7 @@ from lictor.registry.model.records import (
     SERF_HEALTH,
     Session,
 )
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.registry.rpc.protocol import Area
 from lictor.registry.server.leader.flows import FlowBatcher, Retention
 from lictor.runtime.interfaces import Runtime

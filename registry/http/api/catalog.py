@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, Never, TypeVar
 
-from lictor.registry.compat.encoding import indent_json
+from lictor.registry.compat.encoding import encode_json, indent_json
 from lictor.registry.filter import CATALOG_SERVICE_FIELDS, NODE_FIELDS, SERVICE_FIELDS
 from lictor.registry.http.routing.errors import StatusError, bad_request
 from lictor.registry.http.routing.options import consistency, node_meta
@@ -16,7 +16,6 @@ from lictor.registry.http.routing.response import cache_headers
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model import questions as q
 from lictor.registry.model.commands import Command
-from lictor.registry.queries.answer_cache import encode_json
 from lictor.registry.state.mesh_config import GatewayService
 
 from . import catalog_register

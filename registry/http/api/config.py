@@ -20,6 +20,7 @@ from lictor.connect.discovery.config_entries import (
 from lictor.connect.discovery.traffic_entries import ServiceResolver
 from lictor.connect.records import GoDuration, MeshGateway, Record
 from lictor.registry.compat import durations, json_decode
+from lictor.registry.compat.encoding import encode_json
 from lictor.registry.compat.json_syntax import InvalidJson
 from lictor.registry.compat.mapstructure import decode
 from lictor.registry.compat.url import BadNumber, parse_uint, quoted
@@ -46,7 +47,7 @@ from lictor.registry.model.commands import (
 )
 from lictor.registry.model.questions import CompileChain, ListConfigEntries, ReadConfigEntry
 from lictor.registry.model.records import AnyConfigEntry, ServiceIntentions
-from lictor.registry.queries.answer_cache import Answer, encode_json
+from lictor.registry.queries.answer import Answer
 
 from . import entry_durations
 from .connect import require_connect

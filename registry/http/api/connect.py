@@ -20,7 +20,7 @@ from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.questions import MatchIntentions, ReadCAConfiguration, ReadCARoots
 from lictor.registry.model.records import CAConfiguration, Record
 from lictor.registry.model.responses import CARoots
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 
 from .intentions.responses import Intention, intentions_from
 

@@ -15,7 +15,7 @@ from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.membership.coordinates import Coordinate
 from lictor.registry.model.questions import ListCoordinates, ReadCoordinates
 from lictor.registry.model.records import NodeCoordinate, Record
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 
 from .lists import by, caseless, records
 

@@ -18,7 +18,7 @@ from lictor.registry.http.routing.request import GatewayState, Request
 from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model.questions import KindInstances
 from lictor.registry.model.records import CheckServiceNode, HealthCheck, Node, NodeService, Record
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import deadline
 from lictor.runtime.tasks import cancel_and_wait
 

@@ -13,7 +13,7 @@ from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.model import questions as q
 from lictor.registry.model.audit import AuditPage, AuditRecord
 from lictor.registry.model.commands import PurgeHistory, RollBackKeys
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.handlers.history import KV, MAX_LIMIT
 
 DEFAULT_LIMIT: Final = 100

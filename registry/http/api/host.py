@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from lictor.registry.compat.encoding import encode_json
 from lictor.registry.http.routing.outcomes import JSON, Reply
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.queries.answer_cache import encode_json
 
 route = RouteTable("agent", rate_limited=False)
 

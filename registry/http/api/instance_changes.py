@@ -26,7 +26,7 @@ from lictor.registry.http.routing.routes import Options, RouteTable
 from lictor.registry.limits.budget import metered
 from lictor.registry.model import questions as q
 from lictor.registry.model.records import CheckServiceNode, Record
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import deadline
 from lictor.registry.queries.rows import RowList
 from lictor.runtime.interfaces import Clock

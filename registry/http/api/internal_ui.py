@@ -25,7 +25,7 @@ from lictor.registry.model.records import (
     Record,
 )
 from lictor.registry.model.responses import Neighbour, NodeDump, Topology
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.handlers.catalog import worst
 from lictor.registry.state.mesh_config import INGRESS, LinkedInstances
 

@@ -33,7 +33,7 @@ from lictor.registry.model.commands import (
 from lictor.registry.model.questions import ListKeys, NameKeys, ReadKey, SearchKeys
 from lictor.registry.model.records import KVEntry
 from lictor.registry.model.responses import KeySearch
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 
 from .lists import by
 

@@ -8,13 +8,12 @@ from typing import Final
 
 from prometheus_client import CollectorRegistry, generate_latest
 
-from lictor.registry.compat.encoding import indent_json
+from lictor.registry.compat.encoding import encode_json, indent_json
 from lictor.registry.compat.json_encode import go_float
 from lictor.registry.http.routing.errors import StatusError
 from lictor.registry.http.routing.outcomes import JSON, Reply, Stream, Text
 from lictor.registry.http.routing.request import Request
 from lictor.registry.http.routing.routes import RouteTable
-from lictor.registry.queries.answer_cache import encode_json
 from lictor.registry.telemetry.collector import PrometheusCollector, Telemetry
 from lictor.registry.telemetry.intervals import Delta
 

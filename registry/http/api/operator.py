@@ -6,6 +6,7 @@ from typing import TypedDict
 
 from lictor.registry.cluster.autopilot import DEFAULTS
 from lictor.registry.compat import durations
+from lictor.registry.compat.encoding import encode_json
 from lictor.registry.compat.json_decode import ReadableDuration, Uint
 from lictor.registry.compat.url import BadNumber
 from lictor.registry.errors import Refused
@@ -28,7 +29,7 @@ from lictor.registry.model.operator import (
 from lictor.registry.model.questions import ReadAutopilot, ReadUsage
 from lictor.registry.model.records import AutopilotSettings, Record
 from lictor.registry.model.responses import Usage
-from lictor.registry.queries.answer_cache import Answer, encode_json
+from lictor.registry.queries.answer import Answer
 
 route = RouteTable(
     "operator",

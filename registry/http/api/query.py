@@ -36,7 +36,7 @@ from lictor.registry.model.prepared_query import (
 )
 from lictor.registry.model.questions import ExplainQuery, ListQueries, ReadQuery
 from lictor.registry.model.records import CheckServiceNode, Record
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.prepared.execute import Execution
 from lictor.registry.queries.prepared.templates import problem
 from lictor.registry.state.prepared_queries import no_such_query

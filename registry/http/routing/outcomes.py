@@ -15,9 +15,10 @@ from typing import Annotated, Generic, Protocol, TypeAlias, TypedDict
 
 from typing_extensions import TypeVar
 
+from lictor.registry.compat.encoding import encode_json
 from lictor.registry.model.commands import AnyCommand, Command
 from lictor.registry.model.questions import Question
-from lictor.registry.queries.answer_cache import Answer, encode_json
+from lictor.registry.queries.answer import Answer
 
 JSON = "application/json"
 TEXT = "text/plain; charset=utf-8"

@@ -19,11 +19,11 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from lictor.registry.compat.encoding import units_of
+from lictor.registry.compat.encoding import encode_json, units_of
 from lictor.registry.compat.url import BadNumber, Query, parse_uint
 from lictor.registry.filter import Fields, compile_filter
 from lictor.registry.limits.budget import metered, ordered, spend
-from lictor.registry.queries.answer_cache import Answer, encode_json
+from lictor.registry.queries.answer import Answer
 
 from .errors import bad_request
 from .outcomes import JSON, Reply

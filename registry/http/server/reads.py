@@ -22,7 +22,7 @@ from lictor.registry.http.routing.response import Wire, cache_headers
 from lictor.registry.limits.budget import spend
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.model.questions import Filtered, Near, Question
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import BlockingQueries, BlockingQuery
 from lictor.registry.queries.evaluate import FILTERS, NEAR
 

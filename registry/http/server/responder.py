@@ -19,7 +19,7 @@ from lictor.registry.http.routing.response import Wire, index_headers
 from lictor.registry.http.routing.routes import Route
 from lictor.registry.limits.budget import OverBudget
 from lictor.registry.limits.rate_limits import retry_after
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 
 from .encode import ResponseEncoder, Streamed
 from .exchange import Exchange, Pending, Work, finished

@@ -29,7 +29,7 @@ from lictor.registry.errors import RegistryError
 from lictor.registry.http.routing.response import Wire, contact_lines
 from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.model.questions import WithToken
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.tasks import cancel_and_wait
 

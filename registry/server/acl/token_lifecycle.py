@@ -14,6 +14,7 @@ from lictor.registry.acl.auth.binding_rules import bound, token_name
 from lictor.registry.acl.auth.http_client import HTTPClient
 from lictor.registry.acl.authorizer import READ_ONLY
 from lictor.registry.compat.durations import NANOSECONDS
+from lictor.registry.compat.encoding import encode_json
 from lictor.registry.compat.uuids import secret_uuid
 from lictor.registry.errors import NoToken, PermissionDenied, RegistryError
 from lictor.registry.fsm.fsm import FSM
@@ -31,7 +32,6 @@ from lictor.registry.model.commands import (
 )
 from lictor.registry.model.operator import BootstrapToken, LogIn, LogOut, TokenRequest
 from lictor.registry.model.questions import ReadOwnToken, ReadToken
-from lictor.registry.queries.answer_cache import encode_json
 from lictor.registry.server.leader.routine import LeaderRoutine
 from lictor.registry.state.store import ONLY
 from lictor.registry.state.table import Topic

@@ -6,7 +6,8 @@ from lictor.registry.agent.acl_cache import ACLCache
 from lictor.registry.agent.tokens import AgentTokens
 from lictor.registry.config.security import ACLTokens
 from lictor.registry.errors import NoLeader
-from lictor.registry.queries.answer_cache import Answer, AnswerCache
+from lictor.registry.queries.answer import Answer
+from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.queries.token_resolver import Granted
 from lictor.registry.state.store import State
 

@@ -7,9 +7,9 @@ import asyncio
 import msgspec
 import pytest
 
+from lictor.registry.compat.encoding import encode_json
 from lictor.registry.errors import InvalidRequest, NotFound, PermissionDenied, Refused, TooLarge
 from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
-from lictor.registry.queries.answer_cache import encode_json
 
 from .builders import SECOND, check, service, ttl
 from .harness import AgentHarness, settle

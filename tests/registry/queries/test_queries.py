@@ -5,12 +5,13 @@ import asyncio
 import pytest
 from support.catalog import Log, check, node, service
 
+from lictor.registry.compat.encoding import encode_json
 from lictor.registry.errors import Refused
 from lictor.registry.model import questions as q
 from lictor.registry.model.commands import DeregisterEntity, RegisterEntity, SetKey
 from lictor.registry.model.records import Connect
 from lictor.registry.queries.acl_filter import public
-from lictor.registry.queries.answer_cache import AnswerCache, encode_json
+from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.queries.declarations import query
 from lictor.registry.state import table
 from lictor.registry.state.view import View

@@ -21,7 +21,7 @@ from lictor.registry.model.acl import ANONYMOUS_SECRET, MANAGEMENT_ID, ACLToken,
 from lictor.registry.model.commands import DeleteToken, SetToken
 from lictor.registry.model.questions import ListTokens, ReadOwnToken, ReadToken
 from lictor.registry.model.records import Record
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.runtime.interfaces import uuid4
 
 from .bodies import OldTokenBody

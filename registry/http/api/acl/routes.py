@@ -14,7 +14,7 @@ from lictor.registry.http.routing.routes import RouteTable
 from lictor.registry.limits.rate_limits import retry_overloaded
 from lictor.registry.model.commands import AnyCommand
 from lictor.registry.model.questions import Question
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 
 T = TypeVar("T")
 

@@ -42,7 +42,7 @@ from lictor.registry.model.commands import (
 )
 from lictor.registry.model.questions import ListIntentions, MatchIntentions, ReadIntention
 from lictor.registry.model.records import ServiceIntentions, SourceIntention
-from lictor.registry.queries.answer_cache import Answer
+from lictor.registry.queries.answer import Answer
 from lictor.runtime.interfaces import uuid4
 
 from .bodies import CONSUL, IntentionBody, problems

@@ -13,11 +13,11 @@ import msgspec
 from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.intentions.match import WILDCARD, sort_key
 from lictor.connect.intentions.permissions import Permission
+from lictor.registry.compat.encoding import encode_json
 from lictor.registry.http.api.lists import by, sortable
 from lictor.registry.http.routing.pagination import Key
 from lictor.registry.limits.budget import ordered, spend
 from lictor.registry.model.records import Record, ServiceIntentions, SourceIntention
-from lictor.registry.queries.answer_cache import encode_json
 
 NEVER: Final = "0001-01-01T00:00:00Z"
 """Go's zero time."""
