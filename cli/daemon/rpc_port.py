@@ -17,7 +17,7 @@ from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.membership.keyring import Keyring
 from lictor.registry.model.operator import SelfCheck
 from lictor.registry.rpc.admission import limited
-from lictor.registry.rpc.connection import Callee
+from lictor.registry.rpc.callee import Callee
 from lictor.registry.rpc.listener import AUTO_ENCRYPT_PREFACE, PortMultiplexer, ProtocolFactory
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.tls import Security

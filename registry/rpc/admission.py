@@ -10,8 +10,8 @@ from lictor.registry.limits.rate_limits import Operation, RateLimiter
 from lictor.registry.model.operator import BootstrapToken, LogIn, LogOut
 from lictor.registry.model.questions import Question, ReadRights, WithToken
 
+from .callee import Begin
 from .codec import failed
-from .connection import Begin
 from .protocol import (
     Areas,
     Call,

@@ -7,7 +7,7 @@ import asyncio
 from support.raft_cluster import StaticKeyring
 
 from lictor.raft.transport.handshake import Handshake
-from lictor.registry.rpc.connection import Callee
+from lictor.registry.rpc.callee import Callee
 from lictor.registry.rpc.listener import PortMultiplexer
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.versions import VERSIONS

@@ -13,8 +13,8 @@ from lictor.registry.model.commands import SERVER, Entry, SetKey, encode
 from lictor.registry.model.questions import WithToken
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.queries.evaluator import Evaluator
+from lictor.registry.rpc.callee import Callee
 from lictor.registry.rpc.codec import encoded, failed, question_of, returned
-from lictor.registry.rpc.connection import Callee
 from lictor.registry.rpc.listener import PortMultiplexer
 from lictor.registry.rpc.protocol import Fence, Read, Reading
 from lictor.registry.rpc.versions import VERSIONS

@@ -16,7 +16,7 @@ from lictor.registry.model import questions as q
 from lictor.registry.model.acl import Link, ServiceIdentity
 from lictor.registry.queries import rows
 from lictor.registry.rpc import deltas, subscriber, watch_table
-from lictor.registry.rpc.connection import Callee
+from lictor.registry.rpc.callee import Callee
 
 from .scenario import play, with_client
 

@@ -11,8 +11,8 @@ from support.scenarios import in_world
 
 from lictor.raft.transport.frames import HANDSHAKE_FRAME_LIMIT, Hello, Proof
 from lictor.raft.transport.handshake import Versions
+from lictor.registry.rpc.callee import Callee
 from lictor.registry.rpc.codec import HEAD, PREFACE, frame, handshake_frame, result_of, returned
-from lictor.registry.rpc.connection import Callee
 from lictor.registry.rpc.listener import PortMultiplexer
 from lictor.registry.rpc.protocol import Renew
 from lictor.runtime.admission import HANDSHAKE_TIMEOUT, STREAMS_PER_SOURCE, AdmissionControl
@@ -137,7 +137,7 @@ async def test_idle_connections_are_closed_after_the_handshake_timeout(world):
 
 @in_world(seed=1)
 async def test_a_peer_that_does_not_read_is_paused_and_then_closed(world, *, monkeypatch):
-    monkeypatch.setattr("lictor.registry.rpc.connection.MAX_UNREAD", 1_000_000)
+    monkeypatch.setattr("lictor.registry.rpc.callee.MAX_UNREAD", 1_000_000)
     carried_out = 0
 
     async def big(call):

@@ -13,8 +13,8 @@ from support.protocols import Recorder
 from lictor.raft.simulation.world import World
 from lictor.raft.transport.frames import Hello, Refused, control_frame, decode_control
 from lictor.registry.errors import InvalidConfig
+from lictor.registry.rpc.callee import Callee
 from lictor.registry.rpc.codec import PREFACE, result_of, returned
-from lictor.registry.rpc.connection import Callee
 from lictor.registry.rpc.listener import PortMultiplexer
 from lictor.registry.rpc.pool import ConnectionPool
 from lictor.registry.rpc.protocol import Renew
