@@ -8,7 +8,8 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from lictor.registry.model.records import CheckServiceNode
-from lictor.runtime.projection import Projection, Recent, project
+from lictor.runtime.lru import SizedLRU
+from lictor.runtime.projection import Projection, project
 
 from .context import DNSQuestion
 from .instances import excluding_check
@@ -39,7 +40,7 @@ class LargeServices:
 
     def __init__(self, *, only_passing: bool) -> None:
         self._only_passing = only_passing
-        self._latest: Recent[Projection[Any]] = Recent(MAX_INSTANCES)
+        self._latest: SizedLRU[Projection[Any]] = SizedLRU(MAX_INSTANCES)
 
     def healthy(
         self, name: Hashable, instances: Sequence[CheckServiceNode], port: str

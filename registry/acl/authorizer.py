@@ -214,7 +214,7 @@ class _Table:
 
     @cached_property
     def readable(self) -> ReadableNames:
-        return ReadableNames(self)
+        return ReadableNames(copy(self))  # a cycle would outlive the authorizer once it is frozen
 
 
 class ReadableNames:

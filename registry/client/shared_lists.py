@@ -13,34 +13,34 @@ from lictor.registry.rpc.deltas import Diverged
 ROW_COST: Final = 400
 """Estimated bytes of a row besides its record."""
 
-_Name: TypeAlias = tuple[type[Question], int]
+_Name: TypeAlias = tuple[Question, int]
 
 
 class SharedLists:
-    """By type of question and digest. Only the server says which token has which list."""
+    """By question, without its token, and digest. The server says which token has which list."""
 
     def __init__(self) -> None:
         self.size_bytes = 0
         self._lists: dict[_Name, SharedRows] = {}
         self._holders: Counter[_Name] = Counter()
 
-    def find(self, kind: type[Question], digest: int) -> SharedRows | None:
+    def find(self, question: Question, digest: int) -> SharedRows | None:
         """The list, if a copy has it."""
-        return self._lists.get((kind, digest))
+        return self._lists.get((question, digest))
 
-    def rows(self, kind: type[Question], digest: int) -> RowList:
+    def rows(self, question: Question, digest: int) -> RowList:
         """The rows with this digest, or raise ``Diverged``."""
         if not digest:
             return RowList()
-        if (shared := self.find(kind, digest)) is None:
+        if (shared := self.find(question, digest)) is None:
             raise Diverged("a delta is for a result that is gone")
         return shared.rows
 
-    def replace(self, kind: type[Question], old: SharedRows | None, new: SharedRows | None) -> None:
+    def replace(self, question: Question, old: SharedRows | None, new: SharedRows | None) -> None:
         """Note that a copy has ``new`` instead of ``old``."""
         for shared, step in ((new, 1), (old, -1)):
             if shared is not None:
-                name, size = (kind, shared.rows.digest), _size_of(shared.rows)
+                name, size = (question, shared.rows.digest), _size_of(shared.rows)
                 if name not in self._lists:
                     self._lists[name] = shared
                     self.size_bytes += size

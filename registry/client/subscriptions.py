@@ -27,7 +27,7 @@ import structlog
 from msgspec.structs import replace
 
 from lictor.registry.errors import NoLeader, Overloaded, RegistryError, Unavailable
-from lictor.registry.model.questions import Question, plain_question
+from lictor.registry.model.questions import Question, plain_question, without_token
 from lictor.registry.queries.answer import Answer, RowAnswer
 from lictor.registry.queries.answer_cache import AnswerCache
 from lictor.registry.queries.materializer import plan_of
@@ -329,10 +329,12 @@ class Subscriptions:
             return
         delta, rows = decode_delta(update.reading.value), copy.arriving
         copy.unread_bytes += 0 if delta.is_last else len(update.reading.value)
-        shared = self._lists.find(copy.kind, delta.digest) if delta.is_last else None
+        shared = (
+            self._lists.find(without_token(copy.question), delta.digest) if delta.is_last else None
+        )
         if shared is None:
             if rows is None:
-                rows = self._lists.rows(copy.kind, delta.base)
+                rows = self._lists.rows(without_token(copy.question), delta.base)
             copy.arriving = rows = applied(rows, delta, copy.kind)
             shared = SharedRows(rows, is_map=is_map(copy.kind))
         if delta.is_last:
@@ -386,7 +388,7 @@ class Subscriptions:
             self._watch(copy)
 
     def _share(self, copy: _Copy, shared: SharedRows | None) -> None:
-        self._lists.replace(copy.kind, copy.shared, shared)
+        self._lists.replace(without_token(copy.question), copy.shared, shared)
         copy.shared = shared
 
     def _end(self, copy: _Copy, error: RegistryError) -> None:

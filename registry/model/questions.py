@@ -561,6 +561,11 @@ def plain_question(question: Question) -> Question:
     return question
 
 
+def without_token(question: Question) -> Question:
+    """The question as any token asks it."""
+    return question.question if isinstance(question, WithToken) else question
+
+
 def length_of(part: object) -> int:
     """The total length of the strings in a question or part of one, which the caller controls."""
     total, parts = 0, [part]

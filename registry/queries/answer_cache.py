@@ -284,13 +284,14 @@ class AnswerCache:
     def _is_watched(self, entry: Answer | Materialized) -> bool:
         if isinstance(entry, Answer):
             return entry.watchers > 0
-        return any(each.watchers for each in self._by_topic.dependents.get(entry.topic, ()))
+        answers = self._by_topic.dependents.get(entry.topic, ())
+        return entry.is_spared(is_watched=any(each.watchers for each in answers))
 
     def _evict(self, entry: Answer | Materialized) -> None:
         if isinstance(entry, Answer):
             self._forget(entry)
         else:
-            self._results.drop(entry)
+            self._results.abandon(entry)
 
     def _invalidate(self, topic: Topic) -> None:
         for answer in tuple(self._by_topic.dependents.get(topic, ())):

@@ -41,6 +41,12 @@ ENCODED_FACTOR: Final = 3
 MIN_LAG: Final = 256
 """Changes that a list may always fall behind before it is dropped."""
 
+MAX_GRACE: Final = 256
+GRACE_BYTES: Final = 256 * 1024
+"""A list without a watcher is spared from eviction once for each of these bytes, up to the maximum,
+which is also that of one being built."""
+
+
 SCAN_BATCH: Final = 32
 """Rows that a new selection tests between two looks at its allowance."""
 
@@ -62,6 +68,10 @@ class Materialized:
         """Least recently updated first."""
         self.replaced = 0
         """How many rows have been added, changed or removed so far."""
+        self.awaited_by: Question | None = None
+        """The question whose reader waits for it to be finished."""
+        self._grace = 0
+        """How often it is still spared from eviction without a watcher."""
         self._was_encoded = False
 
     @property
@@ -69,6 +79,15 @@ class Materialized:
         """Its estimated size in bytes."""
         self._was_encoded |= self.current.is_encoded
         return BASE_COST + self._was_encoded * ENCODED_FACTOR * self.current.rows.size_bytes
+
+    def note_read(self, *, is_finished: bool) -> None:
+        """Note a slice of work. One that was built in slices must last until it is watched."""
+        self._grace = min(self._grace, self.cost // GRACE_BYTES) if is_finished else MAX_GRACE
+
+    def is_spared(self, *, is_watched: bool) -> bool:
+        """Whether it must not be evicted now. Its watchers are away briefly after each change."""
+        self._grace = min(self.cost // GRACE_BYTES, MAX_GRACE) if is_watched else self._grace - 1
+        return is_watched or self._grace >= 0
 
     def lagging(self) -> Selection | None:
         """A selection that keeps more outdated rows alive than there are current ones."""
@@ -102,8 +121,6 @@ class Result(Materialized):
         """What rows have read that marks none of them, such as a config entry."""
         self.services: Counter[str] = Counter()
         """How many rows have each service name that tokens must be able to read."""
-        self.is_wanted = True
-        """Whether a reader waits for :meth:`advance` to finish."""
         self._rows_index = 0
         self._indexed_at = -1
         self._backlog = [(each, keys_in(view, each)) for each in ranges]
@@ -133,8 +150,9 @@ class Result(Materialized):
         if self._backlog or self._marked:
             self._evaluate_rows(state, allowance)
             self._indexed_at = -1
-        self.is_wanted = bool(self._backlog or self._marked)
-        if not self.is_wanted and self._indexed_at != state.index:
+        if self._backlog or self._marked:
+            return False
+        if self._indexed_at != state.index:
             view = View(state)
             view.raise_index(self._rows_index)
             if self.source.ranges(view) != self.ranges:
@@ -143,7 +161,7 @@ class Result(Materialized):
             if view.topics != self.range_topics:
                 self.range_topics = view.topics
             self._marks_left = MIN_LAG + 2 * sum(count_in(state, each) for each in self.ranges)
-        return not self.is_wanted
+        return True
 
     def _evaluate_rows(self, state: State, allowance: float) -> None:
         view, rows = View(state), self.current.rows

@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from lictor.registry.acl.authorizer import Authorizer, Resource
 from lictor.registry.filter import compile_filter
 from lictor.registry.limits.budget import LOOP_BUDGET, Budget, OverBudget, remaining, spend
+from lictor.registry.limits.workers import CHEAP_UNITS
 from lictor.registry.model import questions as q
 from lictor.registry.state.store import State
 from lictor.registry.state.table import Topic
@@ -48,6 +49,7 @@ MAX_ROW_UNITS: Final = 4 * LOOP_BUDGET
 
 DECLINED_FOR: Final = 1024
 """Log entries for which a question is evaluated whole, after it could not be followed."""
+
 
 FEW_SERVICES: Final = 16
 """Up to this many service names in a result are each checked against a token's rules."""
@@ -116,6 +118,8 @@ class Materializer:
         self._topics: dict[Result, set[Topic]] = {}
         self._declined: LRUMap[q.Question, int] = LRUMap(256)
         """Until which index of the state."""
+        self._index = 0
+        """Of the state, at the last read or change."""
 
     def __len__(self) -> int:
         return len(self._results)
@@ -131,9 +135,9 @@ class Materializer:
             Unfinished: ask again.
             RegistryError: the question is refused.
         """
-        state, chain = view.state, list[Materialized]()
+        self._index = view.state.index
         if self._declined and any(
-            state.index < self._declined.get(each, 0)
+            self._index < self._declined.get(each, 0)
             for each in (plan.whole, plan.filtered)
             if each
         ):
@@ -145,59 +149,66 @@ class Materializer:
         if caller:
             caller.granted  # noqa: B018 - an unknown token causes no work
             source.authorize(caller)
-        allowance, is_done = remaining(), False
-        with Budget(allowance + MAX_ROW_UNITS) as budget:
-            try:
-                result = self._advance(view, plan, source, allowance, watched=watched)
-                if result is not None:
-                    chain.append(result)
-                    is_done = not result.is_wanted and self._select(
-                        chain, plan, caller, matches, allowance, watched=watched
-                    )
-            except BaseException as error:
-                self._give_up(plan, chain, until=state.index + DECLINED_FOR)
-                if not isinstance(error, OverBudget):
-                    raise
-                chain.clear()
-        for each in chain:
-            self._residents.put(each, each.cost)
-        if not chain:
+        result = known or self._begin(view, plan, source, watched=watched)
+        if result is None:
+            return None
+        chain, allowance = list[Materialized]([result]), remaining()
+        budget = Budget(allowance + MAX_ROW_UNITS)
+        try:
+            with budget:
+                is_done = self._advance(result, view, allowance) and self._select(
+                    chain, plan, caller, matches, allowance, watched=watched
+                )
+        except Outdated:
+            self.drop(result)
+            return self.read(view, plan, watched=watched)
+        except OverBudget:
+            self._give_up(plan, chain)
             spend(budget.spent)
             return None
+        except BaseException:
+            self._give_up(plan, chain)
+            raise
         with suppress(OverBudget):  # it only counts: nothing is left to abort
             spend(budget.spent)
-        self._residents.trim(keep=chain)
+        self._keep(chain, None if is_done else _declinable(plan, chain))
         if not is_done:
             raise Unfinished
+        view.raise_index(result.index)
         view.topics.update(each.topic for each in chain)
         return chain
 
-    def _advance(
-        self, view: View, plan: Plan, source: RowSource, allowance: float, *, watched: bool
-    ) -> Result | None:
-        """The result, after a slice of work on it; ``None`` if it is not worth having."""
-        result = self._results.get(plan.whole) or self._begin(view, plan, source, watched=watched)
-        if result is None:
-            return None
-        before = (result.range_topics, result.row_topics)
-        try:
-            result.advance(view.state, allowance)
-        except Outdated:
-            self.drop(result)
-            return self._advance(view, plan, source, allowance, watched=watched)
-        if result.range_topics is not before[0] or result.row_topics is not before[1]:
+    def _keep(self, chain: list[Materialized], awaited_by: q.Question | None) -> None:
+        chain[-1].awaited_by = awaited_by
+        for each in chain:
+            each.note_read(is_finished=awaited_by is None)
+            self._residents.put(each, each.cost)
+        for each in chain[:-1]:
+            each.awaited_by = None
+        self._residents.trim(keep=chain)
+
+    def _advance(self, result: Result, view: View, allowance: float) -> bool:
+        """Do a slice of work on ``result``; return whether it is up to date."""
+        range_topics, row_topics = result.range_topics, result.row_topics
+        is_done = result.advance(view.state, allowance)
+        if result.range_topics is not range_topics or result.row_topics is not row_topics:
             self._by_topic.remove(result, self._topics[result])
             self._depend(result)
         self._drop_lagging(result)
-        view.raise_index(result.index)
-        return result
+        return is_done
 
     def _begin(self, view: View, plan: Plan, source: RowSource, *, watched: bool) -> Result | None:
+        """A result without rows yet; ``None`` if it is not worth having."""
         own = View(view.state)
         ranges = source.ranges(own)
         count = sum(count_in(view.state, each) for each in ranges)
         if not self._is_worth_it(plan, count, watched=watched):
             return None
+        if count > MANY_RECORDS:  # listing them cannot be done in slices, so it needs a turn
+            if remaining() <= CHEAP_UNITS:
+                raise Unfinished
+            with suppress(OverBudget):
+                spend(count // 16)
         result = self._results[plan.whole] = Result(plan.whole, source, own, ranges)
         self._by_range.add(result, ranges)
         self._depend(result)
@@ -261,21 +272,20 @@ class Materializer:
 
     def _drop_lagging(self, parent: Materialized) -> None:
         while (lagging := parent.lagging()) is not None:
-            self.drop(lagging)
+            self.abandon(lagging)
 
-    def _give_up(self, plan: Plan, chain: list[Materialized], *, until: int) -> None:
+    def _give_up(self, plan: Plan, chain: list[Materialized]) -> None:
         """Drop the list that was interrupted inside a row, and evaluate its question whole."""
-        failed = chain[-1] if chain else self._results.get(plan.whole)
-        self._declined[plan.filtered if chain and plan.filtered else plan.whole] = until
-        if failed is not None:
-            self.drop(failed)
         for each in chain[:-1]:
             self._residents.put(each, each.cost)
+        chain[-1].awaited_by = _declinable(plan, chain)
+        self.abandon(chain[-1])
 
     # -- following the state -----------------------------------------------------------------------
 
     def touch(self, state: State, topics: set[Topic]) -> None:
         """Mark the records that ``topics`` affect, and invalidate the answers of their results."""
+        self._index = state.index
         stale = dict.fromkeys(self._by_topic.touched(topics), True)
         for result in stale:
             stale[result] = result.row_topics.isdisjoint(topics)
@@ -284,10 +294,8 @@ class Materializer:
         for result, is_kept in stale.items():
             if is_kept:
                 self._invalidate(result.topic)
-                continue
-            if result.is_wanted:  # it changes faster than it is built
-                self._declined[result.question] = state.index + DECLINED_FOR
-            self.drop(result)
+            else:
+                self.abandon(result)
 
     def _affected(
         self, state: State, topics: set[Topic]
@@ -312,6 +320,12 @@ class Materializer:
         for result in tuple(self._results.values()):
             self.drop(result)
 
+    def abandon(self, dropped: Materialized) -> None:
+        """:meth:`drop`. A reader that waits for it must not begin again, or it might never end."""
+        if dropped.awaited_by is not None:
+            self._declined[dropped.awaited_by] = self._index + DECLINED_FOR
+        self.drop(dropped)
+
     def drop(self, dropped: Materialized) -> None:
         """Drop a result or a selection (I2)."""
         for selection in tuple(dropped.selections.values()):
@@ -324,6 +338,11 @@ class Materializer:
             self._by_range.remove(dropped, dropped.ranges)
             self._by_topic.remove(dropped, self._topics.pop(dropped))
         self._invalidate(dropped.topic)
+
+
+def _declinable(plan: Plan, chain: list[Materialized]) -> q.Question:
+    """The question to evaluate whole if the last of ``chain`` cannot be finished."""
+    return plan.filtered if plan.filtered and len(chain) > 1 else plan.whole
 
 
 def _scope(result: Result, authorizer: Authorizer) -> Scope:

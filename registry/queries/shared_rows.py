@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable
 from typing import Any, Final
 
 from lictor.registry.compat.encoding import array_header, encode_json, pack, units_of
@@ -20,13 +19,13 @@ class SharedRows:
     With ``is_map`` the result is a map, of which each row has one item.
     """
 
-    __slots__ = ("_body", "_packed", "_value", "deltas", "is_map", "rows")
+    __slots__ = ("_body", "_packed", "_value", "buckets", "is_map", "rows")
 
     def __init__(self, rows: RowList, *, is_map: bool = False) -> None:
         self.rows = rows
         self.is_map = is_map
-        self.deltas: dict[Hashable, Any] = {}
-        """For RPC: the encoded changes since other versions."""
+        self.buckets = b""
+        """On a client agent: the digests with which it resumes, once they were needed."""
         self._value: Any = None
         self._body: bytes | None = None
         self._packed: bytes | None = None

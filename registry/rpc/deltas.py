@@ -4,11 +4,14 @@ A list is named by its digest, which is the same on every server. To resume at a
 never seen its version, a caller also sends the digests of *buckets*: row ``r`` is in bucket
 ``r.digest % n``. The server then sends the rows of the buckets that differ. So neither side keeps a
 log of changes, and it works across restores, changed permissions and servers of any age.
+
+A digest is a sum, so someone who can write to a list and read it can give it a chosen one. It
+therefore names a list only within its question.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from math import isqrt
 from struct import pack, unpack
@@ -32,8 +35,6 @@ ROW_BYTES: Final = 128
 """What a row counts for in a part besides its record."""
 
 MAX_BUCKETS: Final = 8192
-MAX_REMEMBERED: Final = 4
-"""Deltas that are kept with a version, for the callers that follow from the same one."""
 
 Parts: TypeAlias = tuple[bytes, ...]
 """A delta as encoded :class:`Delta` messages."""
@@ -54,40 +55,21 @@ def reference(digest: int) -> Parts:
     return (_encode(Delta(digest, digest)),)
 
 
-def since(old: RowList, new: SharedRows) -> Parts:
+def since(old: RowList, new: RowList) -> Parts:
     """The delta from ``old`` to ``new``; also from a worker thread."""
-
-    def encode() -> Parts:
-        changes = new.rows.changes_since(old).items() if old else ((r.key, r) for r in new.rows)
-        return tuple(_parts(Delta(old.digest, new.rows.digest), changes))
-
-    return _remembered(new, old.digest, encode)
+    changes = new.changes_since(old).items() if old else ((row.key, row) for row in new)
+    return tuple(_parts(Delta(old.digest, new.digest), changes))
 
 
-def since_buckets(digest: int, buckets: bytes, new: SharedRows) -> Parts:
+def since_buckets(digest: int, buckets: bytes, new: RowList) -> Parts:
     """The delta to ``new`` from a list that is known by its digests; also from a worker thread."""
     count = len(buckets) // 8
     if len(buckets) % 8 or not 0 < count <= MAX_BUCKETS:
         return since(RowList(), new)
-
-    def encode() -> Parts:
-        ours, theirs = _bucket_digests(new.rows, count), unpack(f">{count}Q", buckets)
-        stale = {at for at in range(count) if ours[at] != theirs[at]}
-        rows = ((row.key, row) for row in new.rows if row.digest % count in stale)
-        return tuple(_parts(Delta(digest, new.rows.digest, count, sorted(stale)), rows))
-
-    # both are the caller's claims, so no other caller may get this by the digest alone
-    return _remembered(new, (digest, buckets), encode)
-
-
-def _remembered(new: SharedRows, start: Hashable, encode: Callable[[], Parts]) -> Parts:
-    parts: Parts | None = new.deltas.get(start)
-    if parts is None:
-        parts = encode()
-        if len(new.deltas) >= MAX_REMEMBERED:
-            new.deltas.clear()
-        new.deltas[start] = parts
-    return parts
+    ours, theirs = _bucket_digests(new, count), unpack(f">{count}Q", buckets)
+    stale = {at for at in range(count) if ours[at] != theirs[at]}
+    rows = ((row.key, row) for row in new if row.digest % count in stale)
+    return tuple(_parts(Delta(digest, new.digest, count, sorted(stale)), rows))
 
 
 def _parts(delta: Delta, changes: Iterable[tuple[Key, Row | None]]) -> Iterator[bytes]:
@@ -121,14 +103,11 @@ def buckets_of(shared: SharedRows) -> bytes:
     More buckets cost more to send, and fewer make a change cost more rows; the square root balances
     the two. The number is a power of two, so that callers with similar lists send the same.
     """
-    buckets: bytes | None = shared.deltas.get("buckets")
-    if buckets is None:
+    if not shared.buckets:
         size = len(shared.rows)
         count = min(1 << min(size // 2, 4 * isqrt(size)).bit_length(), MAX_BUCKETS)
-        buckets = shared.deltas["buckets"] = pack(
-            f">{count}Q", *_bucket_digests(shared.rows, count)
-        )
-    return buckets
+        shared.buckets = pack(f">{count}Q", *_bucket_digests(shared.rows, count))
+    return shared.buckets
 
 
 def decode_delta(packed: msgspec.Raw) -> Delta:

@@ -10,13 +10,11 @@ Invariants
     I2  The outcome of a fence is sent after those of all earlier watches whose results had changed
         by then. A stale fence does not wait for ``_slow`` ones, and no fence waits for those whose
         caller has no result yet. A ping that is answered as pending promises nothing.
-    I3  ``_held`` counts the lists that the caller has once it has read all that was sent.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from itertools import islice
@@ -25,14 +23,13 @@ from typing import Final, Protocol
 import msgspec
 
 from lictor.registry.errors import Overloaded, RegistryError
-from lictor.registry.limits.budget import LOOP_BUDGET, Budget, OverBudget
+from lictor.registry.limits.budget import OverBudget
 from lictor.registry.limits.callers import SOURCE
-from lictor.registry.model.questions import Mode, Question, length_of, plain_question
-from lictor.registry.queries.answer import Answer, RowAnswer
+from lictor.registry.model.questions import Mode, Question, length_of, without_token
+from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.evaluator import Evaluator
-from lictor.registry.queries.rows import RowList
 
-from . import deltas
+from .callers_rows import CallersRows, Copy
 from .codec import failed, returned
 from .deltas import Parts
 from .protocol import (
@@ -98,8 +95,8 @@ class Watched(Protocol):
 
 class _Watch:
     __slots__ = (
-        "answer", "as_of", "buckets", "call_id", "digest", "has_copy", "index", "lasts", "owner",
-        "question", "rows", "size", "slow_since", "source",
+        "answer", "as_of", "call_id", "checked_at", "copy", "has_copy", "index", "lasts", "owner",
+        "question", "size", "source",
     )  # fmt: skip
 
     def __init__(self, owner: Subscriber, call_id: int, question: Question, call: Watch) -> None:
@@ -113,23 +110,15 @@ class _Watch:
         self.has_copy = call.index != NO_VERSION
         self.as_of = call.as_of
         self.lasts = isinstance(call, Subscribe)
-        self.rows: RowList | None = None
-        """The caller's copy, if this server has seen it."""
-        self.digest: int | None = None
-        """Of the caller's copy, if that is a list of rows."""
-        self.buckets = b""
-        """What else is known of it while ``rows`` is not."""
-        if isinstance(call, Subscribe):
-            self.digest, self.buckets = call.digest, call.buckets
-            self.size += len(call.buckets)
-        self.slow_since = 0.0
-        """When its last long evaluation began."""
+        digest, buckets = (
+            (call.digest, call.buckets) if isinstance(call, Subscribe) else (None, b"")
+        )
+        self.copy = Copy(without_token(question), digest, buckets)
+        self.size += len(buckets)
+        self.checked_at = -1
+        """The applied index at which the caller's copy was last known to be current."""
         self.answer: Answer | None = None
         """What it listens to."""
-
-    @property
-    def kind(self) -> type[Question]:
-        return type(plain_question(self.question))
 
     def dropped(self) -> None:
         self.answer = None
@@ -147,8 +136,9 @@ class Subscriber:
         self._bytes = 0
         self._dirty: dict[int, _Watch] = {}
         self._slow: dict[int, asyncio.Task[None]] = {}
-        self._held: Counter[tuple[type[Question], int]] = Counter()
-        """By type of question and digest. Other tokens' watches get a reference to these."""
+        self._slow_since: dict[_Watch, float] = {}
+        """For those of ``_slow`` whose caller has a copy, oldest first."""
+        self._rows = CallersRows(self._table.deltas)
         self._transfer = asyncio.Lock()
         """Held while a long update is made and sent, so that the next can refer to it."""
         self._writable = asyncio.Event()
@@ -208,14 +198,13 @@ class Subscriber:
                 self._confirm_and_invalidate()
             )
         await self._examine_all(list(self._dirty.values()))
-        if self._slow and call.mode != "stale":
-            await self._settle_slow()
+        if call.mode != "stale":
+            await self._settle(as_of)
         return returned(FenceResult(self._watched.known_leader, self._copies_age(), as_of))
 
     def _copies_age(self) -> float:
         """Seconds by which the caller's copies may lag: some updates are still being evaluated."""
-        slow = (self._watches[call_id] for call_id in self._slow)
-        since = next((watch.slow_since for watch in slow if watch.has_copy), None)  # the oldest
+        since = next(iter(self._slow_since.values()), None)
         evaluating = 0.0 if since is None else self._watched.evaluator.clock.now() - since
         return self._watched.last_contact + evaluating
 
@@ -227,19 +216,26 @@ class Subscriber:
             if watch.call_id in self._dirty:
                 self._examine(watch)
 
-    async def _settle_slow(self) -> None:
-        """Wait for the copies that are being evaluated, or end their watches (I2)."""
+    async def _settle(self, as_of: int) -> None:
+        """Wait until every copy is current at ``as_of``, or its watch has ended (I2).
+
+        An update that was under way may be older, so this looks again after every wait.
+        """
         clock = self._watched.evaluator.clock
         until = clock.now() + FENCE_TIMEOUT
-        due = [watch for call_id in self._slow if (watch := self._watches[call_id]).has_copy]
-        for _ in range(2):  # the first evaluation may have begun before the fence
+        while due := [
+            watch
+            for watch in (*self._slow_since, *self._dirty.values())
+            if watch.has_copy and watch.checked_at < as_of
+            if watch.as_of <= self._watched.applied_index
+        ]:
+            await self._examine_all(due)
             for watch in due:
                 if (task := self._slow.get(watch.call_id)) is not None:
                     done = asyncio.Event()
                     task.add_done_callback(partial(_set, done))
-                    if not await clock.wait(done, until=until) and watch.call_id in self._watches:
+                    if not await clock.wait(done, until=until) and watch.call_id in self._slow:
                         self._end(watch, failed(Overloaded(TOO_SLOW)))
-            await self._examine_all(due)
 
     def _ahead(self) -> list[_Watch]:
         """The watches whose caller has seen a later index than we have applied."""
@@ -315,8 +311,7 @@ class Subscriber:
         try:
             answer = watched.evaluator.find(watch.question)
             if answer is not None:
-                with Budget(LOOP_BUDGET):
-                    parts = self._encode(watch, answer)
+                parts = watched.evaluator.workers.attempt(partial(self._encode, watch, answer))
                 if len(parts) < 2:
                     self._conclude(watch, answer, parts, watched.applied_index)
                     return
@@ -325,22 +320,21 @@ class Subscriber:
         except Exception as error:  # noqa: BLE001 - the caller must not wait for a lost watch (I1)
             self._end(watch, failed(error))
             return
-        watch.slow_since = watched.evaluator.clock.now()
+        if watch.has_copy:
+            self._slow_since[watch] = watched.evaluator.clock.now()
         self._slow[watch.call_id] = asyncio.get_running_loop().create_task(self._evaluate(watch))
 
     def _encode(self, watch: _Watch, answer: Answer) -> Parts:
         """What the caller lacks of ``answer``; also from a worker thread."""
-        is_same_version = answer.version == watch.index
-        if not (watch.lasts and isinstance(answer, RowAnswer)):
+        is_same_version, copy, rows = answer.version == watch.index, watch.copy, answer.rows
+        if rows is None or not watch.lasts:
             return () if is_same_version else (answer.packed,)
-        digest = answer.rows.digest
-        if is_same_version and watch.digest in {digest, None}:
-            return ()
-        if digest == watch.digest or (watch.kind, digest) in self._held:
-            return deltas.reference(digest)
-        if watch.rows is None and watch.digest is not None:
-            return deltas.since_buckets(watch.digest, watch.buckets, answer.shared)
-        return deltas.since(watch.rows or RowList(), answer.shared)
+        digest = rows.digest
+        return (
+            ()
+            if is_same_version and copy.digest in {digest, None}
+            else self._rows.delta(copy, rows)
+        )
 
     async def _evaluate(self, watch: _Watch) -> None:
         """:meth:`_examine`, where evaluating, encoding or sending the answer takes long."""
@@ -354,22 +348,33 @@ class Subscriber:
                 done, until=evaluator.clock.now() + EVALUATION_TIMEOUT
             ):
                 raise Overloaded(TOO_SLOW)
-            answer = reading.result()
-            async with self._transfer:
-                await self._turn_to_send()
-                encode = partial(self._encode, watch, answer)
-                parts = await evaluator.workers.run(encode, shared=answer.encodings)
-                for part in parts[:-1]:
-                    self._send(watch, answer, part, as_of)
-                    await self._turn_to_send()
-                del self._slow[watch.call_id]
-                as_of = watched.applied_index if answer.live else max(as_of, answer.evaluated_at)
-                self._conclude(watch, answer, parts[-1:], as_of)
+            await self._send_long(watch, reading.result(), as_of)
         except Exception as error:  # noqa: BLE001 - it is the caller's to see
-            self._slow.pop(watch.call_id, None)
+            self._leave_slow(watch)
             self._end(watch, failed(error))
         finally:
             reading.cancel()
+
+    async def _send_long(self, watch: _Watch, answer: Answer, as_of: int) -> None:
+        watched = self._watched
+        answer.watchers += 1  # so that it is not evicted meanwhile
+        try:
+            async with self._transfer:
+                await self._turn_to_send()
+                encode = partial(self._encode, watch, answer)
+                parts = await watched.evaluator.workers.run(encode, shared=answer.encodings)
+                for part in parts[:-1]:
+                    self._send(watch, answer, part, as_of)
+                    await self._turn_to_send()
+                self._leave_slow(watch)
+                as_of = watched.applied_index if answer.live else max(as_of, answer.evaluated_at)
+                self._conclude(watch, answer, parts[-1:], as_of)
+        finally:
+            answer.watchers -= 1
+
+    def _leave_slow(self, watch: _Watch) -> asyncio.Task[None] | None:
+        self._slow_since.pop(watch, None)
+        return self._slow.pop(watch.call_id, None)
 
     async def _turn_to_send(self) -> None:
         await self._writable.wait()
@@ -384,8 +389,9 @@ class Subscriber:
             if watch.call_id not in self._watches:
                 return
             watch.index, watch.as_of, watch.has_copy = answer.version, as_of, True
-        if last or (watch.digest is not None and answer.rows is not None):
-            self._hold(watch, answer.rows)
+        watch.checked_at = as_of
+        if last or (watch.copy.digest is not None and answer.rows is not None):
+            self._rows.hold(watch.copy, answer.rows)
         if answer.live:
             watch.answer = answer
             answer.listen(watch.dropped)
@@ -401,31 +407,20 @@ class Subscriber:
         is_delta = answer.rows is not None
         self._reply(watch.call_id, returned(Update(reading, is_delta) if watch.lasts else reading))
 
-    def _hold(self, watch: _Watch, rows: RowList | None) -> None:
-        """Note that the caller's copy is ``rows``; ``None`` if it is no list of rows (I3)."""
-        if watch.rows is not None:
-            held = (watch.kind, watch.rows.digest)
-            self._held[held] -= 1
-            if not self._held[held]:
-                del self._held[held]
-        watch.rows, watch.digest, watch.buckets = rows, None if rows is None else rows.digest, b""
-        if rows is not None:
-            self._held[watch.kind, rows.digest] += 1
-
     def _end(self, watch: _Watch, outcome: Outcome) -> None:
         self._forget(watch.call_id)
         self._reply(watch.call_id, outcome)
 
     def _forget(self, call_id: int) -> None:
         self._dirty.pop(call_id, None)
-        if (task := self._slow.pop(call_id, None)) is not None:
-            task.cancel()
         watch = self._watches.pop(call_id, None)
         if watch is None:
             return
+        if (task := self._leave_slow(watch)) is not None:
+            task.cancel()
         self._table.release(watch.size)
         self._bytes -= watch.size
-        self._hold(watch, None)
+        self._rows.hold(watch.copy, None)
         if watch.answer is not None:
             watch.answer.ignore(watch.dropped)
             watch.answer = None

@@ -7,6 +7,10 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
+from lictor.runtime.lru import SizedLRU
+
+from .deltas import Parts
+
 WATCH_COST: Final = 4096
 """Estimated bytes of a watch and its answer, besides the question's text and the result."""
 
@@ -18,6 +22,8 @@ MAX_CONNECTION_BYTES: Final = 256 * 1024**2
 
 ASSURED_BYTES: Final = 256 * 1024
 """What a connection's watches may take however much the others have."""
+
+MAX_DELTA_BYTES: Final = 32 * 1024**2
 
 STEPS: Final = 64
 """Watches examined in one iteration of the loop: few, so that calls are read during a rush."""
@@ -32,6 +38,8 @@ class WatchTable:
     def __init__(self, result_bytes: Callable[[], int]) -> None:
         self.count = 0
         """Of all watches."""
+        self.deltas: SizedLRU[Parts] = SizedLRU(MAX_DELTA_BYTES)
+        """The latest, for the other callers that have the same rows."""
         self._bytes = 0
         self._result_bytes = result_bytes
         self._steps = 0

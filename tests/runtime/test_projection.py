@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from lictor.runtime.projection import SORT_ABOVE, Edit, Recent, edit_between, project
+from lictor.runtime.lru import SizedLRU
+from lictor.runtime.projection import SORT_ABOVE, Edit, edit_between, project
 
 LISTS = st.lists(st.integers(0, 9), max_size=12)
 
@@ -57,7 +58,7 @@ def test_equal_conversions_of_one_list_share_a_projection():
 
 
 def test_recent_values_are_bounded_by_their_size():
-    recent = Recent(10)
+    recent = SizedLRU(10)
     for name in "abab":
         recent.put(name, name, 5)
     recent.put("c", "c", 1)

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.proxycfg.snapshot import Endpoint
 from lictor.connect.xds.resource import ENDPOINTS, JSON, Built, Definition
-from lictor.runtime.projection import Recent
+from lictor.runtime.lru import SizedLRU
 
 from .base import socket_address
 
@@ -26,7 +26,7 @@ _host: Final = attrgetter("host")
 _port: Final = attrgetter("port")
 _priority: Final = attrgetter("priority")
 _is_ip: Final = lru_cache(maxsize=65_536)(is_ip)
-_scanned: Final[Recent[tuple[tuple[Endpoint, ...], ...]]] = Recent(200_000)
+_scanned: Final[SizedLRU[tuple[tuple[Endpoint, ...], ...]]] = SizedLRU(200_000)
 """By the identity of a list, which many proxies share: that list, and :func:`with_ip` of it."""
 
 

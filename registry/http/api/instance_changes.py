@@ -28,7 +28,9 @@ from lictor.registry.model import questions as q
 from lictor.registry.model.records import CheckServiceNode, Record
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import deadline
-from lictor.registry.queries.rows import RowList
+from lictor.registry.queries.handlers.catalog_rows import order_of
+from lictor.registry.queries.materializer import FEW_RECORDS
+from lictor.registry.queries.rows import Row, RowList
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.projection import Edit, edit_between
 
@@ -92,11 +94,11 @@ async def _changes(
     while not (context.is_remote or blocks_on_index):
         mode = options.fresh_enough(read, server.last_contact).mode
         answer = await server.read(question, mode=mode, index=WATCH_INDEX)
-        if answer.rows is None:
+        if (rows := _rows_of(answer)) is None:
             break
         if options.fresh_enough(read, server.last_contact).mode != mode == "stale":
             continue  # the server that answered is too far behind
-        blocks = bool(read.index) and sent.is_base(answer.rows) and clock.now() < until
+        blocks = bool(read.index) and sent.is_base(rows) and clock.now() < until
         if blocks and not answer.live:
             break  # nothing would report its change
         if not blocks or not await _changes_before(until, answer, clock):
@@ -119,6 +121,17 @@ async def _changes_before(until: float, answer: Answer, clock: Clock) -> bool:
         answer.ignore(changed.set)
 
 
+def _rows_of(answer: Answer) -> RowList | None:
+    """The rows of ``answer``. A short list may not be materialized, and gets them here."""
+    if answer.rows is not None or answer.is_large or len(answer.value) > FEW_RECORDS:
+        return answer.rows
+    keys = [("", *order_of(each.node.name, each.service.id)) for each in answer.value]
+    if keys != sorted(set(keys)):  # gateways follow the instances
+        keys = [(f"{at:04}",) for at in range(len(keys))]
+    rows = map(Row.of, keys, answer.value)
+    return RowList().updated({row.key: row for row in rows})
+
+
 def _version(rows: RowList) -> str:
     return f"{rows.digest:016x}"
 
@@ -131,8 +144,11 @@ class _SentLists:
         self._memory = request.context.sent_lists
         self._token = (token_of(request.headers, request.query) or tokens.default) if tokens else ""
         self._since = request.query.get("since")
-        was_sent = self._memory.get((self._token, self._since))
-        self._base: Sequence[int] | None = self._memory.get(self._since) if was_sent else None
+        self._path = request.path
+        """A version counts only within its service, or another's owner could forge it."""
+        base = (self._path, self._since)
+        was_sent = self._memory.get((self._token, *base))
+        self._base: Sequence[int] | None = self._memory.get(base) if was_sent else None
 
     def is_base(self, rows: RowList) -> bool:
         """Whether the caller has ``rows`` already."""
@@ -142,7 +158,7 @@ class _SentLists:
         self, answer: Answer, headers: dict[str, str] | None = None
     ) -> Reply[InstanceChanges]:
         """The response for ``answer``, which is remembered; also from a worker thread."""
-        rows = answer.rows
+        rows = _rows_of(answer)
         version = "" if rows is None else self._remember(rows)
         edit: Edit[int] = Edit((), ())
         if rows is None or self._base is None:
@@ -162,10 +178,12 @@ class _SentLists:
 
     def _hashes(self, rows: RowList) -> Sequence[int]:
         # the list's digest has set the hash of each row
-        return self._memory.get(_version(rows)) or array("Q", map(attrgetter("hashed"), rows))
+        known = self._memory.get((self._path, _version(rows)))
+        return known or array("Q", map(attrgetter("hashed"), rows))
 
     def _remember(self, rows: RowList) -> str:
         version, hashes = _version(rows), self._hashes(rows)
-        self._memory.put(version, hashes, ENTRY_BYTES + 8 * len(hashes))
-        self._memory.put((self._token, version), version, ENTRY_BYTES + len(self._token))
+        size = ENTRY_BYTES + len(self._path)
+        self._memory.put((self._path, version), hashes, size + 8 * len(hashes))
+        self._memory.put((self._token, self._path, version), version, size + len(self._token))
         return version

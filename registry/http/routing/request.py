@@ -23,8 +23,7 @@ from lictor.registry.limits.workers import Workers
 from lictor.registry.model.commands import Origin
 from lictor.registry.telemetry.intervals import Intervals
 from lictor.runtime.interfaces import Runtime
-from lictor.runtime.lru import LRUMap
-from lictor.runtime.projection import Recent
+from lictor.runtime.lru import LRUMap, SizedLRU
 
 from . import options
 from .errors import DECODE_FAILED, bad_request
@@ -93,8 +92,8 @@ class ServerContext:
     cache: Cache
     workers: Workers
     cache_headers: CacheHeaders = field(default_factory=CacheHeaders)
-    summaries: Recent[Any] = field(default_factory=lambda: Recent(MAX_SUMMARIZED))
-    sent_lists: Recent[Any] = field(default_factory=lambda: Recent(MAX_SENT_BYTES))
+    summaries: SizedLRU[Any] = field(default_factory=lambda: SizedLRU(MAX_SUMMARIZED))
+    sent_lists: SizedLRU[Any] = field(default_factory=lambda: SizedLRU(MAX_SENT_BYTES))
     process: ProcessAccess | None = None
     names: DNSExplainer | None = None
     """``None`` if DNS is disabled."""

@@ -8,11 +8,9 @@ nothing give the same results, at the cost of converting every item. No list may
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from itertools import compress, count, repeat
 from operator import is_not, ne, not_
-from threading import Lock
 from typing import Any, Final, Generic, TypeVar
 from weakref import WeakValueDictionary
 
@@ -135,26 +133,3 @@ def _placed(
     for value in new:
         insort(values, value, key=key)
     return tuple(values)
-
-
-class Recent(Generic[T]):
-    """The latest value for each name, within a total size; the oldest is dropped. Thread-safe."""
-
-    def __init__(self, max_size: int) -> None:
-        self._max_size = max_size
-        self._size = 0
-        self._values: OrderedDict[Hashable, tuple[T, int]] = OrderedDict()
-        self._lock = Lock()
-
-    def get(self, name: Hashable) -> T | None:
-        """The value that was last put under ``name``, unless it was dropped."""
-        found = self._values.get(name)
-        return None if found is None else found[0]
-
-    def put(self, name: Hashable, value: T, size: int) -> None:
-        """Keep ``value`` as the newest, even if it alone exceeds the limit."""
-        with self._lock:
-            self._size += size - self._values.pop(name, (None, 0))[1]
-            self._values[name] = (value, size)
-            while self._size > self._max_size and len(self._values) > 1:
-                self._size -= self._values.popitem(last=False)[1][1]

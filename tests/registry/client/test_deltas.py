@@ -15,7 +15,7 @@ from lictor.registry.model import commands as c
 from lictor.registry.model import questions as q
 from lictor.registry.model.acl import Link, ServiceIdentity
 from lictor.registry.queries import rows
-from lictor.registry.rpc import deltas, subscriber, watch_table
+from lictor.registry.rpc import deltas, watch_table
 from lictor.registry.rpc.callee import Callee
 
 from .scenario import play, with_client
@@ -132,6 +132,46 @@ async def test_a_server_that_is_behind_with_its_watches_is_kept_but_confirms_not
 
 
 @with_client()
+async def test_a_fence_covers_a_change_behind_an_update_that_is_under_way(cluster, client):
+    for number in range(40):
+        cluster.put(f"a/{number:02}", b"0")
+    cluster.put("x", b"0")
+    waiting = await watchers(client, [q.ListKeys("a/"), q.ReadKey("x")])
+    [callee] = attached(cluster).callees
+    watches, send = callee._subscriber, callee._subscriber._send
+
+    def send_and_fill(watch, answer, packed, as_of):
+        send(watch, answer, packed, as_of)
+        if len(packed) > 65_536:
+            watches.pause()
+
+    watches._send = send_and_fill
+    for number in range(3):
+        cluster.put(f"a/{number:02}", b"1" * 100_000)
+    await asyncio.sleep(0.01)
+    cluster.put("a/39", b"new")
+    cluster.put("x", b"1")
+    reading = asyncio.ensure_future(client.read(q.ListKeys("a/")))
+    for _ in range(3):
+        await asyncio.sleep(0.05)
+        watches.resume()
+    assert (await reading).value[-1].value == b"new"
+    waiting.cancel()
+
+
+@with_client()
+async def test_lists_of_two_questions_stay_apart_with_the_same_digest(
+    cluster, client, *, monkeypatch
+):
+    monkeypatch.setattr(rows.Row, "digest", 1)
+    for number in range(20):
+        cluster.put(f"a/{number}", b"")
+        cluster.put(f"b/{number}", b"")
+    for prefix in ("a/", "b/"):
+        assert (await client.read(q.NameKeys(prefix), index=1)).value[0] == f"{prefix}0"
+
+
+@with_client()
 async def test_a_changed_policy_or_a_deleted_token_takes_effect_at_once(cluster, client):
     narrowed, revoked, other = fleet(cluster, 30, tokens=3)
     waiting = await watchers(client, [other])
@@ -233,8 +273,7 @@ def test_after_any_commands_and_switches_every_copy_equals_a_fresh_evaluation(se
     monkeypatch.setattr(rows, "PAGE_ROWS", rng.choice((2, 64)))
     monkeypatch.setattr(deltas, "PART_BYTES", rng.choice((500, 100_000)))
     monkeypatch.setattr(watch_table, "STEPS", rng.choice((4, 256)))
-    for module in (workers, subscriber):
-        monkeypatch.setattr(module, "LOOP_BUDGET", rng.choice((100, 8192)))
+    monkeypatch.setattr(workers, "LOOP_BUDGET", rng.choice((100, 8192)))
 
     async def story(cluster, client):
         cluster.enable_acls(churn.SETTINGS)

@@ -227,6 +227,26 @@ def test_a_list_that_changes_faster_than_it_is_built_is_evaluated_whole():
     assert log.answers.get(WEB).rows is None
 
 
+@pytest.mark.parametrize("others", [1, 400])
+def test_a_list_that_outgrows_the_cache_while_it_is_built_is_still_answered(others):
+    log = Log()
+    log.commit(*(c.SetKey(f"a/{number}", b"x" * 1000) for number in range(100)))
+    answers, found = AnswerCache(log.state, max_bytes=20_000), None
+    for turn in range(50):
+        try:
+            with Budget(20):
+                found = answers.compute(q.ListKeys("a/"))
+        except Unfinished:
+            for number in range(others):
+                answers.get(q.ReadKey(f"{turn}-{number}"))
+            continue
+        except materializer.OverBudget:
+            found = answers.compute(q.ListKeys("a/"))
+        break
+    assert len(found.value) == 100
+    assert (found.rows is not None) == (others == 1)
+
+
 def test_watched_results_leave_room_for_others(monkeypatch):
     monkeypatch.setattr(materializer, "FEW_RECORDS", 0)
     log = fleet()

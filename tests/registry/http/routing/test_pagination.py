@@ -170,10 +170,10 @@ async def test_an_unchanged_list_is_split_once(agent, monkeypatch):
             after = received.headers.get(NEXT)
         return found
 
-    calls, rows, encode = [], pagination._rows, internal_ui.encode_summaries
+    calls, rows, summaries = [], pagination._rows, internal_ui.summaries
     monkeypatch.setattr(pagination, "_rows", lambda *given: calls.append("read") or rows(*given))
     monkeypatch.setattr(
-        internal_ui, "encode_summaries", lambda *given: calls.append("shown") or encode(*given)
+        internal_ui, "summaries", lambda found: calls.append("shown") or summaries(found)
     )
     await register(agent, "a", "b")
     assert (await names(), calls) == (["a", "b", "consul"], ["shown", "read"])
