@@ -45,6 +45,15 @@ WRITE_WINDOW: Final = MIB
 WRITE_LEASE: Final = 1.0
 """Seconds after which a write stops counting: it waits for something else, such as a leader."""
 
+COMMAND_WINDOW: Final = 2048
+"""The records that the costly commands in progress go through. Any other waits behind them."""
+
+CHEAP_RECORDS: Final = 32
+"""Records up to which a command never waits."""
+
+RECORD_SECONDS: Final = 10e-6
+"""The estimated cost of applying a command to one record."""
+
 SMALL_WRITE: Final = 2 * KIB
 """Bytes of records up to which a write never waits."""
 
@@ -77,6 +86,7 @@ class Workers:
         self._encodings = Gate(clock, callers, THREADS)
         self._requests = Gate(clock, callers, 1)
         self.writes = Gate(clock, callers, WRITE_WINDOW, lease=WRITE_LEASE)
+        self.commands = Gate(clock, callers, COMMAND_WINDOW)
         self._locks: WeakValueDictionary[Hashable, asyncio.Lock] = WeakValueDictionary()
         self._turns = JobQueue()
         self.queues = {
@@ -85,6 +95,7 @@ class Workers:
             "encodings": self._encodings.queue,
             "requests": self._requests.queue,
             "writes": self.writes.queue,
+            "commands": self.commands.queue,
         }
         """By their name in metrics."""
         self._spent = 0.0
@@ -92,6 +103,12 @@ class Workers:
         self._is_scheduled = False
         self._is_busy = False
         """Whether expensive work must wait (I1, I2)."""
+
+    async def admit_command(self, records: int) -> Slot:
+        """Wait until a command that goes through that many records may be proposed."""
+        slot = await self.commands.acquire(min(records, COMMAND_WINDOW))
+        slot.usage.seconds += records * RECORD_SECONDS
+        return slot
 
     # -- the event loop ---------------------------------------------------------------------------
 

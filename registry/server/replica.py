@@ -11,12 +11,14 @@ from lictor.raft.node.node import Node
 from lictor.registry.errors import MustWait, NoLeader, Overloaded, Refused, TooLarge, Unavailable
 from lictor.registry.fsm.chunking import steps, takes_steps
 from lictor.registry.fsm.fsm import FSM
+from lictor.registry.limits.workers import CHEAP_RECORDS
 from lictor.registry.model.commands import AnyCommand, ApplyOperations, Entry, Origin, encode
 from lictor.registry.model.format_version import NeedsUpgrade, for_version
 from lictor.registry.model.questions import Mode, Question
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import BlockingQueries
 from lictor.registry.queries.evaluator import Evaluator
+from lictor.registry.state.declarations import COMMANDS
 from lictor.registry.state.store import State
 from lictor.registry.state.weights import check_trees, reads_trees
 from lictor.runtime.interfaces import Runtime
@@ -76,9 +78,15 @@ class Replica:
             result = self.outcome(future)
         return result
 
+    def records_of(self, command: AnyCommand) -> int:
+        """How many records applying ``command`` would go through, besides those that it holds."""
+        weight = COMMANDS[type(command)].weight
+        return 0 if weight is None else weight(self.machine.state, command)
+
     def propose(self, command: AnyCommand, origin: Origin) -> asyncio.Future[object] | None:
         """See :class:`~.interface.Backend`."""
-        if takes_steps(self.machine.state, command) or reads_trees(command):
+        is_costly = self.records_of(command) > CHEAP_RECORDS
+        if is_costly or takes_steps(self.machine.state, command) or reads_trees(command):
             return None
         return self._propose(command, origin)
 

@@ -31,6 +31,7 @@ from lictor.registry.backend.token_scoped import TokenScopedBackend
 from lictor.registry.backend.writes import WriteAPI
 from lictor.registry.compat.encoding import pack
 from lictor.registry.errors import NoLeader, Overloaded, Refused, RegistryError, Unavailable
+from lictor.registry.limits.workers import CHEAP_RECORDS
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import AnyCommand, Origin
 from lictor.registry.model.format_version import IDENTITY_SINCE
@@ -191,6 +192,15 @@ class Server(WriteAPI):
 
     async def _execute_here(self, request: AuthenticatableCall | AuthenticatedCall) -> object:
         """Authorize and execute ``request``; raise ``NotLeader`` or ``HandingOver`` to redirect."""
+        call = request.call if isinstance(request, AuthenticatedCall) else request
+        if type(call) is Write and self.raft.is_leader:
+            records = self._replica.records_of(call.command)
+            if records > CHEAP_RECORDS:  # before it is authorized, which must be current
+                with await self.evaluator.workers.admit_command(records):
+                    return await self._authorize_and_run(request)
+        return await self._authorize_and_run(request)
+
+    async def _authorize_and_run(self, request: AuthenticatableCall | AuthenticatedCall) -> object:
         if not isinstance(request, AuthenticatedCall):
             return await self._run(request)
         if self._primary is not None and self._primary.must_forward(request.call):

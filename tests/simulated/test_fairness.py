@@ -13,6 +13,7 @@ from support.polling import eventually
 from support.simulated_acl import READER, ROOT, WRITER, accessor, form_with_tokens, grant
 from support.simulated_cluster import WRITTEN, SimulatedCluster, simulated
 
+from lictor.registry.fsm import fsm
 from lictor.registry.limits import fair_queue, workers
 from lictor.registry.model.commands import SetKey
 from lictor.registry.queries import answer, answer_cache, evaluator
@@ -86,6 +87,24 @@ async def test_writes_of_another_token_overtake_a_backlog_of_large_writes(cluste
         assert done(flood) < FLOOD, (flooded, used)
         assert await asyncio.gather(*flood) == [WRITTEN] * 2 * FLOOD
     assert cluster.servers[leader].raft.term == term
+
+
+@simulated(1, form=form)
+async def test_small_writes_that_are_costly_to_apply_wait_for_their_own_caller(
+    cluster, *, monkeypatch
+):
+    monkeypatch.setattr(fsm, "LOOP_RECORDS", 100)  # each is applied in a thread
+    cluster.servers["s0"].evaluator.workers.commands._capacity = 200
+    failing = {"KV": {"Verb": "check-index", "Key": "k", "Index": 1}}
+    body = [{"KV": {"Verb": "delete-tree", "Key": "a/"}}, failing]
+    for name in ("s0", "c"):
+        flood = start(
+            cluster.status(name, "PUT", "/v1/txn", body, token=WRITER) for _ in range(FLOOD)
+        )
+        await asyncio.sleep(0.5)
+        assert await cluster.put(name, "other", token=ROOT) == WRITTEN
+        assert done(flood) < FLOOD // 4
+        assert await asyncio.gather(*flood) == [409] * FLOOD
 
 
 @simulated(1, form=form)
