@@ -22,7 +22,7 @@ from lictor.registry.errors import PermissionDenied, RegistryError, Unavailable
 from lictor.registry.model.questions import Filtered, Question, ServiceHealth, WithToken, length_of
 from lictor.registry.queries.answer import Answer, RowAnswer
 from lictor.registry.queries.answer_cache import AnswerCache
-from lictor.registry.queries.blocking import DEFAULT_WAIT, MAX_WAIT
+from lictor.registry.queries.blocking import DEFAULT_WAIT, MAX_WAIT, is_invalidated
 from lictor.registry.state.store import State
 from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Runtime
@@ -182,15 +182,21 @@ class Cache:
         if entry.error is not None:
             entry.retry_now.set()
         waited = False
-        highest = 0
+        last: Answer | None = None
         until = self._clock.now() + (min(wait, MAX_WAIT) if wait > 0 else DEFAULT_WAIT)
         while entry.answer is None or (index and entry.answer.index <= index):
             if entry.error is not None:
                 raise type(entry.error)(str(entry.error))
             if entry.answer is not None:
-                if entry.answer.index < highest:
+                if last and entry.answer.index < last.index:
                     break
-                highest = entry.answer.index
+                if (
+                    last
+                    and entry.answer.index == last.index
+                    and not entry.answer.has_same_value(last)
+                ):
+                    break  # the token's permissions have changed
+                last = entry.answer
             waited = True
             entry.waiting += 1
             try:
@@ -282,6 +288,10 @@ class Cache:
                 entry.notify()
                 self._evict(keep=entry)
             index = max(answer.index, 1)
+            if answer.live:  # its index would not show a change of the token's permissions
+                answer.was_read = False
+                await is_invalidated(answer, clock, until=clock.now() + MAX_WAIT)
+                index = WATCH_INDEX
             if answer.was_read:  # also used by the fast path
                 entry.used_at = clock.now()
                 answer.was_read = False

@@ -123,16 +123,6 @@ class _Copy:
         return answer is None or answer.was_read or answer.watchers > 0
 
 
-def _is_same(one: Answer, other: Answer) -> bool:
-    if one.filtered != other.filtered:
-        return False
-    if one.rows is not None and other.rows is not None:
-        return one.rows.digest == other.rows.digest
-    if one.is_large or other.is_large:
-        return one.is_large and other.is_large and one.packed == other.packed
-    return bool(one.value == other.value)
-
-
 class Subscriptions:
     """The copies of one agent.
 
@@ -373,7 +363,7 @@ class Subscriptions:
         self._bytes += size - copy.size
         copy.size = size
         # else the same empty result from another server, evaluated at another index
-        if old is None or reading.index == old.index or not _is_same(answer, old):
+        if old is None or reading.index == old.index or not answer.has_same_value(old):
             answer.was_read = False
             copy.answer = answer
             copy.ready.set()

@@ -131,6 +131,22 @@ class Answer:
         encoded = len(self._body or b"") + len(self._packed or b"")
         return TOPIC_COST * len(self.topics) + encoded + self._length
 
+    def has_same_value(self, other: Answer) -> bool:
+        """Whether a caller could not tell the two apart, but by their index.
+
+        Long values that are neither rows nor received over RPC are not compared, and differ if the
+        caller's ACL records have changed.
+        """
+        if self.filtered != other.filtered:
+            return False
+        if self.rows is not None and other.rows is not None:
+            return len(self.rows) == len(other.rows) and not self.rows.changes_since(other.rows)
+        if not (self.is_large or other.is_large):
+            return bool(self.value == other.value)
+        if isinstance(self, PackedAnswer) or isinstance(other, PackedAnswer):
+            return self.packed == other.packed
+        return self.version == other.version
+
     def renewed(self) -> Answer:
         """A live answer with the same value and index, and no watchers."""
         answer = Answer(self.question, self.value, self.index, set(), self._owner)

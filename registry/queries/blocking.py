@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from lictor.registry.model.records import KVEntry
-from lictor.runtime.interfaces import Runtime
+from lictor.runtime.interfaces import Clock, Runtime
 
 from .answer import Answer
 from .wait_wheel import WaitWheel
@@ -50,6 +50,16 @@ def must_block(answer: Answer, index: int) -> bool:
     return type(value) is KVEntry and value.modify_index == index
 
 
+async def is_invalidated(answer: Answer, clock: Clock, *, until: float) -> bool:
+    """Watch the live ``answer``; return whether it is invalidated before the instant ``until``."""
+    changed = asyncio.Event()
+    answer.listen(changed.set)
+    try:
+        return await clock.wait(changed, until=until)
+    finally:
+        answer.ignore(changed.set)
+
+
 class BlockingQuery:
     """A query for which :func:`must_block` holds, until its answer changes or it times out."""
 
@@ -74,13 +84,16 @@ class BlockingQuery:
 
     def update(self, answer: Answer) -> bool:
         """Take the re-evaluated ``answer``; return whether it ends the query."""
-        self.answer, highest = answer, self._highest
+        before, self.answer, highest = self.answer, answer, self._highest
         if answer.live and answer.index < highest:
             return True  # the servers started a new log; the awaited index may not come for long
         self._highest = max(highest, answer.index)
         # A restored key may have the very index that was seen and yet come from another cluster,
         # so any rise during the wait ends it, as in Consul.
-        return answer.index > max(highest, self.index) or not must_block(answer, self.index)
+        if answer.index > max(highest, self.index) or not must_block(answer, self.index):
+            return True
+        # the index is that of the data, so it stays when only the caller's permissions change
+        return answer.index == before.index and not answer.has_same_value(before)
 
 
 class BlockingQueries:

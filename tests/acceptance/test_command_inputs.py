@@ -159,6 +159,7 @@ COMMANDS = f"""
     operator autopilot get-config
     operator autopilot set-config -min-quorum=1
     operator autopilot state
+    operator top
     operator usage instances
     snapshot save state.snap
     snapshot agent -interval=0

@@ -6,8 +6,11 @@ import asyncio
 import json
 
 import pytest
-from support.simulated_acl import ROOT, form_with_acls
+from support.catalog import node, service
+from support.simulated_acl import READER, ROOT, form_with_acls, grant, policy, with_acls
 from support.simulated_cluster import simulated
+
+from lictor.registry.model.commands import RegisterEntity
 
 READS_A = 'key_prefix "a" { policy = "read" }'
 READS_B = 'key_prefix "b" { policy = "read" }'
@@ -137,3 +140,24 @@ async def test_cached_responses_follow_the_permissions_of_each_token(cluster, wh
     await a_change_of_policy_role_or_token_applies_at_once(at)
     await a_new_default_token_applies_at_once(at)
     await a_revoked_token_cannot_write(at)
+
+
+@pytest.mark.parametrize("form", ["", "&stale", "&cached", "&cached&passing"])
+@with_acls(1)
+async def test_a_changed_policy_ends_a_blocking_query_and_reaches_the_cache(cluster, *, form):
+    readable = 'service "web" { policy = "read" } node_prefix "" { policy = "read" }'
+    await cluster.apply(RegisterEntity(node("n"), service("web")))
+    await grant(cluster, READER, readable)
+    for name in ("s0", "c"):
+        await cluster.apply(policy(READER, readable))
+        await asyncio.sleep(0.1)
+        path = f"/v1/health/service/web?wait=1m{form}"
+        assert len(await cluster.get(name, path, token=READER)) == 1
+        waiting = asyncio.ensure_future(cluster.get(name, f"{path}&index=99999", token=READER))
+        await asyncio.sleep(1)
+        await cluster.apply(policy(READER, readable + ' key "a" { policy = "read" }'))
+        await asyncio.sleep(1)
+        assert not waiting.done()
+        await cluster.apply(policy(READER, 'service "web" { policy = "read" }'))
+        assert await asyncio.wait_for(waiting, 1) == []
+        assert await cluster.get(name, path, token=READER) == []

@@ -8,7 +8,6 @@ Invariants
 
 from __future__ import annotations
 
-import asyncio
 from array import array
 from collections.abc import Sequence
 from functools import partial
@@ -27,11 +26,10 @@ from lictor.registry.limits.budget import metered
 from lictor.registry.model import questions as q
 from lictor.registry.model.records import CheckServiceNode, Record
 from lictor.registry.queries.answer import Answer
-from lictor.registry.queries.blocking import deadline
+from lictor.registry.queries.blocking import deadline, is_invalidated
 from lictor.registry.queries.handlers.catalog_rows import order_of
 from lictor.registry.queries.materializer import FEW_RECORDS
 from lictor.registry.queries.rows import Row, RowList
-from lictor.runtime.interfaces import Clock
 from lictor.runtime.projection import Edit, edit_between
 
 from . import health
@@ -101,7 +99,7 @@ async def _changes(
         blocks = bool(read.index) and sent.is_base(rows) and clock.now() < until
         if blocks and not answer.live:
             break  # nothing would report its change
-        if not blocks or not await _changes_before(until, answer, clock):
+        if not blocks or not await is_invalidated(answer, clock, until=until):
             headers = index_headers(
                 answer.index,
                 known_leader=mode != "stale" or server.known_leader,
@@ -110,15 +108,6 @@ async def _changes(
             )
             return Render(partial(sent.reply, answer, headers))
     return Ask(plain, sent.reply, cacheable=False)
-
-
-async def _changes_before(until: float, answer: Answer, clock: Clock) -> bool:
-    changed = asyncio.Event()
-    answer.listen(changed.set)
-    try:
-        return await clock.wait(changed, until=until)
-    finally:
-        answer.ignore(changed.set)
 
 
 def _rows_of(answer: Answer) -> RowList | None:
