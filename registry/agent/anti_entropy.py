@@ -1,7 +1,8 @@
 """Anti-entropy: syncs the agent's local state to the catalog; ``sync_plan.py`` plans the writes.
 
 A partial sync follows every change and compares with a cached copy of the node's catalog entries. A
-periodic full sync reads them from the servers first.
+periodic full sync reads them from the servers first. Either writes one instance at a time, in the
+order of ``sync_queue.py``, and looks for new changes in between.
 
 Source: intervals of Consul.
 """
@@ -40,7 +41,8 @@ from lictor.runtime.interfaces import Clock
 
 from .local_state import LocalState
 from .removals import Entity, Kind, Removal, Removals
-from .sync_plan import SERVER_SERVICE, Catalog, Changes, note, plan
+from .sync_plan import SERVER_SERVICE, Catalog, Changes, differences, note, plan
+from .sync_queue import SyncQueue
 from .sync_tokens import SyncBatch, Tokens
 
 T = TypeVar("T")
@@ -114,6 +116,8 @@ class AntiEntropy:
         self._denied: set[str] = set()
         """Instances (``""``: the node) of which a write was denied since the last full sync."""
         self._changes = Changes()
+        """Those that are not in the queue yet."""
+        self._queue = SyncQueue()
         self._denied_reads = 0
         """Full syncs in a row that could not read the catalog."""
         self._is_read = False
@@ -206,25 +210,32 @@ class AntiEntropy:
 
     async def _sync_once(self) -> None:
         now = self._clock.now()
-        changes, self._changes = self._changes, Changes()
         if self._retry_at is not None and now < self._retry_at:
+            self._drop_changes()
             return  # the catalog's state is unknown until the full sync of the retry
         try:
             self._is_read = now >= self._full_at or self.failures > 0
             if self._is_read:
+                self._drop_changes()
                 self._full_at = inf  # a request during the read needs another one
                 await self._read_catalog()
                 self._full_at = min(self._full_at, self._clock.now() + self._full_interval())
                 self._is_ours = await self._claim()
                 self._denied.clear()
             if self._is_ours:
-                await self._write_changes(None if self._is_read else changes)
+                await self._write_changes()
+            else:
+                self._drop_changes()
         except RegistryError as error:
             self._retry_at = min(self._clock.now() + self._backoff(), self._full_at)
             self.failures += 1
             log.warning("sync failed", error=str(error), failures=self.failures)
         else:
             self.failures, self._retry_at = 0, None
+
+    def _drop_changes(self) -> None:
+        """Leave the waiting changes to a full sync, which finds them again."""
+        self._changes, self._queue = Changes(), SyncQueue()
 
     def _full_interval(self) -> float:
         """Seconds to the next full sync; few after a denial, as the token may not exist yet."""
@@ -294,8 +305,46 @@ class AntiEntropy:
         early = self._jittered(RETRY_INTERVAL) if self._is_read else 0.0
         self._full_at = min(self._full_at, self._clock.now() + early)
 
-    async def _write_changes(self, changes: Changes | None) -> None:
-        """Write the differences among ``changes``, or all differences for ``None``."""
+    async def _write_changes(self) -> None:
+        """Write the changes so far; after a read of the catalog, all differences.
+
+        Later changes get their turns meanwhile. What is left of them goes to the next sync.
+        """
+        if self._is_read:
+            found = differences(self.node, self._local, self._catalog)
+            for kind, id_ in self.removals.pending:
+                (found.services if kind == "service" else found.checks)[id_] = False
+            self._enqueue(found)
+        self._enqueue_new()
+        due = self._queue.waiting or {""}  # the node's record may have changed
+        while due:
+            service_id, changes = self._queue.take()
+            due.discard(service_id)
+            await self._write_instance(changes)
+            self._enqueue_new()
+        if self._queue.waiting:
+            self.request()
+
+    def _enqueue_new(self) -> None:
+        changes, self._changes = self._changes, Changes()
+        self._enqueue(changes)
+
+    def _enqueue(self, changes: Changes) -> None:
+        """Queue each change for the token that last changed its instance; removals first."""
+        local, pending = self._local, self.removals.pending
+        for id_ in sorted(changes.services, key=local.services.__contains__):
+            token = self._tokens.caller_of(id_, pending.get(("service", id_)))
+            self._queue.add_service(id_, token, is_registered=changes.services[id_])
+        for id_, is_registered in changes.checks.items():
+            removal = pending.get(("check", id_))
+            check = local.checks.get(id_)
+            known = check.record if check else removal or self._catalog.checks.get(id_)
+            if known is not None:
+                token = self._tokens.caller_of(known.service_id, removal)
+                self._queue.add_check(id_, known.service_id, token, is_registered=is_registered)
+
+    async def _write_instance(self, changes: Changes) -> None:
+        """Write the differences among ``changes``, which are those of one instance."""
         await self._write_removals(self._due_removals(changes))
         for command in plan(self.node, self._local, self._catalog, changes):
             if self._default_token is None:
@@ -305,11 +354,9 @@ class AntiEntropy:
                 if not await self._write(portion):
                     self._denied.update(_owners(portion.command))
 
-    def _due_removals(self, changes: Changes | None) -> list[Removal]:
-        """The pending removals among ``changes``, or all; services first."""
+    def _due_removals(self, changes: Changes) -> list[Removal]:
+        """The pending removals among ``changes``; services first."""
         pending = self.removals.pending
-        if changes is None:
-            return sorted(pending.values(), key=lambda removal: removal.kind == "check")
         entities: list[Entity] = [("service", id_) for id_ in changes.services]
         entities += [("check", id_) for id_ in changes.checks]
         return [pending[entity] for entity in entities if entity in pending]

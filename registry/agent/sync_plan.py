@@ -107,6 +107,21 @@ def plan(
     return commands
 
 
+def differences(node: Node, local: LocalState, catalog: Catalog) -> Changes:
+    """The services and checks that a plan for everything would write or remove."""
+    found = Changes()
+    for command in plan(node, local, catalog):
+        if isinstance(command, RegisterEntity):
+            if command.service is not None:
+                found.services[command.service.id] = False
+            found.checks.update((check.check_id, False) for check in command.checks)
+        elif isinstance(command, DeregisterEntity) and command.service_id:
+            found.services[command.service_id] = False
+        elif isinstance(command, DeregisterEntity):
+            found.checks[command.check_id] = False
+    return found
+
+
 def _deregistered(
     node: Node, local: LocalState, catalog: Catalog, changes: Changes
 ) -> list[AnyCommand]:

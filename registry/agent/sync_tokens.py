@@ -66,6 +66,12 @@ class Tokens:
             self._callers.pop(id_, None)
         return Removal(kind=kind, id=id_, service_id=service_id, tokens=tokens)
 
+    def caller_of(self, service_id: str, removal: Removal | None) -> str:
+        """The token in whose turn a change of an instance, or its ``removal``, is written."""
+        own = (*self._caller(service_id), *self._service_token(service_id))
+        tokens = own if removal is None else removal.tokens
+        return next((token for token in tokens if token is not None), "")
+
     def batches(self, command: AnyCommand) -> Iterator[SyncBatch]:
         """``command`` in parts, without what was deregistered since it was planned."""
         if not isinstance(command, RegisterEntity):

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from random import Random
 
 import msgspec
 import pytest
 
+from lictor.registry.errors import Refused
 from lictor.registry.model.commands import DeregisterEntity, RegisterEntity
 from lictor.registry.model.records import CRITICAL
 
-from .builders import SECOND, service
+from .builders import SECOND, check, service
 from .harness import AgentHarness
 
 HOUR = 3600.0
@@ -111,3 +114,33 @@ async def test_an_agent_cut_off_through_an_hour_of_changes_converges(seed):
         await w.clock.advance(2 * FULL)
         assert {name: each.port for name, each in w.registry.services().items()} == alive
         assert len(w.registry.commands) - written < 2 * len(alive) + 10
+
+
+@pytest.mark.parametrize("seed", range(5))
+async def test_changes_during_a_sync_reach_the_catalog_without_a_full_sync(seed):
+    rng = Random(seed)
+    async with AgentHarness(seed=seed) as w:
+
+        async def change():
+            for _ in range(rng.randrange(200)):
+                await asyncio.sleep(0)
+            name, id_, agent = rng.choice("abcd"), rng.choice("wxyz"), w.agent
+            probe = check(Name=id_, ServiceID=rng.choice([name, ""]), TTL=3600 * SECOND)
+            actions = [
+                lambda: agent.register_service(service(Name=name, Port=rng.randrange(1, 99))),
+                lambda: agent.register_check(probe),
+                lambda: agent.update_ttl(id_, rng.choice(["passing", "warning"]), ""),
+            ] * 2 + [lambda: agent.deregister_service(name), lambda: agent.deregister_check(id_)]
+            with suppress(Refused):  # its service or check does not exist
+                await rng.choice(actions)()
+
+        for _ in range(5):
+            await asyncio.gather(*(change() for _ in range(60)))
+            services, checks = w.agent.local.services, w.agent.local.checks
+            assert seen(w) == (
+                {id_: (id_, each.record.port, ()) for id_, each in services.items()},
+                {
+                    id_: (each.record.status, "", each.record.service_id)
+                    for id_, each in checks.items()
+                },
+            )
