@@ -23,6 +23,7 @@ import structlog
 
 from lictor.registry.backend.interface import LeafSigner
 from lictor.registry.errors import Refused, RegistryError
+from lictor.registry.limits.shares import Owner, Shares
 from lictor.registry.model.questions import ReadCARoots
 from lictor.registry.model.responses import CARoots
 from lictor.runtime.interfaces import Runtime
@@ -51,7 +52,7 @@ FORGET_AFTER: Final = 72 * 3600.0
 DEFAULT_WAIT: Final = 300.0
 MAX_WAIT: Final = 600.0
 MAX_LEAVES: Final = 10_000
-"""Limit on cached leaves, since callers choose the service names."""
+"""Limit on cached leaves, since callers choose the service names. Tokens share it fairly."""
 
 NO_NAME: Final = "URI must be either service or agent"
 
@@ -89,6 +90,7 @@ class LeafCerts:
         self._datacenter = datacenter
         self._make_key = make_key
         self._entries: dict[tuple[str, tuple[str, ...]], _Entry] = {}
+        self._shares: Shares[tuple[str, tuple[str, ...]]] = Shares(MAX_LEAVES)
         self._rescheduled = asyncio.Event()
         self._paused_until = -inf
         """See I3."""
@@ -142,12 +144,7 @@ class LeafCerts:
         """
         if not service:
             raise Refused(NO_NAME)
-        entry = self._entries.get((service, names))
-        if entry is None:
-            if len(self._entries) >= MAX_LEAVES:
-                raise Refused("this agent caches too many leaf certificates")
-            entry = _Entry(service, token, names, Renewal(self._rng))
-            self._entries[service, names] = entry
+        entry = self._entries.get((service, names)) or self._add(service, names, token)
         entry.used_at = self._clock.now()
         if token:
             entry.token = token
@@ -157,7 +154,7 @@ class LeafCerts:
                 await self._fetch(entry, unless=self._is_servable)
             except RegistryError:
                 if entry.leaf is None and not entry.turn.locked():
-                    self._entries.pop((service, names), None)
+                    self._drop(entry)
                 raise
         self._begin()
         if index:
@@ -166,11 +163,33 @@ class LeafCerts:
         assert leaf is not None
         return leaf, known, self._clock.now() - entry.fetched_at
 
+    def _add(self, service: str, names: tuple[str, ...], token: str) -> _Entry:
+        """A new entry. In a full cache it displaces one of the token that has the most."""
+        owner = Owner(token, "")
+        if self._shares.is_full:
+            displaced = self._shares.displaced_by(owner)
+            if displaced is None:
+                raise Refused("this agent caches too many leaf certificates")
+            self._drop(self._entries[displaced])
+        entry = self._entries[service, names] = _Entry(service, token, names, Renewal(self._rng))
+        self._shares.add((service, names), owner)
+        return entry
+
+    def _is_cached(self, entry: _Entry) -> bool:
+        return self._entries.get((entry.service, entry.names)) is entry
+
+    def _drop(self, entry: _Entry) -> None:
+        """Stop renewing a leaf. Its watchers return, so that they ask again."""
+        if self._is_cached(entry):
+            del self._entries[entry.service, entry.names]
+            self._shares.remove((entry.service, entry.names))
+            entry.changed.set()
+
     async def _wait(self, entry: _Entry, index: int, wait: float) -> bool:
         """Wait for a leaf above ``index``; return whether there was anything to wait for."""
         waited = False
         until = self._clock.now() + (min(wait, MAX_WAIT) if wait > 0 else DEFAULT_WAIT)
-        while entry.leaf is not None and entry.leaf.modify_index <= index:
+        while self._is_cached(entry) and entry.leaf and entry.leaf.modify_index <= index:
             waited = True
             if not await self._clock.wait(entry.changed, until=until):
                 break
@@ -288,10 +307,10 @@ class LeafCerts:
     async def _maintain(self, entry: _Entry) -> None:
         entry.renewal.advance(self._clock.wall())
         self._publish(entry)
-        if self._until_due(entry) > 0:
+        if self._until_due(entry) > 0 or not self._is_cached(entry):
             return
         if self._clock.now() - entry.used_at > FORGET_AFTER:
-            del self._entries[entry.service, entry.names]
+            self._drop(entry)
             return
         try:
             await self._fetch(entry, unless=lambda each: self._until_due(each) > 0)

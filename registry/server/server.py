@@ -228,7 +228,7 @@ class Server(WriteAPI):
         if isinstance(call, Write):
             return await self._replica.write(call.command, call.origin)
         if isinstance(call, Renew | UpdateCoordinate | Report | SignLeaf | ConfigureAuthority):
-            return await self.leader.execute(call)
+            return await self.leader.execute(call, accessor or "")
         if isinstance(call, Operate):
             if isinstance(call.order, TokenRequest | ReadReplication | MeshRequest | ReportAudit):
                 return await self.leader.operate(call.order, accessor)

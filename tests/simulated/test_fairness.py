@@ -6,6 +6,7 @@ Budgets are small, so that a list of a few hundred keys needs a thread. A thread
 import asyncio
 import json
 from dataclasses import replace
+from functools import partial
 
 import pytest
 from support.network_client import Exchange
@@ -233,3 +234,49 @@ async def test_a_flood_that_fills_a_client_agents_connection_is_the_one_refused(
     assert await cluster.status("c", "GET", listing(99), token=READER) == 200
     assert {task.result() for task in flood if task.done()} == {200, 429}
     await asyncio.gather(*flood)
+
+
+@simulated(1, form=form_with_tokens)
+async def test_a_sync_takes_turns_by_token(cluster, world):
+    await grant(cluster, ROOT, 'service_prefix "" { policy = "write" }')
+
+    def register(name, token, **more):
+        body = {"Name": name, **more}
+        return cluster.call("c", "PUT", "/v1/agent/service/register", body, token=token)
+
+    async def catalog(path):
+        return await cluster.get("s0", f"/v1/{path}", token=READER)
+
+    await register("web", ROOT, Check={"TTL": "1h"})
+    await register("old", ROOT)
+    await eventually(lambda: catalog("catalog/service/old"))
+    world.wire.latency = (0.05, 0.05)
+    await asyncio.gather(*(register(f"f{number}", WRITER) for number in range(2 * FLOOD)))
+    await asyncio.gather(
+        cluster.call("c", "PUT", "/v1/agent/check/pass/service:web", token=ROOT),
+        cluster.call("c", "PUT", "/v1/agent/service/deregister/old", token=ROOT),
+        register("new", ROOT),
+    )
+    await asyncio.sleep(0.5)
+    assert [check["Status"] for check in await catalog("health/checks/web")] == ["passing"]
+    names = set(await catalog("catalog/services"))
+    assert names & {"old", "new"} == {"new"}
+    assert len(names) < FLOOD
+    await asyncio.sleep(10.0)
+    assert len(await catalog("catalog/services")) == 2 * FLOOD + len({"consul", "web", "new"})
+
+
+@simulated(1, form=partial(form_with_tokens, **{"connect.enabled": True}))
+async def test_a_leaf_is_signed_while_another_token_exceeds_the_signing_rate(cluster):
+    await grant(cluster, ROOT, 'service_prefix "" { policy = "write" } operator = "write"')
+    config = {"Provider": "consul", "Config": {"CSRMaxPerSecond": 10}}
+    await cluster.call("s0", "PUT", "/v1/connect/ca/configuration", config, token=ROOT)
+
+    def leaf(agent, name, token):
+        return cluster.status(agent, "GET", f"/v1/agent/connect/ca/leaf/{agent}{name}", token=token)
+
+    for agent in ("c", "s0"):
+        flood = start(leaf(agent, number, WRITER) for number in range(FLOOD))
+        await asyncio.wait(flood, return_when=asyncio.FIRST_COMPLETED)
+        assert await asyncio.gather(*(leaf(agent, name, ROOT) for name in "ab")) == [200, 200]
+        assert set(await asyncio.gather(*flood)) == {200, 429}

@@ -134,8 +134,8 @@ class CAManager:
         entry = self._machine.state.config_entries.rows.get(("ingress-gateway", service.lower()))
         return entry.host_names if isinstance(entry, IngressGateway) else None
 
-    async def sign(self, request_pem: str) -> IssuedLeaf:
-        """Sign a leaf certificate for the CSR ``request_pem``.
+    async def sign(self, request_pem: str, accessor: str = "") -> IssuedLeaf:
+        """Sign a leaf certificate for the CSR ``request_pem``, in the share of token ``accessor``.
 
         Raises:
             Refused: the CSR is invalid, or the CA is not initialized.
@@ -154,7 +154,7 @@ class CAManager:
                 ingress_hosts=self._ingress_hosts,
             )
             async with self._turns.turn(
-                per_second=given.csr_max_per_second, at_once=given.csr_max_concurrent
+                accessor, per_second=given.csr_max_per_second, at_once=given.csr_max_concurrent
             ):
                 vault = self._active_vault()
                 if vault is None:

@@ -178,9 +178,11 @@ class LeaderLoop:
     # -- leader-only calls ------------------------------------------------------------------------
 
     async def execute(
-        self, call: Renew | UpdateCoordinate | Report | SignLeaf | ConfigureAuthority
+        self,
+        call: Renew | UpdateCoordinate | Report | SignLeaf | ConfigureAuthority,
+        accessor: str = "",
     ) -> object:
-        """Execute an authorized call.
+        """Execute a call that is authorized for the token ``accessor``.
 
         Raises:
             NotLeader: this server is not the leader.
@@ -189,7 +191,7 @@ class LeaderLoop:
         if isinstance(call, Renew):
             return await self._renew(call.session)
         if isinstance(call, SignLeaf):
-            return await self._ca().sign(call.request)
+            return await self._ca().sign(call.request, accessor)
         if isinstance(call, ConfigureAuthority):
             await self._ca().configure(call.config, call.origin)
             return None

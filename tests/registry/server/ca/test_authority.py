@@ -11,6 +11,7 @@ from support.scenarios import run_by
 
 from lictor.connect.ca import certificates
 from lictor.raft.simulation.world import World
+from lictor.registry.agent import leaf_certs
 from lictor.registry.agent.leaf_certs import LeafCerts
 from lictor.registry.agent.leaf_metrics import LeafMetrics
 from lictor.registry.errors import Overloaded, Refused
@@ -247,6 +248,28 @@ async def test_too_many_concurrent_requests_are_rejected(mesh):
     got = await asyncio.gather(*map(mesh.leaves.get, names), return_exceptions=True)
     assert sum(isinstance(each, Overloaded) for each in got) == 4
     assert str(got[-1]) == "Rate limit reached, try again later"
+
+
+def test_a_token_that_fills_the_leaf_cache_gives_way_to_another(monkeypatch):
+    monkeypatch.setattr(leaf_certs, "MAX_LEAVES", 4)
+
+    async def scenario(mesh):
+        for name in "abcd":
+            leaf, _, _ = await mesh.leaves.get(name, token="heavy")
+        watch = asyncio.ensure_future(mesh.leaves.get("d", index=leaf.modify_index, token="heavy"))
+        await asyncio.sleep(1.0)
+        for name in ("web", "db"):
+            await mesh.leaves.get(name, token="light")
+        assert watch.done()  # its leaf is not renewed any more
+        for token in ("heavy", "light"):
+            with pytest.raises(Refused):
+                await mesh.leaves.get("more", token=token)
+        assert all([(await mesh.leaves.get(name))[1] for name in ("a", "b", "web", "db")])
+        await asyncio.sleep(7 * DAY)  # unused leaves are forgotten, and free their room
+        for name in "efgh":
+            await mesh.leaves.get(name, token="heavy")
+
+    play(scenario)
 
 
 @run_by(play)
