@@ -272,7 +272,8 @@ def test_external_destinations_go_through_the_terminating_gateway(mesh, tmp_path
         assert reply_to(unused, tls, other) == ""
         assert not get("other.test").startswith("HTTP/1.1 200")
         assert reply_to(OUTSIDE, OUTSIDE_PORT) == ""
-        assert reply_to(mesh.api, tls, hello).startswith("8080 ")
+        # the application closes without reading, and that reset can overtake its banner
+        wait_for("a mesh service", lambda: reply_to(mesh.api, tls, hello).startswith("8080 "))
 
         rules = [{"Action": "deny", "HTTP": {"PathExact": "/"}}]
         mesh.write("service-intentions", "site", Sources=[{"Name": "web", "Permissions": rules}])
