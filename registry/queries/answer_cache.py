@@ -157,7 +157,7 @@ class AnswerCache:
         answer: Answer | None = None
         if (plan := plan_of(question)) is not None:
             answer = self._from_rows(question, plan, watched=watched)
-        elif not watched and (split := split_filter(question)):
+        if answer is None and not watched and (split := split_filter(question)):
             answer = self._derive(question, *split)
         answer = answer or evaluate(self.state, question, self)
         self.evaluations += 1

@@ -264,3 +264,12 @@ def test_watched_results_leave_room_for_others(monkeypatch):
         answers.get(q.ReadKey(str(number)))
     assert not any(answer.live for answer in watched)
     assert (answers.watched_bytes, len(answers._results)) == (0, 0)
+
+
+def test_new_filters_of_a_short_list_share_its_evaluation():
+    log = Log()
+    log.do(c.RegisterEntity(node=node("a"), service=service("web")))
+    for number in range(5):
+        question = q.Filtered(question=WEB, expression=f'Service.ID != "{number}"')
+        assert len(log.answers.compute(question, watched=False).value) == 1
+    assert log.answers.cached(WEB) is not None
