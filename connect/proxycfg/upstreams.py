@@ -13,6 +13,7 @@ from lictor.connect.discovery.chain import Chain, Node, Target
 
 from . import external, mesh_gateways
 from .endpoints import Conversion, DirectConversion, virtual_addresses
+from .reachability import blocked_targets
 from .settings import block, number, seconds, text
 from .snapshot import (
     HTTP,
@@ -142,6 +143,8 @@ def _chain_upstream(
             mesh_gateway=mode,
             bypasses_gateway=bool(mode) and gateways is None,
         )
+    for name in blocked_targets(chain, clusters, responses):
+        clusters[name] = msgspec.structs.replace(clusters[name], endpoints=())
     end = _default_resolver(chain)
     assert end.resolver is not None
     # over HTTP, each resolver of a router or splitter has its own policy
