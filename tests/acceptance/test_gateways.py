@@ -270,6 +270,48 @@ def test_intentions_apply_to_a_gateway_at_the_edge(mesh, name, prefix):
     wait_for_status(web, 200, headers=host)
 
 
+def test_callers_fail_over_when_the_instances_behind_a_gateway_are_critical(mesh):
+    def set_status(status):
+        check = {"CheckID": "up", "Name": "up", "ServiceID": "ledger", "Status": status}
+        body = {"Node": "out", "Address": "127.0.0.1", "Check": check}
+        mesh.agent.put("/v1/catalog/register", body)
+
+    subsets = {name: {"Filter": f"Service.Meta.v == {v}"} for name, v in (("new", 2), ("old", 1))}
+    resolver = {"Subsets": subsets, "DefaultSubset": "new"}
+    failover = {"new": {"ServiceSubset": "old"}}
+    configure(mesh.agent, "service-resolver", "ledger", Failover=failover, **resolver)
+    set_status("critical")
+    for port in (mesh.ledger, mesh.builtin_ledger):
+        wait_for("the echo of the old instance", lambda port=port: outcome(port, b"x") == b"x")
+        assert {outcome(port, b"x") for _ in range(8)} == {b"x"}
+    set_status("passing")
+    for port in (mesh.ledger, mesh.builtin_ledger):
+        wait_for("the banner", lambda port=port: outcome(port, b"x").startswith(BANNER))
+    configure(mesh.agent, "service-resolver", "ledger", **resolver)
+
+
+@pytest.mark.parametrize(
+    ("proxy_type", "config", "is_reported"),
+    [
+        ("", {"GrpcService": {}}, False),
+        ("terminating-gateway", {"GrpcService": {}}, False),
+        ("", {"HttpService": {}}, True),
+    ],
+)
+def test_a_linked_services_ext_authz_applies_or_denies(mesh, proxy_type, config, is_reported):
+    closed = {"Target": {"URI": f"127.0.0.1:{free_port()}"}}
+    arguments = {"ProxyType": proxy_type, "Config": dict.fromkeys(config, closed)}
+    authz = {"Name": "builtin/ext-authz", "Required": True, "Arguments": arguments}
+    wait_for_status(mesh.billing, 200)
+    configure(mesh.agent, "service-defaults", "billing", Protocol="http", EnvoyExtensions=[authz])
+    try:
+        wait_for_status(mesh.billing, 403)
+        assert bool(streams(mesh.agent)["exit"]["Unsupported"]) == is_reported
+        wait_for_status(mesh.builtin_rates, 200)
+    finally:
+        configure(mesh.agent, "service-defaults", "billing", Protocol="http")
+
+
 def test_a_terminating_gateway_originates_tls_and_checks_permissions(mesh):
     wait_for_status(mesh.billing, 200, "/admin")
     rules = [{"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}]

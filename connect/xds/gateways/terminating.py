@@ -12,6 +12,7 @@ from lictor.connect.discovery.compiler import service_sni
 from lictor.connect.discovery.config_entries import (
     WILDCARD,
     DirectionalTLS,
+    EnvoyExtension,
     InstanceRateLimits,
     LinkedService,
     TerminatingGateway,
@@ -24,8 +25,8 @@ from lictor.connect.proxycfg.endpoints import Conversion
 from lictor.connect.proxycfg.snapshot import Address, Ejection, Endpoint, Policy, Public, Snapshot
 from lictor.connect.proxycfg.spec import ProxySpec
 from lictor.connect.proxycfg.watches import defaults_question, subset_query
-from lictor.connect.xds.resource import JSON, Built, Part
-from lictor.connect.xds.resources import clusters, tls
+from lictor.connect.xds.resource import JSON, LISTENER, Built, Definition, Part
+from lictor.connect.xds.resources import clusters, extensions, tls
 from lictor.connect.xds.resources.access_logs import agent_logs
 from lictor.connect.xds.resources.authorization import (
     Destination,
@@ -42,7 +43,15 @@ from lictor.connect.xds.resources.routes import (
     virtual_host,
 )
 
-from .instance import NO_ADDRESS, for_names, gateway_of, listeners, plain_cluster, registration
+from .instance import (
+    NO_ADDRESS,
+    Gateway,
+    for_names,
+    gateway_of,
+    listeners,
+    plain_cluster,
+    registration,
+)
 from .watcher import Inputs
 
 
@@ -52,6 +61,8 @@ class _Served:
 
     destination: Destination
     policy: Policy
+    added: Filters
+    """The filters of the service's own extensions."""
     names: tuple[str, ...]
     """The SNI of each of its targets, which also names the cluster and the routes."""
 
@@ -82,8 +93,9 @@ def parts(inputs: Inputs) -> list[Part] | None:
         link, resolver = linked.get(name) or linked[WILDCARD], next(iter(resolvers), None)
         targets = _targets(inputs, snapshot, resolver, external.addresses(defaults.destination))
         destination = Destination(name, snapshot.public.protocol, leaf=f"leaf.{name}")
-        policy = replace(snapshot.policy, index=0)
-        served.append(_Served(destination, policy, tuple(targets)))
+        added = _service_filters(gateway, snapshot, defaults.envoy_extensions or ())
+        policy = replace(snapshot.policy, index=0, closed=snapshot.policy.closed or added.closed)
+        served.append(_Served(destination, policy, added, tuple(targets)))
         gateway.notes.extend(_notes(snapshot, snapshot.public, link))
         found += authorization_parts(gateway.context, destination, policy, snapshot.roots_pem)
         found.append(Part(f"leaf {name}", tls.leaf_secret, (snapshot.leaf, destination.leaf)))
@@ -93,6 +105,21 @@ def parts(inputs: Inputs) -> list[Part] | None:
             found.append(Part(f"routes {sni}", _routes, (sni, snapshot.public, link)))
     arguments = (gateway.context, served, gateway.binds(), gateway.added)
     return [*found, Part("listener", _listeners, arguments), *gateway.shared_parts()]
+
+
+def _service_filters(
+    gateway: Gateway, snapshot: Snapshot, own: tuple[EnvoyExtension, ...]
+) -> Filters:
+    """The filters for the extensions of a linked service, of which ``own`` are in its defaults."""
+    central = snapshot.extensions[: len(snapshot.extensions) - len(own)]
+    built = extensions.build_linked(central, own, gateway.registration.kind)
+    assert snapshot.public is not None
+    if built.inbound.http_only and snapshot.public.protocol not in HTTP_PROTOCOLS:
+        built.inbound.closed = "an ext-authz HttpService cannot authorize TCP, so traffic is denied"
+        built.unsupported.append(built.inbound.closed)
+    gateway.notes.extend(f"linked service {snapshot.service}: {each}" for each in built.unsupported)
+    gateway.extensions.clusters.extend(built.clusters)
+    return built.inbound
 
 
 def _targets(
@@ -158,6 +185,21 @@ def _routes(sni: str, public: Public, link: LinkedService) -> Built:
 def _listeners(
     context: Context, served: list[_Served], binds: list[Address], added: Filters
 ) -> Built:
+    """If Envoy rejects one, it is replaced by one without the services that require a filter."""
+    found = list(_listeners_for(context, served, binds, added))
+    plain = [each for each in served if not each.added.required]
+    if not added.required and len(plain) < len(served):
+        fallbacks = _listeners_for(context, plain, binds, added)
+        found = [
+            Definition(LISTENER, each.config, fallback.config)
+            for each, fallback in zip(found, fallbacks, strict=True)
+        ]
+    yield from found
+
+
+def _listeners_for(
+    context: Context, served: list[_Served], binds: list[Address], added: Filters
+) -> Iterator[Definition]:
     chains, refusals = [], []
     for each in served:
         if each.destination.protocol not in HTTP_PROTOCOLS:
@@ -166,9 +208,12 @@ def _listeners(
             # the denied never reach the TCP proxy's log
             logs = agent_logs(context.client, "inbound", "tcp", each.destination.service)
             refusals += [log | {"filter": _sni_filter(each.names)} for log in logs]
+        both = Filters(
+            http=added.http + each.added.http, network=added.network + each.added.network
+        )
         for name in each.names:
             chain = mesh_filter_chain(
-                context, each.destination, each.policy, name=name, cluster=name, added=added
+                context, each.destination, each.policy, name=name, cluster=name, added=both
             )
             chains.append(for_names([name], chain))
     for listener in listeners(context, "terminating", binds, chains, added):

@@ -6,7 +6,7 @@ Source: the arguments are those in Consul's reference of the two extensions.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, TypeVar
 
@@ -22,6 +22,7 @@ from .clusters import static_cluster
 
 T = TypeVar("T")
 
+SIDECAR: Final = "connect-proxy"
 LOOPBACK: Final = {"localhost": "127.0.0.1", "127.0.0.1": "127.0.0.1", "[::1]": "::1"}
 LISTS: Final = ("allowed", "initialmetadata", "headerstoadd", "dynamicmetadata", "metadatacontext")
 """Prefixes of the arguments that are lists; elsewhere a list is how HCL wraps a block."""
@@ -157,33 +158,86 @@ def build(
     """Build those for a proxy of ``kind``. ``upstreams`` has the cluster of each upstream."""
     built = Extensions()
     for each in extensions:
-        arguments = _normalized(each.arguments or {})
-        if (arguments.get("proxytype") or "connect-proxy") != kind:
-            continue
-        outbound = "outbound" in (arguments.get("listener"), arguments.get("listenertype"))
-        filters = built.outbound if outbound else built.inbound
-        required = each.required or each.name == "builtin/ext-authz"
-        filters.required |= required
-        try:
-            if each.consul_version or each.envoy_version:
-                built.unsupported.append(f"extension {each.name}: version constraints are ignored")
-            if each.name == "builtin/lua":
-                source = {"inline_string": _parsed(arguments, _Lua).script}
-                message = "filters.http.lua.v3.Lua"
-                name = f"envoy.filters.http.lua.{len(filters.http)}"
-                filters.http.append(extension(name, message, default_source_code=source))
-            elif each.name == "builtin/ext-authz":
-                authz = _parsed(arguments, _Authz)
-                _add_authz(built, filters, authz, upstreams)
-                filters.http_only |= each.required and authz.config.grpc_service is None
-            else:
-                raise BadSetting("only builtin/lua and builtin/ext-authz are supported")
-        except BadSetting as error:
-            text = f"extension {each.name}: {error}"
-            if required:
-                filters.closed = text = f"{text}; traffic is denied without it"
-            built.unsupported.append(text)
+        if _proxy_type(each) == kind:
+            _add(built, each, upstreams)
     return built
+
+
+def build_linked(
+    central: Sequence[EnvoyExtension], own: Sequence[EnvoyExtension], kind: str
+) -> Extensions:
+    """Build those for a service behind a terminating gateway, which stands in for its sidecar.
+
+    ``central`` are in the proxy defaults, and ``own`` in the service's. A sidecar's inbound
+    restrictions apply, unless the same entry has that extension for the gateway's ``kind``.
+    """
+    built = Extensions()
+    for given, is_own in ((central, False), (own, True)):
+        for_gateway = [each for each in given if _proxy_type(each) == kind]
+        replaced = {each.name for each in for_gateway}
+        guards = [
+            each
+            for each in given
+            if _proxy_type(each) == SIDECAR and _restricts(each) and each.name not in replaced
+        ]
+        # the gateway has the central ones for its kind already
+        for each in (*guards, *(for_gateway if is_own else ())):
+            if not _is_outbound(each):
+                _add(built, each, {}, untrusted=is_own)
+    return built
+
+
+def _proxy_type(given: EnvoyExtension) -> object:
+    return _normalized(given.arguments or {}).get("proxytype") or SIDECAR
+
+
+def _is_outbound(given: EnvoyExtension) -> bool:
+    arguments = _normalized(given.arguments or {})
+    return "outbound" in (arguments.get("listener"), arguments.get("listenertype"))
+
+
+def _restricts(given: EnvoyExtension) -> bool:
+    return given.required or given.name == "builtin/ext-authz"
+
+
+def _add(
+    built: Extensions,
+    given: EnvoyExtension,
+    upstreams: Mapping[str, str],
+    *,
+    untrusted: bool = False,
+) -> None:
+    """Add one extension to ``built``.
+
+    An ``untrusted`` one is a service's on a shared proxy. It may not run code there, or send
+    requests of its choice to that host's loopback ports, such as Envoy's admin API.
+    """
+    arguments = _normalized(given.arguments or {})
+    filters = built.outbound if _is_outbound(given) else built.inbound
+    filters.required |= _restricts(given)
+    try:
+        if given.consul_version or given.envoy_version:
+            built.unsupported.append(f"extension {given.name}: version constraints are ignored")
+        if given.name == "builtin/lua":
+            if untrusted:
+                raise BadSetting("a gateway runs only the scripts of proxy-defaults")
+            source = {"inline_string": _parsed(arguments, _Lua).script}
+            message = "filters.http.lua.v3.Lua"
+            name = f"envoy.filters.http.lua.{len(filters.http)}"
+            filters.http.append(extension(name, message, default_source_code=source))
+        elif given.name == "builtin/ext-authz":
+            authz = _parsed(arguments, _Authz)
+            if untrusted and authz.config.http_service is not None:
+                raise BadSetting("a gateway calls only the HttpService of proxy-defaults")
+            _add_authz(built, filters, authz, upstreams)
+            filters.http_only |= given.required and authz.config.grpc_service is None
+        else:
+            raise BadSetting("only builtin/lua and builtin/ext-authz are supported")
+    except BadSetting as error:
+        text = f"extension {given.name}: {error}"
+        if _restricts(given):
+            filters.closed = text = f"{text}; traffic is denied without it"
+        built.unsupported.append(text)
 
 
 def _normalized(value: Any, key: str = "") -> Any:
