@@ -250,6 +250,10 @@ class SetManualVirtualIPs(Command, frozen=True, tag="virtual-ips-set"):
     addresses: tuple[str, ...]
 
 
+class EnableEntryVirtualIPs(Command, frozen=True, tag="virtual-ips-for-entries"):
+    """From now on, also give virtual IPs to the services that only config entries define."""
+
+
 class KeyOperation(msgspec.Struct, frozen=True, omit_defaults=True, tag="kv"):
     """A KV operation of a transaction. ``verb`` is Consul's name for it, and may be invalid."""
 

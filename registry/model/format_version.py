@@ -85,7 +85,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
     ),
     4: Additions(rpc_version=6),
     5: Additions(rpc_version=7),
-    6: Additions(rpc_version=8),
+    6: Additions(rpc_version=8, types=frozenset({"EnableEntryVirtualIPs"})),
 }
 """By format version. Versions 1 and 2 have the same commands."""
 

@@ -254,6 +254,14 @@ class VirtualAddress(Record, frozen=True, kw_only=True):
     """Further addresses that an operator assigned, such as a Kubernetes ClusterIP."""
 
 
+class Feature(Record, frozen=True, kw_only=True):
+    """A change to how commands are applied, which the leader enables once every server has it."""
+
+    name: str
+    create_index: int = 0
+    modify_index: int = 0
+
+
 class KVEntry(Record, frozen=True, kw_only=True):
     """One key. JSON shows the value in base64, ``null`` when empty."""
 

@@ -23,7 +23,7 @@ from .declarations import Audit, command
 from .permissions import catalog as permissions
 from .permissions import claims
 from .sessions import invalidate
-from .store import Transaction, mesh_names
+from .store import Transaction
 
 
 @command(
@@ -107,9 +107,7 @@ def ensure_service(tx: Transaction, node: Node, service: NodeService) -> None:
     """Upsert the service instance."""
     old = tx.state.services.rows.get((node.name.lower(), service.id))
     new = tx.put(tx.state.services, ServiceInstance(node=node.name, service=service))
-    virtual_ips.follow(
-        tx, {*mesh_names(new), *(mesh_names(old) if old else ())}, mode=service.proxy.mode
-    )
+    virtual_ips.follow_instances(tx, old, new, mode=service.proxy.mode)
 
 
 def ensure_check(tx: Transaction, node: Node, check: HealthCheck) -> None:
@@ -137,7 +135,7 @@ def remove_service(tx: Transaction, node: str, service_id: str) -> None:
     for check in list(state.checks.by("instance", (node, service_id))):
         remove_check(tx, node, check.check_id)
     if (old := tx.delete(state.services, (node, service_id))) is not None:
-        virtual_ips.follow(tx, mesh_names(old))
+        virtual_ips.follow_instances(tx, old)
 
 
 def remove_check(tx: Transaction, node: str, check_id: str) -> None:

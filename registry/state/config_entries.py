@@ -65,7 +65,8 @@ def _weight(state: State, write: SetConfigEntry | DeleteConfigEntry) -> int:
     (kind, name), entries = _named(write), state.config_entries
     if kind == "proxy-defaults":
         return CHAIN * len(entries.rows) + len(state.services.rows)
-    return CHAIN * entries.count("link", name.lower())
+    wildcard = len(state.services.rows) if kind == TERMINATING else 0  # virtual IPs
+    return CHAIN * entries.count("link", name.lower()) + wildcard
 
 
 _entry_write: Final = command(
@@ -85,12 +86,13 @@ def set_entry(tx: Transaction, command: SetConfigEntry) -> bool:
     """
     entry = command.entry
     key = (KIND_OF[type(entry)], entry.name.lower())
-    if not _cas_matches(tx.state.config_entries.rows.get(key), command.cas):
+    old = tx.state.config_entries.rows.get(key)
+    if not _cas_matches(old, command.cas):
         return False
     _check_name(tx, key[0], entry.name)
     tx.put(tx.state.config_entries, entry)
     _check(tx, key, entry)
-    virtual_ips.follow_entry(tx, entry)
+    virtual_ips.follow_entry(tx, old, entry)
     return True
 
 
@@ -115,7 +117,7 @@ def delete_entry(tx: Transaction, command: DeleteConfigEntry) -> bool:
             jwt_providers.check_unused(tx, old.name)
         tx.delete(tx.state.config_entries, key)
         _check(tx, key, old)
-        virtual_ips.follow_entry(tx, old)
+        virtual_ips.follow_entry(tx, old, None)
     return True
 
 

@@ -36,6 +36,7 @@ from lictor.registry.model.records import (
     CARoot,
     CASigner,
     CATrust,
+    Feature,
     HealthCheck,
     KVEntry,
     Node,
@@ -250,6 +251,9 @@ class State:
             indexes={"address": lambda row: (row.address, *row.manual)},
             private={"address"},
             has_history=True,
+        )
+        self.features: Table[Feature] = Table(
+            "features", record=Feature, key_of=attrgetter("name"), since=6
         )
         self.lock_delays: dict[str, int] = {}
         """The end of each key's lock delay, in log time (nanoseconds)."""

@@ -169,6 +169,21 @@ def test_a_virtual_address_reaches_what_intentions_allow(mesh):
     assert mesh.call("127.0.0.1", 15001) == ""
 
 
+def virtual_address(mesh, name):
+    def assigned():
+        chain = mesh.back(mesh.agent.get, f"/v1/discovery-chain/{name}")["Chain"]
+        return chain.get("AutoVirtualIPs")
+
+    return wait_for(f"an address for {name}", assigned)[0]
+
+
+def test_names_that_only_resolvers_define_carry_traffic(mesh):
+    mesh.write("service-resolver", "alias", Redirect={"Service": "api"})
+    mesh.write("service-resolver", "gone", Failover={"*": {"Service": "api"}})
+    for name in ("alias", "gone"):
+        mesh.until("8080 sidecar", virtual_address(mesh, name), 80)
+
+
 def test_a_manual_virtual_address_is_mapped_until_it_is_withdrawn(mesh):
     for addresses, expected in (([OUTSIDE], "8080 sidecar"), ([], "9090 direct")):
         body = {"ServiceName": "api", "ManualVIPs": addresses}
@@ -274,6 +289,12 @@ def test_external_destinations_go_through_the_terminating_gateway(mesh, tmp_path
         assert reply_to(OUTSIDE, OUTSIDE_PORT) == ""
         # the application closes without reading, and that reset can overtake its banner
         wait_for("a mesh service", lambda: reply_to(mesh.api, tls, hello).startswith("8080 "))
+
+        legacy = {"Node": "out", "Address": OUTSIDE, "Service": {"Service": "legacy", "Port": tls}}
+        mesh.back(mesh.agent.put, "/v1/catalog/register", legacy)
+        mesh.back(intend, mesh.agent, "web", "legacy", "allow")
+        virtual = virtual_address(mesh, "legacy")
+        wait_for("a linked service", lambda: reply_to(virtual, 80, hello) == OUTSIDE)
 
         rules = [{"Action": "deny", "HTTP": {"PathExact": "/"}}]
         mesh.write("service-intentions", "site", Sources=[{"Name": "web", "Permissions": rules}])

@@ -17,6 +17,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from lictor.connect.discovery.compiler import protocol_of
+from lictor.connect.discovery.config_entries import AnyEntry
 from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.intentions.match import DEFAULT_NS, WILDCARD, Verdict, decide
 from lictor.connect.intentions.permissions import Permission
@@ -92,6 +93,11 @@ def _protocol(view: View, name: str) -> str:
     return spoken.pop() if len(spoken) == 1 else "tcp"
 
 
+def _admits(verdict: Verdict) -> bool:
+    """Whether it allows at least some requests."""
+    return verdict.allowed or verdict.layer == 7
+
+
 class _Calls:
     """The call graph for one evaluation. Names are lower-cased."""
 
@@ -111,6 +117,15 @@ class _Calls:
             self._note(row.service)
         for name in metered(mesh_config.external_destinations(view)):
             self.spelled.setdefault(name.lower(), name)
+        for virtual in metered(view.all(view.state.virtual_addresses)):
+            if (name := virtual.service) not in self._in_mesh:  # config entries define it
+                self._in_mesh.add(name)
+                entry = self._routing_entry(name)
+                self.spelled.setdefault(name, entry.name if entry else name)
+
+    def _routing_entry(self, name: str) -> AnyEntry | None:
+        entries = self._entries
+        return entries.router(name) or entries.splitter(name) or entries.resolver(name)
 
     def _note(self, service: NodeService) -> None:
         is_proxy = service.kind == "connect-proxy"
@@ -139,8 +154,8 @@ class _Calls:
 
     def _read_targets(self, name: str) -> set[str]:
         """The local targets of the discovery chain of ``name``."""
-        entries, here = self._entries, self._question.datacenter
-        if not (entries.router(name) or entries.splitter(name) or entries.resolver(name)):
+        here = self._question.datacenter
+        if self._routing_entry(name) is None:
             return {name.lower()}
         targets = mesh_config.chain_of(self._view, name, datacenter=here).targets.values()
         return {target.service.lower() for target in targets if target.datacenter == here}
@@ -181,12 +196,15 @@ class _Calls:
         if not (is_declared or is_caught):
             return None
         verdict = self._verdict(caller, called)
+        if not (is_declared or _admits(verdict)):  # intentions apply where the routes end
+            ends = (self._verdict(caller, each) for each in sorted(self._targets(called)))
+            verdict = next(filter(_admits, ends), verdict)
         rule = verdict.rule
         has_permissions = verdict.layer == 7
         has_exact = rule is not None and WILDCARD not in {rule.source, rule.destination}
         if is_declared:
             source = "proxy-registration"
-        elif not (verdict.allowed or has_permissions):
+        elif not _admits(verdict):
             return None
         elif rule is None:
             source = "default-allow"

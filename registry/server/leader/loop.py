@@ -35,6 +35,7 @@ from lictor.runtime.interfaces import Runtime
 from lictor.runtime.tasks import TaskSet, cancel_and_wait
 
 from .coordinates import CoordinateBatcher, CoordinateLimits
+from .features import FeatureRoutine
 from .flows import FlowBatcher, Retention
 from .history import HistoryRoutine
 from .proxy_reports import ProxyReports
@@ -110,7 +111,8 @@ class LeaderLoop:
             machine, runtime.clock, submit, history, acls_enabled=tokens is not None
         )
         batchers = (self._coordinates, self._flows, self._proxies)
-        routines = (self._history, self._sessions, authority, tokens, primary, *batchers)
+        features = FeatureRoutine(machine, runtime.clock, submit)
+        routines = (self._history, features, self._sessions, authority, tokens, primary, *batchers)
         self._routines: list[Routine] = [each for each in routines if each is not None]
         self._tasks = TaskSet()
         machine.listen(self._on_change)

@@ -313,7 +313,7 @@ GENERATORS = {
 MANAGEMENT_ONLY = {
     # the leader's own routines
     c.UpdateCoordinates, c.RecordFlows, c.SetRetention, c.RecordAudit, c.TakeSerial,
-    c.SetAuthority, c.PruneRoot,
+    c.SetAuthority, c.PruneRoot, c.EnableEntryVirtualIPs,
     # restores
     c.BeginRestore, c.StageRestore, c.CompleteRestore, c.AbandonRestore,
     # ACLs
