@@ -15,6 +15,7 @@ from .client import Client
 from .settings import variable
 
 DEFAULT_PORT: Final = 8502
+DEFAULT_TLS_PORT: Final = 8503
 FORBIDDEN: Final = 403
 
 
@@ -49,7 +50,9 @@ def grpc_address(agent: Client, values: Mapping[str, Any]) -> GRPCAddress:
     own_ca = values["grpc_ca_file"] or values["grpc_ca_path"]
     own_ca = own_ca or variable("GRPC_CACERT") or variable("GRPC_CAPATH")
     ca = own_ca or agent.settings.ca_file or agent.settings.ca_path
-    text = values["grpc_addr"] or variable("GRPC_ADDR") or _advertised(agent, has_ca=bool(ca))
+    text = values["grpc_addr"] or variable("GRPC_ADDR")
+    usual_port = DEFAULT_TLS_PORT if own_ca else DEFAULT_PORT
+    text = text or _advertised(agent, usual_port, has_ca=bool(ca))
     scheme, _, rest = text.rpartition("://")
     scheme = scheme.lower()
     if scheme not in {"", "http", "https", "unix"}:
@@ -72,8 +75,8 @@ def grpc_address(agent: Client, values: Mapping[str, Any]) -> GRPCAddress:
     return GRPCAddress(target, tuple(files))
 
 
-def _advertised(agent: Client, *, has_ca: bool) -> str:
-    """The port that the agent reports, at the host of its HTTP API."""
+def _advertised(agent: Client, usual_port: int, *, has_ca: bool) -> str:
+    """The port that the agent reports, else ``usual_port``, at the host of its HTTP API."""
     host = "127.0.0.1" if agent.endpoint.path else agent.endpoint.host
     with error_prefix("==> Error asking the agent for its gRPC port"):
         try:
@@ -81,7 +84,7 @@ def _advertised(agent: Client, *, has_ca: bool) -> str:
         except Refused as refusal:
             if refusal.status != FORBIDDEN:
                 raise
-            return str(Address(host=host, port=DEFAULT_PORT))  # the token lacks agent:read
+            return str(Address(host=host, port=usual_port))  # the token lacks agent:read
     ports = (found.get("xDS") or {}).get("Ports") or {}
     plain, tls = ports.get("Plaintext", -1), ports.get("TLS", -1)
     if tls > 0 and (has_ca or plain <= 0):

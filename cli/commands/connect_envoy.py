@@ -24,7 +24,7 @@ from lictor.connect.xds.status import TESTED_ENVOY_VERSIONS
 from lictor.registry.config.templates import InvalidAddress, fill
 
 from .base import Command
-from .connect_proxy import registered_proxy_id
+from .connect_proxy import HIDDEN_BY_ACLS, registered_proxy_id
 
 GATEWAYS: Final = ("api", "ingress", "mesh", "terminating")
 READY_KINDS: Final = ("api-gateway", "ingress-gateway")
@@ -254,7 +254,7 @@ def _registered_gateway(agent: Client, kind: str, name: str) -> str:
         if each.get("Kind") == kind and name in {"", each.get("Service")}
     )
     if not found:
-        raise Failure(f"==> No {kind} services registered with this agent")
+        raise Failure(f"==> No {kind} services registered with this agent", HIDDEN_BY_ACLS)
     if len(found) > 1:
         raise Failure(
             f"==> More than one {kind} is registered with this agent.",

@@ -26,6 +26,10 @@ KINDS: Final = {"": SERVICE, SERVICE: SERVICE, "query": QUERY}
 """The upstream types, by the suffix after the dot."""
 QUERY_PREFIX: Final = f"{QUERY}/"
 
+HIDDEN_BY_ACLS: Final = (
+    "    ACLs may hide it: pass the service's token with -token-file or CONSUL_HTTP_TOKEN."
+)
+
 
 def _upstream(text: str) -> UpstreamSpec:
     """Parse ``name[.query]:[host:]port``. Raises ValueError, in Consul's wording."""
@@ -126,7 +130,8 @@ def _sidecar_for(agent: Client, service_id: str) -> str:
     )
     if not found:
         raise Failure(
-            f"==> Error preparing configuration: No sidecar proxy registered for {service_id}"
+            f"==> Error preparing configuration: No sidecar proxy registered for {service_id}",
+            HIDDEN_BY_ACLS,
         )
     if len(found) > 1:
         raise Failure(

@@ -262,7 +262,10 @@ class LeafCerts:
 
         roots: CARoots = (await self._servers.read(ReadCARoots())).value
         if not roots.active_root_id:
-            raise Refused("CA is uninitialized and unable to sign certificates yet")
+            raise Refused(
+                "CA is uninitialized and unable to sign certificates yet;"
+                " check that the servers have connect { enabled = true }"
+            )
         identity = spiffe.ServiceIdentity(roots.trust_domain, self._datacenter, service)
         if "/" in service:  # Consul does not escape it, and then finds no identity
             beyond = identity.uri.replace("%2F", "/")

@@ -63,6 +63,23 @@ def test_the_agent_is_asked_for_its_port(lictor, agent, config, reply):
     assert "serves no gRPC port" in lictor(*words).stderr
 
 
+def test_tls_goes_to_the_tls_port_if_the_agent_cannot_be_asked(
+    lictor, agent, config, reply, tmp_path
+):
+    agent.answers["GET /v1/agent/self"] = reply(403, b"Permission denied")
+    (tmp_path / "ca.pem").write_text("a CA")
+    words = ("-sidecar-for=web", "-bootstrap", f"-grpc-ca-file={tmp_path / 'ca.pem'}")
+    document = printed(lictor, "connect", "envoy", *words)
+    assert agent_address(document)["socket_address"]["port_value"] == 8503
+    assert "transport_socket" in document["static_resources"]["clusters"][0]
+
+
+@pytest.mark.parametrize("flag", ["-sidecar-for=web", "-gateway=api"])
+def test_a_registration_that_is_not_found_may_be_hidden_by_acls(lictor, agent, flag):
+    agent.answers["GET /v1/agent/services"] = {}
+    assert "ACL" in lictor("connect", "envoy", flag, "-bootstrap", "-grpc-addr=:1").stderr
+
+
 @pytest.mark.needs_envoy
 @pytest.mark.acceptance
 def test_envoy_accepts_a_bootstrap_with_every_setting(lictor, agent, config, tmp_path, monkeypatch):

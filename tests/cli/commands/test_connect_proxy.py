@@ -116,7 +116,11 @@ PREPARING = "==> Error preparing configuration: "
             PREPARING + "-service or -proxy-id must be specified so that proxy can configure"
             " itself.",
         ),
-        (["-sidecar-for=x"], PREPARING + "No sidecar proxy registered for x"),
+        (
+            ["-sidecar-for=x"],
+            PREPARING + "No sidecar proxy registered for x\n    ACLs may hide it: pass the"
+            " service's token with -token-file or CONSUL_HTTP_TOKEN.",
+        ),
         (
             ["-sidecar-for=web"],
             PREPARING + "More than one sidecar proxy registered for web.\n"
