@@ -95,8 +95,10 @@ class Instance(ThreadingHTTPServer):
     daemon_threads = True
     request_queue_size = 128
 
-    def __init__(self, instance: str, requests: dict[str, list[Seen]]) -> None:
+    def __init__(self, instance: str, requests: dict[str, list[Seen]], tls=None) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
         self.instance = instance
         self.requests = requests
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
