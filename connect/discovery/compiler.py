@@ -69,9 +69,9 @@ def service_sni(
 
 
 def protocol_of(entries: Entries, service: str) -> str:
-    """The protocol from the service's defaults if it has any, else the proxy defaults, else tcp."""
+    """The protocol from the service's defaults, else from the proxy defaults, else tcp."""
     own = entries.defaults(service)
-    if own is not None:
+    if own is not None and not own.inherits_protocol:
         return own.protocol or "tcp"
     shared = entries.proxy_defaults()
     return (_default_protocol(shared.config) if shared and shared.config else "") or "tcp"

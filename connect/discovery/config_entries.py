@@ -148,7 +148,7 @@ class ServiceDefaults(Entry, frozen=True, kw_only=True, tag="service-defaults"):
 
     name: str
     protocol: str
-    """``tcp``, ``http``, ``http2`` or ``grpc``; empty is tcp, whatever the proxy defaults say."""
+    """``tcp``, ``http``, ``http2`` or ``grpc``; for empty, see ``inherits_protocol``."""
     mesh_gateway: MeshGateway
     expose: Expose
     external_sni: str = ""
@@ -167,6 +167,11 @@ class ServiceDefaults(Entry, frozen=True, kw_only=True, tag="service-defaults"):
     meta: dict[str, str] | None = None
     create_index: int
     modify_index: int
+    inherits_protocol: bool = False
+    """Whether an empty protocol is that of the proxy defaults; before format version 6 it was tcp.
+
+    It is stored, but clients neither write nor read it.
+    """
 
     @override
     def linked_services(self) -> list[str]:

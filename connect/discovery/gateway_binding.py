@@ -1,22 +1,30 @@
 """Which routes bind to which listeners of an API gateway, and the status that says so. Pure.
 
-Source: the types and reasons of the conditions are Consul's.
+Source: the types and reasons of the conditions are Consul's; ``UnsupportedValue`` is the
+Kubernetes Gateway API's.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 
+from msgspec.structs import replace
+
+from .compiler import HTTP_LIKE
 from .gateway_entries import (
     API_GATEWAY,
+    FILE_CERTIFICATE,
+    INLINE_CERTIFICATE,
     AnyRoute,
     APIGateway,
     APIListener,
     Condition,
     EntryStatus,
     HTTPRoute,
+    HTTPRule,
     ResourceReference,
 )
+from .route_rules import MAX_HEADERS, change_problems, is_parameter
 
 
 def covers(pattern: str, host: str) -> bool:
@@ -58,9 +66,45 @@ def bound_routes(
     return sorted(found, key=lambda route: (route.create_index, route.name))
 
 
-def is_accepted(status: EntryStatus) -> bool:
-    """Whether the entry with ``status`` is valid."""
-    return any((each.type, each.status) == ("Accepted", "True") for each in status.conditions)
+def rule_problems(rule: HTTPRule) -> Iterator[str]:
+    """What Envoy would reject in ``rule``. Earlier releases stored such rules."""
+    for at, match in enumerate(rule.matches):
+        if not all(is_parameter(each.name) for each in match.query):
+            yield f"Matches[{at}].Query: a Name is missing or too long"
+    own = [(f"Services[{at}].", each) for at, each in enumerate(rule.services)]
+    for field, side in (("Filters", "filters"), ("ResponseFilters", "response_filters")):
+        counts = []
+        for where, owner in (("", rule), *own):
+            changes = getattr(owner, side).headers
+            counts.append(sum(len(each.add) + len(each.set) for each in changes))
+            for at, each in enumerate(changes):
+                problems = change_problems(each, envoy=True)
+                yield from (f"{where}{field}.Headers[{at}].{problem}" for problem in problems)
+        if counts[0] + max(counts[1:], default=0) > MAX_HEADERS:
+            yield f"{field}.Headers may add and set at most {MAX_HEADERS} headers"
+
+
+def served(route: HTTPRoute) -> HTTPRoute:
+    """``route`` as a gateway serves it. An invalid rule keeps its requests, and has no service."""
+    rules = []
+    for rule in route.rules:
+        if not any(rule_problems(rule)):
+            rules.append(rule)
+            continue
+        matches = [one for one in rule.matches if all(is_parameter(q.name) for q in one.query)]
+        if matches or not rule.matches:
+            rules.append(HTTPRule(matches=tuple(matches)))
+    return replace(route, rules=tuple(rules))
+
+
+def faults(status: EntryStatus) -> Iterator[str]:
+    """A sentence for each condition of ``status`` that is a problem."""
+    for each in status.conditions:
+        if (each.status == "True") == (each.type == "Conflicted"):
+            about = each.resource
+            where = "/".join(filter(None, (about.name, about.section_name))) if about else ""
+            subject = {"Accepted": "not accepted", "Bound": f"not bound to {where}"}
+            yield f"{subject.get(each.type, f'listener {where}')} ({each.reason}): {each.message}"
 
 
 def _condition(
@@ -75,9 +119,16 @@ def acceptance(route: AnyRoute, protocol_of: Callable[[str], str]) -> Condition:
         message = "the route must target at least one service"
         return _condition("Accepted", "NoUpstreamServicesTargeted", message, holds=False)
     for name in route.service_names if isinstance(route, HTTPRoute) else ():
-        if (protocol := protocol_of(name)) not in {"http", "http2", "grpc"}:
-            message = f'service "{name}" has the protocol "{protocol}", which is not HTTP'
+        if (protocol := protocol_of(name)) not in HTTP_LIKE:
+            message = (
+                f'service "{name}" has the protocol "{protocol}", which is not HTTP;'
+                " its requests get 503"
+            )
             return _condition("Accepted", "InvalidDiscoveryChain", message, holds=False)
+    for at, rule in enumerate(route.rules if isinstance(route, HTTPRoute) else ()):
+        for problem in rule_problems(rule):
+            message = f"Rules[{at}].{problem}; the requests of this rule get 503"
+            return _condition("Accepted", "UnsupportedValue", message, holds=False)
     return _condition("Accepted", "Accepted", "route is valid", holds=True)
 
 
@@ -93,7 +144,7 @@ def route_status(
         gateway, reason = gateway_of(parent.name), "FailedToBind"
         if gateway is None:
             reason, message = "GatewayNotFound", "gateway was not found"
-        elif accepted.status != "True":
+        elif accepted.status != "True" and not isinstance(route, HTTPRoute):
             message = "the route is not accepted"
         elif not (found := [one for one in gateway.listeners if _accepts(one, route, parent)]):
             message = "no listener has this name, the route's protocol and one of its hostnames"
@@ -132,7 +183,15 @@ def _listener_conditions(
             message = "listener has no route conflicts"
             yield _condition("Conflicted", "NoConflict", message, own, holds=False)
         if missing := [each for each in listener.tls.certificates if not exists(each)]:
-            message = "not found: " + ", ".join(f"{each.kind}/{each.name}" for each in missing)
+            message = "not found: " + ", ".join(_missing(each, exists) for each in missing)
             yield _condition("ResolvedRefs", "InvalidCertificateRef", message, own, holds=False)
         else:
             yield _condition("ResolvedRefs", "ResolvedRefs", "resolved refs", own, holds=True)
+
+
+def _missing(certificate: ResourceReference, exists: Callable[[ResourceReference], bool]) -> str:
+    other = FILE_CERTIFICATE if certificate.kind == INLINE_CERTIFICATE else INLINE_CERTIFICATE
+    text = f"{certificate.kind}/{certificate.name}"
+    if exists(replace(certificate, kind=other)):
+        return f'{text} (to use {other}/{certificate.name}, add Kind = "{other}" to the reference)'
+    return text

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from typing import ClassVar, Final, TypeAlias
 
 import msgspec
 from typing_extensions import override
@@ -140,6 +140,9 @@ class HTTPResponseFilters(Record, frozen=True, kw_only=True):
 
 class HTTPService(Record, frozen=True, kw_only=True):
     """A destination of a rule; its share is its weight over the sum of all."""
+
+    OMITTED: ClassVar = {"weight": 1}
+    """What a document means that leaves a field out, where that is not its zero value."""
 
     name: str
     weight: int

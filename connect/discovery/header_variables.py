@@ -11,10 +11,12 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Final
 
-from .route_rules import CONTROL
+from .envoy_operators import operator_problem
 
 VARIABLE: Final = re.compile(r"%(REQ(?=\()|[A-Z][A-Z0-9_]{3,})(?:\(([^)]*)\))?(?::([0-9]{1,9}))?%")
 """A name, an argument and a maximum length. Percent-encoded text such as ``%C3%A9`` is no match."""
+CONTROL: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+_PERCENT: Final = re.compile(f"{VARIABLE.pattern}|%")
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +98,21 @@ VALUES: Final[dict[str, Callable[[RequestFacts, str], str]]] = {
 def unknown(value: str) -> Iterator[str]:
     """The variables in ``value`` that the built-in proxy does not have."""
     return (found[0] for found in VARIABLE.finditer(value) if found[1] not in VALUES)
+
+
+def variable_problems(value: str) -> Iterator[str]:
+    """Why Envoy would reject variables in ``value``."""
+    return filter(None, (operator_problem(*each.groups()) for each in VARIABLE.finditer(value)))
+
+
+def for_envoy(value: str) -> str:
+    """``value`` in Envoy's syntax: its variables stay, and any other percent sign is text."""
+
+    def escaped(found: re.Match[str]) -> str:
+        is_variable = found[1] and not operator_problem(*found.groups())
+        return found[0] if is_variable else found[0].replace("%", "%%")
+
+    return _PERCENT.sub(escaped, value)
 
 
 def expand(value: str, facts: RequestFacts) -> str:

@@ -110,7 +110,8 @@ class _Decoder:
         self.unknown += unknown
         if self.mismatches:
             return None
-        return build(type_, {name: read for name, read in found.items() if read is not None})
+        given = {name: read for name, read in found.items() if read is not None}
+        return build(type_, getattr(type_, "OMITTED", {}) | given)
 
     def value(self, value: Any, hint: Any, path: str) -> Any:
         """Converts ``value`` to type ``hint``; ``None`` means unset."""

@@ -9,6 +9,7 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
+from lictor.connect.discovery import gateway_binding
 from lictor.connect.discovery.config_entries import (
     WILDCARD,
     DirectionalTLS,
@@ -34,10 +35,6 @@ from lictor.connect.discovery.gateway_entries import (
 from lictor.connect.discovery.route_rules import (
     REWRITE,
     TOKEN,
-    modifier_problems,
-)
-from lictor.connect.discovery.traffic_entries import (
-    RouteDestination,
 )
 from lictor.connect.intentions.permissions import is_pattern
 
@@ -167,10 +164,12 @@ def _normal_parents(route: AnyRoute) -> tuple[ResourceReference, ...]:
 
 
 def _normal_rule(rule: HTTPRule) -> HTTPRule:
+    # Go clients send 0 for a weight that is not set, so weights that are all 0 are equal
+    unset = 0 if any(each.weight for each in rule.services) else 1
     return replace(
         rule,
         matches=tuple(replace(each, method=each.method.upper()) for each in rule.matches),
-        services=tuple(replace(each, weight=each.weight or 1) for each in rule.services),
+        services=tuple(replace(each, weight=each.weight or unset) for each in rule.services),
     )
 
 
@@ -196,9 +195,10 @@ def _http_route_problems(route: HTTPRoute) -> Iterator[str]:
 def _rule_problems(rule: HTTPRule) -> Iterator[str]:
     for at, match in enumerate(rule.matches):
         yield from below(f"Matches[{at}]", _match_problems(match))
+    yield from gateway_binding.rule_problems(rule)
     yield from _filter_problems(rule, rule)
     for at, service in enumerate(rule.services):
-        if not 0 < service.weight <= MAX_UINT32:
+        if not 0 <= service.weight <= MAX_UINT32:
             yield f"Services[{at}].Weight must be between 0 and {MAX_UINT32}"
         yield from below(f"Services[{at}]", _filter_problems(service, rule))
 
@@ -235,10 +235,6 @@ def _condition_problems(match: RuleMatch) -> Iterator[str]:
 
 
 def _filter_problems(owner: HTTPRule | HTTPService, rule: HTTPRule) -> Iterator[str]:
-    for field, filters in (("Filters", owner.filters), ("ResponseFilters", owner.response_filters)):
-        for at, each in enumerate(filters.headers):
-            for problem in modifier_problems(RouteDestination(request_headers=each)):
-                yield f"{field}.Headers[{at}]{problem.removeprefix('RequestHeaders')}"
     yield from below("Filters", _request_filter_problems(owner.filters, rule))
 
 

@@ -36,8 +36,11 @@ def check_service_defaults(entry: ServiceDefaults) -> ServiceDefaults:
     """``entry``, normalized. Raises Refused."""
     if not entry.name:
         refuse(NAMELESS)
+    if entry.inherits_protocol:
+        refuse('invalid config key "InheritsProtocol"')
     refuse_first(_proxy_problems(entry), _service_problems(entry))
-    return msgspec.structs.replace(entry, protocol=entry.protocol.lower())
+    protocol = entry.protocol.lower()
+    return msgspec.structs.replace(entry, protocol=protocol, inherits_protocol=not protocol)
 
 
 def check_proxy_defaults(entry: ProxyDefaults) -> ProxyDefaults:

@@ -25,7 +25,7 @@ class Additions(msgspec.Struct, frozen=True):
     fields: Mapping[str, tuple[str, ...]] = {}
     """By class, the fields that a caller sets on purpose. Setting one is refused."""
     optional_fields: Mapping[str, tuple[str, ...]] = {}
-    """By class, the informational fields that agents fill in unasked. These are left out."""
+    """By class, the fields that agents fill in unasked. These are left out."""
 
 
 ADDITIONS: Final[dict[int, Additions]] = {
@@ -85,7 +85,11 @@ ADDITIONS: Final[dict[int, Additions]] = {
     ),
     4: Additions(rpc_version=6),
     5: Additions(rpc_version=7),
-    6: Additions(rpc_version=8, types=frozenset({"EnableEntryVirtualIPs"})),
+    6: Additions(
+        rpc_version=8,
+        types=frozenset({"EnableEntryVirtualIPs"}),
+        optional_fields={"ServiceDefaults": ("inherits_protocol",)},
+    ),
 }
 """By format version. Versions 1 and 2 have the same commands."""
 

@@ -13,6 +13,7 @@ from lictor.connect.discovery.config_entries import (
     WILDCARD,
     IngressGateway,
     ProxyDefaults,
+    ServiceDefaults,
     links,
 )
 from lictor.connect.discovery.gateway_entries import API_GATEWAY
@@ -89,11 +90,20 @@ def set_entry(tx: Transaction, command: SetConfigEntry) -> bool:
     old = tx.state.config_entries.rows.get(key)
     if not _cas_matches(old, command.cas):
         return False
+    if isinstance(entry, ServiceDefaults) and isinstance(old, ServiceDefaults):
+        entry = _with_same_protocol(entry, old)
     _check_name(tx, key[0], entry.name)
     tx.put(tx.state.config_entries, entry)
     _check(tx, key, entry)
     virtual_ips.follow_entry(tx, old, entry)
     return True
+
+
+def _with_same_protocol(entry: ServiceDefaults, old: ServiceDefaults) -> ServiceDefaults:
+    """If both omit the protocol, it keeps its meaning: writing an entry again changes nothing."""
+    if entry.protocol or old.protocol:
+        return entry
+    return replace(entry, inherits_protocol=old.inherits_protocol)
 
 
 @_entry_write

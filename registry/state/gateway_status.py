@@ -20,7 +20,7 @@ from lictor.connect.discovery.gateway_entries import (
 )
 from lictor.registry.model.records import AnyConfigEntry
 
-from .mesh_config import ViewEntries
+from .mesh_config import ViewEntries, as_read
 from .view import View
 
 
@@ -32,14 +32,14 @@ class Statuses:
         self._table = view.state.config_entries
 
     def added_to(self, entry: AnyConfigEntry) -> AnyConfigEntry:
-        """``entry`` with its current status, if its kind has one."""
+        """``entry`` as clients read it: with its current status, if its kind has one."""
         if isinstance(entry, APIGateway):
             status = binding.gateway_status(entry, self._tcp_routes, self._exists)
         elif isinstance(entry, HTTPRoute | TCPRoute):
             rivals = self._tcp_routes if isinstance(entry, TCPRoute) else ()
             status = binding.route_status(entry, self._acceptance(entry), self._gateway, rivals)
         else:
-            return entry
+            return as_read(entry)
         return replace(entry, status=status)
 
     @cached_property

@@ -47,6 +47,13 @@ def kind_of(entry: AnyConfigEntry) -> str:
     return INTENTIONS if isinstance(entry, ServiceIntentions) else KIND_OF[type(entry)]
 
 
+def as_read(entry: AnyConfigEntry) -> AnyConfigEntry:
+    """``entry`` without the field that is only stored."""
+    if isinstance(entry, ServiceDefaults) and entry.inherits_protocol:
+        return msgspec.structs.replace(entry, inherits_protocol=False)
+    return entry
+
+
 class GatewayName(Record, frozen=True, kw_only=True):
     """A service name in the format of gateway responses."""
 

@@ -39,7 +39,7 @@ def _defaults(rng: Random) -> dict[str, Any]:
             "Protocol": ["http", "http2", "odd"]}  # fmt: skip
     return {
         "Kind": "service-defaults",
-        "Protocol": rng.choice(PROTOCOLS),
+        "Protocol": rng.choice(PROTOCOLS) or "tcp",
         **_some(rng, {
             "MeshGateway": [{"Mode": "local"}, {"Mode": "none"}, {"Mode": ""}, {"Mode": "odd"}],
             "ExternalSNI": ["", "mm.example"],

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from lictor.connect.discovery.config_entries import DirectionalTLS
-from lictor.connect.discovery.gateway_binding import bound_routes, is_accepted
+from lictor.connect.discovery.gateway_binding import bound_routes, served
 from lictor.connect.discovery.gateway_entries import (
     API_GATEWAY,
     HTTP_ROUTE,
@@ -63,8 +63,8 @@ def parts(inputs: Inputs) -> list[Part] | None:
     tcp = inputs.read(TCP_ROUTES, tuple[TCPRoute, ...])
     if entries is None or http is None or tcp is None:
         return None
-    routes: list[AnyRoute] = [*http, *tcp]
-    routes = [each for each in routes if is_accepted(each.status)]
+    # a route that is not accepted keeps its requests, which would otherwise reach another's service
+    routes: list[AnyRoute] = [*map(served, http), *(each for each in tcp if each.services)]
     resolved = [
         _Listener(
             each,

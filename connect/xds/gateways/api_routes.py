@@ -26,6 +26,7 @@ from lictor.connect.discovery.traffic_entries import (
 )
 from lictor.connect.proxycfg.snapshot import Upstream
 from lictor.connect.xds.resource import JSON
+from lictor.connect.xds.resources.base import HTTP_PROTOCOLS
 from lictor.connect.xds.resources.routes import route_match, route_to, virtual_host
 
 from .edge import UNAVAILABLE
@@ -93,7 +94,7 @@ def _routes(match: RuleMatch, rule: HTTPRule, upstreams: Mapping[str, Upstream])
         for path in dict.fromkeys(paths):
             http = _http_match(match, path)
             route = UNAVAILABLE | {"match": route_match(http)}
-            if service.name in upstreams:
+            if service.name in upstreams and upstreams[service.name].protocol in HTTP_PROTOCOLS:
                 route = route_to(upstreams[service.name], http, destination)
             if reached < total:
                 share = {"numerator": reached * MILLION // total, "denominator": "MILLION"}

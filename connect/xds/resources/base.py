@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from functools import lru_cache
 from typing import Any, Final
 
@@ -78,7 +79,7 @@ def header_match(condition: Any) -> JSON:
 
 def method_match(methods: tuple[str, ...]) -> JSON:
     """The header matcher for any of ``methods``."""
-    return {"name": ":method", "string_match": regex("|".join(methods))}
+    return {"name": ":method", "string_match": regex("|".join(map(re.escape, methods)))}
 
 
 def parse_json(key: str, text: object) -> JSON:

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from typing import Final
 
 from lictor.connect.discovery.chain import ChainResolver, Node
-from lictor.connect.discovery.header_variables import VARIABLE
+from lictor.connect.discovery.header_variables import for_envoy
+from lictor.connect.discovery.route_rules import (
+    MAX_HEADERS,
+    REWRITE,
+    fits_envoy,
+    header_problem,
+    match_problems,
+)
 from lictor.connect.discovery.traffic_entries import (
     Fault,
     HashPolicy,
@@ -35,7 +41,6 @@ NO_TIMEOUT: Final[JSON] = {
 """The members of a route action that leave only a gRPC call's own deadline."""
 RESPONSE_TIMEOUT: Final = "15s"
 """By default, until a response begins. A gRPC call has none, since a stream may start silent."""
-_LONE_PERCENT: Final = re.compile(f"({VARIABLE.pattern})|%")
 
 
 def route_configuration(
@@ -65,7 +70,13 @@ def upstream_routes(upstream: Upstream) -> list[JSON]:
             each.definition.match,
             each.definition.destination or RouteDestination(),
         )
-        route = _route(upstream, match.http if match else None, destination, nodes[each.next_node])
+        http = match.http if match else None
+        if http is not None and any(match_problems(http)):
+            continue  # stored by an earlier release, like the next; it matches no request
+        if not REWRITE.fullmatch(destination.prefix_rewrite):
+            routes.append({"match": route_match(http), "direct_response": {"status": 503}})
+            continue
+        route = _route(upstream, http, destination, nodes[each.next_node])
         if each.mirror_node and destination.mirror:
             mirror = {
                 "cluster": resolver_cluster(upstream, nodes[each.mirror_node]),
@@ -117,19 +128,21 @@ def header_changes(request: HeaderModifiers | None, response: HeaderModifiers | 
     members: JSON = {}
     for side, changes in (("request", request), ("response", response)):
         if changes is not None:
-            members[f"{side}_headers_to_remove"] = list(changes.remove)
+            members[f"{side}_headers_to_remove"] = [
+                one for one in changes.remove if not header_problem(one)
+            ]
             members[f"{side}_headers_to_add"] = [
                 *_headers(changes.add, "APPEND_IF_EXISTS_OR_ADD"),
                 *_headers(changes.set, "OVERWRITE_IF_EXISTS_OR_ADD"),
-            ]
+            ][:MAX_HEADERS]
     return members
 
 
 def _headers(values: dict[str, str], action: str) -> Iterator[JSON]:
     for name, value in values.items():
-        # Envoy's %VARIABLES% stay, as in Consul; any other percent sign is text
-        escaped = _LONE_PERCENT.sub(lambda found: found[1] or "%%", value)
-        header = {"key": name, "value": escaped}
+        if header_problem(name, value) or not fits_envoy(name, value):
+            continue  # stored by an earlier release; the proxy's status names it
+        header = {"key": name, "value": for_envoy(value)}
         yield {"header": header, "append_action": action, "keep_empty_value": True}
 
 
@@ -184,7 +197,7 @@ def _clusters(upstream: Upstream, node: Node | None) -> JSON:
         if (own := split.definition) is not None:
             leg |= header_changes(own.request_headers, own.response_headers)
         legs.append(leg)
-    return {"weighted_clusters": {"clusters": [leg for leg in legs if leg["weight"]]}}
+    return {"weighted_clusters": {"clusters": [leg for leg in legs if leg["weight"] > 0]}}
 
 
 def _retry_policy(destination: RouteDestination) -> JSON:

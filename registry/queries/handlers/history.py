@@ -26,6 +26,7 @@ from lictor.registry.queries.acl_filter import Caller, public
 from lictor.registry.queries.declarations import query
 from lictor.registry.state import audit_log, history
 from lictor.registry.state.history import Version
+from lictor.registry.state.mesh_config import as_read
 from lictor.registry.state.rollback import key_changes, resolve
 from lictor.registry.state.table import Table
 from lictor.registry.state.view import View
@@ -132,7 +133,7 @@ def _revision(
         action=action,
         purged=purged,
         kv=record if is_key else None,
-        entry=None if is_key else record,
+        entry=None if is_key else as_read(record),
     )
 
 

@@ -267,8 +267,8 @@ def test_the_proxy_defaults_protocol_is_parsed_leniently(config, protocol):
     assert compiled("a", shared).protocol == protocol
 
 
-def test_service_defaults_without_a_protocol_mean_tcp():
-    assert compiled("a", HTTP, {"Kind": "service-defaults", "Name": "a"}).protocol == "tcp"
+def test_service_defaults_without_a_protocol_inherit():
+    assert compiled("a", HTTP, {"Kind": "service-defaults", "Name": "a"}).protocol == "http"
 
 
 def test_an_empty_resolver_is_the_default():

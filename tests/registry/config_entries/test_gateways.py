@@ -112,7 +112,7 @@ def reasons(route, protocol="http", rivals=()):
         ({"Name": "front"}, ["shop.test"], "http", ["Accepted", "FailedToBind"]),
         ({"Name": "front", "SectionName": "raw"}, [], "http", ["Accepted", "FailedToBind"]),
         ({"Name": "back"}, [], "http", ["Accepted", "GatewayNotFound"]),
-        ({"Name": "front"}, [], "tcp", ["InvalidDiscoveryChain", "FailedToBind"]),
+        ({"Name": "front"}, [], "tcp", ["InvalidDiscoveryChain", "Bound"]),
     ],
 )
 def test_the_status_of_an_http_route(parent, hosts, protocol, expected):
