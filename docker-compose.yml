@@ -149,6 +149,7 @@ services:
     depends_on: [client-1]
   db-1-sidecar:
     <<: *lictor
+    stop_grace_period: 15s # above -drain-timeout
     command: [connect, envoy, "-http-addr=client-1:8500", "-sidecar-for=db-1", "-grpc-addr=client-1:8502"]
     network_mode: "service:db-1"
     depends_on:
@@ -156,6 +157,7 @@ services:
         condition: service_healthy
   gateway:
     <<: *lictor
+    stop_grace_period: 15s
     entrypoint: # writes its config entries, then runs the command
       - sh
       - -ec

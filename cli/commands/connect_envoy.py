@@ -12,7 +12,7 @@ from lictor.cli.api.client import Client
 from lictor.cli.api.grpc_address import GRPCAddress, grpc_address, grpc_flags
 from lictor.cli.api.settings import Http
 from lictor.cli.console.errors import Failure, Refused, error_prefix
-from lictor.cli.console.flags import BOOL, INT, PAIR, TEXT, Flag
+from lictor.cli.console.flags import BOOL, DURATION, INT, PAIR, TEXT, Flag
 from lictor.cli.console.formats import read_file
 from lictor.cli.console.terminal import echo, echo_data
 from lictor.cli.daemon.envoy import exec_envoy, find_binary, has_ipv6, version_of
@@ -37,8 +37,9 @@ NOT_FOUND: Final = 404
 def _run(agent: Client, args: tuple[str, ...], **values: Any) -> None:
     """Runs Envoy as the sidecar of a service or as a gateway.
 
-    It builds a bootstrap that points Envoy at the agent's gRPC port, and replaces
-    itself with Envoy. Arguments after -- go to Envoy.
+    It builds a bootstrap that points Envoy at the agent's gRPC port, and runs
+    Envoy. Arguments after -- go to Envoy. On SIGTERM or SIGINT it stops accepting
+    connections and lets open requests finish; a second signal ends it at once.
 
     $ lictor connect envoy -sidecar-for web -- -l debug
 
@@ -47,6 +48,8 @@ def _run(agent: Client, args: tuple[str, ...], **values: Any) -> None:
     $ lictor connect envoy -sidecar-for web -bootstrap > envoy.json
     """
     kind = _gateway_kind(values)
+    if values["drain_timeout"] < 0:
+        raise Failure("==> -drain-timeout must not be negative")
     binary = "" if values["bootstrap"] else find_binary(values["envoy_binary"])
     try:
         document = bootstrap(_options(agent, kind, values))
@@ -58,7 +61,8 @@ def _run(agent: Client, args: tuple[str, ...], **values: Any) -> None:
     if values["bootstrap"]:
         echo_data(text)
     else:
-        exec_envoy(binary, text.encode(), args)
+        timeout = values["drain_timeout"]
+        exec_envoy(binary, text.encode(), args, drain_timeout=timeout, gateway=bool(kind))
 
 
 def _warn_if_untested(version: str) -> None:
@@ -282,6 +286,7 @@ envoy: Final = Command(
         Flag("-ignore-envoy-compatibility", BOOL, "Do not warn about an untested Envoy version."),
         Flag("-admin-bind", TEXT, "The address of Envoy's admin API.", default="localhost:19000"),
         Flag("-admin-access-log-path", TEXT, "The admin API's access log.", default="/dev/null"),
+        Flag("-drain-timeout", DURATION, "The time to drain connections at exit.", default=10.0),
         Flag("-no-central-config", BOOL, "Ignore the bootstrap settings in the registration and in"
              " proxy-defaults."),
         Flag("-node-name", TEXT, "The node name, for Envoy's node metadata.", default=""),

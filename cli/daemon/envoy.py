@@ -1,4 +1,4 @@
-"""Finds the Envoy binary, and replaces this process with it."""
+"""Finds the Envoy binary, and replaces this process with the parent that runs it."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 from collections.abc import Sequence
 from importlib import metadata
@@ -15,6 +16,8 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from lictor.cli.console.errors import Failure, go_error
+
+from . import envoy_parent
 
 VERSION: Final = re.compile(r"version: [^/]*/(\d+\.\d+\.\d+)")
 HOT_RESTART_FLAGS: Final = (
@@ -84,30 +87,44 @@ def has_ipv6() -> bool:
     return True
 
 
-def exec_envoy(binary: str, bootstrap: bytes, arguments: Sequence[str]) -> NoReturn:
-    """Become Envoy. The bootstrap has the token, so it is passed in a file without a name.
+def exec_envoy(
+    binary: str, bootstrap: bytes, arguments: Sequence[str], *, drain_timeout: float, gateway: bool
+) -> NoReturn:
+    """Become Envoy's parent. The bootstrap has the token, so it is passed in a file without a name.
 
     Raises:
-        Failure: ``binary`` cannot be executed.
+        Failure: the parent cannot be executed.
     """
     environment = {k: value for k, value in os.environ.items() if not k.endswith(SECRET_VARIABLES)}
     try:
-        with (
-            os.fdopen(os.memfd_create("envoy-bootstrap"), "w+b")
-            if hasattr(os, "memfd_create")
-            else tempfile.TemporaryFile()
-        ) as file:
-            os.fchmod(file.fileno(), 0o600)
-            file.write(bootstrap)
-            file.flush()
-            file.seek(0)
-            os.set_inheritable(file.fileno(), True)
-            command = [binary, "--config-path", f"/dev/fd/{file.fileno()}"]
-            if not any(each.startswith(HOT_RESTART_FLAGS) for each in arguments):
-                command.append("--disable-hot-restart")  # or a second Envoy on the host fails
-            if "--drain-strategy" not in arguments:  # or old filters serve on for ten minutes
-                command += ["--drain-strategy", "immediate"]
-            signal.pthread_sigmask(signal.SIG_SETMASK, ())
-            os.execve(binary, [*command, *arguments], environment)  # noqa: S606
+        command = [binary, "--config-path", _unnamed_file("envoy-bootstrap", bootstrap)]
+        # Envoy writes where its admin API listens, so the parent never drains another process
+        address_file = envoy_parent.option(list(arguments), "--admin-address-path")
+        if not address_file:
+            address_file = _unnamed_file("envoy-admin-address", b"")
+            command += ["--admin-address-path", address_file]
+        if not any(each.startswith(HOT_RESTART_FLAGS) for each in arguments):
+            command.append("--disable-hot-restart")  # or a second Envoy on the host fails
+        if "--drain-strategy" not in arguments:  # or old filters serve on for ten minutes
+            command += ["--drain-strategy", "immediate"]
+        parent = [sys.executable, "-I", "-S", envoy_parent.__file__, str(drain_timeout)]
+        parent += ["gateway" if gateway else "sidecar", address_file]
+        signal.pthread_sigmask(signal.SIG_SETMASK, envoy_parent.HANDLED)
+        os.execve(sys.executable, [*parent, *command, *arguments], environment)  # noqa: S606
     except OSError as error:
         raise Failure(f"==> Failed to exec envoy: {go_error(error)}") from error
+
+
+def _unnamed_file(label: str, content: bytes) -> str:
+    """The path at which child processes can open a private file with ``content``."""
+    with (
+        os.fdopen(os.memfd_create(label), "w+b")
+        if hasattr(os, "memfd_create")
+        else tempfile.TemporaryFile()
+    ) as file:
+        os.fchmod(file.fileno(), 0o600)
+        file.write(content)
+        file.seek(0)
+        kept = os.dup(file.fileno())
+    os.set_inheritable(kept, True)
+    return f"/dev/fd/{kept}"

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler
 from importlib.util import find_spec
+from pathlib import Path
 
 from acceptance import processes
 from acceptance.processes import MESH, Agent, free_port
@@ -77,10 +78,23 @@ class Envoy(Sidecar):
         return sum(each.get("value", 0) for each in found)
 
     def kill(self):
+        """Kill the parent, and wait until Envoy has died with it."""
+        if self.process is None:
+            return
+        children = self.workers() if self.process.poll() is None else []
         process, self.process = self.process, None
-        if process is not None:
-            process.kill()
-            process.wait()
+        process.kill()
+        process.wait()
+        wait_for("the end of Envoy", lambda: not any(map(is_running, children)))
+
+
+def is_running(pid):
+    """Whether a process still has a thread that can hold its sockets."""
+    try:
+        status = Path(f"/proc/{pid}/status").read_text()
+    except OSError:
+        return False
+    return not ("State:\tZ" in status and "Threads:\t1\n" in status)
 
 
 class Reflect(BaseHTTPRequestHandler):
