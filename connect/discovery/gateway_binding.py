@@ -80,7 +80,8 @@ def rule_problems(rule: HTTPRule) -> Iterator[str]:
             for at, each in enumerate(changes):
                 problems = change_problems(each, envoy=True)
                 yield from (f"{where}{field}.Headers[{at}].{problem}" for problem in problems)
-        if counts[0] + max(counts[1:], default=0) > MAX_HEADERS:
+        vary = side == "response_filters" and rule.filters.cors is not None
+        if counts[0] + max(counts[1:], default=0) + vary > MAX_HEADERS:
             yield f"{field}.Headers may add and set at most {MAX_HEADERS} headers"
 
 
@@ -115,7 +116,8 @@ def _condition(
 
 def acceptance(route: AnyRoute, protocol_of: Callable[[str], str]) -> Condition:
     """Whether ``route`` is valid, given the protocol of each service."""
-    if not route.service_names:
+    rules = route.rules if isinstance(route, HTTPRoute) else ()
+    if not route.service_names and not any(each.filters.request_redirect for each in rules):
         message = "the route must target at least one service"
         return _condition("Accepted", "NoUpstreamServicesTargeted", message, holds=False)
     for name in route.service_names if isinstance(route, HTTPRoute) else ():

@@ -10,6 +10,7 @@ from typing import ClassVar, Final, TypeAlias
 import msgspec
 from typing_extensions import override
 
+from lictor.connect.intentions.jwt_config import JWTRequirement
 from lictor.connect.records import Entry, GoDuration, Record, Uint32
 
 from .traffic_entries import HeaderModifiers
@@ -19,6 +20,8 @@ HTTP_ROUTE: Final = "http-route"
 TCP_ROUTE: Final = "tcp-route"
 INLINE_CERTIFICATE: Final = "inline-certificate"
 FILE_CERTIFICATE: Final = "file-system-certificate"
+SEGMENT_PREFIX: Final = "segment-prefix"
+"""The path match that compares whole segments, as the Kubernetes Gateway API's ``PathPrefix``."""
 
 
 class ResourceReference(Record, frozen=True, kw_only=True):
@@ -54,6 +57,23 @@ class APIListenerTLS(Record, frozen=True, kw_only=True):
     cipher_suites: tuple[str, ...] = ()
 
 
+class ListenerPolicy(Record, frozen=True, kw_only=True):
+    """What a listener requires of the requests of its routes."""
+
+    jwt: JWTRequirement | None = msgspec.field(name="JWT", default=None)
+
+
+class TrustedProxies(Record, frozen=True, kw_only=True):
+    """The load balancers in front of a listener, whose forwarded headers it believes."""
+
+    cidrs: tuple[str, ...] = msgspec.field(name="CIDRs", default=())
+    """Where their connections come from; anywhere if it is empty."""
+    hops: Uint32 = Uint32(0)
+    """How many of them append to ``X-Forwarded-For``; 0 is 1."""
+    headers: tuple[str, ...] = ()
+    """Those that they set, besides ``X-Forwarded-For`` and ``X-Forwarded-Proto``."""
+
+
 class APIListener(Record, frozen=True, kw_only=True):
     """A port, or one host name on a port, that routes bind to."""
 
@@ -64,6 +84,16 @@ class APIListener(Record, frozen=True, kw_only=True):
     """``http`` or ``tcp``."""
     tls: APIListenerTLS = APIListenerTLS()
     max_request_headers_kb: Uint32 | None = msgspec.field(name="MaxRequestHeadersKB", default=None)
+    default: ListenerPolicy | None = None
+    """For the rules that have no policy of their own."""
+    override: ListenerPolicy | None = None
+    """For all rules."""
+    trusted_proxies: TrustedProxies | None = None
+
+    @property
+    def requirements(self) -> list[JWTRequirement]:
+        """The ``JWT`` blocks of its policies."""
+        return [each.jwt for each in (self.default, self.override) if each and each.jwt]
 
 
 class APIGateway(Entry, frozen=True, kw_only=True, tag="api-gateway"):
@@ -76,6 +106,11 @@ class APIGateway(Entry, frozen=True, kw_only=True, tag="api-gateway"):
     create_index: int
     modify_index: int
 
+    @property
+    def requirements(self) -> list[JWTRequirement]:
+        """The ``JWT`` blocks of its listeners."""
+        return [each for listener in self.listeners for each in listener.requirements]
+
 
 class NamedMatch(Record, frozen=True, kw_only=True):
     """A condition on a header or a query parameter."""
@@ -86,7 +121,7 @@ class NamedMatch(Record, frozen=True, kw_only=True):
 
 
 class PathMatch(Record, frozen=True, kw_only=True):
-    """A condition on the path: ``exact``, ``prefix`` or ``regex``."""
+    """A condition on the path: ``exact``, ``prefix``, ``segment-prefix`` or ``regex``."""
 
     match: str = ""
     value: str = ""
@@ -102,9 +137,54 @@ class RuleMatch(Record, frozen=True, kw_only=True):
 
 
 class URLRewrite(Record, frozen=True, kw_only=True):
-    """What replaces the matched part of the path."""
+    """What replaces the matched part of the path, and the ``Host`` header."""
 
     path: str = ""
+    hostname: str = ""
+
+
+class RedirectPath(Record, frozen=True, kw_only=True):
+    """The path of a redirect; exactly one field is set."""
+
+    replace_full_path: str = ""
+    replace_prefix_match: str = ""
+
+
+class RequestRedirect(Record, frozen=True, kw_only=True):
+    """Answers with a redirect to the request's URL, of which the given parts are replaced."""
+
+    scheme: str = ""
+    hostname: str = ""
+    port: int = 0
+    path: RedirectPath | None = None
+    status_code: int = 0
+    """0 is 302."""
+
+
+class CORS(Record, frozen=True, kw_only=True):
+    """What the pages of other origins may send and read."""
+
+    allow_origins: tuple[str, ...] = ()
+    allow_methods: tuple[str, ...] = ()
+    allow_headers: tuple[str, ...] = ()
+    expose_headers: tuple[str, ...] = ()
+    allow_credentials: bool = False
+    max_age: Uint32 = Uint32(0)
+    """Seconds; 0 leaves it to the browser."""
+
+
+class TokenBucket(Record, frozen=True, kw_only=True):
+    """A rate of requests."""
+
+    requests_per_second: Uint32 = Uint32(0)
+    requests_max_burst: Uint32 = Uint32(0)
+    """The size of the bucket; 0 is ``requests_per_second``."""
+
+
+class RuleRateLimit(TokenBucket, frozen=True, kw_only=True):
+    """The rate of all requests of a rule, if it is not 0, and that of each client address."""
+
+    per_client: TokenBucket | None = None
 
 
 class RetryFilter(Record, frozen=True, kw_only=True):
@@ -130,6 +210,11 @@ class HTTPFilters(Record, frozen=True, kw_only=True):
     url_rewrite: URLRewrite | None = msgspec.field(name="URLRewrite", default=None)
     retry_filter: RetryFilter | None = None
     timeout_filter: TimeoutFilter | None = None
+    jwt: JWTRequirement | None = msgspec.field(name="JWT", default=None)
+    """This and the following are only for a rule."""
+    request_redirect: RequestRedirect | None = None
+    cors: CORS | None = msgspec.field(name="CORS", default=None)
+    rate_limit: RuleRateLimit | None = None
 
 
 class HTTPResponseFilters(Record, frozen=True, kw_only=True):
@@ -175,6 +260,11 @@ class HTTPRoute(Entry, frozen=True, kw_only=True, tag="http-route"):
     def service_names(self) -> tuple[str, ...]:
         """The services that it routes to."""
         return tuple(dict.fromkeys(each.name for rule in self.rules for each in rule.services))
+
+    @property
+    def requirements(self) -> list[JWTRequirement]:
+        """The ``JWT`` blocks of its rules."""
+        return [rule.filters.jwt for rule in self.rules if rule.filters.jwt]
 
 
 class TCPService(Record, frozen=True, kw_only=True):

@@ -36,7 +36,6 @@ PARTITIONS: Final = Feature("admin partitions are a consul enterprise feature", 
 SAMENESS_GROUPS: Final = Feature("sameness groups are a consul enterprise feature")
 MULTIPORT_MESH: Final = Feature("mesh traffic to a named port is not built")
 RESOURCES: Final = Feature("generic resources are not built")
-GATEWAY_JWT: Final = Feature("JWT at an API gateway is not built; require it in intentions")
 AWS_IAM: Final = Feature("login with AWS IAM is not built")
 
 FIELDS: Final[Mapping[str, Feature]] = {
@@ -52,9 +51,6 @@ FIELDS: Final[Mapping[str, Feature]] = {
     "SamenessGroup": SAMENESS_GROUPS,
     "SourceSamenessGroup": SAMENESS_GROUPS,
     "DestinationPort": MULTIPORT_MESH,
-    "APIListener.Default": GATEWAY_JWT,
-    "APIListener.Override": GATEWAY_JWT,
-    "HTTPFilters.JWT": GATEWAY_JWT,
 }
 """Fields of request bodies and config entries; ``Struct.Field`` counts in that struct only."""
 

@@ -18,6 +18,7 @@ from lictor.connect.discovery.gateway_entries import (
     API_GATEWAY,
     FILE_CERTIFICATE,
     INLINE_CERTIFICATE,
+    SEGMENT_PREFIX,
     AnyRoute,
     APIGateway,
     APIListener,
@@ -38,13 +39,14 @@ from lictor.connect.discovery.route_rules import (
 )
 from lictor.connect.intentions.permissions import is_pattern
 
+from . import gateway_filters
+from .gateway_filters import HOSTNAME
 from .kind import MESH_READ, SERVICE_READ, Kind
 from .mesh import tls_problems
 from .problems import MAX_HEADERS_KB, MAX_PORT, MAX_UINT32, below, refuse, refuse_first
 from .routing import RETRY_ON
 
 E = TypeVar("E", APIGateway, HTTPRoute, TCPRoute, InlineCertificate, FileSystemCertificate)
-HOSTNAME: Final = re.compile(r"(?=.{1,253}$)(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}")
 LISTENER_NAME: Final = re.compile(r"[A-Za-z0-9._-]{0,253}")
 METHODS: Final = ("CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "TRACE")
 HEADER_MATCHES: Final = ("exact", "prefix", "present", "regex", "suffix")
@@ -103,6 +105,8 @@ def _gateway_problems(entry: APIGateway) -> Iterator[str]:
                     f"Listeners that share the Port {port} must have the Protocol http, a Hostname"
                     " each, and either all or none of them TLS"
                 )
+            elif not one.tls.certificates and one.trusted_proxies != other.trusted_proxies:
+                yield f"Listeners on the Port {port} without TLS must have equal TrustedProxies"
 
 
 def _listener_problems(listener: APIListener) -> Iterator[str]:
@@ -119,6 +123,7 @@ def _listener_problems(listener: APIListener) -> Iterator[str]:
     if (listener.max_request_headers_kb or 0) > MAX_HEADERS_KB:
         yield f"MaxRequestHeadersKB must be at most {MAX_HEADERS_KB}"
     yield from _listener_tls_problems(listener.tls)
+    yield from gateway_filters.listener_problems(listener)
 
 
 def _listener_tls_problems(tls: APIListenerTLS) -> Iterator[str]:
@@ -197,6 +202,7 @@ def _rule_problems(rule: HTTPRule) -> Iterator[str]:
         yield from below(f"Matches[{at}]", _match_problems(match))
     yield from gateway_binding.rule_problems(rule)
     yield from _filter_problems(rule, rule)
+    yield from gateway_filters.rule_problems(rule)
     for at, service in enumerate(rule.services):
         if not 0 <= service.weight <= MAX_UINT32:
             yield f"Services[{at}].Weight must be between 0 and {MAX_UINT32}"
@@ -210,11 +216,13 @@ def _match_problems(match: RuleMatch) -> Iterator[str]:
     if path.match == "regex":
         if not path.value or not is_pattern(path.value):
             yield "Path.Value is not a valid regular expression"
-    elif path.match in {"exact", "prefix"}:
+    elif path.match in {"exact", "prefix", SEGMENT_PREFIX}:
         if not path.value.startswith("/") or not REWRITE.fullmatch(path.value):
             yield "Path.Value must start with '/', and be visible ASCII without '#'"
+        if path.match == SEGMENT_PREFIX and "?" in path.value:
+            yield "Path.Value must not have a query"
     elif path.match or path.value:
-        yield "Path.Match must be one of exact, prefix, regex"
+        yield f"Path.Match must be one of exact, prefix, regex, {SEGMENT_PREFIX}"
     yield from _condition_problems(match)
 
 

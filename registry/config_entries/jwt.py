@@ -21,7 +21,6 @@ from lictor.connect.intentions.jwt_config import (
     RetryBackOff,
 )
 from lictor.registry.compat.durations import parse
-from lictor.registry.errors import Refused
 
 from .kind import MESH_READ, Kind, ReadRule
 from .problems import refuse_first
@@ -49,16 +48,21 @@ def check_requirement(requirement: JWTRequirement | None, where: str) -> None:
     Raises:
         Refused: it is invalid.
     """
+    refuse_first(requirement_problems(requirement, where))
+
+
+def requirement_problems(requirement: JWTRequirement | None, where: str) -> Iterator[str]:
+    """What is invalid in the ``JWT`` block at ``where``."""
     if requirement is None:
         return
     if not requirement.providers:
-        raise Refused(f"{where}.Providers: at least one provider is required")
+        yield f"{where}.Providers: at least one provider is required"
     for at, provider in enumerate(requirement.providers):
         if not provider.name:
-            raise Refused(f"{where}.Providers[{at}].Name: JWT provider name is required")
+            yield f"{where}.Providers[{at}].Name: JWT provider name is required"
         for position, claim in enumerate(provider.verify_claims):
             if not claim.path or not all(claim.path):
-                raise Refused(f"{where}.Providers[{at}].VerifyClaims[{position}].Path is required")
+                yield f"{where}.Providers[{at}].VerifyClaims[{position}].Path is required"
 
 
 def _provider_problems(entry: JWTProvider) -> Iterator[str]:

@@ -26,6 +26,8 @@ class Additions(msgspec.Struct, frozen=True):
     """By class, the fields that a caller sets on purpose. Setting one is refused."""
     optional_fields: Mapping[str, tuple[str, ...]] = {}
     """By class, the fields that agents fill in unasked. These are left out."""
+    values: Mapping[str, tuple[tuple[str, str], ...]] = {}
+    """By class, the new values of older fields, each after its field's name. They are refused."""
 
 
 ADDITIONS: Final[dict[int, Additions]] = {
@@ -89,6 +91,12 @@ ADDITIONS: Final[dict[int, Additions]] = {
         rpc_version=8,
         types=frozenset({"EnableEntryVirtualIPs"}),
         optional_fields={"ServiceDefaults": ("inherits_protocol",)},
+        fields={
+            "APIListener": ("default", "override", "trusted_proxies"),
+            "HTTPFilters": ("jwt", "request_redirect", "cors", "rate_limit"),
+            "URLRewrite": ("hostname",),
+        },
+        values={"PathMatch": (("match", "segment-prefix"),)},
     ),
 }
 """By format version. Versions 1 and 2 have the same commands."""
@@ -126,7 +134,7 @@ def _lacking(version: int) -> dict[str, list[tuple[int, Additions]]]:
     found: dict[str, list[tuple[int, Additions]]] = {}
     for since, added in ADDITIONS.items():
         if since > version:
-            for name in {*added.types, *added.fields, *added.optional_fields}:
+            for name in {*added.types, *added.fields, *added.optional_fields, *added.values}:
                 found.setdefault(name, []).append((since, added))
     return found
 
@@ -166,6 +174,8 @@ def _without(value: msgspec.Struct, added: Additions, since: int) -> msgspec.Str
             continue
         if field.name in added.fields.get(name, ()):
             raise NeedsUpgrade(field.encode_name, since)
+        if (field.name, given := getattr(value, field.name)) in added.values.get(name, ()):
+            raise NeedsUpgrade(f'{field.encode_name} "{given}"', since)
         if field.name in added.optional_fields.get(name, ()):
             left_out[field.name] = default
     return msgspec.structs.replace(value, **left_out)

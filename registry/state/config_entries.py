@@ -93,6 +93,7 @@ def set_entry(tx: Transaction, command: SetConfigEntry) -> bool:
     if isinstance(entry, ServiceDefaults) and isinstance(old, ServiceDefaults):
         entry = _with_same_protocol(entry, old)
     _check_name(tx, key[0], entry.name)
+    jwt_providers.check_references(tx, entry)
     tx.put(tx.state.config_entries, entry)
     _check(tx, key, entry)
     virtual_ips.follow_entry(tx, old, entry)

@@ -242,7 +242,7 @@ def test_an_api_gateway_chooses_the_certificate_by_sni(mesh):
     wait_for_status(mesh.api_http, 200, headers=SHOP)
     assert get_tls(mesh.api_tls, "shop.test", ca)[0] == 200
     assert get_tls(mesh.api_tls, "file.test", ca)[0] == 200
-    assert get_tls(mesh.api_tls, "file.test", ca, host="shop.test")[0] == 404
+    assert get_tls(mesh.api_tls, "file.test", ca, host="shop.test")[0] == 421
 
 
 def test_an_ingress_gateway_routes_by_host_and_has_a_leaf_for_it(mesh):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -23,21 +23,25 @@ from lictor.connect.discovery.gateway_entries import (
     ResourceReference,
     TCPRoute,
 )
+from lictor.connect.intentions.jwt_config import JWTProvider
 from lictor.connect.proxycfg.agent_api import Question
 from lictor.connect.proxycfg.snapshot import TCP, Address, Upstream
 from lictor.connect.proxycfg.spec import UpstreamSpec
 from lictor.connect.xds.resource import JSON, SECRET, Built, Definition, Part
-from lictor.connect.xds.resources import tls
+from lictor.connect.xds.resources import normalization, tls
 from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.extensions import Filters
+from lictor.connect.xds.resources.listeners import discovered_filter
 
-from . import edge
+from . import api_filters, edge
 from .api_routes import virtual_hosts
+from .forwarded import Peers, peers_of
 from .instance import CLOSE, NO_ADDRESS, Gateway, for_names, gateway_of, listeners, registration
 from .watcher import Inputs
 
 HTTP_ROUTES: Final = Question(f"/v1/config/{HTTP_ROUTE}", (("durations", "text"),))
 TCP_ROUTES: Final = Question(f"/v1/config/{TCP_ROUTE}")
+JWT_PROVIDERS: Final = Question("/v1/config/jwt-provider", (("durations", "text"),))
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +57,11 @@ class _Listener:
     def services(self) -> list[str]:
         return [name for route in self.routes for name in route.service_names]
 
+    @property
+    def rules(self) -> list[api_filters.BoundRule]:
+        routes = (each for each in self.routes if isinstance(each, HTTPRoute))
+        return [rule for each in routes for rule in api_filters.bound_rules(self.entry, each)]
+
 
 def parts(inputs: Inputs) -> list[Part] | None:
     """The parts of the API gateway that ``inputs`` describe."""
@@ -61,7 +70,8 @@ def parts(inputs: Inputs) -> list[Part] | None:
     entries = inputs.entry(API_GATEWAY, own.service, APIGateway)
     http = inputs.read(HTTP_ROUTES, tuple[HTTPRoute, ...])
     tcp = inputs.read(TCP_ROUTES, tuple[TCPRoute, ...])
-    if entries is None or http is None or tcp is None:
+    providers = inputs.read(JWT_PROVIDERS, tuple[JWTProvider, ...])
+    if entries is None or http is None or tcp is None or providers is None:
         return None
     # a route that is not accepted keeps its requests, which would otherwise reach another's service
     routes: list[AnyRoute] = [*map(served, http), *(each for each in tcp if each.services)]
@@ -78,7 +88,43 @@ def parts(inputs: Inputs) -> list[Part] | None:
     gateway = gateway_of(inputs, own, (UpstreamSpec(name, NO_ADDRESS) for name in names))
     if gateway is None:
         return None
-    return [*_listener_parts(gateway, resolved), *gateway.shared_parts()]
+    used = _used_providers(gateway, resolved, providers)
+    return [
+        *_filter_parts(resolved, used),
+        *_listener_parts(gateway, resolved, used),
+        *gateway.shared_parts(),
+    ]
+
+
+def _used_providers(
+    gateway: Gateway, resolved: list[_Listener], providers: Sequence[JWTProvider]
+) -> list[JWTProvider]:
+    """Those of ``providers`` that a rule needs. Notes the rules that cannot have theirs."""
+    known, used = {each.name.lower(): each for each in providers}, set[str]()
+    for listener in resolved:
+        for bound in listener.rules:
+            names, route = api_filters.provider_names(bound.jwt), bound.key.rpartition("/")[0]
+            used.update(names)
+            gateway.notes.extend(
+                f"jwt-provider/{name} was not found; {HTTP_ROUTE}/{route} refuses its tokens"
+                for name in names
+                if name not in known
+            )
+            own = api_filters.provider_names(bound.rule.filters.jwt)
+            if own and set(own).isdisjoint(names):
+                gateway.notes.append(
+                    f"the JWT of {HTTP_ROUTE}/{route} has no effect on port {listener.entry.port}:"
+                    " the listener's Override has other providers"
+                )
+    return [known[name] for name in sorted(used & known.keys())]
+
+
+def _filter_parts(resolved: list[_Listener], providers: list[JWTProvider]) -> Iterator[Part]:
+    rules = [rule for each in resolved for rule in each.rules]
+    requirements = sorted({api_filters.provider_names(each.jwt) for each in rules if each.jwt})
+    yield Part("jwt", api_filters.jwt_resources, (requirements, providers))
+    limits = {each.key: limit for each in rules if (limit := each.rule.filters.rate_limit)}
+    yield Part("rate limits", api_filters.limit_resources, (limits,))
 
 
 def _certificate(inputs: Inputs, reference: ResourceReference) -> AnyCertificate | None:
@@ -89,7 +135,9 @@ def _certificate(inputs: Inputs, reference: ResourceReference) -> AnyCertificate
     return files[0] if files else None
 
 
-def _listener_parts(gateway: Gateway, resolved: list[_Listener]) -> Iterator[Part]:
+def _listener_parts(
+    gateway: Gateway, resolved: list[_Listener], providers: list[JWTProvider]
+) -> Iterator[Part]:
     known = gateway.upstreams
     for name, upstream in known.items():
         if upstream.chain and upstream.chain.nodes[upstream.chain.start_node].routes:
@@ -105,7 +153,7 @@ def _listener_parts(gateway: Gateway, resolved: list[_Listener]) -> Iterator[Par
         sharing = [each for each in resolved if each.entry.port == port]
         upstreams = {name: known[name] for one in sharing for name in one.services if name in known}
         arguments = (gateway.context, sharing, upstreams, gateway.binds(port), gateway.added)
-        yield Part(f"listener {port}", _port, arguments)
+        yield Part(f"listener {port}", _port, (*arguments, providers))
 
 
 def _secret(name: str, entry: AnyCertificate) -> Built:
@@ -121,15 +169,18 @@ def _port(
     upstreams: dict[str, Upstream],
     binds: list[Address],
     added: Filters,
+    providers: Sequence[JWTProvider] = (),
 ) -> Built:
     """The listeners of one port: with TLS a filter chain for each, without it one for all."""
     first, chains = sharing[0].entry, []
+    siblings = [each.entry for each in sharing]
+    payload_headers = [each.forwarding.header_name for each in providers if each.forwarding]
     for group in [[each] for each in sharing] if first.tls.certificates else [sharing]:
         own = group[0]
         name = f"api_{first.port}_{own.entry.hostname or 'any'}"
         if first.protocol == TCP:
             upstream = upstreams.get(own.services[0]) if own.services else None
-            chain = edge.tcp_chain(context, name, upstream, added)
+            own_chains = [edge.tcp_chain(context, name, upstream, added)]
         else:
             bound = [
                 (each.entry, route)
@@ -137,16 +188,33 @@ def _port(
                 for route in each.routes
                 if isinstance(route, HTTPRoute)
             ]
-            hosts = virtual_hosts(bound, [each.entry for each in sharing], upstreams)
+            elsewhere = [each.entry for each in sharing if each not in group]
+            hosts = virtual_hosts(bound, siblings, upstreams, providers, elsewhere)
             yield edge.host_routes(name, hosts)
             limit = max(each.entry.max_request_headers_kb or 0 for each in group)
             limited = replace(context, max_request_headers_kb=limit) if limit else context
-            chain = edge.http_chain(limited, name, first.protocol, added)
+            peers = peers_of(own.entry.trusted_proxies)
+            yield from (each.filter(name, payload_headers) for each in peers)
+            own_chains = [_http_chain(limited, name, each, added) for each in peers]
         if first.tls.certificates:
             by_sni = [own.entry.hostname] if len(sharing) > 1 and own.entry.hostname else []
-            chain = for_names(by_sni, _secured(chain, own))
-        chains.append(chain)
+            secured = any(own.certificates.values())
+            own_chains = [_secured(each, own) for each in own_chains] if secured else [CLOSE]
+            own_chains = [for_names(by_sni, each) for each in own_chains]
+        chains += own_chains
     yield from listeners(context, first.protocol, binds, chains, added)
+
+
+def _http_chain(context: Context, name: str, peers: Peers, added: Filters) -> JSON:
+    chain = edge.http_chain(
+        context,
+        name,
+        "http",
+        replace(added, http=[*api_filters.FILTERS, *added.http]),
+        first=[discovered_filter(peers.filter_name(name), normalization.MESSAGE)],
+        xff_num_trusted_hops=peers.hops,
+    )
+    return peers.matched(chain)
 
 
 def _secured(chain: JSON, listener: _Listener) -> JSON:
@@ -157,4 +225,4 @@ def _secured(chain: JSON, listener: _Listener) -> JSON:
         tls_max_version=given.max_version,
         cipher_suites=given.cipher_suites,
     )
-    return edge.with_tls(chain, secrets, settings, listener.entry.protocol) if secrets else CLOSE
+    return edge.with_tls(chain, secrets, settings, listener.entry.protocol)

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+import re
+from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from lictor.connect.discovery.gateway_binding import covers, hostnames
 from lictor.connect.discovery.gateway_entries import (
+    SEGMENT_PREFIX,
     APIListener,
     HTTPRoute,
     HTTPRule,
     HTTPService,
     NamedMatch,
+    PathMatch,
+    RedirectPath,
     RetryFilter,
     RuleMatch,
     TimeoutFilter,
@@ -24,27 +30,43 @@ from lictor.connect.discovery.traffic_entries import (
     QueryMatch,
     RouteDestination,
 )
+from lictor.connect.intentions.jwt_config import JWTProvider
 from lictor.connect.proxycfg.snapshot import Upstream
 from lictor.connect.xds.resource import JSON
-from lictor.connect.xds.resources.base import HTTP_PROTOCOLS
-from lictor.connect.xds.resources.routes import route_match, route_to, virtual_host
+from lictor.connect.xds.resources.base import HTTP_PROTOCOLS, regex
+from lictor.connect.xds.resources.normalization import strict_paths
+from lictor.connect.xds.resources.routes import header_changes, route_match, route_to, virtual_host
 
-from .edge import UNAVAILABLE
+from .api_filters import BoundRule, bound_rules, route_members
+from .api_redirects import redirect_routes
+from .edge import MISDIRECTED, UNAVAILABLE
 
 MILLION: Final = 1_000_000
 PATH_RANK: Final = {"exact": 0, "regex": 1}
+NOT_FOUND: Final[JSON] = {"match": {"prefix": "/"}, "direct_response": {"status": 404}}
+UNANNOUNCED: Final = frozenset(
+    {"accept", "accept-language", "content-language", "content-type", "cookie", "host", "origin",
+     "range", "referer", "user-agent"}
+)  # fmt: skip
+"""Headers that a browser may send without naming them in its preflight."""
 
 
 def virtual_hosts(
     bound: Sequence[tuple[APIListener, HTTPRoute]], siblings: Sequence[APIListener],
-    upstreams: Mapping[str, Upstream],
+    upstreams: Mapping[str, Upstream], providers: Sequence[JWTProvider] = (),
+    elsewhere: Container[APIListener] = (),
 ) -> list[JSON]:  # fmt: skip
     """A virtual host for each host name of the ``bound`` routes, which come oldest first.
 
     ``siblings`` are all listeners of the port. A host name belongs to the most specific of them,
     and gets only its routes: those for that name, then those for the wildcards that cover it.
+    Those that are ``elsewhere`` need a TLS connection of their own.
     """
-    served = [(own, route, host) for own, route in bound for host in hostnames(own, route)]
+    served = [
+        (own, bound_rules(own, route), host)
+        for own, route in bound
+        for host in hostnames(own, route)
+    ]
     domains = {host for _, _, host in served} | {one.hostname or "*" for one in siblings}
     found = []
     for domain in sorted(domains):
@@ -52,16 +74,28 @@ def virtual_hosts(
             (one for one in siblings if covers(one.hostname or "*", domain)),
             key=lambda one: _specificity(one.hostname),
         )
+        if owner in elsewhere:
+            found.append(virtual_host(domain, [MISDIRECTED], (domain,)))
+            continue
         rules = [
-            (host, match, rule)
-            for own, route, host in served
+            (host, match, each)
+            for own, candidates, host in served
             if own == owner and covers(host, domain)
-            for rule in route.rules
-            for match in rule.matches or (RuleMatch(),)
+            for each in candidates
+            for match in each.rule.matches or (RuleMatch(),)
         ]
-        rules.sort(key=lambda each: (-_specificity(each[0]), _precedence(each[1])))
-        routes = [one for _, match, rule in rules for one in _routes(match, rule, upstreams)]
-        found.append(virtual_host(domain, routes, (domain,)))
+        rules.sort(key=lambda each: (-_specificity(each[0]), _precedence(each[1], each[2].rule)))
+        routes = [
+            one for _, match, each in rules for one in _filtered(match, each, upstreams, providers)
+        ]
+        host = virtual_host(domain, routes, (domain,))
+        if len({each.jwt for _, _, each in rules}) > 1 and any(
+            one.path.value for _, one, _ in rules
+        ):
+            # the path decides which token is needed, so the service must read it as the gateway did
+            host["typed_per_filter_config"] = strict_paths()
+            host["routes"].append(NOT_FOUND)  # a request without a route has no such setting
+        found.append(host)
     return found
 
 
@@ -69,12 +103,68 @@ def _specificity(host: str) -> int:
     return len(host) if not host or host.startswith("*") else 1000
 
 
-def _precedence(match: RuleMatch) -> tuple[int, ...]:
-    """Lower goes first. Source: the Kubernetes Gateway API."""
+def _precedence(match: RuleMatch, rule: HTTPRule) -> tuple[int, ...]:
+    """Lower goes first. Source, but for the last two: the Kubernetes Gateway API."""
     path = match.path
-    length = len(path.value or "/") if path.match != "regex" else 0
+    value = path.value.rstrip("/") if path.match == SEGMENT_PREFIX else path.value
+    length = len(value or "/") if path.match != "regex" else 0
     conditions = (not match.method, -len(match.headers), -len(match.query))
-    return (PATH_RANK.get(path.match, 2), -length, *conditions)
+    redirect = rule.filters.request_redirect
+    passes_on = redirect is not None and redirect.path is None and not rule.services
+    by_segments = path.match == SEGMENT_PREFIX and bool(value)
+    return (PATH_RANK.get(path.match, 2), -length, *conditions, not passes_on, not by_segments)
+
+
+def _filtered(
+    match: RuleMatch,
+    bound: BoundRule,
+    upstreams: Mapping[str, Upstream],
+    providers: Sequence[JWTProvider],
+) -> Iterator[JSON]:
+    """The routes of one match of a rule, with the rule's CORS, JWT and rate limit."""
+    if (members := route_members(bound, providers)) is None:
+        yield from (UNAVAILABLE | {"match": each} for each in _matches(match))
+        return
+    preflights = _preflights(match) if bound.rule.filters.cors else ()
+    for route in (*preflights, *_routes(match, bound.rule, upstreams)):
+        yield _combined(route, members)
+
+
+def _combined(first: JSON, second: JSON) -> JSON:
+    """Both messages in one, with their lists joined."""
+    both = dict(first)
+    for name, value in second.items():
+        own = both.get(name)
+        if isinstance(own, dict):
+            both[name] = _combined(own, value)
+        else:
+            both[name] = [*own, *value] if isinstance(own, list) else value
+    return both
+
+
+def _preflights(match: RuleMatch) -> Iterator[JSON]:
+    """The routes for the preflights of requests that meet ``match``, which they only describe."""
+    if not match.method and not match.headers:
+        return
+    method = regex(match.method or ".+")
+    announced = [
+        {"name": "origin", "present_match": True},
+        {"name": "access-control-request-method", "string_match": method},
+        *(
+            {
+                "name": "access-control-request-headers",
+                "string_match": regex(f"(?i)(.*,)? *{re.escape(each.name)} *(,.*)?"),
+            }
+            for each in match.headers
+            if each.name.lower() not in UNANNOUNCED
+        ),
+    ]
+    for each in _matches(replace(match, method="OPTIONS", headers=())):
+        # the CORS filter answers them, but only on a route that has a cluster
+        yield {
+            "match": _combined(each, {"headers": announced}),
+            "route": {"cluster": "lictor.none"},
+        }
 
 
 def _routes(match: RuleMatch, rule: HTTPRule, upstreams: Mapping[str, Upstream]) -> Iterator[JSON]:
@@ -83,27 +173,57 @@ def _routes(match: RuleMatch, rule: HTTPRule, upstreams: Mapping[str, Upstream])
     Envoy draws one random number for a request, so cumulative fractions divide the traffic.
     """
     total, reached = sum(each.weight for each in rule.services), 0
-    if not total:
-        yield UNAVAILABLE | {"match": route_match(_http_match(match, match.path.value))}
+    if (redirect := rule.filters.request_redirect) is not None:
+        changes = header_changes(None, _merged(rule.response_filters.headers))
+        prefix = (redirect.path or RedirectPath()).replace_prefix_match
+        by_segments = replace(match, path=PathMatch(match=SEGMENT_PREFIX, value="/"))
+        for http, rewrite in _paths(match if match.path.match else by_segments, prefix):
+            yield from (
+                one | changes for one in redirect_routes(redirect, route_match(http), rewrite)
+            )
+    elif not total:
+        yield from (UNAVAILABLE | {"match": each} for each in _matches(match))
     for service in rule.services:
         reached += service.weight
         destination = _destination(rule, service)
-        paths = [match.path.value]
-        if match.path.match == "prefix" and destination.prefix_rewrite.endswith("/"):
-            paths.insert(0, paths[0].removesuffix("/") + "/")  # or /api/x would become //x
-        for path in dict.fromkeys(paths):
-            http = _http_match(match, path)
+        for http, rewrite in _paths(match, destination.prefix_rewrite):
             route = UNAVAILABLE | {"match": route_match(http)}
             if service.name in upstreams and upstreams[service.name].protocol in HTTP_PROTOCOLS:
-                route = route_to(upstreams[service.name], http, destination)
+                rewritten = replace(destination, prefix_rewrite=rewrite)
+                route = route_to(upstreams[service.name], http, rewritten)
+                route["route"] |= _host_rewrite(rule, service)
             if reached < total:
                 share = {"numerator": reached * MILLION // total, "denominator": "MILLION"}
                 route["match"]["runtime_fraction"] = {"default_value": share}
             yield route | {"name": service.name}
 
 
-def _http_match(match: RuleMatch, path: str) -> HTTPMatch:
-    kind = match.path.match
+def _matches(match: RuleMatch) -> list[JSON]:
+    return [route_match(http) for http, _ in _paths(match, "")]
+
+
+def _paths(match: RuleMatch, rewrite: str) -> list[tuple[HTTPMatch, str]]:
+    """The textual matches that make up ``match``, each with what replaces the matched text."""
+    kind, path = match.path.match, match.path.value
+    if kind == SEGMENT_PREFIX:
+        path, stem = path.rstrip("/"), rewrite.rstrip("/")
+        below = (_http_match(match, "prefix", f"{path}/"), rewrite and f"{stem}/")
+        itself = (_http_match(match, "exact", path or "/"), rewrite and (stem or "/"))
+        return [itself, below] if path else [below]
+    paths = [path]
+    if kind == "prefix" and rewrite.endswith("/"):
+        paths.insert(0, path.removesuffix("/") + "/")  # or /api/x would become //x
+    return [(_http_match(match, kind, each), rewrite) for each in dict.fromkeys(paths)]
+
+
+def _host_rewrite(rule: HTTPRule, service: HTTPService) -> JSON:
+    for rewrite in (service.filters.url_rewrite, rule.filters.url_rewrite):
+        if rewrite is not None and rewrite.hostname:
+            return {"host_rewrite_literal": rewrite.hostname, "append_x_forwarded_host": True}
+    return {}
+
+
+def _http_match(match: RuleMatch, kind: str, path: str) -> HTTPMatch:
     return HTTPMatch(
         path_exact=path if kind == "exact" else "",
         path_prefix=path if kind == "prefix" else "",
@@ -123,8 +243,11 @@ def _destination(rule: HTTPRule, service: HTTPService) -> RouteDestination:
     own, usual = service.filters, rule.filters
     retry = own.retry_filter or usual.retry_filter or RetryFilter()
     timeouts = own.timeout_filter or usual.timeout_filter or TimeoutFilter()
+    rewrite = own.url_rewrite
+    if rewrite is None or (rewrite.hostname and not rewrite.path):
+        rewrite = usual.url_rewrite or URLRewrite()
     return RouteDestination(
-        prefix_rewrite=(own.url_rewrite or usual.url_rewrite or URLRewrite()).path,
+        prefix_rewrite=rewrite.path,
         request_timeout=timeouts.request_timeout,
         idle_timeout=timeouts.idle_timeout,
         num_retries=retry.num_retries,

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Sequence
+from typing import Any, Final
 
 from lictor.connect.discovery.config_entries import WILDCARD, DirectionalTLS
 from lictor.connect.proxycfg.snapshot import TCP, Upstream
@@ -18,6 +19,8 @@ from lictor.connect.xds.resources.routes import FAULT_FILTER, route_configuratio
 
 UNAVAILABLE: Final[JSON] = {"match": {"prefix": "/"}, "direct_response": {"status": 503}}
 """The route to a service whose discovery chain is not known."""
+MISDIRECTED: Final[JSON] = {"match": {"prefix": "/"}, "direct_response": {"status": 421}}
+"""The route for a host of another filter chain; it makes the client open a new connection."""
 
 
 def tcp_chain(context: Context, name: str, upstream: Upstream | None, added: Filters) -> JSON:
@@ -30,19 +33,31 @@ def tcp_chain(context: Context, name: str, upstream: Upstream | None, added: Fil
     return {"filters": [*added.network, proxy]}
 
 
-def http_chain(context: Context, name: str, protocol: str, added: Filters) -> JSON:
-    """A chain for the RDS resource ``name``, whose routes are named after their services."""
+def http_chain(
+    context: Context,
+    name: str,
+    protocol: str,
+    added: Filters,
+    *,
+    first: Sequence[JSON] = (),
+    **members: Any,
+) -> JSON:
+    """A chain for the RDS resource ``name``, whose routes are named after their services.
+
+    The filters ``first`` run before a route is chosen. ``members`` are further settings.
+    """
     reported = agent_logs(context.client, "outbound", protocol, WILDCARD)
     manager = http_connection_manager(
         context,
         name,
         name,
         protocol=protocol,
-        filters=[normalization.outbound_filter(), *added.http, FAULT_FILTER],
+        filters=[*first, normalization.outbound_filter(), *added.http, FAULT_FILTER],
         access_log=[*operator_logs(context.access_logs), *reported],
         # appends to X-Forwarded-For, and drops a client's x-envoy-* headers
         use_remote_address=True,
         request_headers_timeout="60s",
+        **members,
     )
     return {"filters": [manager]}
 

@@ -18,6 +18,7 @@ from lictor.connect.discovery.config_entries import (
     SDSConfig,
     host_name,
 )
+from lictor.connect.discovery.gateway_binding import covers
 from lictor.connect.proxycfg import agent_responses as api
 from lictor.connect.proxycfg.agent_api import Question
 from lictor.connect.proxycfg.builder import leaf_of
@@ -127,9 +128,12 @@ def _listener(
         cipher_suites=own.cipher_suites or entry.tls.cipher_suites,
     )
     services, chains = listener.services or (), []
+    secured = bool(sds.cert_resource) or _has_tls(entry, listener)
+    reachable = [each for each in services if secured or each.sds is not None]
     for at, service in enumerate(services):
         if service.sds is not None:
-            yield edge.host_routes(f"{name}_{at}", _hosts([service], upstreams))
+            hosts = _with_misdirected(_hosts([service], upstreams), reachable)
+            yield edge.host_routes(f"{name}_{at}", hosts)
             chain = edge.http_chain(context, f"{name}_{at}", listener.protocol, added)
             chain = edge.with_tls(chain, [_external(service.sds, sds)], settings, listener.protocol)
             chains.append(for_names(map(host_name, service.hosts or ()), chain))
@@ -137,9 +141,10 @@ def _listener(
     if listener.protocol == TCP:
         chain = edge.tcp_chain(context, name, next(iter(upstreams.values()), None), added)
     else:
-        yield edge.host_routes(name, _hosts(rest, upstreams))
+        hosts = _with_misdirected(_hosts(rest, upstreams), reachable if secured else [])
+        yield edge.host_routes(name, hosts)
         chain = edge.http_chain(context, name, listener.protocol, added)
-    if sds.cert_resource or _has_tls(entry, listener):
+    if secured:
         secret = _external(sds, sds) if sds.cert_resource else tls.sds(PUBLIC_LEAF)
         chain = edge.with_tls(chain, [secret], settings, listener.protocol)
     if rest or not chains:
@@ -155,12 +160,29 @@ def _external(sds: SDSConfig, inherited: SDSConfig) -> JSON:
     return {"name": sds.cert_resource, "sds_config": config}
 
 
+def _domains(service: IngressService) -> list[str]:
+    return list(dict.fromkeys(map(host_name, service.hosts or (f"{service.name}.ingress.*",))))
+
+
+def _with_misdirected(hosts: list[JSON], services: list[IngressService]) -> list[JSON]:
+    """``hosts``, and 421 for those of ``services`` that a new TLS connection would reach."""
+    own = {domain for each in hosts for domain in each["domains"]}
+    by_sni = [domain for each in services if each.sds for domain in _domains(each)]
+    others = {
+        domain
+        for each in services
+        for domain in _domains(each)
+        if each.sds or not any(covers(name, domain) for name in by_sni)
+    }
+    domains = tuple(sorted(others - own))
+    return [*hosts, virtual_host("misdirected", [edge.MISDIRECTED], domains)] if domains else hosts
+
+
 def _hosts(services: list[IngressService], upstreams: dict[str, Upstream]) -> list[JSON]:
     """A virtual host for each service. Envoy refuses a domain that occurs twice."""
     found, taken = [], set[str]()
     for at, service in enumerate(services):
-        hosts = map(host_name, service.hosts or (f"{service.name}.ingress.*",))
-        domains = tuple(each for each in dict.fromkeys(hosts) if each not in taken)
+        domains = tuple(each for each in _domains(service) if each not in taken)
         taken.update(domains)
         if domains:
             routes = [edge.UNAVAILABLE]

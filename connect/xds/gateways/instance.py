@@ -136,7 +136,7 @@ def listeners(
     for bind in binds:
         closed = listener(context, name, bind, [CLOSE], inbound=True)
         config = closed | {"filter_chains": chains or [CLOSE]}
-        if any(each.get("filter_chain_match") for each in chains):
+        if any("server_names" in each.get("filter_chain_match", ()) for each in chains):
             config["listener_filters"] = [TLS_INSPECTOR]
         yield Definition(LISTENER, config, closed if added.required else None)
 
@@ -144,7 +144,8 @@ def listeners(
 def for_names(names: Iterable[str], chain: JSON) -> JSON:
     """``chain``, only for connections whose SNI is one of ``names``, if there are any."""
     unique = list(dict.fromkeys(names))
-    return chain | {"filter_chain_match": {"server_names": unique}} if unique else chain
+    match = chain.get("filter_chain_match", {}) | {"server_names": unique}
+    return chain | {"filter_chain_match": match} if unique else chain
 
 
 def plain_cluster(

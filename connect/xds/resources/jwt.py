@@ -1,11 +1,11 @@
 """JWT authentication: the filter that verifies tokens, and the RBAC conditions on their claims.
 
-The filter refuses nothing. It puts the claims of valid tokens where RBAC finds them.
+In the mesh the filter refuses nothing. It puts the claims of valid tokens where RBAC finds them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Mapping
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -32,10 +32,17 @@ SYSTEM_ROOTS: Final = "/etc/ssl/certs/ca-certificates.crt"
 """For a provider without a ``TrustedCA``. Envoy would otherwise trust any server."""
 
 
-def resources(name: str, providers: Iterable[JWTProvider], inspected: Container[str]) -> Built:
+def resources(
+    name: str,
+    providers: Iterable[JWTProvider],
+    inspected: Container[str],
+    required: Mapping[str, Iterable[str]] | None = None,
+) -> Built:
     """The ECDS filter ``name``, and the clusters that fetch keys.
 
     A token's header is kept if it is among the ``inspected`` ones, which RBAC still has to see.
+    With ``required``, it acts only on the routes that name one of its keys, and refuses a request
+    without a valid token of one of that key's providers.
     """
     configs = {}
     for provider in providers:
@@ -67,8 +74,18 @@ def resources(name: str, providers: Iterable[JWTProvider], inspected: Container[
     if len(optional) > 1:
         optional = [{"requires_all": {"requirements": optional}}]
     rules = [{"match": {"prefix": "/"}, "requires": each} for each in optional]
-    verifying = extension(name, MESSAGE, providers=configs, rules=rules)
+    when = {"rules": rules} if required is None else _by_route(required, configs)
+    verifying = extension(name, MESSAGE, providers=configs, **when)
     yield Definition(EXTENSION, verifying, fallback=extension(name, MESSAGE))
+
+
+def _by_route(required: Mapping[str, Iterable[str]], usable: Container[str]) -> JSON:
+    """The requirements that routes name. Envoy refuses the requests of one that is left out."""
+    found = {}
+    for name, keys in required.items():
+        if any_of := [{"provider_name": key} for key in keys if key in usable]:
+            found[name] = {"requires_any": {"requirements": any_of}} if any_of[1:] else any_of[0]
+    return {"requirement_map": found}
 
 
 def conditions(requirement: JWTRequirement, providers: Iterable[JWTProvider]) -> list[list[JSON]]:

@@ -20,11 +20,12 @@ from lictor.connect.intentions.permissions import (
 from lictor.connect.proxycfg.snapshot import Rule
 from lictor.connect.xds.resource import JSON
 
-from .base import extension
+from .base import extension, typed
 from .identities import segment
 from .rbac import Decisions
 
 MESSAGE: Final = "filters.http.lua.v3.Lua"
+OUTBOUND: Final = "lictor.normalization"
 XFCC: Final = "x-forwarded-client-cert"
 
 _SCRIPT: Final = r"""
@@ -96,7 +97,8 @@ local function check_headers(headers, checks)
 end
 
 local function refusal(handle)
-  local headers, checks = handle:headers(), {}
+  local headers = handle:headers()
+  local checks = {paths = not S.sources and handle:filterContext():get("paths")}
   if S.sources then
     local tls = handle:streamInfo():downstreamSslConnection()
     local peer = tls:uriSanPeerCertificate()[1] or ""
@@ -116,7 +118,12 @@ end
 
 def outbound_filter() -> JSON:
     """The filter of a listener that only routes."""
-    return _filter("lictor.normalization", {})
+    return _filter(OUTBOUND, {"ambiguous_path": AMBIGUOUS})
+
+
+def strict_paths() -> JSON:
+    """The ``typed_per_filter_config`` that makes it treat paths as if a permission matched them."""
+    return {OUTBOUND: typed("filters.http.lua.v3.LuaPerRoute", filter_context={"paths": True})}
 
 
 def inbound_filter(name: str, decisions: Decisions, settings: RequestNormalization) -> JSON:
@@ -151,14 +158,14 @@ def _checks(rule: Rule) -> JSON:
 
 
 def _filter(name: str, values: JSON) -> JSON:
-    source = {"inline_string": f"local S = {_literal(values)}\n{_SCRIPT}"}
+    source = {"inline_string": f"local S = {lua_literal(values)}\n{_SCRIPT}"}
     return extension(name, MESSAGE, default_source_code=source, clear_route_cache=False)
 
 
-def _literal(value: object) -> str:
+def lua_literal(value: object) -> str:
     """A Lua literal for a table, a boolean or a string."""
     if isinstance(value, Mapping):
-        items = (f"[{_literal(key)}] = {_literal(each)}" for key, each in value.items())
+        items = (f"[{lua_literal(key)}] = {lua_literal(each)}" for key, each in value.items())
         return f"{{{', '.join(items)}}}"
     if isinstance(value, bool):
         return str(value).lower()

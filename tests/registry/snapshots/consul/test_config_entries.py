@@ -126,15 +126,23 @@ def test_the_mesh_entry_keeps_its_other_restrictions(bad):
     assert found["mesh/mesh"].transparent_proxy.mesh_destinations_only
 
 
-@pytest.mark.parametrize("condition", [{"Override": {"JWT": JWT}}, {"Newer": {"Required": True}}])
+@pytest.mark.parametrize("condition", [{"Override": {"Newer": JWT}}, {"Newer": {"Required": True}}])
 def test_a_gateway_is_not_imported_without_its_conditions(condition):
     listeners = [{**GATEWAY["Listeners"][0], **condition}]
     losses, found = imported({**GATEWAY, "Listeners": listeners})
     assert (losses, found) == ({"config entry api-gateway/gw": True}, {})
 
 
+def test_a_gateway_and_a_route_keep_their_jwt():
+    listeners = [{**GATEWAY["Listeners"][0], "Override": {"JWT": JWT}}]
+    losses, found = imported(HTTP, {**GATEWAY, "Listeners": listeners}, route("admin", JWT=JWT))
+    (required,) = found["api-gateway/gw"].requirements
+    assert (losses, found["http-route/admin"].requirements) == ({}, [required])
+    assert required.providers[0].name == "idp"
+
+
 def test_a_lost_route_does_not_leave_its_requests_to_another():
-    losses, found = imported(HTTP, GATEWAY, route("admin", JWT=JWT), route("rest"))
+    losses, found = imported(HTTP, GATEWAY, route("admin", Newer=JWT), route("rest"))
     assert losses == {"config entry http-route/admin": True, "config entry api-gateway/gw": True}
     assert set(found) == {"proxy-defaults/global", "http-route/rest"}
 

@@ -1,0 +1,115 @@
+"""Keeps the clients of an API gateway from forging the headers that proxies vouch for.
+
+Envoy finds the client's address and scheme by the number of trusted hops. A Lua filter then removes
+what is not trusted, before routes match on it.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from lictor.connect.discovery.gateway_entries import TrustedProxies
+from lictor.connect.xds.resource import EXTENSION, JSON, Definition
+from lictor.connect.xds.resources.base import extension
+from lictor.connect.xds.resources.normalization import MESSAGE, lua_literal
+
+FOR: Final = "x-forwarded-for"
+PROTO: Final = "x-forwarded-proto"
+SIBLINGS: Final = (
+    "forwarded", "forwarded-for", "x-forwarded", "x-original-forwarded-for", "x-real-ip",
+    "x-client-ip", "x-cluster-client-ip", "client-ip", "true-client-ip", "cf-connecting-ip",
+    "fastly-client-ip", "x-original-host", "x-original-url", "x-rewrite-url", "x-url-scheme",
+    "front-end-https",
+)  # fmt: skip
+"""Besides ``x-forwarded-*``: where frameworks look for a client's address, host, path or scheme."""
+
+_SCRIPT: Final = r"""
+local function items(value)
+  local found = {}
+  for item in (value or ""):gmatch("[^, \t]+") do found[#found + 1] = item end
+  return found
+end
+
+local function set(headers, name, value)
+  if headers:get(name) ~= value then headers:replace(name, value) end
+end
+
+function envoy_on_request(handle)
+  local headers, forged = handle:headers(), {}
+  for name in pairs(headers) do
+    local plain = name:gsub("_", "-")
+    if not S.kept[name] and (S.dropped[plain] or plain:find("^x%-forwarded%-")) then
+      forged[#forged + 1] = name
+    end
+  end
+  for _, name in ipairs(forged) do headers:remove(name) end
+
+  -- Envoy has appended the peer, which is the client if the trusted hops have named none
+  local hops = items(headers:get("x-forwarded-for"))
+  local first = #hops - tonumber(S.hops)
+  local client = hops[first]
+  if not client or not client:find("^[%x.:%[%]]+$") then first = math.max(#hops, 1) end
+  set(headers, "x-forwarded-for", table.concat(hops, ",", first))
+
+  local schemes = items(headers:get("x-forwarded-proto"))
+  local scheme = (schemes[#schemes] or ""):lower()
+  if scheme ~= "http" and scheme ~= "https" then
+    scheme = handle:streamInfo():downstreamSslConnection() and "https" or "http"
+  end
+  set(headers, "x-forwarded-proto", scheme)
+end
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Peers:
+    """Those that connect to a listener and are trusted alike. They share a filter chain."""
+
+    hops: int = 0
+    headers: tuple[str, ...] = ()
+    cidrs: tuple[str, ...] = ()
+    """Empty for all that no other chain matches."""
+
+    def filter_name(self, chain: str) -> str:
+        """The name of their filter in the filter chain ``chain``."""
+        return f"lictor.forwarded.{chain}" if self.hops else "lictor.forwarded"
+
+    def filter(self, chain: str, payload_headers: Iterable[str]) -> Definition:
+        """Their ECDS filter. It also drops ``payload_headers``, which carry verified tokens."""
+        vouched = {each.lower().replace("_", "-") for each in payload_headers}
+        kept = {FOR, PROTO, *(each.lower() for each in self.headers)}
+        values = {
+            "hops": self.hops,
+            "dropped": dict.fromkeys(sorted({*SIBLINGS, *vouched}), True),
+            "kept": {each: True for each in sorted(kept) if each.replace("_", "-") not in vouched},
+        }
+        source = {"inline_string": f"local S = {lua_literal(values)}\n{_SCRIPT}"}
+        config = extension(self.filter_name(chain), MESSAGE, default_source_code=source)
+        return Definition(EXTENSION, config)
+
+    def matched(self, chain: JSON) -> JSON:
+        """``chain``, only for their connections."""
+        if not self.cidrs:
+            return chain
+        networks = dict.fromkeys(map(ipaddress.ip_network, self.cidrs))
+        ranges = [
+            {"address_prefix": str(each.network_address), "prefix_len": each.prefixlen}
+            for each in networks
+        ]
+        match = chain.get("filter_chain_match", {}) | {"source_prefix_ranges": ranges}
+        return chain | {"filter_chain_match": match}
+
+
+def peers_of(proxies: TrustedProxies | None) -> list[Peers]:
+    """The groups of peers that a listener tells apart."""
+    if proxies is None:
+        return [Peers()]
+    hops = proxies.hops or 1
+    everywhere = [each for each in proxies.cidrs if not ipaddress.ip_network(each).prefixlen]
+    # Envoy takes a chain without ranges as one for 0.0.0.0/0 and ::/0, and refuses an overlap
+    halves = [str(half) for each in everywhere for half in ipaddress.ip_network(each).subnets()]
+    cidrs = (*(each for each in proxies.cidrs if each not in everywhere), *halves)
+    return [Peers(hops, proxies.headers, cidrs), *([Peers()] if cidrs else [])]

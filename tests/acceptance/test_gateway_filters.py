@@ -1,0 +1,383 @@
+"""Redirects, forwarded headers, CORS, JWT and rate limits on one real API gateway."""
+
+import http.client
+import json
+import socket
+import ssl
+import threading
+import time
+from contextlib import ExitStack, closing
+from http.server import ThreadingHTTPServer
+from types import SimpleNamespace
+
+import pytest
+import trustme
+from support.envoy import Envoy, Reflect, wait_for_status, xds_agent
+from support.jwt_issuer import Issuer
+
+from acceptance.processes import Response, free_port
+from acceptance.sidecars import register
+
+pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
+
+CA = trustme.CA()
+STAFF, GUESTS = Issuer("staff"), Issuer("guests")
+ROOT = "6f1c0c52-5d0e-4c0e-9d57-3f4a1b2c3d4e"
+BALANCER, STRANGER = "127.0.0.9", "127.0.0.8"
+WEB = [{"Name": "web"}]
+CORS = {
+    "AllowOrigins": ["https://app.test", "https://*.shop.test"],
+    "AllowMethods": ["POST"],
+    "AllowHeaders": ["authorization"],
+    "AllowCredentials": True,
+    "MaxAge": 600,
+}
+
+
+def under(path, **more):
+    return {"Path": {"Match": "segment-prefix", "Value": path}, **more}
+
+
+def rule(path, services=WEB, **filters):
+    return {"Matches": [under(path)], "Filters": filters, "Services": services}
+
+
+def redirect(path, **fields):
+    return rule(path, [], RequestRedirect=fields)
+
+
+def requires(name, **claims):
+    verified = [{"Path": [key], "Value": value} for key, value in claims.items()]
+    return {"Providers": [{"Name": name, "VerifyClaims": verified}]}
+
+
+def bearer(issuer, **claims):
+    return {"Authorization": f"Bearer {issuer.token(**claims)}"}
+
+
+ROUTES = {
+    "paths": [
+        rule("/api/", URLRewrite={"Path": "/"}),
+        rule("/api/v2", URLRewrite={"Path": "/two/"}),
+        rule("/host", URLRewrite={"Hostname": "inner.test"}),
+        rule("/", URLRewrite={"Path": "/rest"}),
+    ],
+    "moved": [
+        redirect("/tls", Scheme="https", StatusCode=301),
+        redirect("/port", Scheme="https", Port=8443),
+        redirect("/host", Hostname="new.test", StatusCode=308),
+        redirect("/eighty", Port=80),
+        redirect("/full", Path={"ReplaceFullPath": "/new"}),
+        redirect("/old", Path={"ReplacePrefixMatch": "/"}),
+    ],
+    "secure": [rule("/"), redirect("/", Scheme="https")],
+    "tokens": [
+        rule("/"),
+        rule("/staff", JWT=requires("staff")),
+        rule("/admin", JWT=requires("staff", role="admin")),
+        rule("/either", JWT={"Providers": [{"Name": "Staff"}, {"Name": "guests"}]}),
+        rule("/", JWT=requires("staff"), CORS=CORS) | {"Matches": [under("/cors", Method="POST")]},
+    ],
+    "default": [rule("/"), rule("/guests", JWT=requires("guests"))],
+    "override": [
+        rule("/"),
+        rule("/admin", JWT=requires("staff", role="admin", team="other")),
+        rule("/guests", JWT=requires("guests")),
+    ],
+    "limits": [
+        rule("/"),
+        rule("/a", WEB * 2, RateLimit={"RequestsPerSecond": 1, "RequestsMaxBurst": 3})
+        | {"Matches": [under("/a"), under("/also")]},
+        rule("/b", RateLimit={"RequestsPerSecond": 1, "RequestsMaxBurst": 3}),
+        rule("/each", RateLimit={"PerClient": {"RequestsPerSecond": 1, "RequestsMaxBurst": 3}}),
+        rule("/both", RateLimit={"RequestsPerSecond": 6, "PerClient": {"RequestsPerSecond": 1}}),
+    ],
+}
+
+
+def configure(agent, kind, name, **fields):
+    agent.put("/v1/config", {"Kind": kind, "Name": name, **fields})
+
+
+def configure_route(agent, name, rules):
+    fields = {"Parents": [{"Name": "front"}], "Hostnames": [f"{name}.test"], "Rules": rules}
+    configure(agent, "http-route", name, **fields)
+
+
+def configure_gateway(agent, ports):
+    issued = CA.issue_cert("paths.test", "tokens.test")
+    pems = {"Certificate": issued.cert_chain_pems[0], "PrivateKey": issued.private_key_pem}
+    configure(
+        agent, "inline-certificate", "both", **{k: v.bytes().decode() for k, v in pems.items()}
+    )
+    trusted = {"CIDRs": [f"{BALANCER}/32", "::/0"], "Headers": ["X-Forwarded-Port"]}
+    plain = {"Port": ports.plain, "TrustedProxies": trusted}
+    secure = {"Port": ports.tls, "TLS": {"Certificates": [{"Name": "both"}]}}
+    listeners = [
+        plain,
+        plain | {"Hostname": "default.test", "Default": {"JWT": requires("staff")}},
+        plain | {"Hostname": "override.test", "Override": {"JWT": requires("staff", team="a")}},
+        {"Port": ports.hops, "TrustedProxies": {"Hops": 2}},
+        secure | {"Hostname": "paths.test", "TrustedProxies": trusted},
+        secure | {"Hostname": "tokens.test"},
+    ]
+    listeners = [each | {"Protocol": "http"} for each in listeners]
+    configure(agent, "api-gateway", "front", Listeners=listeners)
+
+
+@pytest.fixture(scope="module")
+def edge(tmp_path_factory):
+    """The gateway ``front``, with the token that the docs give it, before the service ``web``."""
+    directory = tmp_path_factory.mktemp("filters")
+    ports = SimpleNamespace(plain=free_port(), hops=free_port(), tls=free_port())
+    tokens = {"initial_management": ROOT, "default": ROOT}
+    acl = {"enabled": True, "default_policy": "deny", "tokens": tokens}
+    (directory / "acl.json").write_text(json.dumps({"acl": acl}))
+    with ExitStack() as stack:
+        grpc = free_port()
+        arguments = (f"-config-file={directory / 'acl.json'}", f"-grpc-port={grpc}")
+        agent = xds_agent(directory / "agent", *arguments)
+        stack.callback(agent.kill)
+        server = ThreadingHTTPServer(("127.0.0.1", 0), Reflect)
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        stack.callback(server.server_close)
+        stack.callback(server.shutdown)
+        configure(agent, "service-defaults", "web", Protocol="http")
+        register(agent, "web", server.server_port)
+        configure(
+            agent, "service-intentions", "web", Sources=[{"Name": "front", "Action": "allow"}]
+        )
+        agent.put("/v1/config", STAFF.entry(Forwarding={"HeaderName": "x-user"}))
+        agent.put("/v1/config", GUESTS.entry("guests"))
+        configure_gateway(agent, ports)
+        for name, rules in ROUTES.items():
+            configure_route(agent, name, rules)
+        policy = {"TemplateName": "builtin/api-gateway", "TemplateVariables": {"Name": "front"}}
+        token = agent.put("/v1/acl/token", {"TemplatedPolicies": [policy]}).json()["SecretID"]
+        flags = ["-gateway=api", "-register", "-service=front", f"-address=127.0.0.1:{free_port()}"]
+        gateway = Envoy(agent, [*flags, f"-grpc-addr=127.0.0.1:{grpc}"], directory, token=token)
+        envoys = [gateway, Envoy(agent, ["-sidecar-for=web"], directory, token=ROOT)]
+        for each in envoys:
+            stack.callback(each.launch().kill)
+        for each in envoys:
+            each.start(seconds=25)
+        wait_for_status(ports.plain, 200, headers={"Host": "paths.test"})
+        yield SimpleNamespace(agent=agent, gateway=gateway, **vars(ports))
+        assert gateway.stat("update_rejected|config_fail") == 0
+
+
+def connect(port, source="127.0.0.1"):
+    return closing(http.client.HTTPConnection("127.0.0.1", port, 20, (source, 0)))
+
+
+def exchange(connection, url, headers=(), method="GET"):
+    host, slash, path = url.partition("/")
+    connection.request(method, slash + path, headers={"Host": host, **dict(headers)})
+    response = connection.getresponse()
+    names = {name.lower(): value for name, value in response.getheaders()}
+    return Response(response.status, names, response.read())
+
+
+def send(port, url, headers=(), method="GET", source="127.0.0.1"):
+    with connect(port, source) as connection:
+        return exchange(connection, url, headers, method)
+
+
+@pytest.mark.parametrize(
+    ("path", "seen"),
+    [
+        ("/api", "/"),
+        ("/api/", "/"),
+        ("/api/x?a=b", "/x?a=b"),
+        ("/api?a=b", "/?a=b"),
+        ("/apiary", "/rest/apiary"),
+        ("/api../x", "/rest/api../x"),
+        ("/api/v2", "/two"),
+        ("/api/v2/", "/two/"),
+        ("/api/v2/x", "/two/x"),
+        ("/api/v22", "/v22"),
+    ],
+)
+def test_a_segment_prefix_matches_and_replaces_whole_segments(edge, path, seen):
+    assert send(edge.plain, f"paths.test{path}").json()["path"] == seen
+
+
+def test_the_host_is_rewritten(edge):
+    seen = send(edge.plain, "paths.test/host", {"X-Forwarded-Host": "forged"}).json()["headers"]
+    assert (seen["host"], seen["x-forwarded-host"]) == ("inner.test", "paths.test")
+
+
+@pytest.mark.parametrize(
+    ("url", "status", "location"),
+    [
+        ("moved.test:8080/tls/x?a=b", 301, "https://moved.test/tls/x?a=b"),
+        ("moved.test/port", 302, "https://moved.test:8443/port"),
+        ("moved.test:8080/host", 308, "http://new.test:8080/host"),
+        ("moved.test:80/host", 308, "http://new.test/host"),
+        ("moved.test:8080/eighty", 302, "http://moved.test/eighty"),
+        ("moved.test/eighty", 404, None),
+        ("moved.test:8080/full/x?a=b", 302, "http://moved.test:8080/new?a=b"),
+        ("moved.test/old", 302, "http://moved.test/"),
+        ("moved.test/old/x?a=b", 302, "http://moved.test/x?a=b"),
+        ("moved.test/older", 404, None),
+    ],
+)
+def test_a_route_without_services_redirects(edge, url, status, location):
+    response = send(edge.plain, url)
+    assert (response.status, response.headers.get("location")) == (status, location)
+
+
+def test_a_redirect_to_https_believes_only_the_load_balancer(edge):
+    ended = {"X-Forwarded-Proto": "HTTPS"}
+    assert send(edge.plain, "secure.test/", ended, source=BALANCER).status == 200
+    assert send(edge.plain, "secure.test/", source=BALANCER).status == 302
+    assert send(edge.plain, "secure.test/", ended).status == 302
+
+
+FORWARDED = {
+    "x-forwarded-for": "192.0.2.1, 192.0.2.2, 192.0.2.3",
+    "x-forwarded-proto": "https",
+    "x-forwarded-port": "443",
+    "x-forwarded-host": "forged",
+    "x_forwarded_for": "192.0.2.1",
+    "x-real-ip": "192.0.2.1",
+    "forwarded": "for=192.0.2.1",
+}
+
+
+@pytest.mark.parametrize(
+    ("port", "source", "values"),
+    [
+        ("plain", STRANGER, [STRANGER, "http"]),
+        ("plain", BALANCER, [f"192.0.2.3,{BALANCER}", "https", "443"]),
+        ("hops", STRANGER, [f"192.0.2.2,192.0.2.3,{STRANGER}", "https"]),
+    ],
+)
+def test_only_trusted_forwarded_headers_arrive(edge, port, source, values):
+    seen = send(getattr(edge, port), "paths.test/", FORWARDED, source=source).json()["headers"]
+    assert {name: seen[name] for name in FORWARDED if name in seen} == dict(
+        zip(FORWARDED, values, strict=False)
+    )
+
+
+@pytest.mark.parametrize(
+    ("url", "issuer", "claims", "status"),
+    [
+        ("tokens.test/", None, {}, 200),
+        ("tokens.test/staff", None, {}, 401),
+        ("tokens.test/staff", GUESTS, {}, 401),
+        ("tokens.test/staff", STAFF, {"exp": 1}, 401),
+        ("tokens.test/staff", STAFF, {}, 200),
+        ("tokens.test/admin", STAFF, {"role": "clerk"}, 403),
+        ("tokens.test/admin", STAFF, {"role": ["admin"]}, 200),
+        ("tokens.test/either", None, {}, 401),
+        ("tokens.test/either", GUESTS, {}, 200),
+        ("tokens.test/either", STAFF, {}, 200),
+        ("tokens.test/x/../staff", None, {}, 401),
+        ("tokens.test//%73taff", None, {}, 401),
+        ("tokens.test/staff%2Fx", None, {}, 400),
+        ("tokens.test/staff;x", None, {}, 400),
+        ("paths.test/staff%2Fx", None, {}, 200),
+        ("default.test/", None, {}, 401),
+        ("default.test/", STAFF, {}, 200),
+        ("default.test/guests", STAFF, {}, 401),
+        ("default.test/guests", GUESTS, {}, 200),
+        ("override.test/", STAFF, {}, 403),
+        ("override.test/", STAFF, {"team": "a"}, 200),
+        ("override.test/admin", STAFF, {"team": "a"}, 403),
+        ("override.test/admin", STAFF, {"team": "a", "role": "admin"}, 200),
+        ("override.test/guests", GUESTS, {}, 401),
+    ],
+)
+def test_a_rule_requires_its_token_or_that_of_its_listener(edge, url, issuer, claims, status):
+    assert send(edge.plain, url, bearer(issuer, **claims) if issuer else {}).status == status
+
+
+def test_a_service_gets_the_path_that_needed_no_token(edge):
+    assert send(edge.plain, "tokens.test/staff/../x").json()["path"] == "/x"
+
+
+def test_only_a_verified_payload_arrives_and_other_rules_keep_the_token(edge):
+    headers = bearer(STAFF) | {"x-user": "forged", "x_user": "forged"}
+    seen = send(edge.plain, "tokens.test/staff", headers).json()["headers"]
+    assert seen["x-user"] == headers["Authorization"].split(".")[1]
+    assert not {"x_user", "authorization"} & seen.keys()
+    seen = send(edge.plain, "tokens.test/", headers).json()["headers"]
+    assert seen["authorization"] == headers["Authorization"]
+    assert not {"x_user", "x-user"} & seen.keys()
+
+
+@pytest.mark.parametrize(
+    ("origin", "allowed"),
+    [
+        ("https://app.test", True),
+        ("https://a.b.shop.test", True),
+        ("https://shop.test", False),
+        ("https://app.test.example", False),
+    ],
+)
+def test_a_preflight_needs_no_token_and_a_refusal_can_be_read(edge, origin, allowed):
+    asking = {"Origin": origin, "Access-Control-Request-Method": "POST"}
+    preflight = send(edge.plain, "tokens.test/cors", asking, "OPTIONS")
+    refusal = send(edge.plain, "tokens.test/cors", asking, "POST")
+    assert (preflight.status, preflight.body, refusal.status) == (200, b"", 401)
+    admitted = send(edge.plain, "tokens.test/cors", asking | bearer(STAFF), "POST")
+    assert (admitted.status, admitted.headers["vary"]) == (200, "Origin")
+    assert not allowed or preflight.headers["access-control-max-age"] == "600"
+    for each in (preflight, refusal, admitted):
+        assert each.headers.get("access-control-allow-origin") == (origin if allowed else None)
+
+
+def assert_admits(edge, burst, paths, client):
+    """Of 20 requests a full bucket admits ``burst``, and one more for each second."""
+    began = time.monotonic()
+    with connect(edge.plain, BALANCER) as connection:
+        statuses = [
+            exchange(connection, f"limits.test{path}", {"X-Forwarded-For": client}).status
+            for path in (paths * 20)[:20]
+        ]
+    assert set(statuses) == {200, 429}
+    assert burst <= statuses.count(200) <= burst + time.monotonic() - began + 1
+
+
+def test_a_rule_has_one_bucket_of_its_own(edge):
+    assert_admits(edge, 3, ["/a", "/a/x", "/also"], "192.0.2.1")
+    assert_admits(edge, 3, ["/b"], "192.0.2.1")
+    assert {send(edge.plain, "limits.test/").status for _ in range(6)} == {200}
+
+
+def test_each_client_has_a_bucket(edge):
+    for client in ("192.0.2.1", "192.0.2.2", "2001:db8::1"):
+        assert_admits(edge, 3, ["/each"], client)
+        assert_admits(edge, 1, ["/both"], client)
+    forged = ({"X-Forwarded-For": f"192.0.2.{at}"} for at in range(10, 30))
+    assert 429 in {send(edge.plain, "limits.test/each", each).status for each in forged}
+
+
+def test_a_request_on_the_connection_of_another_listener_is_misdirected(edge):
+    context = ssl.create_default_context(cadata=CA.cert_pem.bytes().decode())
+    with connect(edge.tls) as connection:
+        plain = socket.create_connection(("127.0.0.1", edge.tls), timeout=20)
+        connection.sock = context.wrap_socket(plain, server_hostname="paths.test")
+        hosts = ("paths.test/", "tokens.test/", "other.test/")
+        assert [exchange(connection, each).status for each in hosts] == [200, 421, 404]
+
+
+def test_a_change_of_filters_closes_no_connection(edge):
+    changes = "listener_manager.listener_(modified|in_place_updated)"
+    before, late = edge.gateway.stat(changes), Issuer("late")
+    with connect(edge.plain) as connection:
+        assert exchange(connection, "late.test/").status == 404
+        edge.agent.put("/v1/config", late.entry("late", Forwarding={"HeaderName": "x-late"}))
+        filters = {"JWT": requires("late"), "CORS": CORS, "RateLimit": {"RequestsPerSecond": 99}}
+        configure_route(edge.agent, "late", [rule("/", **filters), redirect("/x", Port=1)])
+        wait_for_status(edge.plain, 401, headers={"Host": "late.test"})
+        assert exchange(connection, "late.test/", bearer(late)).status == 200
+    assert edge.gateway.stat(changes) == before
+
+
+def test_a_provider_in_use_stays_and_an_unknown_one_is_refused(edge):
+    assert edge.agent.request("DELETE", "/v1/config/jwt-provider/guests").status == 500
+    entry = {"Kind": "http-route", "Name": "typo", "Rules": [rule("/", JWT=requires("typo"))]}
+    assert edge.agent.request("PUT", "/v1/config", json.dumps(entry)).status == 500
+    assert send(edge.plain, "default.test/guests", bearer(GUESTS)).status == 200
