@@ -13,7 +13,12 @@ from prometheus_client.registry import CollectorRegistry
 
 from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.config_entries import RequestNormalization
-from lictor.connect.discovery.request_normalization import Rejection, filter_headers, normalize
+from lictor.connect.discovery.request_normalization import (
+    Rejection,
+    filter_headers,
+    normalize,
+    without_identity,
+)
 from lictor.connect.intentions import paths
 from lictor.connect.intentions.flows import TCP, Flows
 from lictor.connect.intentions.permissions import AMBIGUOUS, AMBIGUOUS_FIELD, Request
@@ -145,7 +150,7 @@ class MeshListener:
             sent = paths.read(path, method=method, lenient=True)
         except paths.BadTarget as error:
             return Admission(allowed=False, reason=str(error))
-        given = tuple(headers.items())  # a multidict yields every value
+        given = without_identity(tuple(headers.items()))  # a multidict yields every value
         result = normalize(self._normalization(), method, given, sent)
         if isinstance(result, Rejection):
             reason, location = result
@@ -156,13 +161,14 @@ class MeshListener:
         if (target.ambiguous or target.moved or rewritten) and rbac.matches_on_path(source):
             return Admission(allowed=False, reason=AMBIGUOUS)
         dropped = {name.lower().replace("_", "-") for name, _ in set(given) - set(filtered)}
-        if rbac.has_ambiguous_header(source, filtered) or not dropped.isdisjoint(
-            rbac.fields(source)
-        ):
+        inspection, clock = rbac.inspection(source), state.runtime.clock
+        if not dropped.isdisjoint(inspection.fields):
             return Admission(allowed=False, reason=AMBIGUOUS_FIELD)
-        request = Request(method=method, path=target.path, headers=_join_repeated(filtered))
-        clock = state.runtime.clock
         tokens = rbac.jwt.tokens(target.text, filtered, now=clock.wall()) if rbac.jwt else None
+        seen = tokens.inspected(filtered, inspection.fields) if tokens else filtered
+        if why := inspection.refusal(seen):
+            return Admission(allowed=False, reason=why)
+        request = Request(method=method, path=target.text, headers=seen)
         admission = rbac.permit(source, request, tokens)
         self._note(source, admission, HTTP, request)
         if admission.allowed and (why := state.limiter.refusal(request, clock.now())):
@@ -170,8 +176,11 @@ class MeshListener:
         return admission
 
     def kept_headers(self, headers: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-        """The headers of a request that the ``mesh`` entry lets the application see."""
-        return filter_headers(self._normalization(), tuple(headers.items()))
+        """The headers of a request that the application may see.
+
+        A caller's ``x-forwarded-client-cert`` is dropped, and what the ``mesh`` entry drops.
+        """
+        return filter_headers(self._normalization(), without_identity(tuple(headers.items())))
 
     def peer_of(self, connection: asyncio.StreamWriter | asyncio.BaseTransport) -> ServiceIdentity:
         """The identity of the peer.
@@ -221,17 +230,8 @@ class MeshListener:
             rule=admission.reason,
             protocol=protocol,
             method=request.method if request else "",
-            path=request.path if request else "",
+            path=request.path.partition("?")[0] if request else "",
         )
-
-
-def _join_repeated(headers: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
-    """Join repeated headers (RFC 9110, section 5.3), so that no value hides another."""
-    found: dict[str, str] = {}
-    for name, value in headers:
-        name = name.lower()
-        found[name] = f"{found[name]},{value}" if name in found else value
-    return tuple(found.items())
 
 
 def _peer(stream: object) -> ServiceIdentity:

@@ -1,6 +1,7 @@
 """The mesh entry's ``RequestNormalization``, applied before a request is authorized.
 
-Pure; shared by the built-in proxy, the library for native services and explanations.
+Also the headers that are always dropped. Pure; shared by the proxies, the library for native
+services and explanations.
 """
 
 from __future__ import annotations
@@ -16,6 +17,20 @@ from .config_entries import RequestNormalization
 
 Headers: TypeAlias = tuple[tuple[str, str], ...]
 
+XFCC: Final = "x-forwarded-client-cert"
+
+HOP_BY_HOP: Final = frozenset({
+    "connection", "keep-alive", "proxy-connection", "proxy-authenticate", "proxy-authorization",
+    "te", "transfer-encoding", "upgrade",
+})  # fmt: skip
+"""Source: RFC 9110, section 7.6.1."""
+
+PROTECTED: Final = frozenset({"host", "content-length", "authorization", "cookie", XFCC})
+"""Never dropped because ``Connection`` lists them: applications and framing depend on them."""
+
+NOT_TRAILERS: Final = HOP_BY_HOP | PROTECTED | {"trailer"}
+"""Dropped from trailers, since some applications merge those into the headers."""
+
 _ESCAPED_SLASH: Final = re.compile("%2F|%5C", re.IGNORECASE)
 _SLASHES: Final = re.compile("//+")
 
@@ -25,6 +40,22 @@ class Rejection(NamedTuple):
 
     reason: str
     location: str = ""
+
+
+def end_to_end(headers: Headers) -> Headers:
+    """``headers`` without the hop-by-hop ones."""
+    left = [field for field in headers if field[0].lower() not in HOP_BY_HOP]
+    if len(left) == len(headers):
+        return headers
+    listed = ",".join(value for name, value in headers if name.lower() == "connection")
+    if named := {each.strip(" \t") for each in listed.lower().split(",")} - PROTECTED - HOP_BY_HOP:
+        left = [field for field in left if field[0].lower() not in named]
+    return tuple(left)
+
+
+def without_identity(headers: Headers) -> Headers:
+    """``headers`` without a caller's own ``x-forwarded-client-cert``, in any spelling."""
+    return tuple(field for field in headers if field[0].lower().replace("_", "-") != XFCC)
 
 
 def filter_headers(settings: RequestNormalization | None, headers: Headers) -> Headers:

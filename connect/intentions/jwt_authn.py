@@ -6,7 +6,8 @@ The proxy, the library and ``intention explain`` pass :meth:`Tokens.refusal` to
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 from urllib.parse import unquote
 
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 Headers: TypeAlias = tuple[tuple[str, str], ...]
 
 DEFAULT_CACHE_SIZE: Final = 100
+_BASE64URL: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 MISSING: Final = "the request has no token"
 
 
@@ -77,11 +79,15 @@ class _Verifier:
     def verify(self, query: str, headers: Headers, now: float) -> _Verified:
         """The first valid token in the provider's locations. Raises InvalidToken."""
         failure = InvalidToken(MISSING)
-        for location in self.provider.locations or DEFAULT_LOCATIONS:
-            found = _tokens_at(location, query, headers)
-            if len(found) > 1:  # the application might read another one than was verified
-                raise InvalidToken("the request has several tokens in one place")
-            for token in found:
+        locations = self.provider.locations or DEFAULT_LOCATIONS
+        found = [(each, _tokens_at(each, query, headers)) for each in locations]
+        # the application might read another one than was verified
+        if any(len(tokens) > 1 for _, tokens in found):
+            raise InvalidToken("the request has several tokens in one place")
+        if len({token for _, tokens in found for token in tokens if token}) > 1:
+            raise InvalidToken("the request has different tokens in several places")
+        for location, tokens in found:
+            for token in tokens:
                 try:
                     claims = self._claims(token)
                     _check_registered(claims, self.provider, now)
@@ -116,6 +122,7 @@ class Authenticator:
         self.verifiers = {
             each.name.lower(): _Verifier(each, key_sets.get(each.name, "")) for each in providers
         }
+        self.headers = credential_headers(each.provider for each in self.verifiers.values())
 
     def tokens(self, target: str, headers: Headers, *, now: float) -> Tokens:
         """The tokens of a request for ``target`` at ``now`` (seconds since the epoch)."""
@@ -151,6 +158,20 @@ class Tokens:
                 return ""
         return "; ".join(reasons)
 
+    def inspected(self, headers: Headers, fields: Container[str]) -> Headers:
+        """``headers`` as permissions on ``fields`` see them: with only the verified payloads."""
+        for name, verifier in self._verifiers.items():
+            if forwarding := verifier.provider.forwarding:
+                header = _spelling(forwarding.header_name)
+                if header in fields:
+                    with suppress(InvalidToken):  # then the request has no such header
+                        self._token(name)
+        vouched = payload_headers(each.provider for each in self._verifiers.values())
+        return (
+            *(each for each in headers if _spelling(each[0]) not in vouched),
+            *(each for each in self.forwarded(()) if _spelling(each[0]) in fields),
+        )
+
     def forwarded(self, headers: Headers) -> Headers:
         """``headers`` as the application gets them.
 
@@ -179,6 +200,19 @@ class Tokens:
         return self._verified[provider]
 
 
+def payload_headers(providers: Iterable[JWTProvider]) -> set[str]:
+    """The headers for verified payloads, in lower case and with hyphens only."""
+    return {_spelling(each.forwarding.header_name) for each in providers if each.forwarding}
+
+
+def credential_headers(providers: Iterable[JWTProvider]) -> set[str]:
+    """The headers for tokens and for payloads, which are never forwarded as trailers."""
+    providers = tuple(providers)
+    locations = (each for one in providers for each in one.locations or DEFAULT_LOCATIONS)
+    tokens = {_spelling(each.header.name) for each in locations if each.header}
+    return tokens | payload_headers(providers)
+
+
 def _spelling(header: str) -> str:
     return header.lower().replace("_", "-")
 
@@ -186,10 +220,17 @@ def _spelling(header: str) -> str:
 def _tokens_at(location: Location, query: str, headers: Headers) -> list[str]:
     if location.header is not None:
         prefix = location.header.value_prefix.lower()  # a scheme such as Bearer ignores case
-        values = _values(headers, location.header.name.lower())
-        if len(values) > 1:
-            return values
-        return [each[len(prefix) :].strip() for each in values if each.lower().startswith(prefix)]
+        spelling = _spelling(location.header.name)
+        values = [value for name, value in headers if _spelling(name) == spelling]
+        joined = ",".join(values)  # as another proxy may have done
+        if not values or (at := joined.lower().find(prefix)) < 0:
+            return []
+        token = joined[len(prefix) :].strip(" \t")
+        if "," in token or not _values(headers, location.header.name.lower()):
+            return [joined, token]  # a list, or a header that only some applications read
+        if at or token[:1] not in _BASE64URL:
+            raise InvalidToken("the token is malformed")
+        return [token]
     if location.query_param is not None:
         pairs = (each.partition("=") for each in query.split("&"))
         name = location.query_param.name

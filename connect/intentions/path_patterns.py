@@ -11,8 +11,11 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from msgspec.structs import replace
+
 from lictor.connect.records import Record
 
+from .paths import spellings
 from .permissions import HTTPPermission, Permission, Request
 
 IDENTIFIER: Final = ":id"
@@ -67,7 +70,11 @@ def possible_matches(permissions: tuple[Permission, ...], seen: Seen) -> Iterato
     for position, permission in enumerate(permissions):
         if permission.http is None:
             continue
-        found = matches(permission.http, seen)
+        http = permission.http
+        if permission.action != "allow":  # it also matches its path as requests spell it
+            exact, prefix = spellings(http.path_exact)[-1], spellings(http.path_prefix)[-1]
+            http = replace(http, path_exact=exact, path_prefix=prefix)
+        found = matches(http, seen)
         if found is not False:
             yield position
         if found:

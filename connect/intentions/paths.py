@@ -10,6 +10,7 @@ Source: RFC 3986, section 6.2.2; Envoy's normalize_path and merge_slashes.
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -33,6 +34,10 @@ _EXCLUDED: Final = re.compile(r'["<>\[\]^`{|}]')
 """Characters that must be escaped, although some clients send them raw."""
 
 _AMBIGUOUS: Final = re.compile(r"%2F|%5C|%3B|%25|[\\;]")
+
+_DOT_SEGMENT: Final = re.compile(r"(?:^|[/\\]|%2f|%5c)(?:\.|%2e){1,2}(?:$|[/\\;]|%2f|%5c|%3b)")
+
+BAD_REWRITE: Final = "the rewritten path would have a dot segment"
 
 
 class BadTarget(ConnectError):
@@ -117,6 +122,27 @@ def normalized(path: str) -> str:
         return _decoded(path)
     except BadTarget:
         return path
+
+
+@lru_cache(maxsize=1024)
+def spellings(path: str) -> tuple[str, ...]:
+    """A path or prefix from a rule, and its form in a normalized request if that differs."""
+    escaped = _UNFIT.sub(
+        lambda found: "%" + found[0].encode(errors="replace").hex("%").upper(), path
+    )
+    return tuple(dict.fromkeys((path, normalized(escaped))))
+
+
+def leaves_prefix(prefix: str, rest: str) -> bool:
+    """Whether ``rest``, appended to ``prefix``, brings a segment that can be read as a dot segment.
+
+    An application may take a backslash or an escaped slash for a slash, cut a segment at ``;``, or
+    decode twice.
+    """
+    if "." not in rest and "%" not in rest:
+        return False
+    joined = prefix.rpartition("/")[2] + rest
+    return _DOT_SEGMENT.search(joined.lower().replace("%25", "%")) is not None
 
 
 def _decoded(path: str) -> str:

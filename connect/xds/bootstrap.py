@@ -35,8 +35,6 @@ REFUSED_KEYS: Final = ("envoy_bootstrap_json_tpl", "envoy_telemetry_collector_bi
 
 RUNTIME: Final = {
     "re2.max_program_size.error_level": 1 << 20,
-    # match a repeated header as one joined value, as `intention explain` does
-    "envoy.reloadable_features.rbac_match_headers_individually": False,
 }
 
 _TARGET: Final = (

@@ -35,7 +35,7 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
     bind = public.bind.host if public else text(snapshot.config, "bind_address", ANY_ADDRESS)
     app = (public and public.app.host) or LOOPBACK
     paths = () if snapshot.policy.closed or added.inbound.closed else snapshot.expose.paths
-    exposed = (context, paths, bind, app, snapshot.agent_address)
+    exposed = (context, paths, bind, app, snapshot.agent_address, snapshot.policy.jwt_providers)
     yield Part("expose", expose.exposed_paths, exposed)
     redirected = []
     for upstream in upstreams:

@@ -140,6 +140,8 @@ def _header_problems(http: HTTPPermission) -> Iterator[str]:
     for at, header in enumerate(http.header):
         if not header.name:
             yield f"Header[{at}] missing required Name field"
+        if not header.is_enforceable:
+            yield f"Header[{at}] Name must be a header, :authority, :method or :path"
         if header.matchers != 1:
             yield (
                 f"Header[{at}] should only contain one of Present, Exact, Prefix, Suffix,"

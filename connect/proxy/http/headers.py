@@ -9,27 +9,13 @@ from __future__ import annotations
 from collections.abc import Container, Iterable
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Final
 
 from lictor.connect.discovery.header_variables import VARIABLE, RequestFacts, expand
+from lictor.connect.discovery.request_normalization import NOT_TRAILERS, XFCC, end_to_end
 from lictor.connect.discovery.route_rules import header_problem
 from lictor.connect.discovery.traffic_entries import HeaderModifiers
 
 from .parser import CHUNKED, Framing, Headers, RequestHead, ResponseHead, tokens
-
-XFCC: Final = "x-forwarded-client-cert"
-
-HOP_BY_HOP: Final = frozenset({
-    "connection", "keep-alive", "proxy-connection", "proxy-authenticate", "proxy-authorization",
-    "te", "transfer-encoding", "upgrade",
-})  # fmt: skip
-"""Source: RFC 9110, section 7.6.1."""
-
-PROTECTED: Final = frozenset({"host", "content-length", "authorization", "cookie", XFCC})
-"""Never dropped because ``Connection`` lists them: applications and framing depend on them."""
-
-NOT_TRAILERS: Final = HOP_BY_HOP | PROTECTED | {"trailer"}
-"""Dropped from trailers, since some applications merge those into the headers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,16 +77,6 @@ def _quoted(value: str) -> str:
     if not any(mark in value for mark in ',;="'):
         return value
     return '"' + value.replace('"', '\\"') + '"'
-
-
-def end_to_end(headers: Headers) -> Headers:
-    """``headers`` without the hop-by-hop ones."""
-    left = [field for field in headers if field[0].lower() not in HOP_BY_HOP]
-    if len(left) == len(headers):
-        return headers
-    if named := set(tokens(headers, "connection")) - PROTECTED - HOP_BY_HOP:
-        left = [field for field in left if field[0].lower() not in named]
-    return tuple(left)
 
 
 def forwarded(

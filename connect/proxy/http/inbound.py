@@ -12,7 +12,7 @@ from lictor.connect.ca.spiffe import ServiceIdentity
 from lictor.connect.discovery.config_entries import InstanceRateLimits
 from lictor.connect.discovery.request_normalization import Rejection, normalize
 from lictor.connect.intentions.paths import Target
-from lictor.connect.intentions.permissions import AMBIGUOUS, AMBIGUOUS_FIELD, Request
+from lictor.connect.intentions.permissions import AMBIGUOUS, Request, as_text
 from lictor.connect.proxy.policy.circuit_breaker import CircuitBreaker
 from lictor.connect.proxy.policy.load_balancer import Candidate, LoadBalancer
 from lictor.connect.proxy.policy.outlier_detection import OutlierDetector
@@ -131,11 +131,17 @@ class InboundRequests:
             path = target.text  # the application must get the path that is authorized
         client = None if mesh.sanitize_x_forwarded_client_cert else self._client()
         out = forwarded(head, target=path, authority=target.authority, client=client)
-        if state.rbac.has_ambiguous_header(self._source, out.headers):
-            return Refused(400, AMBIGUOUS_FIELD, "malformed", AMBIGUOUS_FIELD)
-        request = Request(method=head.method, path=target.path, headers=out.headers)
-        jwt = state.rbac.jwt
+        jwt, inspection = state.rbac.jwt, state.rbac.inspection(self._source)
         tokens = jwt.tokens(target.text, out.headers, now=state.io.wall()) if jwt else None
+        seen = out.headers
+        if inspection.fields:
+            out = msgspec.structs.replace(out, headers=inspection.joined(seen))
+            seen = as_text(
+                tokens.inspected(out.headers, inspection.fields) if tokens else out.headers
+            )
+            if why := inspection.refusal(seen):
+                return Refused(400, why, "malformed", why)
+        request = Request(method=head.method, path=target.text, headers=seen)
         admission = state.rbac.permit(self._source, request, tokens)
         state.note(self._source, admission, protocol=HTTP, method=head.method, path=target.path)
         if not admission.allowed:
@@ -151,7 +157,7 @@ class InboundRequests:
             out,
             admission.reason,
             self._application.timeouts,
-            guarded=state.rbac.fields(self._source),
+            guarded=jwt.headers.union(inspection.fields) if jwt else inspection.fields,
         )
 
     def admit(self) -> Refused | None:

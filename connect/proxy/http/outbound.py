@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from lictor.connect.discovery.header_variables import RequestFacts
 from lictor.connect.discovery.traffic_entries import Fault
-from lictor.connect.intentions.paths import Target
+from lictor.connect.intentions.paths import BadTarget, Target
 from lictor.connect.proxy.io.interfaces import Socket
 from lictor.connect.proxy.policy.circuit_breaker import CircuitBreaker
 from lictor.connect.proxy.policy.outlier_detection import Ejected
@@ -207,6 +207,10 @@ class OutboundRequests:
         """Route the request by the discovery chain."""
         upstreams, rng = self.upstreams, self._state.io.rng
         action = upstreams.routes.action(head, target, rng)
+        try:
+            path = action.target(target)
+        except BadTarget as error:
+            return Refused(400, str(error), "malformed", str(error))
         endpoints, pool = upstreams.pools[action.resolver]
         if refusal := endpoints.limits.requests.take():
             self.overflowed(refusal.limit)
@@ -215,7 +219,7 @@ class OutboundRequests:
         edits = action.request_headers
         if edits is not None and edits.has_variables:
             edits = edits.expanded(self._facts(head))
-        out = forwarded(head, target=action.target(target), authority=target.authority, edits=edits)
+        out = forwarded(head, target=path, authority=target.authority, edits=edits)
         route = Route(
             pool,
             upstreams.budget,

@@ -42,13 +42,20 @@ class PlaintextRequests:
         if self._path and text.partition("?")[0] != self._path:  # as written: only one reading
             return Refused(404, "not found", "denied", "the path is not exposed")
         out = forwarded(head, target=text, authority=target.authority)
-        if state.rbac.jwt is not None:
-            headers = state.rbac.jwt.tokens("", (), now=0.0).forwarded(out.headers)
+        if (jwt := state.rbac.jwt) is not None:
+            headers = jwt.tokens("", (), now=0.0).forwarded(out.headers)
             out = msgspec.structs.replace(out, headers=headers)
         self._request = Request(method=head.method, path=target.path)
         reason = "exposed path" if self._path else "permissive mutual TLS"
         application = self._application
-        return Route(application.pool, application.budget, out, reason, application.timeouts)
+        return Route(
+            application.pool,
+            application.budget,
+            out,
+            reason,
+            application.timeouts,
+            guarded=jwt.headers if jwt else (),
+        )
 
     def admit(self) -> Refused | None:
         """Count the request against the service's rate limits."""

@@ -21,8 +21,14 @@ from lictor.connect.discovery.traffic_entries import (
     RouteDestination,
     Split,
 )
-from lictor.connect.intentions.paths import Target, normalized
-from lictor.connect.intentions.permissions import HeaderPermission, HTTPPermission, Request
+from lictor.connect.intentions.paths import (
+    BAD_REWRITE,
+    BadTarget,
+    Target,
+    leaves_prefix,
+    normalized,
+)
+from lictor.connect.intentions.permissions import HeaderPermission, HTTPPermission, Request, as_text
 from lictor.connect.proxy.policy.retries import RetryPolicy, retry_policy
 from lictor.connect.proxycfg.snapshot import Upstream
 from lictor.registry.compat import durations
@@ -40,7 +46,6 @@ class Match:
 
     def __init__(self, http: HTTPMatch) -> None:
         self._fold = http.case_insensitive
-        self._written = self._folded(http.path_exact or http.path_prefix)
         self._path = self._folded(normalized(http.path_exact or http.path_prefix))
         self._exact = bool(http.path_exact)
         headers = tuple(
@@ -73,6 +78,7 @@ class Match:
             return False
         if self._rest is not None:
             headers = with_pseudo_headers(head) if self._pseudo else head.headers
+            headers = as_text(headers) if self._rest.header else ()
             request = Request(method=head.method, path=target.path, headers=headers)
             if not self._rest.matches(request):
                 return False
@@ -85,13 +91,19 @@ class Match:
         )
 
     def rewritten(self, target: Target, prefix: str) -> str:
-        """The target of a matching request, with ``prefix`` in place of the matched part."""
+        """The target of a matching request, with ``prefix`` in place of the matched part.
+
+        Raises:
+            BadTarget: the result could be read as a path outside ``prefix``.
+        """
         raw = target.raw
         rest = "" if self._exact else target.path[len(self._path) :]
         # the rest stays as it was written, unless its dot segments could leave the new prefix
-        as_written = raw and not self._exact and self._folded(raw).startswith(self._written)
+        as_written = raw and not self._exact and raw.lower().startswith(self._path.lower())
         if as_written and not _DOT_SEGMENT.search(raw):
-            rest = raw[len(self._written) :]
+            rest = raw[len(self._path) :]
+        if leaves_prefix(prefix, rest):
+            raise BadTarget(BAD_REWRITE)
         path = prefix + rest
         return (path if path[0] == "/" else f"/{path}") + target.query
 
@@ -115,7 +127,7 @@ class Action:
     fault: Fault | None = None
 
     def target(self, target: Target) -> str:
-        """The request target to forward."""
+        """The request target to forward. Raises BadTarget."""
         if self.prefix_rewrite and self.match is not None:
             return self.match.rewritten(target, self.prefix_rewrite)
         return target.as_written

@@ -3,25 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 
 from lictor.connect.intentions.jwt_authn import Authenticator, Tokens
 from lictor.connect.intentions.match import Verdict, decide, destination_of, source_of
 from lictor.connect.intentions.permissions import (
+    Inspection,
     Permission,
     Request,
-    fields_of,
-    has_lookalike,
     match_on_path,
 )
 from lictor.connect.proxycfg.snapshot import Policy
 from lictor.runtime.lru import LRUMap
 
 MAX_CACHED: Final = 4096
-
-Headers: TypeAlias = tuple[tuple[str, str], ...]
 
 
 class Admission(msgspec.Struct, frozen=True):
@@ -62,7 +59,7 @@ class RBACFilter:
         self.policy = policy
         self._service = service
         self._cache: LRUMap[str, Admission] = LRUMap(MAX_CACHED)
-        self._fields: LRUMap[str, dict[str, str]] = LRUMap(MAX_CACHED)
+        self._inspections: LRUMap[str, Inspection] = LRUMap(MAX_CACHED)
         self.jwt = (
             Authenticator(policy.jwt_providers, policy.key_sets) if policy.jwt_providers else None
         )
@@ -93,17 +90,12 @@ class RBACFilter:
         """Whether the permissions for ``source`` match on the path."""
         return match_on_path(self._permissions(source))
 
-    def has_ambiguous_header(self, source: str, headers: Headers) -> bool:
-        """Whether a header differs only by underscores from one that permissions match on."""
-        fields = self.fields(source)
-        return bool(fields) and has_lookalike(headers, fields)
-
-    def fields(self, source: str) -> dict[str, str]:
-        """The headers that the permissions for ``source`` match on, as in ``fields_of``."""
-        fields = self._fields.get(source)
-        if fields is None:
-            fields = self._fields[source] = fields_of(self._permissions(source))
-        return fields
+    def inspection(self, source: str) -> Inspection:
+        """The headers that the permissions for ``source`` look at."""
+        found = self._inspections.get(source)
+        if found is None:
+            found = self._inspections[source] = Inspection.of(self._permissions(source))
+        return found
 
     def _permissions(self, source: str) -> tuple[Permission, ...]:
         """The permissions of the rule that applies to ``source``."""

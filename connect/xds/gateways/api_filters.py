@@ -23,13 +23,14 @@ from lictor.connect.discovery.gateway_entries import (
 )
 from lictor.connect.intentions.jwt_config import JWTProvider, JWTRequirement, ProviderReference
 from lictor.connect.xds.resource import EXTENSION, JSON, Built, Definition
-from lictor.connect.xds.resources import jwt
+from lictor.connect.xds.resources import jwt, normalization
 from lictor.connect.xds.resources.base import extension, regex, typed
 from lictor.connect.xds.resources.listeners import discovered_filter
 
 from .api_redirects import REDIRECT_FILTER
 
 CORS_FILTER: Final = "envoy.filters.http.cors"
+CHECK_FILTER: Final = "lictor.tokens"
 JWT_FILTER: Final = "lictor.jwt"
 CLAIMS_FILTER: Final = "lictor.claims"
 LIMIT_FILTER: Final = "lictor.rate_limits"
@@ -39,6 +40,7 @@ MAX_CLIENTS: Final = 10_000
 
 FILTERS: Final = (
     extension(CORS_FILTER, "filters.http.cors.v3.Cors"),
+    discovered_filter(CHECK_FILTER, normalization.MESSAGE),
     discovered_filter(JWT_FILTER, jwt.MESSAGE),
     extension(CLAIMS_FILTER, "filters.http.rbac.v3.RBAC"),
     discovered_filter(LIMIT_FILTER, LIMIT_MESSAGE),
@@ -154,7 +156,8 @@ def _requirement_name(names: Sequence[str]) -> str:
 def jwt_resources(requirements: Sequence[tuple[str, ...]], providers: list[JWTProvider]) -> Built:
     """The filter that verifies a token of any provider of one of ``requirements``."""
     named = {_requirement_name(each): each for each in requirements}
-    return jwt.resources(JWT_FILTER, providers, (), named)
+    yield Definition(EXTENSION, normalization.token_filter(CHECK_FILTER, providers))
+    yield from jwt.resources(JWT_FILTER, providers, (), named)
 
 
 def _buckets(limit: RuleRateLimit) -> dict[str, TokenBucket]:

@@ -47,12 +47,13 @@ def http_chain(
     The filters ``first`` run before a route is chosen. ``members`` are further settings.
     """
     reported = agent_logs(context.client, "outbound", protocol, WILDCARD)
+    normalizing = normalization.gateway_filter(context.mesh.http.incoming.request_normalization)
     manager = http_connection_manager(
         context,
         name,
         name,
         protocol=protocol,
-        filters=[*first, normalization.outbound_filter(), *added.http, FAULT_FILTER],
+        filters=[*first, normalizing, *added.http, FAULT_FILTER],
         access_log=[*operator_logs(context.access_logs), *reported],
         # appends to X-Forwarded-For, and drops a client's x-envoy-* headers
         use_remote_address=True,
@@ -64,7 +65,7 @@ def http_chain(
 
 def host_routes(name: str, virtual_hosts: list[JSON]) -> Definition:
     """The RDS resource ``name``; the port in a request's ``Host`` does not count."""
-    config = route_configuration(name, virtual_hosts).config
+    config = route_configuration(name, list(map(normalization.with_paths, virtual_hosts))).config
     return Definition(ROUTES, config | {"ignore_port_in_host_matching": True})
 
 

@@ -17,6 +17,8 @@ HTTP2: Final = frozenset({"http2", "grpc"})
 HTTP_PROTOCOLS: Final = HTTP2 | {"http"}
 MAX_UINT32: Final = 2**32 - 1
 MAX_SECONDS: Final = 10**9
+NOTES: Final = "lictor.request"
+"""The dynamic metadata in which request validation leaves its findings for RBAC."""
 
 
 class BadSetting(ValueError, ConnectError):
@@ -68,10 +70,20 @@ def string_match(condition: Any) -> JSON:
     return {}
 
 
+def envoy_name(header: str) -> str:
+    """The name under which Envoy keeps ``header``."""
+    return ":authority" if header.lower() == "host" else header.lower()
+
+
+def noted(key: str, value: JSON) -> JSON:
+    """The RBAC condition that request validation has noted ``key``, and ``value`` matches it."""
+    matcher = {"filter": NOTES, "path": [{"key": key}], "value": value}
+    return {"sourced_metadata": {"metadata_matcher": matcher}}
+
+
 def header_match(condition: Any) -> JSON:
     """The matcher for a header condition of a route or permission, without its ``invert``."""
-    name = condition.name.lower()
-    name = ":authority" if name == "host" else name
+    name = envoy_name(condition.name)
     if not condition.present and (matcher := string_match(condition)):
         return {"name": name, "string_match": matcher}
     return {"name": name, "present_match": True}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from lictor.connect.discovery.hosts import is_ip
+from lictor.connect.intentions.jwt_config import JWTProvider
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.records import ExposePath
 from lictor.connect.xds.resource import CLUSTER, JSON, LISTENER, Built, Definition
@@ -12,17 +13,24 @@ from lictor.connect.xds.resource import CLUSTER, JSON, LISTENER, Built, Definiti
 from .clusters import static_cluster
 from .context import Context
 from .listeners import http_connection_manager, listener
+from .normalization import plaintext_filter
 from .routes import route_configuration, virtual_host
 from .transparent import LOOPBACK, prefix_ranges
 
 
 def exposed_paths(
-    context: Context, paths: tuple[ExposePath, ...], bind: str, app: str, agent_address: str
+    context: Context,
+    paths: tuple[ExposePath, ...],
+    bind: str,
+    app: str,
+    agent_address: str,
+    providers: tuple[JWTProvider, ...],
 ) -> Built:
     """Listeners on the host ``bind`` for paths of the host ``app``.
 
     Only loopback and ``agent_address`` may request the path of a health check.
     """
+    filters = [plaintext_filter(providers, raw_paths=True)]
     for each in paths:
         protocol, path = each.protocol.lower() or "http", each.path.partition("?")[0] or "/"
         name = f"exposed_path_{re.sub('[^A-Za-z0-9]', '', path)}_{each.listener_port}"
@@ -31,7 +39,8 @@ def exposed_paths(
         yield Definition(CLUSTER, static_cluster(cluster, target, protocol=protocol))
         route = {"match": {"path": path}, "route": {"cluster": cluster}}
         yield route_configuration(name, [virtual_host(name, [route])])
-        chain: JSON = {"filters": [http_connection_manager(context, name, name, protocol=protocol)]}
+        manager = http_connection_manager(context, name, name, protocol=protocol, filters=filters)
+        chain: JSON = {"filters": [manager]}
         if each.parsed_from_check:
             sources = [*LOOPBACK, *filter(is_ip, [agent_address])]
             chain["filter_chain_match"] = {"source_prefix_ranges": prefix_ranges(sources)}

@@ -27,6 +27,7 @@ from .clusters import circuit_breakers, static_cluster
 from .context import Context
 from .extensions import Filters
 from .listeners import http_connection_manager, listener, tcp_proxy
+from .normalization import plaintext_filter
 from .routes import NO_TIMEOUT, route_configuration, route_match, virtual_host
 from .transparent import RESTORE_DESTINATION
 
@@ -145,7 +146,9 @@ def _public_listener(
         chain["filters"].insert(0, limit)
     generated = with_chain(chain)
     if permissive:
-        _admit_plaintext(generated, context, public, limiter)
+        _admit_plaintext(
+            generated, context, public, [plaintext_filter(policy.jwt_providers), limiter]
+        )
     if public.protocol not in HTTP_PROTOCOLS:  # the denied never reach the TCP proxy's log
         generated["access_log"] += agent_logs(context.client, "inbound", "tcp", destination.service)
     closed = with_chain({"filters": []})  # Envoy closes such connections at once
@@ -161,12 +164,12 @@ def _public_listener(
     yield Definition(LISTENER, own, closed)
 
 
-def _admit_plaintext(config: JSON, context: Context, public: Public, limiter: JSON) -> None:
+def _admit_plaintext(config: JSON, context: Context, public: Public, filters: list[JSON]) -> None:
     """Add the filter chains of permissive mode to the public listener ``config``."""
     forwarding = tcp_proxy(context, PLAINTEXT, LOCAL_APP)
     if public.protocol in HTTP_PROTOCOLS:  # which drops a forged identity header
         forwarding = http_connection_manager(
-            context, PLAINTEXT, PLAINTEXT, protocol=public.protocol, filters=[limiter]
+            context, PLAINTEXT, PLAINTEXT, protocol=public.protocol, filters=filters
         )
     inspector = extension(
         "envoy.filters.listener.tls_inspector", "filters.listener.tls_inspector.v3.TlsInspector"

@@ -23,7 +23,7 @@ from lictor.connect.proxycfg.settings import seconds
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.xds.resource import CLUSTER, EXTENSION, JSON, Built, Definition, Unsupported
 
-from .base import BadSetting, duration, extension
+from .base import BadSetting, duration, extension, noted
 from .clusters import static_cluster
 
 MESSAGE: Final = "filters.http.jwt_authn.v3.JwtAuthentication"
@@ -96,7 +96,8 @@ def conditions(requirement: JWTRequirement, providers: Iterable[JWTProvider]) ->
         key = reference.name.lower()
         if (provider := known.get(key)) is None:
             continue
-        all_of = [_claim(key, (), {"present_match": True})]
+        several = noted(f"several tokens {key}", {"bool_match": True})
+        all_of = [_claim(key, (), {"present_match": True}), {"not_rule": several}]
         if provider.issuer:  # Envoy accepts a token that names no issuer
             all_of.append(_claim(key, ("iss",), {"string_match": {"exact": provider.issuer}}))
         found.append([*all_of, *(_verified(key, each) for each in reference.verify_claims)])

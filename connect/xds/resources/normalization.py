@@ -2,128 +2,88 @@
 
 Envoy's own ``normalize_path`` decodes and escapes other characters than the built-in proxy does, so
 one intention would give two verdicts. This is :func:`lictor.connect.intentions.paths.read` in Lua.
-Routes match the normalized path; it is also forwarded if the caller's permissions match on paths.
+Routes match the normalized path. A gateway forwards it; a sidecar does if the caller's permissions
+match on paths.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from lictor.connect.discovery.config_entries import RequestNormalization
+from lictor.connect.discovery.request_normalization import NOT_TRAILERS, XFCC
+from lictor.connect.intentions.jwt_authn import credential_headers, payload_headers
+from lictor.connect.intentions.jwt_config import DEFAULT_LOCATIONS, JWTProvider
+from lictor.connect.intentions.paths import BAD_REWRITE
 from lictor.connect.intentions.permissions import (
     AMBIGUOUS,
     AMBIGUOUS_FIELD,
-    fields_of,
+    AMBIGUOUS_VALUE,
+    MAX_ITEMS,
+    Inspection,
     match_on_path,
 )
 from lictor.connect.proxycfg.snapshot import Rule
 from lictor.connect.xds.resource import JSON
 
-from .base import extension, typed
+from .base import NOTES, envoy_name, extension, typed
 from .identities import segment
+from .normalization_script import INBOUND, ROUTING
 from .rbac import Decisions
 
 MESSAGE: Final = "filters.http.lua.v3.Lua"
-OUTBOUND: Final = "lictor.normalization"
-XFCC: Final = "x-forwarded-client-cert"
-
-_SCRIPT: Final = r"""
-local function resolved(path)
-  local kept, last = {}, ""
-  for part in path:gmatch("/([^/]*)") do
-    if part == ".." then
-      kept[#kept] = nil
-    elseif part ~= "" and part ~= "." then
-      kept[#kept + 1] = part
-    end
-    last = part
-  end
-  local directory = #kept > 0 and (last == "" or last == "." or last == "..")
-  return "/" .. table.concat(kept, "/") .. (directory and "/" or "")
-end
-
--- nil if the path has an invalid escape
-local function normalized(path)
-  if path:gsub("%%%x%x", ""):find("%", 1, true) then return nil end
-  if path:find("%%[01]%x") or path:find("%%7[fF]") then return nil end
-  path = path:gsub('["<>%[%]^`{|}]', function(raw) return ("%%%X"):format(raw:byte()) end)
-  path = path:gsub("%%(%x%x)", function(digits)
-    local plain = string.char(tonumber(digits, 16))
-    return plain:find("^[A-Za-z0-9%-._~!$&'()*+,=:@]") and plain or "%" .. digits:upper()
-  end)
-  return resolved(path)
-end
-
-local function is_ambiguous(path)
-  return path:find("[\\;]") or path:find("%%25") or path:find("%%3B")
-    or not S.keep_slashes and (path:find("%%2F") or path:find("%%5C"))
-end
-
--- whether a route that replaces the prefix may keep the rest of the path as it was written
-local function can_rewrite(path, prefix)
-  local dots = (path:lower():gsub("%%2e", ".") .. "/"):find("/%.%.?/")
-  return prefix ~= "" and path:sub(1, #prefix):lower() == prefix:lower() and not dots
-end
-
-local function check_path(handle, headers, checks)
-  local target = headers:get(":path") or "/"
-  if target:find('[^!"$-~]') then return "the target must be visible ASCII without a fragment" end
-  local path, query = target:match("^([^?]*)(.*)$")
-  if S.raw_paths or not path:find("^/") then return end
-  if not path:find("[^A-Za-z0-9_/-]") and not path:find("//", 1, true) then return end
-  local normal = normalized(path)
-  if checks.paths and (not normal or is_ambiguous(normal)) then return S.ambiguous_path end
-  if not normal or normal == path then return end
-  headers:replace(":path", normal .. query)
-  handle:clearRouteCache()
-  local prefix = handle:metadata():get("rewritten_prefix")  -- selects the route
-  if not checks.paths and (not prefix or can_rewrite(path, prefix)) then
-    headers:replace(":path", target)
-  end
-end
-
-local function check_headers(headers, checks)
-  local forged = {}
-  for name in pairs(headers) do
-    local hyphenated = name:gsub("_", "-")
-    if S.vouched[hyphenated] and name ~= S.xfcc then
-      forged[#forged + 1] = name
-    elseif checks.headers and (checks.headers[hyphenated] or name) ~= name then
-      return S.ambiguous_header
-    end
-  end
-  for _, name in ipairs(forged) do headers:remove(name) end
-end
-
-local function refusal(handle)
-  local headers = handle:headers()
-  local checks = {paths = not S.sources and handle:filterContext():get("paths")}
-  if S.sources then
-    local tls = handle:streamInfo():downstreamSslConnection()
-    local peer = tls:uriSanPeerCertificate()[1] or ""
-    checks = S.sources[peer:match("/svc/([^/]+)$") or ""] or S.others
-  end
-  return check_path(handle, headers, checks) or S.vouched and check_headers(headers, checks)
-end
-
-function envoy_on_request(handle)
-  local ok, why = pcall(refusal, handle)
-  if why then
-    handle:respond({[":status"] = ok and "400" or "500", ["content-type"] = "text/plain"}, why)
-  end
-end
-"""
+NAME: Final = "lictor.normalization"
 
 
 def outbound_filter() -> JSON:
-    """The filter of a listener that only routes."""
-    return _filter(OUTBOUND, {"ambiguous_path": AMBIGUOUS})
+    """The filter of a sidecar's listener that only routes."""
+    return _filter(NAME, {"bad_rewrite": BAD_REWRITE}, ROUTING)
+
+
+def gateway_filter(settings: RequestNormalization | None) -> JSON:
+    """The filter of a gateway's listener, whose virtual hosts come from :func:`with_paths`."""
+    values = {
+        "bad_rewrite": BAD_REWRITE,
+        "gateway": True,
+        "ambiguous_path": "the path is ambiguous",
+        "keep_slashes": _keeps_slashes(settings),
+    }
+    return _filter(NAME, values, ROUTING)
 
 
 def strict_paths() -> JSON:
-    """The ``typed_per_filter_config`` that makes it treat paths as if a permission matched them."""
-    return {OUTBOUND: typed("filters.http.lua.v3.LuaPerRoute", filter_context={"paths": True})}
+    """The ``typed_per_filter_config`` with which a gateway refuses every ambiguous path."""
+    return {NAME: typed("filters.http.lua.v3.LuaPerRoute", filter_context={"paths": True})}
+
+
+def with_paths(virtual_host: JSON) -> JSON:
+    """A gateway's ``virtual_host`` with the beginnings of the paths that its routes tell apart.
+
+    A host with a regular expression lists none, so that every ambiguous path is refused.
+    """
+    paths = {"/"}
+    for match in (route["match"] for route in virtual_host["routes"]):
+        whole = match.get("path") or match.get("path_separated_prefix")
+        by_header = any(each["name"] == ":path" for each in match.get("headers") or ())
+        if by_header or not (whole or "prefix" in match):
+            return virtual_host
+        paths.add(f"{whole}/".lower() if whole else match["prefix"].lower())
+    return virtual_host | {"metadata": {"filter_metadata": {NAME: {"paths": sorted(paths)}}}}
+
+
+def plaintext_filter(providers: tuple[JWTProvider, ...], *, raw_paths: bool = False) -> JSON:
+    """The filter for callers without an identity; it drops what the proxy vouches for.
+
+    With ``raw_paths``, routes match the path as it was written.
+    """
+    return _filter(NAME, _vouched(providers) | {"raw_paths": raw_paths}, INBOUND)
+
+
+def token_filter(name: str, providers: Sequence[JWTProvider]) -> JSON:
+    """The filter in front of a gateway's JWT filter, which finds requests with several tokens."""
+    values = _vouched(tuple(providers)) | _tokens(providers) | {"raw_paths": True}
+    return _filter(name, values, INBOUND) if providers else extension(name, MESSAGE)
 
 
 def inbound_filter(name: str, decisions: Decisions, settings: RequestNormalization) -> JSON:
@@ -132,42 +92,81 @@ def inbound_filter(name: str, decisions: Decisions, settings: RequestNormalizati
     It also refuses what is ambiguous to the caller's permissions, and drops the caller's own
     versions of the headers that the proxy vouches for.
     """
-    vouched = [XFCC, *(one.forwarding.header_name for one in decisions.providers if one.forwarding)]
-    values: JSON = {
+    values = _vouched(decisions.providers) | {
         "raw_paths": settings.insecure_disable_path_normalization,
-        "keep_slashes": settings.path_with_escaped_slashes_action == "KEEP_UNCHANGED",
-        "vouched": {each.lower().replace("_", "-"): True for each in vouched},
-        "xfcc": XFCC,
+        "keep_slashes": _keeps_slashes(settings),
+        "xfcc": XFCC,  # Envoy has replaced the caller's
+        "max_items": MAX_ITEMS,
         "ambiguous_path": AMBIGUOUS,
         "ambiguous_header": AMBIGUOUS_FIELD,
+        "ambiguous_value": AMBIGUOUS_VALUE,
     }
+    values |= _tokens(decisions.providers)
     if decisions.permissions:
         values["sources"] = {segment(one): _checks(rule) for one, rule in decisions.named.items()}
         values["others"] = _checks(decisions.others)
-    return _filter(name, values)
+    return _filter(name, values, INBOUND)
 
 
-def rewriting(prefix: str) -> JSON:
+def rewriting(prefix: str, replacement: str = "/") -> JSON:
     """The ``metadata`` of a route that replaces ``prefix``; empty if it replaces the whole path."""
-    return {"filter_metadata": {"envoy.filters.http.lua": {"rewritten_prefix": prefix}}}
+    values = {"rewritten_prefix": prefix, "last_segment": replacement.rpartition("/")[2]}
+    return {"filter_metadata": {"envoy.filters.http.lua": values}}
+
+
+def _keeps_slashes(settings: RequestNormalization | None) -> bool:
+    return settings is not None and settings.path_with_escaped_slashes_action == "KEEP_UNCHANGED"
+
+
+def _vouched(providers: tuple[JWTProvider, ...]) -> JSON:
+    return {
+        "vouched": _set({XFCC, *payload_headers(providers)}),
+        "not_trailers": _set(NOT_TRAILERS | credential_headers(providers)),
+    }
+
+
+def _tokens(providers: Iterable[JWTProvider]) -> JSON:
+    return {"notes": NOTES, "locations": dict(enumerate(_locations(providers), 1))}
+
+
+def _locations(providers: Iterable[JWTProvider]) -> Iterator[JSON]:
+    for provider in providers:
+        found = {"provider": provider.name.lower()}
+        for each in provider.locations or DEFAULT_LOCATIONS:
+            if each.header is not None:
+                name = each.header.name.lower()
+                yield found | {"header": name, "prefix": each.header.value_prefix}
+            elif each.query_param is not None:
+                yield found | {"query": each.query_param.name}
+            elif each.cookie is not None:
+                yield found | {"cookie": each.cookie.name}
 
 
 def _checks(rule: Rule) -> JSON:
     permissions = rule.permissions or ()
-    return {"paths": match_on_path(permissions), "headers": fields_of(permissions) or False}
+    inspection = Inspection.of(permissions)
+    return {
+        "paths": match_on_path(permissions),
+        "headers": inspection.fields or False,
+        "compared": _set(map(envoy_name, inspection.compared)),
+    }
 
 
-def _filter(name: str, values: JSON) -> JSON:
-    source = {"inline_string": f"local S = {lua_literal(values)}\n{_SCRIPT}"}
+def _set(names: Iterable[str]) -> dict[str, bool]:
+    return dict.fromkeys(sorted(names), True)
+
+
+def _filter(name: str, values: JSON, script: str) -> JSON:
+    source = {"inline_string": f"local S = {lua_literal(values)}\n{script}"}
     return extension(name, MESSAGE, default_source_code=source, clear_route_cache=False)
 
 
 def lua_literal(value: object) -> str:
-    """A Lua literal for a table, a boolean or a string."""
+    """A Lua literal for a table, a boolean, an integer or a string."""
     if isinstance(value, Mapping):
         items = (f"[{lua_literal(key)}] = {lua_literal(each)}" for key, each in value.items())
         return f"{{{', '.join(items)}}}"
-    if isinstance(value, bool):
+    if isinstance(value, int):
         return str(value).lower()
     codes = str(value).encode()
     plain = (chr(b) if 32 <= b < 127 and b not in b'"\\' else f"\\{b:03d}" for b in codes)

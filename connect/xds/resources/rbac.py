@@ -14,12 +14,13 @@ from msgspec.structs import replace
 
 from lictor.connect.intentions.jwt_config import JWTProvider, JWTRequirement
 from lictor.connect.intentions.match import DEFAULT_NS, WILDCARD, matching
-from lictor.connect.intentions.permissions import HTTPPermission, Permission
+from lictor.connect.intentions.paths import spellings
+from lictor.connect.intentions.permissions import HeaderPermission, HTTPPermission, Permission
 from lictor.connect.proxycfg.snapshot import Policy, Rule
 from lictor.connect.xds.resource import JSON
 
 from . import identities, jwt
-from .base import extension, header_match, method_match, regex
+from .base import extension, header_match, method_match, noted, regex
 
 ANY: Final[JSON] = {"any": True}
 
@@ -142,7 +143,7 @@ def _allowed(rule: Rule, decisions: Decisions) -> Iterator[JSON]:
     for permission in rule.permissions or ():
         if permission.http is None:
             continue
-        condition = _condition(permission.http)
+        condition = _condition(permission.http, denies=permission.action != "allow")
         if permission.action == "allow":
             yield from allow(condition, permission.jwt)
         if permission.action != "allow" or permission.jwt:
@@ -151,20 +152,35 @@ def _allowed(rule: Rule, decisions: Decisions) -> Iterator[JSON]:
         yield from allow(ANY)
 
 
-def _condition(http: HTTPPermission) -> JSON:
-    paths = [
-        http.path_exact and {"exact": http.path_exact},
-        http.path_prefix and {"prefix": http.path_prefix},
-        http.path_regex and regex(http.path_regex),
-    ]
-    conditions: list[JSON] = [{"url_path": {"path": each}} for each in paths if each]
+def _condition(http: HTTPPermission, *, denies: bool) -> JSON:
+    """The counterpart of :meth:`HTTPPermission.matches`."""
+    conditions: list[JSON] = []
+    for kind, path in (("exact", http.path_exact), ("prefix", http.path_prefix)):
+        if path:
+            spelled = spellings(path) if denies else (path,)
+            conditions.append(_any([{"url_path": {"path": {kind: each}}} for each in spelled]))
+    if http.path_regex:
+        conditions.append({"url_path": {"path": regex(http.path_regex)}})
     if http.methods:
         conditions.append({"header": method_match(http.methods)})
-    for header in http.header:
-        condition = {"header": header_match(header)}
-        # not invert_match, which does not match a request that lacks the header
-        conditions.append({"not_rule": condition} if header.invert else condition)
+    conditions += [_header(each, denies=denies) for each in http.header]
     return _all(conditions or [ANY])
+
+
+def _header(header: HeaderPermission, *, denies: bool) -> JSON:
+    if not header.is_enforceable:
+        return ANY if denies else {"not_rule": ANY}
+    matcher = header_match(header)
+    condition: JSON = {"header": matcher}
+    if denies != header.invert and "string_match" in matcher:
+        one_of = {"list_match": {"one_of": {"string_match": matcher["string_match"]}}}
+        condition = _any([condition, noted(f"readings {matcher['name']}", one_of)])
+    # not invert_match, which does not match a request that lacks the header
+    return {"not_rule": condition} if header.invert else condition
+
+
+def _any(conditions: list[JSON]) -> JSON:
+    return conditions[0] if len(conditions) == 1 else {"or_rules": {"rules": conditions}}
 
 
 def _all(conditions: list[JSON]) -> JSON:

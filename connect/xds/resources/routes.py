@@ -165,9 +165,9 @@ def _route(
     if node is not None and node.load_balancer is not None:
         action["hash_policy"] = [_hash_policy(each) for each in node.load_balancer.hash_policies]
     route: JSON = {"match": route_match(http), "route": action}
-    if destination.prefix_rewrite:
-        action["prefix_rewrite"] = destination.prefix_rewrite
-        route["metadata"] = rewriting(route["match"].get("prefix", ""))
+    if rewrite := destination.prefix_rewrite:
+        action["prefix_rewrite"] = "/" + rewrite.removeprefix("/")
+        route["metadata"] = rewriting(route["match"].get("prefix", ""), rewrite)
     if destination.fault is not None:
         route["typed_per_filter_config"] = {FAULT_FILTER["name"]: _fault(destination.fault)}
     return route | header_changes(destination.request_headers, destination.response_headers)

@@ -151,6 +151,23 @@ async def test_a_repeated_header_cannot_hide_a_value(authority):
             assert response.status == 403
 
 
+async def test_a_deny_holds_for_every_value_of_a_header(authority):
+    denied = {"Action": "deny", "HTTP": {"Header": [{"Name": "X-Role", "Exact": "zoë"}]}}
+    rule_ = rule("web", "api", permissions=[denied, *PERMISSIONS])
+    async with api_and_web(authority, rule_) as (_, session):
+        for values, status in ((["a"], 200), (["zoë"], 403), (["zoë"] * 2, 403), (["a, zoë"], 403)):
+            headers = [("X-Role", value) for value in values]
+            async with session.get("http://api.mesh/", headers=headers) as response:
+                assert response.status == status
+
+
+async def test_a_caller_cannot_supply_an_identity_header(authority):
+    async with api_and_web(authority, READS) as (_, session):
+        headers = {"x_forwarded_client_cert": "URI=forged", "x_other": "1"}
+        async with session.get("http://api.mesh/", headers=headers) as response:
+            assert response.headers["Seen"] == "x_other"
+
+
 async def test_a_new_rule_counts_for_the_next_request_on_an_open_connection(authority):
     async with api_and_web(authority, READS) as (scene, session):
         async with session.get("http://api.mesh/") as response:

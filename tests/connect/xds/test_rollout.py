@@ -109,12 +109,12 @@ def test_rbac_is_updated_after_its_dependencies_and_before_their_removal(old, ne
 def test_both_providers_are_verified_while_one_replaces_the_other():
     envoy = Envoy(requiring("staff"))
     envoy.change(requiring("guests"))
-    assert envoy.read() == ["jwks_cluster_guests", "jwt"]
+    assert envoy.read() == ["jwks_cluster_guests", "jwt", "normalization"]
     assert b"jwt_payload_staff" in envoy.held["jwt"]
     assert b"jwt_payload_guests" in envoy.held["jwt"]
     envoy.answer(only=EXTENSION)
     assert envoy.read() == []  # the new keys cannot be fetched yet
-    assert envoy.sync() == [["rbac"], ["jwt"]]
+    assert envoy.sync() == [["rbac"], ["jwt", "normalization"]]
     assert b"jwt_payload_staff" not in envoy.held["jwt"]
 
 

@@ -131,6 +131,9 @@ def by_hand(policy: Policy, call: Call) -> Expected:
 def _is_ambiguous(http: HTTPPermission, call: Call) -> bool:
     if ";" in call.meant and (http.path_exact or http.path_prefix or http.path_regex):
         return True
+    names = [name.lower() for name, _ in call.sent.headers]
+    if any(names.count(field.name.lower()) > 1 for field in http.header if not field.present):
+        return True
     looked_at = {field.name.lower() for field in http.header}
     return "x-user" in looked_at and "x_user" in dict(call.sent.headers)
 

@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from lictor.connect.discovery.config_entries import MeshHTTP, RequestNormalization
-from lictor.connect.discovery.request_normalization import Rejection, normalize
+from lictor.connect.discovery.request_normalization import (
+    Rejection,
+    end_to_end,
+    normalize,
+    without_identity,
+)
 from lictor.connect.intentions import match as rules
 from lictor.connect.intentions import paths, permissions
 from lictor.connect.intentions.jwt_authn import Authenticator, Tokens
@@ -72,20 +79,27 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
     found = await matching_intentions(request, answer, about.destination_ns, about.destination)
     http_request, ambiguous, rejected = await _http_request(request)
     deciding = [rule for rule in found if rules.applies_to(rule, about.source_ns, about.source)][:1]
-    tokens, unloaded = await _tokens(request, deciding, http_request)
+    tokens, unloaded = await _tokens(request, found, deciding, http_request)
+    inspection = permissions.Inspection.of((deciding[0].permissions or ()) if deciding else ())
+    seen = http_request
+    if seen is not None:
+        headers = inspection.joined(seen.headers)
+        seen = replace(
+            seen, headers=tokens.inspected(headers, inspection.fields) if tokens else headers
+        )
     verdict = await request.offload(  # it may compile thousands of regular expressions
         rules.decide,
         found,
         source=about.source,
         destination=about.destination,
         default_allow=request.config.default_allow,
-        request=http_request,
+        request=seen,
         index=answer.index,
         source_ns=about.source_ns,
         destination_ns=about.destination_ns,
         jwt_refusal=tokens.refusal if tokens else None,
     )
-    refusal = rejected or _refusal(verdict.rule, http_request, ambiguous=ambiguous)
+    refusal = rejected or _refusal(verdict.rule, seen, ambiguous=ambiguous)
     considered = [
         ConsideredIntention(
             rule=rule,
@@ -111,13 +125,18 @@ async def explain_intention(request: Request) -> Reply[IntentionExplanation]:
 
 
 async def _tokens(
-    request: Request, deciding: list[Intention], http_request: HTTPAsked | None
+    request: Request,
+    found: list[Intention],
+    deciding: list[Intention],
+    http_request: HTTPAsked | None,
 ) -> tuple[Tokens | None, str]:
     """The request's tokens, if a JWT is required, and a remark on keys that did not load.
 
     This agent loads the keys as a sidecar would.
     """
-    names = rules.jwt_providers(deciding)
+    # a permission may match on the payload header of a provider that only another rule names
+    inspects = any(permissions.fields_of(rule.permissions or ()) for rule in deciding)
+    names = rules.jwt_providers(found if inspects else deciding)
     if http_request is None or not names:
         return None, ""
     runtime, providers, key_sets, unloaded = request.context.runtime, [], {}, ""
@@ -160,6 +179,10 @@ async def _http_request(request: Request) -> tuple[HTTPAsked | None, bool, str]:
     if isinstance(result, Rejection):
         return HTTPAsked(method=method, path=path, headers=tuple(headers)), False, result.reason
     filtered, target = result
+    filtered = without_identity(end_to_end(filtered))
+    if target.authority:
+        others = (each for each in filtered if each[0].lower() != "host")
+        filtered = (("Host", target.authority), *others)
     return HTTPAsked(method=method, path=target.text, headers=filtered), target.ambiguous, ""
 
 
@@ -180,6 +203,4 @@ def _refusal(rule: rules.Rule | None, http_request: HTTPAsked | None, *, ambiguo
         return ""
     if ambiguous and permissions.match_on_path(rule.permissions):
         return permissions.AMBIGUOUS
-    if permissions.has_lookalike(http_request.headers, permissions.fields_of(rule.permissions)):
-        return permissions.AMBIGUOUS_FIELD
-    return ""
+    return permissions.Inspection.of(rule.permissions).refusal(http_request.headers)
