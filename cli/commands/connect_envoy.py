@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 from collections.abc import Mapping
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,10 +18,11 @@ from lictor.cli.console.errors import Failure, Refused, error_prefix
 from lictor.cli.console.flags import BOOL, DURATION, INT, PAIR, TEXT, Flag
 from lictor.cli.console.formats import read_file
 from lictor.cli.console.terminal import echo, echo_data
-from lictor.cli.daemon.envoy import exec_envoy, find_binary, has_ipv6, version_of
+from lictor.cli.daemon.envoy import exec_envoy, find_binary, has_ipv6, unnamed_file, version_of
 from lictor.cli.daemon.host_env import interface_addresses
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.xds.bootstrap import AgentTLS, Options, bind_address, bootstrap, parse_address
+from lictor.connect.xds.bootstrap_tls import PEMFile, Store, TLSFiles, can_poll
 from lictor.connect.xds.resources.base import BadSetting
 from lictor.connect.xds.status import TESTED_ENVOY_VERSIONS
 from lictor.registry.config.templates import InvalidAddress, fill
@@ -52,7 +56,10 @@ def _run(agent: Client, args: tuple[str, ...], **values: Any) -> None:
         raise Failure("==> -drain-timeout must not be negative")
     binary = "" if values["bootstrap"] else find_binary(values["envoy_binary"])
     try:
-        document = bootstrap(_options(agent, kind, values))
+        options = _options(agent, kind, values)
+        if binary and (options.agent_tls or options.prometheus_tls):
+            options = replace(options, store=_store(binary))
+        document = bootstrap(options)
     except BadSetting as error:
         raise Failure(f"==> Error preparing the bootstrap: {error}") from error
     text = json.dumps(document, indent=2) + "\n"
@@ -63,6 +70,14 @@ def _run(agent: Client, args: tuple[str, ...], **values: Any) -> None:
     else:
         timeout = values["drain_timeout"]
         exec_envoy(binary, text.encode(), args, drain_timeout=timeout, gateway=bool(kind))
+
+
+def _store(binary: str) -> Store | None:
+    """Where to put the files through which ``binary`` follows certificates, if it can."""
+    if sys.platform == "linux" and can_poll(version_of(binary)):
+        return partial(unnamed_file, "envoy-secret")
+    echo("==> This Envoy cannot poll files: restart it when its TLS files change", err=True)
+    return None
 
 
 def _warn_if_untested(version: str) -> None:
@@ -124,17 +139,18 @@ def _registration(agent: Client, proxy_id: str) -> tuple[dict[str, Any], dict[st
 def _agent_tls(agent: Client, grpc: GRPCAddress) -> AgentTLS | None:
     if not grpc.ca_files:
         return None
-
-    def pem(path: Path | str) -> str:
-        content = read_file(str(path), failing="==> Error loading TLS files") if path else b""
-        return content.decode(errors="replace")
-
-    return AgentTLS(
-        ca="\n".join(map(pem, grpc.ca_files)),
-        certificate=pem(agent.settings.client_cert),
-        key=pem(agent.settings.client_key),
-        server_name=agent.settings.server_name,
+    settings = agent.settings
+    own = [each for each in (settings.client_cert, settings.client_key) if each]
+    files = TLSFiles(
+        cas=tuple(_pem(each, "TLS files") for each in grpc.ca_files),
+        pair=tuple(_pem(each, "TLS files") for each in own),
     )
+    return AgentTLS(files=files, server_name=settings.server_name)
+
+
+def _pem(path: Path | str, what: str) -> PEMFile:
+    content = read_file(str(path), failing=f"==> Error loading {what}")
+    return PEMFile(str(Path(path).absolute()), content.decode(errors="replace"))
 
 
 def _port(name: str, values: Mapping[str, Any]) -> int:
@@ -156,7 +172,7 @@ def _ready_address(kind: str, values: Mapping[str, Any]) -> Address | None:
     return None
 
 
-def _prometheus_tls(values: Mapping[str, Any]) -> dict[str, Any] | None:
+def _prometheus_tls(values: Mapping[str, Any]) -> TLSFiles | None:
     ca = values["prometheus_ca_file"] or values["prometheus_ca_path"]
     chain, key = values["prometheus_cert_file"], values["prometheus_key_file"]
     if not (ca or chain or key):
@@ -167,15 +183,8 @@ def _prometheus_tls(values: Mapping[str, Any]) -> dict[str, Any] | None:
             " -prometheus-ca-file or -prometheus-ca-path"
         )
     files = sorted(Path(ca).glob("*")) if Path(ca).is_dir() else [Path(ca)]
-    pems = (read_file(str(one), failing="==> Error loading the Prometheus CA") for one in files)
-    return {
-        "tls_certificates": [
-            {"certificate_chain": {"filename": chain}, "private_key": {"filename": key}}
-        ],
-        "validation_context": {
-            "trusted_ca": {"inline_string": b"\n".join(pems).decode(errors="replace")}
-        },
-    }
+    cas = tuple(_pem(each, "the Prometheus CA") for each in files)
+    return TLSFiles(cas=cas, pair=(PEMFile(chain), PEMFile(key)))
 
 
 # -- gateways --------------------------------------------------------------------------------------

@@ -97,11 +97,11 @@ def exec_envoy(
     """
     environment = {k: value for k, value in os.environ.items() if not k.endswith(SECRET_VARIABLES)}
     try:
-        command = [binary, "--config-path", _unnamed_file("envoy-bootstrap", bootstrap)]
+        command = [binary, "--config-path", unnamed_file("envoy-bootstrap", bootstrap)]
         # Envoy writes where its admin API listens, so the parent never drains another process
         address_file = envoy_parent.option(list(arguments), "--admin-address-path")
         if not address_file:
-            address_file = _unnamed_file("envoy-admin-address", b"")
+            address_file = unnamed_file("envoy-admin-address", b"")
             command += ["--admin-address-path", address_file]
         if not any(each.startswith(HOT_RESTART_FLAGS) for each in arguments):
             command.append("--disable-hot-restart")  # or a second Envoy on the host fails
@@ -115,7 +115,7 @@ def exec_envoy(
         raise Failure(f"==> Failed to exec envoy: {go_error(error)}") from error
 
 
-def _unnamed_file(label: str, content: bytes) -> str:
+def unnamed_file(label: str, content: bytes) -> str:
     """The path at which child processes can open a private file with ``content``."""
     with (
         os.fdopen(os.memfd_create(label), "w+b")

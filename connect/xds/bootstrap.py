@@ -15,6 +15,7 @@ from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.registry.compat import durations
 
+from .bootstrap_tls import Store, TLSFiles
 from .client import ACCESS_LOG_KEY, AGENT_CLUSTER, IPV6_KEY, TOKEN_HEADER
 from .resource import JSON, TYPE_PREFIX
 from .resources.base import (
@@ -27,7 +28,8 @@ from .resources.base import (
     parse_json_list,
 )
 from .resources.clusters import static_cluster
-from .resources.listeners import ROUTER
+from .resources.listeners import HANDSHAKE_TIMEOUT, ROUTER
+from .resources.tls import host_san
 
 ADMIN_CLUSTER: Final = "self_admin"
 PROMETHEUS_CLUSTER: Final = "prometheus_backend"
@@ -48,13 +50,11 @@ _TARGET_TAGS: Final = ("service_subset", "service", "namespace", "datacenter", "
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AgentTLS:
-    """TLS to the agent's gRPC port. The values are PEM: Envoy may run where the files are not."""
+    """TLS to the agent's gRPC port."""
 
-    ca: str
-    certificate: str = ""
-    key: str = field(default="", repr=False)
+    files: TLSFiles
     server_name: str = ""
-    """If set, the agent's certificate must have this name."""
+    """The name that the agent's certificate must have; by default the host that is dialed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,8 +77,9 @@ class Options:
     prometheus_path: str = "/metrics"
     prometheus_backend_port: int = 0
     """Scrapes go to this local port instead of Envoy's admin API."""
-    prometheus_tls: JSON | None = None
-    """The ``CommonTlsContext`` of the Prometheus listener."""
+    prometheus_tls: TLSFiles | None = None
+    store: Store | None = None
+    """Given if Envoy runs here and can poll files; it then follows those of both TLS settings."""
     config: Mapping[str, Any] = field(default_factory=dict)
     """The proxy's ``Config``, merged over that of ``proxy-defaults``."""
     environment: Mapping[str, str] = field(default_factory=dict, repr=False)
@@ -186,18 +187,13 @@ def _agent_cluster(options: Options) -> JSON:
     }
     if (tls := options.agent_tls) is None:
         return cluster
-    validation: JSON = {"trusted_ca": {"inline_string": tls.ca}}
-    if tls.server_name:
-        matcher = {"san_type": "DNS", "matcher": {"exact": tls.server_name}}
-        validation["match_typed_subject_alt_names"] = [matcher]
+    # the CA signs other certificates too: with `use_auto_cert`, that of every service
+    name = tls.server_name or options.agent.host or "localhost"
     context: JSON = {
-        "validation_context": validation,
+        **tls.files.members(AGENT_CLUSTER, options.store, [host_san(name)]),
         "alpn_protocols": ["h2"],
         "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
     }
-    if tls.certificate:
-        chain, key = {"inline_string": tls.certificate}, {"inline_string": tls.key}
-        context["tls_certificates"] = [{"certificate_chain": chain, "private_key": key}]
     cluster["transport_socket"] = extension(
         "tls", "transport_sockets.tls.v3.UpstreamTlsContext", common_tls_context=context
     )
@@ -218,13 +214,14 @@ def _admin_clusters(options: Options) -> Iterator[JSON]:
 def _admin_listeners(options: Options) -> Iterator[JSON]:
     config = options.config
     if text := _text(config, "envoy_prometheus_bind_addr"):
+        tls = options.prometheus_tls
         cluster = PROMETHEUS_CLUSTER if options.prometheus_backend_port else ADMIN_CLUSTER
         yield _admin_listener(
             "envoy_prometheus_metrics",
             bind_address("envoy_prometheus_bind_addr", text),
             {"path": options.prometheus_path},
             {"cluster": cluster, "prefix_rewrite": "/stats/prometheus"},
-            options.prometheus_tls,
+            tls.members("prometheus", options.store, []) if tls else None,
         )
     if text := _text(config, "envoy_stats_bind_addr"):
         bind = bind_address("envoy_stats_bind_addr", text)
@@ -251,13 +248,21 @@ def _admin_listener(
         stat_prefix=name,
         route_config={"virtual_hosts": [{"name": name, "domains": ["*"], "routes": routes}]},
         http_filters=[ROUTER],
+        request_headers_timeout="10s",
+        common_http_protocol_options={"idle_timeout": "300s"},
     )
     chain: JSON = {"filters": [manager]}
     if tls is not None:
         chain["transport_socket"] = extension(
             "tls", "transport_sockets.tls.v3.DownstreamTlsContext", common_tls_context=tls
         )
-    return {"name": f"{name}_listener", "address": address(bind), "filter_chains": [chain]}
+        chain["transport_socket_connect_timeout"] = HANDSHAKE_TIMEOUT
+    return {
+        "name": f"{name}_listener",
+        "address": address(bind),
+        "enable_reuse_port": False,  # or another Envoy could answer for this one
+        "filter_chains": [chain],
+    }
 
 
 # -- statistics ------------------------------------------------------------------------------------

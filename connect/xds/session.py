@@ -16,6 +16,7 @@ from lictor.runtime.interfaces import Clock
 from . import status
 from .client import Client
 from .feed import Feed, StreamError
+from .host import Host
 from .metrics import XDSMetrics
 from .resource import LISTENER, SERVICES
 from .rollout import Rollout
@@ -41,6 +42,7 @@ class Session:
         self._metrics = metrics
         self._stream = Stream(delta=delta)
         self._rollout = Rollout(self._stream)
+        self._host = Host(self._stream, is_envoy=not client.proxyless)
         self._feed: Feed | None = None
         self._connected_at = datetime.fromtimestamp(clock.wall(), UTC)
         self._wake = asyncio.Event()
@@ -78,7 +80,7 @@ class Session:
                 raise result
 
     def _step(self, feed: Feed, outbox: asyncio.Queue[Response]) -> float | None:
-        """Queue the responses that are due; return when the oldest must be acknowledged."""
+        """Queue the responses that are due; return when to look again at the latest."""
         if feed.error is not None:
             raise StreamError(feed.error.code, str(feed.error))
         now, since = self._clock.now(), self._stream.waiting_since()
@@ -86,11 +88,14 @@ class Session:
             message = f"the client did not acknowledge a response within {ACK_TIMEOUT:g} s"
             raise StreamError("DEADLINE_EXCEEDED", message)
         if feed.resources is not None and outbox.empty():  # also if it guesses nonces unread
-            self._rollout.update(feed.resources, feed.staged)
+            self._rollout.update(self._host.adapt(feed.resources, now), feed.staged)
             for response in self._stream.responses(now=now):
                 outbox.put_nowait(response)
         since = self._stream.waiting_since()
-        return None if since is None else since + ACK_TIMEOUT
+        deadlines = [] if since is None else [since + ACK_TIMEOUT]
+        if outbox.empty():  # otherwise the writer wakes this task
+            deadlines += self._host.deadlines()
+        return min(deadlines, default=None)
 
     async def _write(self, outbox: asyncio.Queue[Response], context: Any) -> None:
         while True:
@@ -180,7 +185,7 @@ class Session:
 
 def _type_status(subscription: Subscription) -> TypeStatus:
     unsure = {each.name for _, sent in subscription.pending.values() for each in sent}
-    unsure |= subscription.rejected.keys()
+    unsure |= subscription.rejected.keys() | subscription.resent
     state = status.PENDING if subscription.pending or subscription.suspects else status.SYNCED
     return TypeStatus(
         state=status.REJECTED if subscription.rejected else state,

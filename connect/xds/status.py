@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-TESTED_ENVOY_VERSIONS: Final = ("1.40.0",)
-"""The versions that the tests run against, newest first."""
+TESTED_ENVOY_VERSIONS: Final = ("1.40.2",)
+"""The versions that the tests run against, newest first. Nomad picks its image by them."""
 
 SYNCED: Final = "synced"
 PENDING: Final = "pending"

@@ -8,7 +8,7 @@ Invariants
     I2  Make before break, in delta: listeners and routes wait until the clusters are acknowledged,
         and removals wait for the listeners and routes.
     I3  A rejected resource is not sent again until it changes, except once alone, to find out which
-        resource of a response was at fault.
+        resource of a response was at fault, or on :meth:`Stream.resend`.
 
 Source: Envoy's "xDS REST and gRPC protocol".
 """
@@ -16,6 +16,7 @@ Source: Envoy's "xDS REST and gRPC protocol".
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Set
 from dataclasses import dataclass, field, replace
 from typing import Final, Literal, TypeAlias
 
@@ -89,6 +90,8 @@ class Subscription:
     rejected: dict[str, Rejection] = field(default_factory=dict)
     suspects: set[str] = field(default_factory=set)
     """Resources of a rejected response, to be sent one by one (I3)."""
+    resent: set[str] = field(default_factory=set)
+    """Resources that are sent again unchanged; a rejection stands until one is accepted."""
     owed: bool = True
     """Whether a response is due even if nothing has changed."""
     dirty: bool = True
@@ -101,6 +104,8 @@ class Stream:
     def __init__(self, *, delta: bool) -> None:
         self.delta = delta
         self.subscriptions: dict[str, Subscription] = {}
+        self.separate: Set[str] = frozenset()
+        """The names of resources that get a delta response of their own."""
         self._resources: Resources | None = None
         self._nonce = 0
 
@@ -146,6 +151,14 @@ class Stream:
                 due += self._removals(type_url, now)
         return due
 
+    def resend(self, type_url: str, name: str) -> None:
+        """Send a resource again, alone: whether the client accepts it depends on its host."""
+        subscription = self.subscriptions[type_url]
+        if subscription.held.get(name) and not subscription.pending:
+            subscription.held[name] = "outdated"
+            subscription.resent.add(name)
+            subscription.dirty = True
+
     def unacknowledged(self, type_url: str) -> set[str]:
         """The subscribed resources whose current version is still to be sent or answered."""
         if (subscription := self.subscriptions.get(type_url)) is None:
@@ -166,6 +179,9 @@ class Stream:
             repeated = not self.delta and request.nonce == subscription.last_nonce
             return "subscription" if repeated else "stale_nonce"
         _, resources = subscription.pending.pop(request.nonce)
+        for name in subscription.resent.intersection(each.name for each in resources):
+            subscription.resent.discard(name)
+            subscription.rejected.pop(name, None)
         if request.error is None:
             return "ack"
         subscription.dirty = True
@@ -226,7 +242,7 @@ class Stream:
             resource = subscribed.get(name)
             if resource is None or resource.version != rejection.version:
                 del subscription.rejected[name]
-            elif resource.fallback is not None:
+            elif resource.fallback is not None and name not in subscription.resent:
                 subscribed[name] = resource.fallback
         return subscribed
 
@@ -243,8 +259,9 @@ class Stream:
                     endpoints.dirty = True
         if not self.delta:
             return self._state_of_the_world(type_url, changed, now)
-        batches = [[each] for each in changed if each.name in subscription.suspects]
-        together = [each for each in changed if each.name not in subscription.suspects]
+        alone = {*subscription.suspects, *subscription.resent, *self.separate}
+        batches = [[each] for each in changed if each.name in alone]
+        together = [each for each in changed if each.name not in alone]
         if together or (subscription.owed and subscription.wildcard and not batches):
             batches.append(together)
         subscription.suspects.clear()

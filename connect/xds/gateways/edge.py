@@ -22,6 +22,18 @@ UNAVAILABLE: Final[JSON] = {"match": {"prefix": "/"}, "direct_response": {"statu
 MISDIRECTED: Final[JSON] = {"match": {"prefix": "/"}, "direct_response": {"status": 421}}
 """The route for a host of another filter chain; it makes the client open a new connection."""
 
+HTTP2_LIMITS: Final[JSON] = {
+    "max_concurrent_streams": 100,
+    "initial_stream_window_size": 64 << 10,
+    "initial_connection_window_size": 1 << 20,
+    "override_stream_error_on_invalid_http_message": False,
+}
+"""Source: Envoy's "Configuring Envoy as an edge proxy"."""
+RETRY_BUFFER: Final = 1 << 20
+"""For a request's body. Over HTTP/2 it would otherwise be as small as the stream's window."""
+INTERNAL_HEADERS: Final = ("x-envoy-upstream-service-time", "x-envoy-decorator-operation")
+"""Other Envoys add these to responses."""
+
 
 def tcp_chain(context: Context, name: str, upstream: Upstream | None, added: Filters) -> JSON:
     """A chain that forwards connections to ``upstream``, or closes them without one."""
@@ -58,6 +70,9 @@ def http_chain(
         # appends to X-Forwarded-For, and drops a client's x-envoy-* headers
         use_remote_address=True,
         request_headers_timeout="60s",
+        # longer than that of a load balancer in front, which then closes first
+        common_http_protocol_options={"idle_timeout": "3600s"},
+        http2_protocol_options=HTTP2_LIMITS,
         **members,
     )
     return {"filters": [manager]}
@@ -65,7 +80,9 @@ def http_chain(
 
 def host_routes(name: str, virtual_hosts: list[JSON]) -> Definition:
     """The RDS resource ``name``; the port in a request's ``Host`` does not count."""
-    config = route_configuration(name, list(map(normalization.with_paths, virtual_hosts))).config
+    hosts = [{"request_body_buffer_limit": RETRY_BUFFER} | each for each in virtual_hosts]
+    config = route_configuration(name, list(map(normalization.with_paths, hosts))).config
+    config["response_headers_to_remove"] = list(INTERNAL_HEADERS)
     return Definition(ROUTES, config | {"ignore_port_in_host_matching": True})
 
 
@@ -77,4 +94,6 @@ def with_tls(chain: JSON, secrets: list[JSON], settings: DirectionalTLS, protoco
         "alpn_protocols": None if protocol == TCP else ["h2", "http/1.1"],
     }
     message = "transport_sockets.tls.v3.DownstreamTlsContext"
-    return chain | {"transport_socket": extension("tls", message, common_tls_context=common)}
+    tickets = {"session_ticket_keys_sds_secret_config": tls.sds(tls.TICKETS)}
+    socket = extension("tls", message, common_tls_context=common, **tickets)
+    return chain | {"transport_socket": socket}

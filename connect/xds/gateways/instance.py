@@ -26,7 +26,7 @@ from lictor.connect.xds.resources import clusters, extensions, tls
 from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.endpoints import assignment, endpoints_resource, with_ip
 from lictor.connect.xds.resources.extensions import Filters
-from lictor.connect.xds.resources.listeners import TLS_INSPECTOR, listener
+from lictor.connect.xds.resources.listeners import TLS_INSPECTOR, listener, without_overlaps
 
 from .watcher import Inputs
 
@@ -83,6 +83,7 @@ class Gateway:
     def shared_parts(self) -> Iterator[Part]:
         """Its certificates, the clusters of its upstreams, and its notes; so call it last."""
         yield Part("leaf", tls.leaf_secret, (self.snapshot.leaf,))
+        yield Part("tickets", tls.tickets_secret, (self.snapshot.leaf,))
         yield Part("roots", tls.roots_secret, (self.snapshot.roots_pem,))
         for upstream in self.snapshot.upstreams:
             yield from clusters.upstream_parts(self.context, upstream)
@@ -133,9 +134,9 @@ def listeners(
 ) -> Iterator[Definition]:
     """A listener with ``chains`` on each of ``binds``; without a chain it closes connections."""
     chains = [] if added.closed else chains
-    for bind in binds:
+    for bind in without_overlaps(binds):
         closed = listener(context, name, bind, [CLOSE], inbound=True)
-        config = closed | {"filter_chains": chains or [CLOSE]}
+        config = listener(context, name, bind, chains or [CLOSE], inbound=True)
         if any("server_names" in each.get("filter_chain_match", ()) for each in chains):
             config["listener_filters"] = [TLS_INSPECTOR]
         yield Definition(LISTENER, config, closed if added.required else None)

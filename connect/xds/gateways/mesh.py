@@ -74,7 +74,8 @@ def _local(
         if inputs.instances(question):
             sni = service_sni(service, subset=name, datacenter=datacenter, trust_domain=domain)
             endpoints = Conversion(domain, datacenter).watched(inputs, question)
-            yield from plain_cluster(gateway, sni, endpoints, {})
+            # Envoy turns the SNI into lower case before it looks for the cluster
+            yield from plain_cluster(gateway, sni.lower(), endpoints, {})
 
 
 def _listeners(

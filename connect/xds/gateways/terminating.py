@@ -99,6 +99,7 @@ def parts(inputs: Inputs) -> list[Part] | None:
         gateway.notes.extend(_notes(snapshot, snapshot.public, link))
         found += authorization_parts(gateway.context, destination, policy, snapshot.roots_pem)
         found.append(Part(f"leaf {name}", tls.leaf_secret, (snapshot.leaf, destination.leaf)))
+        found.append(Part(f"files {name}", _file_secrets, (link,)))
         members = _cluster_members(link, snapshot.public.protocol, resolver)
         for sni, endpoints in targets.items():
             found += plain_cluster(gateway, sni, endpoints, members)
@@ -149,24 +150,27 @@ def _notes(snapshot: Snapshot, public: Public, link: LinkedService) -> Iterator[
         yield f"{where}: RateLimits and MaxInboundConnections have no effect at a gateway"
 
 
+def _file_secrets(link: LinkedService) -> Iterator[Definition]:
+    """The secrets with the CA and with the client certificate, as far as it has them."""
+    if link.ca_file:
+        yield tls.ca_file_secret(link.ca_file)
+        if link.cert_file:
+            yield tls.certificate_files_secret(link.cert_file, link.key_file)
+
+
 def _cluster_members(link: LinkedService, protocol: str, resolver: ServiceResolver | None) -> JSON:
     members = clusters.protocol_options(protocol)
     members |= clusters.load_balancing("", resolver.load_balancer if resolver else None)
     members["outlier_detection"] = clusters.outlier_detection(Ejection())
     if not link.ca_file:
         return members
-    validation: JSON = {"trusted_ca": {"filename": link.ca_file}}
-    if link.sni:
-        name = {"san_type": "DNS", "matcher": {"exact": link.sni}}
-        validation["match_typed_subject_alt_names"] = [name]
+    ca, *own = (each.name for each in _file_secrets(link))
     common: JSON = {
         "tls_params": tls.parameters(DirectionalTLS()),
-        "validation_context": validation,
+        **tls.verified_by(ca, [tls.host_san(link.sni)] if link.sni else []),
+        "tls_certificate_sds_secret_configs": [tls.sds(each) for each in own],
         "alpn_protocols": ["h2"] if protocol in HTTP2 else None,
     }
-    if link.cert_file:
-        chain, key = {"filename": link.cert_file}, {"filename": link.key_file}
-        common["tls_certificates"] = [{"certificate_chain": chain, "private_key": key}]
     message = "transport_sockets.tls.v3.UpstreamTlsContext"
     socket = extension("tls", message, common_tls_context=common, sni=link.sni)
     return members | {"transport_socket": socket}

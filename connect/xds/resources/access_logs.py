@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from lictor.connect.discovery.config_entries import AccessLogs
@@ -11,11 +12,14 @@ from lictor.connect.xds.resource import JSON
 
 from .base import HTTP_PROTOCOLS, extension, parse_json
 
+_PATH: Final = re.compile(r"%REQ\((?i:(?:x-envoy-original-path\?)?:path)\)")
+"""The usual operators for the path. They would log the query, which may hold a token."""
+
 DEFAULT_FORMAT: Final = {
     "start_time": "%START_TIME%",
     "route_name": "%ROUTE_NAME%",
     "method": "%REQ(:METHOD)%",
-    "path": "%REQ(X-ENVOY-ORIGINAL-PATH?:PATH)%",
+    "path": "%PATH(NQ:PATH)%",
     "protocol": "%PROTOCOL%",
     "response_code": "%RESPONSE_CODE%",
     "response_flags": "%RESPONSE_FLAGS%",
@@ -24,7 +28,7 @@ DEFAULT_FORMAT: Final = {
     "bytes_received": "%BYTES_RECEIVED%",
     "bytes_sent": "%BYTES_SENT%",
     "duration": "%DURATION%",
-    "upstream_service_time": "%RESP(X-ENVOY-UPSTREAM-SERVICE-TIME)%",
+    "upstream_service_time": "%COMMON_DURATION(DS_RX_END:US_RX_BEG:ms)%",
     "x_forwarded_for": "%REQ(X-FORWARDED-FOR)%",
     "user_agent": "%REQ(USER-AGENT)%",
     "request_id": "%REQ(X-REQUEST-ID)%",
@@ -47,9 +51,10 @@ def operator_logs(settings: AccessLogs) -> list[JSON]:
         return []
     log_format: JSON = {"json_format": DEFAULT_FORMAT}
     if settings.json_format:
-        log_format = {"json_format": parse_json("AccessLogs.JSONFormat", settings.json_format)}
+        given = _without_query(settings.json_format)
+        log_format = {"json_format": parse_json("AccessLogs.JSONFormat", given)}
     elif settings.text_format:
-        text = settings.text_format.removesuffix("\n") + "\n"
+        text = _without_query(settings.text_format).removesuffix("\n") + "\n"
         log_format = {"text_format_source": {"inline_string": text}}
     if settings.type == "file":
         message = "access_loggers.file.v3.FileAccessLog"
@@ -57,6 +62,10 @@ def operator_logs(settings: AccessLogs) -> list[JSON]:
     stream = "Stderr" if settings.type == "stderr" else "Stdout"
     message = f"access_loggers.stream.v3.{stream}AccessLog"
     return [extension(stream.lower(), message, log_format=log_format)]
+
+
+def _without_query(log_format: str) -> str:
+    return _PATH.sub("%PATH(NQ:PATH)", log_format)
 
 
 def tcp_logs(settings: AccessLogs, reported: list[JSON], *, failures: bool = False) -> JSON:

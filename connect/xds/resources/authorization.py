@@ -16,7 +16,13 @@ from .access_logs import agent_logs, operator_logs, tcp_logs
 from .base import HTTP_PROTOCOLS, BadSetting
 from .context import Context
 from .extensions import Filters
-from .listeners import CONNECTION_MANAGER, discovered_filter, http_connection_manager, tcp_proxy
+from .listeners import (
+    CONNECTION_MANAGER,
+    MAX_FORWARDED_HEADERS,
+    discovered_filter,
+    http_connection_manager,
+    tcp_proxy,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,7 +131,8 @@ def mesh_filter_chain(
         merge_slashes=settings.merge_slashes,
         path_with_escaped_slashes_action=settings.path_with_escaped_slashes_action or None,
         common_http_protocol_options={
-            "headers_with_underscores_action": settings.headers_with_underscores_action or None
+            "headers_with_underscores_action": settings.headers_with_underscores_action or None,
+            "max_headers_count": MAX_FORWARDED_HEADERS,
         },
         **members,
     )

@@ -37,6 +37,14 @@ POLICIES: Final = {
     "maglev": "MAGLEV",
 }
 MAX_EJECTION_TIME: Final = 300.0
+RETRY_BUDGET: Final[JSON] = {"budget_percent": {"value": 20}, "min_retry_concurrency": 10}
+KEEPALIVE_IDLE: Final = 60
+"""Idle seconds before the kernel sends TCP keepalive probes, as in the built-in proxy."""
+KEEPALIVE: Final[JSON] = {
+    "upstream_connection_options": {"tcp_keepalive": {"keepalive_time": KEEPALIVE_IDLE}}
+}
+HTTP_OPTIONS: Final[JSON] = {"idle_timeout": "60s", "max_response_headers_kb": 64}
+"""An idle connection is closed before the sidecar at its other end would close it."""
 
 
 def upstream_id(upstream: Upstream) -> str:
@@ -72,15 +80,18 @@ def resolver_cluster(upstream: Upstream, node: Node | None = None) -> str:
     return f"failover~{name}" if len(node.resolver.targets) > 1 else name
 
 
-def protocol_options(protocol: str) -> JSON:
-    """The members of a cluster that make it speak ``protocol``."""
+def protocol_options(protocol: str, **members: object) -> JSON:
+    """The members of a cluster that make it speak ``protocol``, with these further options."""
     if protocol not in HTTP_PROTOCOLS:
         return {}
     version: JSON = {"http_protocol_options": {"enable_trailers": True}}
     if protocol in HTTP2:
         version = {"http2_protocol_options": {}}
     message = "upstreams.http.v3.HttpProtocolOptions"
-    options = typed(message, explicit_http_config=version)
+    options = (
+        typed(message, explicit_http_config=version, common_http_protocol_options=HTTP_OPTIONS)
+        | members
+    )
     return {"typed_extension_protocol_options": {f"envoy.extensions.{message}": options}}
 
 
@@ -97,6 +108,8 @@ def static_cluster(
             "cluster_name": name,
             "endpoints": [{"lb_endpoints": [{"endpoint": {"address": where}}]}],
         },
+        "circuit_breakers": circuit_breakers(),
+        **(KEEPALIVE if "socket_address" in where else {}),
         **(_dns() if by_dns else {"type": "STATIC"}),
         **protocol_options(protocol),
     }
@@ -115,14 +128,16 @@ def eds_cluster(name: str, connect_timeout: float) -> JSON:
         "connect_timeout": duration(connect_timeout or 5.0),
         # only ejections make an endpoint unhealthy; if all are ejected, all are used
         "common_lb_config": {"healthy_panic_threshold": {"value": 1}},
+        **KEEPALIVE,
     }
 
 
-def aggregate_cluster(name: str, members: list[str]) -> JSON:
+def aggregate_cluster(name: str, members: list[str], *, budget: bool = True) -> JSON:
     """A cluster that uses the first of ``members`` that has a usable endpoint."""
     return {
         "name": name,
         "lb_policy": "CLUSTER_PROVIDED",
+        "circuit_breakers": circuit_breakers(budget=budget),  # retries count here, not in a member
         "cluster_type": extension(
             "envoy.clusters.aggregate", "clusters.aggregate.v3.ClusterConfig", clusters=members
         ),
@@ -160,15 +175,29 @@ def outlier_detection(ejection: Ejection) -> JSON | None:
     }
 
 
-def circuit_breakers(connections: int = 0, pending: int = 0, requests: int = 0) -> JSON:
-    """The limits of a cluster. 0 is unlimited, not Envoy's 1024; retries are limited to 20%."""
+def circuit_breakers(
+    connections: int = 0, pending: int = 0, requests: int = 0, *, budget: bool = True
+) -> JSON:
+    """The limits of a cluster. 0 is unlimited, not Envoy's 1024. ``budget`` limits retries."""
     limits = {
         "max_connections": connections,
         "max_pending_requests": pending,
         "max_requests": requests,
     }
     threshold = {name: min(value or MAX_UINT32, MAX_UINT32) for name, value in limits.items()}
-    return {"thresholds": [{**threshold, "retry_budget": {"min_retry_concurrency": 10}}]}
+    retries = {"retry_budget": RETRY_BUDGET} if budget else {"max_retries": MAX_UINT32}
+    return {"thresholds": [{**threshold, **retries}]}
+
+
+def _has_retry_budget(upstream: Upstream) -> bool:
+    """Whether no route asks for retries. Those have no budget, and Envoy's is for a cluster."""
+    nodes = upstream.chain.nodes.values() if upstream.chain else ()
+    destinations = (route.definition.destination for node in nodes for route in node.routes)
+    return not any(
+        each.retry_on or each.retry_on_status_codes or each.retry_on_connect_failure
+        for each in destinations
+        if each is not None
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,7 +239,8 @@ def failover_clusters(upstream: Upstream) -> Iterator[Definition]:
         if node.resolver and len(node.resolver.targets) > 1:
             members = [cluster_name(upstream, each) for each in node.resolver.targets]
             name = resolver_cluster(upstream, node)
-            yield Definition(CLUSTER, aggregate_cluster(name, members))
+            budget = _has_retry_budget(upstream)
+            yield Definition(CLUSTER, aggregate_cluster(name, members, budget=budget))
 
 
 def balancer_of(upstream: Upstream, target: str) -> LoadBalancer | None:
@@ -237,6 +267,7 @@ def _upstream_clusters(
             upstream.max_connections,
             upstream.max_pending_requests,
             upstream.max_concurrent_requests,
+            budget=_has_retry_budget(upstream),
         )
         try:
             config = _overridden(upstream, config)

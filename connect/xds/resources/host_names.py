@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from lictor.connect.proxycfg.snapshot import Bounds, Upstream
+from lictor.connect.proxycfg.snapshot import Upstream
 from lictor.connect.xds.resource import JSON, Built
 
-from .base import HTTP_PROTOCOLS, duration, extension, typed
+from .base import HTTP_PROTOCOLS, extension, typed
+from .clusters import HTTP_OPTIONS
 from .context import Context
 from .extensions import Filters
 from .listeners import TLS_INSPECTOR, http_connection_manager
@@ -23,6 +24,7 @@ SAME_HTTP_VERSION: Final[JSON] = {
     "typed_extension_protocol_options": {
         f"envoy.extensions.{_OPTIONS}": typed(
             _OPTIONS,
+            common_http_protocol_options=HTTP_OPTIONS,
             use_downstream_protocol_config={
                 "http_protocol_options": {"enable_trailers": True},
                 "http2_protocol_options": {},
@@ -40,7 +42,6 @@ def inspection(ports: list[int], *before: JSON) -> JSON:
     only = {"filter_disabled": {"not_match": port_match}}
     return {
         "listener_filters": [*before, TLS_INSPECTOR | only, HTTP_INSPECTOR | only],
-        "listener_filters_timeout": duration(Bounds().handshake_timeout),
         "continue_on_listener_filters_timeout": True,
     }
 

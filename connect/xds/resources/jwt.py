@@ -7,29 +7,21 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
 from typing import Final
-from urllib.parse import urlsplit
 
-from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.intentions.jwt_config import (
     DEFAULT_CLOCK_SKEW,
     DEFAULT_LOCATIONS,
     ClaimVerification,
-    JWKSCluster,
     JWTProvider,
     JWTRequirement,
-    RemoteJWKS,
 )
-from lictor.connect.proxycfg.settings import seconds
-from lictor.connect.proxycfg.snapshot import Address
-from lictor.connect.xds.resource import CLUSTER, EXTENSION, JSON, Built, Definition, Unsupported
+from lictor.connect.xds.resource import EXTENSION, JSON, Built, Definition, Unsupported
 
-from .base import BadSetting, duration, extension, noted
-from .clusters import static_cluster
+from .base import BadSetting, extension, noted
+from .key_sources import key_source
 
 MESSAGE: Final = "filters.http.jwt_authn.v3.JwtAuthentication"
 METADATA: Final = "envoy.filters.http.jwt_authn"
-SYSTEM_ROOTS: Final = "/etc/ssl/certs/ca-certificates.crt"
-"""For a provider without a ``TrustedCA``. Envoy would otherwise trust any server."""
 
 
 def resources(
@@ -46,23 +38,13 @@ def resources(
     """
     configs = {}
     for provider in providers:
-        key, source = provider.name.lower(), provider.json_web_key_set
-        config = _provider(provider, inspected)
         try:
-            if source is not None and source.remote is not None:
-                yield Definition(CLUSTER, _cluster(f"jwks_cluster_{key}", source.remote))
-                config["remote_jwks"] = _remote(f"jwks_cluster_{key}", source.remote)
-            elif source is not None and source.local is not None:
-                local = source.local
-                config["local_jwks"] = (
-                    {"filename": local.filename} if local.filename else {"inline_bytes": local.jwks}
-                )
-            else:
-                raise BadSetting("it has no keys")
+            keys, needed = key_source(provider)
         except BadSetting as error:
             yield Unsupported(f"jwt-provider {provider.name}: {error}; its tokens are refused")
         else:
-            configs[key] = config
+            yield from needed
+            configs[provider.name.lower()] = _provider(provider, inspected) | keys
     optional: list[JSON] = [
         {
             "requires_any": {
@@ -135,53 +117,3 @@ def _provider(provider: JWTProvider, inspected: Container[str]) -> JSON:
         config["forward_payload_header"] = provider.forwarding.header_name
         config["pad_forward_payload_header"] = provider.forwarding.pad_forward_payload_header
     return config
-
-
-def _remote(cluster: str, remote: RemoteJWKS) -> JSON:
-    timeout = duration(remote.request_timeout_ms / 1000 or 5.0)
-    config: JSON = {
-        "http_uri": {"uri": remote.uri, "cluster": cluster, "timeout": timeout},
-        "cache_duration": duration(seconds(remote.cache_duration, 300.0)),
-        "async_fetch": {"fast_listener": True} if remote.fetch_asynchronously else None,
-    }
-    if (policy := remote.retry_policy) is not None:
-        config["retry_policy"] = {"num_retries": policy.num_retries}
-        if (backoff := policy.retry_policy_back_off) is not None:
-            base = seconds(backoff.base_interval, 1.0)
-            config["retry_policy"]["retry_back_off"] = {
-                "base_interval": duration(base),
-                "max_interval": duration(seconds(backoff.max_interval, 10 * base)),
-            }
-    return config
-
-
-def _cluster(name: str, remote: RemoteJWKS) -> JSON:
-    """The cluster of a JWKS server. Raises BadSetting."""
-    settings = remote.jwks_cluster or JWKSCluster()
-    try:
-        url = urlsplit(remote.uri)
-        host, port = url.hostname or "", url.port or (443 if url.scheme == "https" else 80)
-    except ValueError as error:
-        raise BadSetting(f"its URI is invalid: {error}") from error
-    timeout = seconds(settings.connect_timeout)
-    cluster = static_cluster(name, Address(host=host, port=port), connect_timeout=timeout)
-    if settings.discovery_type == "LOGICAL_DNS" and cluster["type"] == "STRICT_DNS":
-        cluster["type"] = "LOGICAL_DNS"
-    if url.scheme != "https":
-        return cluster
-    trusted: JSON = {"filename": SYSTEM_ROOTS}
-    if (certificates := settings.tls_certificates) is not None:
-        if (ca := certificates.trusted_ca) is None:
-            raise BadSetting("CaCertificateProviderInstance is not supported")
-        trusted = {field: getattr(ca, field) or None for field in ca.__struct_fields__}
-    san = {"san_type": "IP_ADDRESS" if is_ip(host) else "DNS", "matcher": {"exact": host}}
-    cluster["transport_socket"] = extension(
-        "tls",
-        "transport_sockets.tls.v3.UpstreamTlsContext",
-        sni="" if is_ip(host) else host,
-        common_tls_context={
-            "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
-            "validation_context": {"trusted_ca": trusted, "match_typed_subject_alt_names": [san]},
-        },
-    )
-    return cluster

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import base64
+import hashlib
 from collections.abc import Iterable
 from datetime import datetime
 from typing import Final
 
 from lictor.connect.discovery.config_entries import DirectionalTLS
+from lictor.connect.discovery.hosts import canonical_host, is_ip
 from lictor.connect.proxycfg.snapshot import Leaf
 from lictor.connect.xds.resource import JSON, SECRET, Built, Definition
 from lictor.registry.rpc.tls import SUITES
@@ -16,6 +19,7 @@ from .context import Context
 
 LEAF: Final = "leaf"
 ROOTS: Final = "roots"
+TICKETS: Final = "session-tickets"
 MATCH_NO_SAN: Final[JSON] = {"exact": "spiffe://nobody.invalid"}
 """Stands in for an empty list of SANs, which would admit everybody."""
 
@@ -40,6 +44,30 @@ def peers_secret(name: str, roots_pem: tuple[str, ...], peers: list[JSON]) -> De
         return {"name": name, "validation_context": _trusting(roots_pem) | _sans(matchers)}
 
     return Definition(SECRET, admitting(peers), fallback=admitting([]))
+
+
+def ca_file_secret(path: str) -> Definition:
+    """A secret with the CAs in a file of Envoy's host. Only the files of secrets are followed."""
+    trusted = {"trusted_ca": {"filename": path}}
+    return Definition(SECRET, {"name": f"ca-file:{path}", "validation_context": trusted})
+
+
+def certificate_files_secret(chain: str, key: str) -> Definition:
+    """A secret with the certificate and the key in files of Envoy's host."""
+    files = {"certificate_chain": {"filename": chain}, "private_key": {"filename": key}}
+    return Definition(
+        SECRET, {"name": f"certificate-files:{chain}:{key}", "tls_certificate": files}
+    )
+
+
+def tickets_secret(leaf: Leaf) -> Built:
+    """The key of an edge's session tickets, which changes with the leaf.
+
+    Envoy's own would change whenever it reads a certificate's file again.
+    """
+    key = hashlib.shake_256(f"session tickets {leaf.key_pem}".encode()).digest(80)
+    keys = [{"inline_bytes": base64.b64encode(key).decode()}]
+    yield Definition(SECRET, {"name": TICKETS, "session_ticket_keys": {"keys": keys}})
 
 
 def upstream_socket(
@@ -74,12 +102,32 @@ def downstream_socket(
         "transport_sockets.tls.v3.DownstreamTlsContext",
         common_tls_context=common,
         require_client_certificate=True,
+        # a resumed session skips the check of the certificate, which may have expired since
+        disable_stateless_session_resumption=True,
+        disable_stateful_session_resumption=True,
     )
 
 
 def sds(name: str) -> JSON:
     """A reference to the secret ``name``."""
     return {"name": name, "sds_config": ADS}
+
+
+def verified_by(secret: str, sans: list[JSON]) -> JSON:
+    """The members of a TLS context that trust the CAs of ``secret``, for any of ``sans``."""
+    return {
+        "combined_validation_context": {
+            "default_validation_context": {"match_typed_subject_alt_names": sans},
+            "validation_context_sds_secret_config": sds(secret),
+        }
+    }
+
+
+def host_san(host: str) -> JSON:
+    """The matcher for the certificate of a server with this name or IP address."""
+    if is_ip(host):
+        return {"san_type": "IP_ADDRESS", "matcher": {"exact": canonical_host(host)}}
+    return {"san_type": "DNS", "matcher": {"exact": host}}
 
 
 def parameters(settings: DirectionalTLS) -> JSON:
@@ -103,12 +151,7 @@ def _common(settings: DirectionalTLS, leaf: str) -> JSON:
 
 
 def _verified(matchers: list[JSON]) -> JSON:
-    return {
-        "combined_validation_context": {
-            "default_validation_context": _sans(matchers),
-            "validation_context_sds_secret_config": sds(ROOTS),
-        }
-    }
+    return verified_by(ROOTS, _sans(matchers)["match_typed_subject_alt_names"])
 
 
 def _trusting(roots_pem: tuple[str, ...]) -> JSON:

@@ -12,7 +12,7 @@ from lictor.connect.xds.resource import CLUSTER, JSON, LISTENER, Built, Definiti
 
 from . import host_names, tls
 from .base import extension
-from .clusters import circuit_breakers, upstream_id
+from .clusters import KEEPALIVE, circuit_breakers, upstream_id
 from .context import Context
 from .extensions import Filters
 from .listeners import listener, tcp_proxy
@@ -103,4 +103,5 @@ def _original_destination(name: str) -> JSON:
         "type": "ORIGINAL_DST",
         "lb_policy": "CLUSTER_PROVIDED",
         "circuit_breakers": circuit_breakers(),
+        **KEEPALIVE,
     }
