@@ -21,7 +21,12 @@ from lictor.connect.discovery.request_normalization import (
 )
 from lictor.connect.intentions import paths
 from lictor.connect.intentions.flows import TCP, Flows
-from lictor.connect.intentions.permissions import AMBIGUOUS, AMBIGUOUS_FIELD, Request
+from lictor.connect.intentions.permissions import (
+    AMBIGUOUS,
+    AMBIGUOUS_FIELD,
+    AMBIGUOUS_VALUE,
+    Request,
+)
 from lictor.connect.proxy.policy.rbac import Admission
 from lictor.connect.proxycfg.snapshot import HTTP
 from lictor.runtime.admission import AdmissionControl
@@ -164,6 +169,9 @@ class MeshListener:
         inspection, clock = rbac.inspection(source), state.runtime.clock
         if not dropped.isdisjoint(inspection.fields):
             return Admission(allowed=False, reason=AMBIGUOUS_FIELD)
+        hosts = [value for name, value in filtered if name.lower() == "host"]
+        if sent.authority and "host" in inspection.compared and hosts != [sent.authority]:
+            return Admission(allowed=False, reason=AMBIGUOUS_VALUE)
         tokens = rbac.jwt.tokens(target.text, filtered, now=clock.wall()) if rbac.jwt else None
         seen = tokens.inspected(filtered, inspection.fields) if tokens else filtered
         if why := inspection.refusal(seen):

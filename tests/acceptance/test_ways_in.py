@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import re
 import ssl
 from collections import Counter
 from contextlib import ExitStack
@@ -128,7 +129,7 @@ class Ways:
         context.load_cert_chain(directory / f"{name}.pem")
         return context
 
-    def _await(self, port, sent, arrived=lambda seen: True, context=None):
+    def wait(self, port, sent, arrived=lambda seen: True, context=None):
         def holds():
             try:
                 seen = ask(port, sent, context=context)[1]
@@ -151,8 +152,8 @@ class Ways:
         # refused until Envoy's last step has dropped the checks of the previous version
         previous = ((f"x-version-{self._version - 1}", "x"),) * 2
         for ports in self.ports.values():
-            self._await(ports.public, Sent(path, previous), context=self.contexts["marker"])
-            self._await(ports.exposed, Sent("/metrics"))
+            self.wait(ports.public, Sent(path, previous), context=self.contexts["marker"])
+            self.wait(ports.exposed, Sent("/metrics"))
 
     def route(self, rewrites):
         """Rewrite by ``(prefix, replacement)``, chosen by the header ``x-route``."""
@@ -177,7 +178,7 @@ class Ways:
         self.write("http-route", "db", Parents=[{"Name": "api"}], Rules=rules)
         marker = Sent("/m", (("x-route", "marker"),))
         for port in (*(each.upstream for each in self.ports.values()), *self.gateways.values()):
-            self._await(port, marker, lambda seen: seen.target == f"/{self._version}")
+            self.wait(port, marker, lambda seen: seen.target == f"/{self._version}")
 
     def call(self, source, sent):
         """The status and the application's view on each of ``PLANES`` that can carry ``sent``."""
@@ -350,6 +351,23 @@ def test_a_rewrite_creates_no_dot_segment(ways):
         assert {*sidecars, *gateways} == {expected}, target
 
 
+def test_a_rewrite_is_checked_after_an_extension_has_changed_the_route(ways):
+    ways.route([("/static", "/public/")])
+    script = 'function envoy_on_request(h) h:headers():replace("x-route", "0") end'
+    arguments = {"ProxyType": "connect-proxy", "Listener": "outbound", "Script": script}
+    defaults = {"Protocol": "http", "MutualTLSMode": "permissive"}
+    extensions = [{"Name": "builtin/lua", "Arguments": arguments}]
+    ways.write("service-defaults", "db", EnvoyExtensions=extensions, **defaults)
+    port = ways.ports["envoy"].upstream
+    try:
+        ways.wait(port, Sent("/static.a"), lambda seen: seen.target == "/public/.a")
+        assert ask(port, Sent("/static../private"))[0] == 400
+        assert ask(port, Sent("/static/../private"))[1].target == "/static/../private"
+    finally:
+        ways.write("service-defaults", "db", **defaults)
+        ways.wait(port, Sent("/static.a"), lambda seen: seen.target == "/static.a")
+
+
 @pytest.mark.parametrize("http2", [False, True])
 def test_a_gateway_forwards_the_path_that_it_routed(ways, http2):
     ways.route([])
@@ -413,6 +431,8 @@ def test_generated_rewrites_stay_inside_their_target(ways):
             assert len(set(sidecars)) == 1, about
             for got in (sidecars[0], *gateways):
                 if isinstance(got, str) and got.startswith("/public"):
+                    if rewrite.endswith("/."):  # the entry's own, unless the request adds a dot
+                        got = re.sub(r"^/public/\.(?!\.|%2[eE]|%252[eE])", "/public/x", got)
                     assert not odd.has_dot_segment(got), about
                     counts["rewritten"] += 1
                 else:

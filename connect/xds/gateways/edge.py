@@ -65,7 +65,7 @@ def http_chain(
         name,
         name,
         protocol=protocol,
-        filters=[*first, normalizing, *added.http, FAULT_FILTER],
+        filters=[*first, *normalization.around(normalizing, added.http), FAULT_FILTER],
         access_log=[*operator_logs(context.access_logs), *reported],
         # appends to X-Forwarded-For, and drops a client's x-envoy-* headers
         use_remote_address=True,

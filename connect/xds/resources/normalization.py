@@ -52,6 +52,16 @@ def gateway_filter(settings: RequestNormalization | None) -> JSON:
     return _filter(NAME, values, ROUTING)
 
 
+def around(own: JSON, others: Sequence[JSON]) -> list[JSON]:
+    """``others`` after the filter ``own``, which runs again if one of them can change the route."""
+    reroutes = any(
+        each["name"].startswith("envoy.filters.http.lua")
+        or each.get("typed_config", {}).get("clear_route_cache")
+        for each in others
+    )
+    return [own, *others, *([own] if reroutes else ())]
+
+
 def strict_paths() -> JSON:
     """The ``typed_per_filter_config`` with which a gateway refuses every ambiguous path."""
     return {NAME: typed("filters.http.lua.v3.LuaPerRoute", filter_context={"paths": True})}

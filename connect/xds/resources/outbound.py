@@ -48,7 +48,7 @@ def upstream_filters(
 def http_filters(added: Filters, *, closed: bool) -> list[JSON]:
     """The HTTP filters of outbound requests."""
     own = [rbac.deny_requests("envoy.filters.http.rbac")] if closed else added.http
-    return [normalization.outbound_filter(), *own, FAULT_FILTER]
+    return [*normalization.around(normalization.outbound_filter(), own), FAULT_FILTER]
 
 
 def upstream_route_configuration(context: Context, upstream: Upstream) -> Built:

@@ -168,6 +168,35 @@ async def test_a_caller_cannot_supply_an_identity_header(authority):
             assert response.headers["Seen"] == "x_other"
 
 
+async def raw_response(scene, request):
+    reader, writer = await scene.web.dial("api")
+    writer.write(request.encode())
+    head = await reader.readuntil(b"\r\n\r\n")
+    writer.close()
+    return head.decode()
+
+
+async def test_a_trailer_does_not_become_a_header(authority):
+    async with api_and_web(authority, READS) as (scene, _):
+        request = "GET / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"
+        head = await raw_response(scene, f"{request}0\r\nX-User: forged\r\n\r\n")
+        assert head.startswith("HTTP/1.1 200 ")
+        assert "forged" not in head
+
+
+async def test_an_absolute_target_cannot_name_another_host(authority):
+    denied = {"Action": "deny", "HTTP": {"Header": [{"Name": ":authority", "Exact": "admin"}]}}
+    rule_ = rule("web", "api", permissions=[denied, *PERMISSIONS])
+    async with api_and_web(authority, rule_) as (scene, _):
+        for target, host, status in (
+            ("/", "a", 200),
+            ("/", "admin", 403),
+            ("http://admin/", "a", 403),
+        ):
+            head = await raw_response(scene, f"GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n")
+            assert head.startswith(f"HTTP/1.1 {status} ")
+
+
 async def test_a_new_rule_counts_for_the_next_request_on_an_open_connection(authority):
     async with api_and_web(authority, READS) as (scene, session):
         async with session.get("http://api.mesh/") as response:
