@@ -291,12 +291,16 @@ class ReadConfigEntry(Question, frozen=True, tag="ReadConfigEntry"):
 
     kind: str
     name: str
+    for_older_agent: bool = False
+    """Set by a server for a caller before RPC version 8; see ``older_gateways.py``."""
 
 
 class ListConfigEntries(Question, frozen=True, tag="ListConfigEntries"):
     """The config entries of a kind, or of all if it is empty. Value: a list, by name."""
 
     kind: str
+    for_older_agent: bool = False
+    """As in :class:`ReadConfigEntry`."""
 
 
 class CompileChain(Question, frozen=True, tag="CompileChain"):

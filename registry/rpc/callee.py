@@ -31,6 +31,7 @@ from .limits import MAX_VALUES, check_call, count_values
 from .protocol import Call, Fence, Outcome, Read, Unwatch, Watch, plain_call
 from .sources import source_of, weight_of
 from .subscriber import Subscriber, Watched
+from .versions import as_meant
 
 MAX_CALL_BYTES: Final = 64 * 1024 * 1024
 """Limit on the bytes of in-flight calls per connection, applied as ``MAX_CALLS`` is."""
@@ -141,7 +142,7 @@ class Callee(Framed):
         self._accepting.check_cluster()  # this server may have been new at the handshake
         call = decode_call(payload)
         check_call(call, len(payload))
-        self._serve(call_id, call, len(payload))
+        self._serve(call_id, as_meant(call, self._accepting.version), len(payload))
 
     def _serve(self, call_id: int, call: Call, size_bytes: int) -> None:
         workers = self._workers

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
+from lictor.connect.discovery.gateway_entries import HTTP_ROUTE
 from lictor.raft.transport.handshake import Versions
 from lictor.registry.model import questions as q
 from lictor.registry.model.commands import (
@@ -94,6 +97,18 @@ def is_known(call: Call, version: int) -> bool:
         except NeedsUpgrade:
             return False
     return _since(call) <= version
+
+
+def as_meant(call: Call, version: int) -> Call:
+    """``call`` of a peer with protocol ``version``, marked if it would misread the result."""
+    if version >= ADDITIONS[6].rpc_version or not isinstance(call, Read | Watch):
+        return call
+    question = call.question
+    if not isinstance(question, q.ReadConfigEntry | q.ListConfigEntries):
+        return call
+    if question.kind not in {"", HTTP_ROUTE}:
+        return call
+    return replace(call, question=replace(question, for_older_agent=True))
 
 
 def _since(call: Call) -> int:

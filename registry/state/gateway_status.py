@@ -7,6 +7,7 @@ from functools import cached_property
 from msgspec.structs import replace
 
 from lictor.connect.discovery import gateway_binding as binding
+from lictor.connect.discovery import older_gateways
 from lictor.connect.discovery.compiler import protocol_of
 from lictor.connect.discovery.gateway_entries import (
     API_GATEWAY,
@@ -27,8 +28,9 @@ from .view import View
 class Statuses:
     """Computes statuses through a view, so that a blocking query notices their changes."""
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: View, *, for_older_agent: bool = False) -> None:
         self._view = view
+        self._for_older_agent = for_older_agent
         self._table = view.state.config_entries
 
     def added_to(self, entry: AnyConfigEntry) -> AnyConfigEntry:
@@ -40,7 +42,11 @@ class Statuses:
             status = binding.route_status(entry, self._acceptance(entry), self._gateway, rivals)
         else:
             return as_read(entry)
-        return replace(entry, status=status)
+        entry = replace(entry, status=status)
+        if self._for_older_agent and isinstance(entry, HTTPRoute):
+            parents = filter(None, (self._gateway(each.name) for each in entry.parents))
+            return older_gateways.for_older_agent(entry, parents)
+        return entry
 
     @cached_property
     def _tcp_routes(self) -> list[TCPRoute]:

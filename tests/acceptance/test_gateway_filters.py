@@ -6,6 +6,7 @@ import socket
 import ssl
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from http.server import ThreadingHTTPServer
 from types import SimpleNamespace
@@ -354,13 +355,82 @@ def test_each_client_has_a_bucket(edge):
     assert 429 in {send(edge.plain, "limits.test/each", each).status for each in forged}
 
 
-def test_a_request_on_the_connection_of_another_listener_is_misdirected(edge):
+def statuses_over_tls(port, sni):
+    """Those of three hosts, on one connection."""
     context = ssl.create_default_context(cadata=CA.cert_pem.bytes().decode())
-    with connect(edge.tls) as connection:
-        plain = socket.create_connection(("127.0.0.1", edge.tls), timeout=20)
-        connection.sock = context.wrap_socket(plain, server_hostname="paths.test")
+    with connect(port) as connection:
+        plain = socket.create_connection(("127.0.0.1", port), timeout=20)
+        connection.sock = context.wrap_socket(plain, server_hostname=sni)
         hosts = ("paths.test/", "tokens.test/", "other.test/")
-        assert [exchange(connection, each).status for each in hosts] == [200, 421, 404]
+        return [exchange(connection, each).status for each in hosts]
+
+
+def test_a_request_on_the_connection_of_another_listener_is_misdirected(edge):
+    assert statuses_over_tls(edge.tls, "paths.test") == [200, 421, 404]
+
+
+def secret_server(stack):
+    """The port of an SDS server that has one certificate under every name."""
+    import grpc
+    from envoy.service.discovery.v3.discovery_pb2 import DiscoveryRequest, DiscoveryResponse
+
+    from lictor.connect.xds.protos import serialize
+    from lictor.connect.xds.resource import SECRET
+
+    pem = CA.issue_cert("paths.test", "tokens.test").private_key_and_cert_chain_pem.bytes().decode()
+    files = dict.fromkeys(("certificate_chain", "private_key"), {"inline_string": pem})  # noqa: RUF024
+
+    def respond(requests, _):
+        for request in (each for each in requests if not each.response_nonce):
+            secret = serialize(
+                SECRET, {"name": request.resource_names[0], "tls_certificate": files}
+            )
+            found = [{"type_url": SECRET, "value": secret}]
+            yield DiscoveryResponse(type_url=SECRET, nonce="1", resources=found).SerializeToString()
+
+    method = {
+        "StreamSecrets": grpc.stream_stream_rpc_method_handler(respond, DiscoveryRequest.FromString)
+    }
+    service = grpc.method_handlers_generic_handler(
+        "envoy.service.secret.v3.SecretDiscoveryService", method
+    )
+    server = grpc.server(stack.enter_context(ThreadPoolExecutor(4)), handlers=[service])
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    stack.callback(lambda: server.stop(None).wait())
+    return port
+
+
+def test_an_ingress_request_for_a_host_with_another_certificate_is_misdirected(edge, tmp_path):
+    port, agent = free_port(), edge.agent
+    own = {"Name": "web", "Hosts": ["paths.test"], "TLS": {"SDS": {"CertResource": "own"}}}
+    services = [own, {"Name": "absent", "Hosts": ["tokens.test"]}]
+    listener = {"Port": port, "Protocol": "http", "Services": services}
+    tls = {"SDS": {"ClusterName": "sds", "CertResource": "usual"}}
+    configure(agent, "service-defaults", "absent", Protocol="http")
+    configure(agent, "ingress-gateway", "door", TLS=tls, Listeners=[listener])
+    with ExitStack() as stack:
+        address = {"socket_address": {"address": "127.0.0.1", "port_value": secret_server(stack)}}
+        endpoints = [{"lb_endpoints": [{"endpoint": {"address": address}}]}]
+        cluster = {"name": "sds", "http2_protocol_options": {}}
+        cluster["load_assignment"] = {"cluster_name": "sds", "endpoints": endpoints}
+        proxy = {"Config": {"envoy_extra_static_clusters_json": json.dumps(cluster)}}
+        gateway = {"Kind": "ingress-gateway", "Name": "door", "Address": "127.0.0.1"}
+        agent.put("/v1/agent/service/register", gateway | {"Port": free_port(), "Proxy": proxy})
+        door = Envoy(agent, ["-gateway=ingress", "-service=door"], tmp_path, token=ROOT)
+        stack.callback(door.kill)
+        door.start()
+        # no intention allows it, and the other service has no instance
+        assert statuses_over_tls(port, "paths.test") == [403, 421, 404]
+        assert statuses_over_tls(port, "tokens.test") == [421, 503, 404]
+
+
+def test_a_provider_without_keys_affects_only_its_rule(edge, tmp_path):
+    keys = {"Local": {"Filename": str(tmp_path / "missing.json")}}
+    edge.agent.put("/v1/config", GUESTS.entry("keyless", JSONWebKeySet=keys))
+    configure_route(edge.agent, "keyless", [rule("/", JWT=requires("keyless"))])
+    wait_for_status(edge.plain, 401, headers={"Host": "keyless.test"} | bearer(GUESTS))
+    assert send(edge.plain, "tokens.test/staff", bearer(STAFF)).status == 200
 
 
 def test_a_change_of_filters_closes_no_connection(edge):

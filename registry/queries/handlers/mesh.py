@@ -116,7 +116,11 @@ def _entry(
 def read_config_entry(view: View, question: q.ReadConfigEntry) -> AnyConfigEntry | None:
     """One config entry, with its status."""
     entry = mesh_config.read_entry(view, question.kind, question.name)
-    return None if entry is None else Statuses(view).added_to(entry)
+    return (
+        None
+        if entry is None
+        else Statuses(view, for_older_agent=question.for_older_agent).added_to(entry)
+    )
 
 
 @query(
@@ -125,7 +129,8 @@ def read_config_entry(view: View, question: q.ReadConfigEntry) -> AnyConfigEntry
 )
 def list_config_entries(view: View, question: q.ListConfigEntries) -> list[AnyConfigEntry]:
     """The config entries of a kind, with their statuses."""
-    return list(map(Statuses(view).added_to, mesh_config.list_entries(view, question.kind)))
+    statuses = Statuses(view, for_older_agent=question.for_older_agent)
+    return list(map(statuses.added_to, mesh_config.list_entries(view, question.kind)))
 
 
 @query(acl=requires("service", attrgetter("service")))

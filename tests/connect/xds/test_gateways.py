@@ -79,3 +79,13 @@ def test_an_ingress_service_has_its_own_sds_certificate():
         assert "'cluster_name': 'vault'" in str(secret)
         found[secret["name"]] = chain.get("filter_chain_match")
     assert found == {"own": {"server_names": ["a.test"]}, "usual": None}
+
+
+def test_a_missing_jwt_provider_closes_only_its_rule():
+    (own,) = listeners({})
+    guarded = {"Filters": {"JWT": {"Providers": [{"Name": "gone"}]}}}
+    rules = [each | {"Services": [{"Name": "web"}]} for each in (guarded, {})]
+    entry = read_entry("http-route", {"Name": "shop", "Rules": rules})
+    ((closed, other),) = (host["routes"] for host in virtual_hosts([(own, entry)], [own], {}))
+    assert (closed.get("name"), closed["direct_response"]) == (None, {"status": 503})
+    assert other["name"] == "web"
