@@ -49,7 +49,7 @@ def for_older_agent(route: HTTPRoute, parents: Iterable[APIGateway]) -> HTTPRout
 
 def _is_newer(rule: HTTPRule) -> bool:
     own = rule.filters
-    rewrites = (each.filters.url_rewrite for each in (rule, *rule.services))
+    rewrites = [own.url_rewrite, *(each.filters.url_rewrite for each in rule.services)]
     return (
         any((own.jwt, own.request_redirect, own.cors, own.rate_limit))
         or any(each and each.hostname for each in rewrites)

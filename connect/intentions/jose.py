@@ -139,6 +139,11 @@ class KeySet:
             if key is not None and jwk.get("use") != "enc":
                 self._keys.append((str(jwk.get("kid") or ""), str(jwk.get("alg") or ""), key))
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether none of the keys can verify a token."""
+        return not self._keys
+
     def verifies(self, token: SignedToken) -> bool:
         """Whether one of the keys signed ``token``, with an algorithm that the key allows."""
         return any(

@@ -7,11 +7,13 @@ filter answers with the file's content; nothing leaves the process.
 
 from __future__ import annotations
 
+import base64
 import hashlib
 from typing import Final
 from urllib.parse import urlsplit
 
 from lictor.connect.discovery.hosts import is_ip
+from lictor.connect.intentions.jwt_authn import listed_keys
 from lictor.connect.intentions.jwt_config import JWKSCluster, JWTProvider, RemoteJWKS
 from lictor.connect.proxycfg.key_sets import CACHE_DURATION, LOCAL_INTERVAL
 from lictor.connect.proxycfg.settings import seconds
@@ -52,6 +54,8 @@ def key_source(provider: JWTProvider) -> tuple[JSON, list[Definition]]:
     if source is None or source.local is None:
         raise BadSetting("it has no keys")
     if not (path := source.local.filename):
+        if not _has_keys(source.local.jwks):  # Envoy would reject the filter of all providers
+            raise BadSetting("its JWKS has no usable key")
         return {"local_jwks": {"inline_bytes": source.local.jwks}}, []
     authority = f"{hashlib.sha256(path.encode()).hexdigest()[:16]}.invalid"
     every = duration(LOCAL_INTERVAL)
@@ -59,6 +63,15 @@ def key_source(provider: JWTProvider) -> tuple[JSON, list[Definition]]:
     fetch["async_fetch"]["failed_refetch_duration"] = every
     cluster = static_cluster(name, NOWHERE) | _options(authority, path)
     return {"remote_jwks": fetch}, [Definition(CLUSTER, cluster)]
+
+
+def _has_keys(encoded: str) -> bool:
+    from lictor.connect.intentions.jose import KeySet  # imported here: it loads PyJWT
+
+    try:
+        return not KeySet(listed_keys(base64.b64decode(encoded))).is_empty
+    except ValueError:
+        return False
 
 
 def _remote(cluster: str, remote: RemoteJWKS) -> JSON:
