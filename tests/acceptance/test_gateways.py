@@ -354,6 +354,23 @@ def test_mesh_gateways_carry_both_modes_and_intentions_still_apply(mesh):
     assert outcome(mesh.builtin_far, b"") == BANNER
 
 
+def test_a_mesh_gateway_reaches_a_service_with_capitals_in_its_name(mesh):
+    domain = mesh.remote.get("/v1/agent/connect/ca/roots")["TrustDomain"]
+    sni, context = f"Payroll.default.dc2.internal.{domain}", ssl.create_default_context()
+    with application(lambda _: None) as sidecar:
+        register(mesh.remote, "Payroll", free_port(), public=sidecar.port)
+
+        def reached():
+            with (
+                socket.create_connection(("127.0.0.1", mesh.mesh2), timeout=20) as plain,
+                pytest.raises(OSError),  # noqa: PT011 - closed or reset in the handshake
+            ):
+                context.wrap_socket(plain, server_hostname=sni)
+            return sidecar.accepted
+
+        wait_for("a connection to its sidecar", reached, seconds=20)
+
+
 def test_every_gateway_accepts_its_configuration_and_reports_traffic(mesh):
     def problems():
         found = streams(mesh.agent) | streams(mesh.remote)
