@@ -359,3 +359,13 @@ def test_every_listener_has_the_documented_timeouts(site, name):
             assert chain["transport_socket_connect_timeout"] == "10s"
             context = chain["transport_socket"]["typed_config"]
             assert context.get("disable_stateless_session_resumption", False) == (name != "front")
+
+
+def test_a_provider_with_another_file_has_only_that_files_keys(site):
+    """Last in this file: Envoy's new filter has none of the last good keys."""
+    issuer, path = Issuer("late"), site.directory / "other.json"
+    path.write_text(issuer.jwks)
+    source = {"Local": {"Filename": str(path)}}
+    configure(site.agent, "jwt-provider", "late", Issuer="late", JSONWebKeySet=source)
+    wait_for_status(site.api, 200, "/jwt", bearer(issuer))
+    assert get(site.api, "/jwt", bearer(site.new["late"])).status == 403

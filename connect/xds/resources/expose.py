@@ -14,7 +14,7 @@ from .clusters import static_cluster
 from .context import Context
 from .listeners import http_connection_manager, listener
 from .normalization import plaintext_filter
-from .routes import route_configuration, virtual_host
+from .routes import NO_TIMEOUT, RESPONSE_TIMEOUT, route_configuration, virtual_host
 from .transparent import LOOPBACK, prefix_ranges
 
 
@@ -37,7 +37,8 @@ def exposed_paths(
         cluster = f"exposed_cluster_{each.local_path_port}_{protocol}"
         target = Address(host=app, port=each.local_path_port)
         yield Definition(CLUSTER, static_cluster(cluster, target, protocol=protocol))
-        route = {"match": {"path": path}, "route": {"cluster": cluster}}
+        timeouts = NO_TIMEOUT | {"retry_policy": {"per_try_timeout": RESPONSE_TIMEOUT}}
+        route = {"match": {"path": path}, "route": {"cluster": cluster} | timeouts}
         yield route_configuration(name, [virtual_host(name, [route])])
         manager = http_connection_manager(context, name, name, protocol=protocol, filters=filters)
         chain: JSON = {"filters": [manager]}

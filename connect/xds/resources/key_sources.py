@@ -59,8 +59,8 @@ def key_source(provider: JWTProvider) -> tuple[JSON, list[Definition]]:
         return {"local_jwks": {"inline_bytes": source.local.jwks}}, []
     authority = f"{hashlib.sha256(path.encode()).hexdigest()[:16]}.invalid"
     every = duration(LOCAL_INTERVAL)
-    fetch = _remote(name, RemoteJWKS(uri=f"http://{authority}/key-file", cache_duration=every))
-    fetch["async_fetch"]["failed_refetch_duration"] = every
+    fetch = _remote(name, RemoteJWKS(uri=f"http://{authority}/key-file"))
+    fetch["cache_duration"] = fetch["async_fetch"]["failed_refetch_duration"] = every
     cluster = static_cluster(name, NOWHERE) | _options(authority, path)
     return {"remote_jwks": fetch}, [Definition(CLUSTER, cluster)]
 
