@@ -102,7 +102,12 @@ def _warnings(agent: Client, document: dict[str, Any]) -> list[str]:
     from lictor.connect.proxycfg.agent_responses import ChainResponse
     from lictor.registry.compat import mapstructure
 
-    kind = TYPE_OF.get(document.get("Kind") or document.get("kind", ""))
+    name = document.get("Kind") or document.get("kind", "")
+    if name == "service-intentions" and (service := _denying(document)):
+        with suppress(Failure), error_prefix("Error reading the discovery chain"):
+            answer = agent.get(f"/v1/discovery-chain/{service}", {"durations": "text"})
+            return support.surviving_streams(service, answer.decode(ChainResponse).chain.protocol)
+    kind = TYPE_OF.get(name)
     if kind is None:
         return []
     try:
@@ -116,7 +121,19 @@ def _warnings(agent: Client, document: dict[str, Any]) -> list[str]:
             answer = agent.get(f"/v1/discovery-chain/{entry.name}", {"durations": "text"})
             chain = answer.decode(ChainResponse).chain
             uses += support.in_chain(chain, chain.protocol)
-    return support.warnings(uses)
+    return support.warnings(uses) + support.interruptions(entry)
+
+
+def _denying(intentions: dict[str, Any]) -> str:
+    """The destination of a ``service-intentions`` entry, if the entry denies some source."""
+    named = {key.lower(): value for key, value in intentions.items()}
+    sources = named.get("sources") or ()
+    denies = any(
+        key.lower() == "action" and value == "deny"
+        for source in ([sources] if isinstance(sources, dict) else sources)
+        for key, value in (source or {}).items()
+    )
+    return str(named.get("name", "")) if denies else ""
 
 
 def _label(entry: dict[str, Any]) -> str:

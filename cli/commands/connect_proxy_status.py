@@ -18,6 +18,8 @@ from lictor.connect.xds.status import CLOSED, REJECTED
 
 from .base import command, limit_arguments
 
+COLUMNS = sorted(SERVICES.values(), key=lambda name: name == "RTDS")
+
 
 @command(
     "proxy-status",
@@ -50,7 +52,7 @@ def proxy_status(agent: Client, args: tuple[str, ...], format: str) -> int:
     elif not streams:
         echo("No proxy is connected to this agent's gRPC port")
     else:
-        header = ["Proxy", "Service", "Data plane", "State", *SERVICES.values()]
+        header = ["Proxy", "Service", "Data plane", "State", *COLUMNS]
         echo_block(columns([header, *map(_row, streams)]))
         for each in streams:
             if notes := [f"  {note}" for note in _notes(each, accepted=bool(args))]:
@@ -65,7 +67,7 @@ def _row(stream: StreamStatus) -> list[str]:
         stream.service or "-",
         f"{stream.data_plane} {stream.version}",
         stream.state,
-        *(types[name].state if name in types else "-" for name in SERVICES.values()),
+        *(types[name].state if name in types else "-" for name in COLUMNS),
     ]
 
 

@@ -230,6 +230,26 @@ def warnings(uses: Iterable[Use]) -> list[str]:
     return list(dict.fromkeys(found))
 
 
+def interruptions(entry: object) -> list[str]:
+    """Warnings for `config write` of the connections that Envoy closes because of ``entry``."""
+    if isinstance(entry, ProxyDefaults) and entry.access_logs and entry.access_logs.enabled:
+        return [
+            "if this changes AccessLogs, Envoy closes the TCP connections, WebSockets and gRPC"
+            " streams that are open, after its --drain-time-s"
+        ]
+    return []
+
+
+def surviving_streams(service: str, protocol: str) -> list[str]:
+    """The warning for `config write` of a deny for ``service``."""
+    if protocol not in {"http", *HTTP2}:
+        return []
+    return [
+        f"with Envoy, a deny does not end the WebSockets and gRPC streams that are open to"
+        f" {service}; restart its sidecars to end them"
+    ]
+
+
 # -- finding them ----------------------------------------------------------------------------------
 
 

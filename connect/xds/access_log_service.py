@@ -69,6 +69,7 @@ class AccessLogService:
                     not inbound or feed.service == traffic.service or feed.kind == TERMINATING
                 ):
                     own, edges = feed.service, feed.edges
+                    traffic.track(message, feed.callers)
                 count = traffic.add(message, own, edges, now=int(self._clock.wall()))
                 self._metrics.access_logs.inc(count)
                 await self._pace(began)

@@ -16,7 +16,14 @@ from lictor.connect.proxycfg.snapshot import Address
 from lictor.registry.compat import durations
 
 from .bootstrap_tls import Store, TLSFiles
-from .client import ACCESS_LOG_KEY, AGENT_CLUSTER, IPV6_KEY, TOKEN_HEADER
+from .client import (
+    ACCESS_LOG_KEY,
+    AGENT_CLUSTER,
+    IPV6_KEY,
+    RUNTIME_KEY,
+    RUNTIME_LAYER,
+    TOKEN_HEADER,
+)
 from .resource import JSON, TYPE_PREFIX
 from .resources.base import (
     ADS,
@@ -37,6 +44,11 @@ REFUSED_KEYS: Final = ("envoy_bootstrap_json_tpl", "envoy_telemetry_collector_bi
 
 RUNTIME: Final = {
     "re2.max_program_size.error_level": 1 << 20,
+}
+_AGENT_LAYER: Final = {
+    "name": RUNTIME_LAYER,
+    # Envoy asks for nothing else until this arrives, and an older agent never sends it
+    "rtds_layer": {"name": RUNTIME_LAYER, "rtds_config": ADS | {"initial_fetch_timeout": "0.5s"}},
 }
 
 _TARGET: Final = (
@@ -107,10 +119,11 @@ def bootstrap(options: Options) -> JSON:
             "cluster": options.service,
             "id": options.proxy_id,
             "metadata": {"namespace": "default", "partition": "default", ACCESS_LOG_KEY: "true"}
+            | {RUNTIME_KEY: "true"}
             | ({IPV6_KEY: "true"} if options.has_ipv6 else {})
             | ({"node_name": options.node_name} if options.node_name else {}),
         },
-        "layered_runtime": {"layers": [{"name": "base", "static_layer": RUNTIME}]},
+        "layered_runtime": {"layers": [{"name": "base", "static_layer": RUNTIME}, _AGENT_LAYER]},
         "static_resources": {
             "clusters": [*clusters, *_extra(config, "envoy_extra_static_clusters_json")],
             "listeners": [*listeners, *_extra(config, "envoy_extra_static_listeners_json")],

@@ -13,9 +13,12 @@ AGENT_CLUSTER: Final = "local_agent"
 TOKEN_HEADER: Final = "x-consul-token"  # noqa: S105 - its name
 CERTIFICATE_PROVIDER: Final = "lictor"
 """The name of the mesh's certificate files in a proxyless client's bootstrap."""
+RUNTIME_LAYER: Final = "lictor"
+"""The bootstrap's runtime layer that the agent fills."""
 
 # keys of the node metadata in our bootstraps
 ACCESS_LOG_KEY: Final = "lictor_access_log_service"
+RUNTIME_KEY: Final = "lictor_runtime"
 IPV6_KEY: Final = "lictor_ipv6"
 PROXYLESS_KEY: Final = "lictor_proxyless"
 IDENTITY_KEY: Final = "lictor_service"
@@ -33,6 +36,8 @@ class Client:
     token: str = field(default="", repr=False)
     reports_traffic: bool = False
     """Whether its bootstrap has :data:`AGENT_CLUSTER`, for the access log service."""
+    has_runtime: bool = False
+    """Whether its bootstrap has :data:`RUNTIME_LAYER`."""
     has_ipv6: bool = False
     """Whether it can listen on IPv6 addresses."""
     proxyless: bool = False

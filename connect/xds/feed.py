@@ -23,6 +23,7 @@ from .local_agent import LocalAgent
 from .proxyless import MAX_SERVICES, ProxylessSource
 from .resource import Part, Resources
 from .shares import PER_TOKEN, Budget, TokenShare
+from .silent_callers import SilentCallers
 
 log = structlog.get_logger("xds")
 
@@ -92,6 +93,7 @@ class Feed:
         self.certificate_expiry = 0
         self.edges = EdgeCounters()
         """The traffic since the last report."""
+        self.callers = SilentCallers()
         self.error: StreamError | None = None
         """Why the feed has ended."""
         self.listeners: set[Callable[[], None]] = set()
@@ -166,6 +168,7 @@ class Feed:
 
     async def _publish(self) -> None:
         clock, compiler = self._agent.runtime.clock, Compiler()
+        latest: list[Part] = []
         while True:
             if await clock.wait(self._changed, until=clock.now() + RECHECK_INTERVAL):
                 await self._share.take_turn()
@@ -174,9 +177,12 @@ class Feed:
             if parts is not None and self.client.proxyless:
                 parts = await self._prepared(compiler, parts)
             await self._check()
-            if parts is None:
+            if self.callers.check(now=clock.now()):
+                log.warning("draining to close a denied connection", proxy=self.client.node_id)
+            elif parts is None:
                 continue
-            compiler.update(parts)
+            latest = latest if parts is None else list(parts)
+            compiler.update(self.callers.applied(latest))
             for text in compiler.unsupported:
                 if text not in self._unsupported:
                     log.warning("setting not applied", proxy=self.client.node_id, reason=text)

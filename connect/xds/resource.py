@@ -19,8 +19,10 @@ LISTENER: Final = TYPE_PREFIX + "envoy.config.listener.v3.Listener"
 ROUTES: Final = TYPE_PREFIX + "envoy.config.route.v3.RouteConfiguration"
 SECRET: Final = TYPE_PREFIX + "envoy.extensions.transport_sockets.tls.v3.Secret"
 EXTENSION: Final = TYPE_PREFIX + "envoy.config.core.v3.TypedExtensionConfig"
+RUNTIME: Final = TYPE_PREFIX + "envoy.service.runtime.v3.Runtime"
 
 SERVICES: Final = {
+    RUNTIME: "RTDS",
     SECRET: "SDS",
     EXTENSION: "ECDS",
     CLUSTER: "CDS",

@@ -24,6 +24,7 @@ from .client import (
     IDENTITY_KEY,
     IPV6_KEY,
     PROXYLESS_KEY,
+    RUNTIME_KEY,
     TOKEN_HEADER,
     TOKEN_KEY,
     Client,
@@ -279,6 +280,7 @@ def _client(node: Any, token: str) -> Client:
         node_id=node.id,
         # gRPC's own xDS client cannot send headers
         token=_checked_token(token or metadata.get(TOKEN_KEY, "")),
+        has_runtime=RUNTIME_KEY in metadata,
         reports_traffic=ACCESS_LOG_KEY in metadata,
         has_ipv6=IPV6_KEY in metadata,
         proxyless=PROXYLESS_KEY in metadata,

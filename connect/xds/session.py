@@ -40,7 +40,7 @@ class Session:
         self.version = version
         self._clock = clock
         self._metrics = metrics
-        self._stream = Stream(delta=delta)
+        self._stream = Stream(delta=delta, has_runtime=client.has_runtime)
         self._rollout = Rollout(self._stream)
         self._host = Host(self._stream, is_envoy=not client.proxyless)
         self._feed: Feed | None = None

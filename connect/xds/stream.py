@@ -22,7 +22,7 @@ from typing import Final, Literal, TypeAlias
 
 from lictor.connect.errors import ConnectError
 
-from .resource import CLUSTER, ENDPOINTS, LISTENER, ROUTES, SERVICES, Resource, Resources
+from .resource import CLUSTER, ENDPOINTS, LISTENER, ROUTES, RUNTIME, SERVICES, Resource, Resources
 
 WILDCARD: Final = "*"
 WILDCARD_TYPES: Final = frozenset({CLUSTER, LISTENER})
@@ -101,7 +101,8 @@ class Subscription:
 class Stream:
     """One client's subscriptions."""
 
-    def __init__(self, *, delta: bool) -> None:
+    def __init__(self, *, delta: bool, has_runtime: bool = False) -> None:
+        self._types = SERVICES.keys() - (set() if has_runtime else {RUNTIME})
         self.delta = delta
         self.subscriptions: dict[str, Subscription] = {}
         self.separate: Set[str] = frozenset()
@@ -118,7 +119,7 @@ class Stream:
 
     def receive(self, request: Request) -> Outcome:
         """Apply a request. Raises TooManyNames."""
-        if request.type_url not in SERVICES:
+        if request.type_url not in self._types:
             return "unknown_type"
         subscription = self.subscriptions.get(request.type_url)
         outcome: Outcome = "subscription"

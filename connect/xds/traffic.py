@@ -13,6 +13,8 @@ from lictor.connect.ca.spiffe import NotAnIdentity, ServiceIdentity, parse
 from lictor.connect.intentions.flows import MAX_NAME, OTHER_METHOD, PROTOCOLS, TCP, Flows
 from lictor.connect.telemetry import Direction, EdgeCounters, Outcome
 
+from .silent_callers import SilentCallers
+
 ALLOWED: Final = "allowed by Envoy's RBAC filter"
 DENIED: Final = "denied by Envoy's RBAC filter"
 METHODS: Final = {number: name for name, number in RequestMethod.items() if number}
@@ -45,6 +47,17 @@ class Traffic:
         for entry in message.tcp_logs.log_entry:
             self._connection(entry.common_properties, own, edges, now)
         return len(message.http_logs.log_entry) + len(message.tcp_logs.log_entry)
+
+    def track(self, message: Any, callers: SilentCallers) -> None:
+        """Tell ``callers`` of the inbound TCP connections that began or ended."""
+        for entry in message.tcp_logs.log_entry if self.direction == "inbound" else ():
+            common = entry.common_properties
+            remote = common.downstream_remote_address.socket_address
+            address = f"{remote.address[:64]}:{remote.port_value}"
+            if common.access_log_type != TcpUpstreamConnected:
+                callers.closed(self.service, address)
+            elif caller := _peer(common):
+                callers.opened(self.service, address, caller)
 
     def _request(self, entry: Any, own: str, edges: EdgeCounters, now: int) -> None:
         common, request, response = entry.common_properties, entry.request, entry.response

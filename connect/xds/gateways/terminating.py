@@ -32,6 +32,7 @@ from lictor.connect.xds.resources.authorization import (
     Destination,
     authorization_parts,
     mesh_filter_chain,
+    revocation_part,
 )
 from lictor.connect.xds.resources.base import HTTP2, HTTP_PROTOCOLS, duration, extension
 from lictor.connect.xds.resources.context import Context
@@ -104,6 +105,7 @@ def parts(inputs: Inputs) -> list[Part] | None:
         for sni, endpoints in targets.items():
             found += plain_cluster(gateway, sni, endpoints, members)
             found.append(Part(f"routes {sni}", _routes, (sni, snapshot.public, link)))
+    found.append(revocation_part((each.destination, each.policy) for each in served))
     arguments = (gateway.context, served, gateway.binds(), gateway.added)
     return [*found, Part("listener", _listeners, arguments), *gateway.shared_parts()]
 

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
+
+from msgspec.structs import replace
 
 from lictor.connect.discovery.config_entries import RequestNormalization
 from lictor.connect.intentions.permissions import fields_of
 from lictor.connect.proxycfg.snapshot import Policy
 from lictor.connect.xds.resource import EXTENSION, JSON, Built, Definition, Part
 
-from . import jwt, normalization, rbac, tls
+from . import jwt, normalization, rbac, revocation, tls
 from .access_logs import agent_logs, operator_logs, tcp_logs
 from .base import HTTP_PROTOCOLS, BadSetting
 from .context import Context
@@ -58,6 +60,29 @@ def authorization_parts(
     given = _Authorization(context, destination, policy)
     yield Part(destination.resource("peers"), _allowed_peers, (given, roots_pem))
     yield Part(destination.resource("filters"), _http_filters, (given,), _transitional_filters)
+    if context.client.has_runtime:
+        yield Part(destination.resource("connections"), _connection_filter, (given,))
+
+
+def revocation_part(served: Iterable[tuple[Destination, Policy]]) -> Part:
+    """The one part of a proxy that closes the connections of denied callers."""
+    tables = [_table(*each) for each in served if each[0].protocol not in HTTP_PROTOCOLS]
+    return Part("revocation", revocation.runtime, tuple(tables))
+
+
+def _table(destination: Destination, policy: Policy) -> revocation.Table:
+    decisions = rbac.Decisions.of(policy, destination.service)
+    return revocation.Table.of(decisions, destination.service)
+
+
+def _connection_filter(given: _Authorization) -> Built:
+    if given.destination.protocol not in HTTP_PROTOCOLS:
+        name = {"name": given.destination.resource("connections")}
+        current, closed = (
+            _network_rbac(given.context, given.destination, policy) | name
+            for policy in (given.policy, replace(given.policy, closed="rejected"))
+        )
+        yield Definition(EXTENSION, current, fallback=closed)
 
 
 def _allowed_peers(given: _Authorization, roots_pem: tuple[str, ...]) -> Built:
@@ -114,7 +139,13 @@ def mesh_filter_chain(
             **tcp_logs(context.access_logs, reported),
             **members,
         )
-        filters = [_network_rbac(context, destination, policy), *added.network, proxy]
+        deciding = [_network_rbac(context, destination, policy)]
+        if context.client.has_runtime and context.client.reports_traffic:
+            deciding = [
+                *revocation.network_filters(_table(destination, policy)),
+                discovered_filter(destination.resource("connections"), rbac.NETWORK_MESSAGE),
+            ]
+        filters = [*deciding, *added.network, proxy]
         return {"filters": filters, "transport_socket": _socket(context, destination, protocol)}
     settings = mesh.incoming.request_normalization or RequestNormalization()
     manager = http_connection_manager(
@@ -146,7 +177,7 @@ def _socket(context: Context, destination: Destination, protocol: str) -> JSON:
 
 
 def _network_rbac(context: Context, destination: Destination, policy: Policy) -> JSON:
-    """In the listener itself: a change then drains the connections that were allowed before."""
+    """If it is in the listener itself, a change drains all connections."""
     return rbac.network_filter(rbac.Decisions.of(policy, destination.service), context.trust_domain)
 
 

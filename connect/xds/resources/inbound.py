@@ -21,7 +21,13 @@ from lictor.connect.xds.resource import (
 )
 
 from .access_logs import agent_logs
-from .authorization import Destination, authorization_parts, mesh_filter_chain, secure_listener
+from .authorization import (
+    Destination,
+    authorization_parts,
+    mesh_filter_chain,
+    revocation_part,
+    secure_listener,
+)
 from .base import HTTP_PROTOCOLS, MAX_UINT32, BadSetting, duration, extension, parse_json, typed
 from .clusters import circuit_breakers, static_cluster
 from .context import Context
@@ -49,6 +55,7 @@ def parts(context: Context, snapshot: Snapshot, public: Public, added: Filters) 
     elif public.protocol not in HTTP_PROTOCOLS and len(added.http) > len(added.network):
         yield Part("http only", _unsupported, ("HTTP extensions have no effect on a TCP service",))
     yield from authorization_parts(context, destination, policy, snapshot.roots_pem)
+    yield revocation_part([(destination, policy)])
     permissive = snapshot.mutual_tls_mode == PERMISSIVE and not policy.closed
     yield Part("application", _application, (public, config, permissive))
     arguments = (context, destination, public, policy, config, added, permissive)

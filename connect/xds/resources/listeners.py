@@ -164,6 +164,6 @@ def http_connection_manager(
 
 
 def discovered_filter(name: str, message: str) -> JSON:
-    """An HTTP filter whose configuration comes by ECDS, so that changing it drains nothing."""
+    """A filter whose configuration comes by ECDS, so that changing it drains nothing."""
     type_urls = [f"{TYPE_PREFIX}envoy.extensions.{message}"]
     return {"name": name, "config_discovery": {"config_source": ADS, "type_urls": type_urls}}

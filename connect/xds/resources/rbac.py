@@ -22,6 +22,7 @@ from lictor.connect.xds.resource import JSON
 from . import identities, jwt
 from .base import extension, header_match, method_match, noted, regex
 
+NETWORK_MESSAGE: Final = "filters.network.rbac.v3.RBAC"
 ANY: Final[JSON] = {"any": True}
 
 
@@ -74,6 +75,11 @@ def _allows_all(rule: Rule) -> bool:
     return rule.action == "allow" and not rule.permissions and not rule.jwt
 
 
+def allows_connections(rule: Rule) -> bool:
+    """Whether ``rule`` allows TCP connections."""
+    return _allows_all(rule)
+
+
 def allowed_peers(decisions: Decisions, trust_domain: str) -> list[JSON]:
     """String matchers for the SPIFFE IDs that intentions allow without HTTP permissions."""
     named = decisions.named
@@ -88,7 +94,7 @@ def network_filter(decisions: Decisions, trust_domain: str) -> JSON:
     """The RBAC filter of a TCP listener."""
     return extension(
         "envoy.filters.network.rbac",
-        "filters.network.rbac.v3.RBAC",
+        NETWORK_MESSAGE,
         stat_prefix="connect_authz",
         rules=_rules(_layer4(decisions, trust_domain)),
     )

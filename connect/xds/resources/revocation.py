@@ -1,0 +1,146 @@
+"""Closes the open TCP connections of a caller that is denied, and no others.
+
+A connection keeps the filters that it began with, and Envoy picks its filter chain before it knows
+the caller. Only runtime values (RTDS) can change under an open connection, and only one matcher
+reads them: it tests whether the hash of a string, modulo a million, is below a runtime value.
+
+So an RBAC filter with a fixed search tree of such tests runs whenever the caller sends data. The
+runtime holds sorted boundaries, and a caller is closed if an odd number of them are at or below its
+position. Without runtime values nobody is closed. This admits nobody: other filters do that.
+
+HTTP listeners cannot use it: the filter cannot tell a stream from a request that is owed a 403.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Final
+
+from lictor.connect.xds.client import RUNTIME_LAYER
+from lictor.connect.xds.resource import JSON, RUNTIME, TYPE_PREFIX, Built, Definition
+from lictor.connect.xds.xxhash import xxh64
+
+from . import identities
+from .base import extension
+from .rbac import NETWORK_MESSAGE, Decisions, allows_connections
+
+POSITIONS: Final = 1_000_000
+MIN_DEPTH: Final = 6
+"""Of the tree: room for 31 exceptions. A deeper tree is a change of the filter chain."""
+CALLER: Final = "lictor.caller"
+
+_NAME_CALLER: Final[JSON] = {
+    "name": "envoy.filters.network.set_filter_state",
+    "typed_config": {  # untyped, since xds-protos lacks the field
+        "@type": f"{TYPE_PREFIX}xds.type.v3.TypedStruct",
+        "type_url": f"{TYPE_PREFIX}envoy.extensions.filters.network.set_filter_state.v3.Config",
+        "value": {
+            "on_downstream_tls_handshake": [
+                {
+                    "object_key": CALLER,
+                    "factory_key": "envoy.string",
+                    "format_string": {
+                        "text_format_source": {
+                            "inline_string": "%CEL(re.extract(connection.uri_san_peer_certificate,"
+                            r" '/svc/([^/]*)$', r'\1'))%"
+                        }
+                    },
+                }
+            ]
+        },
+    },
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """Whose connections to ``service`` may stay open."""
+
+    service: str
+    others_stay: bool
+    exceptions: frozenset[str]
+
+    @classmethod
+    def of(cls, decisions: Decisions, service: str) -> Table:
+        """The table for the intentions of a TCP service."""
+        others = allows_connections(decisions.others)
+        named = decisions.named.items()
+        exceptions = (name for name, rule in named if allows_connections(rule) != others)
+        return cls(service, others, frozenset(exceptions))
+
+    def closes(self, caller: str) -> bool:
+        """Whether the connections of ``caller`` are to be closed."""
+        return (caller in self.exceptions) == self.others_stay
+
+    @property
+    def depth(self) -> int:
+        """The depth of a tree with room for the boundaries; it grows rarely."""
+        needed = (2 * len(self.exceptions) + 1).bit_length()
+        return max(MIN_DEPTH, needed + needed % 2)
+
+    def boundaries(self) -> list[int]:
+        """The positions at which the verdict changes, beginning with "stay"."""
+        found = set() if self.others_stay else {0}
+        for at in {position(name) for name in self.exceptions}:
+            found ^= {at, at + 1}
+        return sorted(found)
+
+
+@lru_cache(maxsize=4096)
+def position(caller: str) -> int:
+    """Where Envoy's matcher puts a service."""
+    return xxh64(identities.segment(caller).encode()) % POSITIONS
+
+
+def runtime(*tables: Table) -> Built:
+    """The runtime layer of a proxy."""
+    layer = {
+        _key(table.service, index): {"numerator": boundary, "denominator": "MILLION"}
+        for table in tables
+        for index, boundary in enumerate(table.boundaries())
+    }
+    yield Definition(RUNTIME, {"name": RUNTIME_LAYER, "layer": layer})
+
+
+def network_filters(table: Table) -> list[JSON]:
+    """The filters that follow the runtime. They depend only on the table's service and depth."""
+    closing = extension(
+        "envoy.filters.network.rbac",
+        NETWORK_MESSAGE,
+        stat_prefix="revocation",
+        enforcement_type="CONTINUOUS",
+        matcher=_tree(table.service, table.depth),
+    )
+    return [_NAME_CALLER, closing]
+
+
+def _key(service: str, index: int) -> str:
+    return f"lictor.boundary.{service}.{index}"
+
+
+@lru_cache(maxsize=8)
+def _tree(service: str, depth: int) -> JSON:
+    caller = extension("caller", "matching.common_inputs.network.v3.FilterStateInput", key=CALLER)
+
+    def between(low: int, high: int) -> JSON:
+        """Decides for a caller that has ``low`` to ``high`` boundaries at or below it."""
+        if low == high:
+            verdict = {"name": "denied", "action": "DENY"} if low % 2 else {"name": "allowed"}
+            action = {"@type": f"{TYPE_PREFIX}envoy.config.rbac.v3.Action", **verdict}
+            return {"action": {"name": "action", "typed_config": action}}
+        middle = (low + high) // 2
+        below = extension(
+            "below",
+            "matching.input_matchers.runtime_fraction.v3.RuntimeFraction",
+            runtime_fraction={
+                "runtime_key": _key(service, middle),
+                "default_value": {"numerator": 100},
+            },
+        )
+        test = {"single_predicate": {"input": caller, "custom_match": below}}
+        lower = {"matchers": [{"predicate": test, "on_match": between(low, middle)}]}
+        return {"matcher": {"matcher_list": lower, "on_no_match": between(middle + 1, high)}}
+
+    tree: JSON = between(0, 2**depth - 1)["matcher"]
+    return tree

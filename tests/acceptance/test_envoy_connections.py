@@ -1,0 +1,100 @@
+"""Which intentions close the TCP connections of a real Envoy: a deny, and only its caller's."""
+
+import ssl
+import time
+from contextlib import ExitStack, suppress
+from types import SimpleNamespace
+
+import pytest
+from support.envoy import Envoy, streams, xds_agent
+from support.polling import wait_for
+
+from acceptance.processes import free_port
+from acceptance.sidecars import application, dial, echo, register
+
+pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
+
+CALLERS = ("web", "a-caller-whose-name-is-longer-than-32-bytes-by-13")
+
+
+@pytest.fixture(scope="module")
+def mesh(tmp_path_factory):
+    """``db`` behind an Envoy, and ``billing`` behind a terminating gateway; both are TCP."""
+    directory = tmp_path_factory.mktemp("connections")
+    with ExitStack() as stack:
+        agent, app = xds_agent(directory), stack.enter_context(application(echo))
+        stack.callback(agent.kill)
+        ports, callers = {"db": register(agent, "db", app.port), "billing": free_port()}, {}
+        billing = {"Name": "billing", "Address": "127.0.0.1", "Port": app.port}
+        agent.put("/v1/agent/service/register", billing)
+        linked = {"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "billing"}]}
+        agent.put("/v1/config", linked)
+        gateway = ["-gateway=terminating", "-register", "-service=out"]
+        envoys = {
+            "db": Envoy(agent, ["-sidecar-for=db"], directory),
+            "billing": Envoy(
+                agent, [*gateway, f"-address=127.0.0.1:{ports['billing']}"], directory
+            ),
+        }
+        for each in envoys.values():
+            stack.callback(each.launch().kill)
+        for name in CALLERS:
+            leaf = agent.get(f"/v1/agent/connect/ca/leaf/{name}")
+            (directory / name).write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
+            callers[name] = context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            context.load_cert_chain(directory / name)
+        for each in envoys.values():
+            each.start()
+        domain = agent.get("/v1/connect/ca/roots")["TrustDomain"]
+        yield SimpleNamespace(
+            agent=agent, ports=ports, envoys=envoys, callers=callers, domain=domain
+        )
+
+
+def intend(mesh, service, actions):
+    """Replace the intentions of ``service``, and wait until its Envoy has them."""
+    envoy = mesh.envoys[service]
+    reloads = "extension_config_discovery.*connections.*config_reload"
+    before = envoy.stat(reloads)
+    sources = [{"Name": name, "Action": action} for name, action in actions.items()]
+    mesh.agent.put(
+        "/v1/config", {"Kind": "service-intentions", "Name": service, "Sources": sources}
+    )
+    wait_for("new filters", lambda: envoy.stat(reloads) > before)
+    wait_for(
+        "synced", lambda: {each["State"] for each in streams(mesh.agent).values()} == {"synced"}
+    )
+    time.sleep(0.05)  # Envoy acknowledges before its workers have the change
+
+
+def connect(mesh, caller, service):
+    sni = f"{service}.default.dc1.internal.{mesh.domain}"
+    return mesh.callers[caller].wrap_socket(dial(mesh.ports[service]), server_hostname=sni)
+
+
+def echoes(connection):
+    with suppress(ConnectionError, ssl.SSLError):
+        connection.sendall(b"ping")
+        return connection.recv(100) == b"ping"
+    return False
+
+
+def drains(mesh, service):
+    return mesh.envoys[service].stat("listener_manager.listener_(modified|in_place_updated)")
+
+
+@pytest.mark.parametrize("service", ["db", "billing"])
+@pytest.mark.parametrize("deny", [{"web": "deny"}, {CALLERS[1]: "allow", "*": "deny"}])
+def test_only_a_denied_callers_connection_is_closed(mesh, service, deny):
+    intend(mesh, service, {"stranger": "deny"})
+    before = drains(mesh, service)
+    with connect(mesh, "web", service) as web, connect(mesh, CALLERS[1], service) as other:
+        assert (echoes(web), echoes(other)) == (True, True)
+        many = dict.fromkeys((*CALLERS, *(f"new-{n}" for n in range(25))), "allow")
+        intend(mesh, service, many | {"*": "deny"})
+        assert (echoes(web), echoes(other)) == (True, True)
+        intend(mesh, service, deny)
+        wait_for("the denied to be closed", lambda: not echoes(web), seconds=10)
+        assert echoes(other)
+    assert drains(mesh, service) == before
