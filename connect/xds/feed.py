@@ -170,16 +170,15 @@ class Feed:
         clock, compiler = self._agent.runtime.clock, Compiler()
         latest: list[Part] = []
         while True:
-            if await clock.wait(self._changed, until=clock.now() + RECHECK_INTERVAL):
+            until = self.callers.next_check(clock.now() + RECHECK_INTERVAL)
+            if await clock.wait(self._changed, until=until):
                 await self._share.take_turn()
             self._changed.clear()
             parts, self._parts = self._parts, None
             if parts is not None and self.client.proxyless:
                 parts = await self._prepared(compiler, parts)
             await self._check()
-            if self.callers.check(now=clock.now()):
-                log.warning("draining to close a denied connection", proxy=self.client.node_id)
-            elif parts is None:
+            if not self.callers.check(now=clock.now()) and parts is None:
                 continue
             latest = latest if parts is None else list(parts)
             compiler.update(self.callers.applied(latest))
