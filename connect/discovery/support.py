@@ -232,7 +232,7 @@ def warnings(uses: Iterable[Use]) -> list[str]:
 
 def interruptions(entry: object) -> list[str]:
     """Warnings for `config write` of the connections that Envoy closes because of ``entry``."""
-    if isinstance(entry, ProxyDefaults) and entry.access_logs and entry.access_logs.enabled:
+    if isinstance(entry, ProxyDefaults) and entry.access_logs.enabled:
         return [
             "if this changes AccessLogs, Envoy closes the TCP connections, WebSockets and gRPC"
             " streams that are open, after its --drain-time-s"
