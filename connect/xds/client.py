@@ -18,7 +18,7 @@ RUNTIME_LAYER: Final = "lictor"
 
 # keys of the node metadata in our bootstraps
 ACCESS_LOG_KEY: Final = "lictor_access_log_service"
-RUNTIME_KEY: Final = "lictor_runtime"
+RUNTIME_KEY: Final = "lictor-runtime"
 IPV6_KEY: Final = "lictor_ipv6"
 PROXYLESS_KEY: Final = "lictor_proxyless"
 IDENTITY_KEY: Final = "lictor_service"
