@@ -95,10 +95,11 @@ def _read_entry(path: str) -> dict[str, Any]:
 
 
 def _warnings(agent: Client, document: dict[str, Any]) -> list[str]:
-    """The settings of a written entry that a data plane lacks."""
+    """The settings of a written entry that a data plane lacks, and its effects on other entries."""
     # imported here, so that the other commands start faster
+    from lictor.cli.api import entry_warnings
     from lictor.connect.discovery import support
-    from lictor.connect.discovery.config_entries import TYPE_OF
+    from lictor.connect.discovery.config_entries import TYPE_OF, ServiceDefaults
     from lictor.connect.proxycfg.agent_responses import ChainResponse
     from lictor.registry.compat import mapstructure
 
@@ -115,13 +116,18 @@ def _warnings(agent: Client, document: dict[str, Any]) -> list[str]:
     except mapstructure.Undecodable as error:  # a newer agent has accepted it
         return [f"the settings were not checked against the data planes: {error}"]
     uses = list(support.in_entry(entry))
+    others = [*entry_warnings.statuses(agent, entry), *entry_warnings.long_timeouts(agent, entry)]
     if support.has_chain(entry):
         # without a chain, as when the mesh is disabled, no proxy reads the entry
         with suppress(Failure), error_prefix("Error reading the discovery chain"):
             answer = agent.get(f"/v1/discovery-chain/{entry.name}", {"durations": "text"})
             chain = answer.decode(ChainResponse).chain
             uses += support.in_chain(chain, chain.protocol)
-    return support.warnings(uses) + support.interruptions(entry)
+            others += entry_warnings.uninherited_protocol(agent, entry, chain.protocol)
+            if isinstance(entry, ServiceDefaults) and not entry.protocol:
+                inheriting = msgspec.structs.replace(entry, protocol=chain.protocol)
+                uses = [*support.in_entry(inheriting), *support.in_chain(chain, chain.protocol)]
+    return [*support.warnings(uses), *support.interruptions(entry), *others]
 
 
 def _denying(intentions: dict[str, Any]) -> str:

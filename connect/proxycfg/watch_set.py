@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast, get_origin
 
 from lictor.runtime.interfaces import Clock
 from lictor.runtime.lru import LRUMap
@@ -72,7 +72,14 @@ class WatchSet:
 
     def read(self, question: Question, shape: type[T]) -> T | None:
         """The latest response to ``question``; ``None`` while there is none."""
-        return self.read_with(question, lambda reply: reply.decode(shape))
+
+        def decode(reply: Reply) -> T:
+            # without ACLs, Consul's API has null for some empty lists
+            if get_origin(shape) is tuple and reply.body.strip() == b"null":
+                return cast("T", ())
+            return reply.decode(shape)
+
+        return self.read_with(question, decode)
 
     def entry(self, kind: str, name: str, shape: type[T]) -> list[T] | None:
         """A config entry in a list, which is empty if it does not exist."""

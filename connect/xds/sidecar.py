@@ -10,6 +10,7 @@ from msgspec import structs
 from lictor.connect.proxycfg.settings import text
 from lictor.connect.proxycfg.snapshot import OUTBOUND_PORT, TRANSPARENT, Snapshot
 from lictor.connect.proxycfg.spec import ANY_ADDRESS, LOOPBACK
+from lictor.registry.config_entries.problems import MAX_HEADERS_KB
 
 from .client import Client
 from .resource import CLUSTER, JSON, Built, Definition, Part, Unsupported
@@ -60,7 +61,7 @@ def context_of(snapshot: Snapshot, client: Client, notes: list[str]) -> Context:
         client=client,
         trust_domain=snapshot.trust_domain,
         mesh=snapshot.mesh,
-        max_request_headers_kb=snapshot.max_request_headers_kb,
+        max_request_headers_kb=min(snapshot.max_request_headers_kb, MAX_HEADERS_KB),
     )
     try:
         operator_logs(snapshot.access_logs)

@@ -53,6 +53,7 @@ HEADER_MATCHES: Final = ("exact", "prefix", "present", "regex", "suffix")
 QUERY_MATCHES: Final = ("exact", "present", "regex")
 MIN_RSA_BITS: Final = 2048
 """Envoy refuses shorter keys."""
+CURVES: Final = frozenset({"secp256r1", "secp384r1", "secp521r1"})
 
 
 def _checked(entry: E, problems: Iterator[str]) -> E:
@@ -283,8 +284,15 @@ def _pem_problems(entry: InlineCertificate) -> Iterator[str]:
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
     try:
-        public = x509.load_pem_x509_certificates(entry.certificate.encode())[0].public_key()
-    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
+        leaf = x509.load_pem_x509_certificates(entry.certificate.encode())[0]
+        public, extensions = leaf.public_key(), {type(each.value) for each in leaf.extensions}
+    except (
+        ValueError,
+        UnsupportedAlgorithm,
+        x509.DuplicateExtension,
+        x509.InvalidVersion,
+        x509.UnsupportedGeneralNameType,
+    ):
         yield "Certificate is not a PEM certificate"
         return
     try:
@@ -301,6 +309,16 @@ def _pem_problems(entry: InlineCertificate) -> Iterator[str]:
         yield "PrivateKey must be an RSA or ECDSA key"
     elif isinstance(key, rsa.RSAPrivateKey) and key.key_size < MIN_RSA_BITS:
         yield f"PrivateKey: an RSA key must have at least {MIN_RSA_BITS} bits"
+    elif isinstance(key, ec.EllipticCurvePrivateKey) and key.curve.name not in CURVES:
+        yield "PrivateKey: an ECDSA key must be on the curve P-256, P-384 or P-521"
+    elif x509.SubjectAlternativeName not in extensions and not leaf.subject.get_attributes_for_oid(
+        x509.NameOID.COMMON_NAME
+    ):
+        yield "Certificate has neither a common name nor a subject alternative name"
+    elif x509.TLSFeature in extensions:
+        yield "Certificate requires OCSP stapling, which a gateway does not do"
+    elif entry.certificate.count("-----BEGIN") != entry.certificate.count("-----END"):
+        yield "Certificate has a PEM block that is cut off"
 
 
 KINDS: Final = (

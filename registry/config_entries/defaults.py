@@ -19,6 +19,7 @@ from lictor.connect.discovery.config_entries import (
     UpstreamConfig,
     UpstreamSettings,
 )
+from lictor.connect.discovery.envoy_operators import format_problems
 from lictor.connect.discovery.hosts import canonical_host
 from lictor.connect.intentions.permissions import is_pattern
 
@@ -186,9 +187,12 @@ def log_problems(logs: AccessLogs) -> Iterator[str]:
         yield "only one of JSONFormat and TextFormat can be set"
     if logs.json_format:
         try:
-            msgspec.json.decode(logs.json_format, type=dict[str, object])
+            fields = msgspec.json.decode(logs.json_format, type=dict[str, object])
         except (ValueError, RecursionError):
             yield "invalid access log json for JSONFormat: it must be a JSON object"
+        else:
+            yield from (f"invalid JSONFormat: {each}" for each in format_problems(fields))
+    yield from (f"invalid TextFormat: {each}" for each in format_problems(logs.text_format))
 
 
 KINDS: Final = (

@@ -132,6 +132,8 @@ def _ingress_service_problems(
         request_headers=service.request_headers, response_headers=service.response_headers
     )
     yield from modifier_problems(changes)
+    if not all(each.isprintable() for each in (service.name, *(service.hosts or ()))):
+        yield "Name and Hosts must not contain a control character"
     if protocol == "tcp" and changes != RouteDestination():
         yield "RequestHeaders and ResponseHeaders are not supported for the tcp protocol"
     if service.passive_health_check:
@@ -152,6 +154,8 @@ def check_terminating(entry: TerminatingGateway) -> TerminatingGateway:
         if service.name in seen:
             refuse(f'Service "{service.name}" was specified more than once within a namespace')
         seen.add(service.name)
+        if len(service.sni.encode()) > MAX_HOST or not service.sni.isprintable():
+            refuse(f'Service "{service.name}" has an SNI that is not a host name')
         files = (service.ca_file, service.cert_file, service.key_file)
         if (service.cert_file or service.key_file) and not all(files):
             refuse(

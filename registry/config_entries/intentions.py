@@ -142,6 +142,8 @@ def _header_problems(http: HTTPPermission) -> Iterator[str]:
             yield f"Header[{at}] missing required Name field"
         if not header.is_enforceable:
             yield f"Header[{at}] Name must be a header, :authority, :method or :path"
+        if not header.name.isprintable():
+            yield f"Header[{at}] Name contains a control character"
         if header.matchers != 1:
             yield (
                 f"Header[{at}] should only contain one of Present, Exact, Prefix, Suffix,"

@@ -20,6 +20,7 @@ from lictor.connect.intentions.jwt_config import (
     RemoteJWKS,
     RetryBackOff,
 )
+from lictor.connect.intentions.jwt_rules import envoy_problems
 from lictor.registry.compat.durations import parse
 
 from .kind import MESH_READ, Kind, ReadRule
@@ -37,7 +38,7 @@ def check_provider(entry: JWTProvider) -> JWTProvider:
     Raises:
         Refused: it is invalid.
     """
-    refuse_first(_provider_problems(entry))
+    refuse_first(_provider_problems(entry), envoy_problems(entry))
     skew = entry.clock_skew_seconds or DEFAULT_CLOCK_SKEW
     return msgspec.structs.replace(entry, clock_skew_seconds=skew)
 
@@ -130,6 +131,8 @@ def _cluster_problems(cluster: JWKSCluster) -> Iterator[str]:
             "TLSCertificates.TrustedCA: must specify exactly one of Filename,"
             " EnvironmentVariable, InlineString or InlineBytes"
         )
+    if trusted is not None and trusted.inline_string and "-----BEGIN" not in trusted.inline_string:
+        yield "TLSCertificates.TrustedCA.InlineString must be a PEM certificate"
     if trusted is not None and not _is_base64(trusted.inline_bytes):
         yield "TLSCertificates.TrustedCA.InlineBytes must be a valid base64 encoded string"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, Literal, TypeAlias
 
-from . import cluster, mesh
+from . import cluster, gateways, mesh
 from .facts import CheckResult, Facts, Finding, Skipped
 
 Check: TypeAlias = Callable[[Facts], Iterable[Finding]]
@@ -46,6 +46,8 @@ CHECKS: Final[dict[str, dict[str, Check]]] = {
     "mesh": {
         "upstream-denied": mesh.denied_upstreams,
         "upstream-not-found": mesh.missing_upstreams,
+        "gateway-entry-invalid": gateways.invalid_entries,
+        "gateway-denied": gateways.denied_backends,
         "proxy-unsupported-setting": mesh.unsupported_settings,
         "proxy-rejected-config": mesh.rejected_configuration,
     },

@@ -10,7 +10,7 @@ from lictor.connect.intentions.match import Rule
 from lictor.connect.records import Record
 from lictor.connect.telemetry import ProxyStatus
 from lictor.registry.model.operator import SelfCheck, ServerReport
-from lictor.registry.model.records import CheckServiceNode
+from lictor.registry.model.records import AnyConfigEntry, CheckServiceNode
 from lictor.registry.model.responses import CARoots
 
 T = TypeVar("T")
@@ -62,9 +62,10 @@ class Facts:
     instances: Sequence[CheckServiceNode] | Unknown
     roots: CARoots | Unknown
     intentions: Sequence[Rule] | Unknown
+    entries: Sequence[AnyConfigEntry] | Unknown
     default_allow: bool
     readable_intentions: frozenset[str]
-    """The upstream services whose intentions the token can read."""
+    """The upstreams and gateways' services whose intentions the token can read."""
     routed: frozenset[str] | Unknown
     """Services that config entries lead elsewhere, in lower case; they need no instances."""
     proxies: Sequence[ProxyStatus] | Unknown

@@ -58,13 +58,23 @@ def upstreams(instances: Iterable[CheckServiceNode]) -> list[tuple[str, str]]:
 
 def denied_upstreams(facts: Facts) -> Iterator[Finding]:
     """Intentions allow every declared upstream."""
+    for source, destination, reason in denied_calls(facts, upstreams(known(facts.instances))):
+        yield error(
+            f"{source} => {destination}",
+            f"the upstream is denied: {reason}",
+            "Allow it with `lictor intention create -replace`, or remove the upstream.",
+        )
+
+
+def denied_calls(facts: Facts, calls: list[tuple[str, str]]) -> Iterator[tuple[str, str, str]]:
+    """The source and destination of those of ``calls`` that intentions deny, with the reason."""
     by_ends: dict[tuple[str, str], list[Rule]] = defaultdict(list)
     for rule in metered(known(facts.intentions)):
         by_ends[rule.source, rule.destination.lower()].append(rule)
     routed = known(facts.routed)
     instances = known(facts.instances)
     registered = {instance.service.name.lower() for instance in metered(instances)}
-    for source, destination in metered(upstreams(instances)):
+    for source, destination in metered(calls):
         name = destination.lower()
         if destination not in facts.readable_intentions or (
             name in routed and name not in registered
@@ -79,11 +89,7 @@ def denied_upstreams(facts: Facts) -> Iterator[Finding]:
             rules, source=source, destination=destination, default_allow=facts.default_allow
         )
         if not verdict.allowed and verdict.layer == 4:
-            yield error(
-                f"{source} => {destination}",
-                f"the upstream is denied: {verdict.reason}",
-                "Allow it with `lictor intention create -replace`, or remove the upstream.",
-            )
+            yield source, destination, verdict.reason
 
 
 def missing_upstreams(facts: Facts) -> Iterator[Finding]:

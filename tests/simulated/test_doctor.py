@@ -273,3 +273,20 @@ async def test_a_token_learns_only_what_it_may_read(cluster):
     }
     assert statuses["service-no-healthy-instance"] == "error"
     assert statuses["server-unreachable"] == "skipped"
+
+
+@simulated(1, **SAFE)
+async def test_faults_of_gateways(cluster, world):
+    route = {"Parents": [{"Name": "front"}], "Rules": [{"Services": [{"Name": "api"}]}]}
+    await put(cluster, "config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
+    await put(cluster, "config", {"Kind": "http-route", "Name": "shop", **route})
+    assert "GatewayNotFound" in (await finds(cluster, "gateway-entry-invalid"))[0]["Cause"]
+    listeners = [{"Name": "a", "Port": 80, "Protocol": "http"}]
+    await put(cluster, "config", {"Kind": "api-gateway", "Name": "front", "Listeners": listeners})
+    await finds(cluster)
+
+    await intend(cluster, "*", "*", "deny")
+    assert (await finds(cluster, "gateway-denied"))[0]["Subject"] == "front => api"
+    await intend(cluster, "front", "api", "allow")
+    await put(cluster, "config", {"Kind": "service-defaults", "Name": "api", "Protocol": "tcp"})
+    assert (await finds(cluster, "gateway-entry-invalid"))[0]["Subject"] == "http-route/shop"

@@ -161,7 +161,9 @@ def _external(sds: SDSConfig, inherited: SDSConfig) -> JSON:
 
 
 def _domains(service: IngressService) -> list[str]:
-    return list(dict.fromkeys(map(host_name, service.hosts or (f"{service.name}.ingress.*",))))
+    hosts = map(host_name, service.hosts or (f"{service.name}.ingress.*",))
+    # earlier releases stored hosts that no request has, and that Envoy rejects
+    return [each for each in dict.fromkeys(hosts) if each.isprintable()]
 
 
 def _with_misdirected(hosts: list[JSON], services: list[IngressService]) -> list[JSON]:

@@ -6,11 +6,12 @@ import re
 from typing import Final
 
 from lictor.connect.discovery.config_entries import AccessLogs
+from lictor.connect.discovery.envoy_operators import EXPRESSIONS, format_problems
 from lictor.connect.telemetry import Direction
 from lictor.connect.xds.client import AGENT_CLUSTER, TOKEN_HEADER, Client
 from lictor.connect.xds.resource import JSON
 
-from .base import HTTP_PROTOCOLS, extension, parse_json
+from .base import HTTP_PROTOCOLS, BadSetting, extension, parse_json
 
 _PATH: Final = re.compile(r"%REQ\((?i:(?:x-envoy-original-path\?)?:path)\)")
 """The usual operators for the path. They would log the query, which may hold a token."""
@@ -56,6 +57,8 @@ def operator_logs(settings: AccessLogs) -> list[JSON]:
     elif settings.text_format:
         text = _without_query(settings.text_format).removesuffix("\n") + "\n"
         log_format = {"text_format_source": {"inline_string": text}}
+    for problem in format_problems(log_format, unchecked=EXPRESSIONS):
+        raise BadSetting(f"AccessLogs is off, since its format is invalid: {problem}")
     if settings.type == "file":
         message = "access_loggers.file.v3.FileAccessLog"
         return [extension("file", message, path=settings.path, log_format=log_format)]

@@ -150,7 +150,9 @@ def load_balancing(policy: str, balancer: LoadBalancer | None) -> JSON:
     members: JSON = {"lb_policy": policy}
     if balancer and policy == "RING_HASH" and (ring_hash := balancer.ring_hash_config):
         members["ring_hash_lb_config"] = {
-            "minimum_ring_size": ring_hash.minimum_ring_size or None,
+            # Envoy's default of 1024 must not exceed the maximum
+            "minimum_ring_size": ring_hash.minimum_ring_size
+            or min(ring_hash.maximum_ring_size or 1024, 1024),
             "maximum_ring_size": ring_hash.maximum_ring_size or None,
         }
     if balancer and policy == "LEAST_REQUEST" and (least_request := balancer.least_request_config):
@@ -162,7 +164,7 @@ def outlier_detection(ejection: Ejection) -> JSON | None:
     """Ejection after consecutive failures, and no other kind."""
     if not ejection.max_failures:
         return None
-    base_time = ejection.base_time or Ejection().base_time
+    base_time = ejection.base_time if ejection.base_time > 0 else Ejection().base_time
     return {
         "consecutive_5xx": min(ejection.max_failures, MAX_UINT32),
         "enforcing_consecutive_5xx": min(ejection.enforcing, 100),

@@ -13,17 +13,26 @@ from typing import Any, Final, Literal, TypeVar
 import msgspec
 
 from lictor.connect.discovery.config_entries import EnvoyExtension
+from lictor.connect.discovery.envoy_operators import EXPRESSIONS, format_problems
+from lictor.connect.discovery.header_variables import CONTROL
+from lictor.connect.discovery.route_rules import TOKEN, fits_envoy
+from lictor.connect.intentions.permissions import is_pattern
 from lictor.connect.proxycfg.settings import seconds
 from lictor.connect.proxycfg.snapshot import Address
 from lictor.connect.xds.resource import JSON
 
-from .base import BadSetting, duration, extension, regex
+from .base import MAX_UINT32, BadSetting, duration, extension, regex
 from .clusters import static_cluster
 
 T = TypeVar("T")
 
 SIDECAR: Final = "connect-proxy"
 LOOPBACK: Final = {"localhost": "127.0.0.1", "127.0.0.1": "127.0.0.1", "[::1]": "::1"}
+STATUSES: Final = frozenset(
+    {100, *range(200, 209), 226, *range(300, 306), 307, 308, *range(400, 418), *range(421, 425)}
+    | {426, 428, 429, 431, *range(500, 509), 510, 511}
+)
+"""Source: Envoy's ``StatusCode``."""
 LISTS: Final = ("allowed", "initialmetadata", "headerstoadd", "dynamicmetadata", "metadatacontext")
 """Prefixes of the arguments that are lists; elsewhere a list is how HCL wraps a block."""
 
@@ -265,6 +274,7 @@ def _add_authz(
     service = grpc or http
     if service is None or (grpc and http):
         raise BadSetting("exactly one of GrpcService and HttpService must be set")
+    _check_limits(config)
     cluster = _cluster(built, service.target, upstreams, protocol="grpc" if grpc else "http")
     timeout = duration(seconds(service.target.timeout, 1.0))
     if authz.insert_options is not None:
@@ -306,6 +316,17 @@ def _add_authz(
     filters.http.append(extension(name, "filters.http.ext_authz.v3.ExtAuthz", **shared, **own))
 
 
+def _check_limits(config: _AuthzConfig) -> None:
+    """Raises BadSetting for a value with which Envoy would reject the whole listener."""
+    if config.status_on_error not in STATUSES:
+        raise BadSetting("StatusOnError is not an HTTP status that Envoy has")
+    if (body := config.with_request_body) and not 0 < body.max_request_bytes <= MAX_UINT32:
+        raise BadSetting(f"MaxRequestBytes must be between 1 and {MAX_UINT32}")
+    authority = config.grpc_service.authority if config.grpc_service else ""
+    if CONTROL.search(authority) or not fits_envoy("authority", authority):
+        raise BadSetting("Authority is not a valid header value")
+
+
 def _cluster(
     built: Extensions, target: _Target, upstreams: Mapping[str, str], *, protocol: str
 ) -> str:
@@ -323,10 +344,22 @@ def _cluster(
 
 
 def _headers(headers: tuple[_Header, ...]) -> list[JSON]:
+    """Raises BadSetting."""
+    for each in headers:
+        is_valid = TOKEN.fullmatch(each.key) and each.key.lower() != "host"
+        if not is_valid or CONTROL.search(each.value) or not fits_envoy(each.key, each.value):
+            raise BadSetting(f"the header {each.key[:100]!r} has an invalid name or value")
+        for problem in format_problems(each.value, unchecked=EXPRESSIONS):
+            raise BadSetting(f"the header {each.key}: {problem}")
     return [{"key": each.key, "value": each.value} for each in headers]
 
 
 def _patterns(matchers: tuple[_Matcher, ...]) -> JSON | None:
+    """Raises BadSetting."""
+    for each in matchers:
+        given = (each.exact, each.prefix, each.suffix, each.contains, each.safe_regex)
+        if not any(given) or not is_pattern(each.safe_regex):
+            raise BadSetting("a header matcher is empty, or its SafeRegex is invalid")
     patterns = [
         regex(each.safe_regex)
         if each.safe_regex

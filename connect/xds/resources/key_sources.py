@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 from lictor.connect.discovery.hosts import is_ip
 from lictor.connect.intentions.jwt_authn import listed_keys
 from lictor.connect.intentions.jwt_config import JWKSCluster, JWTProvider, RemoteJWKS
+from lictor.connect.intentions.jwt_rules import envoy_problems
 from lictor.connect.proxycfg.key_sets import CACHE_DURATION, LOCAL_INTERVAL
 from lictor.connect.proxycfg.settings import seconds
 from lictor.connect.proxycfg.snapshot import Address
@@ -28,6 +29,8 @@ SYSTEM_ROOTS: Final = "/etc/ssl/certs/ca-certificates.crt"
 """For a provider without a ``TrustedCA``. Envoy would otherwise trust any server."""
 NOWHERE: Final = Address(host="", port=0, path="/dev/null")
 """The endpoint of a file's cluster. Envoy needs one, and no process can listen there."""
+MIN_INTERVAL: Final = 0.001
+"""Seconds; Envoy rejects a shorter one."""
 _CODEC: Final = extension(
     "envoy.filters.http.upstream_codec", "filters.http.upstream_codec.v3.UpstreamCodec"
 )
@@ -48,6 +51,8 @@ end
 
 def key_source(provider: JWTProvider) -> tuple[JSON, list[Definition]]:
     """The members of a ``JwtProvider`` for its keys, and what they refer to. Raises BadSetting."""
+    for problem in envoy_problems(provider):
+        raise BadSetting(problem)
     name, source = f"jwks_cluster_{provider.name.lower()}", provider.json_web_key_set
     if source is not None and source.remote is not None:
         return {"remote_jwks": _remote(name, source.remote)}, _server(name, source.remote)
@@ -78,16 +83,18 @@ def _remote(cluster: str, remote: RemoteJWKS) -> JSON:
     timeout = duration(remote.request_timeout_ms / 1000 or 5.0)
     config: JSON = {
         "http_uri": {"uri": remote.uri, "cluster": cluster, "timeout": timeout},
-        "cache_duration": duration(seconds(remote.cache_duration, CACHE_DURATION)),
+        "cache_duration": duration(
+            max(seconds(remote.cache_duration, CACHE_DURATION), MIN_INTERVAL)
+        ),
         "async_fetch": {"fast_listener": True},
     }
     if (policy := remote.retry_policy) is not None:
         config["retry_policy"] = {"num_retries": policy.num_retries}
         if (backoff := policy.retry_policy_back_off) is not None:
-            base = seconds(backoff.base_interval, 1.0)
+            base = max(seconds(backoff.base_interval, 1.0), MIN_INTERVAL)
             config["retry_policy"]["retry_back_off"] = {
                 "base_interval": duration(base),
-                "max_interval": duration(seconds(backoff.max_interval, 10 * base)),
+                "max_interval": duration(max(seconds(backoff.max_interval, 10 * base), base)),
             }
     return config
 

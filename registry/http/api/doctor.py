@@ -11,6 +11,7 @@ from lictor.connect.intentions.match import WILDCARD
 from lictor.registry.acl.authorizer import Authorizer
 from lictor.registry.doctor.checks import run_checks
 from lictor.registry.doctor.facts import CheckResult, Facts, Member, Unknown
+from lictor.registry.doctor.gateways import backends
 from lictor.registry.doctor.mesh import upstreams
 from lictor.registry.errors import PermissionDenied, RegistryError
 from lictor.registry.http.routing.outcomes import Reply
@@ -66,6 +67,7 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
         members=elsewhere if request.context.is_remote else _members(request, authorizer),
         servers=servers,
         instances=instances,
+        entries=entries,
         roots=roots if config.connect else Unknown("the service mesh is not enabled"),
         default_allow=config.default_allow,
         proxies=proxies if isinstance(proxies, Unknown) else proxies.proxies,
@@ -78,6 +80,7 @@ async def diagnose(request: Request) -> Reply[Diagnosis]:
 
     def check() -> list[CheckResult]:
         called = {name for _, name in upstreams(() if type(instances) is Unknown else instances)}
+        called |= {name for _, name in backends(() if type(entries) is Unknown else entries)}
         return run_checks(
             facts(
                 intentions=rules if isinstance(rules, Unknown) else intentions(rules),

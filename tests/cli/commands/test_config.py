@@ -146,3 +146,32 @@ def test_delete_takes_kind_and_name_from_a_file(lictor, agent, tmp_path):
     words = ("config", "delete", f"-filename={tmp_path}/r.hcl")
     assert lictor(*words).stdout == "Config entry deleted: service-router/web\n"
     assert (lictor(*words, "-name=other").code, len(agent.requests)) == (1, 1)
+
+
+def test_write_names_the_route_that_it_breaks(lictor, agent, tmp_path):
+    (tmp_path / "entry.json").write_text('{"Kind": "service-defaults", "Name": "a"}')
+    broken = {"Type": "Accepted", "Status": "False", "Reason": "Invalid", "Message": "not HTTP"}
+    shared = {"Kind": "http-route", "Parents": [], "CreateIndex": 1, "ModifyIndex": 1}
+    shared["Status"] = {"Conditions": [broken]}
+    agent.answers["PUT /v1/config"] = True
+    routes = [
+        shared | {"Name": f"to-{name}", "Rules": [{"Services": [{"Name": name, "Weight": 1}]}]}
+        for name in "ab"
+    ]
+    agent.answers["GET /v1/config/http-route"] = [routes]
+    (warning,) = lictor("config", "write", str(tmp_path / "entry.json")).stderr.splitlines()
+    assert "http-route/to-a" in warning
+
+
+@pytest.mark.parametrize(("local", "warns"), [(0, True), (30_000, True), (60_000, False)])
+def test_write_warns_of_a_timeout_that_the_service_cuts_short(
+    lictor, agent, tmp_path, local, warns
+):
+    rule = {"Filters": {"TimeoutFilter": {"RequestTimeout": "60s"}}, "Services": [{"Name": "a"}]}
+    (tmp_path / "e.json").write_text(
+        json.dumps({"Kind": "http-route", "Name": "r", "Rules": [rule]})
+    )
+    agent.answers["PUT /v1/config"] = True
+    agent.answers["GET /v1/config/service-defaults/a"] = {"LocalRequestTimeoutMs": local}
+    stderr = lictor("config", "write", str(tmp_path / "e.json")).stderr
+    assert ("LocalRequestTimeoutMs" in stderr) == warns

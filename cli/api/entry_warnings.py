@@ -1,0 +1,97 @@
+"""What a config entry that was just written does to other entries, or lacks in them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final, TypeVar
+
+from lictor.cli.console.errors import Failure, error_prefix
+from lictor.connect.discovery.config_entries import GLOBAL, KIND_OF, ProxyDefaults, ServiceDefaults
+from lictor.connect.discovery.gateway_binding import faults
+from lictor.connect.discovery.gateway_entries import APIGateway, HTTPRoute, TCPRoute
+from lictor.connect.discovery.traffic_entries import ServiceResolver, ServiceRouter
+from lictor.connect.proxycfg import settings
+from lictor.connect.proxycfg.agent_responses import ProxyDefaultsEntry, ServiceDefaultsEntry
+
+from .client import Client
+
+T = TypeVar("T")
+
+LOCAL_TIMEOUT_MS: Final = 15_000
+"""The default of ``LocalRequestTimeoutMs``, which a ``grpc`` service does not have."""
+
+
+def _read(agent: Client, path: str, shape: type[T]) -> T | None:
+    """``None`` if there is no such entry, or the token may not read it."""
+    with suppress(Failure), error_prefix("Error reading a config entry"):
+        return agent.get(f"/v1/config/{path}", {"durations": "text"}).decode(shape)
+    return None
+
+
+def _proxy_defaults(agent: Client) -> ProxyDefaultsEntry:
+    return _read(agent, f"proxy-defaults/{GLOBAL}", ProxyDefaultsEntry) or ProxyDefaultsEntry()
+
+
+def statuses(agent: Client, entry: object) -> Iterator[str]:
+    """The problems in the status of ``entry``, and of the routes that depend on it."""
+    found: list[APIGateway | HTTPRoute | TCPRoute | None] = []
+    if isinstance(entry, APIGateway | HTTPRoute | TCPRoute):
+        found.append(_read(agent, f"{KIND_OF[type(entry)]}/{entry.name}", type(entry)))
+    if isinstance(entry, APIGateway | ServiceDefaults | ProxyDefaults):
+        routes: list[HTTPRoute | TCPRoute] = [*(_read(agent, "http-route", list[HTTPRoute]) or ())]
+        if isinstance(entry, APIGateway):
+            routes += _read(agent, "tcp-route", list[TCPRoute]) or ()
+        for route in routes:
+            parents = tuple(each.name for each in route.parents)
+            names = parents if isinstance(entry, APIGateway) else route.service_names
+            if isinstance(entry, ProxyDefaults) or entry.name.lower() in map(str.lower, names):
+                found.append(route)
+    for each in found:
+        if each is not None:
+            yield from (f"{KIND_OF[type(each)]}/{each.name}: {one}" for one in faults(each.status))
+
+
+def uninherited_protocol(agent: Client, entry: object, protocol: str) -> Iterator[str]:
+    """A warning if ``entry`` omits the protocol, and its effective one is not the usual one."""
+    if isinstance(entry, ServiceDefaults) and not entry.protocol and protocol == "tcp":
+        usual = settings.text(_proxy_defaults(agent).config or {}, "protocol", "tcp").lower()
+        if usual != "tcp":
+            yield (
+                f'the protocol is "tcp", not "{usual}" as in proxy-defaults, since an earlier'
+                " release stored this entry without one; set Protocol"
+            )
+
+
+def long_timeouts(agent: Client, entry: object) -> Iterator[str]:
+    """The request timeouts of ``entry`` that the called service's sidecar would cut short."""
+    timeouts = sorted({each for each in _request_timeouts(entry) if each[1]})
+    shared = _proxy_defaults(agent) if timeouts else ProxyDefaultsEntry()
+    for service, timeout in timeouts:
+        own = _read(agent, f"service-defaults/{service}", ServiceDefaultsEntry)
+        own = own or ServiceDefaultsEntry()
+        protocol = own.protocol or settings.text(shared.config or {}, "protocol", "")
+        usual = 0 if protocol == "grpc" else LOCAL_TIMEOUT_MS
+        limit = settings.number(
+            settings.of_proxy({}, own, shared), "local_request_timeout_ms", usual
+        )
+        if 0 < limit < settings.seconds(timeout) * 1000:
+            yield (
+                f'RequestTimeout {timeout} is longer than the LocalRequestTimeoutMs of "{service}"'
+                f" ({limit:.0f}), after which its sidecar answers 504; raise that in its"
+                " service-defaults"
+            )
+
+
+def _request_timeouts(entry: object) -> Iterator[tuple[str, str]]:
+    """Each service that ``entry`` sends requests to, with their timeout."""
+    if isinstance(entry, ServiceResolver):
+        yield entry.name, entry.request_timeout
+    elif isinstance(entry, ServiceRouter):
+        for destination in filter(None, (each.destination for each in entry.routes or ())):
+            yield destination.service or entry.name, destination.request_timeout
+    elif isinstance(entry, HTTPRoute):
+        for rule in entry.rules:
+            for service in rule.services:
+                if given := service.filters.timeout_filter or rule.filters.timeout_filter:
+                    yield service.name, given.request_timeout
