@@ -83,7 +83,11 @@ def parts(inputs: Inputs) -> list[Part] | None:
     names = {*linked, *(each.service.name for each in links if WILDCARD in linked)} - {WILDCARD}
     found: list[Part] = []
     served = []
-    for name in sorted(names):
+    # Envoy would reject the listener of all services for a wildcard in an SNI, or a repeated one
+    usable = {name.lower(): name for name in sorted(names) if WILDCARD not in name}
+    for name in sorted(names - set(usable.values())):
+        gateway.notes.append(f"linked service {name} is left out: it has no SNI of its own")
+    for name in sorted(usable.values()):
         snapshot = inputs.proxy(
             ProxySpec(f"linked {name}", name, public=NO_ADDRESS, app=NO_ADDRESS)
         )
