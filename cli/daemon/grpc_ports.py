@@ -80,7 +80,7 @@ class GRPCPorts:
         config = self._config
         by_default = config.dev and config.ports.grpc == DEV_PORT
         configured = [name for name in ("grpc", "grpc_tls") if getattr(config.listeners, name)]
-        if configured and not all(map(find_spec, ("grpc", "xds"))):
+        if configured and not all(map(find_spec, ("grpc", "xds", "xxhash"))):
             quiet = by_default and configured == ["grpc"]
             self._turn_off(configured, "Lictor is installed without the extra `envoy`", quiet=quiet)
             return

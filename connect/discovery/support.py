@@ -245,8 +245,8 @@ def surviving_streams(service: str, protocol: str) -> list[str]:
     if protocol not in {"http", *HTTP2}:
         return []
     return [
-        f"with Envoy, a deny does not end the WebSockets and gRPC streams that are open to"
-        f" {service}; restart its sidecars to end them"
+        f"if a denied caller keeps a WebSocket or gRPC stream to {service} open and sends nothing,"
+        " Envoy can close it only together with all others, after its --drain-time-s"
     ]
 
 

@@ -18,12 +18,12 @@ from lictor.registry.errors import RegistryError
 
 from .client import Client, Source
 from .compiler import CompiledPart, Compiler
+from .denied_callers import DeniedCallers
 from .kinds import KINDS, SourceFactory
 from .local_agent import LocalAgent
 from .proxyless import MAX_SERVICES, ProxylessSource
 from .resource import Part, Resources
 from .shares import PER_TOKEN, Budget, TokenShare
-from .silent_callers import SilentCallers
 
 log = structlog.get_logger("xds")
 
@@ -93,7 +93,7 @@ class Feed:
         self.certificate_expiry = 0
         self.edges = EdgeCounters()
         """The traffic since the last report."""
-        self.callers = SilentCallers()
+        self.callers = DeniedCallers()
         self.error: StreamError | None = None
         """Why the feed has ended."""
         self.listeners: set[Callable[[], None]] = set()
@@ -170,7 +170,8 @@ class Feed:
         clock, compiler = self._agent.runtime.clock, Compiler()
         latest: list[Part] = []
         while True:
-            until = self.callers.next_check(clock.now() + RECHECK_INTERVAL)
+            now = clock.now()
+            until = self.callers.next_check(now=now, latest=now + RECHECK_INTERVAL)
             if await clock.wait(self._changed, until=until):
                 await self._share.take_turn()
             self._changed.clear()
@@ -178,9 +179,11 @@ class Feed:
             if parts is not None and self.client.proxyless:
                 parts = await self._prepared(compiler, parts)
             await self._check()
+            if parts is not None:
+                latest = list(parts)
+                self.callers.follow(latest, now=clock.now())
             if not self.callers.check(now=clock.now()) and parts is None:
                 continue
-            latest = latest if parts is None else list(parts)
             compiler.update(self.callers.applied(latest))
             for text in compiler.unsupported:
                 if text not in self._unsupported:

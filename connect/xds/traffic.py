@@ -7,13 +7,13 @@ from functools import lru_cache
 from typing import Any, Final
 
 from envoy.config.core.v3.base_pb2 import RequestMethod
-from envoy.data.accesslog.v3.accesslog_pb2 import TcpUpstreamConnected
+from envoy.data.accesslog.v3.accesslog_pb2 import DownstreamPeriodic, TcpUpstreamConnected
 
 from lictor.connect.ca.spiffe import NotAnIdentity, ServiceIdentity, parse
 from lictor.connect.intentions.flows import MAX_NAME, OTHER_METHOD, PROTOCOLS, TCP, Flows
 from lictor.connect.telemetry import Direction, EdgeCounters, Outcome
 
-from .silent_callers import SilentCallers
+from .denied_callers import DeniedCallers
 
 ALLOWED: Final = "allowed by Envoy's RBAC filter"
 DENIED: Final = "denied by Envoy's RBAC filter"
@@ -43,21 +43,31 @@ class Traffic:
     def add(self, message: Any, own: str, edges: EdgeCounters, *, now: int) -> int:
         """Count a ``StreamAccessLogsMessage`` of the service ``own``; return its entries."""
         for entry in message.http_logs.log_entry if self.protocol != TCP else ():
-            self._request(entry, own, edges, now)
+            if entry.common_properties.access_log_type != DownstreamPeriodic:
+                self._request(entry, own, edges, now)
         for entry in message.tcp_logs.log_entry:
             self._connection(entry.common_properties, own, edges, now)
         return len(message.http_logs.log_entry) + len(message.tcp_logs.log_entry)
 
-    def track(self, message: Any, callers: SilentCallers) -> None:
-        """Tell ``callers`` of the inbound TCP connections that began or ended."""
-        for entry in message.tcp_logs.log_entry if self.direction == "inbound" else ():
+    def track(self, message: Any, callers: DeniedCallers) -> None:
+        """Notify ``callers`` of inbound TCP connections and HTTP streams, open or ended."""
+        if self.direction != "inbound":
+            return
+        for entry in message.tcp_logs.log_entry:
             common = entry.common_properties
-            remote = common.downstream_remote_address.socket_address
-            address = f"{remote.address[:64]}:{remote.port_value}"
             if common.access_log_type != TcpUpstreamConnected:
-                callers.closed(self.service, address)
+                callers.closed(self.service, _remote(common))
             elif caller := _peer(common):
-                callers.opened(self.service, address, caller)
+                callers.opened(self.service, _remote(common), caller)
+        for entry in message.http_logs.log_entry if callers.follows_streams else ():
+            common = entry.common_properties
+            stream = f"{_remote(common)}/{common.stream_id[:64]}"
+            # an HTTP/1.1 request that waits for its response is no stream, and may finish
+            streams = self.protocol != "http" or entry.response.response_code.value
+            if common.access_log_type != DownstreamPeriodic:
+                callers.closed(self.service, stream)
+            elif streams and (caller := _peer(common)):
+                callers.opened(self.service, stream, caller)
 
     def _request(self, entry: Any, own: str, edges: EdgeCounters, now: int) -> None:
         common, request, response = entry.common_properties, entry.request, entry.response
@@ -113,6 +123,11 @@ class Traffic:
                 outcome=outcome,
                 seconds=None,
             )
+
+
+def _remote(common: Any) -> str:
+    remote = common.downstream_remote_address.socket_address
+    return f"{remote.address[:64]}:{remote.port_value}"
 
 
 def _peer(common: Any) -> str:

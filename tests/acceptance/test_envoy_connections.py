@@ -1,4 +1,4 @@
-"""Which intentions close the TCP connections of a real Envoy: a deny, and only its caller's."""
+"""Which intentions close the connections of a real Envoy: a deny, and only its caller's."""
 
 import ssl
 import time
@@ -10,16 +10,25 @@ from support.envoy import Envoy, streams, xds_agent
 from support.polling import wait_for
 
 from acceptance.processes import free_port
-from acceptance.sidecars import application, dial, echo, register
+from acceptance.sidecars import application, dial, echo, ends, register
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs_envoy]
 
 CALLERS = ("web", "a-caller-whose-name-is-longer-than-32-bytes-by-13")
 
 
+UPGRADE = b"Connection: upgrade\r\nUpgrade: websocket\r\n\r\n"
+
+
+def websocket(connection):
+    connection.recv(4096)
+    connection.sendall(b"HTTP/1.1 101 Switching Protocols\r\n" + UPGRADE)
+    echo(connection)
+
+
 @pytest.fixture(scope="module")
 def mesh(tmp_path_factory):
-    """``db`` behind an Envoy, and ``billing`` behind a terminating gateway; both are TCP."""
+    """``db`` behind an Envoy, and ``billing`` behind a terminating gateway; ``chat`` is HTTP."""
     directory = tmp_path_factory.mktemp("connections")
     with ExitStack() as stack:
         agent, app = xds_agent(directory), stack.enter_context(application(echo))
@@ -29,9 +38,12 @@ def mesh(tmp_path_factory):
         agent.put("/v1/agent/service/register", billing)
         linked = {"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "billing"}]}
         agent.put("/v1/config", linked)
+        agent.put("/v1/config", {"Kind": "service-defaults", "Name": "chat", "Protocol": "http"})
+        ports["chat"] = register(agent, "chat", stack.enter_context(application(websocket)).port)
         gateway = ["-gateway=terminating", "-register", "-service=out"]
         envoys = {
             "db": Envoy(agent, ["-sidecar-for=db"], directory),
+            "chat": Envoy(agent, ["-sidecar-for=chat"], directory),
             "billing": Envoy(
                 agent, [*gateway, f"-address=127.0.0.1:{ports['billing']}"], directory
             ),
@@ -55,7 +67,7 @@ def mesh(tmp_path_factory):
 def intend(mesh, service, actions):
     """Replace the intentions of ``service``, and wait until its Envoy has them."""
     envoy = mesh.envoys[service]
-    reloads = "extension_config_discovery.*connections.*config_reload"
+    reloads = "extension_config_discovery.*(connections|rbac).*config_reload"
     before = envoy.stat(reloads)
     sources = [{"Name": name, "Action": action} for name, action in actions.items()]
     mesh.agent.put(
@@ -98,3 +110,39 @@ def test_only_a_denied_callers_connection_is_closed(mesh, service, deny):
         wait_for("the denied to be closed", lambda: not echoes(web), seconds=10)
         assert echoes(other)
     assert drains(mesh, service) == before
+
+
+def upgrade(connection):
+    """The status with which a WebSocket is answered; ``None`` if the connection is closed."""
+    with suppress(ConnectionError, ssl.SSLError, IndexError):
+        connection.sendall(b"GET / HTTP/1.1\r\nHost: chat\r\n" + UPGRADE)
+        return int(connection.recv(4096).split()[1])
+    return None
+
+
+def test_only_a_denied_callers_stream_is_closed(mesh):
+    def new_request():
+        with connect(mesh, "web", "chat") as connection:
+            return upgrade(connection)
+
+    intend(mesh, "chat", {"stranger": "deny"})
+    before = drains(mesh, "chat")
+    with connect(mesh, "web", "chat") as web, connect(mesh, CALLERS[1], "chat") as other:
+        assert (upgrade(web), upgrade(other)) == (101, 101)
+        intend(mesh, "chat", {"web": "deny"})
+        wait_for("the denied to be closed", lambda: not echoes(web), seconds=10)
+        wait_for("403 again", lambda: new_request() == 403, seconds=10)
+        assert echoes(other)
+    assert drains(mesh, "chat") == before
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("service", ["db", "chat"])
+def test_a_silent_denied_caller_is_closed_by_a_drain(mesh, service):
+    intend(mesh, service, {"unknown": "deny"})
+    with connect(mesh, "web", service) as web:
+        assert service == "db" or upgrade(web) == 101
+        assert echoes(web)
+        intend(mesh, service, {"web": "deny"})
+        web.settimeout(20)
+        assert ends(web)

@@ -90,6 +90,24 @@ def tcp_logs(settings: AccessLogs, reported: list[JSON], *, failures: bool = Fal
     }
 
 
+def http_logs(settings: AccessLogs, reported: list[JSON], *, probe: str) -> JSON:
+    """:func:`tcp_logs` for an HTTP connection manager.
+
+    While the runtime key ``probe`` is set, the agent also hears of each open stream every second.
+    """
+    if not probe:
+        return {"access_log": [*operator_logs(settings), *reported]}
+    ended = {"log_type_filter": {"types": ["DownstreamPeriodic"], "exclude": True}}
+    wanted = {"or_filter": {"filters": [ended, {"runtime_filter": {"runtime_key": probe}}]}}
+    return {
+        "access_log": [
+            *(each | {"filter": ended} for each in operator_logs(settings)),
+            *(each | {"filter": wanted} for each in reported),
+        ],
+        "access_log_options": {"access_log_flush_interval": "1s"},
+    }
+
+
 def listener_logs(settings: AccessLogs) -> list[JSON]:
     """The ``access_log`` of a listener: the connections that match no filter chain."""
     if settings.disable_listener_logs:

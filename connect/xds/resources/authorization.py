@@ -14,7 +14,7 @@ from lictor.connect.proxycfg.snapshot import Policy
 from lictor.connect.xds.resource import EXTENSION, JSON, Built, Definition, Part
 
 from . import jwt, normalization, rbac, revocation, tls
-from .access_logs import agent_logs, operator_logs, tcp_logs
+from .access_logs import agent_logs, http_logs, tcp_logs
 from .base import HTTP_PROTOCOLS, BadSetting
 from .context import Context
 from .extensions import Filters
@@ -66,13 +66,15 @@ def authorization_parts(
 
 def revocation_part(served: Iterable[tuple[Destination, Policy]]) -> Part:
     """The one part of a proxy that closes the connections of denied callers."""
-    tables = [_table(*each) for each in served if each[0].protocol not in HTTP_PROTOCOLS]
-    return Part("revocation", revocation.runtime, tuple(tables))
+    return Part("revocation", revocation.runtime, (tuple(_table(*each) for each in served),))
 
 
 def _table(destination: Destination, policy: Policy) -> revocation.Table:
-    decisions = rbac.Decisions.of(policy, destination.service)
-    return revocation.Table.of(decisions, destination.service)
+    decisions, is_http = (
+        rbac.Decisions.of(policy, destination.service),
+        destination.protocol in HTTP_PROTOCOLS,
+    )
+    return revocation.Table.of(decisions, destination.service, is_http=is_http)
 
 
 def _connection_filter(given: _Authorization) -> Built:
@@ -128,6 +130,8 @@ def mesh_filter_chain(
     """
     protocol, mesh = destination.protocol, context.mesh.http
     reported = agent_logs(context.client, "inbound", protocol, destination.service)
+    revokes = context.client.has_runtime and context.client.reports_traffic
+    closing = revocation.network_filters(_table(destination, policy)) if revokes else []
     if protocol not in HTTP_PROTOCOLS:
         proxy = tcp_proxy(
             context,
@@ -140,9 +144,9 @@ def mesh_filter_chain(
             **members,
         )
         deciding = [_network_rbac(context, destination, policy)]
-        if context.client.has_runtime and context.client.reports_traffic:
+        if revokes:
             deciding = [
-                *revocation.network_filters(_table(destination, policy)),
+                *closing,
                 discovered_filter(destination.resource("connections"), rbac.NETWORK_MESSAGE),
             ]
         filters = [*deciding, *added.network, proxy]
@@ -154,7 +158,7 @@ def mesh_filter_chain(
         name,
         protocol=protocol,
         filters=[*_http_authorization(destination), *added.http],
-        access_log=[*operator_logs(context.access_logs), *reported],
+        **http_logs(context.access_logs, reported, probe=revocation.PROBE if revokes else ""),
         forward_client_cert_details=(
             "SANITIZE" if mesh.sanitize_x_forwarded_client_cert else "SANITIZE_SET"
         ),
@@ -167,7 +171,8 @@ def mesh_filter_chain(
         },
         **members,
     )
-    return {"filters": [manager], "transport_socket": _socket(context, destination, protocol)}
+    socket = _socket(context, destination, protocol)
+    return {"filters": [*closing, manager], "transport_socket": socket}
 
 
 def _socket(context: Context, destination: Destination, protocol: str) -> JSON:

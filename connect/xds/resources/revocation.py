@@ -1,4 +1,4 @@
-"""Closes the open TCP connections of a caller that is denied, and no others.
+"""Closes the open connections of a caller that is denied, and no others.
 
 A connection keeps the filters that it began with, and Envoy picks its filter chain before it knows
 the caller. Only runtime values (RTDS) can change under an open connection, and only one matcher
@@ -8,7 +8,8 @@ So an RBAC filter with a fixed search tree of such tests runs whenever the calle
 runtime holds sorted boundaries, and a caller is closed if an odd number of them are at or below its
 position. Without runtime values nobody is closed. This admits nobody: other filters do that.
 
-HTTP listeners cannot use it: the filter cannot tell a stream from a request that is owed a 403.
+The filter cannot tell a stream from a request that is owed a 403. So for an HTTP service it closes
+only the denied callers that :mod:`lictor.connect.xds.denied_callers` has seen with an open stream.
 """
 
 from __future__ import annotations
@@ -17,9 +18,11 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
+from xxhash import xxh64_intdigest
+
+from lictor.connect.proxycfg.snapshot import Rule
 from lictor.connect.xds.client import RUNTIME_LAYER
 from lictor.connect.xds.resource import JSON, RUNTIME, TYPE_PREFIX, Built, Definition
-from lictor.connect.xds.xxhash import xxh64
 
 from . import identities
 from .base import extension
@@ -29,6 +32,8 @@ POSITIONS: Final = 1_000_000
 MIN_DEPTH: Final = 6
 """Of the tree: room for 31 exceptions. A deeper tree is a change of the filter chain."""
 CALLER: Final = "lictor.caller"
+PROBE: Final = "lictor.probe"
+"""The runtime key that makes Envoy report its open HTTP streams to the agent."""
 
 _NAME_CALLER: Final[JSON] = {
     "name": "envoy.filters.network.set_filter_state",
@@ -60,23 +65,37 @@ class Table:
     service: str
     others_stay: bool
     exceptions: frozenset[str]
+    is_http: bool = False
 
     @classmethod
-    def of(cls, decisions: Decisions, service: str) -> Table:
-        """The table for the intentions of a TCP service."""
-        others = allows_connections(decisions.others)
+    def of(cls, decisions: Decisions, service: str, *, is_http: bool) -> Table:
+        """The table for a service's intentions. HTTP permissions close no stream."""
+
+        def stays(rule: Rule) -> bool:
+            if is_http:
+                return rule.action == "allow" or bool(rule.permissions)
+            return allows_connections(rule)
+
+        others = stays(decisions.others)
         named = decisions.named.items()
-        exceptions = (name for name, rule in named if allows_connections(rule) != others)
-        return cls(service, others, frozenset(exceptions))
+        exceptions = (name for name, rule in named if stays(rule) != others)
+        return cls(service, others, frozenset(exceptions), is_http)
 
     def closes(self, caller: str) -> bool:
         """Whether the connections of ``caller`` are to be closed."""
         return (caller in self.exceptions) == self.others_stay
 
+    def closes_more_than(self, other: Table) -> bool:
+        """Whether it closes a caller that ``other`` does not."""
+        named = self.exceptions | other.exceptions
+        return (other.others_stay and not self.others_stay) or any(
+            self.closes(each) and not other.closes(each) for each in named
+        )
+
     @property
     def depth(self) -> int:
         """The depth of a tree with room for the boundaries; it grows rarely."""
-        needed = (2 * len(self.exceptions) + 1).bit_length()
+        needed = 0 if self.is_http else (2 * len(self.exceptions) + 1).bit_length()
         return max(MIN_DEPTH, needed + needed % 2)
 
     def boundaries(self) -> list[int]:
@@ -90,23 +109,36 @@ class Table:
 @lru_cache(maxsize=4096)
 def position(caller: str) -> int:
     """Where Envoy's matcher puts a service."""
-    return xxh64(identities.segment(caller).encode()) % POSITIONS
+    return xxh64_intdigest(identities.segment(caller).encode()) % POSITIONS
 
 
-def runtime(*tables: Table) -> Built:
-    """The runtime layer of a proxy."""
-    layer = {
-        _key(table.service, index): {"numerator": boundary, "denominator": "MILLION"}
-        for table in tables
-        for index, boundary in enumerate(table.boundaries())
-    }
+def runtime(
+    tables: tuple[Table, ...],
+    streaming: frozenset[tuple[str, str]] = frozenset(),
+    probing: bool = False,  # noqa: FBT001, FBT002 - a part's argument
+) -> Built:
+    """The runtime layer of a proxy. ``streaming`` has HTTP services, each with a denied caller."""
+    layer: JSON = {PROBE: 100} if probing else {}
+    for given in tables:
+        table = given
+        if given.is_http:
+            callers = sorted(caller for service, caller in streaming if service == given.service)
+            room = 2 ** (MIN_DEPTH - 1) - 1
+            table = Table(given.service, others_stay=True, exceptions=frozenset(callers[:room]))
+        for index, boundary in enumerate(table.boundaries()):
+            layer[_key(table.service, index)] = {"numerator": boundary, "denominator": "MILLION"}
     yield Definition(RUNTIME, {"name": RUNTIME_LAYER, "layer": layer})
+
+
+def filter_name(service: str) -> str:
+    """The name of the closing filter, which is in every filter chain of ``service``."""
+    return f"lictor.revocation.{service}"
 
 
 def network_filters(table: Table) -> list[JSON]:
     """The filters that follow the runtime. They depend only on the table's service and depth."""
     closing = extension(
-        "envoy.filters.network.rbac",
+        filter_name(table.service),
         NETWORK_MESSAGE,
         stat_prefix="revocation",
         enforcement_type="CONTINUOUS",

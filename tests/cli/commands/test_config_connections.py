@@ -23,4 +23,4 @@ def test_write_warns_of_open_streams(lictor, agent, tmp_path, protocol, entry, w
     }
     agent.answers |= {"PUT /v1/config": True, "GET /v1/discovery-chain/chat": {"Chain": chain}}
     outcome = lictor("config", "write", str(tmp_path / "entry.json"))
-    assert (outcome.code, "WebSockets" in outcome.stderr) == (0, warns)
+    assert (outcome.code, "WebSocket" in outcome.stderr) == (0, warns)
