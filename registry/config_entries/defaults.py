@@ -49,6 +49,7 @@ def check_proxy_defaults(entry: ProxyDefaults) -> ProxyDefaults:
     refuse_first(
         _proxy_problems(entry),
         log_problems(entry.access_logs),
+        _log_format_problems(entry.access_logs),
         failover_policy_problems(entry.failover_policy, "FailoverPolicy"),
         locality_problems(entry.prioritize_by_locality),
     )
@@ -187,11 +188,20 @@ def log_problems(logs: AccessLogs) -> Iterator[str]:
         yield "only one of JSONFormat and TextFormat can be set"
     if logs.json_format:
         try:
-            fields = msgspec.json.decode(logs.json_format, type=dict[str, object])
+            msgspec.json.decode(logs.json_format, type=dict[str, object])
         except (ValueError, RecursionError):
             yield "invalid access log json for JSONFormat: it must be a JSON object"
-        else:
-            yield from (f"invalid JSONFormat: {each}" for each in format_problems(fields))
+
+
+def _log_format_problems(logs: AccessLogs) -> Iterator[str]:
+    """What Envoy would reject in the format of valid ``logs``.
+
+    Registrations are not checked, since agents load and sync those of earlier releases. Their
+    proxy runs without the log, and reports why.
+    """
+    if logs.json_format:
+        fields = msgspec.json.decode(logs.json_format)
+        yield from (f"invalid JSONFormat: {each}" for each in format_problems(fields))
     yield from (f"invalid TextFormat: {each}" for each in format_problems(logs.text_format))
 
 

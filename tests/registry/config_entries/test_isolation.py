@@ -117,3 +117,11 @@ def test_the_status_names_a_certificate_of_the_other_kind():
     )
     faults = list(binding.faults(log.value(q.ReadConfigEntry("api-gateway", "front")).status))
     assert 'Kind = "file-system-certificate"' in faults[-1]
+
+
+@pytest.mark.parametrize(
+    "given", [{"TextFormat": "5% a"}, {"JSONFormat": '{"a": ["%CLIENT_IP%"]}'}]
+)
+def test_a_log_format_that_envoy_rejects_is_refused(given):
+    with pytest.raises(Refused, match=next(iter(given))):
+        write("proxy-defaults", "global", AccessLogs={"Enabled": True, **given})
