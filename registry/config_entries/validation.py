@@ -6,12 +6,13 @@ other entries are in ``registry/state/config_entries.py``.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 import msgspec
 
 from lictor.connect.discovery.config_entries import INTENTIONS, AnyEntry
+from lictor.connect.discovery.gateway_entries import HTTPRoute, TCPRoute
 from lictor.connect.discovery.traffic_entries import ServiceSplitter
 from lictor.registry.compat.error_text import multierror
 from lictor.registry.compat.mapstructure import decode
@@ -23,6 +24,9 @@ from .kinds import KINDS
 
 INDEXES: Final = frozenset({"createindex", "modifyindex", "hash"})
 """Keys that come with an entry that was read, also from Consul, and are ignored in a write."""
+
+MAX_DESTINATION: Final = 192
+"""Bytes of a service's name; with the shortest suffix, that fills the 255 of an SNI."""
 
 MAX_META: Final = 64
 MAX_META_KEY: Final = 128
@@ -69,7 +73,20 @@ def read_entry(kind: str, document: Mapping[str, Any]) -> AnyConfigEntry:
     entry = decode_entry(kind, document)
     if not isinstance(entry, ServiceSplitter) or entry.splits:  # missing splits are reported first
         check_meta(entry.meta)
-    return KINDS[kind].check(msgspec.structs.replace(entry, meta=entry.meta or None))
+    checked = KINDS[kind].check(msgspec.structs.replace(entry, meta=entry.meta or None))
+    for name in _destinations(checked):
+        if len(name.encode(errors="replace")) > MAX_DESTINATION or "\0" in name:
+            raise Refused(f"the service {name[:40]!r} cannot be named in a TLS handshake")
+    return checked
+
+
+def _destinations(entry: AnyConfigEntry) -> Iterable[str]:
+    """The other services that ``entry`` sends traffic to."""
+    if isinstance(entry, HTTPRoute | TCPRoute):
+        return entry.service_names
+    if isinstance(entry, ServiceIntentions):
+        return ()
+    return (each for each in entry.linked_services() if each != entry.name)
 
 
 def read_intentions(document: Mapping[str, Any]) -> ServiceIntentions:

@@ -125,3 +125,8 @@ def test_the_status_names_a_certificate_of_the_other_kind():
 def test_a_log_format_that_envoy_rejects_is_refused(given):
     with pytest.raises(Refused, match=next(iter(given))):
         write("proxy-defaults", "global", AccessLogs={"Enabled": True, **given})
+
+
+def test_a_destination_that_fits_in_no_sni_is_refused():
+    with pytest.raises(Refused, match="TLS"):
+        write("service-resolver", "a", Redirect={"Service": "é" * 100})
