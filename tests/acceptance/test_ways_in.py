@@ -82,7 +82,8 @@ class Ways:
         self.ports = {name: self._register(name, app) for name in ("builtin", "envoy")}
         self.gateways = {"api": free_port()} | ({"ingress": free_port()} if SOAK else {})
         listener = {"Port": self.gateways["api"], "Protocol": "http"}
-        self.write("api-gateway", "api", Listeners=[listener | {"Name": "http"}])
+        other = listener | {"Name": "other", "Hostname": "*.other"}
+        self.write("api-gateway", "api", Listeners=[listener | {"Name": "http"}, other])
         if SOAK:
             services = [{"Name": "db", "Hosts": ["db.test"]}]
             listener |= {"Port": self.gateways["ingress"], "Services": services}
@@ -174,8 +175,14 @@ class Ways:
         self.write(
             "http-route", "staff", Parents=[{"Name": "api"}], Hostnames=["staff.test"], Rules=[rule]
         )
+        everything = {"Hostnames": ["all.other"], "Rules": [{"Services": [{"Name": "db"}]}]}
+        self.write(
+            "http-route", "all", Parents=[{"Name": "api", "SectionName": "other"}], **everything
+        )
         self.write("service-router", "db", Routes=routes)
-        self.write("http-route", "db", Parents=[{"Name": "api"}], Rules=rules)
+        self.write(
+            "http-route", "db", Parents=[{"Name": "api", "SectionName": "http"}], Rules=rules
+        )
         marker = Sent("/m", (("x-route", "marker"),))
         for port in (*(each.upstream for each in self.ports.values()), *self.gateways.values()):
             self.wait(port, marker, lambda seen: seen.target == f"/{self._version}")
@@ -375,13 +382,35 @@ def test_a_gateway_forwards_the_path_that_it_routed(ways, http2):
         "/admin/../shop/1?a=/../": "/shop/1?a=/../",
         "/admin/%2e%2e/%73hop//1": "/shop/1",
         "/shop/../admin": 404,
-        "/shop/group%2fname;v=1/100%25": "/shop/group%2Fname;v=1/100%25",
+        "/shop/group%2fname;v=1/100%25": "/shop/group%2fname;v=1/100%25",
+        "/shop//staff/%2B": "/shop/staff/+",
+        **{same: same for same in ("/shop/a//b%2B%40", "/shop/;jsessionid=1")},
         **dict.fromkeys(("/shop/..\\admin", "/shop/..%2Fadmin", "/shop/..;/admin"), 400),
         **dict.fromkeys(("/shop/%252e%252e/admin", "/shop/%/../../admin"), 400),
         **dict.fromkeys(("/shop/staff%2F1", "/shop/staff;x/1", "/shop/\\staff/1"), 400),
     }.items():
         status, seen = ask(ways.gateways["api"], Sent(target), http2=http2)
         assert (seen.target if seen else status) == expected, target
+
+
+def test_a_gateway_leaves_the_paths_of_a_host_that_it_does_not_route_by_path(ways):
+    ways.route([])
+    for target in ("/a//b", "/a%3Ab%2B|", "/u/https%3A%2F%2Fa.b%2F..%2Fc", "/50%", "/;a=1"):
+        assert ask(ways.gateways["api"], Sent(target, host="all.other"))[1].target == target
+
+
+def test_a_gateway_drops_forwarded_trailers(ways):
+    ways.route([])
+    trailers = (("x-forwarded-for", "192.0.2.1"), ("x-sum", "1"))
+    _, seen = ask(ways.gateways["api"], Sent("/shop/", method="POST", trailers=trailers))
+    assert [name for name, _ in seen.trailers] == ["x-sum"]
+
+
+def test_an_offer_to_upgrade_to_tls_is_ignored(ways):
+    ways.route([])
+    sent = Sent("/shop/", (("Connection", "Upgrade"), ("Upgrade", "TLS/1.2")))
+    ports = (ways.gateways["api"], *(each.upstream for each in ways.ports.values()))
+    assert {ask(port, sent)[0] for port in ports} == {200}
 
 
 def test_a_gateway_refuses_several_tokens(ways):

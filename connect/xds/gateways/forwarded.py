@@ -37,15 +37,20 @@ local function set(headers, name, value)
   if headers:get(name) ~= value then headers:replace(name, value) end
 end
 
-function envoy_on_request(handle)
-  local headers, forged = handle:headers(), {}
-  for name in pairs(headers) do
+local function remove_forged(fields, kept)
+  local forged = {}
+  for name in pairs(fields) do
     local plain = name:gsub("_", "-")
-    if not S.kept[name] and (S.dropped[plain] or plain:find("^x%-forwarded%-")) then
+    if not kept[name] and (S.dropped[plain] or plain:find("^x%-forwarded%-")) then
       forged[#forged + 1] = name
     end
   end
-  for _, name in ipairs(forged) do headers:remove(name) end
+  for _, name in ipairs(forged) do fields:remove(name) end
+end
+
+function envoy_on_request(handle)
+  local headers = handle:headers()
+  remove_forged(headers, S.kept)
 
   -- Envoy has appended the peer, which is the client if the trusted hops have named none
   local hops = items(headers:get("x-forwarded-for"))
@@ -60,6 +65,9 @@ function envoy_on_request(handle)
     scheme = handle:streamInfo():downstreamSslConnection() and "https" or "http"
   end
   set(headers, "x-forwarded-proto", scheme)
+
+  local trailers = handle:trailers()  -- the request streams on meanwhile
+  if trailers then remove_forged(trailers, {}) end
 end
 """
 

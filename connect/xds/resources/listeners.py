@@ -146,6 +146,8 @@ def http_connection_manager(
             "enable_trailers": True,
             "accept_http_10": True,
             "default_host_for_http_10": "localhost",
+            # an optional offer that some clients always make; Envoy would answer 403
+            "ignore_http_11_upgrade": [{"prefix": "TLS/", "ignore_case": True}],
         },
         "request_headers_timeout": "10s",
         "stream_idle_timeout": "0s",  # a route may have one

@@ -2,8 +2,8 @@
 
 Envoy's own ``normalize_path`` decodes and escapes other characters than the built-in proxy does, so
 one intention would give two verdicts. This is :func:`lictor.connect.intentions.paths.read` in Lua.
-Routes match the normalized path. A gateway forwards it; a sidecar does if the caller's permissions
-match on paths.
+Routes match the normalized path. A gateway forwards it if the written one could be another route's;
+a sidecar does if the caller's permissions match on paths.
 """
 
 from __future__ import annotations

@@ -52,20 +52,34 @@ local function has_dot_segment(path)
   return ("/" .. path .. "/"):find("/%.%.?[/;]")
 end
 
--- whether a route that replaces the prefix may keep the rest of the path as it was written
-local function can_rewrite(path, prefix)
-  local dots = (path:lower():gsub("%%2e", ".") .. "/"):find("/%.%.?/")
-  return prefix ~= "" and starts(path:lower(), prefix:lower()) and not dots
+local function has_dots(path)
+  return (path:lower():gsub("%%2e", ".") .. "/"):find("/%.%.?/")
 end
 
--- whether some reading of the path could select another route of the gateway's virtual host
-local function routes_differently(handle, path)
-  if has_dot_segment(path) then return true end
+-- whether a route that replaces the prefix may keep the rest of the path as it was written
+local function can_rewrite(path, prefix)
+  return prefix ~= "" and starts(path:lower(), prefix:lower()) and not has_dots(path)
+end
+
+-- whether two paths select the same route among those with the beginnings `routed`
+local function routed_alike(routed, one, other)
+  one, other = one:lower() .. "/", other:lower() .. "/"
+  for _, each in ipairs(routed) do
+    if starts(one, each) ~= starts(other, each) then return false end
+  end
+  return true
+end
+
+-- whether some reading of the normalized path could select another route
+local function routes_differently(routed, path)
+  if routed and #routed == 1 then return false end
+  if not path or has_dot_segment(path) then return true end
   local at = ambiguity(path)
   if not at then return false end
-  local routed = handle:virtualHost():metadata():get("paths")
   if not routed then return true end
   local whole, certain = path:lower() .. "/", path:sub(1, at - 1):lower()
+  -- parameters of the last segment are either kept or cut off
+  if path:find("^;[^/\\%%]*$", at) then return not routed_alike(routed, path, certain) end
   for _, each in ipairs(routed) do
     if starts(each, certain) and not starts(whole, each) then return true end
   end
@@ -79,9 +93,8 @@ local function check_path(handle, headers, checks)
   if not path:find("[^A-Za-z0-9_/-]") and not path:find("//", 1, true) then return end
   local normal = normalized(path)
   if checks.paths and (not normal or ambiguity(normal)) then return S.ambiguous_path end
-  if S.gateway and (not normal or routes_differently(handle, normal)) then
-    return S.ambiguous_path
-  end
+  local routed = S.gateway and handle:virtualHost():metadata():get("paths")
+  if S.gateway and routes_differently(routed, normal) then return S.ambiguous_path end
   local forwarded = normal or path
   if forwarded ~= path then
     headers:replace(":path", forwarded .. query)
@@ -89,7 +102,10 @@ local function check_path(handle, headers, checks)
   end
   local route = handle:metadata()  -- selects the route
   local prefix = route:get("rewritten_prefix")
-  local as_written = not (checks.paths or S.gateway) and (not prefix or can_rewrite(path, prefix))
+  local as_written = not checks.paths and (not prefix or can_rewrite(path, prefix))
+  if S.gateway and as_written then  -- if it is the routed path however it is read
+    as_written = routed and not has_dots(path) and routed_alike(routed, path, forwarded)
+  end
   if forwarded ~= path and as_written then
     forwarded = path
     headers:replace(":path", target)
