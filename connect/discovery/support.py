@@ -17,6 +17,7 @@ from lictor.connect.records import Expose
 from . import header_variables
 from .chain import Chain
 from .config_entries import (
+    AccessLogs,
     EnvoyExtension,
     ExportedServices,
     InstanceRateLimits,
@@ -232,7 +233,8 @@ def warnings(uses: Iterable[Use]) -> list[str]:
 
 def interruptions(entry: object) -> list[str]:
     """Warnings for `config write` of the connections that Envoy closes because of ``entry``."""
-    if isinstance(entry, ProxyDefaults) and entry.access_logs.enabled:
+    logs = entry.access_logs if isinstance(entry, ProxyDefaults) else AccessLogs()
+    if logs.enabled and logs not in (AccessLogs(enabled=True, type=one) for one in ("", "stdout")):
         return [
             "if this changes AccessLogs, Envoy closes the TCP connections, WebSockets and gRPC"
             " streams that are open, after its --drain-time-s"

@@ -20,6 +20,7 @@ from .client import (
     ACCESS_LOG_KEY,
     AGENT_CLUSTER,
     IPV6_KEY,
+    LOG_LAYER,
     RUNTIME_KEY,
     RUNTIME_LAYER,
     TOKEN_HEADER,
@@ -45,12 +46,14 @@ REFUSED_KEYS: Final = ("envoy_bootstrap_json_tpl", "envoy_telemetry_collector_bi
 RUNTIME: Final = {
     "re2.max_program_size.error_level": 1 << 20,
 }
-_AGENT_LAYER: Final = {
-    "name": RUNTIME_LAYER,
-    # Envoy asks for nothing else until this arrives, and an older agent never sends it
-    "rtds_layer": {"name": RUNTIME_LAYER, "rtds_config": ADS | {"initial_fetch_timeout": "0.5s"}},
-}
-
+_AGENT_LAYERS: Final = [
+    # Envoy asks for nothing else until these arrive, and an older agent never sends them
+    {
+        "name": name,
+        "rtds_layer": {"name": name, "rtds_config": ADS | {"initial_fetch_timeout": "0.5s"}},
+    }
+    for name in (RUNTIME_LAYER, LOG_LAYER)
+]
 _TARGET: Final = (
     r"^cluster\.((?:[^.~]+~)*(?:(?P<service_subset>[^.]+)\.)?(?P<service>[^.]+)"
     r"\.(?P<namespace>[^.]+)\.(?P<datacenter>[^.]+)\.(?P<routing_type>internal|external|query)"
@@ -123,7 +126,7 @@ def bootstrap(options: Options) -> JSON:
             | ({IPV6_KEY: "true"} if options.has_ipv6 else {})
             | ({"node_name": options.node_name} if options.node_name else {}),
         },
-        "layered_runtime": {"layers": [{"name": "base", "static_layer": RUNTIME}, _AGENT_LAYER]},
+        "layered_runtime": {"layers": [{"name": "base", "static_layer": RUNTIME}, *_AGENT_LAYERS]},
         "static_resources": {
             "clusters": [*clusters, *_extra(config, "envoy_extra_static_clusters_json")],
             "listeners": [*listeners, *_extra(config, "envoy_extra_static_listeners_json")],

@@ -15,6 +15,8 @@ CERTIFICATE_PROVIDER: Final = "lictor"
 """The name of the mesh's certificate files in a proxyless client's bootstrap."""
 RUNTIME_LAYER: Final = "lictor"
 """The bootstrap's runtime layer that the agent fills."""
+LOG_LAYER: Final = "lictor.access_logs"
+"""Another, whose one key has the same name."""
 
 # keys of the node metadata in our bootstraps
 ACCESS_LOG_KEY: Final = "lictor_access_log_service"
@@ -37,7 +39,7 @@ class Client:
     reports_traffic: bool = False
     """Whether its bootstrap has :data:`AGENT_CLUSTER`, for the access log service."""
     has_runtime: bool = False
-    """Whether its bootstrap has :data:`RUNTIME_LAYER`."""
+    """Whether its bootstrap has :data:`RUNTIME_LAYER` and :data:`LOG_LAYER`."""
     has_ipv6: bool = False
     """Whether it can listen on IPv6 addresses."""
     proxyless: bool = False

@@ -14,8 +14,16 @@ from lictor.registry.config_entries.problems import MAX_HEADERS_KB
 
 from .client import Client
 from .resource import CLUSTER, JSON, Built, Definition, Part, Unsupported
-from .resources import clusters, expose, extensions, inbound, outbound, tls, transparent
-from .resources.access_logs import operator_logs
+from .resources import (
+    access_logs,
+    clusters,
+    expose,
+    extensions,
+    inbound,
+    outbound,
+    tls,
+    transparent,
+)
 from .resources.base import BadSetting, parse_json
 from .resources.context import Context
 
@@ -28,6 +36,7 @@ def parts(snapshot: Snapshot, client: Client) -> Iterator[Part]:
     targets = {each.name: clusters.resolver_cluster(each) for each in upstreams}
     added = extensions.build(snapshot.extensions, "connect-proxy", targets)
     yield Part("extras", extras, (added.clusters, [*notes, *added.unsupported]))
+    yield Part("log switch", access_logs.switch, (snapshot.access_logs.enabled,))
     yield Part("leaf", tls.leaf_secret, (snapshot.leaf,))
     yield Part("roots", tls.roots_secret, (snapshot.roots_pem,))
     public = snapshot.public
@@ -64,8 +73,8 @@ def context_of(snapshot: Snapshot, client: Client, notes: list[str]) -> Context:
         max_request_headers_kb=min(snapshot.max_request_headers_kb, MAX_HEADERS_KB),
     )
     try:
-        operator_logs(snapshot.access_logs)
-        context = replace(context, access_logs=snapshot.access_logs)
+        access_logs.operator_logs(snapshot.access_logs)
+        context = replace(context, access_logs=access_logs.effective(snapshot.access_logs, client))
     except BadSetting as error:
         notes.append(str(error))
     try:

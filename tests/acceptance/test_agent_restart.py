@@ -6,13 +6,12 @@ from contextlib import ExitStack
 from http.server import ThreadingHTTPServer
 
 import pytest
-from support.envoy import Envoy, Reflect, streams, wait_for_status, xds_agent, xds_arguments
+from support.envoy import Envoy, Reflect, load, streams, wait_for_status, xds_agent, xds_arguments
 from support.polling import wait_for
 
 from acceptance import processes
 from acceptance.processes import free_port
 from acceptance.sidecars import Sidecar, register
-from acceptance.test_envoy_stop import load
 
 pytestmark = [pytest.mark.slow, pytest.mark.soak, pytest.mark.needs_envoy]
 

@@ -146,3 +146,21 @@ def test_a_silent_denied_caller_is_closed_by_a_drain(mesh, service):
         intend(mesh, service, {"web": "deny"})
         web.settimeout(20)
         assert ends(web)
+
+
+def test_access_logs_are_switched_without_a_drain(mesh):
+    envoy, before = mesh.envoys["chat"], [drains(mesh, each) for each in mesh.envoys]
+
+    def is_logged():
+        logged = envoy.log().count('"response_code":403')
+        with connect(mesh, CALLERS[1], "chat") as connection:
+            assert upgrade(connection) == 403
+        time.sleep(0.2)  # Envoy flushes its logs every 50 ms
+        return envoy.log().count('"response_code":403') > logged
+
+    intend(mesh, "chat", {CALLERS[1]: "deny"})
+    for enabled in (True, False):
+        logs = {"AccessLogs": {"Enabled": enabled}}
+        mesh.agent.put("/v1/config", {"Kind": "proxy-defaults", "Name": "global", **logs})
+        wait_for("the switch", lambda enabled=enabled: is_logged() == enabled)
+    assert [drains(mesh, each) for each in mesh.envoys] == before

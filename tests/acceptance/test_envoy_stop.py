@@ -1,18 +1,16 @@
 """Signals to ``connect envoy``: a real Envoy finishes its open work, and never outlives it."""
 
-import http.client
 import signal
 import subprocess
 import sys
 import threading
-from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from http.server import ThreadingHTTPServer
 from types import SimpleNamespace
 
 import pytest
-from support.envoy import Envoy, Reflect, get, wait_for_status, xds_agent
+from support.envoy import Envoy, Reflect, get, load, wait_for_status, xds_agent
 from support.polling import wait_for
 
 from acceptance.processes import free_port
@@ -59,31 +57,6 @@ def mesh(tmp_path_factory):
                 each.kill()
             agent.kill()
             app.shutdown()
-
-
-@contextmanager
-def load(port):
-    """Requests without pause from three clients; yields the count of each status."""
-    statuses, done = Counter(), threading.Event()
-
-    def run():
-        with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT)) as client:
-            for _ in range(100_000):
-                client.request("POST", "/")
-                response = client.getresponse()
-                response.read()
-                statuses[response.status] += 1
-                if done.wait(0.005):
-                    return
-
-    with ThreadPoolExecutor() as threads:
-        clients = [threads.submit(run) for _ in range(3)]
-        try:
-            yield statuses
-        finally:
-            done.set()
-        for each in clients:
-            each.result()
 
 
 @contextmanager

@@ -427,13 +427,12 @@ def test_an_ingress_request_for_a_host_with_another_certificate_is_misdirected(e
 
 def test_a_provider_without_keys_affects_only_its_rule(edge, tmp_path):
     keys = {"Local": {"JWKS": "bm90IGtleXM="}}
-    edge.agent.put("/v1/config", GUESTS.entry("broken", JSONWebKeySet=keys))
-    configure_route(edge.agent, "broken", [rule("/", JWT=requires("broken"))])
+    broken = json.dumps(GUESTS.entry("broken", JSONWebKeySet=keys)).encode()
+    assert "JWKS" in edge.agent.request("PUT", "/v1/config", broken).text
     keys = {"Local": {"Filename": str(tmp_path / "missing.json")}}
     edge.agent.put("/v1/config", GUESTS.entry("keyless", JSONWebKeySet=keys))
     configure_route(edge.agent, "keyless", [rule("/", JWT=requires("keyless"))])
     wait_for_status(edge.plain, 401, headers={"Host": "keyless.test"} | bearer(GUESTS))
-    assert send(edge.plain, "broken.test/", bearer(GUESTS)).status in {401, 403}
     assert send(edge.plain, "tokens.test/staff", bearer(STAFF)).status == 200
 
 

@@ -413,6 +413,12 @@ def test_an_offer_to_upgrade_to_tls_is_ignored(ways):
     assert {ask(port, sent)[0] for port in ports} == {200}
 
 
+@pytest.mark.parametrize("host", ["staff.test.", "staff.test.:80", "u@staff.test", "staff%2etest"])
+def test_no_spelling_of_a_host_skips_its_routes(ways, host):
+    ways.route([])
+    assert ask(ways.gateways["api"], Sent("/shop/", host=host))[0] in {400, 401}
+
+
 def test_a_gateway_refuses_several_tokens(ways):
     ways.route([])
     for query, status in ((VALID, 200), (f"{VALID}&access_token={FORGED}", 403)):

@@ -6,8 +6,10 @@ import http.client
 import json
 import os
 import subprocess
+import threading
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler
 from importlib.util import find_spec
@@ -159,3 +161,28 @@ def wait_for_status(port, status, path="/", headers=None):
         return response.status == status and response
 
     return wait_for(f"status {status} for {path}", has_status, seconds=20)
+
+
+@contextmanager
+def load(port):
+    """Requests without pause from three clients; yields the count of each status."""
+    statuses, done = Counter(), threading.Event()
+
+    def run():
+        with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT)) as client:
+            for _ in range(100_000):
+                client.request("POST", "/")
+                response = client.getresponse()
+                response.read()
+                statuses[response.status] += 1
+                if done.wait(0.005):
+                    return
+
+    with ThreadPoolExecutor() as threads:
+        clients = [threads.submit(run) for _ in range(3)]
+        try:
+            yield statuses
+        finally:
+            done.set()
+        for each in clients:
+            each.result()

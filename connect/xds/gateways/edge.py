@@ -69,6 +69,7 @@ def http_chain(
         access_log=[*operator_logs(context.access_logs), *reported],
         # appends to X-Forwarded-For, and drops a client's x-envoy-* headers
         use_remote_address=True,
+        strip_trailing_host_dot=True,  # or `a.test.` would skip the routes of `a.test`
         request_headers_timeout="60s",
         # longer than that of a load balancer in front, which then closes first
         common_http_protocol_options={"idle_timeout": "3600s"},

@@ -22,7 +22,7 @@ from lictor.connect.xds.resource import (
     Definition,
     Part,
 )
-from lictor.connect.xds.resources import clusters, extensions, tls
+from lictor.connect.xds.resources import access_logs, clusters, extensions, tls
 from lictor.connect.xds.resources.context import Context
 from lictor.connect.xds.resources.endpoints import assignment, endpoints_resource, with_ip
 from lictor.connect.xds.resources.extensions import Filters
@@ -82,6 +82,7 @@ class Gateway:
 
     def shared_parts(self) -> Iterator[Part]:
         """Its certificates, the clusters of its upstreams, and its notes; so call it last."""
+        yield Part("log switch", access_logs.switch, (self.snapshot.access_logs.enabled,))
         yield Part("leaf", tls.leaf_secret, (self.snapshot.leaf,))
         yield Part("tickets", tls.tickets_secret, (self.snapshot.leaf,))
         yield Part("roots", tls.roots_secret, (self.snapshot.roots_pem,))

@@ -5,17 +5,20 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from msgspec.structs import replace
+
 from lictor.connect.discovery.config_entries import AccessLogs
 from lictor.connect.discovery.envoy_operators import EXPRESSIONS, format_problems
 from lictor.connect.telemetry import Direction
-from lictor.connect.xds.client import AGENT_CLUSTER, TOKEN_HEADER, Client
-from lictor.connect.xds.resource import JSON
+from lictor.connect.xds.client import AGENT_CLUSTER, LOG_LAYER, TOKEN_HEADER, Client
+from lictor.connect.xds.resource import JSON, RUNTIME, Built, Definition
 
 from .base import HTTP_PROTOCOLS, BadSetting, extension, parse_json
 
 _PATH: Final = re.compile(r"%REQ\((?i:(?:x-envoy-original-path\?)?:path)\)")
 """The usual operators for the path. They would log the query, which may hold a token."""
 
+_DEFAULT: Final = AccessLogs(enabled=True, type="stdout")
 DEFAULT_FORMAT: Final = {
     "start_time": "%START_TIME%",
     "route_name": "%ROUTE_NAME%",
@@ -46,10 +49,39 @@ DEFAULT_FORMAT: Final = {
 """Source: the keys are those of Consul's default format, and the caller's identity."""
 
 
-def operator_logs(settings: AccessLogs) -> list[JSON]:
-    """The ``access_log`` of an HTTP connection manager or TCP proxy. Raises BadSetting."""
-    if not settings.enabled:
+class SwitchedLogs(AccessLogs, frozen=True):
+    """The default log, which is in the listeners also while it is off.
+
+    A runtime value switches it, so that this changes no filter chain and closes no connection.
+    """
+
+
+def effective(settings: AccessLogs, client: Client) -> AccessLogs:
+    """The ``settings`` with which the listeners of ``client`` are built."""
+    is_default = replace(settings, type=settings.type or "stdout") == _DEFAULT
+    return (
+        SwitchedLogs() if client.has_runtime and (is_default or not settings.enabled) else settings
+    )
+
+
+def switch(enabled: bool) -> Built:  # noqa: FBT001 - a part's argument
+    """The runtime layer that turns :class:`SwitchedLogs` on or off."""
+    yield Definition(RUNTIME, {"name": LOG_LAYER, "layer": {LOG_LAYER: 100 if enabled else 0}})
+
+
+def operator_logs(settings: AccessLogs, only: JSON | None = None) -> list[JSON]:
+    """The ``access_log`` for the entries that pass the filter ``only``. Raises BadSetting."""
+    filters = [only] if only else []
+    if isinstance(settings, SwitchedLogs):
+        filters.append({"runtime_filter": {"runtime_key": LOG_LAYER}})
+    elif not settings.enabled:
         return []
+    if len(filters) > 1:
+        filters = [{"and_filter": {"filters": filters}}]
+    return [_logger(settings) | ({"filter": filters[0]} if filters else {})]
+
+
+def _logger(settings: AccessLogs) -> JSON:
     log_format: JSON = {"json_format": DEFAULT_FORMAT}
     if settings.json_format:
         given = _without_query(settings.json_format)
@@ -61,10 +93,10 @@ def operator_logs(settings: AccessLogs) -> list[JSON]:
         raise BadSetting(f"AccessLogs is off, since its format is invalid: {problem}")
     if settings.type == "file":
         message = "access_loggers.file.v3.FileAccessLog"
-        return [extension("file", message, path=settings.path, log_format=log_format)]
+        return extension("file", message, path=settings.path, log_format=log_format)
     stream = "Stderr" if settings.type == "stderr" else "Stdout"
     message = f"access_loggers.stream.v3.{stream}AccessLog"
-    return [extension(stream.lower(), message, log_format=log_format)]
+    return extension(stream.lower(), message, log_format=log_format)
 
 
 def _without_query(log_format: str) -> str:
@@ -83,7 +115,7 @@ def tcp_logs(settings: AccessLogs, reported: list[JSON], *, failures: bool = Fal
         began = {"or_filter": {"filters": [began, failed]}}
     return {
         "access_log": [
-            *(each | {"filter": ended} for each in operator_logs(settings)),
+            *operator_logs(settings, ended),
             *(each | {"filter": began} for each in reported),
         ],
         "access_log_options": {"flush_access_log_on_connected": bool(reported)},
@@ -101,7 +133,7 @@ def http_logs(settings: AccessLogs, reported: list[JSON], *, probe: str) -> JSON
     wanted = {"or_filter": {"filters": [ended, {"runtime_filter": {"runtime_key": probe}}]}}
     return {
         "access_log": [
-            *(each | {"filter": ended} for each in operator_logs(settings)),
+            *operator_logs(settings, ended),
             *(each | {"filter": wanted} for each in reported),
         ],
         "access_log_options": {"access_log_flush_interval": "1s"},
@@ -113,7 +145,7 @@ def listener_logs(settings: AccessLogs) -> list[JSON]:
     if settings.disable_listener_logs:
         return []
     only_unmatched = {"response_flag_filter": {"flags": ["NR"]}}
-    return [each | {"filter": only_unmatched} for each in operator_logs(settings)]
+    return operator_logs(settings, only_unmatched)
 
 
 def agent_logs(client: Client, direction: Direction, protocol: str, service: str) -> list[JSON]:

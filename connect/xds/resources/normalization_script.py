@@ -241,6 +241,9 @@ _REQUEST: Final = r"""
 local function refusal(handle, checks)
   local headers = handle:headers()
   if (headers:get(":method") or ""):find("%l") then return "the method must be in upper case" end
+  if S.gateway and (headers:get(":authority") or ""):find("[,@%%]") then
+    return "the host is ambiguous"
+  end
   local why = check_path(handle, headers, checks)
   if why or not S.vouched then return why end
   remove(headers, is_forged)

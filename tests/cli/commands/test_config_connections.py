@@ -6,7 +6,11 @@ import pytest
 
 DENY = {"Kind": "service-intentions", "Name": "chat", "Sources": [{"Name": "a", "Action": "deny"}]}
 ALLOW = DENY | {"Sources": [{"Name": "a", "Action": "allow"}]}
-LOGS = {"Kind": "proxy-defaults", "Name": "global", "AccessLogs": {"Enabled": True}}
+LOGS = {
+    "Kind": "proxy-defaults",
+    "Name": "global",
+    "AccessLogs": {"Enabled": True, "Type": "stderr"},
+}
 
 
 @pytest.mark.parametrize(
