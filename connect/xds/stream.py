@@ -147,6 +147,8 @@ class Stream:
         for type_url in SERVICES:
             if self._may_send(type_url):
                 due += self._updates(type_url, now)
+        if self.delta and self._may_send(ENDPOINTS) and self._is_busy(CLUSTER):
+            due += self._missing_endpoints(now)
         for type_url in reversed(SERVICES) if self.delta else ():
             if self._may_send(type_url) and not self._is_busy(LISTENER, ROUTES):  # I2
                 due += self._removals(type_url, now)
@@ -270,6 +272,14 @@ class Stream:
         if responses and type_url == LISTENER:  # a new listener may need an old one's address
             responses[0] = replace(responses[0], removed=self._remove(type_url))
         return responses
+
+    def _missing_endpoints(self, now: float) -> list[Response]:
+        """Answer for the clusters that were removed while warming, which I2 would wait for."""
+        subscription = self.subscriptions[ENDPOINTS]
+        missing = subscription.names - subscription.held.keys() - self._subscribed(ENDPOINTS).keys()
+        subscription.held |= dict.fromkeys(missing, "")
+        removed = tuple(sorted(missing))
+        return [replace(self._response(ENDPOINTS, [], now), removed=removed)] if removed else []
 
     def _removals(self, type_url: str, now: float) -> list[Response]:
         self.subscriptions[type_url].dirty = False

@@ -239,3 +239,13 @@ def test_an_unknown_type_is_not_answered():
 def test_subscriptions_are_bounded(names):
     with pytest.raises(TooManyNames):
         Peer().ask(ENDPOINTS, *names)
+
+
+def test_a_cluster_that_is_removed_while_it_warms_holds_up_nothing():
+    peer = sidecar()
+    peer.sync()
+    peer.change(CDS="a1 b1", EDS="a1 b1", LDS="l1", RDS="r2")
+    assert peer.read() == ["CDS b1"]  # Envoy acknowledges it only once it has the endpoints
+    peer.change(CDS="a1", EDS="a1", LDS="l1", RDS="r3")
+    peer.ask(ENDPOINTS, "b")
+    assert peer.read() == ["EDS -b"]
