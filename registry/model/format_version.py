@@ -98,6 +98,7 @@ ADDITIONS: Final[dict[int, Additions]] = {
         },
         values={"PathMatch": (("match", "segment-prefix"),)},
     ),
+    7: Additions(rpc_version=9),
 }
 """By format version. Versions 1 and 2 have the same commands."""
 

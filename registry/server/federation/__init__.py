@@ -1,0 +1,1 @@
+"""A secondary datacenter: replication from the primary, and writes that are forwarded to it."""

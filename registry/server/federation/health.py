@@ -1,0 +1,58 @@
+"""The status of one replication stream, which the API, the metrics and the log report."""
+
+from __future__ import annotations
+
+import structlog
+
+from lictor.registry.model.federation import StreamState, StreamStatus
+from lictor.runtime.interfaces import Clock
+
+log = structlog.get_logger("replication")
+
+
+class StreamHealth:
+    """What a leader knows of one stream. It logs each new problem once, and the recovery."""
+
+    def __init__(self, name: str, clock: Clock) -> None:
+        self.name = name
+        self._clock = clock
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget the past: this server has just become the leader."""
+        self.state: StreamState = "starting"
+        self._index = self._last_success = self._last_error = 0
+        self._message = ""
+        self._current_at = self._clock.now()
+
+    def succeeded(self, index: int) -> None:
+        """The primary has just confirmed that the records here are current, at its ``index``."""
+        if self.state not in {"starting", "replicating"}:
+            log.info("replication resumed", stream=self.name, index=index)
+        self.state, self._index = "replicating", index
+        self._last_success, self._current_at = int(self._clock.wall()), self._clock.now()
+
+    def failed(self, message: str, state: StreamState = "failing") -> None:
+        """The records here may be out of date, for the reason ``message``."""
+        if (state, message) != (self.state, self._message):
+            if state == "not-federated":
+                log.warning("datacenter is not federated", stream=self.name, reason=message)
+            elif state == "halted":
+                log.error("replication halted", stream=self.name, reason=message)
+            else:
+                log.warning("replication failed", stream=self.name, error=message)
+        self.state, self._message, self._last_error = state, message, int(self._clock.wall())
+
+    @property
+    def status(self) -> StreamStatus:
+        """The status now."""
+        is_current = self.state == "replicating"
+        return StreamStatus(
+            name=self.name,
+            state=self.state,
+            index=self._index,
+            lag_seconds=0.0 if is_current else round(self._clock.now() - self._current_at, 3),
+            last_success=self._last_success,
+            last_error=self._last_error,
+            last_error_message=self._message,
+        )
