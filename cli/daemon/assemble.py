@@ -44,6 +44,7 @@ from lictor.registry.server.acl.enforcer import ACLEnforcer
 from lictor.registry.server.acl.replication import ACLReplicator
 from lictor.registry.server.acl.token_lifecycle import TokenLifecycle
 from lictor.registry.server.datacenters import RemoteDatacenters
+from lictor.registry.server.federation.primary import Primary
 from lictor.registry.server.forwarding import Forwarder
 from lictor.registry.server.gossip import GossipSource
 from lictor.registry.server.leader.coordinates import CoordinateLimits
@@ -291,7 +292,8 @@ def _assemble_server(
     )
     authority = lifecycle = primary = None
     if config.connect.enabled:
-        authority = _authority(config, runtime, machine, submit, port.metrics)
+        link = _primary(config, datacenters, tokens)
+        authority = _authority(config, runtime, machine, submit, port.metrics, primary=link)
     if config.acl.enabled:
         lifecycle = TokenLifecycle(
             machine,
@@ -353,8 +355,25 @@ def _assemble_server(
     return server
 
 
+def _primary(
+    config: AgentConfig, datacenters: RemoteDatacenters, tokens: AgentTokens | None
+) -> Primary | None:
+    """The link to the primary datacenter; ``None`` if this is it."""
+    name = config.primary_datacenter
+    if name in {"", config.datacenter}:
+        return None
+    token = None if tokens is None or not config.acl.enabled else lambda: tokens.replication
+    return Primary(name, lambda: datacenters.get(name), token)
+
+
 def _authority(
-    config: AgentConfig, runtime: Runtime, machine: FSM, submit: Submit, metrics: CollectorRegistry
+    config: AgentConfig,
+    runtime: Runtime,
+    machine: FSM,
+    submit: Submit,
+    metrics: CollectorRegistry,
+    *,
+    primary: Primary | None,
 ) -> CAManager:
     """The Connect CA, which runs while this server leads."""
     from lictor.registry.server.ca.authority import CAManager  # loads OpenSSL; Connect only
@@ -368,6 +387,7 @@ def _authority(
         provider=config.connect.ca_provider,
         config=config.connect.ca_config,
         metrics=AuthorityMetrics(metrics),
+        primary=primary,
     )
 
 

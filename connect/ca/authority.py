@@ -322,17 +322,19 @@ def _ingress_names(
 def sign(
     root: Root, request: Request, identity: LeafIdentity, *, serial: int, now: int, ttl: float
 ) -> Leaf:
-    """A leaf for ``identity``.
+    """A leaf for ``identity``. If ``root`` is an intermediate, the leaf does not outlive it.
 
     Raises:
         NotSigned: the root has expired.
     """
     certificate = certificates.read_certificate(root.certificate)
-    if certificates.validity_of(certificate).not_after <= now:
+    end = certificates.validity_of(certificate).not_after
+    if end <= now:
         raise NotSigned("certificate authority has expired")
     life = max(int(ttl), MIN_LIFETIME)
     start = now - min(BACKDATING, life // 10)
-    validity = Validity(start, start + life)
+    is_root = certificate.subject == certificate.issuer
+    validity = Validity(start, start + life if is_root else min(start + life, end))
     pem = certificates.sign_leaf(
         _issuer(root),
         request,

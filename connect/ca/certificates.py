@@ -197,7 +197,7 @@ def make_request(
     ]
     return (
         x509.CertificateSigningRequestBuilder()
-        .subject_name(_common_name(name))
+        .subject_name(common_name(name))
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .sign(key, hashes.SHA256())
         .public_bytes(serialization.Encoding.PEM)
@@ -266,7 +266,7 @@ def subject_key_id(certificate: x509.Certificate) -> bytes:
 
 def make_root(key: PrivateKey, *, name: str, uri: str, serial: int, validity: Validity) -> str:
     """A self-signed CA certificate."""
-    issuer = Issuer(key, _common_name(name), key_id(key.public_key()))
+    issuer = Issuer(key, common_name(name), key_id(key.public_key()))
     return sign_authority(
         issuer,
         subject=issuer.subject,
@@ -287,11 +287,13 @@ def sign_authority(
     uri: str,
     serial: int,
     validity: Validity,
+    path_length: int | None = None,
 ) -> str:
     """A CA certificate signed by ``issuer``; ``identifier`` is its subject key identifier."""
     builder = _builder(issuer, subject, key, serial, validity)
     builder = builder.add_extension(_usage(key, signs=True), critical=True)
-    builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+    constraints = x509.BasicConstraints(ca=True, path_length=path_length)
+    builder = builder.add_extension(constraints, critical=True)
     return _signed(builder, issuer, identifier, [x509.UniformResourceIdentifier(uri)])
 
 
@@ -305,7 +307,7 @@ def sign_leaf(
     extra: Sequence[x509.GeneralName] = (),
 ) -> str:
     """A leaf certificate for a service or agent; the ``extra`` SANs follow its SPIFFE ID."""
-    builder = _builder(issuer, _common_name(name), request.key, serial, validity)
+    builder = _builder(issuer, common_name(name), request.key, serial, validity)
     builder = builder.add_extension(_usage(request.key, signs=False), critical=True)
     purposes = [ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH]
     builder = builder.add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
@@ -383,7 +385,8 @@ def _usage(key: PublicKey, *, signs: bool) -> x509.KeyUsage:
     )
 
 
-def _common_name(name: str) -> x509.Name:
+def common_name(name: str) -> x509.Name:
+    """A subject that has only the common name ``name``."""
     # Go encodes as PrintableString where it can, and some parsers compare names bytewise
     kind = _ASN1Type.PrintableString if PRINTABLE.fullmatch(name) else _ASN1Type.UTF8String
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name, kind)])

@@ -347,6 +347,29 @@ class SetAuthority(Command, frozen=True, tag="ca-set"):
     signer: CASigner | None = None
 
 
+class TrustRoots(Command, frozen=True, tag="ca-trust-roots"):
+    """Add inactive roots, under which nothing is signed here. A known root stays as it is."""
+
+    roots: tuple[CARoot, ...]
+
+
+class InstallIntermediate(Command, frozen=True, tag="ca-intermediate"):
+    """Take the trust domain of the primary's ``root``, and sign with an intermediate under it.
+
+    Result: whether ``expected`` and ``replaces`` still held; otherwise nothing changes.
+    """
+
+    config: CAConfiguration
+    expected: int
+    """As in :class:`SetAuthority`."""
+    replaces: str
+    """The ID of the root that signs now; empty if none does."""
+    root: CARoot
+    signer: CASigner
+    trusted: tuple[CARoot, ...] = ()
+    """As in :class:`TrustRoots`."""
+
+
 class PruneRoot(Command, frozen=True, tag="ca-forget"):
     """Remove a rotated-out root whose certificates have all expired."""
 

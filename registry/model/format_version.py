@@ -99,6 +99,11 @@ ADDITIONS: Final[dict[int, Additions]] = {
         values={"PathMatch": (("match", "segment-prefix"),)},
     ),
     7: Additions(rpc_version=9),
+    8: Additions(
+        rpc_version=10,
+        types=frozenset({"InstallIntermediate", "TrustRoots"}),
+        fields={"CASigner": ("intermediate", "is_copy")},
+    ),
 }
 """By format version. Versions 1 and 2 have the same commands."""
 

@@ -16,7 +16,7 @@ from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus
 
 from .acl import ACLToken
 from .commands import Origin
-from .records import Record
+from .records import CARoot, Record
 
 
 class OperatorRequest(msgspec.Struct, frozen=True):
@@ -108,6 +108,17 @@ class ReadReplication(OperatorRequest, frozen=True, tag="ReadReplication"):
     """Read the ACL replication status. Result: :class:`Replication`."""
 
 
+class SignIntermediate(OperatorRequest, frozen=True, tag="SignIntermediate"):
+    """Have the CA sign a secondary's intermediate. Result: :class:`SignedIntermediate`."""
+
+    request: str
+    """The CSR, as PEM."""
+    datacenter: str
+    """The caller's, for the log."""
+    ttl: float = 0.0
+    """Seconds. The CA's own ``IntermediateCertTTL`` is the default and the limit."""
+
+
 class ReadServers(OperatorRequest, frozen=True, tag="ReadServers"):
     """Read every server's health and self-check. Result: a list of :class:`ServerReport`."""
 
@@ -186,6 +197,7 @@ AnyOperatorRequest: TypeAlias = (
     | ChangeKeyrings
     | ReadReplication
     | ReadServers
+    | SignIntermediate
     | ReadCallers
     | ReportAudit
     | TokenRequest
@@ -303,6 +315,13 @@ class Replication(Record, frozen=True, kw_only=True):
     last_error_message: str = ""
 
 
+class SignedIntermediate(Record, frozen=True, kw_only=True):
+    """An intermediate CA certificate, as PEM, and the root that signed it."""
+
+    certificate: str
+    root: CARoot
+
+
 class SelfCheck(Record, frozen=True, kw_only=True):
     """What an agent knows about its own exposure, for ``lictor doctor``."""
 
@@ -402,6 +421,7 @@ RESULTS: Final[dict[type[OperatorRequest], Any]] = {
     BootstrapToken: ACLToken,
     LogIn: ACLToken,
     LogOut: bool,
+    SignIntermediate: SignedIntermediate,
     ReadServers: list[ServerReport],
     ReadCallers: list[AgentCallers],
     ReportProxy: bool,

@@ -408,6 +408,10 @@ class CASigner(Record, frozen=True, kw_only=True):
     modify_index: int
     provider: str = ""
     """The external provider that signs, with the root's last intermediate; empty for our own."""
+    intermediate: str = ""
+    """PEM. If set, the root's key is in another datacenter, and the key here is this one's."""
+    is_copy: bool = False
+    """Whether the root is only trusted: no leaf was signed under it here."""
 
     # a repr ends up in tracebacks and logs
     @override

@@ -31,6 +31,7 @@ from lictor.registry.model.operator import (
     ReadTraffic,
     ReportAudit,
     ReportProxy,
+    SignIntermediate,
 )
 from lictor.registry.queries.declarations import QUERIES
 
@@ -73,6 +74,7 @@ ADDED: Final[dict[int, tuple[type, ...]]] = {
         ReadTraffic,
     ),
     7: (ReadCallers, Subscribe),
+    10: (SignIntermediate,),
 }
 """The calls, operator requests and commands that each protocol version added."""
 

@@ -45,6 +45,7 @@ from lictor.registry.model.operator import (
     ReadReplication,
     ReportAudit,
     SelfCheck,
+    SignIntermediate,
     TokenRequest,
 )
 from lictor.registry.model.responses import Settled
@@ -230,6 +231,8 @@ class Server(WriteAPI):
         if isinstance(call, Renew | UpdateCoordinate | Report | SignLeaf | ConfigureAuthority):
             return await self.leader.execute(call, accessor or "")
         if isinstance(call, Operate):
+            if isinstance(call.order, SignIntermediate):
+                return await self.leader.require_ca().sign_intermediate(call.order, accessor or "")
             if isinstance(call.order, TokenRequest | ReadReplication | MeshRequest | ReportAudit):
                 return await self.leader.operate(call.order, accessor)
             if (gossip := self._gossip()) is None:

@@ -4,12 +4,33 @@ from __future__ import annotations
 
 import msgspec
 
-from lictor.registry.model.commands import PruneRoot, SetAuthority, TakeSerial
-from lictor.registry.model.records import CATrust
+from lictor.registry.model.commands import (
+    InstallIntermediate,
+    PruneRoot,
+    SetAuthority,
+    TakeSerial,
+    TrustRoots,
+)
+from lictor.registry.model.records import CARoot, CASigner, CATrust
 
 from .declarations import command
 from .permissions.check import management
-from .store import ONLY, Transaction
+from .store import ONLY, State, Transaction
+
+
+def active_signer(state: State) -> tuple[CARoot, CASigner] | None:
+    """The active root with its signer; ``None`` if leaves cannot be signed."""
+    for root in state.ca_roots.rows.values():
+        if root.active:
+            signer = state.ca_signers.rows.get(root.id)
+            return (root, signer) if signer and (signer.private_key or signer.provider) else None
+    return None
+
+
+def has_own_ca(state: State) -> bool:
+    """Whether the datacenter signs under a root whose key it has, itself or in its Vault."""
+    active = active_signer(state)
+    return active is not None and not active[1].intermediate
 
 
 @command(acl=management, audit=None)
@@ -50,6 +71,42 @@ def set_authority(tx: Transaction, command: SetAuthority) -> bool:
             tx.put(state.ca_signers, retired)
     tx.put(state.ca_roots, command.root)
     tx.put(state.ca_signers, command.signer)
+    return True
+
+
+@command(acl=management)
+def trust_roots(tx: Transaction, command: TrustRoots) -> None:
+    """Add the roots that are not known yet, inactive."""
+    for root in command.roots:
+        if root.id not in tx.state.ca_roots.rows:
+            tx.put(tx.state.ca_roots, msgspec.structs.replace(root, active=False))
+            signer = CASigner(
+                root=root.id,
+                private_key="",
+                rotated_out_at=tx.time,
+                create_index=0,
+                modify_index=0,
+                is_copy=True,
+            )
+            tx.put(tx.state.ca_signers, signer)
+
+
+@command(acl=management)
+def install_intermediate(tx: Transaction, command: InstallIntermediate) -> bool:
+    """Activate the primary's root and take its trust domain; return whether the CAS succeeded."""
+    active = active_signer(tx.state)
+    change = SetAuthority(command.config, command.expected, command.root, command.signer)
+    if (active[0].id if active else "") != command.replaces or not set_authority(tx, change):
+        return False
+    trust_roots(tx, TrustRoots(command.trusted))
+    old = tx.state.ca_trust.rows.get(ONLY)
+    trust = CATrust(
+        cluster_id=command.root.external_trust_domain,
+        serial=old.serial if old else tx.index,
+        create_index=0,
+        modify_index=0,
+    )
+    tx.put(tx.state.ca_trust, trust)
     return True
 
 

@@ -114,7 +114,8 @@ class FakeVault:
         named = {
             "subject": certificate.subject,
             "identifier": certs.key_id(key),
-            "uri": "spiffe://ca",
+            "uri": body.get("uri_sans", "spiffe://ca"),
+            "path_length": body.get("max_path_length"),
         }
         return {"certificate": certs.sign_authority(issuer, key=key, **named, **options)}
 

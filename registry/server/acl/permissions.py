@@ -44,6 +44,7 @@ from lictor.registry.model.operator import (
     RemovePeer,
     ReportAudit,
     ReportProxy,
+    SignIntermediate,
     Traffic,
     TransferLeader,
 )
@@ -97,6 +98,13 @@ def _sign(acl: PermissionCheck, call: SignLeaf) -> None:
     elif isinstance(identity, spiffe.AgentIdentity):
         acl.require_node(identity.agent)
     else:
+        acl.require("operator", "")
+
+
+def _sign_intermediate(acl: PermissionCheck, request: SignIntermediate) -> None:
+    """Require operator:write, or acl:write, which can grant that."""
+    del request
+    if not acl.authorizer.allows("acl", "", "write"):
         acl.require("operator", "")
 
 
@@ -177,6 +185,7 @@ OPERATOR_REQUESTS: Final[dict[type[OperatorRequest], Requirement]] = {
     ListProxies: _filtered,
     ReadTraffic: _filtered,
     ReportAudit: _report_audit,
+    SignIntermediate: _sign_intermediate,
     ReadReplication: _public,
     BootstrapToken: _public,
     LogIn: _public,

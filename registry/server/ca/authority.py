@@ -10,7 +10,7 @@ Invariants
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Coroutine, Mapping
 from math import inf
 from typing import Any, Final
 
@@ -25,14 +25,15 @@ from lictor.registry.errors import InvalidRequest, Refused, RegistryError
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.model.commands import (
     SERVER,
-    AnyCommand,
     Origin,
     PruneRoot,
     SetAuthority,
-    TakeSerial,
+    TrustRoots,
 )
-from lictor.registry.model.records import CAConfiguration, CARoot, CASigner
+from lictor.registry.model.operator import SignedIntermediate, SignIntermediate
+from lictor.registry.model.records import CAConfiguration, CARoot
 from lictor.registry.model.responses import IssuedLeaf
+from lictor.registry.server.federation.primary import Primary
 from lictor.registry.server.leader.routine import LeaderRoutine
 from lictor.registry.state.store import ONLY
 from lictor.registry.state.table import Topic
@@ -40,13 +41,16 @@ from lictor.runtime.backoff import Backoff
 from lictor.runtime.interfaces import Runtime, uuid4
 
 from .config import CONSUL, DEFAULTS, VAULT, ProviderConfig, read, spelled
+from .delegation import sign_intermediate
 from .metrics import AuthorityMetrics
 from .rate_limit import SigningRateLimiter
-from .roots import cross_signed_of, expiry_of, instant, records_of, supersedes
+from .roots import cross_signed_of, expiry_of, instant, records_of, unused_roots
+from .secondary import TRUST_DELAY, SecondaryCA, refuse_root_settings
+from .store import NOT_READY, CAStore, Submit, Transport
 from .validation import check_credential_files, checked, root_identity, settings_of, state_for_tests
-from .vault import VaultCA, check_root, is_issued_by, renewal_time, time_left
-from .vault_client import HTTPTransport, Send, VaultClient, VaultError
-from .vault_config import VaultConfig, read_vault, unknown_keys
+from .vault import check_root, is_issued_by, renewal_time, time_left
+from .vault_client import HTTPTransport, VaultError
+from .vault_config import read_vault, unknown_keys
 
 log = structlog.get_logger("connect")
 
@@ -63,14 +67,10 @@ ROOT_CHECK_INTERVAL: Final = 3600.0
 WARN_BELOW: Final = 28 * 24 * 3600
 """Remaining root lifetime, in seconds, below which a warning is logged daily."""
 
-LABEL_DIGITS: Final = "0123456789abcdefghijklmnopqrstuvwxyz"
-NOT_READY: Final = "CA is uninitialized and unable to sign certificates yet: provider is nil"
 NO_CROSS_SIGNING: Final = (
     "The current CA Provider does not support cross-signing. You can try again with"
     " ForceWithoutCrossSigningSet but this may cause disruption - see documentation for more."
 )
-
-Submit = Callable[[AnyCommand, Origin], Awaitable[object]]
 
 
 class CAManager:
@@ -86,9 +86,13 @@ class CAManager:
         provider: str = "",
         config: Mapping[str, Any] | None = None,
         metrics: AuthorityMetrics,
-        transport: Callable[[VaultConfig, Runtime], Send] = HTTPTransport,
+        transport: Transport = HTTPTransport,
+        primary: Primary | None = None,
     ) -> None:
-        """``submit`` replicates a command; ``config`` initializes the CA of a new cluster."""
+        """``submit`` replicates a command; ``config`` initializes the CA of a new cluster.
+
+        ``primary`` is ``None`` unless this is a secondary datacenter.
+        """
         self._machine = machine
         self._runtime = runtime
         self._clock = runtime.clock
@@ -97,35 +101,60 @@ class CAManager:
         self._provider = provider or CONSUL
         self._config = spelled(config or {})
         self._metrics = metrics
-        self._transport = transport
-        self._vaults: list[tuple[dict[str, Any] | None, VaultCA]] = []
-        """The providers of the last two configurations, with their tokens: active and wanted."""
+        self._store = CAStore(machine, runtime, submit, transport)
         self._turns = SigningRateLimiter(runtime.clock)
-        self._changing = asyncio.Lock()
         self._warned_at = 0.0
+        self._signers_index = 0
         self._recheck = asyncio.Event()
         """Set after a change, or a snapshot restore, which may leave no CA."""
         self._attempted = asyncio.Event()
         """Set once this term's leader has tried to initialize the CA, with or without success."""
         self._routine = LeaderRoutine("authority")
+        self._following = LeaderRoutine("secondary-ca")
+        self.secondary: SecondaryCA | None = None
+        if primary is not None:
+            self.secondary = SecondaryCA(
+                self._store,
+                primary,
+                datacenter=datacenter,
+                initial=self._initial(),
+                on_attempt=self._attempted.set,
+            )
+        self.health = self.secondary.health if self.secondary else None
+        """The status of the stream ``ca``; ``None`` in the primary."""
         machine.listen(self._follow)
 
     def lead(self) -> None:
         """Start the routine that initializes the CA and prunes its roots."""
         self._attempted.clear()
         self._routine.begin(self._run)
+        if self.secondary is not None:
+            self._following.begin(self.secondary.run)
 
     def step_down(self) -> Coroutine[Any, Any, None]:
         """Stop; see :meth:`LeaderRoutine.end`."""
         self._metrics.root_lifetime = None
-        return self._routine.end()
+        return _all_of(self._routine.end(), self._following.end())
+
+    def _follower(self) -> SecondaryCA | None:
+        """The secondary's CA, unless the datacenter is its own authority."""
+        return self.secondary if self.secondary and self.secondary.is_following else None
+
+    def _not_ready(self) -> Refused:
+        follower = self._follower()
+        return Refused(f"{NOT_READY}; {follower.waiting_for}" if follower else NOT_READY)
 
     def _follow(self, topics: set[Topic]) -> None:
-        if not topics:
+        signers = self._machine.state.ca_signers
+        if self.secondary is not None and (not topics or signers.index != self._signers_index):
+            self._signers_index = signers.index
+            self.secondary.recheck.set()
+            self._recheck.set()
+        elif not topics:
             self._recheck.set()
 
     async def _await_initialization(self) -> None:
-        if self._active() is None:
+        if self._store.active() is None:
             await self._clock.wait(self._attempted, until=self._clock.now() + INIT_WAIT)
 
     # -- signing ----------------------------------------------------------------------------------
@@ -143,9 +172,9 @@ class CAManager:
         """
         await self._await_initialization()
         trust = self._machine.state.ca_trust.rows.get(ONLY)
-        if trust is None or self._active() is None:
-            raise Refused(NOT_READY)
-        given = self._given()
+        if trust is None or self._store.active() is None:
+            raise self._not_ready()
+        given = self._store.settings()
         try:
             request, identity = rules.check_request(
                 request_pem,
@@ -156,21 +185,21 @@ class CAManager:
             async with self._turns.turn(
                 accessor, per_second=given.csr_max_per_second, at_once=given.csr_max_concurrent
             ):
-                vault = self._active_vault()
+                vault = self._store.active_vault()
                 if vault is None:
                     leaf, chain, root, index = await self._sign_here(
                         request, identity, trust.cluster_id
                     )
                 else:
-                    root, signer = self._require_active()
+                    root, signer = self._store.require_active()
                     issuers = (root.root_cert, *(root.intermediate_certs or ())[-1:])
-                    left = time_left(*issuers, now=self._now())
+                    left = time_left(*issuers, now=self._store.now())
                     leaf, issuer = await vault.sign(request_pem, request, identity, left=left)
                     if not is_issued_by(issuer, root.root_cert):
                         self._recheck.set()
                         raise Refused("Vault's intermediate is not signed by the active root")
                     chain = (issuer, *cross_signed_of(root, signer))
-                    _, _, index = await self._serial(trust.cluster_id)
+                    _, _, index = await self._store.serial(trust.cluster_id)
         except rules.NotSigned as error:
             self._metrics.refused += 1
             raise Refused(str(error)) from error
@@ -200,13 +229,20 @@ class CAManager:
         self, request: certificates.Request, identity: rules.LeafIdentity, cluster_id: str
     ) -> tuple[rules.Leaf, tuple[str, ...], CARoot, int]:
         """A leaf from the built-in provider, with its chain, its root and its index."""
-        _, serial, index = await self._serial(cluster_id)
-        root, signer = self._require_active()  # it may have changed meanwhile
+        _, serial, index = await self._store.serial(cluster_id)
+        root, signer = self._store.require_active()  # it may have changed meanwhile
         if signer.provider:
             raise Refused("the CA provider has just changed; try again")
-        own, ttl = rules.Root(root.root_cert, signer.private_key), self._given().leaf_ttl
-        leaf = rules.sign(own, request, identity, serial=serial, now=self._now(), ttl=ttl)
-        return leaf, cross_signed_of(root, signer), root, index
+        own = rules.Root(signer.intermediate or root.root_cert, signer.private_key)
+        ttl = self._store.settings().leaf_ttl
+        leaf = rules.sign(own, request, identity, serial=serial, now=self._store.now(), ttl=ttl)
+        issuers = (signer.intermediate,) if signer.intermediate else ()
+        return leaf, (*issuers, *cross_signed_of(root, signer)), root, index
+
+    async def sign_intermediate(self, order: SignIntermediate, accessor: str) -> SignedIntermediate:
+        """Sign the intermediate of a secondary datacenter; raises as :meth:`sign`."""
+        await self._await_initialization()
+        return await sign_intermediate(self._store, order, accessor)
 
     # -- changing ---------------------------------------------------------------------------------
 
@@ -220,41 +256,58 @@ class CAManager:
             Refused: the configuration is invalid, or was changed concurrently.
         """
         await self._await_initialization()
-        async with self._changing:
+        async with self._store.changing:
             current = self._machine.state.ca_config.rows.get(ONLY)
             if current is None:
-                raise Refused(NOT_READY)
-            if desired.state and desired.state != current.state:
-                raise InvalidRequest(
-                    "Bad request: Provider State is read-only. It must be omitted"
-                    " or identical to the current value"
-                )
-            desired = msgspec.structs.replace(
-                desired, state=state_for_tests(desired) or current.state
-            )
-            given = checked(desired.provider, desired.config)
-            expected, is_switch = current.modify_index, desired.provider != current.provider
-            rekeys = root_identity(given) != root_identity(read(current.config))
-            if desired.provider == VAULT:  # also if unchanged: Vault may have a new root
-                check_credential_files(desired.config, self._config)
-                if (
-                    is_switch
-                    or read_vault(desired.config).token != read_vault(current.config).token
-                ):
-                    await self._vault_for(desired).client.check_token()
-                command = await self._vault_change(desired, expected, rekeys=rekeys)
-            elif is_switch or rekeys:
-                command = await self._rotation(desired, given, expected)
-            elif desired.config != current.config:
-                command = SetAuthority(desired, expected)
+                raise self._not_ready()
+            desired = await self._validated(desired, current)
+            if follower := self._follower():
+                await follower.configure(desired, current, origin)
             else:
-                return
-            before = self._active()
-            if not await self._submit(command, origin):
-                raise Refused("CA configuration was changed meanwhile; try again")
+                await self._configure_own(desired, current, origin)
             self._recheck.set()
-            if command.root is not None and (before is None or before[0].id != command.root.id):
-                log.info("root rotated", root=command.root.id, provider=desired.provider)
+
+    async def _validated(
+        self, desired: CAConfiguration, current: CAConfiguration
+    ) -> CAConfiguration:
+        """``desired`` with the provider's state, if it is valid and Vault accepts its token."""
+        if self._follower():
+            refuse_root_settings(desired.config, self._store.state.ca_trust.rows[ONLY].cluster_id)
+        if desired.state and desired.state != current.state:
+            raise InvalidRequest(
+                "Bad request: Provider State is read-only. It must be omitted"
+                " or identical to the current value"
+            )
+        desired = msgspec.structs.replace(desired, state=state_for_tests(desired) or current.state)
+        checked(desired.provider, desired.config)
+        if desired.provider == VAULT:
+            check_credential_files(desired.config, self._config)
+            if (
+                desired.provider != current.provider
+                or read_vault(desired.config).token != read_vault(current.config).token
+            ):
+                await self._store.vault_for(desired).client.check_token()
+        return desired
+
+    async def _configure_own(
+        self, desired: CAConfiguration, current: CAConfiguration, origin: Origin
+    ) -> None:
+        """Apply ``desired`` in a datacenter that is its own authority."""
+        given, expected = read(desired.config), current.modify_index
+        rekeys = root_identity(given) != root_identity(read(current.config))
+        if desired.provider == VAULT:  # also if unchanged: Vault may have a new root
+            command = await self._vault_change(desired, expected, rekeys=rekeys)
+        elif rekeys or desired.provider != current.provider:
+            command = await self._rotation(desired, given, expected)
+        elif desired.config != current.config:
+            command = SetAuthority(desired, expected)
+        else:
+            return
+        before = self._store.active()
+        if not await self._submit(command, origin):
+            raise Refused("CA configuration was changed meanwhile; try again")
+        if command.root is not None and (before is None or before[0].id != command.root.id):
+            log.info("root rotated", root=command.root.id, provider=desired.provider)
 
     async def _rotation(
         self, desired: CAConfiguration, given: ProviderConfig, expected: int
@@ -262,8 +315,12 @@ class CAManager:
         """The command that installs a new root of our own, cross-signed by the old one."""
         cluster_id = self._machine.state.ca_trust.rows[ONLY].cluster_id
         root = await self._new_root(cluster_id, given)
-        active = self._active()
-        if active is not None and active[0].id == root.id and not active[1].provider:
+        active = self._store.active()
+        if (
+            active is not None
+            and active[0].id == root.id
+            and not (active[1].provider or active[1].intermediate)
+        ):
             return SetAuthority(desired, expected)
         cross_signed = await self._cross_signed(root, desired, cluster_id)
         return SetAuthority(
@@ -277,9 +334,9 @@ class CAManager:
         if ignored := unknown_keys(desired.config):
             log.warning("settings have no effect with vault", keys=",".join(ignored))
         cluster_id = self._machine.state.ca_trust.rows[ONLY].cluster_id
-        vault = self._vault_for(desired)
-        root = rules.Root(await vault.ensure_root(cluster_id, self._label()), "")
-        now = self._now()
+        vault = self._store.vault_for(desired)
+        root = rules.Root(await vault.ensure_root(cluster_id, self._store.label()), "")
+        now = self._store.now()
         check_root(root.certificate, now=now)
         # first, because a new intermediate replaces the one that may be signing now
         cross_signed = await self._cross_signed(root, desired, cluster_id)
@@ -287,7 +344,11 @@ class CAManager:
         intermediate = await vault.intermediate()
         if rekeys or now >= renewal_time(intermediate, root.certificate, now=now):
             intermediate = await vault.new_intermediate(
-                cluster_id, self._label(), root=root.certificate, current=intermediate, now=now
+                cluster_id,
+                self._store.label(),
+                root=root.certificate,
+                current=intermediate,
+                now=now,
             )
         records = records_of(root, cluster_id, cross_signed=cross_signed, intermediate=intermediate)
         return SetAuthority(desired, expected, *records)
@@ -296,23 +357,31 @@ class CAManager:
         self, new: rules.Root, desired: CAConfiguration, cluster_id: str
     ) -> tuple[str, ...]:
         """``new`` signed by the active root, if there is one and that can or must be done."""
-        active = self._active()
+        active = self._store.active()
         if active is None:
             return ()
         old, signer = active
         if old.id == new.id:
             return cross_signed_of(old, signer)
+        if signer.intermediate:  # it cannot sign a CA, so the proxies learn of the root first
+            await self._submit(TrustRoots(records_of(new, cluster_id)[:1]), SERVER)
+            await self._clock.sleep(TRUST_DELAY)
+            return ()
         try:
-            if (vault := self._active_vault()) is not None:
+            if (vault := self._store.active_vault()) is not None:
                 signed = await vault.cross_sign(new.certificate)
                 if not is_issued_by(signed, old.root_cert):
                     raise VaultError("Vault no longer signs with the active root")
                 return (signed,)
-            _, serial, _ = await self._serial(cluster_id)
+            _, serial, _ = await self._store.serial(cluster_id)
             own = rules.Root(old.root_cert, signer.private_key)
             return (
                 rules.cross_sign(
-                    own, new.certificate, cluster_id=cluster_id, serial=serial, now=self._now()
+                    own,
+                    new.certificate,
+                    cluster_id=cluster_id,
+                    serial=serial,
+                    now=self._store.now(),
                 ),
             )
         except (certificates.Unusable, VaultError) as error:
@@ -324,8 +393,8 @@ class CAManager:
 
     async def _new_root(self, cluster_id: str, given: ProviderConfig) -> rules.Root:
         """Generate a root, off the event loop: an RSA key takes long."""
-        _, serial, _ = await self._serial(cluster_id)
-        settings, label, now = settings_of(given), self._label(), self._now()
+        _, serial, _ = await self._store.serial(cluster_id)
+        settings, label, now = settings_of(given), self._store.label(), self._store.now()
         try:
             return await self._runtime.disk.run_aside(
                 lambda: rules.new_root(
@@ -347,10 +416,11 @@ class CAManager:
         while True:
             self._recheck.clear()
             try:
-                try:
-                    await self._initialize()
-                finally:
-                    self._attempted.set()
+                if self.secondary is None:
+                    try:
+                        await self._initialize()
+                    finally:
+                        self._attempted.set()
                 await self._backdate_root()
                 await self._check_roots()
                 due = await self._check_vault()
@@ -366,22 +436,27 @@ class CAManager:
                 await self._clock.wait(self._recheck, until=until)
                 backoff.reset()
 
-    async def _initialize(self) -> None:
-        """Initialize the CA if there is none."""
-        if self._machine.state.ca_config.rows.get(ONLY) is not None:
-            return
-        config = {**DEFAULTS, **self._config}
-        desired_id = str(config.pop("ClusterID", "")).lower() or uuid4(self._runtime.rng)
-        desired = CAConfiguration(
+    def _initial(self) -> CAConfiguration:
+        """The configuration in the server's files."""
+        return CAConfiguration(
             provider=self._provider,
-            config=config,
+            config={**DEFAULTS, **self._config},
             state=None,
             force_without_cross_signing=False,
             create_index=0,
             modify_index=0,
         )
+
+    async def _initialize(self) -> None:
+        """Initialize the CA if there is none."""
+        if self._machine.state.ca_config.rows.get(ONLY) is not None:
+            return
+        desired = self._initial()
+        config = dict(desired.config or {})
+        desired_id = str(config.pop("ClusterID", "")).lower() or uuid4(self._runtime.rng)
+        desired = msgspec.structs.replace(desired, config=config)
         given = checked(desired.provider, config)
-        cluster_id, _, _ = await self._serial(desired_id)
+        cluster_id, _, _ = await self._store.serial(desired_id)
         if desired.provider == VAULT:
             command = await self._vault_change(desired, 0)
         else:
@@ -392,17 +467,17 @@ class CAManager:
 
     async def _backdate_root(self) -> None:
         """Replace a generated root that is not valid yet: the clock was ahead when it was made."""
-        async with self._changing:
-            active, now = self._active(), self._now()
+        async with self._store.changing:
+            active, now = self._store.active(), self._store.now()
             if active is None or not rules.is_postdated(active[0].root_cert, now=now):
                 return
             old, signer = active
-            if signer.provider or self._given().root_certificate:
+            if signer.provider or signer.intermediate or self._store.settings().root_certificate:
                 log.warning("ca root is not valid yet", root=old.id, not_before=old.not_before)
                 return
             state = self._machine.state
             current = state.ca_config.rows[ONLY]
-            cluster_id, serial, _ = await self._serial(old.external_trust_domain)
+            cluster_id, serial, _ = await self._store.serial(old.external_trust_domain)
             own = rules.Root(old.root_cert, signer.private_key)
             root = rules.backdated(own, cluster_id=cluster_id, serial=serial, now=now)
             chain = cross_signed_of(old, signer)
@@ -413,13 +488,17 @@ class CAManager:
 
     async def _check_vault(self) -> float:
         """Renew Vault's token and intermediate when they are due; return the next such instant."""
-        async with self._changing:
-            vault = self._active_vault()
+        async with self._store.changing:
+            vault = self._store.active_vault()
             if vault is None:
                 return inf
             current = self._machine.state.ca_config.rows[ONLY]
-            root, signer = self._require_active()
+            root, signer = self._store.require_active()
             token_due = await vault.keep_token_valid(now=self._clock.now())
+            if signer.intermediate:  # the root engine is not in use
+                now = self._clock.wall()
+                left = await vault.remove_replaced(root.external_trust_domain, now=now) - now
+                return min(token_due, self._clock.now() + min(left, ROOT_CHECK_INTERVAL))
             if await vault.root() != root.root_cert:
                 raise Refused("Vault has another root; write the CA configuration again to use it")
             cluster_id, intermediate = root.external_trust_domain, await vault.intermediate()
@@ -427,7 +506,11 @@ class CAManager:
             if now >= renewal_time(intermediate, root.root_cert, now=now):
                 await vault.prepare_intermediate()
                 intermediate = await vault.new_intermediate(
-                    cluster_id, self._label(), root=root.root_cert, current=intermediate, now=now
+                    cluster_id,
+                    self._store.label(),
+                    root=root.root_cert,
+                    current=intermediate,
+                    now=now,
                 )
             if (intermediate,) != (root.intermediate_certs or ())[-1:]:
                 records = records_of(
@@ -446,18 +529,13 @@ class CAManager:
 
     async def _check_roots(self) -> None:
         """Prune roots whose leaves have all expired; warn if the active root expires soon."""
-        state = self._machine.state
-        now = self._clock.wall()
-        leaf_ttl = self._given().leaf_ttl
-        log_time = max(now, state.time / 1e9)  # it stays ahead after the clock was set back
-        active = self._active()
-        for signer in list(state.ca_signers.rows.values()):
-            gone, root = signer.rotated_out_at, state.ca_roots.rows.get(signer.root)
-            # some TLS libraries try only the first root of a name, even if it is not valid yet
-            is_redundant = root and active and supersedes(active[0], root)
-            if gone and (is_redundant or log_time - gone / 1e9 > 2 * leaf_ttl):
-                await self._submit(PruneRoot(signer.root), SERVER)
-                log.info("ca root pruned", root=signer.root)
+        state, now, active = self._machine.state, self._clock.wall(), self._store.active()
+        if not self._follower():  # that keeps what the primary lists
+            for root in sorted(
+                unused_roots(state, now=now, leaf_ttl=self._store.settings().leaf_ttl)
+            ):
+                await self._submit(PruneRoot(root), SERVER)
+                log.info("ca root pruned", root=root)
         if active is None:
             return
         left = expiry_of(active[0]) - now
@@ -466,47 +544,7 @@ class CAManager:
             self._warned_at = now
             log.warning("root expires soon", root=active[0].id, days=round(left / 86400, 1))
 
-    # -- parts ------------------------------------------------------------------------------------
 
-    def _active(self) -> tuple[CARoot, CASigner] | None:
-        state = self._machine.state
-        for root in state.ca_roots.rows.values():
-            if root.active:
-                signer = state.ca_signers.rows.get(root.id)
-                return (
-                    (root, signer) if signer and (signer.private_key or signer.provider) else None
-                )
-        return None
-
-    def _require_active(self) -> tuple[CARoot, CASigner]:
-        if (active := self._active()) is None:
-            raise Refused(NOT_READY)
-        return active
-
-    def _active_vault(self) -> VaultCA | None:
-        current = self._machine.state.ca_config.rows.get(ONLY)
-        return self._vault_for(current) if current and current.provider == VAULT else None
-
-    def _vault_for(self, desired: CAConfiguration) -> VaultCA:
-        found = next((vault for config, vault in self._vaults if config == desired.config), None)
-        if found is None:
-            config = read_vault(desired.config)
-            client = VaultClient(config, self._runtime, self._transport(config, self._runtime))
-            found = VaultCA(config, read(desired.config), client)
-            self._vaults = [*self._vaults[-1:], (desired.config, found)]
-        return found
-
-    def _given(self) -> ProviderConfig:
-        current = self._machine.state.ca_config.rows.get(ONLY)
-        return read(current.config) if current else ProviderConfig()
-
-    async def _serial(self, cluster_id: str) -> tuple[str, int, int]:
-        found: Any = await self._submit(TakeSerial(cluster_id), SERVER)
-        name, serial, index = found
-        return str(name), int(serial), int(index)
-
-    def _now(self) -> int:
-        return int(self._clock.wall())
-
-    def _label(self) -> str:
-        return "".join(self._runtime.rng.choice(LABEL_DIGITS) for _ in range(8))
+async def _all_of(*endings: Awaitable[None]) -> None:
+    for ending in endings:
+        await ending

@@ -7,6 +7,8 @@ from datetime import UTC, datetime, timedelta
 from lictor.connect.ca import authority as rules
 from lictor.connect.ca import certificates
 from lictor.registry.model.records import CARoot, CASigner
+from lictor.registry.state.ca import active_signer
+from lictor.registry.state.store import State
 
 from .config import VAULT
 
@@ -49,7 +51,27 @@ def records_of(
 def cross_signed_of(root: CARoot, signer: CASigner) -> tuple[str, ...]:
     """The certificates by which the previous root vouches for ``root``."""
     chain = root.intermediate_certs or ()
-    return chain[:-1] if signer.provider else chain
+    return chain[:-1] if signer.provider or signer.intermediate else chain
+
+
+def bridges_of(root: CARoot) -> tuple[str, ...]:
+    """:func:`cross_signed_of` for a root without its signer: the certificates with its key."""
+    key = certificates.read_certificate(root.root_cert).public_key()
+    chain = root.intermediate_certs or ()
+    return tuple(pem for pem in chain if certificates.read_certificate(pem).public_key() == key)
+
+
+def unused_roots(state: State, *, now: float, leaf_ttl: float) -> set[str]:
+    """The IDs of the inactive roots that no leaf needs."""
+    log_time = max(now, state.time / 1e9)  # it stays ahead after the clock was set back
+    active, found = active_signer(state), set()
+    for signer in state.ca_signers.rows.values():
+        gone, root = signer.rotated_out_at, state.ca_roots.rows.get(signer.root)
+        # some TLS libraries try only the first root of a name, even if it is not valid yet
+        is_redundant = gone and root and active and supersedes(active[0], root)
+        if gone and (is_redundant or log_time - gone / 1e9 > 2 * leaf_ttl):
+            found.add(signer.root)
+    return found
 
 
 def supersedes(new: CARoot, old: CARoot) -> bool:

@@ -9,7 +9,7 @@ from lictor.connect.ca import authority as rules
 from lictor.registry.errors import Refused
 from lictor.registry.model.records import CAConfiguration
 
-from .config import CONSUL, UNSUPPORTED_PROVIDERS, VAULT, ProviderConfig, read
+from .config import CONSUL, UNSUPPORTED_PROVIDERS, VAULT, ProviderConfig, plain, read
 from .vault_config import read_vault
 
 
@@ -77,6 +77,12 @@ def root_identity(given: ProviderConfig) -> tuple[str, str, str, int]:
     if given.private_key:
         return given.private_key, given.root_certificate, "", 0
     return "", "", given.key_type, given.key_bits
+
+
+def root_settings(config: Mapping[str, Any] | None) -> list[str]:
+    """The keys of ``config`` that set the root or the trust domain, which a secondary cannot."""
+    names = ("privatekey", "rootcert", "clusterid")
+    return sorted(key for key, value in (config or {}).items() if value and plain(key) in names)
 
 
 def state_for_tests(desired: CAConfiguration) -> dict[str, str] | None:

@@ -16,7 +16,7 @@ import structlog
 from cryptography import x509
 
 from lictor.connect.ca import authority as rules
-from lictor.connect.ca import certificates
+from lictor.connect.ca import certificates, intermediates
 from lictor.connect.ca.spiffe import AuthorityIdentity, trust_domain
 
 from .config import ProviderConfig
@@ -42,8 +42,8 @@ class VaultCA:
         self.client = client
         self._settings = settings
         self._warned_at = 0.0
-        self._pending: tuple[dict[str, Any], dict[str, Any]] | None = None
-        """The subject and the CSR of an intermediate that is not signed yet; retries reuse them."""
+        self._pending: tuple[str, dict[str, Any]] | None = None
+        """The cluster ID and the CSR of an intermediate that is not signed yet, for retries."""
 
     async def root(self) -> str:
         """The certificate of the root engine; empty if it has none."""
@@ -99,23 +99,35 @@ class VaultCA:
         If Vault's clock disagrees with ``now``, the new one would be due at once, or not valid yet.
         It then replaces ``current`` only if that is of no use.
         """
-        mount = self.config.intermediate
-        if self._pending is None:
-            subject = self._subject(cluster_id, label)
-            key = {**self._key(), "key_name": key_name(cluster_id, label)}
-            made = await self._post(mount, "intermediate/generate/internal", subject | key)
-            self._pending = subject, made
-        subject, made = self._pending
-        ttl = _duration(self._settings.intermediate_ttl)
-        body = {**subject, "csr": made.get("csr"), "ttl": ttl, "max_path_length": 0}
-        signed = _pem(await self._post(self.config.root, "root/sign-intermediate", body))
+        request = await self.intermediate_request(cluster_id, label)
+        subject = self._subject(cluster_id, label)
+        signed = await self._sign_ca(request, subject, self._settings.intermediate_ttl)
         is_unfit = renewal_time(signed, root, now=now) < now - rules.BACKDATING
         if is_unfit and is_issued_by(current, root) and not _end(current) <= now < _end(signed):
             raise VaultError(
                 "Vault's new intermediate is not valid yet or already due for renewal; compare"
                 " Vault's clock with this server's"
             )
-        self._pending = None
+        await self.use_intermediate(signed)
+        return signed
+
+    async def intermediate_request(self, cluster_id: str, label: str) -> str:
+        """The CSR for a new key in the intermediate engine; the same one until it is used."""
+        if self._pending is None or self._pending[0] != cluster_id:
+            key = {**self._key(), "key_name": key_name(cluster_id, label)}
+            body = self._subject(cluster_id, label) | key
+            made = await self._post(
+                self.config.intermediate, "intermediate/generate/internal", body
+            )
+            self._pending = cluster_id, made
+        return str(self._pending[1].get("csr"))
+
+    async def use_intermediate(self, signed: str) -> None:
+        """Sign from now on with ``signed``, the certificate for :meth:`intermediate_request`."""
+        mount = self.config.intermediate
+        if await self.intermediate() == signed:
+            return
+        made, self._pending = self._pending[1] if self._pending else {}, None
         stored = await self._post(mount, "intermediate/set-signed", {"certificate": signed})
         # since Vault 1.11 an engine has several issuers, and the new one is not the default
         mapping = stored.get("mapping")
@@ -124,7 +136,17 @@ class VaultCA:
                 await self._post(mount, "config/issuers", {"default": issuer})
         if await self.intermediate() != signed:
             raise VaultError(f"Vault: {mount.path} does not use its new intermediate")
-        return signed
+
+    async def sign_intermediate(
+        self, request: str, cluster_id: str, label: str, *, ttl: float
+    ) -> str:
+        """The intermediate of a secondary datacenter. Vault takes only the key from the CSR."""
+        name = {"common_name": intermediates.common_name(cluster_id, label)}
+        return await self._sign_ca(request, self._subject(cluster_id, label) | name, ttl)
+
+    async def _sign_ca(self, request: str, subject: Mapping[str, Any], ttl: float) -> str:
+        body = {**subject, "csr": request, "ttl": _duration(ttl), "max_path_length": 0}
+        return _pem(await self._post(self.config.root, "root/sign-intermediate", body))
 
     async def keep_token_valid(self, *, now: float) -> float:
         """Return the monotonic instant to call again. An unrenewed token may still sign."""

@@ -193,9 +193,9 @@ class LeaderLoop:
         if isinstance(call, Renew):
             return await self._renew(call.session)
         if isinstance(call, SignLeaf):
-            return await self._ca().sign(call.request, accessor)
+            return await self.require_ca().sign(call.request, accessor)
         if isinstance(call, ConfigureAuthority):
-            await self._ca().configure(call.config, call.origin)
+            await self.require_ca().configure(call.config, call.origin)
             return None
         self.require_leadership()
         if isinstance(call, UpdateCoordinate):
@@ -245,7 +245,8 @@ class LeaderLoop:
         self._sessions.renew(found)
         return found
 
-    def _ca(self) -> CAManager:
+    def require_ca(self) -> CAManager:
+        """The CA; raises ``NotLeader`` on a follower, and ``Refused`` without Connect."""
         if self._authority is None:
             raise Refused(CONNECT_OFF)
         self.require_leadership()

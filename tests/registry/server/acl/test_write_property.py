@@ -313,7 +313,8 @@ GENERATORS = {
 MANAGEMENT_ONLY = {
     # the leader's own routines
     c.UpdateCoordinates, c.RecordFlows, c.SetRetention, c.RecordAudit, c.TakeSerial,
-    c.SetAuthority, c.PruneRoot, c.EnableEntryVirtualIPs,
+    c.SetAuthority, c.PruneRoot, c.TrustRoots, c.InstallIntermediate,
+    c.EnableEntryVirtualIPs,
     # restores
     c.BeginRestore, c.StageRestore, c.CompleteRestore, c.AbandonRestore,
     # ACLs

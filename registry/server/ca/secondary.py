@@ -1,0 +1,251 @@
+"""The CA of a secondary datacenter: it follows the primary's roots, and renews its intermediate."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import structlog
+from msgspec.structs import replace
+
+from lictor.registry.errors import InvalidRequest, Refused, RegistryError, Unavailable
+from lictor.registry.model.commands import SERVER, Origin, PruneRoot, SetAuthority
+from lictor.registry.model.questions import ReadCARoots
+from lictor.registry.model.records import CAConfiguration, CARoot
+from lictor.registry.model.responses import CARoots
+from lictor.registry.queries.answer import Answer
+from lictor.registry.server.federation.health import StreamHealth
+from lictor.registry.server.federation.primary import Primary
+from lictor.registry.state.ca import has_own_ca
+from lictor.registry.state.store import ONLY
+from lictor.runtime.backoff import Backoff
+
+from .config import VAULT, plain, read
+from .intermediate import Intermediate, IntermediateSteps
+from .roots import bridges_of, unused_roots
+from .store import CAStore
+from .validation import checked, root_identity, root_settings
+from .vault import is_issued_by, renewal_time
+
+log = structlog.get_logger("connect")
+
+RETRY: Final = 0.25
+MAX_RETRY: Final = 5.0
+"""First and longest retry interval, in seconds."""
+
+WAIT: Final = 20.0
+"""Seconds for which a read of the primary's roots blocks."""
+PATIENCE: Final = 10.0
+"""Seconds after that until the primary counts as unreachable."""
+
+TRUST_DELAY: Final = 5.0
+"""Seconds for proxies to learn of a root that is not cross-signed, before leaves need it."""
+
+OWN_CA: Final = "this datacenter has a CA of its own; see `lictor operator federation join`"
+
+
+class SecondaryCA:
+    """The stream ``ca``. It does nothing while the datacenter has a CA of its own."""
+
+    def __init__(
+        self,
+        store: CAStore,
+        primary: Primary,
+        *,
+        datacenter: str,
+        initial: CAConfiguration,
+        on_attempt: Callable[[], None],
+    ) -> None:
+        """``initial`` is from the server's files. ``on_attempt`` is called after each round."""
+        self.health = StreamHealth("ca", store.runtime.clock)
+        self.steps = IntermediateSteps(store, primary, datacenter)
+        self.recheck = asyncio.Event()
+        """Set it after a change of the CA's state."""
+        self.store = store
+        self._clock = store.runtime.clock
+        self._primary = primary
+        self._initial = initial
+        self._on_attempt = on_attempt
+
+    @property
+    def is_following(self) -> bool:
+        """Whether the roots are the primary's, or will be once it answers."""
+        return not has_own_ca(self.store.state)
+
+    @property
+    def waiting_for(self) -> str:
+        """Why there is no intermediate yet."""
+        cause = self.health.status.last_error_message or "no answer yet"
+        return f"waiting for an intermediate from {self._primary.datacenter}: {cause}"
+
+    def configuration(self) -> CAConfiguration:
+        """The stored configuration, or else that of the files, without the settings of a root."""
+        desired = self.store.config or self._initial
+        ignored = root_settings(desired.config)
+        config = {key: it for key, it in (desired.config or {}).items() if key not in ignored}
+        checked(desired.provider, config)
+        return replace(desired, config=config)
+
+    async def run(self) -> None:
+        """Follow the primary until cancelled."""
+        self.health.reset()
+        if self.is_following and (ignored := root_settings(self._initial.config)):
+            log.warning("ca settings have no effect in a secondary", keys=",".join(ignored))
+        backoff, index = Backoff(RETRY, MAX_RETRY), 0
+        while True:
+            if not self.is_following:
+                self.health.failed(OWN_CA, "not-federated")
+                self.recheck.clear()
+                await self.recheck.wait()
+                index = 0
+                continue
+            try:
+                index = await self._round(index)
+            except RegistryError as error:
+                self.health.failed(str(error))
+                self._on_attempt()
+                index = 0  # the primary may come back with lower indexes
+                await self._clock.sleep(backoff.next())
+            else:
+                backoff.reset()
+
+    async def _round(self, index: int) -> int:
+        """Follow the primary's roots once they are past ``index``; return the next index."""
+        answer = await self._read(index)
+        if answer is None:
+            return 0
+        roots: CARoots = answer.value
+        async with self.store.changing:
+            if not self.is_following:
+                return 0
+            if obstacle := self._obstacle(roots):
+                is_new = not self.store.state.ca_roots.rows
+                self.health.failed(obstacle, "failing" if is_new else "halted")
+            else:
+                await self._follow(roots)
+                self.health.succeeded(answer.index)
+        self._on_attempt()
+        return max(answer.index, 1)
+
+    async def _read(self, index: int) -> Answer | None:
+        """The primary's roots; ``None`` if the state here has changed first."""
+        if not index:
+            self.recheck.clear()
+        wait = WAIT
+        if (active := self.store.active()) is not None and self.health.state == "replicating":
+            now = self._clock.wall()
+            due = renewal_time(active[1].intermediate, active[0].root_cert, now=now)
+            wait = min(wait, max(due - now, RETRY))
+        primary = self.steps.primary_servers()
+        reading = asyncio.ensure_future(primary.read(ReadCARoots(), index=index, wait=wait))
+        reading.add_done_callback(lambda it: it.cancelled() or self.recheck.set())
+        try:
+            until = self._clock.now() + PATIENCE + (wait if index else 0)
+            if not await self._clock.wait(self.recheck, until=until):
+                raise Unavailable(f"{self._primary.datacenter} does not answer")
+            if not reading.done():
+                return None
+            self.recheck.clear()
+            return reading.result()
+        finally:
+            reading.cancel()
+
+    def _obstacle(self, roots: CARoots) -> str:
+        """Why ``roots`` must not be followed; empty if they may."""
+        name, state = self._primary.datacenter, self.store.state
+        if not roots.active_root_id:
+            return f"{name} has no CA"
+        trust = state.ca_trust.rows.get(ONLY)
+        if (
+            trust
+            and state.ca_roots.rows
+            and trust.cluster_id != _active(roots).external_trust_domain
+        ):
+            return (
+                f"{name} has the trust domain {roots.trust_domain}, and this datacenter has"
+                f" {trust.cluster_id}.consul"
+            )
+        return ""
+
+    async def _follow(self, roots: CARoots) -> None:
+        store, theirs, listed = self.store, _active(roots), roots.roots or ()
+        if (active := store.active()) is not None:
+            is_new = theirs.id not in store.state.ca_roots.rows
+            # first, because the primary's leaves need them even if no intermediate is signed
+            await self.steps.trust(listed)
+            if is_new and not any(
+                is_issued_by(it, active[0].root_cert) for it in bridges_of(theirs)
+            ):
+                await self._clock.sleep(TRUST_DELAY)
+        desired = self.configuration()
+        found = await self._usable(desired, theirs)
+        if found is None:
+            found = await self.steps.obtain(desired, theirs.external_trust_domain)
+        if active is None or (active[0].id, active[1].intermediate) != (
+            found.root.id,
+            found.certificate,
+        ):
+            await self.steps.install(desired, found, trusted=listed)
+        state = store.state
+        unused = unused_roots(state, now=self._clock.wall(), leaf_ttl=store.settings().leaf_ttl)
+        unused |= {signer.root for signer in state.ca_signers.rows.values() if signer.is_copy}
+        for root in sorted(unused - {root.id for root in listed}):
+            await store.submit(PruneRoot(root), SERVER)
+            log.info("ca root pruned", root=root)
+
+    async def _usable(self, desired: CAConfiguration, root: CARoot) -> Intermediate | None:
+        """The intermediate that the provider has, if it is under ``root`` and not due."""
+        certificate, key = "", ""
+        if desired.provider == VAULT:
+            vault = self.store.vault_for(desired)
+            certificate = await vault.intermediate()
+            if certificate and self.store.active() is None:
+                await vault.prepare_intermediate()
+        elif (active := self.store.active()) is not None and active[1].private_key:
+            certificate, key = active[1].intermediate, active[1].private_key
+        now = self._clock.wall()
+        is_due = now >= renewal_time(certificate, root.root_cert, now=now)
+        return None if is_due else Intermediate(root, certificate, key)
+
+    async def configure(
+        self, desired: CAConfiguration, current: CAConfiguration, origin: Origin
+    ) -> None:
+        """Apply ``desired``, which is valid. Another provider or kind of key needs the primary.
+
+        The caller holds ``store.changing``.
+        """
+        store = self.store
+        root, signer = store.require_active()
+        rekeys = root_identity(read(desired.config)) != root_identity(read(current.config))
+        found = None
+        if desired.provider == VAULT:
+            await store.vault_for(desired).prepare_intermediate()
+            found = await self._usable(desired, root)
+        elif signer.private_key:
+            found = Intermediate(root, signer.intermediate, signer.private_key)
+        if found is None or rekeys:
+            found = await self.steps.obtain(desired, root.external_trust_domain)
+        if found.certificate != signer.intermediate:
+            await self.steps.install(desired, found, origin=origin)
+        elif not await store.submit(SetAuthority(desired, current.modify_index), origin):
+            raise Refused("CA configuration was changed meanwhile; try again")
+
+
+def refuse_root_settings(config: Mapping[str, Any] | None, cluster_id: str) -> None:
+    """Raise ``InvalidRequest`` if ``config`` has settings that only the primary can apply."""
+    given = config or {}
+    names = [
+        key
+        for key in root_settings(given)
+        if plain(key) != "clusterid" or str(given[key]).lower() != cluster_id
+    ]
+    if names:
+        raise InvalidRequest(
+            f"Bad request: {' and '.join(names)} cannot be set in a secondary datacenter, which has"
+            " the roots and the trust domain of the primary"
+        )
+
+
+def _active(roots: CARoots) -> CARoot:
+    return next(root for root in roots.roots or () if root.id == roots.active_root_id)

@@ -1,0 +1,95 @@
+"""What the parts of the CA share on the leader: its replicated records, and its providers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+from lictor.registry.errors import Refused
+from lictor.registry.fsm.fsm import FSM
+from lictor.registry.model.commands import SERVER, AnyCommand, Origin, TakeSerial
+from lictor.registry.model.records import CAConfiguration, CARoot, CASigner
+from lictor.registry.state.ca import active_signer
+from lictor.registry.state.store import ONLY, State
+from lictor.runtime.interfaces import Runtime
+
+from .config import VAULT, ProviderConfig, read
+from .vault import VaultCA
+from .vault_client import Send, VaultClient
+from .vault_config import VaultConfig, read_vault
+
+LABEL_DIGITS: Final = "0123456789abcdefghijklmnopqrstuvwxyz"
+NOT_READY: Final = "CA is uninitialized and unable to sign certificates yet: provider is nil"
+
+Submit = Callable[[AnyCommand, Origin], Awaitable[object]]
+Transport = Callable[[VaultConfig, Runtime], Send]
+
+
+class CAStore:
+    """Reads the CA's state, and holds the means to change it."""
+
+    def __init__(
+        self, machine: FSM, runtime: Runtime, submit: Submit, transport: Transport
+    ) -> None:
+        self.runtime = runtime
+        self.submit = submit
+        self.changing = asyncio.Lock()
+        """Held from the decision on a change until it is applied."""
+        self._machine = machine
+        self._transport = transport
+        self._vaults: list[tuple[dict[str, Any] | None, VaultCA]] = []
+        """The providers of the last two configurations, with their tokens: active and wanted."""
+
+    @property
+    def state(self) -> State:
+        """The replicated state; a restore replaces it."""
+        return self._machine.state
+
+    @property
+    def config(self) -> CAConfiguration | None:
+        """The stored configuration; ``None`` until the CA is initialized."""
+        return self.state.ca_config.rows.get(ONLY)
+
+    def settings(self) -> ProviderConfig:
+        """The stored configuration, parsed."""
+        return read(self.config.config) if self.config else ProviderConfig()
+
+    def active(self) -> tuple[CARoot, CASigner] | None:
+        """The root under which leaves are signed, with its signer."""
+        return active_signer(self.state)
+
+    def require_active(self) -> tuple[CARoot, CASigner]:
+        """:meth:`active`; raises ``Refused`` if there is none."""
+        if (active := self.active()) is None:
+            raise Refused(NOT_READY)
+        return active
+
+    def active_vault(self) -> VaultCA | None:
+        """The provider, if it is Vault."""
+        current = self.config
+        return self.vault_for(current) if current and current.provider == VAULT else None
+
+    def vault_for(self, desired: CAConfiguration) -> VaultCA:
+        """The provider for ``desired``, a configuration of Vault."""
+        found = next((vault for config, vault in self._vaults if config == desired.config), None)
+        if found is None:
+            config = read_vault(desired.config)
+            client = VaultClient(config, self.runtime, self._transport(config, self.runtime))
+            found = VaultCA(config, read(desired.config), client)
+            self._vaults = [*self._vaults[-1:], (desired.config, found)]
+        return found
+
+    async def serial(self, cluster_id: str) -> tuple[str, int, int]:
+        """Allocate a serial number; see :class:`TakeSerial`."""
+        found: Any = await self.submit(TakeSerial(cluster_id), SERVER)
+        name, serial, index = found
+        return str(name), int(serial), int(index)
+
+    def now(self) -> int:
+        """Seconds since the Unix epoch."""
+        return int(self.runtime.clock.wall())
+
+    def label(self) -> str:
+        """A random part for the name of a CA certificate."""
+        return "".join(self.runtime.rng.choice(LABEL_DIGITS) for _ in range(8))
