@@ -41,10 +41,11 @@ from lictor.registry.model.commands import SERVER, AnyCommand, Origin
 from lictor.registry.model.questions import Question
 from lictor.registry.queries.answer import Answer
 from lictor.registry.server.acl.enforcer import ACLEnforcer
-from lictor.registry.server.acl.replication import ACLReplicator
 from lictor.registry.server.acl.token_lifecycle import TokenLifecycle
 from lictor.registry.server.datacenters import RemoteDatacenters
+from lictor.registry.server.federation.forwarding import WriteForwarder
 from lictor.registry.server.federation.primary import Primary
+from lictor.registry.server.federation.replicator import Replicator
 from lictor.registry.server.forwarding import Forwarder
 from lictor.registry.server.gossip import GossipSource
 from lictor.registry.server.leader.coordinates import CoordinateLimits
@@ -290,10 +291,10 @@ def _assemble_server(
         propose=replica.write,
         directory=directory,
     )
-    authority = lifecycle = primary = None
+    primary = _primary(config, datacenters, tokens)
+    authority = lifecycle = replicator = to_primary = None
     if config.connect.enabled:
-        link = _primary(config, datacenters, tokens)
-        authority = _authority(config, runtime, machine, submit, port.metrics, primary=link)
+        authority = _authority(config, runtime, machine, submit, port.metrics, primary=primary)
     if config.acl.enabled:
         lifecycle = TokenLifecycle(
             machine,
@@ -307,15 +308,16 @@ def _assemble_server(
             is_primary=not replicates_tokens(config),
             primary_datacenter=config.primary_datacenter,
         )
-    if tokens is not None and replicates_tokens(config):
-        primary = ACLReplicator(
-            machine,
-            runtime.clock,
+    if primary is not None:
+        replicator = Replicator(
+            replica,
+            runtime,
             submit,
-            datacenter=config.primary_datacenter,
-            servers=lambda: datacenters.get(config.primary_datacenter),
-            secret=lambda: tokens.replication,
+            primary,
+            acls_enabled=config.acl.enabled,
+            replicates_tokens=replicates_tokens(config),
         )
+        to_primary = WriteForwarder(replica, replicator)
     leader = LeaderLoop(
         replica,
         runtime,
@@ -337,7 +339,8 @@ def _assemble_server(
         bootstrap_entries=bootstrap_commands(config.config_entries.bootstrap),
         authority=authority,
         tokens=lifecycle,
-        primary=primary,
+        replicator=replicator,
+        to_primary=to_primary,
     )
     server = Server(
         datacenter=config.datacenter,
@@ -349,7 +352,7 @@ def _assemble_server(
         gossip=gossip,
         acl=None if settings is None else ACLEnforcer(settings, replica),
         self_check=port.self_check,
-        primary=primary,
+        to_primary=to_primary,
     )
     port.open_raft(transport)
     return server

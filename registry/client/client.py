@@ -23,6 +23,7 @@ from lictor.registry.limits.rate_limits import RateLimiter
 from lictor.registry.model import questions as q
 from lictor.registry.model.acl_settings import ACLSettings
 from lictor.registry.model.commands import AnyCommand, Origin
+from lictor.registry.model.format_version import FORMAT_VERSION
 from lictor.registry.model.server_tags import ServerInfo
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.answer_cache import AnswerCache
@@ -70,7 +71,7 @@ MAX_CACHED_LENGTH: Final = 4096
 def _reads_history(question: q.Question) -> bool:
     """Whether a subscription to ``question`` would only be woken by eviction, or never reused."""
     inner = question.question if isinstance(question, q.WithToken) else question
-    return isinstance(inner, q.At | q.ReadChanges | q.PlanRollback)
+    return isinstance(inner, q.At | q.ReadChanges | q.PlanRollback | q.ReadReplicated)
 
 
 class RemoteServers(WriteAPI):
@@ -136,6 +137,11 @@ class RemoteServers(WriteAPI):
     def copies(self) -> Subscriptions:
         """The cached answers."""
         return self.uplink.copies
+
+    @property
+    def format_version(self) -> int:
+        """The format version of the oldest live server."""
+        return min((server.format_version for server in self._servers()), default=FORMAT_VERSION)
 
     # -- writes ------------------------------------------------------------------------------------
 

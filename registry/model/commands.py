@@ -36,6 +36,7 @@ from .records import (
     Session,
     SourceIntention,
 )
+from .replication import Cursor, StagedPart, Stream
 
 
 class Origin(msgspec.Struct, frozen=True, array_like=True):
@@ -306,6 +307,8 @@ class SetConfigEntry(Command, frozen=True, tag="entry-set"):
     entry: AnyEntry
     cas: int | None = None
     """The expected modify index; 0: the entry must not exist; ``None``: unconditional."""
+    unchanged_since: int = 0
+    """In place of ``cas``, from a secondary: the entry must be as it was at this index."""
 
 
 class DeleteConfigEntry(Command, frozen=True, tag="entry-delete"):
@@ -314,6 +317,7 @@ class DeleteConfigEntry(Command, frozen=True, tag="entry-delete"):
     kind: str
     name: str
     cas: int | None = None
+    unchanged_since: int = 0
 
 
 class SetServiceIntentions(Command, frozen=True, tag="intentions-set"):
@@ -321,6 +325,7 @@ class SetServiceIntentions(Command, frozen=True, tag="intentions-set"):
 
     entry: ServiceIntentions
     cas: int | None = None
+    unchanged_since: int = 0
 
 
 class TakeSerial(Command, frozen=True, tag="ca-serial"):
@@ -554,6 +559,39 @@ class DeleteBindingRule(Command, frozen=True, tag="acl-binding-delete"):
     """Delete a binding rule."""
 
     id: str
+
+
+class InitializeIdentity(Command, frozen=True, tag="primary-identity"):
+    """Give the primary datacenter its identity, unless it has one. The first secondary sends it."""
+
+    id: str
+
+
+class StageChanges(Command, frozen=True, tag="replicate-stage"):
+    """Stage a part of the content of an :class:`ApplyChanges`."""
+
+    part: StagedPart
+
+
+class ApplyChanges(Command, frozen=True, tag="replicate"):
+    """Atomically write changes from the primary datacenter, and move the stream's cursor."""
+
+    cursor: Cursor
+    base: int
+    """The index here that the changes were made for; refused if the records have changed since."""
+    content: bytes
+    """The encoded ``Changes``, or what follows their staged parts."""
+    weight: int = 0
+    """How many records it touches."""
+    attempt: str = ""
+    parts: int = 0
+
+
+class StopReplication(Command, frozen=True, tag="replicate-stop"):
+    """Delete a stream's cursor, which makes its records this datacenter's own."""
+
+    stream: Stream
+    delete_records: bool = False
 
 
 if TYPE_CHECKING:

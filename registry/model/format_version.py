@@ -101,8 +101,14 @@ ADDITIONS: Final[dict[int, Additions]] = {
     7: Additions(rpc_version=9),
     8: Additions(
         rpc_version=10,
-        types=frozenset({"InstallIntermediate", "TrustRoots"}),
-        fields={"CASigner": ("intermediate", "is_copy")},
+        types=frozenset({"InstallIntermediate", "TrustRoots"})
+        | {"InitializeIdentity", "StageChanges", "ApplyChanges", "StopReplication"},
+        fields={
+            "CASigner": ("intermediate", "is_copy"),
+            "SetConfigEntry": ("unchanged_since",),
+            "DeleteConfigEntry": ("unchanged_since",),
+            "SetServiceIntentions": ("unchanged_since",),
+        },
     ),
 }
 """By format version. Versions 1 and 2 have the same commands."""

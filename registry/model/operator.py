@@ -16,6 +16,7 @@ from lictor.connect.telemetry import Edge, ProxyReport, ProxyStatus
 
 from .acl import ACLToken
 from .commands import Origin
+from .federation import FederationStatus
 from .records import CARoot, Record
 
 
@@ -119,6 +120,10 @@ class SignIntermediate(OperatorRequest, frozen=True, tag="SignIntermediate"):
     """Seconds. The CA's own ``IntermediateCertTTL`` is the default and the limit."""
 
 
+class ReadFederation(OperatorRequest, frozen=True, tag="ReadFederation"):
+    """Read the status of replication from the primary. Result: ``FederationStatus``."""
+
+
 class ReadServers(OperatorRequest, frozen=True, tag="ReadServers"):
     """Read every server's health and self-check. Result: a list of :class:`ServerReport`."""
 
@@ -196,6 +201,7 @@ AnyOperatorRequest: TypeAlias = (
     | ListKeyrings
     | ChangeKeyrings
     | ReadReplication
+    | ReadFederation
     | ReadServers
     | SignIntermediate
     | ReadCallers
@@ -313,6 +319,9 @@ class Replication(Record, frozen=True, kw_only=True):
     last_error: int = 0
     """Seconds since the Unix epoch; 0: never."""
     last_error_message: str = ""
+    primary_datacenter: str = ""
+    """Set in a secondary, also without ACLs."""
+    without_tokens: bool = False
 
 
 class SignedIntermediate(Record, frozen=True, kw_only=True):
@@ -418,6 +427,7 @@ RESULTS: Final[dict[type[OperatorRequest], Any]] = {
     ListKeyrings: Keyrings,
     ChangeKeyrings: Keyrings,
     ReadReplication: Replication,
+    ReadFederation: FederationStatus,
     BootstrapToken: ACLToken,
     LogIn: ACLToken,
     LogOut: bool,

@@ -15,6 +15,7 @@ from lictor.connect.intentions.match import DEFAULT_NS
 
 from .acl_settings import ACLSettings
 from .commands import Reading
+from .replication import Stream
 
 Mode: TypeAlias = Literal["default", "consistent", "stale"]
 """The consistency mode: the leader's state, the same with leadership verified, or any server's."""
@@ -500,6 +501,22 @@ class ReadAudit(Question, frozen=True, tag="ReadAudit"):
 
     after: int | None
     limit: int
+
+
+class ReadReplicated(Question, frozen=True, tag="ReadReplicated"):
+    """The changes of a stream after a secondary's cursor; all its records if they are not known.
+
+    Value: ``Batch``. It has no changes if the cursor is that of another primary.
+    """
+
+    stream: Stream
+    format_version: int
+    """That of the secondary's oldest server."""
+    identity: str = ""
+    restored_at: int = 0
+    index: int = 0
+    with_checksum: bool = False
+    cursor_only: bool = False
 
 
 class At(Question, frozen=True, tag="At"):

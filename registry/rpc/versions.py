@@ -26,6 +26,7 @@ from lictor.registry.model.operator import (
     ListKeyrings,
     ListProxies,
     ReadCallers,
+    ReadFederation,
     ReadReplication,
     ReadServers,
     ReadTraffic,
@@ -74,7 +75,7 @@ ADDED: Final[dict[int, tuple[type, ...]]] = {
         ReadTraffic,
     ),
     7: (ReadCallers, Subscribe),
-    10: (SignIntermediate,),
+    10: (SignIntermediate, ReadFederation),
 }
 """The calls, operator requests and commands that each protocol version added."""
 

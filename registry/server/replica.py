@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from typing import TypeAlias
+from functools import partial
+from typing import TypeAlias, TypeVar
 
 from lictor.raft.errors import Busy, EntryTooLarge, HandingOver, NoSpace, NotLeader, OutcomeUnknown
 from lictor.raft.node.node import Node
@@ -13,7 +14,7 @@ from lictor.registry.fsm.chunking import steps, takes_steps
 from lictor.registry.fsm.fsm import FSM
 from lictor.registry.limits.workers import CHEAP_RECORDS
 from lictor.registry.model.commands import AnyCommand, ApplyOperations, Entry, Origin, encode
-from lictor.registry.model.format_version import NeedsUpgrade, for_version
+from lictor.registry.model.format_version import FORMAT_VERSION, NeedsUpgrade, for_version
 from lictor.registry.model.questions import Mode, Question
 from lictor.registry.queries.answer import Answer
 from lictor.registry.queries.blocking import BlockingQueries
@@ -22,6 +23,8 @@ from lictor.registry.state.declarations import COMMANDS
 from lictor.registry.state.store import State
 from lictor.registry.state.weights import check_trees, reads_trees
 from lictor.runtime.interfaces import Runtime
+
+T = TypeVar("T")
 
 ProposalHook: TypeAlias = Callable[
     [State, AnyCommand, asyncio.Future[object]], asyncio.Future[object]
@@ -177,6 +180,14 @@ class Replica:
         first = await self.evaluator.read(question, watched=bool(index) or mode == "stale")
         return await self._blocking.run(first, index, wait, current)
 
+    async def compute(self, function: Callable[[State], T]) -> T:
+        """``function`` of the current state; it runs in a thread if it takes long."""
+        fork = self.machine.state.fork()
+        try:
+            return await self.evaluator.workers.run(partial(function, fork))
+        finally:
+            fork.release()
+
     async def confirm(self, mode: Mode = "default", *, patient: bool = True) -> None:
         """Wait until the local state is as fresh as the consistency ``mode`` requires.
 
@@ -200,6 +211,11 @@ class Replica:
             await self.node.read_index(by_lease=mode == "default", patient=patient)
         except (NotLeader, Busy, OutcomeUnknown) as error:
             raise NoLeader("No cluster leader") from error
+
+    @property
+    def format_version(self) -> int:
+        """The format version of the oldest server of this cluster."""
+        return min(self._older_servers().values(), default=FORMAT_VERSION)
 
     @property
     def leader_address(self) -> str:

@@ -37,11 +37,13 @@ from lictor.registry.model.commands import AnyCommand, Origin
 from lictor.registry.model.format_version import IDENTITY_SINCE
 from lictor.registry.model.operator import (
     AgentCallers,
+    AnyOperatorRequest,
     ListPeers,
     MeshRequest,
     Peer,
     Peers,
     ReadCallers,
+    ReadFederation,
     ReadReplication,
     ReportAudit,
     SelfCheck,
@@ -102,8 +104,9 @@ from lictor.registry.snapshots.service import Snapshots
 
 from .acl.enforcer import ACLEnforcer, Authorized
 from .acl.permissions import visible_results
-from .acl.replication import ACLReplicator
 from .datacenters import RemoteDatacenters
+from .federation.forwarding import COMMANDS as REPLICATED_WRITES
+from .federation.forwarding import WriteForwarder, authority_of
 from .forwarding import Forwarder
 from .gossip import GossipSource
 from .leader.loop import LeaderLoop
@@ -130,10 +133,10 @@ class Server(WriteAPI):
         datacenters: RemoteDatacenters,
         gossip: GossipSource,
         acl: ACLEnforcer | None,
-        primary: ACLReplicator | None,
+        to_primary: WriteForwarder | None,
         self_check: Callable[[], SelfCheck],
     ) -> None:
-        """``acl`` is ``None`` without ACLs, ``primary`` unless they are replicated from there."""
+        """``acl`` is ``None`` without ACLs, ``to_primary`` in the primary datacenter."""
         self._datacenter = datacenter
         self._replica = replica
         self.leader = leader
@@ -143,7 +146,7 @@ class Server(WriteAPI):
         self._datacenters = datacenters
         self._gossip = gossip
         self._acl = acl
-        self._primary = primary
+        self._to_primary = to_primary
         self.self_check = self_check
         self.raft = replica.node
         self.machine = replica.machine
@@ -194,6 +197,12 @@ class Server(WriteAPI):
     async def _execute_here(self, request: AuthenticatableCall | AuthenticatedCall) -> object:
         """Authorize and execute ``request``; raise ``NotLeader`` or ``HandingOver`` to redirect."""
         call = request.call if isinstance(request, AuthenticatedCall) else request
+        if self._to_primary is not None and authority_of(call) is not None:
+            secret = request.secret if isinstance(request, AuthenticatedCall) else None
+            if secret is not None or self._acl is None:  # else this server's own
+                self.leader.require_leadership()
+                if await self._to_primary.must_forward(call):
+                    return await self._to_primary.forward(call, secret)
         if type(call) is Write and self.raft.is_leader:
             records = self._replica.records_of(call.command)
             if records > CHEAP_RECORDS:  # before it is authorized, which must be current
@@ -204,10 +213,6 @@ class Server(WriteAPI):
     async def _authorize_and_run(self, request: AuthenticatableCall | AuthenticatedCall) -> object:
         if not isinstance(request, AuthenticatedCall):
             return await self._run(request)
-        if self._primary is not None and self._primary.must_forward(request.call):
-            self.leader.require_leadership()
-            secret = self._datacenters.outbound_token(request.secret)
-            return await self._primary.forward(AuthenticatedCall(secret, request.call))
         authorized = await self._authorize(request.secret, request.call)
         if authorized.denied is not None:
             return authorized.denied
@@ -231,22 +236,29 @@ class Server(WriteAPI):
         if isinstance(call, Renew | UpdateCoordinate | Report | SignLeaf | ConfigureAuthority):
             return await self.leader.execute(call, accessor or "")
         if isinstance(call, Operate):
-            if isinstance(call.order, SignIntermediate):
-                return await self.leader.require_ca().sign_intermediate(call.order, accessor or "")
-            if isinstance(call.order, TokenRequest | ReadReplication | MeshRequest | ReportAudit):
-                return await self.leader.operate(call.order, accessor)
-            if (gossip := self._gossip()) is None:
-                raise NotLeader(None)
-            if isinstance(call.order, ReadCallers):
-                peers = cast(Peers, await gossip.operate(ListPeers(stale=True)))
-                return await self._read_callers(call.order, peers, secret)
-            return await gossip.operate(call.order)
+            return await self._operate(call.order, accessor, secret)
         if isinstance(call, FireEvent):
             if (gossip := self._gossip()) is None:
                 raise Unavailable("gossip is not running")
             gossip.fire(call.name, call.payload)
             return None
         return await self.snapshots.handle(call)
+
+    async def _operate(
+        self, order: AnyOperatorRequest, accessor: str | None, secret: str | None
+    ) -> object:
+        if isinstance(order, ReadFederation):
+            return self.leader.federation_status()
+        if isinstance(order, SignIntermediate):
+            return await self.leader.require_ca().sign_intermediate(order, accessor or "")
+        if isinstance(order, TokenRequest | ReadReplication | MeshRequest | ReportAudit):
+            return await self.leader.operate(order, accessor)
+        if (gossip := self._gossip()) is None:
+            raise NotLeader(None)
+        if isinstance(order, ReadCallers):
+            peers = cast(Peers, await gossip.operate(ListPeers(stale=True)))
+            return await self._read_callers(order, peers, secret)
+        return await gossip.operate(order)
 
     async def _read_callers(
         self, request: ReadCallers, peers: Peers, secret: str | None
@@ -267,11 +279,10 @@ class Server(WriteAPI):
         self, command: AnyCommand, origin: Origin, secret: str | None = None
     ) -> asyncio.Future[object] | None:
         """Start a write without a task, for the token ``secret`` if one is given."""
+        if self._to_primary is not None and type(command) in REPLICATED_WRITES:
+            return None
         if self._acl is not None and secret is not None:
-            write = Write(command, origin)
-            if self._primary is not None and self._primary.must_forward(write):
-                return None
-            authorized = self._acl.authorize_now(secret, write)
+            authorized = self._acl.authorize_now(secret, Write(command, origin))
             if authorized is None:
                 return None
             write = cast(Write, authorized.call)

@@ -88,7 +88,7 @@ def set_entry(tx: Transaction, command: SetConfigEntry) -> bool:
     entry = command.entry
     key = (KIND_OF[type(entry)], entry.name.lower())
     old = tx.state.config_entries.rows.get(key)
-    if not _cas_matches(old, command.cas):
+    if not _cas_matches(tx.state, old, command):
         return False
     if isinstance(entry, ServiceDefaults) and isinstance(old, ServiceDefaults):
         entry = _with_same_protocol(entry, old)
@@ -115,13 +115,13 @@ def delete_entry(tx: Transaction, command: DeleteConfigEntry) -> bool:
         Refused: a discovery chain or a gateway would become invalid.
     """
     if command.kind == INTENTIONS:
-        if not _cas_matches(tx.state.intentions.rows.get(command.name.lower()), command.cas):
+        if not _cas_matches(tx.state, tx.state.intentions.rows.get(command.name.lower()), command):
             return False
         tx.delete(tx.state.intentions, command.name.lower())
         return True
     key = (command.kind, command.name.lower())
     old = tx.state.config_entries.rows.get(key)
-    if not _cas_matches(old, command.cas):
+    if not _cas_matches(tx.state, old, command):
         return False
     if old is not None:
         if command.kind == jwt_providers.KIND:
@@ -146,7 +146,7 @@ def set_intentions(tx: Transaction, command: SetServiceIntentions) -> bool:
     """
     entry = command.entry
     old = tx.state.intentions.rows.get(entry.name.lower())
-    if not _cas_matches(old, command.cas):
+    if not _cas_matches(tx.state, old, command):
         return False
     jwt_providers.check_references(tx, entry)
     known = {(rule.ns.lower(), rule.name.lower()): rule for rule in old.sources} if old else {}
@@ -170,8 +170,14 @@ def _succeed(old: SourceIntention | None, rule: SourceIntention) -> SourceIntent
     )
 
 
-def _cas_matches(old: AnyConfigEntry | None, cas: int | None) -> bool:
-    return cas is None or (old.modify_index if old else 0) == cas
+def _cas_matches(
+    state: State,
+    old: AnyConfigEntry | None,
+    write: SetConfigEntry | DeleteConfigEntry | SetServiceIntentions,
+) -> bool:
+    if write.unchanged_since:
+        return old is not None and max(old.modify_index, state.restored_at) <= write.unchanged_since
+    return write.cas is None or (old.modify_index if old else 0) == write.cas
 
 
 def _check_name(tx: Transaction, kind: str, name: str) -> None:

@@ -47,6 +47,7 @@ from lictor.registry.model.records import (
     VirtualAddress,
     destination_key,
 )
+from lictor.registry.model.replication import Cursor, PrimaryIdentity, StagedPart
 
 from .applied import Change
 from .audit_log import AuditLog
@@ -156,6 +157,7 @@ class State:
             key_of=lambda entry: destination_key(entry.name, entry.ns),
             bulk=lambda entries: 2 * sum(len(entry.sources) for entry in entries),
             has_history=True,
+            has_journal=True,
         )
         self.queries: Table[PreparedQuery] = Table(
             "queries",
@@ -188,6 +190,7 @@ class State:
                 "link": lambda entry: tuple(name.lower() for name in links(entry)),
             },
             has_history=True,
+            has_journal=True,
         )
         self.ca_roots: Table[CARoot] = Table("ca-roots", record=CARoot, key_of=lambda root: root.id)
         self.ca_signers: Table[CASigner] = Table(
@@ -214,12 +217,14 @@ class State:
                 "method": lambda token: (token.auth_method,) if token.auth_method else (),
                 "expiring": lambda token: (ONLY,) if token.expires_at else (),
             },
+            has_journal=True,
         )
         self.policies: Table[ACLPolicy] = Table(
             "acl-policies",
             record=ACLPolicy,
             key_of=attrgetter("id"),
             indexes={"name": lambda policy: (policy.name.lower(),)},
+            has_journal=True,
         )
         self.roles: Table[ACLRole] = Table(
             "acl-roles",
@@ -229,6 +234,7 @@ class State:
                 "name": lambda role: (role.name.lower(),),
                 "policy": lambda role: tuple(link.id for link in role.policies),
             },
+            has_journal=True,
         )
         self.auth_methods: Table[AuthMethod] = Table(
             "acl-auth-methods",
@@ -254,6 +260,19 @@ class State:
         )
         self.features: Table[Feature] = Table(
             "features", record=Feature, key_of=attrgetter("name"), since=6
+        )
+        self.primary_identity: Table[PrimaryIdentity] = Table(
+            "primary-identity", record=PrimaryIdentity, key_of=lambda _: ONLY, since=8
+        )
+        self.cursors: Table[Cursor] = Table(
+            "replication", record=Cursor, key_of=attrgetter("stream"), since=8
+        )
+        self.staged_parts: Table[StagedPart] = Table(
+            "replication-parts",
+            record=StagedPart,
+            key_of=attrgetter("stream", "number"),
+            bulk=lambda parts: units_of(sum(len(part.content) for part in parts)),
+            since=8,
         )
         self.lock_delays: dict[str, int] = {}
         """The end of each key's lock delay, in log time (nanoseconds)."""

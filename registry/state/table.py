@@ -18,18 +18,18 @@ Invariants
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from copy import copy
-from itertools import islice
+from itertools import chain, islice, takewhile
 from operator import attrgetter, itemgetter
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 import msgspec
 from sortedcontainers import SortedList
 
-from lictor.registry.limits.budget import spend
+from lictor.registry.limits.budget import metered, spend
 
 R = TypeVar("R")
 Topic: TypeAlias = tuple[Hashable, ...]
@@ -42,6 +42,9 @@ MAX_TOMBSTONES: Final = 65_536
 
 TOMBSTONE_BATCH: Final = 1_024
 """Tombstones that are fetched together for folding."""
+
+JOURNAL: Final = 1_024
+"""Changes that a table with a journal can list without a scan."""
 
 
 def plain(record: Any, create_index: int, modify_index: int) -> Any:
@@ -58,6 +61,7 @@ class Table(Generic[R]):
     changes are not tracked and cannot be watched. ``bulk`` gives the work units of large records.
     ``has_history`` keeps past versions of the records, so never set it for tokens or private keys.
     ``since`` is the format version that added the table; only its commands may write to it.
+    ``has_journal`` makes :meth:`changed_since` cheap for recent changes.
     """
 
     def __init__(
@@ -75,6 +79,7 @@ class Table(Generic[R]):
         bulk: Callable[[list[R]], int] | None = None,
         has_history: bool = False,
         since: int = 1,
+        has_journal: bool = False,
     ) -> None:
         self.name = name
         self.has_history = has_history
@@ -111,6 +116,10 @@ class Table(Generic[R]):
         self._folded = 0
         """Tombstones folded into the floor since ``_changed`` was last pruned."""
         self._changed: dict[tuple[str, Hashable], int] = {}
+        self._journal: deque[tuple[int, Hashable]] | None = None
+        """The index and key of the latest changes in this process, oldest first."""
+        if has_journal:
+            self._journal = deque(maxlen=JOURNAL)
         self._token = object()
         self._sharers = {self._token}
         """Tokens of the tables that share these containers; other threads may discard theirs."""
@@ -147,6 +156,7 @@ class Table(Generic[R]):
         self._oldest = OrderedDict()
         self._tombstone_keys = self._tombstone_keys.copy()
         self._changed = self._changed.copy()
+        self._journal = copy(self._journal)
         self.release()
         self._sharers = {self._token}
 
@@ -188,6 +198,23 @@ class Table(Generic[R]):
         if record is not None:
             return self.modified(record)
         return self._tombstones.get(key, self.floor)
+
+    def changed_since(self, index: int) -> Collection[Hashable]:
+        """The keys that were written after ``index``, or deleted after it and the floor."""
+        if self.index <= index:
+            return ()
+        journal = self._journal
+        keys: Iterable[Hashable]
+        if journal and journal[0][0] <= index:
+            keys = (key for _, key in takewhile(lambda each: each[0] > index, reversed(journal)))
+        else:
+            keys = chain(self.rows, self._tombstones)
+        rows, tombstones = self.rows, self._tombstones
+        return {
+            key: None
+            for key in metered(keys)
+            if (self.modified(rows[key]) if key in rows else tombstones.get(key, 0)) > index
+        }
 
     def prefix_keys(
         self, prefix: str, *, first: str | None = None, end: str | None = None
@@ -265,6 +292,8 @@ class Table(Generic[R]):
         if len(self._sharers) > 1:
             self._detach()
         self.rows[key] = record
+        if self._journal is not None:
+            self._note(key, index)
         self.index = index
         if old is None:
             if self.ordered:
@@ -272,6 +301,13 @@ class Table(Generic[R]):
             if key in self._tombstones:
                 self._remove_tombstone(key)
         return self._reindex(key, old, record, index)
+
+    def _note(self, key: Hashable, index: int) -> None:
+        """Add a change to the journal. Its first item marks the index at which it begins."""
+        assert self._journal is not None
+        if not self._journal:
+            self._journal.append((self.index, key))
+        self._journal.append((index, key))
 
     def _reindex(self, key: Hashable, old: R | None, record: R, index: int) -> list[Topic]:
         touched: list[Topic] = [self._topic, (self.name, "key", key)]
@@ -301,6 +337,8 @@ class Table(Generic[R]):
         if len(self._sharers) > 1:
             self._detach()
         old = self.rows.pop(key)
+        if self._journal is not None:
+            self._note(key, index)
         self.index = index
         if self.ordered:
             self.keys.remove(key)  # type: ignore[arg-type]

@@ -15,6 +15,7 @@ from support.simulated_cluster import simulated
 from lictor.registry.acl.authorizer import Grant, compile_rights
 from lictor.registry.http.api.table import GROUPS
 from lictor.registry.model import questions as q
+from lictor.registry.model.commands import InitializeIdentity
 from lictor.registry.queries.acl_filter import public
 from lictor.registry.queries.declarations import QUERIES
 
@@ -184,9 +185,10 @@ def test_every_route_names_its_permission_or_is_public():
 async def test_without_a_token_no_route_shows_or_changes_anything_or_says_what_exists(cluster, at):
     ids = await create_objects(cluster)
     raft = cluster.agents["s0"].server.raft
-    empty = [
-        each.name for each in cluster.agents["s0"].server.machine.state.tables if not each.rows
-    ]
+    state = cluster.agents["s0"].server.machine.state
+    await cluster.apply(InitializeIdentity(NAME))
+    of_secondaries = (state.cursors, state.staged_parts)  # no query reads them
+    empty = [each.name for each in state.tables if not each.rows and each not in of_secondaries]
     assert not empty, "create a record in create_objects(), or a read of it cannot show anything"
     for agent in cluster.agents.values():
         await agent.host.retire()  # anti-entropy writes to the log, too

@@ -2,14 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, TypeVar
 
-from lictor.registry.errors import Refused
+from lictor.registry.errors import Refused, Unavailable
+from lictor.registry.model.operator import ReadReplication, Replication
+from lictor.runtime.interfaces import Clock
+from lictor.runtime.tasks import cancel_and_wait
 
 if TYPE_CHECKING:
     from lictor.registry.backend.interface import Backend
     from lictor.registry.client.client import RemoteServers
+
+
+T = TypeVar("T")
+
+
+async def within(clock: Clock, seconds: float, call: Coroutine[object, None, T]) -> T:
+    """The result of a ``call`` to the primary.
+
+    Raises:
+        Unavailable: it took more than ``seconds``, and was cancelled.
+    """
+    done = asyncio.Event()
+    task = asyncio.get_running_loop().create_task(call)
+    task.add_done_callback(lambda _: done.set())
+    try:
+        if not await clock.wait(done, until=clock.now() + seconds):
+            raise Unavailable("the primary datacenter did not answer in time")
+        return task.result()
+    finally:
+        await cancel_and_wait(task)
 
 
 class Primary:
@@ -25,11 +49,17 @@ class Primary:
         self.datacenter = datacenter
         self._servers = servers
         self._token = replication_token
+        self._misconfigured = ""
 
     @property
     def lacks_token(self) -> bool:
         """Whether ACLs are enabled and no replication token is set."""
         return self._token is not None and not self._token()
+
+    @property
+    def has_route(self) -> bool:
+        """Whether one of its servers is known to be alive."""
+        return self._servers() is not None
 
     def servers(self) -> RemoteServers:
         """The primary's servers, for a call that brings its own token.
@@ -41,6 +71,25 @@ class Primary:
         if servers is None:
             raise Refused("No path to datacenter")
         return servers
+
+    async def check(self) -> None:
+        """Ask the primary whether it is one.
+
+        Raises:
+            RegistryError: it has a primary of its own, or did not answer.
+        """
+        found: Replication = await self.servers().with_token("").operate(ReadReplication())
+        self._misconfigured = found.primary_datacenter and (
+            f'"{self.datacenter}" is not a primary datacenter: its primary_datacenter is '
+            f'"{found.primary_datacenter}"'
+        )
+        self.servers_for_writes()
+
+    def servers_for_writes(self) -> RemoteServers:
+        """As :meth:`servers`, but refused if the primary would forward a write again."""
+        if self._misconfigured:
+            raise Refused(self._misconfigured)
+        return self.servers()
 
     def for_replication(self) -> Backend:
         """The primary's servers, scoped to the replication token.

@@ -11,6 +11,7 @@ from lictor.raft.errors import NotLeader
 from lictor.registry.errors import NotFound, Refused, RegistryError
 from lictor.registry.model import history as history_model
 from lictor.registry.model.commands import AnyCommand
+from lictor.registry.model.federation import FederationStatus
 from lictor.registry.model.operator import (
     MeshRequest,
     ReadReplication,
@@ -42,9 +43,10 @@ from .proxy_reports import ProxyReports
 from .session_ttl import SessionExpiry
 
 if TYPE_CHECKING:
-    from lictor.registry.server.acl.replication import ACLReplicator
     from lictor.registry.server.acl.token_lifecycle import TokenLifecycle
     from lictor.registry.server.ca.authority import CAManager
+    from lictor.registry.server.federation.forwarding import WriteForwarder
+    from lictor.registry.server.federation.replicator import Replicator
 
 log = structlog.get_logger("server")
 
@@ -80,12 +82,13 @@ class LeaderLoop:
         bootstrap_entries: tuple[AnyCommand, ...],
         authority: CAManager | None,
         tokens: TokenLifecycle | None,
-        primary: ACLReplicator | None,
+        replicator: Replicator | None,
+        to_primary: WriteForwarder | None,
     ) -> None:
         """``submit`` is the server's ``write``; ``schedule`` is that of automatic snapshots.
 
-        ``authority`` is ``None`` without Connect, ``tokens`` without ACLs, and ``primary`` unless
-        ACLs are replicated from another datacenter.
+        ``authority`` is ``None`` without Connect, ``tokens`` without ACLs, and ``replicator`` and
+        ``to_primary`` in the primary datacenter.
         """
         self._replica = replica
         self._node = node = replica.node
@@ -102,7 +105,8 @@ class LeaderLoop:
         self._bootstrap_entries = bootstrap_entries
         self._authority = authority
         self._tokens = tokens
-        self._primary = primary
+        self.replicator = replicator
+        self._to_primary = to_primary
         self._sessions = SessionExpiry(machine, runtime.clock, submit)
         self._coordinates = CoordinateBatcher(runtime.clock, submit, coordinates)
         self._flows = FlowBatcher(machine, runtime.clock, submit, flows)
@@ -112,7 +116,15 @@ class LeaderLoop:
         )
         batchers = (self._coordinates, self._flows, self._proxies)
         features = FeatureRoutine(machine, runtime.clock, submit)
-        routines = (self._history, features, self._sessions, authority, tokens, primary, *batchers)
+        routines = (
+            self._history,
+            features,
+            self._sessions,
+            authority,
+            tokens,
+            replicator,
+            *batchers,
+        )
         self._routines: list[Routine] = [each for each in routines if each is not None]
         self._tasks = TaskSet()
         machine.listen(self._on_change)
@@ -148,8 +160,6 @@ class LeaderLoop:
         if not topics and self._node.is_leader:
             self._tasks.start(self._reconcile())
             self._tasks.start(self._bootstrap())
-            if self._primary is not None:
-                self._tasks.start(self._primary.copy_all())
 
     def set_bootstrap_entries(self, commands: tuple[AnyCommand, ...]) -> None:
         """Replace the idempotent commands that each new leader writes; a leader writes them now."""
@@ -160,6 +170,9 @@ class LeaderLoop:
     async def _bootstrap(self) -> None:
         for command in self._bootstrap_entries:
             try:
+                if self._to_primary is not None and await self._to_primary.is_primarys("mesh"):
+                    log.warning("config_entries.bootstrap is ignored in a secondary datacenter")
+                    return
                 if await self._submit(command):
                     log.info("config entry written", command=type(command).__name__)
             except RegistryError as error:
@@ -222,11 +235,24 @@ class LeaderLoop:
             return await self._proxies.execute(order, accessor or "")
         if isinstance(order, ReadReplication):
             self.require_leadership()
-            return Replication() if self._primary is None else self._primary.status
+            return Replication() if self.replicator is None else self.replicator.acl_status
         if self._tokens is None:
             raise Refused("ACL support disabled")
         self.require_leadership()
         return await self._tokens.execute(order)
+
+    def federation_status(self) -> FederationStatus:
+        """This datacenter's place in the federation; raises ``NotLeader`` on a follower."""
+        self.require_leadership()
+        own, replicator = self._member.datacenter, self.replicator
+        streams = [] if replicator is None else replicator.statuses
+        if self._authority is not None and self._authority.health is not None:
+            streams.append(self._authority.health.status)
+        return FederationStatus(
+            datacenter=own,
+            primary_datacenter=own if replicator is None else replicator.primary.datacenter,
+            streams=tuple(streams),
+        )
 
     def require_leadership(self) -> None:
         """Raise ``NotLeader`` on a follower."""

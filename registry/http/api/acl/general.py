@@ -55,12 +55,13 @@ async def read_replication(request: Request) -> Reply[ReplicationStatus]:
     check_datacenter(request.query, request.config.datacenter)
     anybody = request.server.with_token("")
     found: Replication = await anybody.operate(ReadReplication())
+    kind = "policies" if found.without_tokens else "tokens"
     return Reply.of(
         ReplicationStatus(
             enabled=bool(found.source),
             running=found.is_running,
             source_datacenter=found.source,
-            replication_type="tokens" if found.source else "",
+            replication_type=kind if found.source else "",
             replicated_index=found.indexes.get("policies", 0),
             replicated_role_index=found.indexes.get("roles", 0),
             replicated_token_index=found.indexes.get("tokens", 0),

@@ -315,6 +315,8 @@ MANAGEMENT_ONLY = {
     c.UpdateCoordinates, c.RecordFlows, c.SetRetention, c.RecordAudit, c.TakeSerial,
     c.SetAuthority, c.PruneRoot, c.TrustRoots, c.InstallIntermediate,
     c.EnableEntryVirtualIPs,
+    # replication
+    c.InitializeIdentity, c.StageChanges, c.ApplyChanges, c.StopReplication,
     # restores
     c.BeginRestore, c.StageRestore, c.CompleteRestore, c.AbandonRestore,
     # ACLs

@@ -13,7 +13,7 @@ from lictor.registry.model.commands import (
     SetToken,
 )
 from lictor.registry.model.questions import ListPolicies, ListTokens
-from lictor.registry.server.acl.replication_diff import BATCH_BYTES, copies
+from lictor.registry.server.federation.older_servers import BATCH_BYTES, copies
 
 
 def test_only_changed_records_are_written_regardless_of_index():

@@ -1,0 +1,77 @@
+"""The records of replication between datacenters (``docs/decisions/0026``)."""
+
+from __future__ import annotations
+
+from typing import Final, Literal, TypeAlias
+
+import msgspec
+
+from lictor.connect.discovery.config_entries import AnyEntry
+
+from .acl import ACLPolicy, ACLRole, ACLToken
+from .records import Record, ServiceIntentions
+
+Stream: TypeAlias = Literal["acl", "tokens", "mesh"]
+"""Records that are replicated together. ``acl``: policies, roles and the anonymous token.
+``tokens``: the other global tokens. ``mesh``: intentions and config entries.
+"""
+
+REPLICATION_SINCE: Final = 8
+"""The first format version whose servers replicate changes."""
+
+
+class PrimaryIdentity(Record, frozen=True, kw_only=True):
+    """Tells a primary datacenter from another of the same name. Snapshots carry it."""
+
+    id: str
+    create_index: int = 0
+    modify_index: int = 0
+
+
+class Cursor(Record, frozen=True, kw_only=True):
+    """A position in the primary's changes. A secondary stores one with each stream's records."""
+
+    stream: Stream
+    identity: str = ""
+    """That of the primary; empty before the first replication."""
+    restored_at: int = 0
+    """The index of the primary's last restore, which changes every record without a trace."""
+    index: int = 0
+    create_index: int = 0
+    modify_index: int = 0
+
+
+class StagedPart(Record, frozen=True, kw_only=True):
+    """A part of encoded :class:`Changes` that are too large for one log entry."""
+
+    stream: Stream
+    attempt: str
+    number: int
+    content: bytes
+    create_index: int = 0
+    modify_index: int = 0
+
+
+class Changes(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Records to write, without their indexes, and to delete."""
+
+    policies: tuple[ACLPolicy, ...] = ()
+    roles: tuple[ACLRole, ...] = ()
+    tokens: tuple[ACLToken, ...] = ()
+    intentions: tuple[ServiceIntentions, ...] = ()
+    config_entries: tuple[AnyEntry, ...] = ()
+    deleted: tuple[tuple[str, str | tuple[str, str]], ...] = ()
+    """Pairs of one of the field names above and a primary key."""
+
+
+class Batch(msgspec.Struct, frozen=True):
+    """What brings a stream to the primary's state at ``cursor``."""
+
+    cursor: Cursor
+    changes: Changes = Changes()
+    is_complete: bool = False
+    """Whether ``changes`` has every record, so that all others are to be deleted."""
+    accessor: str = ""
+    """The token that made all these changes; empty if there were several, or that is unknown."""
+    checksum: int | None = None
+    """Of all records of the stream, on request."""

@@ -1,0 +1,89 @@
+"""The primary's side of replication: the changes of a stream after a secondary's cursor."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from lictor.registry.errors import Refused
+from lictor.registry.model import questions as q
+from lictor.registry.model.acl import ANONYMOUS_ID
+from lictor.registry.model.format_version import NeedsUpgrade, for_version
+from lictor.registry.model.replication import Batch, Cursor, Stream
+from lictor.registry.queries.acl_filter import Caller
+from lictor.registry.queries.declarations import During, Matches, query
+from lictor.registry.state.replicated_changes import Row, changes_of, checksum
+from lictor.registry.state.replication import TABLES, changed_rows, rows
+from lictor.registry.state.store import ONLY, State
+from lictor.registry.state.view import View
+
+MAX_ATTRIBUTED: Final = 1024
+"""Changes in a batch above which their author is not looked up."""
+
+
+def _authorized(view: View, caller: Caller, question: q.ReadReplicated, _: Matches) -> Batch:
+    """All or nothing: a secondary would delete whatever was filtered out."""
+    caller.require("acl", "", "read" if question.stream == "acl" else "write")
+    return read_replicated(view, question)
+
+
+@query(acl=During(_authorized), since_rpc=10)
+def read_replicated(view: View, question: q.ReadReplicated) -> Batch:
+    """See :class:`~.questions.ReadReplicated`."""
+    state, stream = view.state, question.stream
+    identity = view.get(state.primary_identity, ONLY)
+    floor = _watch(view, stream)
+    cursor = Cursor(
+        stream=stream,
+        identity=identity.id if identity else "",
+        restored_at=state.restored_at,
+        index=max(view.index, state.restored_at),
+    )
+    if question.cursor_only or not identity or question.identity not in {"", identity.id}:
+        return Batch(cursor)
+    is_complete = not (
+        question.identity
+        and question.restored_at == state.restored_at
+        and floor <= question.index <= state.index
+    )
+    found = list(
+        rows(state, stream) if is_complete else changed_rows(state, stream, question.index)
+    )
+    found = [_for_secondary(row, question.format_version) for row in found]
+    total = None
+    if question.with_checksum and not is_complete:
+        total = checksum(
+            _for_secondary(row, question.format_version) for row in rows(state, stream)
+        )
+    accessor = "" if is_complete else _author(state, found)
+    return Batch(cursor, changes_of(found), is_complete, accessor, total)
+
+
+def _watch(view: View, stream: Stream) -> int:
+    """Depend on every record of ``stream``; return the index after which deletions are known."""
+    floor = 0
+    for name in TABLES[stream]:
+        table = getattr(view.state, name)
+        if (stream, name) == ("acl", "tokens"):
+            view.get(table, ANONYMOUS_ID)
+        else:
+            view.watch(table)
+            floor = max(floor, table.floor)
+    return floor
+
+
+def _for_secondary(row: Row, version: int) -> Row:
+    """Refuse a record with a field that the secondary would drop: it may restrict access."""
+    name, key, record = row
+    try:
+        return name, key, for_version(record, version)
+    except NeedsUpgrade as new:
+        raise Refused(f"{new} cannot be replicated until this datacenter is upgraded") from new
+
+
+def _author(state: State, changed: list[Row]) -> str:
+    """The token that made all of these changes, if the history knows of one."""
+    if len(changed) > MAX_ATTRIBUTED:
+        return ""
+    commits = (state.history.commit_at(getattr(state, n).key_index(key)) for n, key, _ in changed)
+    authors = {commit.accessor if commit else "" for commit in commits}
+    return authors.pop() if len(authors) == 1 else ""

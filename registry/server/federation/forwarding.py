@@ -1,0 +1,153 @@
+"""Sends a secondary's writes of replicated records to the primary, which authorizes them."""
+
+from __future__ import annotations
+
+from typing import Any, Final, Literal, TypeAlias
+
+import structlog
+from msgspec.structs import replace
+
+from lictor.connect.discovery.config_entries import INTENTIONS, KIND_OF
+from lictor.registry.errors import Refused
+from lictor.registry.model import commands as c
+from lictor.registry.model.acl import secret_digest
+from lictor.registry.model.operator import RESULTS, BootstrapToken, LogOut
+from lictor.registry.model.replication import REPLICATION_SINCE, Cursor
+from lictor.registry.rpc.protocol import AuthenticatableCall, AuthenticatedCall, Operate, Write
+from lictor.registry.server.replica import Replica
+from lictor.registry.state.replication import follows
+from lictor.registry.state.store import State
+from lictor.registry.state.table import Table
+
+from .replicator import Replicator
+
+log = structlog.get_logger("replication")
+
+Authority: TypeAlias = Literal["acl", "mesh"]
+"""The stream that decides where a write goes. Global tokens go where the policies do."""
+
+EntryWrite: TypeAlias = c.SetConfigEntry | c.DeleteConfigEntry | c.SetServiceIntentions
+
+COMMANDS: Final[dict[type[c.Command], Authority]] = {
+    **dict.fromkeys((c.SetPolicy, c.DeletePolicy, c.SetRole, c.DeleteRole), "acl"),
+    **dict.fromkeys((c.SetToken, c.DeleteToken), "acl"),
+    **dict.fromkeys((c.SetIntention, c.DeleteIntention, c.ReplaceIntention), "mesh"),
+    **dict.fromkeys((c.SetConfigEntry, c.DeleteConfigEntry, c.SetServiceIntentions), "mesh"),
+}
+"""The commands with which users write replicated records."""
+
+NO_INDEX: Final = -1
+"""A CAS index that matches nothing."""
+
+
+def authority_of(call: AuthenticatableCall) -> Authority | None:
+    """The stream whose records ``call`` may write."""
+    if type(call) is Write:
+        return COMMANDS.get(type(call.command))
+    is_token = isinstance(call, Operate) and isinstance(call.order, BootstrapToken | LogOut)
+    return "acl" if is_token else None
+
+
+def is_local(state: State, call: AuthenticatableCall) -> bool:
+    """Whether ``call`` writes a local token. One that is unknown here counts as global."""
+    if isinstance(call, Operate) and isinstance(call.order, LogOut):
+        return any(one.local for one in state.tokens.by("secret", secret_digest(call.order.secret)))
+    command = call.command if isinstance(call, Write) else None
+    if isinstance(command, c.SetToken) and not command.exists:
+        return command.token.local
+    if isinstance(command, c.SetToken | c.DeleteToken):
+        accessor = (
+            command.accessor if isinstance(command, c.DeleteToken) else command.token.accessor_id
+        )
+        return (token := state.tokens.rows.get(accessor)) is not None and token.local
+    return False
+
+
+def for_primary(state: State, write: EntryWrite, position: Cursor) -> EntryWrite:
+    """``write`` with its CAS index, which is one of this datacenter, in terms of the primary.
+
+    An index that the record never had here is passed on: its caller read it in the primary.
+    """
+    if not write.cas:
+        return write
+    table, key = _record_of(state, write)
+    record = table.rows.get(key)
+    if record is not None and record.modify_index == write.cas:
+        return replace(write, cas=NO_INDEX, unchanged_since=position.index)
+    versions = state.history.of(table.name, key, through=state.index)
+    known_after = state.index if record is None else record.modify_index
+    if versions:
+        known_after = max(state.history.extent.floor, state.restored_at)
+    is_foreign = write.cas > known_after and all(each.index != write.cas for each in versions)
+    return write if is_foreign else replace(write, cas=NO_INDEX)
+
+
+def _record_of(state: State, write: EntryWrite) -> tuple[Table[Any], Any]:
+    if isinstance(write, c.SetServiceIntentions):
+        return state.intentions, write.entry.name.lower()
+    if isinstance(write, c.SetConfigEntry):
+        return state.config_entries, (KIND_OF[type(write.entry)], write.entry.name.lower())
+    if write.kind == INTENTIONS:
+        return state.intentions, write.name.lower()
+    return state.config_entries, (write.kind, write.name.lower())
+
+
+class WriteForwarder:
+    """Decides on the leader where a write belongs, and forwards it."""
+
+    def __init__(self, replica: Replica, replicator: Replicator) -> None:
+        self._replica = replica
+        self._replicator = replicator
+
+    async def is_primarys(self, authority: Authority) -> bool:
+        """Whether the records of ``authority`` are written in the primary."""
+        streams = self._replicator.streams
+        if authority not in streams:
+            return False
+        async with self._replicator.adopting:
+            await self._replica.confirm()
+        state = self._replica.machine.state
+        if authority in state.cursors.rows or (authority == "acl" and "tokens" in streams):
+            return True
+        return follows(state, authority) and self._replica.format_version >= REPLICATION_SINCE
+
+    async def must_forward(self, call: AuthenticatableCall) -> bool:
+        """Whether ``call`` must run in the primary."""
+        authority = authority_of(call)
+        if authority is None:
+            return False
+        is_bootstrap = isinstance(call, Operate) and isinstance(call.order, BootstrapToken)
+        if is_bootstrap and not self._replicator.primary.has_route:
+            return False  # it is refused here, with a message that names the primary
+        is_primarys = await self.is_primarys(authority)
+        if is_local(self._replica.machine.state, call):
+            return False
+        if not is_primarys and authority in self._replicator.streams:
+            log.warning("write stays in this datacenter, which is not federated", stream=authority)
+        return is_primarys
+
+    async def forward(self, call: AuthenticatableCall, secret: str | None) -> object:
+        """Execute ``call`` in the primary, and wait briefly until the result is replicated.
+
+        Raises:
+            RegistryError: it failed, or the outcome is unknown.
+        """
+        authority, primary = authority_of(call), self._replicator.primary
+        assert authority is not None
+        follower = self._replicator.streams[authority]
+        if follower.health.state in {"halted", "not-federated"}:
+            raise Refused(f"replication is stopped: {follower.health.status.last_error_message}")
+        servers = primary.servers_for_writes()
+        if authority == "mesh" and servers.format_version < REPLICATION_SINCE:
+            raise Refused(f'the servers of "{primary.datacenter}" must be upgraded first')
+        position = follower.position
+        if isinstance(call, Write) and isinstance(call.command, EntryWrite) and position:
+            state = self._replica.machine.state
+            call = Write(for_primary(state, call.command, position), call.origin)
+        kind = RESULTS[type(call.order)] if isinstance(call, Operate) else Any
+        request = (
+            call if secret is None else AuthenticatedCall(servers.forwarded_token(secret), call)
+        )
+        result: object = await servers.execute(request, kind)
+        await self._replicator.catch_up(authority, *(("tokens",) if authority == "acl" else ()))
+        return result

@@ -1,0 +1,294 @@
+"""Intentions, config entries and ACLs in two datacenters: ``s0`` is the primary, ``far`` is not."""
+
+import asyncio
+
+import pytest
+from support.polling import eventually
+from support.simulated_acl import MANAGED, ROOT
+from support.simulated_cluster import simulated
+
+from lictor.registry.cluster import tags
+from lictor.registry.model.operator import ReadFederation
+from lictor.registry.server.federation import stream
+from lictor.registry.state import table
+
+PLAIN = {"primary_datacenter": "dc1"}
+SECURED = PLAIN | MANAGED | {"acl.enable_token_replication": True, "acl.tokens.replication": ROOT}
+WAN = {"datacenter": "dc2", "bootstrap_expect": 1, "retry_join": None, "retry_join_wan": ["s0"]}
+WEB = "/v1/config/service-defaults/web"
+
+
+def defaults(name="web", **meta):
+    return {"Kind": "service-defaults", "Name": name, "Meta": meta}
+
+
+def intentions(action, name="db"):
+    sources = [{"Name": "web", "Action": action}]
+    return {"Kind": "service-intentions", "Name": name, "Sources": sources}
+
+
+async def write(cluster, name, entry, query="", token=ROOT):
+    return await cluster.call(name, "PUT", f"/v1/config{query}", entry, token=token)
+
+
+async def names(cluster, name):
+    found = await cluster.get(name, "/v1/config/service-defaults", token=ROOT)
+    return {entry["Name"] for entry in found}
+
+
+async def until_names(cluster, expected, name="far", **options):
+    async def are_there():
+        return await names(cluster, name) == set(expected)
+
+    await eventually(are_there, **options)
+
+
+async def until_state(cluster, state, *streams):
+    async def is_reached():
+        found = await cluster.agents["far"].server.operate(ReadFederation())
+        return all(each.state == state for each in found.streams if each.name in streams)
+
+    await eventually(is_reached, within=120.0)
+
+
+async def form_both(cluster, servers, **settings):
+    await cluster.form(servers, **settings)
+    await cluster.add_datacenter()
+    await until_state(cluster, "replicating", "acl", "tokens", "mesh")
+
+
+async def restart_far(cluster, **settings):
+    cluster.crash("far")
+    await cluster.start("far", **WAN | settings)
+    await eventually(lambda: cluster.agents["far"].server.raft.is_leader)
+
+
+@pytest.mark.parametrize("settings", [PLAIN, SECURED], ids=["plain", "secured"])
+@pytest.mark.parametrize(("here", "there"), [("s0", "far"), ("far", "s0"), ("c", "s0")])
+@simulated()
+async def test_a_write_in_either_datacenter_holds_in_both(cluster, here, there, settings):
+    await form_both(cluster, 1, **settings)
+    if here == "c":
+        await cluster.start_client(datacenter="dc2", retry_join=["far"])
+        await eventually(lambda: cluster.writes("c", token=ROOT))
+
+    async def allows(name):
+        path = "/v1/connect/intentions/check?source=web&destination=db"
+        return (await cluster.get(name, path, token=ROOT))["Allowed"]
+
+    async def until(allowed):
+        async def agrees():
+            return await allows(there) == allowed
+
+        assert await allows(here) == allowed
+        await eventually(agrees, within=0.5)
+
+    body = {"SourceName": "web", "DestinationName": "db", "Action": "allow"}
+    created = await cluster.call(here, "POST", "/v1/connect/intentions", body, token=ROOT)
+    await until(True)
+    path = f"/v1/connect/intentions/{created['ID']}"
+    await cluster.call(here, "PUT", path, body | {"Action": "deny"}, token=ROOT)
+    await until(False)
+    await write(cluster, here, intentions("allow"))
+    await until(True)
+    await write(cluster, here, defaults())
+    await until_names(cluster, ["web"], there, within=0.5)
+    await cluster.call(here, "DELETE", WEB, token=ROOT)
+    assert await names(cluster, here) == set()
+    await until_names(cluster, [], there, within=0.5)
+
+
+@simulated(1, form=form_both, **SECURED)
+async def test_the_primary_authorizes_and_both_audit_logs_name_the_author(cluster):
+    secret = await cluster.create_token('service "web" { policy = "write" }')
+    assert await cluster.status("far", "PUT", "/v1/config", defaults("db"), token=secret) == 403
+    await write(cluster, "far", defaults(), token=secret)
+    for name in ("s0", "far"):
+        records = await cluster.get(name, "/v1/lictor/audit", token=ROOT)
+        found = [one for one in records if "config-entries/service-defaults/web" in one["Objects"]]
+        assert [one["Accessor"] for one in found] == [cluster.accessors[secret]]
+        path = "/v1/lictor/history/config/service-defaults/web"
+        assert cluster.accessors[secret] in str(await cluster.get(name, path, token=ROOT))
+
+
+@simulated(1, form=form_both, **PLAIN)
+async def test_check_and_set_takes_the_index_that_either_datacenter_shows(cluster, world):
+    for number in range(50):
+        await cluster.put("s0", "k", b"%d" % number)
+
+    async def cas(index, version):
+        return await write(cluster, "far", defaults(version=version), f"?cas={index}")
+
+    async def index(name):
+        return (await cluster.get(name, WEB))["ModifyIndex"]
+
+    assert await cas(0, "1")
+    assert not await cas(0, "2")
+    first = await index("far")
+    assert await cas(first, "2")
+    assert not await cas(first, "3")
+    assert await cas(await index("s0"), "3")
+    for version in ("4", "3"):  # the secondary may see neither change
+        await write(cluster, "s0", defaults(version=version))
+    await asyncio.sleep(1)
+    assert await cas(await index("far"), "5")
+    assert await cluster.call("far", "DELETE", f"{WEB}?cas={await index('far')}")
+    assert await names(cluster, "s0") == set()
+
+
+@simulated(1, form=form_both, **SECURED)
+async def test_check_and_set_fails_while_the_secondary_is_behind(cluster):
+    await write(cluster, "far", defaults(version="1"))
+    path = "/v1/agent/token/replication"
+    await cluster.call("far", "PUT", path, {"Token": "unknown"}, token=ROOT)
+    await until_state(cluster, "failing", "mesh")
+    await write(cluster, "s0", defaults(version="2"))
+    seen = await cluster.get("far", WEB, token=ROOT)
+    assert seen["Meta"] == {"version": "1"}
+    assert not await write(cluster, "far", defaults(version="3"), f"?cas={seen['ModifyIndex']}")
+
+
+@simulated(1, form=form_both, **SECURED)
+async def test_a_token_that_sees_only_a_part_replicates_nothing(cluster):
+    await write(cluster, "far", defaults())
+    secret = await cluster.create_token('acl = "read"')
+    await cluster.call("far", "PUT", "/v1/agent/token/replication", {"Token": secret}, token=ROOT)
+    await until_state(cluster, "failing", "mesh", "tokens")
+    assert await names(cluster, "far") == {"web"}
+
+
+@simulated(1, form=form_both, **PLAIN)
+async def test_many_changes_during_a_partition_arrive_at_once(cluster, world, monkeypatch):
+    monkeypatch.setattr(stream, "PART_BYTES", 256)
+    monkeypatch.setattr(table, "MAX_TOMBSTONES", 4)
+    for number in range(10):
+        await write(cluster, "far", defaults(f"old{number}"))
+    world.cut("s0", "far")
+    world.cut("far", "s0")
+    for number in range(10):
+        await cluster.call("s0", "DELETE", f"/v1/config/service-defaults/old{number}")
+        await write(cluster, "s0", defaults(f"new{number}"))
+    await until_state(cluster, "failing", "mesh")
+    assert await cluster.status("far", "PUT", "/v1/config", defaults()) == 500
+    world.heal()
+    await until_names(cluster, [f"new{number}" for number in range(10)], within=120.0)
+    state = cluster.agents["far"].server.machine.state
+    assert len({entry.modify_index for entry in state.config_entries.rows.values()}) == 1
+    assert not state.staged_parts.rows
+
+
+@pytest.mark.parametrize("settings", [PLAIN, SECURED], ids=["plain", "secured"])
+@simulated()
+async def test_an_empty_primary_halts_replication_until_it_is_restored(cluster, settings):
+    await form_both(cluster, 1, **settings)
+    await write(cluster, "far", defaults())
+    backup = await cluster.snapshot("s0", token=ROOT)
+    await write(cluster, "far", defaults("later"))
+    cluster.wipe("s0")
+    await cluster.start("s0", retry_join_wan=["far"])
+    await until_state(cluster, "halted", "acl", "tokens", "mesh")
+    assert await names(cluster, "far") == {"web", "later"}
+    assert await cluster.status("far", "PUT", "/v1/config", defaults("x"), token=ROOT) == 500
+    await cluster.call("s0", "PUT", "/v1/snapshot", backup, token=ROOT)
+    await until_names(cluster, ["web"])
+
+
+@simulated(1, form=form_both, **PLAIN)
+async def test_a_primary_whose_disk_was_set_back_is_followed_exactly(cluster, world):
+    """It has the same identity, and reuses indexes for other changes."""
+    await write(cluster, "far", defaults())
+    disk = world.host("s0").disk.backup()
+    await write(cluster, "far", defaults("lost"))
+    cluster.crash("far", "s0")
+    world.host("s0").disk.restore(disk)
+    await cluster.start("s0")
+    for number in range(10):
+        await write(cluster, "s0", defaults(version=str(number)))
+    await restart_far(cluster)
+    await until_names(cluster, ["web"])
+
+
+@simulated(1, **PLAIN)
+async def test_a_secondary_with_records_of_its_own_runs_as_before(cluster):
+    await cluster.add_datacenter(primary_datacenter="dc2")
+    await write(cluster, "far", defaults("own"))
+    await write(cluster, "s0", defaults())
+    await restart_far(cluster)
+    await until_state(cluster, "not-federated", "mesh")
+    await write(cluster, "far", defaults("more"))
+    assert await names(cluster, "far") == {"own", "more"}
+    assert await names(cluster, "s0") == {"web"}
+
+
+@simulated(1, form=form_both, **SECURED)
+async def test_what_a_promoted_secondary_wrote_is_never_overwritten(cluster):
+    await write(cluster, "far", defaults())
+    await restart_far(cluster, primary_datacenter="dc2")
+    await write(cluster, "far", defaults("own"))
+    assert await names(cluster, "s0") == {"web"}
+    await restart_far(cluster)
+    await until_state(cluster, "halted", "mesh")
+    assert await names(cluster, "far") == {"web", "own"}
+
+
+@simulated()
+async def test_two_datacenters_that_name_each_other_refuse_writes(cluster):
+    await cluster.form(1, primary_datacenter="dc2")
+    await cluster.add_datacenter(primary_datacenter="dc1")
+    await asyncio.sleep(10)
+    status, text = await cluster.request("far", "PUT", "/v1/config", defaults())
+    assert (status, b"primary_datacenter" in text) == (500, True)
+
+
+@simulated(1, **PLAIN)
+async def test_bootstrap_entries_are_written_only_in_the_primary(cluster):
+    await cluster.add_datacenter(**{"config_entries.bootstrap": [defaults("configured")]})
+    await write(cluster, "s0", defaults())
+    await until_names(cluster, ["web"])
+
+
+async def policy_names(cluster, name):
+    return {each["Name"] for each in await cluster.get(name, "/v1/acl/policies", token=ROOT)}
+
+
+@pytest.mark.parametrize("first", ["s0", "far"])
+@simulated()
+async def test_token_replication_goes_on_through_an_upgrade(cluster, monkeypatch, first):
+    async def write_policy(name):
+        async def is_written():
+            body = {"Name": name}
+            return await cluster.status("far", "PUT", "/v1/acl/policy", body, token=ROOT) == 200
+
+        await eventually(is_written)
+        assert name in await policy_names(cluster, "far")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(tags, "FORMAT_VERSION", 7)
+        await cluster.form(1, **SECURED)
+        await cluster.add_datacenter()
+        await write_policy("before")
+    for name in (first, *{"s0", "far"} - {first}):
+        await cluster.restart(name)
+        await asyncio.sleep(60)
+        await write_policy(name)
+    assert set(cluster.agents["far"].server.machine.state.cursors.rows) == {"acl", "tokens", "mesh"}
+    assert await policy_names(cluster, "far") == await policy_names(cluster, "s0")
+
+
+@simulated(1, **SECURED)
+async def test_token_replication_does_not_replace_acls_of_another_origin(cluster):
+    await cluster.add_datacenter(primary_datacenter="dc2")
+    await cluster.call("far", "PUT", "/v1/acl/policy", {"Name": "own"}, token=ROOT)
+    await restart_far(cluster)
+    await until_state(cluster, "not-federated", "acl", "tokens")
+    assert "own" in await policy_names(cluster, "far")
+
+
+@simulated(1, form=form_both, **SECURED)
+async def test_turning_token_replication_off_deletes_the_copies(cluster):
+    secret = await cluster.create_token("")
+    accessor = cluster.accessors[secret]
+    await eventually(lambda: accessor in cluster.agents["far"].server.machine.state.tokens.rows)
+    await restart_far(cluster, **{"acl.enable_token_replication": False})
+    await eventually(lambda: accessor not in cluster.agents["far"].server.machine.state.tokens.rows)
+    assert (await cluster.get("far", "/v1/acl/replication"))["ReplicationType"] == "policies"
